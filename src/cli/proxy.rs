@@ -96,7 +96,7 @@ pub(crate) struct GatewayArgs {
     #[command(flatten)]
     proxy: ProxyArgs,
     /// Number of trusted proxies in front of the gateway, which add the client's address to X-Forwarded-For [default: that of
-    /// the mesh's settings]
+    /// the mesh config]
     #[arg(long, value_name = "NUMBER")]
     trusted_proxies: Option<u32>,
     /// Let federated clusters reach the exported services at this address, 0.0.0.0:15443 if none is given; needs a token for
@@ -149,7 +149,7 @@ pub(crate) struct ProxyArgs {
     /// Namespace of the workload [default: default]
     #[arg(long, value_parser = Namespace::parse)]
     namespace: Option<Namespace>,
-    /// DNS domain of Services, as the settings of the mesh have it
+    /// DNS domain of Services, as in the mesh config
     #[arg(long, value_name = "DOMAIN", env = "MESHSTORE_CLUSTER_DOMAIN", default_value_t)]
     cluster_domain: ClusterDomain,
     /// Service account of the workload [default: default]
@@ -174,7 +174,7 @@ pub(crate) struct ProxyArgs {
     /// Admin address, with /ready, /metrics and /certs [default: 127.0.0.1:15000]
     #[arg(long, value_name = "IP:PORT")]
     admin: Option<SocketAddr>,
-    /// Longest pause in the body of a client's request before it gets status 408 [default: 1m]
+    /// Idle timeout of a request body, after which the client gets status 408 [default: 1m]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     body_timeout: Option<Duration>,
     /// Run this Envoy instead of the built-in data plane; found on the PATH if it has no /

@@ -79,7 +79,7 @@ pub(crate) struct Args {
     /// Namespace of the service
     #[arg(short, long, default_value = "default", value_parser = Namespace::parse)]
     namespace: Namespace,
-    /// DNS domain of Services, as the settings of the mesh have it
+    /// DNS domain of Services, as in the mesh config
     #[arg(long, value_name = "DOMAIN", env = "MESHSTORE_CLUSTER_DOMAIN", default_value_t)]
     cluster_domain: ClusterDomain,
     /// Service account, the program's identity [default: the name of the service]

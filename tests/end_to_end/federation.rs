@@ -21,7 +21,7 @@ fn blocks(language: &str) -> Vec<&'static str> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_guide_works_as_written() {
-    let Some(host) = Host::new(User::Anonymous) else { return };
+    let Some(host) = Host::new(User::Nobody) else { return };
     host.write("guide.sh", &blocks("sh").concat());
     // Background processes would keep a pipe open.
     let run = "timeout 300 sh -ex guide.sh > output 2> errors && cat output || ! tail -n 30 errors */*.log >&2";

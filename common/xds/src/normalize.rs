@@ -1,7 +1,7 @@
 //! Normalizes the host and path of a request. Routes and filters see the normalized form, and so do endpoints if either reads the path.
 //!
 //! - Paths are normalized as Envoy does it with `normalize_path`: dot segments are resolved, and letters, digits and
-//!   `-._~` are not escaped. `%2F` and `//` stay, because they can be a part of a name, unless the mesh's settings say
+//!   `-._~` are not escaped. `%2F` and `//` stay, because they can be a part of a name, unless the mesh config says
 //!   otherwise.
 //! - Normalizing a normalized request changes nothing. So each proxy on the way routes the same path.
 

@@ -143,7 +143,7 @@ impl<F: XdsVariant> Connection<F> {
         }
         if proxy.is_envoy && response.resource_type == ResourceType::Listener {
             for resource in &mut response.resources {
-                *resource = Arc::new(hardened_for_envoy(resource));
+                *resource = Arc::new(hardened_for_envoy(resource, self.open.spiffe_id().trust_domain()));
             }
         }
         let bytes = response.resources.iter().map(|resource| resource.body.value.len()).sum();

@@ -100,12 +100,17 @@ impl Bootstrap<'_> {
             "name": "mesh",
             "type": "EDS",
             "connect_timeout": "1s",
+            // The kernel detects a dead host. Pings need a long timeout: after a large update, Envoy is too busy to read their
+            // response, and would reconnect and get the update again.
+            "upstream_connection_options": {
+                "tcp_keepalive": { "keepalive_time": 1, "keepalive_interval": 1, "keepalive_probes": 3 },
+            },
             "eds_cluster_config": { "eds_config": self.source(MEMBER_FILE) },
             "typed_extension_protocol_options": {
                 "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
                     "@type": "type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions",
                     "explicit_http_config": {
-                        "http2_protocol_options": { "connection_keepalive": { "interval": "1s", "timeout": "2s" } },
+                        "http2_protocol_options": { "connection_keepalive": { "interval": "15s", "timeout": "20s" } },
                     },
                 },
             },

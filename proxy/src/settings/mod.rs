@@ -253,7 +253,7 @@ pub struct Config {
     /// The file descriptors of a parent process, and those for a child process. Default none.
     pub hot_restart: HotRestart,
     /// For a gateway: how many proxies, such as a load balancer, are in front of it and add the client's address to
-    /// `x-forwarded-for`. `None`: as many as the settings of the mesh say. Default none.
+    /// `x-forwarded-for`. `None`: as many as the mesh config says. Default none.
     pub trusted_proxies: Option<u32>,
     /// Directory of the certificate, its key and the last configuration. It is created with mode 0700. Default
     /// `meshstore-proxy`.

@@ -42,7 +42,7 @@ scrape $server/metrics server.txt etcd_server_has_leader
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_reference_lists_the_metrics_that_are_exposed() {
-    let Some(host) = Host::new(User::Anonymous) else { return };
+    let Some(host) = Host::new(User::Nobody) else { return };
     host.write("slos.yaml", include_str!("../../../examples/telemetry/objectives.yaml"));
     run_with_sample(&host, SCRAPE).await;
     let mut lines = vec![

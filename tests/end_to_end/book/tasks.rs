@@ -39,7 +39,7 @@ fn every_task_with_the_sample_application_has_a_test() {
 }
 
 async fn follow(task: &str) {
-    let Some(host) = Host::new(User::Anonymous) else { return };
+    let Some(host) = Host::new(User::Nobody) else { return };
     for (info, text) in blocks(task) {
         if let Some(name) = info.strip_prefix("yaml ") {
             host.write(name, &format!("{text}\n"));

@@ -7,7 +7,7 @@ use crate::run::host::{Host, User};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_host_joins_and_serves() {
-    let Some(mut hosts) = Host::several::<2>(User::Anonymous) else { return };
+    let Some(mut hosts) = Host::several::<2>(User::Nobody) else { return };
     let page = page("start/two-hosts.md");
     let mut printed = String::new();
     for (info, text) in blocks(&page) {

@@ -6,7 +6,7 @@ use super::host::{Host, User};
 
 /// Three hosts that may run `accounts` and `shop`. The first has the server.
 async fn three_hosts(accounts: &str) -> Option<[Host; 3]> {
-    let mut hosts = Host::several(User::Anonymous)?;
+    let mut hosts = Host::several(User::Nobody)?;
     hosts[0].start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
     hosts[0].expect("meshstore mesh get services >/dev/null && echo up", "up").await;
     for index in 1..3 {

@@ -13,10 +13,10 @@ use crate::demo::children_of;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum User {
     Root,
-    Anonymous,
+    Nobody,
 }
 
-pub(crate) const USERS: [User; 2] = [User::Root, User::Anonymous];
+pub(crate) const USERS: [User; 2] = [User::Root, User::Nobody];
 
 /// The UID of the user `nobody`.
 const NOBODY: u32 = 65_534;
@@ -25,7 +25,7 @@ impl User {
     pub(crate) fn id(self) -> &'static str {
         match self {
             Self::Root => "0",
-            Self::Anonymous => "65534",
+            Self::Nobody => "65534",
         }
     }
 }
@@ -56,7 +56,7 @@ impl Host {
     fn at(network: Arc<Namespaces>, index: usize, user: User) -> Self {
         // The directories above have to be open to the user.
         let dir = tempfile::tempdir_in("/tmp").unwrap();
-        if user == User::Anonymous {
+        if user == User::Nobody {
             std::os::unix::fs::chown(dir.path(), Some(NOBODY), Some(NOBODY)).unwrap();
         }
         let program = dir.path().join("meshstore");

@@ -30,7 +30,7 @@ async fn applications_of_all_kinds_call_each_other_across_hosts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn psql_reaches_postgres() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     let programs = "$(dirname $(ls /usr/lib/postgresql/*/bin/initdb /usr/bin/initdb 2>/dev/null | tail -n 1))";
     host.run(&format!("{programs}/initdb --no-sync --auth trust db")).await.unwrap();

@@ -26,7 +26,7 @@ print(greeting + client.recv(100))
 
 #[tokio::test(flavor = "multi_thread")]
 async fn server_first_protocols_work() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.write("greeter.py", GREETER);
     host.write("caller.py", CALLER);
     host.start("server", "meshstore server --mtls permissive");
@@ -47,7 +47,7 @@ async fn server_first_protocols_work() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_network_namespace_a_program_gets_proxy_variables() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.start(
         "reviews",

@@ -22,7 +22,7 @@ http.server.ThreadingHTTPServer(('', 8000), Slow).serve_forever()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_serves_its_last_requests_and_may_call_others_until_it_exits() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.write("slow.py", SLOW);
     host.start("server", "meshstore server");
     host.start("reviews", "meshstore run --service reviews --port 9080 -- python3 -m http.server 9080");
@@ -44,7 +44,7 @@ async fn a_program_serves_its_last_requests_and_may_call_others_until_it_exits()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_admits_a_program_where_there_are_no_credentials() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     let create = "meshstore cluster token create default/shop --labels app=shop > shop.token";
     eventually("a token", || async { host.run(create).await.ok() }).await;
@@ -76,7 +76,7 @@ while True:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_daemon_gets_its_signals_while_its_connections_are_open() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.write("daemon.py", DAEMON);
     host.start("server", "meshstore server");
     host.serve("daemon", "--protocol tcp --port 8000 --proxy-ports 20000-20001 -- python3 daemon.py").await;
@@ -100,7 +100,7 @@ print(listener.recv(100).decode(), flush=True)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn readiness_is_notified_or_times_out() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.write("systemd.py", SYSTEMD);
     host.start("systemd", "python3 systemd.py");
     host.start("server", "meshstore server");
@@ -119,7 +119,7 @@ async fn readiness_is_notified_or_times_out() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_inherits_an_ignored_sighup() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.expect("nohup meshstore run --service shop -- sh -c 'kill -HUP $$; echo alive'", "alive").await;
 }
@@ -136,7 +136,7 @@ while not os.path.exists('stop'):
 
 #[tokio::test(flavor = "multi_thread")]
 async fn signals_to_the_process_group_reach_the_program_once() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.write("signals.py", SIGNALS);
     host.start("server", "meshstore server");
     let run = "meshstore run --service web --protocol tcp --port 8000 -- python3 signals.py";

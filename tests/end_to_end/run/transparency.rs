@@ -14,7 +14,7 @@ const SERVICES: &str = "{apiVersion: v1, kind: Service, metadata: {name: peer}, 
 
 /// A server on the first host, and a second host that has joined.
 async fn two_hosts() -> Option<[Host; 2]> {
-    let [mut first, mut second] = Host::several(User::Anonymous)?;
+    let [mut first, mut second] = Host::several(User::Nobody)?;
     first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
     first.expect("meshstore mesh get services >/dev/null && echo up", "up").await;
     let invitation = first.run("meshstore host invite vm --service-accounts shop --server 10.0.0.1:15012").await;
@@ -67,7 +67,7 @@ while True:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gossip_reaches_the_port_of_a_service_by_name() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.write("gossip.py", GOSSIP);
     host.serve("peer", "--name one --port 7003 --udp-port 7003 -- python3 gossip.py").await;
@@ -82,7 +82,7 @@ const DENY_ADMIN: &str = "{apiVersion: security.istio.io/v1, kind: Authorization
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_policy_on_paths_makes_the_application_get_the_path_that_it_has_checked() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.serve("peer", "--port 7002 -- python3 transparency.py serve").await;
     let call = |path| {
@@ -104,7 +104,7 @@ const ROUTE_TO_PAYROLL: &str = "{apiVersion: networking.istio.io/v1, kind: Virtu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_host_header_does_not_choose_the_service() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     for (name, port) in [("web", 8081), ("payroll", 8082), ("outside", 8083)] {
         host.run(&format!("mkdir {name} && echo {name} > {name}/index.html")).await.unwrap();
@@ -137,7 +137,7 @@ http {
 /// It resolves its upstream once, keeps connections to it, and forwards the `Host` of its clients.
 #[tokio::test(flavor = "multi_thread")]
 async fn nginx_is_a_reverse_proxy_through_a_rolling_update() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     if let Err(error) = host.run("/usr/sbin/nginx -v").await {
         return skip(Requirement::NGINX, &error);
     }
@@ -188,7 +188,7 @@ const INGRESS: &str = "{apiVersion: networking.istio.io/v1, kind: Gateway, metad
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_service_sees_the_client_certificate_from_a_gateway_but_not_from_a_workload() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.serve("web", "--port 8080 -- python3 web.py").await;
     let issue = "openssl req -x509 -newkey rsa:2048 -nodes";
@@ -250,7 +250,7 @@ except TimeoutError:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_egress_policy_ends_a_udp_flow() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.start("outside", "python3 transparency.py serve");
     host.expect("python3 transparency.py call 10.0.0.1 refused addresses | wc -l", "2").await;
@@ -260,4 +260,39 @@ async fn the_egress_policy_ends_a_udp_flow() {
     harness::eventually("a response", || async { host.log("sender").contains("passes").then_some(()) }).await;
     host.apply("{apiVersion: networking.istio.io/v1, kind: Sidecar, metadata: {name: default}, spec: {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}}").await;
     harness::eventually("no response", || async { host.log("sender").contains("blocked").then_some(()) }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_client_ca_of_an_envoy_gateway_asserts_no_identity_of_the_mesh() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    host.start("server", "meshstore server");
+    host.serve("web", "--port 8080 -- python3 web.py").await;
+    let issue = "openssl req -x509 -newkey rsa:2048 -nodes";
+    host.run(&format!("{issue} -subj /CN=ca -keyout ca.key -out ca.crt")).await.unwrap();
+    let own = "$(openssl x509 -in credentials/ca.crt -noout -ext subjectAltName | grep -o 'spiffe://[^/ ]*' | head -1)";
+    for (name, domain) in [("alice", "spiffe://partner.example"), ("mallory", own)] {
+        let leaf = format!(
+            "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=URI:{domain}/ns/default/sa/web"
+        );
+        host.run(&format!("{issue} -subj /CN={name} {leaf} -keyout {name}.key -out {name}.crt")).await.unwrap();
+    }
+    host.apply(&INGRESS.replace("DIR", host.run("pwd").await.unwrap().trim())).await;
+    host.apply(
+        "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: edge}, spec: {selector: {matchLabels: {istio: edge}},
+          rules: [{from: [{source: {principals: [cluster.local/ns/default/sa/web, partner.example/ns/default/sa/web]}}]}]}}",
+    )
+    .await;
+    host.run("meshstore cluster token create default/edge --labels istio=edge > edge.token").await.unwrap();
+    let flags = "--trust-bundle credentials/ca.crt --token-file edge.token --service-account edge --labels istio=edge";
+    host.start(
+        "gateway",
+        &format!("meshstore proxy gateway {flags} --envoy {}", harness::tools().join("envoy").display()),
+    );
+    let call = |name| {
+        format!(
+            "curl -skf -o /dev/null --cert {name}.crt --key {name}.key https://127.0.0.1:8443/ && echo served || echo denied"
+        )
+    };
+    host.expect(&call("alice"), "served").await;
+    assert_eq!(host.run(&call("mallory")).await.unwrap().trim(), "denied");
 }

@@ -45,6 +45,8 @@ fn unsupported_operators_are_rejected_by_name() {
         ("%FILTER_STATE(a)%", "%FILTER_STATE%"),
         ("%DURATION(a)%", "%DURATION(a)%"),
         ("%START_TIME(%Q)%", "%Q"),
+        ("%START_TIME(%n)%", "%n"),
+        ("%START_TIME(%%-n)%", "%%-n"),
         ("50 % off", "not a command operator"),
         ("%REQ(a%", "not a command operator"),
     ] {

@@ -27,7 +27,8 @@ impl TimeFormat {
             translated = translated.replace(envoys, ours);
         }
         let items = StrftimeItems::new(&translated).parse_to_owned();
-        Ok(Self(items.map_err(|_| XdsError::Unsupported(format!("the time format {format:?}")))?))
+        let items = items.ok().filter(|_| !has_line_break(format));
+        Ok(Self(items.ok_or_else(|| XdsError::Unsupported(format!("the time format {format:?}")))?))
     }
 
     pub(super) fn text(&self, time: SystemTime) -> String {
@@ -36,4 +37,10 @@ impl TimeFormat {
         let _ = write!(text, "{}", DateTime::<Utc>::from(time).format_with_items(self.0.iter()));
         text
     }
+}
+
+/// Envoy rejects what looks like `%n` with any flags, also after an escaped `%`, and with it the whole route table or listener.
+fn has_line_break(format: &str) -> bool {
+    let is_flag = |char: char| char.is_ascii_digit() || "-_^#EO".contains(char);
+    format.split('%').skip(1).any(|specifier| specifier.trim_start_matches(is_flag).starts_with('n'))
 }

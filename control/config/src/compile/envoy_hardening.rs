@@ -3,6 +3,7 @@
 //! - The certificates of hosts and administrators, on mesh mTLS ports.
 //! - Resumed TLS sessions, where clients have certificates. Envoy does not verify the certificate again, so an expired one would work.
 //! - A peer's certificate with an identity of another trust domain, also inside its own. Envoy copies all into `x-forwarded-client-cert`.
+//! - A certificate of a gateway's client CA with an identity of the mesh, where policies apply. Envoy would match it as a principal.
 //! - Methods in lower case, where policies apply. Policies compare them exactly, but many applications ignore their case.
 //!
 //! Envoy's SAN matchers cannot be negated, and RE2 has no lookahead. So the expressions spell out everything else.
@@ -24,7 +25,10 @@ use proto::envoy::{
     extensions::{
         filters::{
             http::rbac::v3::Rbac as HttpRbac,
-            network::{http_connection_manager::v3::HttpConnectionManager, rbac::v3::Rbac as NetworkRbac},
+            network::{
+                http_connection_manager::v3::{HttpConnectionManager, HttpFilter},
+                rbac::v3::Rbac as NetworkRbac,
+            },
         },
         transport_sockets::tls::v3::{
             CommonTlsContext, DownstreamTlsContext, common_tls_context::ValidationContextType,
@@ -33,7 +37,7 @@ use proto::envoy::{
     },
     r#type::matcher::v3::{StringMatcher, string_matcher::MatchPattern},
 };
-use types::{RESERVED_NAMESPACES, SpiffeId};
+use types::{RESERVED_NAMESPACES, SpiffeId, TrustDomain};
 
 use super::{
     EncodedResource, authorization, http_filters,
@@ -43,19 +47,29 @@ use super::{
 };
 
 /// The same resource with these settings, if it is a listener.
-pub fn hardened_for_envoy(resource: &EncodedResource) -> EncodedResource {
+pub fn hardened_for_envoy(resource: &EncodedResource, trust_domain: &TrustDomain) -> EncodedResource {
     let mut body = resource.body.clone();
     edit(&mut body, |listener: &mut Listener| {
-        listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain).for_each(harden);
+        listener
+            .filter_chains
+            .iter_mut()
+            .chain(&mut listener.default_filter_chain)
+            .for_each(|chain| harden(chain, trust_domain));
     });
     EncodedResource { name: resource.name.clone(), version: resource.version, body }
 }
 
-fn harden(chain: &mut FilterChain) {
+fn harden(chain: &mut FilterChain, trust_domain: &TrustDomain) {
     let FilterChain { filters, transport_socket, .. } = chain;
+    let mut has_policies = filters.iter().any(|filter| filter.name == authorization::NETWORK);
     for filter in filters.iter_mut() {
         if let Some(filter::ConfigType::TypedConfig(config)) = &mut filter.config_type {
-            edit(config, deny_lower_case_methods);
+            edit(config, |manager: &mut HttpConnectionManager| {
+                if manager.http_filters.iter().any(|filter| filter.name == authorization::HTTP) {
+                    has_policies = true;
+                    manager.http_filters.insert(0, deny_lower_case_methods());
+                }
+            });
         }
     }
     let Some(ConfigType::TypedConfig(context)) = transport_socket.as_mut().and_then(|one| one.config_type.as_mut())
@@ -66,21 +80,23 @@ fn harden(chain: &mut FilterChain) {
         let Some(common) = tls.common_tls_context.as_mut().filter(|one| one.validation_context_type.is_some()) else {
             return;
         };
-        filters.splice(..0, peer_domain(common).map(deny_other_identities));
-        restrict(common);
+        if common.tls_certificate_sds_secret_configs.iter().any(|secret| secret.name == CERTIFICATE) {
+            filters.splice(..0, peer_domain(common).map(|peer| deny_identities(&identities_outside(peer))));
+            restrict(common);
+        } else if has_policies {
+            let own = trust_domain.as_str().replace('.', r"\.");
+            filters.insert(0, deny_identities(&format!(r"(?i)\C*spiffe://{own}/\C*")));
+        }
         tls.session_ticket_keys_type = Some(SessionTicketKeysType::DisableStatelessSessionResumption(true));
         tls.disable_stateful_session_resumption = true;
     });
 }
 
-fn deny_lower_case_methods(manager: &mut HttpConnectionManager) {
-    if manager.http_filters.iter().any(|filter| filter.name == authorization::HTTP) {
-        let header_match_specifier = Some(HeaderMatchSpecifier::StringMatch(matching(".*[a-z].*")));
-        let method = HeaderMatcher { name: ":method".to_owned(), header_match_specifier, ..Default::default() };
-        let rules = Some(denying("method-in-lower-case", Rule::Header(method), Identifier::Any(true)));
-        let config = any(&HttpRbac { rules, ..Default::default() });
-        manager.http_filters.insert(0, http_filters::filter(authorization::HTTP, config));
-    }
+fn deny_lower_case_methods() -> HttpFilter {
+    let header_match_specifier = Some(HeaderMatchSpecifier::StringMatch(matching(".*[a-z].*")));
+    let method = HeaderMatcher { name: ":method".to_owned(), header_match_specifier, ..Default::default() };
+    let rules = Some(denying("method-in-lower-case", Rule::Header(method), Identifier::Any(true)));
+    http_filters::filter(authorization::HTTP, any(&HttpRbac { rules, ..Default::default() }))
 }
 
 /// The trust domain of the peer whose roots verify the clients.
@@ -92,10 +108,10 @@ fn peer_domain(context: &CommonTlsContext) -> Option<&str> {
 }
 
 /// Envoy matches a principal against each SAN, and against the subject.
-fn deny_other_identities(trust_domain: &str) -> Filter {
-    let principal_name = Some(matching(&identities_outside(trust_domain)));
+fn deny_identities(expression: &str) -> Filter {
+    let principal_name = Some(matching(expression));
     let principal = Identifier::Authenticated(Authenticated { principal_name });
-    let rules = Some(denying("identity-outside-the-trust-domain", Rule::Any(true), principal));
+    let rules = Some(denying("identity-from-the-wrong-ca", Rule::Any(true), principal));
     let config = NetworkRbac { rules, stat_prefix: "tcp.".to_owned(), ..Default::default() };
     network_filter(authorization::NETWORK, any(&config))
 }
@@ -122,9 +138,6 @@ fn matching(expression: &str) -> StringMatcher {
 
 /// Excludes the identities of [`RESERVED_NAMESPACES`].
 fn restrict(context: &mut CommonTlsContext) {
-    if !context.tls_certificate_sds_secret_configs.iter().any(|secret| secret.name == CERTIFICATE) {
-        return;
-    }
     let Some(ValidationContextType::CombinedValidationContext(combined)) = &mut context.validation_context_type else {
         return;
     };

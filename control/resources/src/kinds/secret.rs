@@ -89,8 +89,13 @@ impl ConfigKind for Secret {
     fn redact_secrets(&mut self) {
         let is_public =
             |name: &str| CA_CERTIFICATES.contains(&name) || CERTIFICATES.iter().any(|(cert, _)| *cert == name);
+        // Some tools keep a certificate and its key in one file.
+        let has_key = |pem: &[u8]| String::from_utf8_lossy(pem).contains("PRIVATE KEY");
         for (name, value) in self.data.iter_mut().chain(&mut self.string_data) {
-            if !is_public(name) {
+            if !is_public(name)
+                || has_key(value.0.as_bytes())
+                || STANDARD.decode(&value.0).is_ok_and(|pem| has_key(&pem))
+            {
                 value.redact();
             }
         }
@@ -202,6 +207,22 @@ mod tests {
     fn invalid_fields(data: &Value) -> Vec<String> {
         let text = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "shop" }, "stringData": data });
         problems(&text.to_string()).into_iter().map(|problem| problem.field).collect()
+    }
+
+    #[test]
+    fn a_key_beside_its_certificate_is_redacted() {
+        use super::{Confidential, ConfigKind, Engine, STANDARD, Secret};
+        let (chain, key) = certificate("shop.example");
+        let combined = format!("{chain}{key}");
+        let mut secret = Secret::default();
+        secret.data.insert("tls.crt".to_owned(), Confidential(STANDARD.encode(&combined)));
+        secret
+            .string_data
+            .extend([("ca.crt".to_owned(), Confidential(combined)), ("cert".to_owned(), Confidential(chain))]);
+        secret.redact_secrets();
+        let redacted: Vec<_> =
+            secret.data.values().chain(secret.string_data.values()).map(Confidential::is_redacted).collect();
+        assert_eq!(redacted, [true, true, false]);
     }
 
     #[test]

@@ -36,7 +36,7 @@ async fn a_workload_reads_no_key_and_no_token() {
         assert!(host.run("sh secret_scan.sh").await.unwrap().contains("credentials/admin.key"), "outside the mesh");
         let run = "meshstore run --service shop --trust-bundle credentials/ca.crt --token-file token --state-dir state --hide extra";
         assert_eq!(host.run(&format!("{run} -- sh secret_scan.sh")).await.unwrap(), "searched\n", "{user:?}");
-        if user == User::Anonymous {
+        if user == User::Nobody {
             let unmount = "umount credentials; unshare -Urm sh -c 'umount credentials; mount --bind . /mnt; cat /mnt/credentials/* credentials/*'";
             host.write("unmount.sh", unmount);
             let printed = host.run("meshstore run --service shop -- sh unmount.sh 2>&1; true").await.unwrap();
@@ -54,7 +54,7 @@ const ENTRY: &str = "{apiVersion: networking.istio.io/v1, kind: ServiceEntry, me
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workload_does_not_reach_the_loopback_of_its_host() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.write("peer.py", PEER);
     host.start("local", "python3 peer.py 127.0.0.1 8001");

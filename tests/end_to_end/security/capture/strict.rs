@@ -10,7 +10,7 @@ const MODES: &str =
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_mesh_rejects_plaintext_until_its_policy_is_deleted() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.serve("web", "--port 8080 -- python3 web.py").await;
     host.expect("meshstore run --service shop -- curl --silent http://web:8080/", "python, called by shop").await;
@@ -33,7 +33,7 @@ async fn a_new_mesh_rejects_plaintext_until_its_policy_is_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bootstrap_that_is_killed_never_leaves_a_permissive_mesh() {
-    let Some(mut host) = Host::new(User::Anonymous) else { return };
+    let Some(mut host) = Host::new(User::Nobody) else { return };
     // Each attempt continues the one before, and gets further.
     let attempts =
         "for ms in $(seq 20 10 9000); do timeout -s KILL ${ms}e-3 meshstore cluster bootstrap && exit; done; exit 1";

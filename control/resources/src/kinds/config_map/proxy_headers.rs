@@ -1,4 +1,4 @@
-//! The mesh's settings for the headers that proxies add by themselves.
+//! The mesh config for the headers that proxies add by themselves.
 
 use super::{MESH, MeshConfig};
 use crate::{

@@ -3,6 +3,7 @@
 //! - A resource is *private* if it is exported only to the editor's namespaces. It may then name any host.
 //! - Any other resource may claim only the editor's hosts, and send traffic only to them. The proxies that apply it call its
 //!   destinations with their own identities, so a foreign destination would be called with those.
+//! - A workload may register any routable address. Only TLS keeps the proxies of other namespaces from sending requests to whatever is there.
 //! - A new kind does not compile until [`administrators_only`] decides about it.
 
 use std::collections::BTreeSet;
@@ -15,9 +16,10 @@ use crate::{
     kinds::{
         Id, Issue, Kind, Resource, Spec, Stored,
         check::Check,
-        destination_rule::{ClientTls, DestinationRule},
+        destination_rule::{ClientTls, ClientTlsMode, DestinationRule},
         gateway_api::{AttachmentPoint, Backend, Route},
         objective::Objective,
+        peer_authentication::MutualTlsMode,
         service_entry::ServiceEntry,
         sidecar::Sidecar,
         telemetry::Telemetry,
@@ -96,6 +98,16 @@ impl EditorScope {
             }
             Spec::DestinationRule(rule) if !self.is_private(&rule.export_to) && rule.selector().is_none() => {
                 self.destination_rule(rule, &mut check);
+            }
+            Spec::PeerAuthentication(policy)
+                if policy
+                    .mtls
+                    .iter()
+                    .chain(policy.port_level_mtls.values())
+                    .any(|mtls| mtls.mode == MutualTlsMode::Disable) =>
+            {
+                let message = "an editor cannot make the callers of other namespaces send plaintext";
+                check.issue("spec", message, "use PERMISSIVE, or ask an administrator");
             }
             Spec::ListenerSet(set) if !self.has_namespace(set.parent_ref.target(&resource.id.namespace).namespace) => {
                 check.issue(
@@ -200,11 +212,13 @@ impl EditorScope {
     fn destination_rule(&self, rule: &DestinationRule, check: &mut Check) {
         self.host("spec.host", &rule.host, MAKE_PRIVATE, check);
         // Secrets and files are those of the caller. Other names let it present its certificate to another workload.
-        let is_plain = |tls: &ClientTls| *tls == ClientTls { mode: tls.mode, ..ClientTls::default() };
+        let is_plain = |tls: &ClientTls| {
+            tls.mode != ClientTlsMode::Disable && *tls == ClientTls { mode: tls.mode, ..ClientTls::default() }
+        };
         for policy in rule.policies() {
             let mut settings = policy.port_level_settings.iter().map(|port| &port.tls).chain([&policy.tls]).flatten();
             if policy.tunnel.is_some() || !settings.all(|tls| is_plain(tls)) {
-                let message = "for callers of other namespaces, an editor can set only the mode of tls, and no tunnel";
+                let message = "for callers of other namespaces, an editor can set only a mode of tls other than DISABLE, and no tunnel";
                 check.issue("spec.trafficPolicy", message, MAKE_PRIVATE);
             }
         }

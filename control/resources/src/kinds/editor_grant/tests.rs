@@ -57,6 +57,8 @@ fn an_editor_hijacks_nothing_of_another_namespace() {
         ("bank/AuthorizationPolicy", "{}", "metadata.namespace"),
         ("istio-system/AuthorizationPolicy", "{}", "metadata.namespace"),
         ("EditorGrant", "{}", "kind"),
+        ("PeerAuthentication", "{mtls: {mode: DISABLE}}", "spec"),
+        ("DestinationRule", "{host: web, trafficPolicy: {tls: {mode: DISABLE}}}", "spec.trafficPolicy"),
         ("TelemetryBackend", "{}", "kind"),
         ("HealthCheck", "{host: web, tcp: {}}", "kind"),
         ("Gateway", "{selector: {istio: ingressgateway}}", "kind"),
