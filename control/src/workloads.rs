@@ -58,6 +58,8 @@ use owner::{INSTANCE, check_owner};
 
 pub use registrations::Registrations;
 
+/// How long the creation of a Service holds back the next, until the configuration has it.
+const COMPILATION_WAIT: Duration = Duration::from_secs(3);
 /// The attempts of a registration that conflicts because another client changed its key.
 const ATTEMPTS: usize = 8;
 
@@ -393,7 +395,7 @@ impl Registration {
         if let Some(revision) = self.commit(Change::put(service).if_revision(None)).await?.revision {
             let has_it =
                 |compiled: &Option<Arc<Compiled>>| compiled.as_ref().is_some_and(|one| one.revision() >= revision);
-            config.compiled.clone().wait_for(has_it).await.map_err(|_| stopping())?;
+            let _compiled = timeout(COMPILATION_WAIT, config.compiled.clone().wait_for(has_it)).await.is_ok();
         }
         Ok(())
     }

@@ -312,7 +312,7 @@ impl Server {
         let sending = async {
             poll_fn(|cx| self.poll_send(cx, &mut body)).await?;
             if body.is_end_stream() && body.takes_request() {
-                self.finish_upload(&mut body).await;
+                poll_fn(|cx| body.poll_upload(cx, self.connection.shared.limits.body_timeout)).await;
             }
             io::Result::Ok(())
         };
@@ -336,21 +336,6 @@ impl Server {
         }
         let read = self.shared.end_request();
         Ok(if read && keep_alive { AfterResponse::Request } else { AfterResponse::Close { sending: !read } })
-    }
-
-    /// Sends the rest of the request to an endpoint that has responded early, unless it stalls for the body's idle timeout.
-    async fn finish_upload(&mut self, body: &mut ResponseBody) {
-        let limit = self.connection.shared.limits.body_timeout;
-        self.timer.set(limit);
-        poll_fn(|cx| {
-            if body.poll_upload(cx).is_ready() || self.timer.poll(cx).is_ready() {
-                return Poll::Ready(());
-            }
-            // Whatever has woken the task counts as progress.
-            self.timer.set(limit);
-            self.timer.poll(cx)
-        })
-        .await;
     }
 
     /// Writes the response. While the client is slow, the request continues.

@@ -179,12 +179,18 @@ async fn serve_stream(
         Some((tunnel, input)) => {
             Box::pin(tunnel.relay(&connection.shared, &mut access, TunnelStream::new(input, stream))).await;
         }
-        None => send_body(&mut access, Outgoing::new(stream), body, grpc).await,
+        None => send_body(&mut access, Outgoing::new(stream), body, grpc, connection.shared.limits.body_timeout).await,
     }
 }
 
 /// Sends the response's body to the client, and the rest of the request's to the endpoint.
-async fn send_body(access: &mut RequestAuthorization, mut outgoing: Outgoing, mut body: ResponseBody, grpc: bool) {
+async fn send_body(
+    access: &mut RequestAuthorization,
+    mut outgoing: Outgoing,
+    mut body: ResponseBody,
+    grpc: bool,
+    body_timeout: Duration,
+) {
     let has_data = !body.is_end_stream();
     let sending = async {
         if has_data {
@@ -198,7 +204,7 @@ async fn send_body(access: &mut RequestAuthorization, mut outgoing: Outgoing, mu
             sent.await?;
         }
         body.finish();
-        poll_fn(|cx| body.poll_upload(cx)).await;
+        poll_fn(|cx| body.poll_upload(cx, body_timeout)).await;
         Ok(())
     };
     let sent = access.guard(pin!(sending)).await;

@@ -3,6 +3,7 @@
 use std::{
     pin::Pin,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -23,6 +24,8 @@ pub(crate) struct ResponseBody {
     pooled: Option<PooledConnection>,
     upload: Option<Box<H2Upload>>,
     deadline: Option<Pin<Box<Sleep>>>,
+    /// Runs while the request continues after its response.
+    upload_timer: Option<Pin<Box<Sleep>>>,
     report: Option<Report>,
     /// Only for a client of gRPC-Web.
     encoder: Option<Box<ResponseEncoder>>,
@@ -42,7 +45,7 @@ impl ResponseBody {
     /// A body from the proxy itself.
     pub(crate) fn full(bytes: Bytes) -> Self {
         let inner = if bytes.is_empty() { Inner::Empty } else { Inner::Full(bytes) };
-        Self { inner, pooled: None, upload: None, deadline: None, report: None, encoder: None }
+        Self { inner, pooled: None, upload: None, deadline: None, upload_timer: None, report: None, encoder: None }
     }
 
     /// An endpoint's body. After its end, the connection of `pooled` can serve other requests.
@@ -52,7 +55,15 @@ impl ResponseBody {
             UpstreamBody::H2(body, upload) => (Inner::H2(body), upload),
             UpstreamBody::Tunnel(endpoint) => (Inner::Tunnel(endpoint), None),
         };
-        let mut body = Self { inner, pooled: Some(pooled), upload, deadline: None, report: None, encoder: None };
+        let mut body = Self {
+            inner,
+            pooled: Some(pooled),
+            upload,
+            deadline: None,
+            upload_timer: None,
+            report: None,
+            encoder: None,
+        };
         body.release_at_end();
         body
     }
@@ -91,7 +102,7 @@ impl ResponseBody {
         match (&self.inner, &mut self.pooled) {
             (Inner::H1, Some(pooled)) => pooled.h1().map_or(Ok(()), |connection| connection.poll_progress(cx)),
             (Inner::Empty, Some(_)) => {
-                let _progress = self.poll_upload(cx);
+                let _progress = self.poll_rest(cx);
                 Ok(())
             }
             _ => H2Upload::progress(&mut self.upload, cx),
@@ -108,14 +119,27 @@ impl ResponseBody {
         self.pooled.as_mut().and_then(PooledConnection::h1).is_some_and(|connection| !connection.keeps_alive())
     }
 
-    /// Sends the rest of the request after the response has ended.
-    pub(super) fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    /// Sends the rest of the request after the response has ended, unless that stalls for `idle_timeout`.
+    pub(super) fn poll_upload(&mut self, cx: &mut Context<'_>, idle_timeout: Duration) -> Poll<()> {
+        if self.poll_rest(cx).is_ready() || self.upload_timer.as_ref().is_some_and(|timer| timer.is_elapsed()) {
+            return Poll::Ready(());
+        }
+        // Whatever else has woken the task counts as progress.
+        let deadline = Instant::now() + idle_timeout;
+        let timer = self.upload_timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+        timer.as_mut().reset(deadline);
+        timer.as_mut().poll(cx)
+    }
+
+    fn poll_rest(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if let Some(connection) = self.pooled.as_mut().and_then(PooledConnection::h1) {
             ready!(connection.poll_rest(cx));
-            self.release();
         }
-        let is_sending = H2Upload::progress(&mut self.upload, cx).is_ok() && self.upload.is_some();
-        if is_sending { Poll::Pending } else { Poll::Ready(()) }
+        if H2Upload::progress(&mut self.upload, cx).is_ok() && self.upload.is_some() {
+            return Poll::Pending;
+        }
+        self.release();
+        Poll::Ready(())
     }
 
     /// Ends a response that a new policy denies.
@@ -159,7 +183,8 @@ impl ResponseBody {
     fn end(&mut self) {
         self.inner = Inner::Empty;
         self.deadline = None;
-        if !self.pooled.as_mut().and_then(PooledConnection::h1).is_some_and(|connection| connection.is_uploading()) {
+        let h1 = self.pooled.as_mut().and_then(PooledConnection::h1);
+        if self.upload.is_none() && !h1.is_some_and(|connection| connection.is_uploading()) {
             self.release();
         }
     }

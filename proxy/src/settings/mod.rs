@@ -385,7 +385,7 @@ types::limits! {
         pub h2_control_frames_max: u32 = 2_000,
         /// Timeout for receiving a request's headers.
         pub head_timeout: Duration = Duration::from_secs(10),
-        /// Idle timeout of a request body, until the response begins. It does not apply to gRPC.
+        /// Idle timeout of a request body, before the response begins (not for gRPC) and after it has ended.
         pub body_timeout: Duration = Duration::from_mins(1),
         /// After a response to a request that was not read completely, the rest is discarded for this time before the
         /// connection closes.

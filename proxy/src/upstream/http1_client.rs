@@ -2,7 +2,7 @@
 //!
 //! - The request's body is sent while the response is awaited and read, by the task that polls the response.
 //! - An endpoint may respond and close before it has read the request. Its response is still read. If it does not close, it gets
-//!   the rest of the request.
+//!   the rest of a client's request.
 //! - An endpoint may close an idle connection just when a request is sent. The request is returned if nothing of it was
 //!   written, or if its method is idempotent. If the endpoint advertises a keep-alive timeout, the connection is retired before.
 
@@ -36,6 +36,8 @@ pub(crate) struct Client {
     outgoing: Outgoing,
     /// The request's body, until it is fully sent.
     upload: Option<RequestBody>,
+    /// Whether the last write or flush has not finished. TLS may hold bytes that `outgoing` no longer has.
+    is_writing: bool,
     /// The last part of the request's body that was sent, until the response begins. Most bodies have only one.
     last_part: Bytes,
     decoder: Decoder,
@@ -65,6 +67,7 @@ impl Client {
             limits,
             outgoing: Outgoing::default(),
             upload: None,
+            is_writing: false,
             decoder: Decoder::Exact(0),
             last_part: Bytes::new(),
             keep_alive: true,
@@ -169,7 +172,7 @@ impl Client {
     fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
         loop {
             let Some(body) = &mut self.upload else {
-                return self.outgoing.poll_write(&mut self.socket.io, cx).map(|written| {
+                return self.poll_write(cx).map(|written| {
                     self.keep_alive &= written.is_ok();
                     Ok(())
                 });
@@ -182,12 +185,18 @@ impl Client {
                     Poll::Ready(frame) => self.add(frame.transpose()?)?,
                 }
             }
-            if ready!(self.outgoing.poll_write(&mut self.socket.io, cx)).is_err() {
+            if ready!(self.poll_write(cx)).is_err() {
                 // The endpoint has stopped reading. The response has the reason, if there is one.
                 (self.upload, self.keep_alive) = (None, false);
                 return Poll::Ready(Ok(()));
             }
         }
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let written = self.outgoing.poll_write(&mut self.socket.io, cx);
+        self.is_writing = written.is_pending();
+        written
     }
 
     fn add(&mut self, frame: Option<Frame<Bytes>>) -> Result<(), BodyError> {
@@ -243,7 +252,7 @@ impl Client {
 
     /// Whether a part of the request is not sent yet.
     pub(crate) fn is_uploading(&self) -> bool {
-        self.upload.is_some() || !self.outgoing.is_empty()
+        self.upload.is_some() || !self.outgoing.is_empty() || self.is_writing
     }
 
     /// Whether the endpoint keeps the connection after this exchange.
@@ -253,6 +262,8 @@ impl Client {
 
     /// Sends the rest of the request after the response has ended, until either side gives up.
     pub(crate) fn poll_rest(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        // The endpoint might take the rest for a request of its own, which the next client's would complete.
+        self.keep_alive = false;
         if self.poll_upload(cx).is_ready() { Poll::Ready(()) } else { self.socket.poll_fill(cx).map(drop) }
     }
 

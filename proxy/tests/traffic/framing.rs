@@ -19,7 +19,7 @@ use tokio::{
 use crate::{
     app::{App, free_port, full, local},
     mesh::{Mesh, Proxy, eventually},
-    protected::{read_until_closed, receive},
+    protected::{H2Client, read_until_closed, receive},
     resources::{assignment, cluster, forward, http_listener, manager, on_prefix, route_to, table},
     routing::Fixture,
 };
@@ -314,6 +314,46 @@ async fn a_body_that_does_not_wait_for_100_continue_arrives_whole() {
     assert_eq!(body.split(|byte| *byte == b'#').count() - 1, sent + 256);
     drop((client, endpoint));
     fixture.proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upload_that_stalls_after_its_response_times_out() {
+    let mesh = Mesh::start();
+    let dir = tempfile::tempdir().unwrap();
+    let port = free_port();
+    let listener = TcpListener::bind(local(0)).await.unwrap();
+    mesh.state.put("a", &cluster("a"));
+    mesh.state.put("a", &assignment("a", &[listener.local_addr().unwrap()]));
+    mesh.state.put("http", &http_listener("http", port, &manager("routes")));
+    mesh.state.put("routes", &table("routes", vec![route_to("a")]));
+    let mut config = mesh.config("client", &dir);
+    config.limits.body_timeout = Duration::from_secs(3);
+    let proxy = Proxy::ready(config).await;
+    let respond = async || {
+        let (mut endpoint, _) = listener.accept().await.unwrap();
+        receive(&mut endpoint, "\r\n\r\n").await.unwrap();
+        endpoint.write_all(b"HTTP/1.1 202 Accepted\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+        endpoint
+    };
+
+    let mut client = TcpStream::connect(local(port)).await.unwrap();
+    client.write_all(b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\n").await.unwrap();
+    let mut endpoint = respond().await;
+    receive(&mut client, "\r\n\r\n").await.unwrap();
+    client.write_all(b"!").await.unwrap();
+    assert_eq!(read_until_closed(&mut endpoint).await, "!");
+    // The rest is discarded, and the client keeps its connection.
+    client.write_all(b"?GET / HTTP/1.1\r\n\r\n").await.unwrap();
+    assert!(receive(&mut client, "it names no host").await.is_some());
+
+    let client = H2Client::new(Box::new(TcpStream::connect(local(port)).await.unwrap())).await;
+    let (response, mut body) = client.begin("POST", "/");
+    let mut endpoint = respond().await;
+    assert_eq!(response.await.unwrap().status(), 202);
+    body.send_data("!".into(), false).unwrap();
+    assert!(read_until_closed(&mut endpoint).await.contains('!'));
+    drop((client, body));
+    proxy.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

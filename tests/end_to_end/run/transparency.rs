@@ -276,6 +276,8 @@ async fn the_client_ca_of_an_envoy_gateway_asserts_no_identity_of_the_mesh() {
         );
         host.run(&format!("{issue} -subj /CN={name} {leaf} -keyout {name}.key -out {name}.crt")).await.unwrap();
     }
+    let names = host.run("openssl x509 -in mallory.crt -noout -ext subjectAltName").await.unwrap();
+    assert!(names.contains("URI:spiffe://"), "{names}");
     host.apply(&INGRESS.replace("DIR", host.run("pwd").await.unwrap().trim())).await;
     host.apply(
         "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: edge}, spec: {selector: {matchLabels: {istio: edge}},

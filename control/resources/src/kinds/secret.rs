@@ -76,6 +76,11 @@ const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
 /// What the mesh API shows instead of a confidential value. It is not valid base64.
 const REDACTED: &str = "(not shown)";
 
+/// Some tools keep a certificate and its key in one file.
+fn has_key(pem: &[u8]) -> bool {
+    String::from_utf8_lossy(pem).contains("PRIVATE KEY")
+}
+
 impl ConfigKind for Secret {
     const NAMES: Names = Names::core("Secret", "secrets", &[]);
 
@@ -89,8 +94,6 @@ impl ConfigKind for Secret {
     fn redact_secrets(&mut self) {
         let is_public =
             |name: &str| CA_CERTIFICATES.contains(&name) || CERTIFICATES.iter().any(|(cert, _)| *cert == name);
-        // Some tools keep a certificate and its key in one file.
-        let has_key = |pem: &[u8]| String::from_utf8_lossy(pem).contains("PRIVATE KEY");
         for (name, value) in self.data.iter_mut().chain(&mut self.string_data) {
             if !is_public(name)
                 || has_key(value.0.as_bytes())
@@ -108,6 +111,9 @@ impl ConfigKind for Secret {
         }
         for (name, _) in self.data.iter().filter(|(_, Confidential(value))| STANDARD.decode(value).is_err()) {
             check.issue(format_args!("data.{name}"), "the value is not base64", "write plaintext into stringData");
+        }
+        for name in CA_CERTIFICATES.iter().filter(|name| self.get(name).is_some_and(|pem| has_key(&pem))) {
+            check.issue(self.field(name), "this contains a private key, and proxies would get it", "remove the key");
         }
         for name in STAPLES.iter().filter(|name| self.get(name).is_some()) {
             let message = "gateways do not staple OCSP responses, since nothing here renews them before they expire";
@@ -214,6 +220,7 @@ mod tests {
         use super::{Confidential, ConfigKind, Engine, STANDARD, Secret};
         let (chain, key) = certificate("shop.example");
         let combined = format!("{chain}{key}");
+        assert_eq!(invalid_fields(&json!({ "ca.crt": combined })), ["stringData.ca.crt"]);
         let mut secret = Secret::default();
         secret.data.insert("tls.crt".to_owned(), Confidential(STANDARD.encode(&combined)));
         secret

@@ -17,7 +17,7 @@ use crate::{
         Id, Issue, Kind, Resource, Spec, Stored,
         check::Check,
         destination_rule::{ClientTls, ClientTlsMode, DestinationRule},
-        gateway_api::{AttachmentPoint, Backend, Route},
+        gateway_api::{AttachmentPoint, Backend, BackendValidation, Route},
         objective::Objective,
         peer_authentication::MutualTlsMode,
         service_entry::ServiceEntry,
@@ -109,6 +109,7 @@ impl EditorScope {
                 let message = "an editor cannot make the callers of other namespaces send plaintext";
                 check.issue("spec", message, "use PERMISSIVE, or ask an administrator");
             }
+            Spec::BackendTlsPolicy(policy) => self.backend_names(&policy.validation, &mut check),
             Spec::ListenerSet(set) if !self.has_namespace(set.parent_ref.target(&resource.id.namespace).namespace) => {
                 check.issue(
                     "spec.parentRef",
@@ -224,6 +225,17 @@ impl EditorScope {
         }
     }
 
+    /// With the name and the CA of another server, callers would accept that server at a workload's address.
+    fn backend_names(&self, validation: &BackendValidation, check: &mut Check) {
+        let alternatives = &validation.subject_alt_names;
+        for host in alternatives.iter().flat_map(|name| &name.hostname).chain([&validation.hostname]) {
+            self.host("spec.validation", &fully_qualified(host), ASK_ADMINISTRATOR, check);
+        }
+        if alternatives.iter().any(|name| name.uri.is_some()) {
+            check.issue("spec.validation.subjectAltNames", "an editor cannot name a URI", ASK_ADMINISTRATOR);
+        }
+    }
+
     fn objective(&self, objective: &Objective, check: &mut Check) {
         self.host("spec.service", &objective.service, ASK_ADMINISTRATOR, check);
         if objective.rollback_id(check.id()).is_some_and(|route| !self.has_namespace(&route.namespace)) {
@@ -252,13 +264,7 @@ impl EditorScope {
                 check.issue("spec.hostnames", message, "name hostnames of the EditorGrant");
             }
             for (index, host) in route.hostnames.iter().enumerate().filter(|_| !is_own) {
-                // Unlike in Istio's kinds, a name without a dot is no Service.
-                self.host(
-                    &format!("spec.hostnames[{index}]"),
-                    &if host.contains('.') { host.clone() } else { format!("{host}.") },
-                    ASK_ADMINISTRATOR,
-                    check,
-                );
+                self.host(&format!("spec.hostnames[{index}]"), &fully_qualified(host), ASK_ADMINISTRATOR, check);
             }
         }
         for (index, rule) in route.rules().iter().enumerate().filter(|_| !is_private) {
@@ -273,6 +279,11 @@ impl EditorScope {
             }
         }
     }
+}
+
+/// In the Gateway API, unlike in Istio's kinds, a name without a dot is no Service.
+fn fully_qualified(host: &str) -> String {
+    if host.contains('.') { host.to_owned() } else { format!("{host}.") }
 }
 
 /// Whether the rule names a key, certificate or CRL by its path. A proxy may be able to read the keys of its host and of an administrator.

@@ -8,8 +8,8 @@ fn rejected_fields(kind: &str, spec: &str) -> Vec<String> {
     let (namespace, kind) = kind.split_once('/').unwrap_or(("shop", kind));
     let group = match kind {
         "Service" => "v1",
-        "HTTPRoute" | "TCPRoute" | "ListenerSet" => "gateway.networking.k8s.io/v1",
-        "AuthorizationPolicy" => "security.istio.io/v1",
+        "BackendTLSPolicy" | "HTTPRoute" | "TCPRoute" | "ListenerSet" => "gateway.networking.k8s.io/v1",
+        "AuthorizationPolicy" | "PeerAuthentication" => "security.istio.io/v1",
         "Telemetry" => "telemetry.istio.io/v1",
         "Objective" | "EditorGrant" | "HealthCheck" | "TelemetryBackend" => "meshstore.io/v1",
         _ => "networking.istio.io/v1",
@@ -27,6 +27,7 @@ fn an_editor_manages_its_own_services() {
     for (kind, spec) in [
         ("Service", "{selector: {app: web}, ports: [{port: 80}]}"),
         ("AuthorizationPolicy", "{}"),
+        ("BackendTLSPolicy", "{validation: {hostname: web.shop.svc.cluster.local}}"),
         ("VirtualService", "{hosts: [web], http: [{route: [{destination: {host: web, subset: v2}}]}]}"),
         (
             "VirtualService",
@@ -57,6 +58,7 @@ fn an_editor_hijacks_nothing_of_another_namespace() {
         ("bank/AuthorizationPolicy", "{}", "metadata.namespace"),
         ("istio-system/AuthorizationPolicy", "{}", "metadata.namespace"),
         ("EditorGrant", "{}", "kind"),
+        ("BackendTLSPolicy", "{validation: {hostname: vault.corp}}", "spec.validation"),
         ("PeerAuthentication", "{mtls: {mode: DISABLE}}", "spec"),
         ("DestinationRule", "{host: web, trafficPolicy: {tls: {mode: DISABLE}}}", "spec.trafficPolicy"),
         ("TelemetryBackend", "{}", "kind"),
