@@ -1,4 +1,6 @@
-//! gRPC's length-prefixed message framing.
+//! gRPC's length-prefixed message framing, and its deadlines.
+
+pub mod timeout;
 
 use bytes::Bytes;
 use prost::Message;

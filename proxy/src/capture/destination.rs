@@ -71,6 +71,7 @@ impl CapturedRoutes<'_> {
         destination.address.is_none()
             && !self.is_known(&destination.authority).await
             && self.is_service(destination.host())
+            && self.shared.snapshot.load().directory().port(destination.host(), destination.port).is_none()
     }
 
     /// Whether the mesh has routes of its own for requests or connections to this host and port.

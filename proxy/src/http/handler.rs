@@ -16,7 +16,7 @@ use super::{
     access::{AuthorizedRequest, RequestAuthorization},
     connection::HttpConnection,
     exchange::{AttemptStats, Exchange, Outcome},
-    filters, grpc_timeout, grpc_web,
+    filters, grpc_web,
     headers::{
         HOPS, HOPS_MAX, client_at_edge, client_behind_proxies, join_cookies, set_forwarded, strip_hop_by_hop,
         strip_internal, take_hops, upgrade,
@@ -71,7 +71,7 @@ pub(super) async fn handle(
     let active = connection.activity.begin();
     let mut report = Report::begin(&connection, &request, active);
     let grpc = is_grpc(request.headers());
-    let allowed = grpc.then(|| grpc_timeout::parse(request.headers())).flatten();
+    let allowed = grpc.then(|| xds::grpc::timeout::parse(request.headers())).flatten();
     let outcome = match receive(&connection, request, interim, &mut report) {
         // The deadline is the client's choice, so outlier detection does not learn of it.
         Ok(received) => tokio::select! {
@@ -310,7 +310,7 @@ async fn forward(
         // After the route's changes, which must not reset it.
         request.headers_mut().insert(&HOPS, u16::from(hops).into());
     }
-    grpc_timeout::subtract(request.headers_mut(), report.started().elapsed());
+    xds::grpc::timeout::subtract(request.headers_mut(), report.started().elapsed());
     let cluster = match cluster {
         Ok(cluster) => Ok(requested_host(connection, cluster, &request).await?),
         missing => missing,

@@ -62,6 +62,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
         searched: 0,
         outgoing: Outgoing::default(),
         ended: false,
+        is_writing: false,
         fin: ClientFin::Cancels,
         interim: Arc::default(),
         timer: DeadlineTimer::after(connection.idle_timeout()),
@@ -132,6 +133,8 @@ struct Server {
     outgoing: Outgoing,
     /// Whether the whole response was added to `outgoing`.
     ended: bool,
+    /// Whether the last write or flush has not finished. TLS may hold bytes that `outgoing` no longer has.
+    is_writing: bool,
     fin: ClientFin,
     interim: Arc<InterimResponses>,
     timer: DeadlineTimer,
@@ -350,7 +353,7 @@ impl Server {
                             body.finish();
                         }
                     }
-                    Poll::Pending if self.outgoing.is_empty() => {
+                    Poll::Pending if self.outgoing.is_empty() && !self.is_writing => {
                         return self.poll_gone(cx).map(|()| Err(io::ErrorKind::ConnectionAborted.into()));
                     }
                     Poll::Pending => {}
@@ -360,7 +363,8 @@ impl Server {
                 let mut state = self.shared.0.lock();
                 self.outgoing.poll_write(&mut state.socket()?.io, cx)?
             };
-            if written.is_pending() {
+            self.is_writing = written.is_pending();
+            if self.is_writing {
                 body.poll_progress(cx).map_err(io::Error::other)?;
                 return self.timer.poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()));
             }

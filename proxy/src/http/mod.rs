@@ -14,7 +14,6 @@ mod connection;
 mod exchange;
 mod ext_authz;
 mod filters;
-mod grpc_timeout;
 mod grpc_web;
 mod handler;
 mod headers;

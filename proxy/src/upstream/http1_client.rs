@@ -38,6 +38,7 @@ pub(crate) struct Client {
     upload: Option<RequestBody>,
     /// Whether the last write or flush has not finished. TLS may hold bytes that `outgoing` no longer has.
     is_writing: bool,
+    has_responded_early: bool,
     /// The last part of the request's body that was sent, until the response begins. Most bodies have only one.
     last_part: Bytes,
     decoder: Decoder,
@@ -68,6 +69,7 @@ impl Client {
             outgoing: Outgoing::default(),
             upload: None,
             is_writing: false,
+            has_responded_early: false,
             decoder: Decoder::Exact(0),
             last_part: Bytes::new(),
             keep_alive: true,
@@ -180,7 +182,7 @@ impl Client {
             if self.outgoing.takes_body() {
                 let frame = if body.is_end_stream() { Poll::Ready(None) } else { Pin::new(&mut *body).poll_frame(cx) };
                 match frame {
-                    Poll::Pending if self.outgoing.is_empty() => return Poll::Pending,
+                    Poll::Pending if self.outgoing.is_empty() && !self.is_writing => return Poll::Pending,
                     Poll::Pending => {}
                     Poll::Ready(frame) => self.add(frame.transpose()?)?,
                 }
@@ -262,9 +264,17 @@ impl Client {
 
     /// Sends the rest of the request after the response has ended, until either side gives up.
     pub(crate) fn poll_rest(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        // The endpoint might take the rest for a request of its own, which the next client's would complete.
-        self.keep_alive = false;
-        if self.poll_upload(cx).is_ready() { Poll::Ready(()) } else { self.socket.poll_fill(cx).map(drop) }
+        self.has_responded_early = true;
+        if self.poll_upload(cx).is_ready() {
+            return Poll::Ready(());
+        }
+        self.socket.poll_fill(cx).map(drop)
+    }
+
+    /// Whether it may carry the requests of other clients. An endpoint that has responded early might take the rest of the body for the
+    /// start of a request, which another client's would complete.
+    pub(crate) fn is_shareable(&self) -> bool {
+        !self.has_responded_early
     }
 
     /// Whether the response's body was read completely.

@@ -444,7 +444,7 @@ impl PooledConnection {
                 Some(None) => {}
                 None => {
                     let mut state = pool.state.lock();
-                    if state.idle.len() < connector.settings.idle_max {
+                    if state.idle.len() < connector.settings.idle_max && connection.client.is_shareable() {
                         state.idle.push(connection);
                     }
                 }

@@ -117,7 +117,8 @@ async fn clients_cannot_use_the_headers_of_proxies() {
             .await;
     }
     for (at, position) in ["gateway", "inbound", "outbound"].into_iter().enumerate() {
-        let [ours, envoy] = [received(ours.2[at]).await, received(envoy.2[at]).await];
+        let [mut ours, envoy] = [received(ours.2[at]).await, received(envoy.2[at]).await];
+        assert_eq!(ours.remove("x-meshstore-hops").is_some(), position == "gateway");
         assert_eq!(ours, envoy, "{position}: ours, then Envoy's");
         let kept: Vec<_> = ours.iter().filter(|(_, value)| *value == "client").map(|(name, _)| &**name).collect();
         assert!(kept.contains(&"traceparent") && !kept.contains(&"x-envoy-retry-on"), "{position}: {kept:?}");

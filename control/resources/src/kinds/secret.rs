@@ -77,7 +77,7 @@ const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
 const REDACTED: &str = "(not shown)";
 
 /// Some tools keep a certificate and its key in one file.
-fn has_key(pem: &[u8]) -> bool {
+pub(super) fn has_key(pem: &[u8]) -> bool {
     String::from_utf8_lossy(pem).contains("PRIVATE KEY")
 }
 
@@ -112,7 +112,9 @@ impl ConfigKind for Secret {
         for (name, _) in self.data.iter().filter(|(_, Confidential(value))| STANDARD.decode(value).is_err()) {
             check.issue(format_args!("data.{name}"), "the value is not base64", "write plaintext into stringData");
         }
-        for name in CA_CERTIFICATES.iter().filter(|name| self.get(name).is_some_and(|pem| has_key(&pem))) {
+        for name in
+            CA_CERTIFICATES.iter().chain(&REVOCATIONS).filter(|name| self.get(name).is_some_and(|pem| has_key(&pem)))
+        {
             check.issue(self.field(name), "this contains a private key, and proxies would get it", "remove the key");
         }
         for name in STAPLES.iter().filter(|name| self.get(name).is_some()) {

@@ -61,7 +61,11 @@ impl ConfigKind for ConfigMap {
 
     fn validate(&self, check: &mut Check) {
         if !has_settings(check.id()) {
-            if self.ca_certificates().is_some() {
+            if let Some(pem) = self.ca_certificates() {
+                if super::secret::has_key(&pem) {
+                    let message = "this contains a private key, and proxies would get it";
+                    check.issue(format_args!("data.{CA_CERTIFICATES}"), message, "remove the key");
+                }
                 return;
             }
             let message = "the mesh does not use this ConfigMap";

@@ -229,7 +229,7 @@ impl EditorScope {
     fn backend_names(&self, validation: &BackendValidation, check: &mut Check) {
         let alternatives = &validation.subject_alt_names;
         for host in alternatives.iter().flat_map(|name| &name.hostname).chain([&validation.hostname]) {
-            self.host("spec.validation", &fully_qualified(host), ASK_ADMINISTRATOR, check);
+            self.host("spec.validation", &fully_qualified(host), "use a DestinationRule with exportTo: [\".\"]", check);
         }
         if alternatives.iter().any(|name| name.uri.is_some()) {
             check.issue("spec.validation.subjectAltNames", "an editor cannot name a URI", ASK_ADMINISTRATOR);

@@ -10,7 +10,7 @@ const DIGITS_MAX: usize = 8;
 const DELAY_MIN: Duration = Duration::from_millis(10);
 
 /// The client's timeout. `None` without a valid header.
-pub(super) fn parse(headers: &HeaderMap) -> Option<Duration> {
+pub fn parse(headers: &HeaderMap) -> Option<Duration> {
     let (unit, digits) = headers.get(&GRPC_TIMEOUT)?.as_bytes().split_last()?;
     let number: u64 = str::from_utf8(digits).ok().filter(|_| digits.len() <= DIGITS_MAX)?.parse().ok()?;
     Some(match unit {
@@ -25,7 +25,7 @@ pub(super) fn parse(headers: &HeaderMap) -> Option<Duration> {
 }
 
 /// Subtracts the time that a call has spent in the proxy.
-pub(super) fn subtract(headers: &mut HeaderMap, spent: Duration) {
+pub fn subtract(headers: &mut HeaderMap, spent: Duration) {
     let Some(allowed) = (spent >= DELAY_MIN).then(|| parse(headers)).flatten() else { return };
     let left = format!("{}m", allowed.saturating_sub(spent).as_millis());
     // A deadline that is more than a day away stays.
