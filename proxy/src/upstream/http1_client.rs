@@ -30,6 +30,7 @@ const CLOSE_MARGIN: Duration = Duration::from_millis(500);
 static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
 /// A connection to an endpoint, which carries one request at a time.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Client {
     socket: BufferedSocket,
     limits: HeadLimits,
