@@ -131,6 +131,7 @@ impl Client {
         let last_part = std::mem::take(&mut self.last_part);
         match read {
             Ok(response) => {
+                self.has_responded_early |= self.is_uploading();
                 (self.decoder, self.keep_alive) = (response.length.into(), response.keep_alive);
                 self.closes_at = keep_alive_timeout(&response.parts.headers)
                     .map(|idle| Instant::now() + idle.saturating_sub(CLOSE_MARGIN));
@@ -265,7 +266,6 @@ impl Client {
 
     /// Sends the rest of the request after the response has ended, until either side gives up.
     pub(crate) fn poll_rest(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.has_responded_early = true;
         if self.poll_upload(cx).is_ready() {
             return Poll::Ready(());
         }

@@ -60,12 +60,12 @@ impl ConfigKind for ConfigMap {
     const FIELDS_AT_TOP: bool = true;
 
     fn validate(&self, check: &mut Check) {
+        if self.ca_certificates().is_some_and(|pem| super::secret::has_key(&pem)) {
+            let message = "this contains a private key, and proxies would get it";
+            check.issue(format_args!("data.{CA_CERTIFICATES}"), message, "remove the key");
+        }
         if !has_settings(check.id()) {
-            if let Some(pem) = self.ca_certificates() {
-                if super::secret::has_key(&pem) {
-                    let message = "this contains a private key, and proxies would get it";
-                    check.issue(format_args!("data.{CA_CERTIFICATES}"), message, "remove the key");
-                }
+            if self.ca_certificates().is_some() {
                 return;
             }
             let message = "the mesh does not use this ConfigMap";
