@@ -25,7 +25,7 @@ use server::{Member, workload_ca_keys};
 use tls::CaCertHash;
 use types::{Namespace, ServiceAccount, TrustDomain};
 
-/// Lifetime of the join tokens and invitations: enough to copy them to other machines.
+/// Lifetime of the join tokens: enough to copy them to other machines.
 const TOKEN_TTL: Duration = Duration::from_hours(24);
 
 /// Maximum number of keys under `/mesh/` that an error names.
@@ -53,8 +53,8 @@ pub(crate) struct Settings {
     pub(crate) credentials_dir: PathBuf,
     /// Service accounts that get join tokens, and how many.
     pub(crate) join: Vec<(Namespace, ServiceAccount, usize)>,
-    /// Names of the members to invite.
-    pub(crate) invite: Vec<String>,
+    /// Names of the members that get a join token.
+    pub(crate) new_members: Vec<String>,
 }
 
 /// What was created.
@@ -66,10 +66,10 @@ pub(crate) struct Bootstrapped {
     pub(crate) credentials: [PathBuf; 3],
     /// One file for each token.
     pub(crate) tokens: Vec<PathBuf>,
-    /// The hash of the issuing certificate, by which invited members check this one.
+    /// The hash of the issuing certificate, by which joining members check this one.
     pub(crate) ca_cert_hash: CaCertHash,
-    /// Names of invited members, and the secret with which each joins.
-    pub(crate) invitations: Vec<(String, JoinToken)>,
+    /// Names of new members, and the secret with which each joins.
+    pub(crate) member_tokens: Vec<(String, JoinToken)>,
 }
 
 /// Creates the CA and writes the credentials.
@@ -126,13 +126,13 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
     let credentials = write_admin(&issuer, &trust_domain, admin_ttl, settings).await?;
     let tokens = write_tokens(&issuer, settings).await?;
     let ca_init = member.ledger().ca_init()?.context("the CA was created above")?;
-    let mut invitations = Vec::new();
-    for name in &settings.invite {
-        let (token, _) = issuer.invite(name.clone(), false, Some(TOKEN_TTL)).await?;
-        invitations.push((name.clone(), token));
+    let mut member_tokens = Vec::new();
+    for name in &settings.new_members {
+        let (token, _) = issuer.create_member_token(name.clone(), false, Some(TOKEN_TTL)).await?;
+        member_tokens.push((name.clone(), token));
     }
     let ca_cert_hash = CaCertHash::of(&ca_init.issuing);
-    Ok(Bootstrapped { trust_domain, credentials, tokens, ca_cert_hash, invitations })
+    Ok(Bootstrapped { trust_domain, credentials, tokens, ca_cert_hash, member_tokens })
 }
 
 /// Says that `--mtls` was given where no mesh is created.

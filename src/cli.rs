@@ -2,7 +2,7 @@
 //!
 //! - `etcd/` has etcdctl's commands, which print by `output`. All others are meshstore's own, and print by `document`.
 //! - A command parses flags, calls crates and prints results. `server` wires its crates in `crate::member`, and `cluster
-//!   bootstrap` in `crate::bootstrap`. Commands also own their files: credentials, invitations and proofs.
+//!   bootstrap` in `crate::bootstrap`. Commands also own their files: credentials, join tokens and proofs.
 //! - Results go to standard output. Errors go to standard error, with a hint where one helps. Exit codes are etcdctl's.
 
 mod bool_flags;
@@ -71,7 +71,7 @@ enum Command {
     Run(Box<run::Args>),
     #[command(subcommand)]
     Host(host::Host),
-    /// Deprecated alias of 'host invite' and 'host join'
+    /// Deprecated alias of 'host add' and 'host join'
     #[command(flatten)]
     DeprecatedHost(host::DeprecatedHost),
     #[command(subcommand)]

@@ -12,7 +12,7 @@ use types::{SpiffeId, TrustDomain};
 use x509_parser::{certificate::TbsCertificate, prelude::FromDer};
 
 use crate::{
-    Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateToken, DeleteToken, EntryNumber, Invite,
+    Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateToken, DeleteToken, EntryNumber, CreateMemberToken,
     Issue, Labels, Ledger, LedgerCommand, LedgerResponse, LedgerView, Profile, PublishCa, RevocationTarget, Revoke,
     RotationStep, Time, TokenId, csr, der,
 };
@@ -69,7 +69,7 @@ pub fn ledger(bytes: &[u8]) {
     assert_eq!(batched.rows(), unbatched.rows());
     assert_eq!(batched.view.tree_head().expect("memory"), unbatched.view.tree_head().expect("memory"));
     batched.view.list_issued(&crate::IssuedQuery::newest(100)).expect("the ledger decodes its own rows");
-    batched.view.pending_invitations().expect("the ledger decodes its own rows");
+    batched.view.pending_member_tokens().expect("the ledger decodes its own rows");
 }
 
 /// The commands, each with whether it belongs to the batch of the one before it.
@@ -102,7 +102,7 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<Led
         3 => {
             let token_hash = hash(next());
             let name = "m".repeat(usize::from(next()));
-            LedgerCommand::Invite(Invite { time, token_hash, name, learner: next() % 2 == 1, expires: expires(next()) })
+            LedgerCommand::CreateMemberToken(CreateMemberToken { time, token_hash, name, learner: next() % 2 == 1, expires: expires(next()) })
         }
         4 => {
             let token_hash = hash(next());

@@ -10,7 +10,7 @@
 
 mod admin;
 mod credential;
-mod invite;
+mod member_tokens;
 mod ledger_clock;
 mod proving;
 mod rates;

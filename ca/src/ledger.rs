@@ -1,4 +1,4 @@
-//! The ledger: join tokens, invitations and issued certificates, as a state machine on the replicated log.
+//! The ledger: join tokens, member tokens and issued certificates, as a state machine on the replicated log.
 //!
 //! Owns: these records, and the Merkle tree over all accepted entries. They are in an engine space of their own, so that
 //! they do not change the store's revision.
@@ -14,7 +14,7 @@
 
 mod command;
 mod hashes;
-mod invitation;
+mod member_token;
 mod issuance;
 mod labels;
 mod lineage;
@@ -38,15 +38,15 @@ use engine::{Batch, Engine, EngineError, Space};
 use types::{SYSTEM_NAMESPACE, SpiffeId};
 
 pub(crate) use self::{
-    command::WITH_LABELS, invitation::NO_MEMBER, lineage::in_family_of, prune::RECORD_GRACE,
+    command::WITH_LABELS, member_token::NO_MEMBER, lineage::in_family_of, prune::RECORD_GRACE,
     revocation::RevokedCertificate,
 };
 pub use self::{
     command::{
-        Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateToken, DeleteToken, Invite, Issue,
+        Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateToken, DeleteToken, CreateMemberToken, Issue,
         Labels, LedgerCommand, Profile, PublishCa, RotationStep,
     },
-    invitation::Invitation,
+    member_token::MemberToken,
     lineage::{Delegator, Lineage},
     listing::{Issued, IssuedPage, IssuedQuery},
     merkle::TreeHead,
@@ -83,7 +83,7 @@ pub enum LedgerResponse {
     Recorded(EntryNumber),
     /// The certificate is recorded in this entry and can be signed. A repeated request gets the entry of the first.
     Issued(EntryNumber),
-    /// The invitation's bearer is admitted as this member. A repeated request gets the same response.
+    /// The member token's bearer is admitted as this member. A repeated request gets the same response.
     Admitted(u64),
     /// The command has revoked this many valid certificates and unused join tokens.
     Revoked {
@@ -157,7 +157,7 @@ impl Ledger {
             LedgerCommand::CreateToken(token) => self.check_token(token).map(Accepted::Record),
             LedgerCommand::DeleteToken(deletion) => self.check_deletion(deletion).map(Accepted::Record),
             LedgerCommand::Issue(issue) => self.check_issue(issue),
-            LedgerCommand::Invite(invite) => self.check_invite(invite).map(Accepted::Record),
+            LedgerCommand::CreateMemberToken(create) => self.check_create_member_token(create).map(Accepted::Record),
             LedgerCommand::Admit(admit) => self.check_admit(admit),
             LedgerCommand::PublishCa(new) => self.check_publication(new).map(Accepted::Record),
             LedgerCommand::AdvanceRotation(step) => self.check_step(step).map(Accepted::Record),
@@ -263,7 +263,7 @@ impl Ledger {
                 entry.array(&tbs_hash);
                 response = LedgerResponse::Issued(entry_number);
             }
-            LedgerCommand::Invite(invite) => self.put_invitation(batch, invite),
+            LedgerCommand::CreateMemberToken(create) => self.put_member_token(batch, create),
             LedgerCommand::Admit(admit) => response = self.put_admission(batch, &admit)?,
             LedgerCommand::PublishCa(new) => self.publish_ca(batch, position, new)?,
             LedgerCommand::AdvanceRotation(step) => self.advance_rotation(batch, time, &step)?,

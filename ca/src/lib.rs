@@ -46,7 +46,7 @@ pub use issuer::{
 };
 pub use ledger::{
     Admit, AdvanceRotation, AttestedWorkload, CaInit, CaPhase, Caller, ClaimApp, CreateToken, DecodeError, Delegator,
-    DeleteToken, EntryNumber, Invitation, Invite, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels, Ledger,
+    DeleteToken, EntryNumber, MemberToken, CreateMemberToken, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels, Ledger,
     LedgerCommand, LedgerError, LedgerResponse, LedgerView, Lineage, OpenSecrets, Outcome, Profile, PublishCa,
     Rejection, Revocation, RevocationTarget, Revoke, RotationStep, TokenId, TreeHead, TrustedCa, UnusedToken,
 };

@@ -14,15 +14,15 @@ use crate::{
 };
 
 impl Client {
-    /// Invites another cluster. Returns the secret token for [`Client::federation_join`].
+    /// Generates a peering token for another cluster's [`Client::federation_join`].
     ///
     /// # Errors
     /// [`ClientError::Rejected`] for an invalid name or address.
-    pub async fn federation_invite(&self, request: InviteRequest) -> Result<String, ClientError> {
+    pub async fn generate_peering_token(&self, request: InviteRequest) -> Result<String, ClientError> {
         Ok(rpc!(self, Retry::IfUnsent, FederationClient::invite(request))?.token)
     }
 
-    /// Lets this cluster use the invitation of another.
+    /// Lets this cluster use the peering token of another.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if the other cluster cannot be reached, or either side rejects the other.

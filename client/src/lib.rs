@@ -34,7 +34,7 @@ mod error;
 pub mod federation;
 pub mod hosts;
 pub mod identity;
-pub mod invitation;
+pub mod membership;
 mod kv;
 mod leader;
 mod lease;

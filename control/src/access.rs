@@ -13,7 +13,7 @@ use crate::peer::{self, require_user};
 /// The callers of a method. Administrators may call every method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Callers {
-    /// Also without a certificate. The request carries a join token or an invitation, which the service checks.
+    /// Also without a certificate. The request carries a join token or a peering token, which the service checks.
     Unauthenticated,
     Workloads,
     WorkloadsAndHosts,

@@ -119,10 +119,10 @@ impl Claim<'_> {
                 labels_flag(wanted)
             );
         };
-        // An invitation replaces the grant.
+        // `host add` replaces the grant.
         let all = grant.labels.clone().into_iter().chain(wanted.clone()).collect();
         format!(
-            "run 'meshstore host invite {host} --namespace {namespace} --service-accounts \"{}\"{}'; the host need not join again",
+            "run 'meshstore host add {host} --namespace {namespace} --service-accounts \"{}\"{}'; the host need not join again",
             grant.service_accounts.join(","),
             labels_flag(&all)
         )

@@ -349,7 +349,7 @@ impl Member {
         &self.core.supervisor
     }
 
-    /// The service by which new members join, for the mesh port. An administrator creates invitations; a new member
+    /// The service by which new members join, for the mesh port. An administrator creates member tokens; a new member
     /// uses one.
     pub fn membership(&self, issuer: Arc<Issuer>) -> MembershipServer<impl Membership> {
         MembershipServer::new(JoinService::new(Arc::clone(&self.core), issuer))
@@ -360,15 +360,15 @@ impl Member {
         self.ledger.clone()
     }
 
-    /// Revokes all unused join tokens and all invitations. For a member that continues without the latest writes, among
+    /// Revokes all unused join tokens and all member tokens. For a member that continues without the latest writes, among
     /// which may be their last use.
     pub(crate) async fn revoke_secrets(&self) -> Result<ca::OpenSecrets, ServerError> {
         let revoked = ca_log::revoke_secrets(&self.core, &self.ledger).await?;
         if !revoked.is_empty() {
             warn!(
                 tokens = revoked.tokens.values().sum::<usize>(),
-                invitations = revoked.invitations.join(", "),
-                "revoked all unused join tokens and invitations, since they may have been used already: make others with \
+                member_tokens = revoked.member_tokens.join(", "),
+                "revoked all unused join tokens and member tokens, since they may have been used already: make others with \
                  'meshstore cluster token create' and 'meshstore cluster add'"
             );
         }

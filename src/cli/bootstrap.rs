@@ -17,7 +17,7 @@ use types::{Namespace, ServiceAccount, TrustDomain};
 #[command(
     after_help = "Examples: a cluster of one, and three tokens for the account orders; the first of three members
   meshstore cluster bootstrap --data-dir default.meshstore --credentials-dir credentials --join-token default/orders=3
-  meshstore cluster bootstrap --name a --initial-advertise-peer-urls https://10.0.0.1:2380 --invite b --invite c"
+  meshstore cluster bootstrap --name a --initial-advertise-peer-urls https://10.0.0.1:2380 --member-token b --member-token c"
 )]
 pub(crate) struct Args {
     /// Name of the mesh's trust domain, the first part of every identity [default: mesh- and 12 random digits]
@@ -32,10 +32,10 @@ pub(crate) struct Args {
     /// Make COUNT join tokens for a service account, by default 1; may be repeated
     #[arg(long = "join-token", value_name = "NAMESPACE/SERVICE_ACCOUNT[=COUNT]", value_parser = join)]
     join: Vec<(Namespace, ServiceAccount, usize)>,
-    /// Invite a member of this name, for a day; may be repeated [default: member-2, if the peer URL is https]
-    #[arg(long, value_name = "NAME", value_parser = super::cluster::member_name)]
-    invite: Vec<String>,
-    /// Address of this member's mesh port, for invited members [default: the host of the peer URL, port 15012]
+    /// Make a join token for a member of this name, valid for a day; may be repeated [default: member-2, if the peer URL is https]
+    #[arg(long = "member-token", alias = "invite", value_name = "NAME", value_parser = super::cluster::member_name)]
+    new_members: Vec<String>,
+    /// Address of this member's mesh port, for new members [default: the host of the peer URL, port 15012]
     #[arg(long, value_name = "HOST:PORT")]
     join_endpoint: Option<String>,
     #[command(flatten)]
@@ -62,7 +62,7 @@ impl Args {
         for path in done.credentials.iter().chain(&done.tokens) {
             writeln!(stdout, "{}", path.display())?;
         }
-        if done.invitations.is_empty() {
+        if done.member_tokens.is_empty() {
             return Ok(());
         }
         let endpoint = endpoint.or_else(|| mesh_endpoint(&settings.member)).unwrap_or_default();
@@ -70,9 +70,9 @@ impl Args {
         writeln!(
             io::stderr(),
             "\nStart this member so that others can reach it:\n  meshstore server --data-dir {data_dir} \
-             --listen-mesh-addr {endpoint} --initial-cluster-state existing\nThen run this on the next host (each invitation works once, within a day):"
+             --listen-mesh-addr {endpoint} --initial-cluster-state existing\nThen run this on the next host (each token works once, within a day):"
         )?;
-        for (name, token) in &done.invitations {
+        for (name, token) in &done.member_tokens {
             let ca_cert_hash = done.ca_cert_hash.to_string();
             let line =
                 cluster::JoinCommand { endpoint: &endpoint, name, token: token.reveal(), ca_cert_hash: &ca_cert_hash };
@@ -84,11 +84,11 @@ impl Args {
     fn resolve(self) -> Result<Settings, Failure> {
         self.member.check()?;
         let member = self.member.resolve();
-        let mut invite = self.invite;
+        let mut new_members = self.new_members;
         match mesh_endpoint(&member) {
-            Some(_) if invite.is_empty() => invite.push("member-2".to_owned()),
-            None if !invite.is_empty() => {
-                let failure = Failure::bad_args("invited members cannot reach this one: it has no https peer URL");
+            Some(_) if new_members.is_empty() => new_members.push("member-2".to_owned()),
+            None if !new_members.is_empty() => {
+                let failure = Failure::bad_args("new members cannot reach this one: it has no https peer URL");
                 return Err(failure.hint("give its address: --initial-advertise-peer-urls https://HOST:2380"));
             }
             _ => {}
@@ -99,7 +99,7 @@ impl Args {
             mtls: self.mtls,
             credentials_dir: self.credentials_dir,
             join: self.join,
-            invite,
+            new_members,
         })
     }
 }
@@ -135,16 +135,16 @@ mod tests {
     }
 
     #[test]
-    fn the_next_member_is_invited_where_it_can_reach_this_one() {
-        let invited = |flags: &[&str]| {
+    fn the_next_member_gets_a_token_where_it_can_reach_this_one() {
+        let new_members = |flags: &[&str]| {
             let line = ["bootstrap", "--data-dir", "/nowhere"].iter().chain(flags);
-            Line::try_parse_from(line).unwrap().args.resolve().map(|settings| settings.invite)
+            Line::try_parse_from(line).unwrap().args.resolve().map(|settings| settings.new_members)
         };
         let url = ["--initial-advertise-peer-urls", "https://[::1]:2380"];
-        assert_eq!(invited(&[]).unwrap(), [""; 0]);
-        assert_eq!(invited(&url).unwrap(), ["member-2"]);
-        assert_eq!(invited(&[&url[..], &["--invite", "b", "--invite", "c"]].concat()).unwrap(), ["b", "c"]);
-        assert!(invited(&["--invite", "b"]).is_err());
+        assert_eq!(new_members(&[]).unwrap(), [""; 0]);
+        assert_eq!(new_members(&url).unwrap(), ["member-2"]);
+        assert_eq!(new_members(&[&url[..], &["--member-token", "b", "--member-token", "c"]].concat()).unwrap(), ["b", "c"]);
+        assert!(new_members(&["--member-token", "b"]).is_err());
         let member = server::Config { advertise_peer_urls: vec![url[1].to_owned()], ..server::Config::default() };
         assert_eq!(mesh_endpoint(&member).as_deref(), Some("[::1]:15012"));
     }

@@ -2,15 +2,15 @@
 //!
 //! - Commands that read the state of the cluster or use etcd's `Cluster` service connect to the client port, with
 //!   etcdctl's flags.
-//! - Commands that invite members, or create tokens or credentials, connect to the mesh port, with the administrator's certificate.
+//! - Commands that add members, or create tokens or credentials, connect to the mesh port, with the administrator's certificate.
 
 pub(crate) mod credential;
-mod invite;
+mod add;
 mod join;
 mod members;
 mod render;
 
-pub(crate) use invite::JoinCommand;
+pub(crate) use add::JoinCommand;
 
 use client::{Client, MemberInfo, Probed};
 
@@ -34,7 +34,7 @@ pub(crate) enum Cluster {
     /// Checks that the cluster can commit an entry, and measures how long that takes
     #[command(args = ConnectionFlags::global(), after_help = "Example:\n  meshstore cluster probe")]
     Probe,
-    Add(Box<invite::AddArgs>),
+    Add(Box<add::AddArgs>),
     /// Promotes a learner to a voting member
     #[command(args = ConnectionFlags::global(), after_help = "Example:\n  meshstore cluster promote c")]
     Promote(MemberArgs),
@@ -42,7 +42,7 @@ pub(crate) enum Cluster {
     #[command(args = ConnectionFlags::global(), after_help = "Example:\n  meshstore cluster remove c")]
     Remove(MemberArgs),
     #[command(args = ConnectionFlags::without_server())]
-    Replace(Box<invite::ReplaceArgs>),
+    Replace(Box<add::ReplaceArgs>),
     /// Transfers leadership to another member
     #[command(args = ConnectionFlags::global(), after_help = "Example:\n  meshstore cluster transfer b")]
     Transfer(MemberArgs),

@@ -11,7 +11,8 @@ pub(super) use peers::{await_confirmations, fail_if_lagging, has_peers};
 /// Joins clusters into one mesh, and shares services between them
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Federation {
-    Invite(peers::InviteArgs),
+    #[command(alias = "invite")]
+    GenerateToken(peers::GenerateTokenArgs),
     Join(peers::JoinArgs),
     Export(exports::ExportArgs),
     Unexport(exports::UnexportArgs),
@@ -28,7 +29,7 @@ pub(crate) enum Federation {
 impl Federation {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
-            Self::Invite(arguments) => arguments.run().await,
+            Self::GenerateToken(arguments) => arguments.run().await,
             Self::Join(arguments) => arguments.run().await,
             Self::Export(arguments) => arguments.run().await,
             Self::Unexport(arguments) => arguments.run().await,

@@ -1,4 +1,4 @@
-//! `host invite` and `host join`: a host joins the mesh once, and then runs any number of workloads.
+//! `host add` and `host join`: a host joins the mesh once, and then runs any number of workloads.
 
 mod manage;
 
@@ -24,31 +24,32 @@ use super::{
     token::label,
 };
 
-/// The start of each invitation.
+/// The start of each join token.
 const PREFIX: &str = "meshstore-host-";
 /// The file in the host's directory that says which mesh it has joined.
 const FILE: &str = "host.json";
 /// How often a running workload checks whether the host's certificate has to be renewed.
 const RENEWAL_INTERVAL: Duration = Duration::from_hours(1);
-const INVITE_HINT: &str = "run 'meshstore host invite' where the administrator's credentials are, and its output here";
+const ADD_HINT: &str = "run 'meshstore host add' where the administrator's credentials are, and its output here";
 
 /// Adds, lists, drains and removes the hosts on which 'meshstore run' works
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Host {
-    Invite(InviteArgs),
+    #[command(alias = "invite")]
+    Add(AddArgs),
     Join(JoinArgs),
     List(manage::ListArgs),
     Drain(manage::DrainArgs),
     Remove(manage::RemoveArgs),
 }
 
-/// Invites a host to run workloads in the mesh, and prints the command to run there
+/// Allows a host to run workloads in the mesh, and prints the command to run there, with a join token
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: a host for two services; one for all of a namespace; one for a gateway
-  meshstore host invite vm-1 --service-accounts reviews,shop --server 10.0.0.1:15012
-  meshstore host invite vm-2 --service-accounts '*' --namespace batch --server 10.0.0.1:15012
-  meshstore host invite edge-1 --service-accounts gateway --labels istio=ingressgateway")]
-pub(crate) struct InviteArgs {
+  meshstore host add vm-1 --service-accounts reviews,shop --server 10.0.0.1:15012
+  meshstore host add vm-2 --service-accounts '*' --namespace batch --server 10.0.0.1:15012
+  meshstore host add edge-1 --service-accounts gateway --labels istio=ingressgateway")]
+pub(crate) struct AddArgs {
     /// Name of the host
     #[arg(value_parser = ServiceAccount::parse)]
     host: ServiceAccount,
@@ -64,7 +65,7 @@ pub(crate) struct InviteArgs {
     /// Mesh ports of the members, as the host reaches them [default: those of --server]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     advertise: Vec<ServerAddress>,
-    /// Time until the invitation expires [default: 1h]
+    /// Time until the join token expires [default: 1h]
     #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
     ttl: Option<Duration>,
     #[command(flatten)]
@@ -73,12 +74,12 @@ pub(crate) struct InviteArgs {
 
 /// Joins this host to a mesh, so that 'meshstore run' works here
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example: 'meshstore host invite' prints the whole command
+#[command(after_help = "Example: 'meshstore host add' prints the whole command
   meshstore host join meshstore-host-eyJ…")]
 pub(crate) struct JoinArgs {
-    /// The invitation; other users of this machine can see it on the command line, but not in the environment
+    /// The join token; other users of this machine can see it on the command line, but not in the environment
     #[arg(env = "MESHSTORE_INVITATION", hide_env_values = true)]
-    invitation: super::password::Secret,
+    token: super::password::Secret,
     #[command(flatten)]
     dir: HostDir,
 }
@@ -97,12 +98,12 @@ pub(super) struct HostDir {
 struct Membership {
     host: String,
     servers: Vec<String>,
-    /// The mesh's root certificates at the time of the invitation, PEM.
+    /// The mesh's root certificates when the token was created, PEM.
     roots: String,
 }
 
 #[derive(Deserialize, Serialize)]
-struct Invitation {
+struct HostToken {
     membership: Membership,
     token: String,
 }
@@ -116,14 +117,14 @@ pub(super) struct JoinedHost {
 /// The commands that were at the top level before there was `host`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum DeprecatedHost {
-    Invite(InviteArgs),
+    Invite(AddArgs),
     Join(JoinArgs),
 }
 
 impl From<DeprecatedHost> for Host {
     fn from(deprecated: DeprecatedHost) -> Self {
         match deprecated {
-            DeprecatedHost::Invite(arguments) => Self::Invite(arguments),
+            DeprecatedHost::Invite(arguments) => Self::Add(arguments),
             DeprecatedHost::Join(arguments) => Self::Join(arguments),
         }
     }
@@ -132,7 +133,7 @@ impl From<DeprecatedHost> for Host {
 impl Host {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
-            Self::Invite(arguments) => arguments.run().await,
+            Self::Add(arguments) => arguments.run().await,
             Self::Join(arguments) => Box::pin(arguments.run()).await,
             Self::List(arguments) => arguments.run().await,
             Self::Drain(arguments) => arguments.run().await,
@@ -141,7 +142,7 @@ impl Host {
     }
 }
 
-impl InviteArgs {
+impl AddArgs {
     pub(crate) async fn run(mut self) -> Result<(), Failure> {
         let advertised = self.admin.advertised(self.advertise)?;
         let client = self.admin.client().await?;
@@ -166,7 +167,7 @@ impl InviteArgs {
             writeln!(
                 io::stderr(),
                 "Only this machine reaches {}. For another one, start the server with --listen-mesh-addr 0.0.0.0:15012, \
-                 and invite with --advertise HOST:15012.",
+                 and add the host with --advertise HOST:15012.",
                 membership.servers.join(", ")
             )?;
         }
@@ -176,17 +177,17 @@ impl InviteArgs {
             self.host,
             expiry::display(token.expires_at)
         )?;
-        let invitation = json!(Invitation { membership, token: token.token }).to_string();
-        Ok(writeln!(io::stdout(), "meshstore host join {PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(invitation))?)
+        let encoded = json!(HostToken { membership, token: token.token }).to_string();
+        Ok(writeln!(io::stdout(), "meshstore host join {PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(encoded))?)
     }
 }
 
 impl JoinArgs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let malformed = || Failure::bad_args("this is not an invitation, or only a part of one").hint(INVITE_HINT);
+        let malformed = || Failure::bad_args("this is not a join token, or only a part of one").hint(ADD_HINT);
         let decoded =
-            self.invitation.0.trim().strip_prefix(PREFIX).and_then(|text| BASE64_URL_SAFE_NO_PAD.decode(text).ok());
-        let Invitation { membership, token } =
+            self.token.0.trim().strip_prefix(PREFIX).and_then(|text| BASE64_URL_SAFE_NO_PAD.decode(text).ok());
+        let HostToken { membership, token } =
             decoded.and_then(|json| serde_json::from_slice(&json).ok()).ok_or_else(malformed)?;
         let dir = self.dir.path();
         let config =
@@ -220,11 +221,11 @@ impl HostDir {
         let file = self.path().join(FILE);
         let saved = match fs::read(&file) {
             Err(_) if !file.exists() => return Ok(None),
-            saved => saved.map_err(|error| unreadable("--host-dir", &file, &error).hint(INVITE_HINT))?,
+            saved => saved.map_err(|error| unreadable("--host-dir", &file, &error).hint(ADD_HINT))?,
         };
         let config = serde_json::from_slice::<Membership>(&saved).ok().and_then(|saved| saved.config(self.path()));
         let config =
-            config.ok_or_else(|| Failure::bad_args(format!("{} is corrupt", file.display())).hint(INVITE_HINT))?;
+            config.ok_or_else(|| Failure::bad_args(format!("{} is corrupt", file.display())).hint(ADD_HINT))?;
         let credentials = proxy::host_credentials(&config).await.map_err(identity_failure)?;
         Ok(Some(JoinedHost { config, credentials }))
     }
@@ -286,9 +287,9 @@ fn identity_failure(error: IdentityError) -> Failure {
             Failure::bad_args(text).hint("delete it, or give another --host-dir")
         }
         IdentityError::Rejected(status) if status.code() == tonic::Code::Unauthenticated => {
-            Failure::error("the invitation was used, has expired or was revoked").hint(INVITE_HINT)
+            Failure::error("the join token was used, has expired or was revoked").hint(ADD_HINT)
         }
-        IdentityError::HostExpired => Failure::error(error).hint(INVITE_HINT),
+        IdentityError::HostExpired => Failure::error(error).hint(ADD_HINT),
         IdentityError::Connect(_) => {
             Failure::error(error).hint("the server's --listen-mesh-addr has to be an address that this host reaches")
         }

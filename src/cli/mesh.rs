@@ -84,7 +84,7 @@ impl AdminFlags {
         &self.server
     }
 
-    /// For invitations: the mesh ports to advertise, by default those of `--server`. If a variable or `--mesh-endpoint` names
+    /// For host and peering tokens: the mesh ports to advertise, by default those of `--server`. If a variable or `--mesh-endpoint` names
     /// servers too, the command connects to those, since a host behind NAT may not reach its own public address.
     pub(crate) fn advertised(&mut self, advertise: Vec<ServerAddress>) -> Result<Vec<ServerAddress>, Failure> {
         if !advertise.is_empty() {

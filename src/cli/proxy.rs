@@ -322,7 +322,7 @@ impl ProxyArgs {
             (Some(roots), _) => token_config(roots, self.token_file.as_deref()),
             (None, Some(host)) => Ok(host.join_config()),
             (None, None) => Err(Failure::bad_args("this host has joined no mesh").hint(
-                "give --trust-bundle and --token-file, or run 'meshstore host invite' beside the server and its output here",
+                "give --trust-bundle and --token-file, or run 'meshstore host add' beside the server and its output here",
             )),
         }
     }

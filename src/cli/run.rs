@@ -255,7 +255,7 @@ impl Args {
             let failure =
                 Failure::bad_args("there are no administrator's credentials here, and this host has joined no mesh");
             return Err(failure.hint(
-                "run 'meshstore server' in this directory first, or 'meshstore host invite' beside the server and its output here",
+                "run 'meshstore server' in this directory first, or 'meshstore host add' beside the server and its output here",
             ));
         }
         let admin = &self.admin;

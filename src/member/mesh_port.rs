@@ -166,7 +166,7 @@ impl MeshPort {
         let ca_admin = ca::ca_admin_service(Arc::clone(&identity.issuer), Arc::clone(&lagging_proxies));
         // `control::authorize` decides which clients may call which method.
         let routes = membership
-            .add_service(federation.invitations())
+            .add_service(federation.handshake())
             .add_service(federation.admin_service())
             .add_service(certificates)
             .add_service(tokens)

@@ -7,7 +7,7 @@ mod deadlines;
 mod dns_discovery;
 mod force_new_cluster;
 mod initial_cluster;
-mod invitations;
+mod member_tokens;
 mod joining;
 mod large_clusters;
 mod load;

@@ -50,7 +50,7 @@ async fn pruning_deletes_what_left_the_files_in_the_same_change() {
 
     let grant =
         "{apiVersion: meshstore.io/v1, kind: HostGrant, metadata: {name: vm-1}, spec: {serviceAccounts: [web]}}";
-    mesh.apply_text("invited.yaml", grant).await;
+    mesh.apply_text("grant.yaml", grant).await;
     let output = mesh.mesh(&["apply", "-R", "-f", &dir, "--prune", "--all"]).await.unwrap();
     let elsewhere = mesh.path("before.yaml");
     let rejection = mesh.mesh(&["delete", "-f", &elsewhere, "-n", "staging"]).await.unwrap_err();

@@ -35,9 +35,9 @@ pub enum LedgerCommand {
     DeleteToken(DeleteToken),
     /// Issues a certificate.
     Issue(Issue),
-    /// Creates an invitation of a new member.
-    Invite(Invite),
-    /// Uses an invitation.
+    /// Creates a member token.
+    CreateMemberToken(CreateMemberToken),
+    /// Uses a member token.
     Admit(Admit),
     /// Publishes the next CA.
     PublishCa(PublishCa),
@@ -47,7 +47,7 @@ pub enum LedgerCommand {
     ClaimApp(ClaimApp),
     /// Revokes certificates.
     Revoke(Revoke),
-    /// Revokes all unused join tokens and all invitations: the ledger may have lost their last use.
+    /// Revokes all unused join tokens and all member tokens: the ledger may have lost their last use.
     RevokeSecrets,
     /// Advances the ledger's time towards the leader's clock, while no certificates are issued.
     Tick {
@@ -56,9 +56,9 @@ pub enum LedgerCommand {
     },
 }
 
-/// Creates an invitation of a new member. The ledger stores only the hash of its secret.
+/// Creates a member token. The ledger stores only the hash of its secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Invite {
+pub struct CreateMemberToken {
     /// The proposer's clock.
     pub time: Time,
     /// SHA-256 of the secret's text.
@@ -67,11 +67,11 @@ pub struct Invite {
     pub name: String,
     /// Whether the member has no vote until it is promoted.
     pub learner: bool,
-    /// When the invitation expires.
+    /// When the member token expires.
     pub expires: Time,
 }
 
-/// Uses an invitation: its bearer becomes a member.
+/// Uses a member token: its bearer becomes a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Admit {
     /// The proposer's clock.
@@ -272,7 +272,7 @@ impl LedgerCommand {
             Self::CaInit(_)
             | Self::CreateToken(_)
             | Self::Issue(_)
-            | Self::Invite(_)
+            | Self::CreateMemberToken(_)
             | Self::Admit(_)
             | Self::Tick { .. } => Release::FIRST,
         }
@@ -300,7 +300,7 @@ impl LedgerCommand {
             Self::Tick { time } => {
                 out.byte(3).time(*time);
             }
-            Self::Invite(Invite { time, token_hash, name, learner, expires }) => {
+            Self::CreateMemberToken(CreateMemberToken { time, token_hash, name, learner, expires }) => {
                 out.byte(4).time(*time).array(token_hash).text(name).byte((*learner).into()).time(*expires);
             }
             Self::Admit(Admit { time, token_hash, nonce, member }) => {
@@ -341,7 +341,7 @@ impl LedgerCommand {
             }),
             2 => Self::Issue(Issue::read(&mut input)?),
             3 => Self::Tick { time: input.time()? },
-            4 => Self::Invite(Invite {
+            4 => Self::CreateMemberToken(CreateMemberToken {
                 time: input.time()?,
                 token_hash: input.array()?,
                 name: input.text()?,

@@ -1,4 +1,4 @@
-//! Deletes expired tokens, invitations and certificates, by the ledger's time, a few with each entry.
+//! Deletes expired tokens, member tokens and certificates, by the ledger's time, a few with each entry.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub(crate) const RECORD_GRACE: Duration = Duration::from_hours(1);
 impl Ledger {
     pub(super) fn prune(&mut self, batch: &mut Batch) -> Result<(), LedgerError> {
         let time = self.head.time;
-        for (expiries, kind) in [(key::TOKEN_EXPIRY, key::TOKEN), (key::INVITATION_EXPIRY, key::INVITATION)] {
+        for (expiries, kind) in [(key::TOKEN_EXPIRY, key::TOKEN), (key::MEMBER_TOKEN_EXPIRY, key::MEMBER_TOKEN)] {
             for expiry in self.expired(expiries, time)? {
                 self.rows.delete(batch, [&[kind], key::after_time(&expiry)].concat());
                 self.rows.delete(batch, expiry.to_vec());

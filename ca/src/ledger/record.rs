@@ -198,11 +198,11 @@ pub(super) mod key {
     pub(in crate::ledger) const TRUSTED_CAS: &[u8] = b"u";
     pub(in crate::ledger) const ISSUED: u8 = b'i';
     pub(in crate::ledger) const TOKEN: u8 = b't';
-    /// Indexes of tokens, certificates and invitations by expiry time.
+    /// Indexes of tokens, certificates and member tokens by expiry time.
     pub(in crate::ledger) const TOKEN_EXPIRY: u8 = b'x';
     pub(in crate::ledger) const ISSUED_EXPIRY: u8 = b'y';
-    pub(in crate::ledger) const INVITATION_EXPIRY: u8 = b'z';
-    pub(in crate::ledger) const INVITATION: u8 = b'm';
+    pub(in crate::ledger) const MEMBER_TOKEN_EXPIRY: u8 = b'z';
+    pub(in crate::ledger) const MEMBER_TOKEN: u8 = b'm';
     /// Index of complete groups of hashes by expiry time.
     pub(in crate::ledger) const GROUP_EXPIRY: u8 = b'w';
     pub(in crate::ledger) const REVOKED: u8 = b'c';
@@ -288,12 +288,12 @@ pub(super) mod key {
         join(TOKEN_EXPIRY, &[&expires.get().to_be_bytes(), hash])
     }
 
-    pub(in crate::ledger) fn invitation(hash: &[u8; 32]) -> Vec<u8> {
-        join(INVITATION, &[hash])
+    pub(in crate::ledger) fn member_token(hash: &[u8; 32]) -> Vec<u8> {
+        join(MEMBER_TOKEN, &[hash])
     }
 
-    pub(in crate::ledger) fn invitation_expiry(expires: Time, hash: &[u8; 32]) -> Vec<u8> {
-        join(INVITATION_EXPIRY, &[&expires.get().to_be_bytes(), hash])
+    pub(in crate::ledger) fn member_token_expiry(expires: Time, hash: &[u8; 32]) -> Vec<u8> {
+        join(MEMBER_TOKEN_EXPIRY, &[&expires.get().to_be_bytes(), hash])
     }
 
     pub(in crate::ledger) fn issued_expiry(not_after: Time, entry_number: EntryNumber) -> Vec<u8> {

@@ -1,4 +1,4 @@
-//! Revokes join tokens and invitations after a backup was restored, or after writes were lost.
+//! Revokes join tokens and member tokens after a backup was restored, or after writes were lost.
 //!
 //! - A token that is unused in the restored state may have been used since, so that it would work twice.
 //! - Used tokens stay, and so do the records of issued certificates.
@@ -10,7 +10,7 @@ use engine::Batch;
 use types::SpiffeId;
 
 use super::{
-    Invitation, Ledger, LedgerError, LedgerView,
+    MemberToken, Ledger, LedgerError, LedgerView,
     record::{Token, key},
 };
 use crate::time::Time;
@@ -23,19 +23,19 @@ const PAGE: usize = 1000;
 pub struct OpenSecrets {
     /// The identities with unused join tokens, and how many each has.
     pub tokens: BTreeMap<SpiffeId, usize>,
-    /// The names of members with an open invitation.
-    pub invitations: Vec<String>,
+    /// The names of members with an unused member token.
+    pub member_tokens: Vec<String>,
 }
 
 impl OpenSecrets {
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
-        self.tokens.is_empty() && self.invitations.is_empty()
+        self.tokens.is_empty() && self.member_tokens.is_empty()
     }
 }
 
 impl LedgerView {
-    /// The join tokens and invitations that can be used at `now`.
+    /// The join tokens and member tokens that can be used at `now`.
     ///
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
@@ -48,14 +48,14 @@ impl LedgerView {
             }
             Ok(())
         })?;
-        let invitations = self.pending_invitations()?.into_iter().map(|(_, invitation)| invitation);
-        open.invitations = invitations.filter(|one| one.expires > now).map(|one: Invitation| one.name).collect();
+        let member_tokens = self.pending_member_tokens()?.into_iter().map(|(_, member_token)| member_token);
+        open.member_tokens = member_tokens.filter(|one| one.expires > now).map(|one: MemberToken| one.name).collect();
         Ok(open)
     }
 }
 
 impl Ledger {
-    /// Deletes all unused tokens and all invitations.
+    /// Deletes all unused tokens and all member tokens.
     pub(super) fn revoke_secrets(&mut self, batch: &mut Batch) -> Result<(), LedgerError> {
         self.for_all_expiries(key::TOKEN_EXPIRY, |ledger, expiry| {
             let token = [&[key::TOKEN], key::after_time(expiry)].concat();
@@ -66,8 +66,8 @@ impl Ledger {
             }
             Ok(())
         })?;
-        self.for_all_expiries(key::INVITATION_EXPIRY, |ledger, expiry| {
-            ledger.rows.delete(batch, [&[key::INVITATION], key::after_time(expiry)].concat());
+        self.for_all_expiries(key::MEMBER_TOKEN_EXPIRY, |ledger, expiry| {
+            ledger.rows.delete(batch, [&[key::MEMBER_TOKEN], key::after_time(expiry)].concat());
             ledger.rows.delete(batch, expiry.to_vec());
             Ok(())
         })

@@ -333,9 +333,9 @@ fn a_reopened_ledger_keeps_its_state() {
     assert_eq!(view.tree_head().unwrap().size, 3);
 }
 
-fn invite(hash: u8, at: u64, expires: u64) -> LedgerCommand {
+fn create_member_token(hash: u8, at: u64, expires: u64) -> LedgerCommand {
     let (time, expires) = (time(at), time(expires));
-    LedgerCommand::Invite(Invite { time, token_hash: [hash; 32], name: "b".to_owned(), learner: false, expires })
+    LedgerCommand::CreateMemberToken(CreateMemberToken { time, token_hash: [hash; 32], name: "b".to_owned(), learner: false, expires })
 }
 
 fn admit(hash: u8, nonce: u8, member: u64, at: u64) -> LedgerCommand {
@@ -343,31 +343,31 @@ fn admit(hash: u8, nonce: u8, member: u64, at: u64) -> LedgerCommand {
 }
 
 #[test]
-fn an_invitation_admits_one_member() {
+fn a_member_token_admits_one_member() {
     let (log, view) = ledger_with_ca();
-    log.apply_one(invite(1, START, START + 3600)).unwrap();
-    assert_eq!(log.apply_one(invite(1, START, START + 3600)), Err(Rejection::TokenExists));
-    assert_eq!(view.pending_invitations().unwrap().len(), 1);
+    log.apply_one(create_member_token(1, START, START + 3600)).unwrap();
+    assert_eq!(log.apply_one(create_member_token(1, START, START + 3600)), Err(Rejection::TokenExists));
+    assert_eq!(view.pending_member_tokens().unwrap().len(), 1);
     assert_eq!(log.apply_one(admit(2, 1, 7, START)), Err(Rejection::TokenUnknown));
     assert_eq!(log.apply_one(admit(1, 1, 7, START)), Ok(LedgerResponse::Admitted(7)));
     assert_eq!(log.apply_one(admit(1, 1, 8, START)), Ok(LedgerResponse::Admitted(7)), "the reply was lost");
     assert_eq!(log.apply_one(admit(1, 2, 8, START)), Err(Rejection::TokenUsed));
-    assert_eq!(view.pending_invitations().unwrap(), []);
+    assert_eq!(view.pending_member_tokens().unwrap(), []);
     wait_until(&log, START + 3601);
     assert_eq!(log.apply_one(admit(1, 1, 7, START)), Err(Rejection::TokenUnknown), "pruned since it expired");
 }
 
 #[test]
-fn an_expired_or_nameless_invitation_is_rejected() {
+fn an_expired_or_nameless_member_token_is_rejected() {
     let (log, view) = ledger_with_ca();
-    log.apply_one(invite(1, START, START + 60)).unwrap();
+    log.apply_one(create_member_token(1, START, START + 60)).unwrap();
     assert_eq!(log.apply_one(admit(1, 1, 7, START + 60)), Err(Rejection::TokenExpired));
-    assert_eq!(log.apply_one(invite(2, START, START)), Err(Rejection::Malformed("invitation expiry")));
-    let LedgerCommand::Invite(nameless) = invite(3, START, START + 60) else { panic!("an invitation") };
-    let nameless = LedgerCommand::Invite(Invite { name: String::new(), ..nameless });
+    assert_eq!(log.apply_one(create_member_token(2, START, START)), Err(Rejection::Malformed("member token expiry")));
+    let LedgerCommand::CreateMemberToken(nameless) = create_member_token(3, START, START + 60) else { panic!("a member token") };
+    let nameless = LedgerCommand::CreateMemberToken(CreateMemberToken { name: String::new(), ..nameless });
     assert_eq!(log.apply_one(nameless), Err(Rejection::Malformed("member name")));
     wait_until(&log, START + 60);
-    assert_eq!(view.pending_invitations().unwrap(), []);
+    assert_eq!(view.pending_member_tokens().unwrap(), []);
 }
 
 #[test]
@@ -380,12 +380,12 @@ fn revoked_secrets_are_unknown_and_certificates_stay() {
     for command in [create_token(), by_token(1, START), unused(7), unused(8)] {
         log.apply_one(command).unwrap();
     }
-    for command in [invite(1, START, START + 3600), invite(2, START, START + 3600), admit(1, 1, 7, START)] {
+    for command in [create_member_token(1, START, START + 3600), create_member_token(2, START, START + 3600), admit(1, 1, 7, START)] {
         log.apply_one(command).unwrap();
     }
     let open = view.open_secrets(time(START)).unwrap();
     assert_eq!(open.tokens.into_iter().collect::<Vec<_>>(), [(id("default", "reviews"), 2)]);
-    assert_eq!(open.invitations, ["b"]);
+    assert_eq!(open.member_tokens, ["b"]);
 
     log.apply_one(LedgerCommand::RevokeSecrets).unwrap();
     assert!(view.open_secrets(time(START)).unwrap().is_empty());
@@ -481,15 +481,15 @@ fn any_caller() -> impl Strategy<Value = Caller> {
     prop_oneof![token, any_id().prop_map(Caller::Svid), certificate, administrator, Just(Caller::Admin)]
 }
 
-fn any_invitation() -> impl Strategy<Value = LedgerCommand> {
-    let invite = (any_time(), 0..4_u8, "[a-z]{0,3}", any::<bool>(), any_time());
-    let invite = invite.prop_map(|(time, hash, name, learner, expires)| {
-        LedgerCommand::Invite(Invite { time, token_hash: [hash; 32], name, learner, expires })
+fn any_member_token() -> impl Strategy<Value = LedgerCommand> {
+    let create = (any_time(), 0..4_u8, "[a-z]{0,3}", any::<bool>(), any_time());
+    let create = create.prop_map(|(time, hash, name, learner, expires)| {
+        LedgerCommand::CreateMemberToken(CreateMemberToken { time, token_hash: [hash; 32], name, learner, expires })
     });
     let admit = (any_time(), 0..4_u8, 0..3_u8, any::<u64>()).prop_map(|(time, hash, nonce, member)| {
         LedgerCommand::Admit(Admit { time, token_hash: [hash; 32], nonce: [nonce; 32], member })
     });
-    prop_oneof![invite, admit]
+    prop_oneof![create, admit]
 }
 
 fn any_command() -> impl Strategy<Value = LedgerCommand> {
@@ -516,7 +516,7 @@ fn any_command() -> impl Strategy<Value = LedgerCommand> {
         4 => token,
         8 => issue,
         4 => any_time().prop_map(|time| LedgerCommand::Tick { time }),
-        4 => any_invitation(),
+        4 => any_member_token(),
         1 => publication,
         2 => step,
         2 => claim,
@@ -573,6 +573,6 @@ let mut outcomes = Vec::new();
     #[test]
     fn corrupt_rows_are_errors(bytes: Vec<u8>) {
         prop_assert!(IssuedRecord::decode(&bytes).is_err());
-        let _either = (Token::decode(&bytes), Invitation::decode(&bytes), Head::decode(&bytes), CaInit::decode(&bytes), EntryNumber::decode(&bytes));
+        let _either = (Token::decode(&bytes), MemberToken::decode(&bytes), Head::decode(&bytes), CaInit::decode(&bytes), EntryNumber::decode(&bytes));
     }
 }

@@ -9,7 +9,7 @@ use engine::Engine;
 use tokio::sync::watch;
 
 use super::{
-    Invitation, LedgerError, SPACE,
+    MemberToken, LedgerError, SPACE,
     command::CaInit,
     merkle::TreeHead,
     record::{EntryNumber, Head, IssuedRecord, Token, key},
@@ -91,21 +91,21 @@ impl LedgerView {
         Ok(token.filter(|token| token.used || token.expires > now).map(|token| token.spiffe_id))
     }
 
-    /// The invitation whose secret has this hash; `None` if there is none, or if it was deleted after it expired.
-    pub fn invitation(&self, hash: &[u8; 32]) -> Result<Option<Invitation>, LedgerError> {
-        let row = self.engine().get(SPACE, &key::invitation(hash))?;
-        Ok(row.as_deref().map(Invitation::decode).transpose()?)
+    /// The member token whose secret has this hash; `None` if there is none, or if it was deleted after it expired.
+    pub fn member_token(&self, hash: &[u8; 32]) -> Result<Option<MemberToken>, LedgerError> {
+        let row = self.engine().get(SPACE, &key::member_token(hash))?;
+        Ok(row.as_deref().map(MemberToken::decode).transpose()?)
     }
 
-    /// The invitations that are neither used nor expired, with the hashes of their secrets.
-    pub fn pending_invitations(&self) -> Result<Vec<([u8; 32], Invitation)>, LedgerError> {
+    /// The member tokens that are neither used nor expired, with the hashes of their secrets.
+    pub fn pending_member_tokens(&self) -> Result<Vec<([u8; 32], MemberToken)>, LedgerError> {
         let now = self.time()?;
         let mut open = Vec::new();
-        self.scan(key::INVITATION, |found, row| {
-            let invitation = Invitation::decode(row)?;
-            if invitation.admitted.is_none() && invitation.expires > now {
-                let hash = found[1..].try_into().map_err(|_| DecodeError("invitation key"))?;
-                open.push((hash, invitation));
+        self.scan(key::MEMBER_TOKEN, |found, row| {
+            let member_token = MemberToken::decode(row)?;
+            if member_token.admitted.is_none() && member_token.expires > now {
+                let hash = found[1..].try_into().map_err(|_| DecodeError("member token key"))?;
+                open.push((hash, member_token));
             }
             Ok(())
         })?;

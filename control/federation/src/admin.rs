@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use types::UserRole;
 
 use crate::{
-    Config, Statuses, confirmation, dial, error::VerifyError, invitation, ledger, status::LinkStatus, unavailable,
+    Config, Statuses, confirmation, dial, error::VerifyError, peering_token, ledger, status::LinkStatus, unavailable,
 };
 
 pub(crate) struct AdminService(pub(crate) Arc<Config>);
@@ -22,12 +22,12 @@ pub(crate) struct AdminService(pub(crate) Arc<Config>);
 impl Federation for AdminService {
     async fn invite(&self, request: Request<InviteRequest>) -> Result<Response<InviteResponse>, Status> {
         require_role(&request, UserRole::Administrator)?;
-        Ok(Response::new(InviteResponse { token: invitation::invite(&self.0, request.into_inner()).await? }))
+        Ok(Response::new(InviteResponse { token: peering_token::generate(&self.0, request.into_inner()).await? }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         require_role(&request, UserRole::Administrator)?;
-        invitation::join(&self.0, request.into_inner()).await.map(Response::new)
+        peering_token::join(&self.0, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_peers(&self, request: Request<ListPeersRequest>) -> Result<Response<ListPeersResponse>, Status> {

@@ -30,8 +30,8 @@ pub(crate) async fn peer(config: &Config, peer: &Peer, learned: Vec<String>) -> 
     any([peer.addresses().servers, learned].concat(), &connector).await
 }
 
-/// Connects to any server of a cluster that is authenticated only by the CA hash in its invitation.
-pub(crate) async fn inviting(servers: Vec<String>, ca_cert_hash: CaCertHash) -> Result<Channel, PeerCallError> {
+/// Connects to any server of a cluster that is authenticated only by the CA hash in its peering token.
+pub(crate) async fn by_ca_hash(servers: Vec<String>, ca_cert_hash: CaCertHash) -> Result<Channel, PeerCallError> {
     let connector =
         Connector::tls(tls::pinned_client_config(ca_cert_hash, Namespace::system(), ServiceAccount::server(), tls::H2));
     let unreachable = PeerCallError::Unreachable(excerpt(&servers.join(", ")));

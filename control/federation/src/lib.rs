@@ -1,6 +1,6 @@
 //! Federation: clusters that share services, each with its own log, CA and trust domain.
 //!
-//! Owns: invitations, the stream to and from each peer, and the keys below `/mesh/federation/`.
+//! Owns: peering tokens, the stream to and from each peer, and the keys below `/mesh/federation/`.
 //! In:   the configuration's peers and exports; the own ledger; what peers send.
 //! Out:  the resources `PeerState` and `ServiceImport` in the local store, from which the control plane configures the proxies.
 //!
@@ -14,7 +14,7 @@ mod confirmation;
 mod dial;
 mod error;
 mod feed;
-mod invitation;
+mod peering_token;
 mod ledger;
 mod link;
 mod peering;
@@ -131,10 +131,10 @@ impl Federation {
         FederationServer::new(admin::AdminService(self.0.clone()))
     }
 
-    /// The service for invited clusters. They have no certificate that this cluster could check.
-    pub fn invitations(&self) -> InvitationsServer<impl Invitations + use<>> {
-        InvitationsServer::new(invitation::InvitationService(self.0.clone()))
-            .max_decoding_message_size(invitation::BYTES_MAX)
+    /// The peering handshake, for clusters that present a peering token. Their certificates cannot be verified yet.
+    pub fn handshake(&self) -> InvitationsServer<impl Invitations + use<>> {
+        InvitationsServer::new(peering_token::HandshakeService(self.0.clone()))
+            .max_decoding_message_size(peering_token::BYTES_MAX)
     }
 
     /// Makes a CA rotation wait for the proxies of the peers, beside the `own` ones.

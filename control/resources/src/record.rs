@@ -70,8 +70,9 @@ impl fmt::Display for Key {
 pub enum Author {
     /// A caller of the mesh API, by SPIFFE ID.
     Administrator(String),
-    /// The acceptance of an administrator's invitation to a cluster, by the name of that cluster.
-    Invitation(String),
+    /// A peering handshake, by the name of the other cluster.
+    #[serde(rename = "invitation")]
+    Peering(String),
     /// The automatic rollback of an SLO, by `NAMESPACE/NAME` of its `Objective`.
     Rollback(String),
     /// A proxy that registers its workload, by SPIFFE ID.
@@ -106,7 +107,7 @@ impl Author {
     /// The owner of what it writes.
     pub fn owner(&self) -> Owner {
         match self {
-            Self::Administrator(_) | Self::Invitation(_) | Self::Rollback(_) => Owner::User,
+            Self::Administrator(_) | Self::Peering(_) | Self::Rollback(_) => Owner::User,
             Self::Workload(_) => Owner::Registration,
             Self::Peer(_) => Owner::Federation,
             Self::Controller(name) => Owner::Controller(name.clone()),

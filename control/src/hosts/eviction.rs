@@ -106,7 +106,7 @@ impl Hosts {
         Ok(())
     }
 
-    /// Revokes what no grant covers. `changed`: hosts that may have only an unused invitation.
+    /// Revokes what no grant covers. `changed`: hosts that may have only an unused join token.
     async fn revoke_ungranted(&self, changed: &BTreeSet<String>) -> Result<(), Status> {
         // In this order, the grant of each certificate is found if it still exists.
         let certificates = self.ledger.of_hosts().await?;

@@ -56,9 +56,9 @@ async fn show(east: &mut Bookinfo, west: &mut Bookinfo, terminal: Terminal, args
 async fn federate(east: &mut Bookinfo, west: &mut Bookinfo, terminal: Terminal) -> anyhow::Result<()> {
     terminal.heading("One mesh");
     let since = Instant::now();
-    let invitation = east.command(&["federation", "invite", WEST]).await?;
-    west.command(&["federation", "join", invitation.trim()]).await?;
-    terminal.done("joined: 'federation invite west' in the east, 'federation join' in the west", since);
+    let token = east.command(&["federation", "generate-token", WEST]).await?;
+    west.command(&["federation", "join", token.trim()]).await?;
+    terminal.done("joined: 'federation generate-token west' in the east, 'federation join' in the west", since);
 
     let since = Instant::now();
     for cluster in [&mut *east, &mut *west] {

@@ -131,7 +131,7 @@ pub enum IdentityError {
         cause: Box<IdentityError>,
     },
     /// The host's certificate was revoked.
-    #[error("this host was removed from the mesh: it needs a new invitation, by 'meshstore host invite'")]
+    #[error("this host was removed from the mesh: it needs a new join token, by 'meshstore host add'")]
     HostRemoved,
     /// The host's certificate was not renewed in time.
     #[error("the certificate of this host has expired, because no workload has run here for weeks")]

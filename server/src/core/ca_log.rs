@@ -36,7 +36,7 @@ impl Log for LedgerLog {
     }
 }
 
-/// Revokes all unused join tokens and all invitations, because the ledger may have lost their last use. Returns those
+/// Revokes all unused join tokens and all member tokens, because the ledger may have lost their last use. Returns those
 /// that could have been used.
 ///
 /// # Errors

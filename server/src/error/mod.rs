@@ -154,8 +154,8 @@ pub enum ServerError {
     /// The cluster rejected the name or the addresses of this member.
     #[error("the cluster rejected the name or the addresses of this member: {0}")]
     Rejected(#[from] ChangeError),
-    /// Join tokens and invitations of a lost or restored state are still valid.
-    #[error("cannot revoke the join tokens and invitations that may have been used already: {0}")]
+    /// Join tokens of a lost or restored state are still valid.
+    #[error("cannot revoke the join tokens that may have been used already: {0}")]
     SecretsNotRevoked(String),
     /// Data on the disk is corrupt. The message says where, and what to do.
     #[error("{0}")]

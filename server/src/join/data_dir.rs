@@ -91,7 +91,7 @@ pub(crate) fn check_is_free(data_dir: &Path) -> Result<(), JoinError> {
     Ok(())
 }
 
-/// The nonce of an attempt to join. The cluster returns the same response to the same invitation and nonce, so an
+/// The nonce of an attempt to join. The cluster returns the same response to the same join token and nonce, so an
 /// interrupted attempt can be repeated. The nonce is kept in the data directory until the member exists, also after a
 /// crash.
 ///
@@ -110,7 +110,7 @@ pub fn join_nonce(data_dir: &Path) -> Result<[u8; NONCE_BYTES], JoinError> {
         return Ok(nonce);
     }
     let nonce: [u8; NONCE_BYTES] = rand::random();
-    // Only the owner may read it: together with the invitation it gives access to the cluster's keys.
+    // Only the owner may read it: together with the join token it gives access to the cluster's keys.
     write_durably(data_dir, NONCE_FILE, &nonce).map_err(|source| JoinError::Io { path, source })?;
     Ok(nonce)
 }

@@ -1,8 +1,8 @@
-//! How new members join: an administrator creates an invitation, and the new member uses it.
+//! How new members join: an administrator creates a join token, and the new member uses it.
 //!
-//! - An invitation is valid once, for one member with one name. Its secret is shown once. The cluster keeps only a
+//! - A join token is valid once, for one member with one name. Its secret is shown once. The cluster keeps only a
 //!   hash.
-//! - A new member receives the keys of the cluster's CAs. The invitation contains the hash of a CA, so
+//! - A new member receives the keys of the cluster's CAs. The join token contains the hash of a CA, so
 //!   the new member sends its secret only to that cluster.
 
 pub(crate) mod data_dir;

@@ -1,6 +1,6 @@
 //! The service with which members join.
 //!
-//! - Only an administrator can create invitations. Only the holder of an invitation can join.
+//! - Only an administrator can create join tokens. Only the holder of one can join.
 //! - The cluster adds the member before it responds. A lost response does no harm: the same request gets the same
 //!   response again.
 
@@ -41,11 +41,11 @@ impl JoinService {
     fn require_admin<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let peer = request.extensions().get::<PeerInfo>().and_then(|peer| peer.spiffe_id.clone());
         let peer = peer.ok_or_else(|| Status::unauthenticated("a client certificate is required"))?;
-        let trust_domain = self.issuer.trust_domain().map_err(|error| invitation_error(&error))?;
+        let trust_domain = self.issuer.trust_domain().map_err(|error| token_error(&error))?;
         if peer.is_administrator() && *peer.trust_domain() == trust_domain {
             return Ok(());
         }
-        info!(spiffe_id = %peer, "rejected an invitation: the caller is not the administrator");
+        info!(spiffe_id = %peer, "refused to create a join token: the caller is not the administrator");
         Err(Status::permission_denied("only the cluster's administrator can do this"))
     }
 
@@ -70,7 +70,7 @@ impl JoinService {
             Ok(()) | Err(ChangeError::Exists(_)) => {}
             Err(ChangeError::Removed(_)) => {
                 let text =
-                    "the member of this invitation was removed: create another invitation with 'meshstore cluster add'";
+                    "the member of this join token was removed: create another with 'meshstore cluster add'";
                 return Err(Status::failed_precondition(text));
             }
             Err(error) => return Err(not_changed(&error)),
@@ -105,10 +105,10 @@ impl Membership for JoinService {
             self.core.raft.remove(replaced).await.map_err(|error| not_changed(&error))?;
             info!(member = %replaced, "removed a member that is being replaced");
         }
-        let oldest_ca = self.issuer.oldest_ca().map_err(|error| invitation_error(&error))?;
+        let oldest_ca = self.issuer.oldest_ca().map_err(|error| token_error(&error))?;
         let ca_cert_hash = CaCertHash::of(&oldest_ca.issuing).to_string();
         let (token, expires) =
-            self.issuer.invite(name, learner, ttl).await.map_err(|error| invitation_error(&error))?;
+            self.issuer.create_member_token(name, learner, ttl).await.map_err(|error| token_error(&error))?;
         let token = token.reveal().to_owned();
         let expires_at = expires.to_wire();
         Ok(Response::new(pb::InviteResponse { token, expires_at, ca_cert_hash }))
@@ -122,22 +122,22 @@ impl Membership for JoinService {
             nonce.as_ref().try_into().map_err(|_| Status::invalid_argument("the nonce must have 32 bytes"))?;
         let urls = peer_urls(&urls).filter(|urls| urls.iter().all(|url| is_secure(url)));
         let urls = urls.ok_or_else(|| Status::invalid_argument("peer URLs must have the form https://HOST:PORT"))?;
-        let token = JoinToken::parse(&token).ok_or_else(unknown_invitation)?;
-        self.issuer.admit_token_from(from).map_err(|error| invitation_error(&error))?;
+        let token = JoinToken::parse(&token).ok_or_else(unknown_token)?;
+        self.issuer.admit_token_from(from).map_err(|error| token_error(&error))?;
         self.core.wait_for_read_index().await?;
         let ledger = self.issuer.ledger();
-        let invitation = ledger.invitation(&token.hash()).map_err(|error| Status::unknown(error.to_string()))?;
-        let invitation = invitation.ok_or_else(unknown_invitation)?;
-        if invitation.name != name {
-            let text = format!("this invitation is for a member named {}, not {name}", invitation.name);
+        let record = ledger.member_token(&token.hash()).map_err(|error| Status::unknown(error.to_string()))?;
+        let record = record.ok_or_else(unknown_token)?;
+        if record.name != name {
+            let text = format!("this join token is for a member named {}, not {name}", record.name);
             return Err(Status::permission_denied(text));
         }
-        if invitation.is_withdrawn() {
-            let text = format!("this invitation was withdrawn: there is a newer one for a member named {name}");
+        if record.is_withdrawn() {
+            let text = format!("this join token was withdrawn: there is a newer one for a member named {name}");
             return Err(Status::permission_denied(text));
         }
         let members = self.core.raft.members();
-        let admitted = invitation.admitted.map(|(_, member)| MemberId(member));
+        let admitted = record.admitted.map(|(_, member)| MemberId(member));
         let others = || members.iter().filter(|member| Some(member.id) != admitted);
         if let Some(other) = others().find(|member| has_any(member, &urls)) {
             return Err(Status::already_exists(format!(
@@ -150,18 +150,18 @@ impl Membership for JoinService {
         if let Some(other) = others().find(|member| member.node.name == name) {
             return Err(name_taken(&name, other.id));
         }
-        // Read before the invitation is used, since it may fail.
+        // Read before the join token is used, since it may fail.
         let [workloads, peers] = self.keys().await?;
         let id = ids::added_member_id(&urls, unix_time());
-        let id = MemberId(self.issuer.admit(&token, nonce, id.0).await.map_err(|error| invitation_error(&error))?);
-        let node = Node { name: name.clone(), peer_urls: urls, auto_promote: !invitation.learner, ..Node::default() };
+        let id = MemberId(self.issuer.admit(&token, nonce, id.0).await.map_err(|error| token_error(&error))?);
+        let node = Node { name: name.clone(), peer_urls: urls, auto_promote: !record.learner, ..Node::default() };
         self.add_member(id, node).await?;
         info!(member = %id, name, "a member has joined");
         Ok(Response::new(pb::JoinResponse {
             cluster_id: self.core.cluster.0,
             member_id: id.0,
             members: self.core.raft.members().into_iter().map(wire_member).collect(),
-            learner: invitation.learner,
+            learner: record.learner,
             workloads: Some(workloads),
             peers: Some(peers),
         }))
@@ -180,25 +180,25 @@ fn check_name(name: &str, members: &[Member], replaces: Option<MemberId>) -> Res
     Ok(())
 }
 
-fn unknown_invitation() -> Status {
+fn unknown_token() -> Status {
     Status::permission_denied(
-        "there is no such invitation in this cluster: it has expired, or belongs to another cluster. Create a new one with \
+        "there is no such join token in this cluster: it has expired, or belongs to another cluster. Create a new one with \
          'meshstore cluster add'",
     )
 }
 
-/// Why an invitation was not created or not accepted.
-fn invitation_error(error: &IssueError) -> Status {
+/// Why a join token was not created or not accepted.
+fn token_error(error: &IssueError) -> Status {
     match error {
         IssueError::Rejected(Rejection::TokenUsed) => Status::permission_denied(
-            "this invitation was used already. If you were interrupted while you used it, join again with the same --data-dir. \
-             If another host used it, remove the member that joined with it, and create a new invitation with \
+            "this join token was used already. If you were interrupted while you used it, join again with the same --data-dir. \
+             If another host used it, remove the member that joined with it, and create a new join token with \
              'meshstore cluster add'",
         ),
         IssueError::Rejected(Rejection::TokenExpired) => {
-            Status::permission_denied("this invitation has expired: create a new one with 'meshstore cluster add'")
+            Status::permission_denied("this join token has expired: create a new one with 'meshstore cluster add'")
         }
-        IssueError::Rejected(Rejection::TokenUnknown) => unknown_invitation(),
+        IssueError::Rejected(Rejection::TokenUnknown) => unknown_token(),
         IssueError::Invalid(reason) => Status::invalid_argument(reason),
         IssueError::Busy | IssueError::TooMany { .. } => Status::resource_exhausted(error.to_string()),
         IssueError::Log(_) => Status::unavailable(error.to_string()),

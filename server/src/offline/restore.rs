@@ -3,7 +3,7 @@
 //! - Everything is created in a directory beside the data directory, and renamed once a member has started from it. An
 //!   interrupted restore leaves that directory, and the next one removes it.
 //! - The restored member is a new one, with its own log, in a cluster of its own.
-//! - Join tokens and invitations that are unused in the snapshot may have been used since. So they are revoked.
+//! - Join tokens that are unused in the snapshot may have been used since. So they are revoked.
 
 use std::{
     fs::{self, DirBuilder, File, TryLockError},
@@ -60,7 +60,7 @@ pub struct RestoreSummary {
     pub leases: usize,
     /// The trust domain of the CA's ledger, if any. The keys of the CA are not in the snapshot.
     pub trust_domain: Option<TrustDomain>,
-    /// The join tokens and invitations that are revoked.
+    /// The join tokens that are revoked.
     pub revoked: OpenSecrets,
     /// The new member.
     pub member: MemberId,

@@ -1,4 +1,4 @@
-//! `cluster join`: joins a cluster by invitation, and creates the data directory.
+//! `cluster join`: joins a cluster with a join token, and creates the data directory.
 
 use std::{
     io::{self, Write},
@@ -6,7 +6,7 @@ use std::{
     path::PathBuf,
 };
 
-use client::{Client, ClientError, Config, invitation::JoinRequest};
+use client::{Client, ClientError, Config, membership::JoinRequest};
 use tls::CaCertHash;
 use types::{Namespace, ServiceAccount};
 
@@ -16,7 +16,7 @@ use crate::cli::{failure::Failure, logging::Logging, password::Secret};
 /// The default peer port.
 const PEER_PORT: u16 = 2380;
 
-/// Joins a cluster by invitation, and creates this member's data directory
+/// Joins a cluster with a join token, and creates this member's data directory
 ///
 /// Start its server afterwards. It is promoted to a voter when it has caught up. If this command is interrupted, run it again.
 #[derive(Debug, clap::Args)]
@@ -27,10 +27,10 @@ pub(crate) struct JoinArgs {
     /// Mesh port of a member
     #[arg(value_name = "HOST:PORT")]
     endpoint: String,
-    /// Name that this member was invited by
+    /// Name of this member, which the token was created for
     #[arg(long, value_parser = member_name)]
     name: String,
-    /// Secret of the invitation; other users of this machine can see it on the command line, but not in the environment
+    /// The join token; other users of this machine can see it on the command line, but not in the environment
     #[arg(long, env = "MESHSTORE_JOIN_TOKEN", hide_env_values = true)]
     token: Secret,
     /// Hash of the cluster's CA certificate

@@ -41,13 +41,13 @@ impl OwnAddresses {
     }
 }
 
-/// Invites another cluster: prints the secret token for 'federation join', which can be used once
+/// Prints a peering token for 'federation join' in another cluster; it is secret, and can be used once
 #[derive(Debug, clap::Args)]
-#[command(after_help = "Example:\n  meshstore federation invite west --advertise mesh.east.example:15012")]
-pub(crate) struct InviteArgs {
+#[command(after_help = "Example:\n  meshstore federation generate-token west --advertise mesh.east.example:15012")]
+pub(crate) struct GenerateTokenArgs {
     /// What this cluster will call the other one, as in reviews.default.NAME.mesh
     name: String,
-    /// Time until the invitation expires
+    /// Time until the peering token expires
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration::parse)]
     ttl: Duration,
     #[command(flatten)]
@@ -56,12 +56,12 @@ pub(crate) struct InviteArgs {
     admin: AdminFlags,
 }
 
-impl InviteArgs {
+impl GenerateTokenArgs {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
         let own = Some(self.own.resolve(&mut self.admin)?);
         let ttl_seconds = u32::try_from(self.ttl.as_secs()).unwrap_or(u32::MAX);
         let request = InviteRequest { name: self.name.clone(), ttl_seconds, own };
-        let token = self.admin.client().await?.federation_invite(request).await.map_err(failed)?;
+        let token = self.admin.client().await?.generate_peering_token(request).await.map_err(failed)?;
         writeln!(
             io::stderr(),
             "In the cluster {}, run 'meshstore federation join' with this secret token:",
@@ -71,11 +71,11 @@ impl InviteArgs {
     }
 }
 
-/// Uses the invitation of another cluster: afterwards, each knows the other's roots, servers and gateways
+/// Uses the peering token of another cluster: afterwards, each knows the other's roots, servers and gateways
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  meshstore federation join meshstore-peer-… --name east")]
 pub(crate) struct JoinArgs {
-    /// The token that 'federation invite' has printed; - for standard input
+    /// The token that 'federation generate-token' has printed; - for standard input
     token: String,
     /// What this cluster will call the other one [default: the first label of its trust domain]
     #[arg(long)]

@@ -36,7 +36,7 @@ impl ListArgs {
         let gateways: Vec<_> = all.gateways.iter().map(|gateway| &gateway.address).collect();
         self.output.print(&json!({ "peers": peers, "gateways": gateways }), &mut io::stdout().lock(), |out| {
             if peers.is_empty() {
-                return writeln!(io::stderr(), "No peers. 'meshstore federation invite NAME' invites one.");
+                return writeln!(io::stderr(), "No peers. 'meshstore federation generate-token NAME' creates a peering token.");
             }
             table(&all, out)
         })

@@ -49,7 +49,7 @@ pub(crate) struct DrainArgs {
 
 /// Removes a host: revokes its certificate and those of its workloads, and deletes its grants
 ///
-/// The same services on other hosts are not affected. To rejoin, the host needs a new invitation.
+/// The same services on other hosts are not affected. To rejoin, the host needs a new join token.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore host remove vm-1
@@ -92,7 +92,7 @@ impl ListArgs {
         let documents = json!({"hosts": hosts.iter().map(document).collect::<Vec<_>>()});
         self.output.print(&documents, &mut io::stdout().lock(), |out| {
             if hosts.is_empty() {
-                return writeln!(out, "No hosts. 'meshstore host invite --help' shows how to add one.");
+                return writeln!(out, "No hosts. 'meshstore host add --help' shows how to add one.");
             }
             let rows: Vec<_> = hosts.iter().map(row).collect();
             table::columns(&["NAME", "STATE", "WORKLOADS", "SERVICE ACCOUNTS", "EXPIRES"], &rows, out)

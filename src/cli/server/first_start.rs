@@ -34,7 +34,7 @@ pub(super) async fn create_mesh(settings: &Settings, mtls: Option<MtlsMode>) -> 
         mtls,
         credentials_dir: credentials,
         join: Vec::new(),
-        invite: Vec::new(),
+        new_members: Vec::new(),
     };
     let trust_domain = bootstrap::run(&mesh).await?.trust_domain;
     info!(%trust_domain, "created a mesh, with the administrator's credentials in ./{CREDENTIALS}");

@@ -148,7 +148,7 @@ async fn denied_requests_do_not_fill_the_log() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_store_accepts_policies_and_revocations() {
     let mesh = Mesh::start_with(&["noisy"], &["--quota-backend-bytes", "1000000"]).await;
-    mesh.command("host", &["invite", "vm", "--service-accounts", "web"]).await.unwrap();
+    mesh.command("host", &["add", "vm", "--service-accounts", "web"]).await.unwrap();
     let mut store =
         KvClient::new(Endpoint::from_shared(format!("http://{}", mesh.client_address())).unwrap().connect_lazy());
     let filler = || PutRequest { key: "a".into(), value: vec![7; 1_200_000].into(), ..PutRequest::default() };

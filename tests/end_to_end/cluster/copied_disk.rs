@@ -66,7 +66,7 @@ async fn an_old_copy_is_rejected_and_no_acknowledged_write_is_lost() {
     assert!(log.contains("this disk is an older copy") && log.contains("cluster replace"), "{log}");
 
     let name = cluster.member(2).name.clone();
-    let line = cluster.invite(&["replace", &name]).await.unwrap();
+    let line = cluster.join_command(&["replace", &name]).await.unwrap();
     cluster.join(&line, &name).await.unwrap();
     cluster.wait_for_voters(3).await;
 }

@@ -59,7 +59,7 @@ async fn the_alarm_names_the_member_whose_data_differs() {
     assert!(rejection.to_string().contains("corrupt cluster"), "{rejection}");
 
     cluster.stop(2).await;
-    let line = cluster.invite(&["replace", &name]).await.unwrap();
+    let line = cluster.join_command(&["replace", &name]).await.unwrap();
     cluster.join(&line, &name).await.unwrap();
     cluster.run(&["alarm", "disarm", "--endpoints", &cluster.endpoints()]).await.unwrap();
     cluster.wait_for_voters(3).await;

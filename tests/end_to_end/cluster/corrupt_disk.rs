@@ -43,7 +43,7 @@ async fn corrupt_and_rebuild(cluster: &mut Cluster, at: usize, choose: impl FnOn
     eventually("the others serve", put).await;
 
     let name = cluster.member(at).name.clone();
-    let line = cluster.invite(&["replace", &name]).await.unwrap();
+    let line = cluster.join_command(&["replace", &name]).await.unwrap();
     let at = cluster.join(&line, &name).await.unwrap();
     cluster.wait_for_voters(3).await;
     at

@@ -88,7 +88,7 @@ async fn the_last_member_continues_with_all_its_data() {
     }
     cluster.client_of(survivor).put(Put::new("undisturbed", "1")).await.unwrap();
 
-    let line = cluster.invite(&["add", "new"]).await.unwrap();
+    let line = cluster.join_command(&["add", "new"]).await.unwrap();
     let new = cluster.join(&line, "new").await.unwrap();
     cluster.wait_for_voters(2).await;
     let equal = || async {

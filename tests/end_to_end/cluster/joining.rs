@@ -1,4 +1,4 @@
-//! Clusters that grow by invitations, lose members and replace them.
+//! Clusters that grow with member tokens, lose members and replace them.
 
 use std::{fs, path::Path, process::Command};
 
@@ -51,7 +51,7 @@ async fn members_join_are_replaced_and_removed() {
     assert!(health.matches("is healthy").count() <= 3);
 
     // A fourth member joins as a learner and is promoted.
-    let line = cluster.invite(&["add", "d", "--learner"]).await.unwrap();
+    let line = cluster.join_command(&["add", "d", "--learner"]).await.unwrap();
     let fourth = cluster.join(&line, "d").await.unwrap();
     let learner = || async {
         let report = cluster.report().await?;
@@ -69,7 +69,7 @@ async fn members_join_are_replaced_and_removed() {
     let lost = cluster.len() - 2;
     let name = cluster.member(lost).name.clone();
     cluster.kill(lost);
-    let line = cluster.invite(&["replace", &name]).await.unwrap();
+    let line = cluster.join_command(&["replace", &name]).await.unwrap();
     let new = cluster.join(&line, &name).await.unwrap();
     cluster.wait_for_voters(4).await;
     assert_keys_on(&cluster, &["before", "during"], &[new]).await;
@@ -89,7 +89,7 @@ async fn members_join_are_replaced_and_removed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_join_can_be_repeated() {
     let cluster = Cluster::bootstrap().await;
-    let line = cluster.invite(&["add", "c"]).await.unwrap();
+    let line = cluster.join_command(&["add", "c"]).await.unwrap();
     let member = cluster.new_member("c");
     let data_dir = Path::new(member.data_dir());
     // After a crash between the request and its response, only the request's nonce is on the disk.

@@ -1,4 +1,4 @@
-//! Join tokens and invitations after a restore or `--force-new-cluster`: none of them works, since each may have
+//! Join tokens and member tokens after a restore or `--force-new-cluster`: none of them works, since each may have
 //! been used already.
 
 use std::{fs, path::Path, process::Command};
@@ -21,7 +21,7 @@ async fn join_by_token(cluster: &Cluster, token: &str) -> String {
 /// Tries to use both, which must fail.
 async fn assert_revoked(cluster: &Cluster, line: &str, token: &str) {
     let rejection = cluster.join_as(line, &cluster.new_member("c")).await.unwrap_err();
-    assert!(rejection.contains("no such invitation") && rejection.contains("cluster add"), "{rejection}");
+    assert!(rejection.contains("no such join token") && rejection.contains("cluster add"), "{rejection}");
     let rejection = join_by_token(cluster, token).await;
     assert!(
         rejection.contains("was used, has expired or was revoked") && rejection.contains("cluster token create"),
@@ -29,9 +29,9 @@ async fn assert_revoked(cluster: &Cluster, line: &str, token: &str) {
     );
 }
 
-/// Creates an invitation and a join token. Returns the join command and the token's file.
+/// Creates a member token and a join token. Returns the join command and the token's file.
 async fn create_secrets(cluster: &Cluster) -> (String, String) {
-    let line = cluster.invite(&["add", "c"]).await.unwrap();
+    let line = cluster.join_command(&["add", "c"]).await.unwrap();
     let (credentials, mesh) = (cluster.path("credentials"), cluster.member(0).mesh.to_string());
     let flags = ["--credentials", &credentials, "--mesh-endpoint", &mesh];
     let token = cluster.run(&[&["cluster", "token", "create", "default/web"][..], &flags].concat()).await.unwrap();
@@ -50,7 +50,7 @@ async fn no_secret_works_after_a_restore_or_a_forced_new_cluster() {
     cluster.wait_for_voters(1).await;
     assert_revoked(&cluster, &line, &token).await;
     let log = cluster.member_mut(0).process().unwrap().log();
-    assert!(log.contains("revoked all unused join tokens and invitations"), "{log}");
+    assert!(log.contains("revoked all unused join tokens and member tokens"), "{log}");
 
     let (line, token) = create_secrets(&cluster).await;
     cluster.stop(0).await;
@@ -62,7 +62,7 @@ async fn no_secret_works_after_a_restore_or_a_forced_new_cluster() {
     let named = ["--name", "a", "--initial-advertise-peer-urls", &url];
     let restore = ["snapshot", "restore", &saved, "--data-dir", &restored];
     let printed = cluster.run(&[&restore[..], &named].concat()).await.unwrap();
-    for expected in ["unused join tokens of default/web", "cluster token create", "invitations of c", "cluster add"] {
+    for expected in ["unused join tokens of default/web", "cluster token create", "member tokens of c", "cluster add"] {
         assert!(printed.contains(expected), "{expected:?} is not in\n{printed}");
     }
     for name in ["ca", "ca.kek"] {
@@ -76,6 +76,6 @@ async fn no_secret_works_after_a_restore_or_a_forced_new_cluster() {
     cluster.start(0).await;
     cluster.wait_for_voters(1).await;
     // New ones work. This also waits until the mesh port is open.
-    cluster.invite(&["add", "d"]).await.unwrap();
+    cluster.join_command(&["add", "d"]).await.unwrap();
     assert_revoked(&cluster, &line, &token).await;
 }

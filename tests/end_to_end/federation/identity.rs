@@ -1,4 +1,4 @@
-//! Invitations, new roots, revocations and ledgers, across clusters.
+//! Peering tokens, new roots, revocations and ledgers, across clusters.
 
 use std::cell::Cell;
 
@@ -64,8 +64,8 @@ async fn a_peer_whose_revocations_are_rejected_is_not_trusted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_returns_to_an_old_state_is_followed_and_reported() {
     let Some([mut east, west]) = Site::several([1, 1]).await else { return };
-    let join = format!("federation join {}", east.admin("federation invite west").await);
-    assert!(east.try_admin(&join).await.unwrap_err().contains("is this the inviting cluster?"));
+    let join = format!("federation join {}", east.admin("federation generate-token west").await);
+    assert!(east.try_admin(&join).await.unwrap_err().contains("was the token generated here?"));
     west.admin(&join).await;
     assert!(west.try_admin(&join).await.unwrap_err().contains("was used or has expired"));
     east.admin("snapshot save backup.db --endpoints 127.0.0.1:3370").await;

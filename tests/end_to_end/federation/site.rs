@@ -97,7 +97,7 @@ impl Site {
     }
 
     pub(super) async fn federate(&self, other: &Self) {
-        let line = self.admin(&format!("federation invite {}", other.name)).await;
+        let line = self.admin(&format!("federation generate-token {}", other.name)).await;
         other.admin(&format!("federation join {line}")).await;
     }
 

@@ -80,7 +80,7 @@ async fn expect_failures(loads: &[Load], max: usize, when: &str) {
 
 /// Three servers, formed by `cluster bootstrap` and `cluster join`.
 async fn start_servers(site: &mut Site) {
-    let bootstrap = "meshstore cluster bootstrap --data-dir data --name a --invite b --invite c \
+    let bootstrap = "meshstore cluster bootstrap --data-dir data --name a --member-token b --member-token c \
         --initial-advertise-peer-urls https://10.0.0.1:2380";
     let printed = site.retry(SERVERS[0], bootstrap, |_| true).await;
     let joins: Vec<_> =

@@ -10,10 +10,10 @@ async fn three_hosts(accounts: &str) -> Option<[Host; 3]> {
     hosts[0].start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
     hosts[0].expect("meshstore mesh get services >/dev/null && echo up", "up").await;
     for index in 1..3 {
-        let invite =
-            format!("meshstore host invite vm{index} --service-accounts {accounts},shop --server 10.0.0.1:15012");
-        let invitation = hosts[0].run(&invite).await.unwrap();
-        hosts[index].join(&invitation).await;
+        let add =
+            format!("meshstore host add vm{index} --service-accounts {accounts},shop --server 10.0.0.1:15012");
+        let join = hosts[0].run(&add).await.unwrap();
+        hosts[index].join(&join).await;
     }
     Some(hosts)
 }

@@ -71,7 +71,7 @@ impl Host {
         Self { user, processes: BTreeMap::new(), dir, network, index, environment }
     }
 
-    /// Runs the command of an invitation. The host's identity stays in the user's directory.
+    /// Runs the command that `host add` printed. The host's identity stays in the user's directory.
     pub(crate) async fn join(&mut self, command: &str) {
         self.environment.push("MESHSTORE_HOST_DIR=host".to_owned());
         self.run(command).await.unwrap();

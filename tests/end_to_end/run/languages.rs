@@ -7,11 +7,11 @@ use harness::eventually;
 async fn applications_of_all_kinds_call_each_other_across_hosts() {
     let Some([mut first, mut second]) = Host::several(User::Root) else { return };
     first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
-    let invite = "meshstore host invite second --service-accounts go,java";
-    let join = eventually("an invitation", || async { first.run(invite).await.ok() }).await;
+    let add = "meshstore host add second --service-accounts go,java";
+    let join = eventually("a join token", || async { first.run(add).await.ok() }).await;
     second.join(&join).await;
     let again = first.run(&format!("{} --host-dir other", join.trim())).await.unwrap_err();
-    assert!(again.contains("the invitation was used"), "{again}");
+    assert!(again.contains("the join token was used"), "{again}");
     let rejection = second.run("meshstore run --service bank -- true").await.unwrap_err();
     assert!(rejection.contains("no HostGrant lets the host second run"), "{rejection}");
 

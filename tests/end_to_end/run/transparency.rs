@@ -17,8 +17,8 @@ async fn two_hosts() -> Option<[Host; 2]> {
     let [mut first, mut second] = Host::several(User::Nobody)?;
     first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
     first.expect("meshstore mesh get services >/dev/null && echo up", "up").await;
-    let invitation = first.run("meshstore host invite vm --service-accounts shop --server 10.0.0.1:15012").await;
-    second.join(&invitation.unwrap()).await;
+    let join = first.run("meshstore host add vm --service-accounts shop --server 10.0.0.1:15012").await;
+    second.join(&join.unwrap()).await;
     Some([first, second])
 }
 

@@ -56,7 +56,7 @@ async fn a_running_service_is_captured_and_its_proxy_upgraded() {
     first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012 --mtls permissive");
     first.serve("orders", "--port 8080 -- python3 web.py").await;
     second
-        .join(&first.run("meshstore host invite vm --service-accounts web --server 10.0.0.1:15012").await.unwrap())
+        .join(&first.run("meshstore host add vm --service-accounts web --server 10.0.0.1:15012").await.unwrap())
         .await;
     second.run("ip route add default via 10.0.0.1 && chmod o+rx .").await.unwrap();
     let as_service = "setpriv --reuid nobody --regid nogroup --clear-groups";

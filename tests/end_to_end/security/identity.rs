@@ -89,9 +89,9 @@ async fn discover(mesh: &Mesh, svid: &Svid, id: &str, labels: &[(&str, &str)]) -
     api.delta_aggregated_resources(tokio_stream::iter([request])).await?.into_inner().message().await.map(drop)
 }
 
-/// Invites and joins a host. Returns its certificate.
+/// Adds and joins a host. Returns its certificate.
 async fn join_host(mesh: &Mesh, host: &str, flags: &[&str]) -> Svid {
-    let printed = mesh.command("host", &[&["invite", host], flags].concat()).await.unwrap();
+    let printed = mesh.command("host", &[&["add", host], flags].concat()).await.unwrap();
     let mut join = Command::new(meshstore());
     harness::outcome(join.args(printed.split_whitespace().skip(1)).args(["--host-dir", &mesh.path(host)]))
         .await
@@ -205,7 +205,7 @@ async fn certificates_are_revoked_with_their_grant() {
     let [web, db] = ["web", "db"].map(|account| Sidecar::on_host(&mesh, "vm", account, &[]));
     wait_for_registration(&mesh, "vm.web", true).await;
     wait_for_registration(&mesh, "vm.db", true).await;
-    mesh.command("host", &["invite", "vm", "--service-accounts=web"]).await.unwrap();
+    mesh.command("host", &["add", "vm", "--service-accounts=web"]).await.unwrap();
     db.fails().await;
     wait_for_registration(&mesh, "vm.db", false).await;
     assert!(is_registered(&mesh, "vm.web").await);
@@ -272,7 +272,7 @@ async fn a_grant_binds_labels_and_the_limits_count_the_host() {
     join_host(&mesh, "vm", &["--service-accounts=*", "--labels=tier=gold"]).await;
     let log = Sidecar::on_host(&mesh, "vm", "a", &["--labels=team=red"]).fails().await;
     assert!(
-        log.contains(r#"invite vm --namespace default --service-accounts "*" --labels team=red,tier=gold"#),
+        log.contains(r#"add vm --namespace default --service-accounts "*" --labels team=red,tier=gold"#),
         "{log}"
     );
     let _first = Sidecar::on_host(&mesh, "vm", "b", &["--labels=tier=gold"]);

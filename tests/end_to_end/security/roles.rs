@@ -110,7 +110,7 @@ async fn each_caller_reaches_only_its_methods() {
         let [chain, key] = ["crt", "key"].map(|kind| fs::read(mesh.path(&format!("{dir}/admin.{kind}"))).unwrap());
         with_svid(&mesh, Some(Svid::from_pem(&chain, &key).unwrap()))
     };
-    mesh.command("host", &["invite", "vm", "--service-accounts", "web"]).await.unwrap();
+    mesh.command("host", &["add", "vm", "--service-accounts", "web"]).await.unwrap();
     let callers = [
         ('n', with_svid(&mesh, None)),
         ('w', with_svid(&mesh, Some(by_token(&mesh, "default/web").await))),

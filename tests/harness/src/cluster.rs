@@ -119,7 +119,7 @@ impl Cluster {
         let credentials = cluster.path("credentials");
         let (url, mesh) = (member.peer_url(), member.mesh.to_string());
         let args = ["cluster", "bootstrap", "--data-dir", member.data_dir(), "--credentials-dir", &credentials];
-        let more = ["--name", "a", "--initial-advertise-peer-urls", &url, "--invite", "b", "--join-endpoint", &mesh];
+        let more = ["--name", "a", "--initial-advertise-peer-urls", &url, "--member-token", "b", "--join-endpoint", &mesh];
         let printed = cluster.run(&[&args[..], &more, &["--mtls", "permissive"]].concat()).await.unwrap();
         assert!(printed.lines().last().unwrap().starts_with("meshstore cluster join "), "{printed}");
         cluster.members.push(member);
@@ -127,7 +127,7 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster of three voters. Two of them joined by invitations.
+    /// A cluster of three voters. Two of them joined with member tokens.
     pub async fn of_three() -> Self {
         Self::of(3).await
     }
@@ -136,7 +136,7 @@ impl Cluster {
     pub async fn of(count: usize) -> Self {
         let mut cluster = Self::bootstrap().await;
         for name in ["b2", "c", "d", "e", "f", "g"].into_iter().take(count - 1) {
-            let command = cluster.invite(&["add", name]).await.unwrap();
+            let command = cluster.join_command(&["add", name]).await.unwrap();
             cluster.join(&command, name).await.unwrap();
         }
         cluster.wait_for_voters(count).await;
@@ -194,7 +194,7 @@ impl Cluster {
     }
 
     /// Runs `cluster add` or `cluster replace`. Returns the join command that it prints.
-    pub async fn invite(&self, args: &[&str]) -> Result<String, String> {
+    pub async fn join_command(&self, args: &[&str]) -> Result<String, String> {
         let credentials = self.path("credentials");
         let mesh = self.reachable().mesh.to_string();
         let flags = ["--credentials", credentials.as_str(), "--mesh-endpoint", mesh.as_str()];

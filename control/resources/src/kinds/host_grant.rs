@@ -1,4 +1,4 @@
-//! `HostGrant`: which workloads a host may run. `meshstore host invite` writes it.
+//! `HostGrant`: which workloads a host may run. `meshstore host add` writes it.
 //!
 //! - A grant has the name of its host, and covers service accounts of its own namespace only.
 
@@ -12,7 +12,7 @@ use crate::document::field::message;
 message! {
     /// Says which service accounts a joined host may run workloads as.
     ///
-    /// `meshstore host invite` creates it. It has the name of the host, and covers only its own namespace. What it no longer covers is
+    /// `meshstore host add` creates it. It has the name of the host, and covers only its own namespace. What it no longer covers is
     /// revoked, and so is the certificate of a host whose last grant is deleted.
     HostGrant {
         /// Required. Service accounts of this namespace, or `*` for all.

@@ -73,7 +73,7 @@ impl Args {
         if self.initial_cluster.is_some_and(|members| members.len() > 1) {
             let failure = Failure::bad_args("--initial-cluster can have one member only");
             return Err(
-                failure.hint("restore and start one member, then invite the others with 'meshstore cluster add'")
+                failure.hint("restore and start one member, then add the others with 'meshstore cluster add'")
             );
         }
         let default = ::server::Config::default();
@@ -112,7 +112,7 @@ fn summary(restored: &RestoreSummary, data_dir: &str) -> String {
     lines.join("\n")
 }
 
-/// Says that earlier join tokens and invitations are invalid, lists those in the snapshot, and says how to make others.
+/// Says that earlier join tokens are invalid, lists those in the snapshot, and says how to make others.
 fn revoked_lines(revoked: &OpenSecrets) -> Vec<String> {
     /// Maximum number of service accounts that are named.
     const NAMED_MAX: usize = 20;
@@ -125,13 +125,13 @@ fn revoked_lines(revoked: &OpenSecrets) -> Vec<String> {
         accounts.push(format!("{more} more service accounts"));
     }
     let mut lines =
-        vec!["All earlier join tokens and invitations are invalid, since they may have been used already".to_owned()];
+        vec!["All earlier join tokens are invalid, since they may have been used already".to_owned()];
     if !accounts.is_empty() {
         lines.push(format!("- unused join tokens of {}: make others with", accounts.join(", ")));
         lines.push("  meshstore cluster token create NAMESPACE/SERVICE_ACCOUNT".to_owned());
     }
-    if !revoked.invitations.is_empty() {
-        lines.push(format!("- invitations of {}: make others with", revoked.invitations.join(", ")));
+    if !revoked.member_tokens.is_empty() {
+        lines.push(format!("- member tokens of {}: make others with", revoked.member_tokens.join(", ")));
         lines.push("  meshstore cluster add NAME".to_owned());
     }
     lines

@@ -27,8 +27,8 @@ async fn a_workload_reads_no_key_and_no_token() {
     for user in USERS {
         let Some(mut host) = Host::new(user) else { return };
         host.start("server", "meshstore server");
-        let invite = "meshstore host invite vm --service-accounts web";
-        host.join(&eventually("an invitation", || async { host.run(invite).await.ok() }).await).await;
+        let add = "meshstore host add vm --service-accounts web";
+        host.join(&eventually("a join token", || async { host.run(add).await.ok() }).await).await;
         host.write("secret_scan.sh", SECRET_SCAN);
         host.run("pwd > marker && echo secret > extra && meshstore cluster token create default/shop --labels app=shop > token")
             .await

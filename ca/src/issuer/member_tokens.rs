@@ -1,4 +1,4 @@
-//! Invitations of new members: creating, withdrawing and using them.
+//! Member tokens: creating, withdrawing and using them.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -6,37 +6,37 @@ use tracing::info;
 
 use super::{IssueError, Issuer};
 use crate::{
-    ledger::{Admit, Invite, LedgerCommand, LedgerResponse, NO_MEMBER, Rejection},
+    ledger::{Admit, CreateMemberToken, LedgerCommand, LedgerResponse, NO_MEMBER, Rejection},
     time::Time,
     token::JoinToken,
 };
 
 impl Issuer {
-    /// Invites a member with this name, and withdraws earlier invitations of the same name. `learner`: the member has no
+    /// Creates a token for a member with this name, and withdraws earlier ones of the same name. `learner`: the member has no
     /// vote until it is promoted. `ttl`: as configured for join tokens if `None`. Returns the secret and when it expires.
     ///
     /// # Errors
     /// [`IssueError::Invalid`] if `ttl` is out of bounds; others as [`IssueError`] says.
-    pub async fn invite(
+    pub async fn create_member_token(
         &self,
         name: String,
         learner: bool,
         ttl: Option<Duration>,
     ) -> Result<(JoinToken, Time), IssueError> {
         let ttl = self.token_ttl(ttl)?;
-        for (token_hash, _) in self.ledger().pending_invitations()?.into_iter().filter(|(_, open)| open.name == name) {
+        for (token_hash, _) in self.ledger().pending_member_tokens()?.into_iter().filter(|(_, open)| open.name == name) {
             self.withdraw(token_hash).await?;
         }
         let token = JoinToken::random()?;
         let time = Time::now();
         let expires = time.plus(ttl);
-        let invite = Invite { time, token_hash: token.hash(), name: name.clone(), learner, expires };
-        self.log.propose(LedgerCommand::Invite(invite)).await??;
-        info!(name, learner, %expires, "member invited");
+        let create = CreateMemberToken { time, token_hash: token.hash(), name: name.clone(), learner, expires };
+        self.log.propose(LedgerCommand::CreateMemberToken(create)).await??;
+        info!(name, learner, %expires, "member token created");
         Ok((token, expires))
     }
 
-    /// Marks an invitation as used without admitting a member, unless a member has used it meanwhile.
+    /// Marks a member token as used without admitting a member, unless a member has used it meanwhile.
     async fn withdraw(&self, token_hash: [u8; 32]) -> Result<(), IssueError> {
         // A random number that no member can repeat.
         let nonce = JoinToken::random()?.hash();
@@ -47,7 +47,7 @@ impl Issuer {
         }
     }
 
-    /// Counts a request with an invitation, as for join tokens. `from`: its sender.
+    /// Counts a request with a member token, as for other join tokens. `from`: its sender.
     ///
     /// # Errors
     /// [`IssueError::TooMany`] if the sender has used up its limit.
@@ -55,11 +55,11 @@ impl Issuer {
         self.rates.admit_token(from)
     }
 
-    /// Uses an invitation: admits its bearer as `member`. A repeated request with the same `nonce` returns the member of
+    /// Uses a member token: admits its bearer as `member`. A repeated request with the same `nonce` returns the member of
     /// the first one.
     ///
     /// # Errors
-    /// [`IssueError::Rejected`] if the invitation is unknown, used or expired.
+    /// [`IssueError::Rejected`] if the member token is unknown, used or expired.
     pub async fn admit(&self, token: &JoinToken, nonce: [u8; 32], member: u64) -> Result<u64, IssueError> {
         let admit = Admit { time: Time::now(), token_hash: token.hash(), nonce, member };
         match self.log.propose(LedgerCommand::Admit(admit)).await?? {

@@ -1,4 +1,4 @@
-//! Invites new members to a cluster, and joins by invitation. To invite, the client needs the administrator's
+//! Creates member tokens, and joins a cluster with one. To create a token, the client needs the administrator's
 //! certificate.
 //!
 //! The messages are documented in `meshstore/member.proto`.
@@ -13,12 +13,12 @@ use crate::{
     transport::{Retry, rpc},
 };
 
-/// The new member to invite.
+/// The member that a token is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Invite {
+pub struct NewMember {
     /// Its name.
     pub name: String,
-    /// Time until the invitation expires, in whole seconds. `None` is one hour.
+    /// Time until the member token expires, in whole seconds. `None` is one hour.
     pub ttl: Option<Duration>,
     /// Keep it a learner until it is promoted manually.
     pub learner: bool,
@@ -28,7 +28,7 @@ pub struct Invite {
 
 /// A single-use secret for a new member.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
-pub struct Invitation {
+pub struct MemberToken {
     /// The secret.
     #[debug(skip)]
     pub token: String,
@@ -40,27 +40,27 @@ pub struct Invitation {
 }
 
 impl Client {
-    /// Invites a new member.
+    /// Creates a join token for a new member.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is the administrator; [`ClientError::Rejected`] if the name is taken.
-    pub async fn invite_member(&self, invite: Invite) -> Result<Invitation, ClientError> {
-        let Invite { name, ttl, learner, replaces } = invite;
+    pub async fn create_member_token(&self, member: NewMember) -> Result<MemberToken, ClientError> {
+        let NewMember { name, ttl, learner, replaces } = member;
         let request = proto::member::InviteRequest {
             name,
             ttl_seconds: ttl.map_or(0, |ttl| i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX)),
             learner,
             replaces: replaces.unwrap_or(0),
         };
-        let made = rpc!(self, Retry::IfUnsent, MembershipClient::invite(request))?;
-        Ok(Invitation { token: made.token, expires_at: made.expires_at, ca_cert_hash: made.ca_cert_hash })
+        let response = rpc!(self, Retry::IfUnsent, MembershipClient::invite(request))?;
+        Ok(MemberToken { token: response.token, expires_at: response.expires_at, ca_cert_hash: response.ca_cert_hash })
     }
 
-    /// Joins a cluster by invitation. The response has the private keys that all members share. The same request can be
+    /// Joins a cluster with a member token. The response has the private keys that all members share. The same request can be
     /// sent again, and gets the same response.
     ///
     /// # Errors
-    /// [`ClientError::Denied`] if the invitation is not accepted; [`ClientError::Rejected`] if name or addresses are
+    /// [`ClientError::Denied`] if the member token is not accepted; [`ClientError::Rejected`] if name or addresses are
     /// taken.
     pub async fn join_cluster(&self, request: JoinRequest) -> Result<JoinResponse, ClientError> {
         rpc!(self, Retry::Always, MembershipClient::join(request))

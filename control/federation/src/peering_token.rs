@@ -1,8 +1,8 @@
-//! Invitations, by which two clusters exchange their initial trust bundles.
+//! Peering tokens, by which two clusters exchange their initial trust bundles.
 //!
-//! - The invited cluster sends the secret only to a server of the CA that the invitation names.
-//! - The store has a hash of the secret, with a lease. The caller that deletes the key has used the invitation.
-//! - An invited cluster names its own trust domain. It is rejected if this cluster's policies already use that name for
+//! - The joining cluster sends the secret only to a server of the CA that the peering token names.
+//! - The store has a hash of the secret, with a lease. The caller that deletes the key has used the peering token.
+//! - A joining cluster names its own trust domain. It is rejected if this cluster's policies already use that name for
 //!   other identities.
 
 use std::{sync::Arc, time::Duration};
@@ -12,7 +12,7 @@ use client::{Delete, Get, Put};
 use control::{Change, Mode};
 use prost::Message;
 use proto::federation::{
-    AcceptRequest, Addresses, Invitation, InviteRequest, JoinRequest, JoinResponse, PeerClusterInfo,
+    AcceptRequest, Addresses, Invitation as PeeringToken, InviteRequest, JoinRequest, JoinResponse, PeerClusterInfo,
     invitations_client::InvitationsClient, invitations_server::Invitations,
 };
 use resources::{
@@ -31,16 +31,16 @@ pub(crate) const BYTES_MAX: usize = 32 << 10;
 const TOKEN_PREFIX: &str = "meshstore-peer-";
 const TTL_MAX: Duration = Duration::from_hours(7 * 24);
 
-/// Creates an invitation, and returns its token.
-pub(crate) async fn invite(config: &Config, request: InviteRequest) -> Result<String, Status> {
+/// Generates a peering token.
+pub(crate) async fn generate(config: &Config, request: InviteRequest) -> Result<String, Status> {
     check_name(&request.name)?;
     let ttl = Duration::from_secs(request.ttl_seconds.into());
     if ttl.is_zero() || ttl > TTL_MAX {
-        return Err(Status::invalid_argument("the TTL of an invitation must be between a second and 7 days"));
+        return Err(Status::invalid_argument("the TTL of a peering token must be between a second and 7 days"));
     }
     let own = cluster_info(config, request.own.clone()).await?;
     let secret: [u8; 32] = rand::random();
-    let invitation = Invitation {
+    let token = PeeringToken {
         servers: own.addresses.unwrap_or_default().servers,
         trust_domain: own.trust_domain,
         ca_cert_hash: CaCertHash::of(&config.issuer.oldest_ca().map_err(unavailable)?.issuing).to_string(),
@@ -51,17 +51,17 @@ pub(crate) async fn invite(config: &Config, request: InviteRequest) -> Result<St
     let value = [&(now() + ttl.as_secs()).to_be_bytes()[..], &request.encode_to_vec()].concat();
     let record = Put { lease: Some(lease), ..Put::new(key(&secret), value) };
     config.store.put(record).await.map_err(unavailable)?;
-    info!(peer = request.name, "peer cluster invited");
-    Ok(format!("{TOKEN_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(invitation.encode_to_vec())))
+    info!(peer = request.name, "peering token generated");
+    Ok(format!("{TOKEN_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(token.encode_to_vec())))
 }
 
-/// Uses the invitation of another cluster.
+/// Uses the peering token of another cluster.
 pub(crate) async fn join(
     config: &Config,
     JoinRequest { token, name, own }: JoinRequest,
 ) -> Result<JoinResponse, Status> {
-    let (Invitation { servers, trust_domain, secret, .. }, ca_cert_hash) = parse(&token).ok_or_else(|| {
-        Status::invalid_argument("this is not the whole token that 'meshstore federation invite' has printed")
+    let (PeeringToken { servers, trust_domain, secret, .. }, ca_cert_hash) = parse(&token).ok_or_else(|| {
+        Status::invalid_argument("this is not the whole token that 'meshstore federation generate-token' has printed")
     })?;
     let name =
         if name.is_empty() { trust_domain.split('.').next().unwrap_or_default().replace('_', "-") } else { name };
@@ -69,36 +69,36 @@ pub(crate) async fn join(
     check_available(config, &name, &trust_domain).await?;
     let request = AcceptRequest { secret, cluster_info: Some(cluster_info(config, own).await?) };
     let failed = |reason: &dyn std::fmt::Display| Status::failed_precondition(format!("cannot join {name}: {reason}"));
-    let channel = dial::inviting(servers, ca_cert_hash).await.map_err(|error| failed(&error))?;
-    let mut inviting = InvitationsClient::new(channel).max_decoding_message_size(BYTES_MAX);
-    let remote = dial::response_of(inviting.accept(request)).await.map_err(|error| failed(&error))?;
+    let channel = dial::by_ca_hash(servers, ca_cert_hash).await.map_err(|error| failed(&error))?;
+    let mut client = InvitationsClient::new(channel).max_decoding_message_size(BYTES_MAX);
+    let remote = dial::response_of(client.accept(request)).await.map_err(|error| failed(&error))?;
     if remote.trust_domain != trust_domain {
-        return Err(failed(&"it has another trust domain than its invitation says"));
+        return Err(failed(&"it has another trust domain than its peering token says"));
     }
     add_peer(config, &name, &remote).await?;
     Ok(JoinResponse { name, trust_domain })
 }
 
-pub(crate) struct InvitationService(pub(crate) Arc<Config>);
+pub(crate) struct HandshakeService(pub(crate) Arc<Config>);
 
 #[tonic::async_trait]
-impl Invitations for InvitationService {
+impl Invitations for HandshakeService {
     async fn accept(&self, request: Request<AcceptRequest>) -> Result<Response<PeerClusterInfo>, Status> {
         let config = &*self.0;
         let request = request.into_inner();
         let key = key(&request.secret);
         let remote = request.cluster_info.unwrap_or_default();
-        let unknown = || Status::permission_denied("the invitation was used or has expired: ask for another");
+        let unknown = || Status::permission_denied("the peering token was used or has expired: ask for another");
         let found = config.store.get(Get::key(key.clone())).await.map_err(unavailable)?;
-        let invited = found.kvs.first().and_then(|kv| unexpired(&kv.value)).ok_or_else(unknown)?;
-        // A rejected request does not consume the invitation.
-        check_available(config, &invited.name, &remote.trust_domain).await?;
-        commit_peer(config, &invited.name, &remote, Mode::Strict { dry_run: true, require_references: false }).await?;
-        let own = cluster_info(config, invited.own).await?;
+        let stored = found.kvs.first().and_then(|kv| unexpired(&kv.value)).ok_or_else(unknown)?;
+        // A rejected request does not consume the peering token.
+        check_available(config, &stored.name, &remote.trust_domain).await?;
+        commit_peer(config, &stored.name, &remote, Mode::Strict { dry_run: true, require_references: false }).await?;
+        let own = cluster_info(config, stored.own).await?;
         if config.store.delete(Delete::key(key)).await.map_err(unavailable)?.deleted == 0 {
             return Err(unknown());
         }
-        add_peer(config, &invited.name, &remote).await?;
+        add_peer(config, &stored.name, &remote).await?;
         Ok(Response::new(own))
     }
 }
@@ -107,16 +107,16 @@ fn key(secret: &[u8]) -> String {
     format!("{KEY_PREFIX}invitations/{}", digest(secret))
 }
 
-/// Decodes a stored invitation: its expiry in Unix seconds, and the administrator's request.
+/// Decodes a stored peering token: its expiry in Unix seconds, and the administrator's request.
 fn unexpired(value: &[u8]) -> Option<InviteRequest> {
     let (expires_at, request) = value.split_first_chunk()?;
     InviteRequest::decode(request).ok().filter(|_| now() <= u64::from_be_bytes(*expires_at))
 }
 
-fn parse(token: &str) -> Option<(Invitation, CaCertHash)> {
+fn parse(token: &str) -> Option<(PeeringToken, CaCertHash)> {
     let bytes = BASE64_URL_SAFE_NO_PAD.decode(token.trim().strip_prefix(TOKEN_PREFIX)?).ok()?;
-    let invitation = Invitation::decode(&*bytes).ok().filter(|invitation| !invitation.secret.is_empty())?;
-    CaCertHash::parse(&invitation.ca_cert_hash).map(|ca_cert_hash| (invitation, ca_cert_hash))
+    let token = PeeringToken::decode(&*bytes).ok().filter(|token| !token.secret.is_empty())?;
+    CaCertHash::parse(&token.ca_cert_hash).map(|ca_cert_hash| (token, ca_cert_hash))
 }
 
 /// This cluster's trust domain, roots and addresses, for a new peer. `given`: the addresses that the administrator has
@@ -151,7 +151,7 @@ async fn check_available(config: &Config, name: &str, trust_domain: &str) -> Res
     let conflict = match view.peer_of(trust_domain) {
         Some(peer) if peer.name() == name => return Ok(()),
         Some(peer) => format!("the trust domain {trust_domain} is that of the peer {} already", peer.name()),
-        None if is_own => format!("both sides have the trust domain {trust_domain}: is this the inviting cluster?"),
+        None if is_own => format!("both sides have the trust domain {trust_domain}: was the token generated here?"),
         None if view.is_alias(trust_domain) => format!("{trust_domain} is in trustDomainAliases: add it after joining"),
         None if view.peers().iter().any(|peer| peer.name() == name) => {
             format!("another cluster is called {name} already: remove it, or choose another name")
@@ -181,7 +181,7 @@ async fn commit_peer(
         ClusterPeer { trust_domain: remote.trust_domain.clone(), roots: remote.roots.clone(), servers, gateways };
     let change = Change::put(Resource::new(Id::new(Kind::ClusterPeer, PEERS_NAMESPACE, name), Spec::ClusterPeer(peer)));
     let outcome =
-        config.editor.commit(vec![change], Author::Invitation(name.to_owned()), mode).await.map_err(unavailable)?;
+        config.editor.commit(vec![change], Author::Peering(name.to_owned()), mode).await.map_err(unavailable)?;
     match outcome.problems.first() {
         Some(problem) => Err(Status::invalid_argument(excerpt(&format!("{}: {}", problem.field, problem.message)))),
         None => Ok(outcome.revision),

@@ -5,20 +5,20 @@ use std::fs;
 use harness::{Cluster, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_invitation_is_valid_for_one_member_with_one_name_in_one_cluster() {
+async fn a_member_token_is_valid_for_one_member_with_one_name_in_one_cluster() {
     let mut cluster = Cluster::bootstrap().await;
-    let line = cluster.invite(&["add", "c"]).await.unwrap();
+    let line = cluster.join_command(&["add", "c"]).await.unwrap();
     let token = line.split(' ').find(|word| word.starts_with("meshstore-join-")).unwrap().to_owned();
 
     let wrong = line.replace(&token, &format!("{token}x"));
     let rejection = cluster.join_as(&wrong, &cluster.new_member("c")).await.unwrap_err();
-    assert!(rejection.contains("no such invitation") && rejection.contains("cluster add"), "{rejection}");
+    assert!(rejection.contains("no such join token") && rejection.contains("cluster add"), "{rejection}");
 
     let rejection = cluster.join_as(&line.replace("--name c", "--name d"), &cluster.new_member("d")).await.unwrap_err();
     assert!(rejection.contains("is for a member named c"), "{rejection}");
 
     let other = Cluster::bootstrap().await;
-    let theirs = other.invite(&["add", "c"]).await.unwrap();
+    let theirs = other.join_command(&["add", "c"]).await.unwrap();
     let ca_cert_hash = |line: &str| line.split(' ').next_back().unwrap().to_owned();
     let foreign = line.replace(&ca_cert_hash(&line), &ca_cert_hash(&theirs));
     let rejection = cluster.join_as(&foreign, &cluster.new_member("c")).await.unwrap_err();
@@ -31,27 +31,27 @@ async fn an_invitation_is_valid_for_one_member_with_one_name_in_one_cluster() {
         "{rejection}"
     );
 
-    // A new invitation replaces a lost one.
+    // A new join token replaces a lost one.
     let lost = line;
-    let line = cluster.invite(&["add", "c"]).await.unwrap();
+    let line = cluster.join_command(&["add", "c"]).await.unwrap();
     let rejection = cluster.join_as(&lost, &cluster.new_member("c")).await.unwrap_err();
     assert!(rejection.contains("was withdrawn"), "{rejection}");
     let at = cluster.join(&line, "c").await.unwrap();
     cluster.wait_for_voters(2).await;
     let rejection = cluster.join_as(&line, &cluster.new_member("c")).await.unwrap_err();
     assert!(rejection.contains("member named c already") || rejection.contains("used already"), "{rejection}");
-    let rejection = cluster.invite(&["add", "c"]).await.unwrap_err();
+    let rejection = cluster.join_command(&["add", "c"]).await.unwrap_err();
     assert!(rejection.contains("a member named c already") && rejection.contains("cluster replace"), "{rejection}");
     let rejection = cluster.join_as(&theirs, cluster.member(at)).await.unwrap_err();
     assert!(rejection.contains("belongs to member c already"), "{rejection}");
 
-    let expiring = cluster.invite(&["add", "e", "--ttl", "1s"]).await.unwrap();
+    let expiring = cluster.join_command(&["add", "e", "--ttl", "1s"]).await.unwrap();
     let expired = || async {
         let rejection = cluster.join_as(&expiring, &cluster.new_member("e")).await.err();
         rejection.filter(|rejection| rejection.contains("expired"))
     };
     tokio::time::sleep(std::time::Duration::from_millis(1_500)).await;
-    eventually("the invitation expires", expired).await;
+    eventually("the join token expires", expired).await;
     assert!(
         !fs::read_to_string(cluster.path(&log_of(&cluster, 0))).unwrap().contains(&token),
         "the log contains the token"
@@ -61,7 +61,7 @@ async fn an_invitation_is_valid_for_one_member_with_one_name_in_one_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_members_cannot_have_the_same_name() {
     let mut cluster = Cluster::bootstrap().await;
-    let line = cluster.invite(&["add", "c"]).await.unwrap();
+    let line = cluster.join_command(&["add", "c"]).await.unwrap();
     let at = cluster.join(&line, "c").await.unwrap();
     cluster.wait_for_voters(2).await;
     assert_eq!(cluster.stop(at).await, Some(0));

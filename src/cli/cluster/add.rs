@@ -1,11 +1,11 @@
-//! `cluster add` and `cluster replace`: invite new members.
+//! `cluster add` and `cluster replace`: create join tokens for new members.
 
 use std::{
     io::{self, Write},
     time::Duration,
 };
 
-use client::invitation::Invite;
+use client::membership::NewMember;
 
 use super::{display_name, find, member_name};
 use crate::cli::{
@@ -16,7 +16,7 @@ use crate::cli::{
     mesh::{AdminFlags, failed},
 };
 
-/// Invites a new member, and prints the command to run on its host
+/// Creates a join token for a new member, and prints the command to run on its host
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: a voting member, and a learner
   meshstore cluster add b --credentials credentials --server 10.0.0.1:15012
@@ -29,13 +29,13 @@ pub(crate) struct AddArgs {
     #[arg(long)]
     learner: bool,
     #[command(flatten)]
-    invitation: InvitationFlags,
+    token: TokenFlags,
 }
 
-/// Flags of an invitation.
+/// Flags of a join token.
 #[derive(Debug, clap::Args)]
-struct InvitationFlags {
-    /// Time until the invitation expires [default: 1h]
+struct TokenFlags {
+    /// Time until the join token expires [default: 1h]
     #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
     ttl: Option<Duration>,
     /// Mesh port that the new member connects to [default: the first of --server]
@@ -45,7 +45,7 @@ struct InvitationFlags {
     admin: AdminFlags,
 }
 
-/// Removes a lost member and invites a new one in its place
+/// Removes a lost member and creates a join token for its replacement
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: the host of b is lost
   meshstore cluster replace b --credentials credentials --server 10.0.0.1:15012")]
@@ -56,12 +56,12 @@ pub(crate) struct ReplaceArgs {
     #[arg(long, value_name = "NAME", value_parser = member_name)]
     name: Option<String>,
     #[command(flatten)]
-    invitation: InvitationFlags,
+    token: TokenFlags,
 }
 
 impl AddArgs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        self.invitation.invite(self.name, self.learner, None).await
+        self.token.create(self.name, self.learner, None).await
     }
 }
 
@@ -69,29 +69,29 @@ impl ReplaceArgs {
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let lost = find(&context.client()?, &self.member).await?;
         let name = self.name.unwrap_or_else(|| display_name(&lost));
-        self.invitation.invite(name, false, Some(lost.id)).await
+        self.token.create(name, false, Some(lost.id)).await
     }
 }
 
-impl InvitationFlags {
-    async fn invite(self, name: String, learner: bool, replaces: Option<u64>) -> Result<(), Failure> {
+impl TokenFlags {
+    async fn create(self, name: String, learner: bool, replaces: Option<u64>) -> Result<(), Failure> {
         let client = self.admin.client().await?;
-        let invite = Invite { name: name.clone(), ttl: self.ttl, learner, replaces };
-        let invitation = client.invite_member(invite).await.map_err(failed)?;
+        let member = NewMember { name: name.clone(), ttl: self.ttl, learner, replaces };
+        let created = client.create_member_token(member).await.map_err(failed)?;
         let endpoint = self.advertise.map_or_else(|| self.admin.first_server(), Ok)?;
-        let expires_at = expiry::display(invitation.expires_at);
+        let expires_at = expiry::display(created.expires_at);
         writeln!(io::stderr(), "Run this on the new member's host. It works once, until {expires_at}:")?;
         let line = JoinCommand {
             endpoint: &endpoint,
             name: &name,
-            token: &invitation.token,
-            ca_cert_hash: &invitation.ca_cert_hash,
+            token: &created.token,
+            ca_cert_hash: &created.ca_cert_hash,
         };
         Ok(writeln!(io::stdout(), "{line}")?)
     }
 }
 
-/// The command that an invited member joins with.
+/// The command that a new member joins with.
 #[derive(derive_more::Display)]
 #[display("meshstore cluster join {endpoint} --name {name} --token {token} --ca-cert-hash {ca_cert_hash}")]
 pub(crate) struct JoinCommand<'a> {
