@@ -12,9 +12,9 @@ use types::{SpiffeId, TrustDomain};
 use x509_parser::{certificate::TbsCertificate, prelude::FromDer};
 
 use crate::{
-    Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateToken, DeleteToken, EntryNumber, CreateMemberToken,
-    Issue, Labels, Ledger, LedgerCommand, LedgerResponse, LedgerView, Profile, PublishCa, RevocationTarget, Revoke,
-    RotationStep, Time, TokenId, csr, der,
+    Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateMemberToken, CreateToken, DeleteToken,
+    EntryNumber, Issue, Labels, Ledger, LedgerCommand, LedgerResponse, LedgerView, Profile, PublishCa,
+    RevocationTarget, Revoke, RotationStep, Time, TokenId, csr, der,
 };
 
 /// When the ledger is created; its issuing certificate expires 30 days later.
@@ -102,7 +102,13 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<Led
         3 => {
             let token_hash = hash(next());
             let name = "m".repeat(usize::from(next()));
-            LedgerCommand::CreateMemberToken(CreateMemberToken { time, token_hash, name, learner: next() % 2 == 1, expires: expires(next()) })
+            LedgerCommand::CreateMemberToken(CreateMemberToken {
+                time,
+                token_hash,
+                name,
+                learner: next() % 2 == 1,
+                expires: expires(next()),
+            })
         }
         4 => {
             let token_hash = hash(next());
@@ -135,7 +141,7 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<Led
             LedgerCommand::ClaimApp(ClaimApp { time, spiffe_id, app })
         }
         7 if next() % 2 == 1 => LedgerCommand::DeleteToken(DeleteToken { time, token_hash: hash(next()) }),
-        7 => LedgerCommand::RevokeSecrets,
+        7 => LedgerCommand::RevokeTokens,
         9 => {
             let target = match next() % 4 {
                 0 => RevocationTarget::Identity(account(next())),

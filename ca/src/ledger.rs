@@ -7,18 +7,18 @@
 //!
 //! - Applying is deterministic: the same commands give the same rows on every member, however they are batched.
 //! - A rejected command changes nothing, not even the ledger's time.
-//! - The ledger's time never goes back. One entry advances it by at most [`JUMP_MAX`].
-//! - A token is used up by the entry that issues its certificate, and by no other.
+//! - The ledger's time is monotonic. One entry advances it by at most [`JUMP_MAX`].
+//! - A token is consumed by the entry that issues its certificate, and by no other.
 //! - One CA issues at a time: see [`trusted_cas`].
 //! - An entry determines every byte of the certificate to be signed: see [`issuance`].
 
 mod command;
 mod hashes;
-mod member_token;
 mod issuance;
 mod labels;
 mod lineage;
 mod listing;
+mod member_token;
 pub(crate) mod merkle;
 mod proofs;
 mod prune;
@@ -26,9 +26,9 @@ mod record;
 mod rejection;
 mod revocation;
 mod rows;
-mod secrets;
 mod tokens;
 mod trusted_cas;
+mod unused_tokens;
 mod view;
 
 use std::time::Duration;
@@ -38,24 +38,24 @@ use engine::{Batch, Engine, EngineError, Space};
 use types::{SYSTEM_NAMESPACE, SpiffeId};
 
 pub(crate) use self::{
-    command::WITH_LABELS, member_token::NO_MEMBER, lineage::in_family_of, prune::RECORD_GRACE,
+    command::WITH_LABELS, lineage::in_lineage_of, member_token::NO_MEMBER, prune::RECORD_GRACE,
     revocation::RevokedCertificate,
 };
 pub use self::{
     command::{
-        Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateToken, DeleteToken, CreateMemberToken, Issue,
-        Labels, LedgerCommand, Profile, PublishCa, RotationStep,
+        Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateMemberToken, CreateToken,
+        DeleteToken, Issue, Labels, LedgerCommand, Profile, PublishCa, RotationStep,
     },
-    member_token::MemberToken,
     lineage::{Delegator, Lineage},
     listing::{Issued, IssuedPage, IssuedQuery},
+    member_token::MemberToken,
     merkle::TreeHead,
     record::{EntryNumber, IssuedRecord},
     rejection::Rejection,
     revocation::{Revocation, RevocationTarget, Revoke},
-    secrets::OpenSecrets,
     tokens::{TokenId, UnusedToken},
     trusted_cas::{CaPhase, TrustedCa},
+    unused_tokens::UnusedTokens,
     view::LedgerView,
 };
 use self::{
@@ -102,7 +102,7 @@ pub enum LedgerError {
     /// The storage engine failed.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// This version cannot read a row or a committed command.
+    /// This version cannot decode a row or a committed command.
     #[error("ledger: {0}")]
     Decode(#[from] DecodeError),
 }
@@ -164,7 +164,7 @@ impl Ledger {
             LedgerCommand::ClaimApp(claim) => self.check_claim(claim).map(Accepted::Record),
             LedgerCommand::Revoke(revoke) => self.check_revocation(revoke).map(Accepted::Record),
             // Without a time, so that it works in a ledger that is far behind the clock.
-            LedgerCommand::RevokeSecrets => self.time_after(self.head.time).map(Accepted::Record).map_err(Into::into),
+            LedgerCommand::RevokeTokens => self.time_after(self.head.time).map(Accepted::Record).map_err(Into::into),
             LedgerCommand::Tick { time } => return self.tick(batch, *time),
         };
         match checked {
@@ -208,16 +208,16 @@ impl Ledger {
         Ok(self.rows.get(&key::token(hash))?.as_deref().map(Token::decode).transpose()?)
     }
 
-    /// The ledger's time after a command with the time `stamped`.
-    fn time_after(&self, stamped: Time) -> Result<Time, Rejection> {
+    /// The ledger's time after a command with the time `timestamp`.
+    fn time_after(&self, timestamp: Time) -> Result<Time, Rejection> {
         if self.ca_init.is_none() {
             return Err(Rejection::NoCa);
         }
         let ledger = self.head.time;
-        if stamped > ledger.plus(JUMP_MAX) {
-            return Err(Rejection::ClockAhead { requested: stamped, ledger });
+        if timestamp > ledger.plus(JUMP_MAX) {
+            return Err(Rejection::ClockAhead { requested: timestamp, ledger });
         }
-        Ok(stamped.max(ledger))
+        Ok(timestamp.max(ledger))
     }
 
     fn check_trust_domain(&self, id: &SpiffeId) -> Result<(), Rejection> {
@@ -269,7 +269,7 @@ impl Ledger {
             LedgerCommand::AdvanceRotation(step) => self.advance_rotation(batch, time, &step)?,
             LedgerCommand::ClaimApp(ClaimApp { spiffe_id, app, time: _ }) => self.put_app(batch, &spiffe_id, &app),
             LedgerCommand::Revoke(revoke) => response = self.revoke(batch, entry_number, time, revoke)?,
-            LedgerCommand::RevokeSecrets => self.revoke_secrets(batch)?,
+            LedgerCommand::RevokeTokens => self.revoke_tokens(batch)?,
             LedgerCommand::Tick { .. } => response = LedgerResponse::Time(time),
         }
         self.head.time = time;

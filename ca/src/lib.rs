@@ -45,10 +45,11 @@ pub use issuer::{
     ServerIdentity, ServerIdentityError, TrustSnapshot, keep_ledger_time, publish_trust, run_rotation,
 };
 pub use ledger::{
-    Admit, AdvanceRotation, AttestedWorkload, CaInit, CaPhase, Caller, ClaimApp, CreateToken, DecodeError, Delegator,
-    DeleteToken, EntryNumber, MemberToken, CreateMemberToken, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels, Ledger,
-    LedgerCommand, LedgerError, LedgerResponse, LedgerView, Lineage, OpenSecrets, Outcome, Profile, PublishCa,
+    Admit, AdvanceRotation, AttestedWorkload, CaInit, CaPhase, Caller, ClaimApp, CreateMemberToken, CreateToken,
+    DecodeError, Delegator, DeleteToken, EntryNumber, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels,
+    Ledger, LedgerCommand, LedgerError, LedgerResponse, LedgerView, Lineage, MemberToken, Outcome, Profile, PublishCa,
     Rejection, Revocation, RevocationTarget, Revoke, RotationStep, TokenId, TreeHead, TrustedCa, UnusedToken,
+    UnusedTokens,
 };
 pub use log::{Log, LogError};
 pub use registration_policy::RegistrationPolicy;

@@ -111,8 +111,8 @@ impl Metrics {
     }
 
     /// The configuration of a proxy was compiled.
-    pub(crate) fn compiled(&self, took: Duration) {
-        self.counts.compiled.record(took);
+    pub(crate) fn compiled(&self, duration: Duration) {
+        self.counts.compiled.record(duration);
     }
 
     /// A resource of the stored configuration changed.

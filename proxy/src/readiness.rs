@@ -4,7 +4,7 @@
 //! Out:  whether the workload is ready. It is registered only then.
 //!
 //! - A workload is not ready before the control plane has said whether it has a probe. Without one it is ready.
-//! - A new probe, or a lost server, changes nothing by itself: only results do.
+//! - A new probe, or a lost control plane connection, changes nothing by itself: only results do.
 
 use std::{collections::HashMap, convert::Infallible, io, net::SocketAddr, time::Duration};
 
@@ -125,7 +125,7 @@ impl Readiness {
         if !matches!(&probe.request, Some(Request::Http(http)) if http.tls) {
             return probe::run(&method, tcp, Scheme::HTTP).await;
         }
-        let config = tls::web::client_config(&ServerVerification::Unchecked, None, &[]).map_err(io::Error::other)?;
+        let config = tls::web::client_config(&ServerVerification::Insecure, None, &[]).map_err(io::Error::other)?;
         probe::run(&method, TlsConnector::from(config).connect(address.ip().into(), tcp).await?, Scheme::HTTPS).await
     }
 }

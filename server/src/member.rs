@@ -158,7 +158,7 @@ impl Member {
             cluster_version::raise_if_due(core).await;
         }
         if core.config.force_new_cluster {
-            member.revoke_secrets().await?;
+            member.revoke_tokens().await?;
         }
         member.start_background_tasks(identity, &sweeper);
         Ok(member)
@@ -227,8 +227,7 @@ impl Member {
         info!(%member, %cluster, revision = %view.revision(), data_dir = %config.data_dir.display(), "member started");
 
         let space = SpaceQuota::new(state.clone(), dirs, config.store.quota_backend_bytes);
-        let space =
-            Arc::new(space.map_err(|source| ServerError::Engine { path: config.data_dir.join(STATE), source })?);
+        let space = Arc::new(space.map_err(|source| ServerError::Engine { path: state_path(), source })?);
         let core = Arc::new(Core::new(
             raft,
             (view, space),
@@ -260,8 +259,10 @@ impl Member {
     /// The HTTP API. Its JSON gateway calls `services`, which count these calls, too.
     pub fn http(&self, services: GrpcService, access: Arc<HttpAccess>, serves: HttpEndpoints) -> HttpService {
         let request_bytes = self.core.config.store.request_bytes_max + REQUEST_OVERHEAD_BYTES;
-        let methods = Arc::clone(&self.methods);
-        HttpService::new(Arc::clone(&self.core), methods, services, request_bytes, access, serves)
+        let has_gateway = serves == HttpEndpoints::All { gateway: true };
+        let gateway =
+            has_gateway.then(|| http::gateway::Gateway::new(Arc::clone(&self.methods), services, request_bytes));
+        HttpService::new(Arc::clone(&self.core), gateway, access)
     }
 
     /// The same services for the control plane in this process. It authenticates its own callers, so it may write
@@ -291,7 +292,7 @@ impl Member {
         let sessions = Sessions { core: Arc::clone(core), kv: kv.clone(), lease: lease.clone() };
         AccessControl::new(Arc::clone(core), caller_kind)
             .add_service(service)
-            .add_service(WatchServer::new(WatchService(Arc::clone(core))))
+            .add_service(WatchServer(WatchService(Arc::clone(core))))
             .add_service(LeaseServer::new(lease).max_encoding_message_size(usize::MAX).accept_compressed(Gzip))
             .add_service(ClusterServer::new(ClusterService(Arc::clone(core))).accept_compressed(Gzip))
             .add_service(MaintenanceServer::new(maintenance).accept_compressed(Gzip))
@@ -352,7 +353,7 @@ impl Member {
     /// The service by which new members join, for the mesh port. An administrator creates member tokens; a new member
     /// uses one.
     pub fn membership(&self, issuer: Arc<Issuer>) -> MembershipServer<impl Membership> {
-        MembershipServer::new(JoinService::new(Arc::clone(&self.core), issuer))
+        MembershipServer::new(JoinService { core: Arc::clone(&self.core), issuer })
     }
 
     /// The CA's ledger as this member has applied it.
@@ -362,8 +363,8 @@ impl Member {
 
     /// Revokes all unused join tokens and all member tokens. For a member that continues without the latest writes, among
     /// which may be their last use.
-    pub(crate) async fn revoke_secrets(&self) -> Result<ca::OpenSecrets, ServerError> {
-        let revoked = ca_log::revoke_secrets(&self.core, &self.ledger).await?;
+    pub(crate) async fn revoke_tokens(&self) -> Result<ca::UnusedTokens, ServerError> {
+        let revoked = ca_log::revoke_tokens(&self.core, &self.ledger).await?;
         if !revoked.is_empty() {
             warn!(
                 tokens = revoked.tokens.values().sum::<usize>(),

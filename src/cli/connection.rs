@@ -167,7 +167,7 @@ impl ConnectionFlags {
         let named = self.cacert.or_else(|| env.path("CACERT")).map(ServerVerification::File);
         let trust = named.or(secure.then_some(ServerVerification::System));
         let skip_verify = env.bool(self.insecure_skip_tls_verify, "INSECURE_SKIP_TLS_VERIFY", false)?;
-        let trust = trust.map(|trust| if skip_verify { ServerVerification::Unchecked } else { trust });
+        let trust = trust.map(|trust| if skip_verify { ServerVerification::Insecure } else { trust });
         let format = match (self.write_out, env.get("WRITE_OUT")) {
             (Some(format), _) => format,
             (None, Some(name)) => Format::named(&name).map_err(|text| Failure::new(Exit::BadFeature, text))?,

@@ -279,7 +279,7 @@ impl SidecarArgs {
     }
 }
 
-/// Lets the server create the workload's Service, if there is none.
+/// Lets the control plane create the workload's Service, if there is none.
 pub(super) fn request_service(labels: &mut BTreeMap<String, String>) {
     labels.insert(types::names::CREATE_SERVICE_LABEL.to_owned(), "true".to_owned());
 }

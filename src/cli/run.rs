@@ -104,7 +104,7 @@ pub(crate) struct Args {
     /// IP address where other hosts reach this one [default: this host's address on the route to the mesh]
     #[arg(long, value_name = "IP")]
     address: Option<IpAddr>,
-    /// Directory for the proxy's certificate and last configuration, to start without the mesh's servers [default: in memory]
+    /// Directory for the proxy's certificate and last configuration, to start without the control plane [default: in memory]
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
     /// Time for the sidecar to get its certificate and configuration, before the program starts; 0s for no limit
@@ -241,7 +241,7 @@ impl Args {
             (None, Some(host)) => host.join_config(),
             (None, None) => return self.admin_config().await,
         };
-        // Only the server can create the Service now.
+        // Only the control plane can create the Service now.
         let mut labels = self.labels();
         request_service(&mut labels);
         Ok((Config { labels, ..join_config }, default_ports(&self.ports, &self.protocol)))
@@ -268,7 +268,7 @@ impl Args {
         };
         let created = client.create_join_token(&self.namespace, &self.account()?, &labels, Some(TOKEN_TTL)).await;
         let token = JoinToken::new(&created.map_err(super::mesh::failed)?.token);
-        // The program registers the address by which it reaches the server. Other hosts cannot use loopback.
+        // The program registers the address by which it reaches the control plane. Other hosts cannot use loopback.
         let servers = admin.external_servers().await?;
         let token_source = Some(token_source(admin.clone(), self.namespace.clone(), self.account()?, labels.clone()));
         Ok((

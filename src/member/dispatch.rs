@@ -137,7 +137,7 @@ fn body_kind(path: &str) -> BodyKind {
     } else if JSON_STREAMS.contains(&path) {
         BodyKind::Objects
     } else {
-        BodyKind::One
+        BodyKind::Unary
     }
 }
 

@@ -16,9 +16,9 @@ use crate::{
 };
 
 const VERSION: u8 = 1;
-/// The first release that reads [`CreateToken::labels`], [`Caller::Certificate`], [`Caller::Administrator`],
+/// The first release that decodes [`CreateToken::labels`], [`Caller::Certificate`], [`Caller::Administrator`],
 /// [`Caller::AttestedWorkload`], [`Caller::TracedToken`], [`ClaimApp`], [`DeleteToken`], [`PublishCa`], [`AdvanceRotation`],
-/// [`Revoke`], [`Profile::SvidV2`] and [`LedgerCommand::RevokeSecrets`].
+/// [`Revoke`], [`Profile::SvidV2`] and [`LedgerCommand::RevokeTokens`].
 pub(crate) const WITH_LABELS: Release = Release::WITH_CLUSTER_VERSION;
 
 /// Labels of a workload.
@@ -48,7 +48,7 @@ pub enum LedgerCommand {
     /// Revokes certificates.
     Revoke(Revoke),
     /// Revokes all unused join tokens and all member tokens: the ledger may have lost their last use.
-    RevokeSecrets,
+    RevokeTokens,
     /// Advances the ledger's time towards the leader's clock, while no certificates are issued.
     Tick {
         /// The leader's clock.
@@ -61,7 +61,7 @@ pub enum LedgerCommand {
 pub struct CreateMemberToken {
     /// The proposer's clock.
     pub time: Time,
-    /// SHA-256 of the secret's text.
+    /// SHA-256 of the token.
     pub token_hash: [u8; 32],
     /// The name that the new member must have.
     pub name: String,
@@ -76,7 +76,7 @@ pub struct CreateMemberToken {
 pub struct Admit {
     /// The proposer's clock.
     pub time: Time,
-    /// SHA-256 of the secret's text.
+    /// SHA-256 of the token.
     pub token_hash: [u8; 32],
     /// A random number of the bearer, by which a repeated request is recognized.
     pub nonce: [u8; 32],
@@ -162,7 +162,7 @@ pub struct ClaimApp {
 pub struct CreateToken {
     /// The proposer's clock.
     pub time: Time,
-    /// SHA-256 of the token's text.
+    /// SHA-256 of the token.
     pub token_hash: [u8; 32],
     /// The identity that the token is for.
     pub spiffe_id: SpiffeId,
@@ -177,7 +177,7 @@ pub struct CreateToken {
 pub struct DeleteToken {
     /// The proposer's clock.
     pub time: Time,
-    /// SHA-256 of the token's text.
+    /// SHA-256 of the token.
     pub token_hash: [u8; 32],
 }
 
@@ -268,7 +268,7 @@ impl LedgerCommand {
             | Self::ClaimApp(_)
             | Self::PublishCa(_)
             | Self::AdvanceRotation(_)
-            | Self::RevokeSecrets => WITH_LABELS,
+            | Self::RevokeTokens => WITH_LABELS,
             Self::CaInit(_)
             | Self::CreateToken(_)
             | Self::Issue(_)
@@ -313,7 +313,7 @@ impl LedgerCommand {
             Self::ClaimApp(ClaimApp { time, spiffe_id, app }) => {
                 out.byte(8).time(*time).text(spiffe_id).text(app);
             }
-            Self::RevokeSecrets => {
+            Self::RevokeTokens => {
                 out.byte(9);
             }
             Self::DeleteToken(DeleteToken { time, token_hash }) => {
@@ -355,7 +355,7 @@ impl LedgerCommand {
                 member: input.u64()?,
             }),
             8 => Self::ClaimApp(ClaimApp { time: input.time()?, spiffe_id: input.spiffe_id()?, app: input.text()? }),
-            9 => Self::RevokeSecrets,
+            9 => Self::RevokeTokens,
             10 => Self::PublishCa(PublishCa::read(&mut input)?),
             11 => Self::AdvanceRotation(AdvanceRotation {
                 time: input.time()?,

@@ -335,7 +335,13 @@ fn a_reopened_ledger_keeps_its_state() {
 
 fn create_member_token(hash: u8, at: u64, expires: u64) -> LedgerCommand {
     let (time, expires) = (time(at), time(expires));
-    LedgerCommand::CreateMemberToken(CreateMemberToken { time, token_hash: [hash; 32], name: "b".to_owned(), learner: false, expires })
+    LedgerCommand::CreateMemberToken(CreateMemberToken {
+        time,
+        token_hash: [hash; 32],
+        name: "b".to_owned(),
+        learner: false,
+        expires,
+    })
 }
 
 fn admit(hash: u8, nonce: u8, member: u64, at: u64) -> LedgerCommand {
@@ -363,7 +369,9 @@ fn an_expired_or_nameless_member_token_is_rejected() {
     log.apply_one(create_member_token(1, START, START + 60)).unwrap();
     assert_eq!(log.apply_one(admit(1, 1, 7, START + 60)), Err(Rejection::TokenExpired));
     assert_eq!(log.apply_one(create_member_token(2, START, START)), Err(Rejection::Malformed("member token expiry")));
-    let LedgerCommand::CreateMemberToken(nameless) = create_member_token(3, START, START + 60) else { panic!("a member token") };
+    let LedgerCommand::CreateMemberToken(nameless) = create_member_token(3, START, START + 60) else {
+        panic!("a member token")
+    };
     let nameless = LedgerCommand::CreateMemberToken(CreateMemberToken { name: String::new(), ..nameless });
     assert_eq!(log.apply_one(nameless), Err(Rejection::Malformed("member name")));
     wait_until(&log, START + 60);
@@ -371,7 +379,7 @@ fn an_expired_or_nameless_member_token_is_rejected() {
 }
 
 #[test]
-fn revoked_secrets_are_unknown_and_certificates_stay() {
+fn revoked_tokens_are_unknown_and_certificates_stay() {
     let (log, view) = ledger_with_ca();
     let unused = |hash| {
         let LedgerCommand::CreateToken(token) = create_token() else { panic!("a token") };
@@ -380,15 +388,19 @@ fn revoked_secrets_are_unknown_and_certificates_stay() {
     for command in [create_token(), by_token(1, START), unused(7), unused(8)] {
         log.apply_one(command).unwrap();
     }
-    for command in [create_member_token(1, START, START + 3600), create_member_token(2, START, START + 3600), admit(1, 1, 7, START)] {
+    for command in [
+        create_member_token(1, START, START + 3600),
+        create_member_token(2, START, START + 3600),
+        admit(1, 1, 7, START),
+    ] {
         log.apply_one(command).unwrap();
     }
-    let open = view.open_secrets(time(START)).unwrap();
+    let open = view.usable_tokens(time(START)).unwrap();
     assert_eq!(open.tokens.into_iter().collect::<Vec<_>>(), [(id("default", "reviews"), 2)]);
     assert_eq!(open.member_tokens, ["b"]);
 
-    log.apply_one(LedgerCommand::RevokeSecrets).unwrap();
-    assert!(view.open_secrets(time(START)).unwrap().is_empty());
+    log.apply_one(LedgerCommand::RevokeTokens).unwrap();
+    assert!(view.usable_tokens(time(START)).unwrap().is_empty());
     assert_eq!(
         log.apply_one(LedgerCommand::Issue(issue_request(Caller::Token([8; 32]), 2, START))),
         Err(Rejection::TokenUnknown)
@@ -520,7 +532,7 @@ fn any_command() -> impl Strategy<Value = LedgerCommand> {
         1 => publication,
         2 => step,
         2 => claim,
-        1 => Just(LedgerCommand::RevokeSecrets),
+        1 => Just(LedgerCommand::RevokeTokens),
         1 => (0..4_u8).prop_map(delete_token),
     ]
 }

@@ -21,24 +21,26 @@ pub enum AddressFilter {
     /// All.
     Any,
     /// Unicast addresses, and loopback addresses.
-    HostsAndLoopback,
+    RoutableOrLoopback,
     /// Routable unicast addresses: see [`special_address_kind`].
-    Hosts,
+    Routable,
     /// The same, but none of this host.
-    OtherHosts,
+    RoutableRemote,
 }
 
 impl AddressFilter {
     /// Whether a connection may go to `address`.
     pub fn allows(self, address: SocketAddr) -> bool {
         let ip = address.ip().to_canonical();
-        let is_host = special_address_kind(ip).is_none();
+        let is_routable = special_address_kind(ip).is_none();
         match self {
             Self::Any => true,
-            Self::HostsAndLoopback => is_host || ip.is_loopback(),
-            Self::Hosts => is_host,
+            Self::RoutableOrLoopback => is_routable || ip.is_loopback(),
+            Self::Routable => is_routable,
             // The route to one of this host's own addresses begins there.
-            Self::OtherHosts => is_host && !own_address(SocketAddr::new(ip, address.port())).is_ok_and(|own| own == ip),
+            Self::RoutableRemote => {
+                is_routable && !own_address(SocketAddr::new(ip, address.port())).is_ok_and(|own| own == ip)
+            }
         }
     }
 }
@@ -99,7 +101,7 @@ mod tests {
         ];
         for (address, expected) in cases {
             let address = SocketAddr::new(address.parse().expect("an address"), 80);
-            assert_eq!(!AddressFilter::OtherHosts.allows(address), expected, "{address}");
+            assert_eq!(!AddressFilter::RoutableRemote.allows(address), expected, "{address}");
         }
     }
 }

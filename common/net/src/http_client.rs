@@ -103,6 +103,6 @@ mod tests {
         assert_eq!(fetch(short, AddressFilter::Any).await.unwrap(), "keys");
         assert!(matches!(fetch(long, AddressFilter::Any).await, Err(HttpError::Body(_))));
         assert!(matches!(fetch(redirect, AddressFilter::Any).await, Err(HttpError::Status(StatusCode::FOUND))));
-        assert!(fetch(short, AddressFilter::OtherHosts).await.unwrap_err().is_forbidden_address());
+        assert!(fetch(short, AddressFilter::RoutableRemote).await.unwrap_err().is_forbidden_address());
     }
 }

@@ -289,7 +289,7 @@ async fn serve_connection<R: Router>(
         }
     };
     let io = match control_frames_max {
-        Some(frames_max) => Either::Left(FrameMeter::cut_off_floods(connection, frames_max)),
+        Some(frames_max) => Either::Left(FrameMeter::with_flood_protection(connection, frames_max)),
         None => Either::Right(connection),
     };
     let served = protocols.serve_connection(TokioIo::new(PrefaceTimeout::new(io, HEADER_TIMEOUT)), service);

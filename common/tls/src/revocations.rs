@@ -1,6 +1,6 @@
 //! Revoked certificates.
 //!
-//! - The lists come from the mesh's servers, as the roots do. So their signatures are not checked again.
+//! - The lists come from the control plane, as the roots do. So their signatures are not checked again.
 //! - Serial numbers are random and of 16 bytes. So within a trust domain, the issuer need not be compared.
 
 use std::{

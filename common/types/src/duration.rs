@@ -81,7 +81,7 @@ pub fn rounded_duration(duration: Duration) -> String {
 }
 
 /// Formats a duration in its largest whole unit, such as `90s` or `2h`, as [`parse_duration`] parses it.
-pub fn show_duration(duration: Duration) -> String {
+pub fn format_duration(duration: Duration) -> String {
     let milliseconds = duration.as_millis();
     let units = [("h", 3_600_000), ("m", 60_000), ("s", 1_000)];
     match units.iter().find(|(_, unit)| milliseconds >= *unit && milliseconds.is_multiple_of(*unit)) {
@@ -140,10 +140,10 @@ mod tests {
     }
 
     #[test]
-    fn a_shown_duration_can_be_parsed() {
+    fn a_formatted_duration_can_be_parsed() {
         for (milliseconds, text) in [(0, "0ms"), (250, "250ms"), (5_000, "5s"), (90_000, "90s"), (7_200_000, "2h")] {
             let duration = Duration::from_millis(milliseconds);
-            assert_eq!(show_duration(duration), text);
+            assert_eq!(format_duration(duration), text);
             assert_eq!(parse_duration(text), Ok(duration));
         }
     }

@@ -78,10 +78,10 @@ impl DurationHistogram {
     }
 
     /// Adds a duration.
-    pub fn record(&self, took: Duration) {
-        let bucket = self.bounds.partition_point(|bound| *bound < took);
+    pub fn record(&self, duration: Duration) {
+        let bucket = self.bounds.partition_point(|bound| *bound < duration);
         self.counts[bucket].fetch_add(1, Ordering::Relaxed);
-        let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.sum_nanos.fetch_add(nanos, Ordering::Relaxed);
     }
 

@@ -27,7 +27,7 @@ mod revision;
 pub use bug::Bug;
 pub use causes::with_causes;
 pub use date::rfc3339;
-pub use duration::{DurationError, parse_duration, rounded_duration, show_duration};
+pub use duration::{DurationError, format_duration, parse_duration, rounded_duration};
 pub use durations::{DurationHistogram, HistogramCounts};
 pub use identity::{
     ClusterDomain, HOSTS_NAMESPACE, IdentityError, Namespace, RESERVED_NAMESPACES, SYSTEM_NAMESPACE, ServiceAccount,

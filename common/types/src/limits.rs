@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::duration::{DurationError, parse_duration, show_duration};
+use crate::duration::{DurationError, format_duration, parse_duration};
 
 /// Why a string is not a value of a limit.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,7 +53,7 @@ pub trait LimitValue: Sized {
     fn parse(text: &str) -> Result<Self, LimitError>;
 
     /// `is_bytes`: the value is a number of bytes.
-    fn show(&self, is_bytes: bool) -> String;
+    fn format(&self, is_bytes: bool) -> String;
 }
 
 const BYTE_UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
@@ -69,7 +69,7 @@ macro_rules! number {
                 number.and_then(|number| number.try_into().ok()).ok_or_else(malformed)
             }
 
-            fn show(&self, is_bytes: bool) -> String {
+            fn format(&self, is_bytes: bool) -> String {
                 let in_unit = |(name, unit): &(&str, u64)| {
                     let unit = <$number>::try_from(*unit).ok().filter(|unit| *self > 0 && self.is_multiple_of(*unit))?;
                     Some(format!("{}{name}", self / unit))
@@ -86,7 +86,7 @@ impl LimitValue for bool {
         text.parse().map_err(|_| LimitError::Flag(text.to_owned()))
     }
 
-    fn show(&self, _is_bytes: bool) -> String {
+    fn format(&self, _is_bytes: bool) -> String {
         self.to_string()
     }
 }
@@ -96,8 +96,8 @@ impl LimitValue for Duration {
         Ok(parse_duration(text)?)
     }
 
-    fn show(&self, _is_bytes: bool) -> String {
-        show_duration(*self)
+    fn format(&self, _is_bytes: bool) -> String {
+        format_duration(*self)
     }
 }
 
@@ -130,7 +130,7 @@ macro_rules! limits {
             fn list(&self) -> Vec<$crate::Limit> {
                 vec![$($crate::Limit {
                     name: $crate::limit_name(stringify!($field)),
-                    value: $crate::LimitValue::show(&self.$field, stringify!($field).contains("bytes")),
+                    value: $crate::LimitValue::format(&self.$field, stringify!($field).contains("bytes")),
                     about: concat!($($doc),+).trim_ascii_start(),
                 }),+]
             }

@@ -297,7 +297,7 @@ fn discovery(name: &Arc<str>, wire: &mut Cluster) -> Result<Discovery, XdsError>
         Some(ClusterDiscoveryType::Type(kind)) => {
             DiscoveryType::try_from(kind).map_err(|_| XdsError::Unsupported(format!("Cluster.type {kind}")))?
         }
-        Some(ClusterDiscoveryType::ClusterType(custom)) => return requested(custom),
+        Some(ClusterDiscoveryType::ClusterType(custom)) => return dynamic_forward_proxy(custom),
     };
     match kind {
         DiscoveryType::Eds => {
@@ -315,7 +315,7 @@ fn discovery(name: &Arc<str>, wire: &mut Cluster) -> Result<Discovery, XdsError>
 }
 
 /// Parses the cluster type of a dynamic forward proxy.
-fn requested(custom: CustomClusterType) -> Result<Discovery, XdsError> {
+fn dynamic_forward_proxy(custom: CustomClusterType) -> Result<Discovery, XdsError> {
     let config = custom.typed_config.ok_or(XdsError::Missing("cluster_type.typed_config"))?;
     if config.type_url != ForwardProxy::type_url() {
         return Err(XdsError::Unsupported(format!("Cluster.cluster_type {:?}", custom.name)));

@@ -391,17 +391,23 @@ impl RouteMatch {
 
     /// Adds its work to `steps`. False also if that exceeds [`MATCH_STEPS_MAX`].
     fn matches(&self, request: &RequestView<'_>, steps: &mut usize) -> bool {
-        let mut affords = |more: usize| {
+        let mut within_budget = |more: usize| {
             *steps += more;
             *steps <= MATCH_STEPS_MAX
         };
         (request.method == http::Method::CONNECT) == matches!(self.path, PathMatch::Connect)
-            && affords(self.path.steps(request.path))
+            && within_budget(self.path.steps(request.path))
             && self.path.matches(request.path, self.ignore_case)
             && (!self.grpc_only || is_grpc(request.headers))
-            && self.headers.iter().all(|header| affords(header.steps(request)) && header.matches(request))
-            && self.query.iter().all(|query| affords(request.query.map_or(0, str::len)) && query.matches(request.query))
-            && self.claims.iter().all(|claim| affords(claim.steps(request.claims)) && claim.matches(request.claims))
+            && self.headers.iter().all(|header| within_budget(header.steps(request)) && header.matches(request))
+            && self
+                .query
+                .iter()
+                .all(|query| within_budget(request.query.map_or(0, str::len)) && query.matches(request.query))
+            && self
+                .claims
+                .iter()
+                .all(|claim| within_budget(claim.steps(request.claims)) && claim.matches(request.claims))
     }
 }
 

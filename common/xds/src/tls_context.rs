@@ -228,7 +228,7 @@ fn web(mut context: UpstreamTlsContext) -> Result<WebTls, XdsError> {
             reject_unread_fields(&validation)?;
             (trust, names.into_iter().map(server_name).collect::<Result<_, _>>()?)
         }
-        _ => ((ServerVerification::Unchecked, None), Vec::new()),
+        _ => ((ServerVerification::Insecure, None), Vec::new()),
     };
     check_versions(common.tls_params.take())?;
     let web = WebTls {

@@ -22,7 +22,7 @@ use proto::{
     google::protobuf::{Any, BoolValue, Duration as WireDuration, Struct, UInt32Value, value::Kind},
 };
 
-/// Why a resource is rejected. The server gets this message.
+/// Why a resource is rejected. The control plane gets this message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum XdsError {
     /// A setting that the proxy does not support.

@@ -76,8 +76,8 @@ pub fn without(before: &Snapshot, ids: &[Id]) -> ValidationResult {
 
 /// A certificate for a host name, and its key, both PEM.
 pub(crate) fn certificate(host: &str) -> (String, String) {
-    let made = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
-    (made.cert.pem(), made.signing_key.serialize_pem())
+    let certified = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
+    (certified.cert.pem(), certified.signing_key.serialize_pem())
 }
 
 /// A `Secret` with a certificate for a host name.

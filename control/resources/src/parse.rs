@@ -51,7 +51,7 @@ impl Origin {
     pub fn expected_version(&self) -> Option<String> {
         let metadata = &self.document.as_ref()?.get("metadata")?.node;
         match &metadata.get("resourceVersion").filter(|_| metadata.get("uid").is_none())?.node.value {
-            Value::Text(version) if !version.is_empty() => Some(version.clone()),
+            Value::String(version) if !version.is_empty() => Some(version.clone()),
             Value::Integer(version) => Some(version.to_string()),
             _ => None,
         }
@@ -99,13 +99,13 @@ pub struct Documents {
 
 impl Documents {
     /// Parses all documents of all sources.
-    pub fn read(sources: &[SourceText], default_namespace: &str) -> Self {
-        let mut reader = Reader { default_namespace, found: Self::default() };
+    pub fn parse(sources: &[SourceText], default_namespace: &str) -> Self {
+        let mut parser = Parser { default_namespace, found: Self::default() };
         for source in sources {
-            reader.source(source);
+            parser.source(source);
         }
-        reader.reject_duplicates();
-        reader.found
+        parser.reject_duplicates();
+        parser.found
     }
 
     /// All problems, if some documents could not be parsed: also the errors that the others have by themselves. Their
@@ -124,16 +124,16 @@ impl Documents {
 
 /// The resources of all sources that could be parsed, and all problems.
 pub fn parse(sources: &[SourceText], default_namespace: &str) -> (Vec<Parsed>, Vec<Problem>) {
-    let Documents { parsed, problems, .. } = Documents::read(sources, default_namespace);
+    let Documents { parsed, problems, .. } = Documents::parse(sources, default_namespace);
     (parsed, problems)
 }
 
-struct Reader<'a> {
+struct Parser<'a> {
     default_namespace: &'a str,
     found: Documents,
 }
 
-impl Reader<'_> {
+impl Parser<'_> {
     fn source(&mut self, source: &SourceText) {
         match Node::documents(&source.text) {
             Ok(documents) => {

@@ -196,7 +196,7 @@ impl MeshApi {
 }
 
 async fn read(sources: Vec<proto::mesh::Source>, default_namespace: String) -> Result<Documents, Status> {
-    let documents = blocking(move || Documents::read(&config::sources(sources), namespace(&default_namespace))).await;
+    let documents = blocking(move || Documents::parse(&config::sources(sources), namespace(&default_namespace))).await;
     documents.map_err(|error| status(&error))
 }
 

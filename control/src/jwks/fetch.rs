@@ -58,7 +58,7 @@ impl Fetcher {
         Self {
             timeout: limits.jwks_fetch_timeout,
             bytes_max: limits.jwks_bytes_max,
-            filter: if limits.jwks_local_addresses { AddressFilter::Any } else { AddressFilter::OtherHosts },
+            filter: if limits.jwks_local_addresses { AddressFilter::Any } else { AddressFilter::RoutableRemote },
         }
     }
 

@@ -21,7 +21,7 @@ pub(super) fn check_address(address: &str, peer: Option<SocketAddr>) -> Result<(
         return Ok(());
     }
     let except =
-        if ip.to_canonical().is_loopback() { ", or connect to the mesh server by its loopback address" } else { "" };
+        if ip.to_canonical().is_loopback() { ", or connect to the control plane by its loopback address" } else { "" };
     Err(Status::invalid_argument(format!(
         "other hosts cannot reach the workload at {address}, {kind}: give its proxy another --address{except}"
     )))
@@ -77,7 +77,7 @@ mod tests {
         }
         let rejected = check_address("127.0.0.1", None).expect_err("from an unknown peer");
         let expected = "other hosts cannot reach the workload at 127.0.0.1, a loopback address: give its proxy another \
-                        --address, or connect to the mesh server by its loopback address";
+                        --address, or connect to the control plane by its loopback address";
         assert_eq!(rejected.message(), expected);
     }
 }

@@ -8,10 +8,10 @@
 
 mod admin_client;
 mod apps;
+mod background_traffic;
 mod bookinfo;
 mod examples;
 mod http;
-mod light_traffic;
 mod processes;
 mod terminal;
 mod topology;
@@ -57,9 +57,9 @@ pub struct Args {
     /// Do not open the dashboard in a browser
     #[arg(long)]
     no_open: bool,
-    /// Do not simulate visitors of the page
-    #[arg(long)]
-    no_visitors: bool,
+    /// Do not generate traffic to the page
+    #[arg(long, alias = "no-visitors")]
+    no_traffic: bool,
     /// New or empty directory for data, credentials and logs, which is kept [default: a temporary directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -119,16 +119,16 @@ async fn show(bookinfo: &mut Bookinfo, terminal: Terminal, args: &Args) -> anyho
     if args.tour {
         return tour::run(bookinfo, terminal).await;
     }
-    print_dashboard(bookinfo, terminal, !args.no_visitors);
+    print_dashboard(bookinfo, terminal, !args.no_traffic);
     print_suggestions(bookinfo, terminal);
     if let Some(open) = args.open {
         open(&dashboard_url(bookinfo));
     }
     let page = bookinfo.topology.page;
-    let visitors =
-        async { if args.no_visitors { std::future::pending().await } else { light_traffic::visit(page).await } };
+    let traffic =
+        async { if args.no_traffic { std::future::pending().await } else { background_traffic::run(page).await } };
     tokio::select! {
-        exited = visitors => exited,
+        exited = traffic => exited,
         exited = report_exits(bookinfo, terminal) => exited,
     }
 }
@@ -161,11 +161,11 @@ fn dashboard_url(bookinfo: &Bookinfo) -> String {
     format!("http://{}/dashboard/", bookinfo.topology.etcd)
 }
 
-fn print_dashboard(bookinfo: &Bookinfo, terminal: Terminal, has_visitors: bool) {
+fn print_dashboard(bookinfo: &Bookinfo, terminal: Terminal, has_traffic: bool) {
     terminal.heading(&dashboard_url(bookinfo));
     terminal.line("  The dashboard: the service graph, with request rates, latencies and errors.");
-    if has_visitors {
-        terminal.line("  Simulated visitors open the page below a few times a second; --no-visitors turns them off.");
+    if has_traffic {
+        terminal.line("  A load generator requests the page below a few times a second; --no-traffic turns it off.");
     }
 }
 
@@ -185,7 +185,7 @@ fn print_suggestions(bookinfo: &Bookinfo, terminal: Terminal) {
         ("route 10 % of the reviews to v3", apply("reviews-90-10.yaml")),
         ("route user jason to v2: sign in as jason", apply("reviews-jason-v2.yaml")),
         (
-            "inject a fault into ratings for jason, who is one visitor in three, and find out why in the dashboard",
+            "inject a fault into ratings for jason, who sends one request in three, and find out why in the dashboard",
             apply("ratings-abort.yaml"),
         ),
         ("delay the ratings for jason by two seconds", apply("ratings-delay.yaml")),

@@ -45,8 +45,8 @@ impl Terminal {
 
     /// Prints a finished step and its duration.
     pub(crate) fn done(self, what: &str, since: Instant) {
-        let took = self.paint(DIM, &types::rounded_duration(since.elapsed()));
-        self.line(&format!("  {} {what} {took}", self.paint(GREEN, "✓")));
+        let elapsed = self.paint(DIM, &types::rounded_duration(since.elapsed()));
+        self.line(&format!("  {} {what} {elapsed}", self.paint(GREEN, "✓")));
     }
 
     /// Prints a successful check.

@@ -6,6 +6,7 @@
 mod authorization;
 mod edge;
 mod failover;
+mod load_generator;
 mod metrics;
 mod mutual_tls;
 mod propagation;
@@ -15,11 +16,10 @@ mod revocation;
 mod rotation;
 mod routes;
 mod traffic;
-mod visitors;
 
 use anyhow::bail;
 
-use self::{report::Report, visitors::Visitors};
+use self::{load_generator::LoadGenerator, report::Report};
 use super::{bookinfo::Bookinfo, terminal::Terminal};
 
 /// Runs all steps, and prints the table.
@@ -28,37 +28,37 @@ use super::{bookinfo::Bookinfo, terminal::Terminal};
 /// If a step failed, or could not be measured.
 pub(crate) async fn run(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::Result<()> {
     terminal.heading("The tour");
-    let visitors = Visitors::new(bookinfo.topology.page);
+    let load = LoadGenerator::new(bookinfo.topology.page);
     let mut report = Report::new(terminal);
-    let jason = visitors.sign_in_as_jason().await?;
+    let jason = load.sign_in_as_jason().await?;
 
-    report.add(routes::all_v1(bookinfo, &visitors).await?);
-    report.add(routes::split(bookinfo, &visitors).await?);
-    report.add(routes::by_user(bookinfo, &visitors, &jason).await?);
-    report.add(routes::abort(bookinfo, &visitors, &jason).await?);
-    report.add(routes::delay(bookinfo, &visitors, &jason).await?);
+    report.add(routes::all_v1(bookinfo, &load).await?);
+    report.add(routes::split(bookinfo, &load).await?);
+    report.add(routes::by_user(bookinfo, &load, &jason).await?);
+    report.add(routes::abort(bookinfo, &load, &jason).await?);
+    report.add(routes::delay(bookinfo, &load, &jason).await?);
     report.add(mutual_tls::identities(bookinfo).await?);
     report.add(mutual_tls::plaintext_rejected(bookinfo).await?);
     report.add(authorization::unauthorized_denied(bookinfo).await?);
     report.add(edge::token_required(bookinfo).await?);
     report.add(edge::https(bookinfo).await?);
-    report.add(rotation::under_traffic(bookinfo, &visitors).await?);
-    report.add(revocation::under_traffic(bookinfo, &visitors).await?);
-    report.add(restart::under_traffic(bookinfo, &visitors).await?);
+    report.add(rotation::under_traffic(bookinfo, &load).await?);
+    report.add(revocation::under_traffic(bookinfo, &load).await?);
+    report.add(restart::under_traffic(bookinfo, &load).await?);
     conclude(&report)
 }
 
-/// The tour of two clusters, as visitors of the east see it.
+/// The tour of two clusters, as users of the east see it.
 ///
 /// # Errors
 /// As for [`run`].
 pub(crate) async fn fail_over(east: &mut Bookinfo, terminal: Terminal) -> anyhow::Result<()> {
     terminal.heading("Failover");
-    let visitors = Visitors::new(east.topology.page);
+    let load = LoadGenerator::new(east.topology.page);
     let mut report = Report::new(terminal);
-    report.add(failover::local_first(&visitors).await);
-    report.add(failover::killed(east, &visitors).await?);
-    report.add(failover::back(east, &visitors).await?);
+    report.add(failover::local_first(&load).await);
+    report.add(failover::killed(east, &load).await?);
+    report.add(failover::back(east, &load).await?);
     conclude(&report)
 }
 

@@ -9,9 +9,9 @@ use std::{
 use serde_json::Value;
 
 use super::{
-    Args,
+    Args, background_traffic,
     bookinfo::{Bookinfo, eventually},
-    command_lines, dashboard_url, examples, light_traffic, page_url, report_exits, stop_signal,
+    command_lines, dashboard_url, examples, page_url, report_exits, stop_signal,
     terminal::Terminal,
     topology::{EAST, WEST},
     tour,
@@ -47,7 +47,7 @@ async fn show(east: &mut Bookinfo, west: &mut Bookinfo, terminal: Terminal, args
         open(&dashboard_url(east));
     }
     tokio::select! {
-        exited = light_traffic::visit(east.topology.page), if !args.no_visitors => exited,
+        exited = background_traffic::run(east.topology.page), if !args.no_traffic => exited,
         exited = report_exits(east, terminal) => exited,
         exited = report_exits(west, terminal) => exited,
     }

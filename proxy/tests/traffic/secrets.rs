@@ -30,7 +30,7 @@ fn certificate() -> CertifiedKey<KeyPair> {
 }
 
 async fn connect(port: u16) -> std::io::Result<TlsStream<TcpStream>> {
-    let config = tls::web::client_config(&tls::web::ServerVerification::Unchecked, None, &[]).unwrap();
+    let config = tls::web::client_config(&tls::web::ServerVerification::Insecure, None, &[]).unwrap();
     let name = ServerName::try_from("shop.example").unwrap();
     TlsConnector::from(config).connect(name, TcpStream::connect(local(port)).await?).await
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ca::{LedgerCommand, LedgerView, Log, LogError, OpenSecrets, Outcome, Time};
+use ca::{LedgerCommand, LedgerView, Log, LogError, Outcome, Time, UnusedTokens};
 use raft::ProposeError;
 use types::Release;
 
@@ -40,14 +40,14 @@ impl Log for LedgerLog {
 /// that could have been used.
 ///
 /// # Errors
-/// [`ServerError::SecretsNotRevoked`] if the command is not committed.
-pub(crate) async fn revoke_secrets(core: &Arc<Core>, ledger: &LedgerView) -> Result<OpenSecrets, ServerError> {
+/// [`ServerError::TokensNotRevoked`] if the command is not committed.
+pub(crate) async fn revoke_tokens(core: &Arc<Core>, ledger: &LedgerView) -> Result<UnusedTokens, ServerError> {
     if ledger.ca_init()?.is_none() {
-        return Ok(OpenSecrets::default());
+        return Ok(UnusedTokens::default());
     }
-    let open = ledger.open_secrets(Time::now())?;
-    let outcome = LedgerLog(Arc::clone(core)).propose(LedgerCommand::RevokeSecrets).await;
-    let failed = |error: &dyn std::fmt::Display| ServerError::SecretsNotRevoked(error.to_string());
+    let open = ledger.usable_tokens(Time::now())?;
+    let outcome = LedgerLog(Arc::clone(core)).propose(LedgerCommand::RevokeTokens).await;
+    let failed = |error: &dyn std::fmt::Display| ServerError::TokensNotRevoked(error.to_string());
     outcome.map_err(|error| failed(&error))?.map_err(|rejection| failed(&rejection))?;
     Ok(open)
 }

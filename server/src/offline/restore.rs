@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ca::{LedgerView, OpenSecrets};
+use ca::{LedgerView, UnusedTokens};
 use raft::{ClusterId, MemberId};
 use store::Loaded;
 use types::{Release, TrustDomain};
@@ -61,7 +61,7 @@ pub struct RestoreSummary {
     /// The trust domain of the CA's ledger, if any. The keys of the CA are not in the snapshot.
     pub trust_domain: Option<TrustDomain>,
     /// The join tokens that are revoked.
-    pub revoked: OpenSecrets,
+    pub revoked: UnusedTokens,
     /// The new member.
     pub member: MemberId,
     /// The new cluster.
@@ -86,7 +86,7 @@ pub async fn restore_snapshot(
     let (staging, loaded) = blocking.await.map_err(|_| SnapshotError::Interrupted)??;
     let built = Config { data_dir: staging.dir.clone(), wal_dir: None, ..config.clone() };
     let member = Member::start(built).await.map_err(member_error)?;
-    let revoked = member.revoke_secrets().await.map_err(member_error)?;
+    let revoked = member.revoke_tokens().await.map_err(member_error)?;
     let restored = RestoreSummary {
         revision: loaded.revision.get(),
         writes: loaded.key_writes,

@@ -116,8 +116,8 @@ impl Credential {
 
 /// Credentials from the keys of a member, for some minutes.
 fn recovery(data_dir: &Path) -> Result<Credentials, Failure> {
-    let made = ca::recovery_credential(&server::workload_ca_keys(data_dir), Time::now());
-    let (roots, svid) = made.map_err(|error| Failure::bad_args(format!("--data-dir: {error}")))?;
+    let issued = ca::recovery_credential(&server::workload_ca_keys(data_dir), Time::now());
+    let (roots, svid) = issued.map_err(|error| Failure::bad_args(format!("--data-dir: {error}")))?;
     Credentials::new(roots, Some(svid)).map_err(|error| Failure::bad_args(format!("--data-dir: {error}")))
 }
 

@@ -62,7 +62,7 @@ async fn some_flags_enable_tls() {
         (ConnectionFlags { insecure_skip_tls_verify: Some(true), ..ConnectionFlags::default() }, None),
         (
             ConnectionFlags { insecure_skip_tls_verify: Some(true), ..endpoint("https://127.0.0.1:1") },
-            Some(ServerVerification::Unchecked),
+            Some(ServerVerification::Insecure),
         ),
         (
             ConnectionFlags { cacert: Some("/ca".into()), ..ConnectionFlags::default() },

@@ -1,6 +1,6 @@
 //! `mesh apply --prune`: deletes the resources that are no longer in the files.
 //!
-//! - The deletions are documents of the same call, so the server validates and stores the whole change at once.
+//! - The deletions are documents of the same call, so the control plane validates and stores the whole change at once.
 //! - Each names the version that was listed. If the resource changes meanwhile, nothing is applied.
 
 use std::{

@@ -77,15 +77,15 @@ fn listen_urls_are_plaintext_or_tls() {
 
 #[test]
 fn auto_tls_creates_a_certificate() {
-    let made = ["--listen-client-urls", "https://127.0.0.1:1", "--auto-tls"];
-    let certificate = |more: &[&str]| resolved(&[&made[..], more].concat()).unwrap().client_tls.unwrap().0;
+    let auto_tls = ["--listen-client-urls", "https://127.0.0.1:1", "--auto-tls"];
+    let certificate = |more: &[&str]| resolved(&[&auto_tls[..], more].concat()).unwrap().client_tls.unwrap().0;
     let years = |years: u64| ClientCertificate::SelfSigned { validity: Duration::from_hours(years * 365 * 24) };
     assert_eq!(certificate(&[]), years(1));
     assert_eq!(certificate(&["--self-signed-cert-validity", "3"]), years(3));
     let files = tls::web::ServerFiles::new("c".into(), "k".into());
     assert_eq!(certificate(&["--cert-file", "c", "--key-file", "k"]), ClientCertificate::Files(files));
     assert!(resolved(&["--listen-client-urls", "http://127.0.0.1:1", "--auto-tls"]).is_err());
-    assert!(resolved(&[&made[..], &["--self-signed-cert-validity", "0"]].concat()).is_err());
+    assert!(resolved(&[&auto_tls[..], &["--self-signed-cert-validity", "0"]].concat()).is_err());
 }
 
 #[test]
@@ -172,8 +172,8 @@ fn clusters_are_created_and_joined_as_in_etcd() {
     assert_eq!((formed.listen_peers, formed.requires_peer_port), (vec!["10.0.0.1:2380".parse().unwrap()], false));
     let joined = resolved(&with(&["--initial-cluster", two, "--initial-cluster-state", "existing"])).unwrap();
     assert!(matches!(joined.member.initial_cluster, server::InitialCluster::Existing(_)));
-    let made = resolved(&["--initial-cluster-state", "existing"]).unwrap();
-    assert_eq!(made.member.initial_cluster, server::InitialCluster::AlreadyFormed);
+    let existing = resolved(&["--initial-cluster-state", "existing"]).unwrap();
+    assert_eq!(existing.member.initial_cluster, server::InitialCluster::AlreadyFormed);
     let found = ["--discovery-srv", "example.com", "--discovery-srv-name", "blue", "--dns-resolver", "10.0.0.9:53"];
     let server::InitialCluster::Dns(found) = resolved(&with(&found)).unwrap().member.initial_cluster else { panic!() };
     assert_eq!((found.domain.as_str(), found.name.as_deref()), ("example.com", Some("blue")));

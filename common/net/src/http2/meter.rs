@@ -112,7 +112,7 @@ impl FrameMeter {
     }
 
     /// The byte stream for a server that sizes its own windows, as hyper does. Reading it fails when the client floods it.
-    pub(crate) fn cut_off_floods<T: AsyncRead + AsyncWrite + Unpin>(
+    pub(crate) fn with_flood_protection<T: AsyncRead + AsyncWrite + Unpin>(
         io: T,
         control_frames_max: u32,
     ) -> impl AsyncRead + AsyncWrite + Unpin {

@@ -104,7 +104,7 @@ impl ConnectionBudget {
 #[derive(Clone, Copy, Debug)]
 pub enum BodyKind {
     /// It is one request.
-    One,
+    Unary,
     /// It is a stream of gRPC messages.
     Messages,
     /// It is a stream of JSON objects, whose handler bounds each.
@@ -185,7 +185,7 @@ impl Bounds {
         let of_message = self.messages.as_mut().map_or(Ok(0), |messages| messages.advance(data))?;
         let unfinished = match self.kind {
             _ if is_last => 0,
-            BodyKind::One => self.received,
+            BodyKind::Unary => self.received,
             BodyKind::Messages => of_message,
             BodyKind::Objects => 0,
         };
@@ -197,7 +197,7 @@ impl Bounds {
     }
 
     fn has_unary_message(&self) -> bool {
-        matches!(self.kind, BodyKind::One) && self.messages.as_ref().is_some_and(MessageScanner::has_message)
+        matches!(self.kind, BodyKind::Unary) && self.messages.as_ref().is_some_and(MessageScanner::has_message)
     }
 
     /// Holds `bytes` of the budget, instead of those before.
@@ -321,11 +321,11 @@ mod tests {
         let port = Budget::new(limits());
         let many = port.connection(true);
         let other = port.connection(true);
-        let mut unfinished: Vec<_> = (0..5).map(|_| request(BodyKind::One, &many)).collect();
+        let mut unfinished: Vec<_> = (0..5).map(|_| request(BodyKind::Unary, &many)).collect();
         assert!(unfinished.iter_mut().all(|body| receive(body, &[0; 100]).is_ok()));
         let rejection = receive(&mut unfinished[0], &[0]).expect_err("more than half");
         assert!(rejection.contains("too many incomplete requests"), "{rejection}");
-        let mut small = request(BodyKind::One, &other);
+        let mut small = request(BodyKind::Unary, &other);
         receive(&mut small, &[0; 100]).expect("others are within the limit");
         drop((unfinished, small));
         assert_eq!(port.held.load(Relaxed), 0);
@@ -334,7 +334,7 @@ mod tests {
     #[test]
     fn an_unauthenticated_client_sends_small_requests_only() {
         let connection = Budget::new(limits()).connection(false);
-        let mut body = request(BodyKind::One, &connection);
+        let mut body = request(BodyKind::Unary, &connection);
         receive(&mut body, &[0; 10]).expect("small");
         let rejection = receive(&mut body, &[0]).expect_err("one byte more");
         assert!(rejection.contains("without a client certificate can have at most 10 bytes"), "{rejection}");
@@ -345,7 +345,7 @@ mod tests {
         let connection = Budget::new(RequestLimits::default()).connection(true);
         let message = [0, 0, 0, 0, 2, 8, 1];
         let cases = [
-            (BodyKind::One, &message[..], true),
+            (BodyKind::Unary, &message[..], true),
             (BodyKind::Messages, &[], true),
             (BodyKind::Messages, &message[..4], true),
             (BodyKind::Messages, &message[..6], true),
@@ -370,11 +370,11 @@ mod tests {
         let limit = Some(DecodeLimit::of_any::<u8>(1000));
         let message = Bytes::from_static(&[0, 0, 0, 0, 2, 0x0a, 0]);
         let open = Request::new(Arrived([message.clone(), Bytes::new()].into()));
-        let mut open = RequestBody::wrap(open, Some(&connection), |_| BodyKind::One, limit).into_body();
+        let mut open = RequestBody::wrap(open, Some(&connection), |_| BodyKind::Unary, limit).into_body();
         assert!(Pin::new(&mut open).poll_frame(&mut Context::from_waker(Waker::noop())).is_pending());
         assert!(receive(&mut open, &[0]).expect_err("a second message").contains("more than one message"));
         let ended =
-            RequestBody::wrap(Request::new(Full::new(message.clone())), Some(&connection), |_| BodyKind::One, limit);
+            RequestBody::wrap(Request::new(Full::new(message.clone())), Some(&connection), |_| BodyKind::Unary, limit);
         assert_eq!(ended.collect().await.expect("complete").to_bytes(), message);
     }
 }

@@ -35,7 +35,7 @@ pub enum ServerVerification {
     /// By the system trust store. The host name must match.
     System,
     /// Not at all. An attacker on the network path can read and change the traffic.
-    Unchecked,
+    Insecure,
 }
 
 /// For clients of servers outside the mesh. `identity`: PEM files of our chain and key, presented if the server asks
@@ -70,7 +70,7 @@ pub fn client_config_for(
             Arc::new(trusted(pem::certificates(ca_certificates, origin)?, revocations, origin)?)
         }
         ServerVerification::System => system()?,
-        ServerVerification::Unchecked => Arc::new(NoVerifier),
+        ServerVerification::Insecure => Arc::new(NoVerifier),
     };
     let verifier = if names.is_empty() { verifier } else { Arc::new(NameVerifier { hosts, uris, verifier }) };
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);

@@ -146,7 +146,7 @@ fn the_trusted_roots_are_configurable() {
     let dir = tempfile::tempdir().unwrap();
     let server = server_config(ca.write(dir.path(), "server", "other.example"), &Policy::default(), &[]).unwrap();
     let connect = |trust| -> Handshake { handshake(server.clone(), client_config(&trust, None, &[]).unwrap()) };
-    assert!(connect(ServerVerification::Unchecked).is_ok());
+    assert!(connect(ServerVerification::Insecure).is_ok());
     assert!(connect(ServerVerification::File(ca.write_root(dir.path()))).is_err());
 }
 

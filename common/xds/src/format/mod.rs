@@ -28,7 +28,7 @@ pub(crate) struct Format(Vec<Part>);
 
 #[derive(Clone, Debug)]
 enum Part {
-    Text(String),
+    Literal(String),
     /// Its value has at most this many characters.
     Operator(Operator, Option<usize>),
 }
@@ -38,12 +38,12 @@ enum Part {
 pub(super) enum OperatorValue {
     Missing,
     Number(u64),
-    Text(String),
+    String(String),
 }
 
 impl From<&str> for OperatorValue {
     fn from(text: &str) -> Self {
-        if text.is_empty() { Self::Missing } else { Self::Text(text.to_owned()) }
+        if text.is_empty() { Self::Missing } else { Self::String(text.to_owned()) }
     }
 }
 
@@ -69,14 +69,14 @@ impl Format {
 
     /// A string without operators.
     pub(crate) fn literal(text: String) -> Self {
-        Self(vec![Part::Text(text)])
+        Self(vec![Part::Literal(text)])
     }
 
     /// The text, if it has no operators.
     pub(crate) fn as_literal(&self) -> Option<&str> {
         match &self.0[..] {
             [] => Some(""),
-            [Part::Text(text)] => Some(text),
+            [Part::Literal(text)] => Some(text),
             _ => None,
         }
     }
@@ -97,12 +97,12 @@ impl Format {
         let mut text = String::new();
         for part in &self.0 {
             match part {
-                Part::Text(literal) => text.push_str(literal),
+                Part::Literal(literal) => text.push_str(literal),
                 Part::Operator(..) if *budget == 0 => text.push_str(missing),
                 Part::Operator(operator, length) => match operator.find(record) {
                     OperatorValue::Missing => text.push_str(missing),
                     OperatorValue::Number(number) => text.push_str(&number.to_string()),
-                    OperatorValue::Text(found) => {
+                    OperatorValue::String(found) => {
                         *budget = budget.saturating_sub(found.len());
                         text.push_str(truncated(&found, *length));
                     }
@@ -118,7 +118,7 @@ impl Format {
         match operator.find(record) {
             OperatorValue::Missing => Json::Null,
             OperatorValue::Number(number) => number.into(),
-            OperatorValue::Text(found) => truncated(&found, *length).into(),
+            OperatorValue::String(found) => truncated(&found, *length).into(),
         }
     }
 }
@@ -126,8 +126,8 @@ impl Format {
 fn push_text(parts: &mut Vec<Part>, more: &str) {
     match parts.last_mut() {
         _ if more.is_empty() => {}
-        Some(Part::Text(text)) => text.push_str(more),
-        _ => parts.push(Part::Text(more.to_owned())),
+        Some(Part::Literal(text)) => text.push_str(more),
+        _ => parts.push(Part::Literal(more.to_owned())),
     }
 }
 
@@ -175,7 +175,7 @@ enum Form {
 /// JSON with operators in its strings.
 #[derive(Clone, Debug)]
 enum Template {
-    Text(Format),
+    String(Format),
     Fixed(Json),
     List(Vec<Template>),
     Object(Vec<(String, Template)>),
@@ -235,7 +235,7 @@ impl Template {
             None | Some(Kind::NullValue(_)) => Self::Fixed(Json::Null),
             Some(Kind::NumberValue(number)) => Self::Fixed(number.into()),
             Some(Kind::BoolValue(value)) => Self::Fixed(value.into()),
-            Some(Kind::StringValue(text)) => Self::Text(Format::compile(&text)?),
+            Some(Kind::StringValue(text)) => Self::String(Format::compile(&text)?),
             Some(Kind::StructValue(fields)) => Self::object(fields)?,
             Some(Kind::ListValue(list)) => {
                 Self::List(list.values.into_iter().map(Self::compile).collect::<Result<_, _>>()?)
@@ -246,7 +246,7 @@ impl Template {
     /// `None`: it is empty and left out.
     fn json(&self, record: &Record, omit_empty: bool) -> Option<Json> {
         let value = match self {
-            Self::Text(format) => format.json(record),
+            Self::String(format) => format.json(record),
             Self::Fixed(value) => value.clone(),
             Self::List(items) => items.iter().filter_map(|item| item.json(record, omit_empty)).collect(),
             Self::Object(fields) => {

@@ -42,7 +42,7 @@ const FIELDS: &[Field] = &[
     ("RESPONSE_CODE", |record| OperatorValue::Number(record.http.as_ref().map_or(0, |http| http.status.into()))),
     ("RESPONSE_CODE_DETAILS", |record| http_text(record, |http| http.details.as_deref().unwrap_or_default())),
     ("CONNECTION_TERMINATION_DETAILS", |_| OperatorValue::Missing),
-    ("RESPONSE_FLAGS", |record| OperatorValue::Text(record.flags.text())),
+    ("RESPONSE_FLAGS", |record| OperatorValue::String(record.flags.text())),
     ("GRPC_STATUS", |record| grpc_status(record).map_or(OperatorValue::Missing, |code| grpc_name(code).into())),
     ("GRPC_STATUS_NUMBER", |record| {
         grpc_status(record).map_or(OperatorValue::Missing, |code| OperatorValue::Number(code.into()))
@@ -94,8 +94,8 @@ const FIELDS: &[Field] = &[
     ("TRACE_ID", |record| http_text(record, |http| &http.trace_id)),
     ("SPAN_ID", |record| http_text(record, |http| &http.span_id)),
     ("ACCESS_LOG_TYPE", |record| match record.http {
-        Some(_) => OperatorValue::Text("DownstreamEnd".to_owned()),
-        None => OperatorValue::Text("TcpConnectionEnd".to_owned()),
+        Some(_) => OperatorValue::String("DownstreamEnd".to_owned()),
+        None => OperatorValue::String("TcpConnectionEnd".to_owned()),
     }),
     ("HOSTNAME", |_| HOSTNAME.trim().into()),
     ("REQUEST_HEADERS_BYTES", |record| header_bytes(record, |http| &http.headers)),
@@ -166,10 +166,10 @@ impl Operator {
     pub(super) fn find(&self, record: &Record) -> OperatorValue {
         match self {
             Self::Field(find) => find(record),
-            Self::Time(format, after) => OperatorValue::Text(format.text(record.started + after(record))),
+            Self::Time(format, after) => OperatorValue::String(format.text(record.started + after(record))),
             Self::Header(headers, names, other) => {
                 let found = |http| names.iter().find_map(|name| name.find(http, headers(http)));
-                record.http.as_ref().and_then(found).map_or_else(|| other.as_str().into(), OperatorValue::Text)
+                record.http.as_ref().and_then(found).map_or_else(|| other.as_str().into(), OperatorValue::String)
             }
             Self::QueryParameter(name) => {
                 let query = record.http.as_ref().and_then(HttpRecord::query).unwrap_or_default();
@@ -234,15 +234,15 @@ fn millis(time: Option<Duration>) -> OperatorValue {
 /// The client's address, if another proxy has forwarded it.
 fn client(record: &Record) -> OperatorValue {
     let client = record.http.as_ref().and_then(|http| http.client);
-    client.map_or(OperatorValue::Missing, |client| OperatorValue::Text(client.to_string()))
+    client.map_or(OperatorValue::Missing, |client| OperatorValue::String(client.to_string()))
 }
 
 fn address(address: Option<SocketAddr>) -> OperatorValue {
-    address.map_or(OperatorValue::Missing, |address| OperatorValue::Text(address.to_string()))
+    address.map_or(OperatorValue::Missing, |address| OperatorValue::String(address.to_string()))
 }
 
 fn ip(address: Option<SocketAddr>) -> OperatorValue {
-    address.map_or(OperatorValue::Missing, |address| OperatorValue::Text(address.ip().to_string()))
+    address.map_or(OperatorValue::Missing, |address| OperatorValue::String(address.ip().to_string()))
 }
 
 fn port(address: Option<SocketAddr>) -> OperatorValue {

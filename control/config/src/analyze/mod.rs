@@ -42,7 +42,7 @@ pub struct Message {
 /// Checks the files. Returns the messages in the order of files and lines.
 #[must_use]
 pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<Message> {
-    let documents = Documents::read(&wire::sources(sources), default_namespace);
+    let documents = Documents::parse(&wire::sources(sources), default_namespace);
     let [problems, warnings] = if documents.problems.is_empty() {
         check_together(&documents.parsed)
     } else {
@@ -59,7 +59,7 @@ pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<Messa
 /// The resources that the files declare, without their content. Documents that cannot be parsed are omitted.
 #[must_use]
 pub fn declared_resources(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<mesh::Resource> {
-    let Documents { parsed, deleted, .. } = Documents::read(&wire::sources(sources), default_namespace);
+    let Documents { parsed, deleted, .. } = Documents::parse(&wire::sources(sources), default_namespace);
     parsed.iter().chain(&deleted).map(|parsed| wire::resource_name(&(&parsed.resource.id).into(), 0, 0)).collect()
 }
 

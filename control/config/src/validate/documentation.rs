@@ -30,7 +30,7 @@ fn blocks(document: &str) -> Vec<(&str, String)> {
 
 /// `yaml`, or `yaml` and the name of a file. Prometheus' configuration is no resource.
 fn is_example(info: &str) -> bool {
-    info == "yaml" || info.strip_prefix("yaml ").is_some_and(|rest| !["refused", "prometheus.yml"].contains(&rest))
+    info == "yaml" || info.strip_prefix("yaml ").is_some_and(|rest| !["rejected", "prometheus.yml"].contains(&rest))
 }
 
 fn in_repository(path: &str) -> PathBuf {
@@ -91,12 +91,12 @@ fn the_book_shows_the_example_files_as_they_are() {
     }
 }
 
-/// A block `yaml refused` is followed by the output of `meshstore mesh apply`.
+/// A block `yaml rejected` is followed by the output of `meshstore mesh apply`.
 #[test]
 fn rejected_examples_show_the_real_message() {
     let document = read(&in_repository("docs/concepts/configuration.md"));
     let blocks = blocks(&document);
-    let rejected = blocks.windows(2).filter(|pair| pair[0].0 == "yaml refused");
+    let rejected = blocks.windows(2).filter(|pair| pair[0].0 == "yaml rejected");
     let mut count = 0;
     for pair in rejected {
         let source = SourceText { name: "routes.yaml".to_owned(), text: pair[0].1.clone() };

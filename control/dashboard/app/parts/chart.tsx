@@ -38,17 +38,17 @@ export function Chart({ title, times, lines, isStacked = false, format, atLeast 
   useEffect(() => {
     const element = box.current!;
     const width = () => element.clientWidth;
-    const made = new uPlot(
+    const chart = new uPlot(
       { ...settings(lines, isStacked, format, atLeast, setPointedAt), width: width(), height: HEIGHT },
       current.current,
       element,
     );
-    plot.current = made;
-    const observer = new ResizeObserver(() => width() && made.setSize({ width: width(), height: HEIGHT }));
+    plot.current = chart;
+    const observer = new ResizeObserver(() => width() && chart.setSize({ width: width(), height: HEIGHT }));
     observer.observe(element);
     return () => {
       observer.disconnect();
-      made.destroy();
+      chart.destroy();
     };
   }, [isDark.value]);
   useEffect(() => plot.current?.setData(data), [times, lines]);

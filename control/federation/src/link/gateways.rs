@@ -81,7 +81,7 @@ async fn resolve(gateway: Gateway) -> Option<Resolved> {
 /// metadata service.
 fn merge(lookups: Vec<Option<Resolved>>, known: &Resolved, is_on_this_host: bool) -> Resolved {
     let kept = lookups.contains(&None).then(|| known.clone());
-    let filter = if is_on_this_host { AddressFilter::HostsAndLoopback } else { AddressFilter::Hosts };
+    let filter = if is_on_this_host { AddressFilter::RoutableOrLoopback } else { AddressFilter::Routable };
     let is_usable = |(address, _): &(SocketAddr, String)| address.port() != 0 && filter.allows(*address);
     lookups.into_iter().chain([kept]).flatten().flatten().filter(is_usable).take(ADDRESSES_MAX).collect()
 }

@@ -33,7 +33,7 @@ pub(crate) enum NodeKey {
     Service(Name),
     Version(Name, String),
     /// A host outside the mesh.
-    Outside(String),
+    External(String),
     /// All services of a namespace.
     Namespace(String),
     /// The nodes that exceed the graph's size, merged into one.
@@ -47,7 +47,7 @@ impl NodeKey {
             Self::Gateway(_) => NodeKind::Gateway,
             Self::Service(_) => NodeKind::Service,
             Self::Version(..) => NodeKind::Version,
-            Self::Outside(_) => NodeKind::Outside,
+            Self::External(_) => NodeKind::Outside,
             Self::Namespace(_) | Self::More => NodeKind::Namespace,
         }
     }
@@ -59,7 +59,7 @@ impl NodeKey {
             Self::Gateway((namespace, name)) => format!("gateway/{namespace}/{name}"),
             Self::Service((namespace, name)) => format!("service/{namespace}/{name}"),
             Self::Version((namespace, name), version) => format!("version/{namespace}/{name}/{version}"),
-            Self::Outside(host) => format!("outside/{host}"),
+            Self::External(host) => format!("outside/{host}"),
             Self::Namespace(namespace) => format!("namespace/{namespace}"),
             Self::More => "more".to_owned(),
         }
@@ -69,7 +69,7 @@ impl NodeKey {
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::Client => "clients",
-            Self::Gateway((_, name)) | Self::Service((_, name)) | Self::Outside(name) | Self::Namespace(name) => name,
+            Self::Gateway((_, name)) | Self::Service((_, name)) | Self::External(name) | Self::Namespace(name) => name,
             Self::Version(_, version) => version,
             Self::More => "everything else",
         }
@@ -81,7 +81,7 @@ impl NodeKey {
                 namespace
             }
             Self::Namespace(namespace) => namespace,
-            Self::Client | Self::Outside(_) | Self::More => "",
+            Self::Client | Self::External(_) | Self::More => "",
         }
     }
 
@@ -180,7 +180,7 @@ impl Catalog {
     pub(crate) fn declared(&self) -> impl Iterator<Item = NodeKey> {
         self.described.iter().flat_map(|(name, index)| {
             if !self.is_in_mesh(name) {
-                return vec![NodeKey::Outside(self.services[*index].host.clone())];
+                return vec![NodeKey::External(self.services[*index].host.clone())];
             }
             let versions =
                 self.versions(name).into_iter().map(|version| NodeKey::Version(name.clone(), version.to_owned()));
@@ -247,9 +247,9 @@ impl Catalog {
             Some(service) if traffic_peer.version.is_empty() => NodeKey::Service(service),
             Some(service) => NodeKey::Version(service, traffic_peer.version.clone()),
             None if FALLBACK_CLUSTERS.contains(&traffic_peer.service.as_str()) => {
-                NodeKey::Outside("hosts outside the mesh".to_owned())
+                NodeKey::External("hosts outside the mesh".to_owned())
             }
-            None => NodeKey::Outside(traffic_peer.service.clone()),
+            None => NodeKey::External(traffic_peer.service.clone()),
         }
     }
 

@@ -236,7 +236,7 @@ impl<'a> Drawing<'a> {
                 });
                 statuses.fold(HealthStatus::default(), HealthStatus::or_worse)
             }
-            NodeKey::Client | NodeKey::Gateway(_) | NodeKey::Outside(_) => HealthStatus::of(traffic),
+            NodeKey::Client | NodeKey::Gateway(_) | NodeKey::External(_) => HealthStatus::of(traffic),
         }
     }
 }

@@ -216,7 +216,7 @@ impl Decoder<'_> {
     fn integer(self) -> Option<i64> {
         match &self.node.value {
             Value::Integer(value) => Some(*value),
-            Value::Text(text) => text.parse().ok(),
+            Value::String(text) => text.parse().ok(),
             _ => None,
         }
     }
@@ -277,7 +277,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
             Value::Bool(value) => visitor.visit_bool(*value),
             Value::Integer(value) => visitor.visit_i64(*value),
             Value::Float(value) => visitor.visit_f64(*value),
-            Value::Text(text) => visitor.visit_str(text),
+            Value::String(text) => visitor.visit_str(text),
             Value::List(_) => return self.deserialize_seq(visitor),
             Value::Map(_) => return self.deserialize_map(visitor),
         }
@@ -309,7 +309,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         let quoted = match &self.node.value {
-            Value::Text(text) => return visitor.visit_str(text).map_err(|failure| self.locate(failure)),
+            Value::String(text) => return visitor.visit_str(text).map_err(|failure| self.locate(failure)),
             Value::Integer(value) => format!("quote it: \"{value}\""),
             Value::Float(value) => format!("quote it: \"{value}\""),
             Value::Bool(value) => format!("quote it: \"{value}\""),

@@ -36,7 +36,7 @@ pub(crate) enum Value {
     Bool(bool),
     Integer(i64),
     Float(f64),
-    Text(String),
+    String(String),
     List(Vec<Node>),
     Map(Vec<Entry>),
 }
@@ -118,7 +118,7 @@ impl Node {
     /// The value, if it is a string.
     pub(crate) fn text(&self) -> Option<&str> {
         match &self.value {
-            Value::Text(text) => Some(text),
+            Value::String(text) => Some(text),
             _ => None,
         }
     }
@@ -130,7 +130,7 @@ impl Node {
             Value::Bool(value) => format!("the boolean {value}"),
             Value::Integer(value) => format!("the number {value}"),
             Value::Float(value) => format!("the number {value}"),
-            Value::Text(text) => format!("the string {:?}", truncated(text)),
+            Value::String(text) => format!("the string {:?}", truncated(text)),
             Value::List(_) => "a list".to_owned(),
             Value::Map(_) => "a map".to_owned(),
         }
@@ -243,7 +243,7 @@ impl<'de> Visitor<'de> for ValueVisitor {
     }
 
     fn visit_str<E: de::Error>(self, value: &str) -> Result<Value, E> {
-        Ok(Value::Text(value.to_owned()))
+        Ok(Value::String(value.to_owned()))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
@@ -274,7 +274,7 @@ struct Key(String);
 impl<'de> Deserialize<'de> for Key {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         match Value::deserialize(deserializer)? {
-            Value::Text(text) => Ok(Self(text)),
+            Value::String(text) => Ok(Self(text)),
             Value::Integer(value) => Ok(Self(value.to_string())),
             Value::Float(value) => Ok(Self(value.to_string())),
             Value::Bool(value) => Ok(Self(value.to_string())),

@@ -124,7 +124,7 @@ impl ConfigKind for EndpointSlice {
         "Kubernetes has deprecated it: a ServiceEntry may list names",
     )];
 
-    const FILLED_IN: &'static [Ignored] = KUBERNETES_FIELDS;
+    const SERVER_POPULATED: &'static [Ignored] = KUBERNETES_FIELDS;
 
     const FIELDS_AT_TOP: bool = true;
 
@@ -144,7 +144,7 @@ impl ConfigKind for EndpointSlice {
 impl ConfigKind for Endpoints {
     const NAMES: Names = Names::core("Endpoints", "endpoints", &["ep"]);
 
-    const FILLED_IN: &'static [Ignored] = KUBERNETES_FIELDS;
+    const SERVER_POPULATED: &'static [Ignored] = KUBERNETES_FIELDS;
 
     const FIELDS_AT_TOP: bool = true;
 

@@ -71,7 +71,7 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     const UNSUPPORTED: &'static [Unsupported] = &[];
 
     /// Fields that a Kubernetes API server fills in. They are dropped.
-    const FILLED_IN: &'static [Ignored] = &[];
+    const SERVER_POPULATED: &'static [Ignored] = &[];
 
     /// Whether the kind's fields are beside `metadata`, not in `spec`.
     const FIELDS_AT_TOP: bool = false;

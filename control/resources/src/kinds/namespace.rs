@@ -16,7 +16,7 @@ message! {
 impl ConfigKind for Namespace {
     const NAMES: Names = Names::core("Namespace", "namespaces", &["ns"]);
 
-    const FILLED_IN: &'static [Ignored] = &[("Namespace", "finalizers", &[])];
+    const SERVER_POPULATED: &'static [Ignored] = &[("Namespace", "finalizers", &[])];
 
     const IS_NAMESPACED: bool = false;
 

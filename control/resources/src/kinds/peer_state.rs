@@ -1,4 +1,4 @@
-//! `PeerState`: the last roots, revocations and addresses that a peer has sent. The servers write it.
+//! `PeerState`: the last roots, revocations and addresses that a peer has sent. The control plane writes it.
 
 use super::{ConfigKind, Names, check::Check};
 use crate::document::field::message;

@@ -73,7 +73,7 @@ impl RegistrationEntry {
             } else if has("unix:") {
                 return;
             } else {
-                ("an entry needs at least one selector", "name the user of the program: [\"unix:user:postgres\"]")
+                ("an entry needs at least one selector", "name the user of the process: [\"unix:user:postgres\"]")
             };
             check.issue("spec.selectors", message, suggestion);
         }

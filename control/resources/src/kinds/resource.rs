@@ -147,7 +147,7 @@ pub(crate) const UNSUPPORTED: &[Unsupported] = &[
 ];
 
 /// Fields that only a server writes.
-const WRITTEN_BY_SERVERS: &[Ignored] = &[
+const SERVER_POPULATED_METADATA: &[Ignored] = &[
     ("Document", "status", &[]),
     ("Metadata", "creationTimestamp", &[]),
     ("Metadata", "generation", &[]),
@@ -166,7 +166,7 @@ pub(crate) fn decode_document<S: ConfigKind>(
     let schema = Schema {
         allows_snake_case: S::KIND.allows_snake_case(),
         unsupported: [S::UNSUPPORTED, UNSUPPORTED],
-        ignored: [S::FILLED_IN, WRITTEN_BY_SERVERS],
+        ignored: [S::SERVER_POPULATED, SERVER_POPULATED_METADATA],
     };
     if !S::FIELDS_AT_TOP {
         let document = decode::<Document<S>>(node, schema, findings)?;
@@ -193,7 +193,7 @@ fn with_spec(document: &Node) -> Node {
 }
 
 /// Deserializes canonical JSON.
-pub(crate) fn read_document<S: ConfigKind>(json: &[u8], spec: fn(S) -> Spec) -> serde_json::Result<Content> {
+pub(crate) fn deserialize_document<S: ConfigKind>(json: &[u8], spec: fn(S) -> Spec) -> serde_json::Result<Content> {
     let document: StoredDocument<S> = if S::FIELDS_AT_TOP {
         let fields: Map<String, Json> = serde_json::from_slice(json)?;
         let (mut document, fields): (Map<_, _>, Map<_, _>) =
@@ -207,7 +207,7 @@ pub(crate) fn read_document<S: ConfigKind>(json: &[u8], spec: fn(S) -> Spec) -> 
 }
 
 /// Serializes to canonical JSON.
-pub(crate) fn write_document<S: ConfigKind>(metadata: Metadata, spec: &S) -> serde_json::Result<String> {
+pub(crate) fn serialize_document<S: ConfigKind>(metadata: Metadata, spec: &S) -> serde_json::Result<String> {
     let api_version = S::KIND.api_version();
     let kind = S::KIND.name().to_owned();
     let document = Document { api_version, kind, metadata, spec };

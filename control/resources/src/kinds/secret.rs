@@ -207,8 +207,8 @@ mod tests {
 
     /// A self-signed certificate and its key, PEM.
     fn certificate(host: &str) -> (String, String) {
-        let made = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
-        (made.cert.pem(), made.signing_key.serialize_pem())
+        let certified = rcgen::generate_simple_self_signed([host.to_owned()]).expect("a certificate");
+        (certified.cert.pem(), certified.signing_key.serialize_pem())
     }
 
     /// The fields with problems of a secret.

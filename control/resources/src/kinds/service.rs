@@ -117,7 +117,7 @@ impl ConfigKind for Service {
         ),
     ];
 
-    const FILLED_IN: &'static [Ignored] = &[
+    const SERVER_POPULATED: &'static [Ignored] = &[
         ("Service", "ipFamilies", &[]),
         ("Service", "ipFamilyPolicy", &[]),
         ("Service", "externalTrafficPolicy", &["Cluster"]),

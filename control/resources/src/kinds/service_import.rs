@@ -1,4 +1,4 @@
-//! `ServiceImport`: a service that a peer exports to this cluster. The servers write it, under the name `SERVICE.PEER`.
+//! `ServiceImport`: a service that a peer exports to this cluster. The control plane writes it, under the name `SERVICE.PEER`.
 //!
 //! - Its content comes from the peer. It has no address and no trust domain, and its only host is below `PEER.mesh`. So a peer
 //!   cannot attract requests for anything else.

@@ -66,7 +66,7 @@ macro_rules! kinds {
 
             /// Deserializes canonical JSON from the store.
             pub(crate) fn read(self, json: &[u8]) -> serde_json::Result<$crate::kinds::resource::Content> {
-                match self { $(Self::$kind => $crate::kinds::resource::read_document(json, Spec::$kind),)* }
+                match self { $(Self::$kind => $crate::kinds::resource::deserialize_document(json, Spec::$kind),)* }
             }
         }
 
@@ -101,7 +101,7 @@ macro_rules! kinds {
 
             /// The canonical JSON of a resource with this spec.
             pub(crate) fn to_json(&self, metadata: $crate::kinds::resource::Metadata) -> serde_json::Result<String> {
-                match self { $(Self::$kind(spec) => $crate::kinds::resource::write_document(metadata, spec),)* }
+                match self { $(Self::$kind(spec) => $crate::kinds::resource::serialize_document(metadata, spec),)* }
             }
         }
     };

@@ -244,7 +244,7 @@ proptest! {
 fn an_error_shows_no_private_key() {
     let key = "-----BEGIN PRIVATE KEY-----\nMIGHAgEAMBMG\n-----END PRIVATE KEY-----\n";
     for text in [key.to_owned(), key.replace('\n', " ")] {
-        let shown = Node { line: 1, value: Value::Text(text) }.describe();
+        let shown = Node { line: 1, value: Value::String(text) }.describe();
         assert_eq!(shown, "the string \"-----BEGIN …\"");
     }
 }

@@ -101,13 +101,14 @@ spec:
 
 /// The gateway serves the page by HTTPS, with a certificate from a Secret.
 pub(super) async fn https(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
-    let made = generate_simple_self_signed([HOST.to_owned()])?;
+    let certified = generate_simple_self_signed([HOST.to_owned()])?;
     let port = bookinfo.topology.secure_page.port();
-    let text = serve_https(&made.cert.pem(), &made.signing_key.serialize_pem(), port);
+    let text = serve_https(&certified.cert.pem(), &certified.signing_key.serialize_pem(), port);
     bookinfo.apply_text("https.yaml", text).await?;
-    let visit = async || visit(bookinfo, made.cert.der()).await;
-    eventually("the page over HTTPS", async || Ok(visit().await.is_ok_and(|status| status == StatusCode::OK))).await?;
-    let status = visit().await?;
+    let get_page = async || https_status(bookinfo, certified.cert.der()).await;
+    eventually("the page over HTTPS", async || Ok(get_page().await.is_ok_and(|status| status == StatusCode::OK)))
+        .await?;
+    let status = get_page().await?;
     Ok(Row {
         step: "the page over HTTPS",
         expected: format!("the certificate of {HOST}, and the page"),
@@ -151,7 +152,7 @@ spec:
 }
 
 /// The status of the page, if the gateway presents a certificate that `root` verifies.
-async fn visit(bookinfo: &Bookinfo, root: &CertificateDer<'_>) -> anyhow::Result<StatusCode> {
+async fn https_status(bookinfo: &Bookinfo, root: &CertificateDer<'_>) -> anyhow::Result<StatusCode> {
     let mut roots = RootCertStore::empty();
     roots.add(root.clone().into_owned())?;
     let config = ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions()?;

@@ -1,9 +1,9 @@
 //! Kills all reviews of one cluster under traffic, and starts them again.
 
 use super::{
+    load_generator::{LoadGenerator, LoadResults},
     report::Row,
     traffic::during,
-    visitors::{Visitors, Visits},
 };
 use crate::{
     apps::App,
@@ -12,47 +12,47 @@ use crate::{
     topology::WORKLOADS,
 };
 
-/// Visits that show which cluster serves.
+/// Requests that show which cluster serves.
 const SAMPLE: usize = 30;
 
 /// While the local reviews are healthy, no request leaves the cluster.
-pub(super) async fn local_first(visitors: &Visitors) -> Row {
-    let visits = visitors.visit(SAMPLE, None).await;
-    row("both clusters serve reviews", "only the east's", &visits, remote(&visits) == 0)
+pub(super) async fn local_first(load: &LoadGenerator) -> Row {
+    let results = load.run(SAMPLE, None).await;
+    row("both clusters serve reviews", "only the east's", &results, remote(&results) == 0)
 }
 
 /// The sidecars get SIGKILL, so they cannot deregister.
-pub(super) async fn killed(east: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
-    let (visits, ()) = during(visitors, async |mut visited| {
-        visited.more().await?;
+pub(super) async fn killed(east: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
+    let (results, ()) = during(load, async |mut counter| {
+        counter.more().await?;
         east.kill_sidecars(App::Reviews).await?;
-        visited.more().await.map(drop)
+        counter.more().await.map(drop)
     })
     .await?;
-    Ok(row("the east's reviews killed under traffic", "traffic fails over to the west", &visits, remote(&visits) > 0))
+    Ok(row("the east's reviews killed under traffic", "traffic fails over to the west", &results, remote(&results) > 0))
 }
 
-pub(super) async fn back(east: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
-    let (visits, ()) = during(visitors, async |_| {
+pub(super) async fn back(east: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
+    let (results, ()) = during(load, async |_| {
         east.restart_sidecars(App::Reviews)?;
-        eventually("the east's reviews", async || Ok(remote(&visitors.visit(SAMPLE, None).await) == 0)).await
+        eventually("the east's reviews", async || Ok(remote(&load.run(SAMPLE, None).await) == 0)).await
     })
     .await?;
-    Ok(row("the east's reviews started again", "traffic fails back", &visits, remote(&visits) < visits.total()))
+    Ok(row("the east's reviews started again", "traffic fails back", &results, remote(&results) < results.total()))
 }
 
-/// The visits that saw reviews of the other cluster.
-fn remote(visits: &Visits) -> usize {
-    WORKLOADS.iter().map(|workload| visits.by(&workload.name_in(Some(WEST)))).sum()
+/// The requests that saw reviews of the other cluster.
+fn remote(results: &LoadResults) -> usize {
+    WORKLOADS.iter().map(|workload| results.by(&workload.name_in(Some(WEST)))).sum()
 }
 
-fn row(step: &'static str, expected: &str, visits: &Visits, is_as_expected: bool) -> Row {
-    let failed = if visits.failed() == 0 { "0 failed".to_owned() } else { visits.summary() };
+fn row(step: &'static str, expected: &str, results: &LoadResults, is_as_expected: bool) -> Row {
+    let failed = if results.failed() == 0 { "0 failed".to_owned() } else { results.summary() };
     Row {
         step,
-        expected: format!("{expected}; no failed visit"),
-        measured: format!("{} visits, {} with reviews of the west; {failed}", visits.total(), remote(visits)),
+        expected: format!("{expected}; no failed request"),
+        measured: format!("{} requests, {} with reviews of the west; {failed}", results.total(), remote(results)),
         propagation: None,
-        passed: is_as_expected && visits.failed() == 0,
+        passed: is_as_expected && results.failed() == 0,
     }
 }

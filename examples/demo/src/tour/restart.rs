@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use super::{
+    load_generator::{LoadGenerator, LoadResults},
     report::Row,
     routes::reviews_change,
-    traffic::{Visited, during},
-    visitors::{Visitors, Visits},
+    traffic::{RequestCounter, during},
 };
 use crate::{bookinfo::Bookinfo, examples};
 
@@ -18,38 +18,38 @@ struct Restart {
     propagation: Duration,
 }
 
-/// Kills the server, restarts it, and changes a route. No visit may fail meanwhile.
-pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
-    let (visits, restart) = during(visitors, async |visited| kill_and_restart(bookinfo, visited).await).await?;
-    Ok(row(&visits, restart))
+/// Kills the server, restarts it, and changes a route. No request may fail meanwhile.
+pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
+    let (results, restart) = during(load, async |counter| kill_and_restart(bookinfo, counter).await).await?;
+    Ok(row(&results, restart))
 }
 
-async fn kill_and_restart(bookinfo: &mut Bookinfo, mut visited: Visited) -> anyhow::Result<Restart> {
-    visited.more().await?;
+async fn kill_and_restart(bookinfo: &mut Bookinfo, mut counter: RequestCounter) -> anyhow::Result<Restart> {
+    counter.more().await?;
     bookinfo.kill_server().await?;
-    let while_down = visited.more().await?;
+    let while_down = counter.more().await?;
 
     let since = Instant::now();
     bookinfo.restart_server().await?;
     let back = since.elapsed();
     let propagation = reviews_change(bookinfo, examples::REVIEWS_V3, None, 1, "reviews-v3").await?;
-    visited.more().await?;
+    counter.more().await?;
     Ok(Restart { while_down, back, propagation })
 }
 
-fn row(visits: &Visits, restart: Restart) -> Row {
-    let after = visits.by("reviews-v3");
+fn row(results: &LoadResults, restart: Restart) -> Row {
+    let after = results.by("reviews-v3");
     Row {
         step: "server killed and restarted under traffic",
-        expected: "no failed visit; a route change after the restart takes effect".to_owned(),
+        expected: "no failed request; a route change after the restart takes effect".to_owned(),
         measured: format!(
-            "{} visits, {} while it was down; {}; back after {}; {after} by reviews-v3 after the change",
-            visits.total(),
+            "{} requests, {} while it was down; {}; back after {}; {after} by reviews-v3 after the change",
+            results.total(),
             restart.while_down,
-            if visits.failed() == 0 { "0 failed".to_owned() } else { visits.summary() },
+            if results.failed() == 0 { "0 failed".to_owned() } else { results.summary() },
             types::rounded_duration(restart.back)
         ),
         propagation: Some(restart.propagation),
-        passed: visits.failed() == 0 && after > 0,
+        passed: results.failed() == 0 && after > 0,
     }
 }

@@ -17,9 +17,9 @@ use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerNam
 use types::SpiffeId;
 
 use super::{
+    load_generator::{LoadGenerator, LoadResults},
     report::Row,
     traffic::during,
-    visitors::{Visitors, Visits},
 };
 use crate::{
     apps::{App, Version},
@@ -31,17 +31,17 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// The workload whose certificate is stolen.
 const COMPROMISED: App = App::Productpage;
 
-/// An attacker calls details with a copied certificate. Its open connection is closed, new ones are rejected, and no visit
+/// An attacker calls details with a copied certificate. Its open connection is closed, new ones are rejected, and no request
 /// fails.
-pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
-    let (visits, closed_after) = during(visitors, async |mut visited| {
-        visited.more().await?;
+pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
+    let (results, closed_after) = during(load, async |mut counter| {
+        counter.more().await?;
         let closed_after = revoke(bookinfo).await?;
-        visited.more().await?;
+        counter.more().await?;
         Ok(closed_after)
     })
     .await?;
-    Ok(row(&visits, closed_after))
+    Ok(row(&results, closed_after))
 }
 
 /// Returns the time from the command to the end of the attacker's connection.
@@ -59,10 +59,10 @@ async fn revoke(bookinfo: &mut Bookinfo) -> anyhow::Result<Duration> {
     bookinfo.command(&["identity", "revoke", "--key", &certificate, "--reason", "it was stolen"]).await?;
     let end = timeout(DEADLINE, attacker.read_to_end(&mut Vec::new())).await;
     drop(end.context("the connection of the revoked certificate stays open")?);
-    let took = since.elapsed();
+    let elapsed = since.elapsed();
     let again = async { is_served(&mut connect(&directory, details).await?).await };
     ensure!(!again.await.unwrap_or(false), "details accepts the revoked certificate");
-    Ok(took)
+    Ok(elapsed)
 }
 
 async fn connect(directory: &Path, to: SocketAddr) -> anyhow::Result<TlsStream<TcpStream>> {
@@ -82,17 +82,17 @@ async fn is_served(stream: &mut TlsStream<TcpStream>) -> anyhow::Result<bool> {
     Ok(response[..length].starts_with(b"HTTP/1.1 200"))
 }
 
-fn row(visits: &Visits, closed_after: Duration) -> Row {
+fn row(results: &LoadResults, closed_after: Duration) -> Row {
     Row {
         step: "stolen certificate revoked under traffic",
-        expected: "its connection is closed, new ones are rejected, and no visit fails".to_owned(),
+        expected: "its connection is closed, new ones are rejected, and no request fails".to_owned(),
         measured: format!(
-            "its connection was closed {} after the command; {} visits, {} failed",
+            "its connection was closed {} after the command; {} requests, {} failed",
             types::rounded_duration(closed_after),
-            visits.total(),
-            visits.failed()
+            results.total(),
+            results.failed()
         ),
         propagation: None,
-        passed: visits.failed() == 0,
+        passed: results.failed() == 0,
     }
 }

@@ -3,40 +3,40 @@
 use std::time::{Duration, Instant};
 
 use super::{
+    load_generator::{LoadGenerator, LoadResults},
     report::Row,
     traffic::during,
-    visitors::{Visitors, Visits},
 };
 use crate::bookinfo::Bookinfo;
 
-/// All workloads get certificates of another CA, and then the old root is no longer trusted. No visit may fail
+/// All workloads get certificates of another CA, and then the old root is no longer trusted. No request may fail
 /// meanwhile.
-pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
-    let (visits, (printed, took)) = during(visitors, async |mut visited| {
-        visited.more().await?;
+pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
+    let (results, (printed, elapsed)) = during(load, async |mut counter| {
+        counter.more().await?;
         let since = Instant::now();
         let printed = bookinfo.command(&["identity", "rotate"]).await?;
-        let took = since.elapsed();
-        visited.more().await?;
-        Ok((printed, took))
+        let elapsed = since.elapsed();
+        counter.more().await?;
+        Ok((printed, elapsed))
     })
     .await?;
-    Ok(row(&visits, &printed, took))
+    Ok(row(&results, &printed, elapsed))
 }
 
-fn row(visits: &Visits, printed: &str, took: Duration) -> Row {
+fn row(results: &LoadResults, printed: &str, elapsed: Duration) -> Row {
     let is_removed = printed.contains("is removed");
     let earlier = if is_removed { "removed" } else { "still in use" };
     Row {
         step: "CA rotated under traffic",
-        expected: "no failed visit; the old root is removed".to_owned(),
+        expected: "no failed request; the old root is removed".to_owned(),
         measured: format!(
-            "{} visits, {} failed; the old root is {earlier} after {}",
-            visits.total(),
-            visits.failed(),
-            types::rounded_duration(took)
+            "{} requests, {} failed; the old root is {earlier} after {}",
+            results.total(),
+            results.failed(),
+            types::rounded_duration(elapsed)
         ),
         propagation: None,
-        passed: is_removed && visits.failed() == 0,
+        passed: is_removed && results.failed() == 0,
     }
 }

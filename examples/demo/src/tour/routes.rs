@@ -5,9 +5,9 @@ use std::time::Duration;
 use http::StatusCode;
 
 use super::{
+    load_generator::{LoadGenerator, Session, Stars},
     propagation::{self, Probe, Sample},
     report::Row,
-    visitors::{Session, Stars, Visitors},
 };
 use crate::{
     apps::{App, Version},
@@ -19,53 +19,53 @@ use crate::{
 const V1: &str = "reviews-v1";
 const V2: &str = "reviews-v2";
 const V3: &str = "reviews-v3";
-/// Visits in steps where all must get the same version.
-const SAME_VISITS: usize = 300;
-/// Visits in the step with a weighted split.
-const SPLIT_VISITS: usize = 2_000;
-/// Visits in the step with an injected delay.
-const DELAYED_VISITS: usize = 24;
+/// Requests in steps where all must get the same version.
+const SAME_REQUESTS: usize = 300;
+/// Requests in the step with a weighted split.
+const SPLIT_REQUESTS: usize = 2_000;
+/// Requests in the step with an injected delay.
+const DELAYED_REQUESTS: usize = 24;
 /// The delay in `ratings-delay.yaml`.
 const DELAY: Duration = Duration::from_secs(2);
 /// Consecutive responses of one version that rule out chance, if three versions responded before: (1/3)^20.
 const STREAK_OF_ALL: usize = 20;
 
 /// Routes all requests to version 1.
-pub(super) async fn all_v1(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
+pub(super) async fn all_v1(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
     let propagation = reviews_change(bookinfo, examples::ALL_V1, None, STREAK_OF_ALL, V1).await?;
-    let visits = visitors.visit(SAME_VISITS, None).await;
+    let results = load.run(SAME_REQUESTS, None).await;
     Ok(Row {
         step: "all to v1",
-        expected: format!("{SAME_VISITS} of {SAME_VISITS} pages by {V1}, no stars"),
-        measured: visits.summary(),
+        expected: format!("{SAME_REQUESTS} of {SAME_REQUESTS} pages by {V1}, no stars"),
+        measured: results.summary(),
         propagation: Some(propagation),
-        passed: visits.all_saw(V1, Stars::None) && visits.total() == SAME_VISITS,
+        passed: results.all_saw(V1, Stars::None) && results.total() == SAME_REQUESTS,
     })
 }
 
 /// Routes 90 % of the requests to version 1, and 10 % to version 3.
-pub(super) async fn split(bookinfo: &mut Bookinfo, visitors: &Visitors) -> anyhow::Result<Row> {
+pub(super) async fn split(bookinfo: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
     let propagation = reviews_change(bookinfo, examples::REVIEWS_90_10, None, 1, V3).await?;
-    let visits = visitors.visit(SPLIT_VISITS, None).await;
-    let (low, high) = four_sigma(SPLIT_VISITS, 10);
-    let stable = visits.by(V1);
-    let canary = visits.by(V3);
+    let results = load.run(SPLIT_REQUESTS, None).await;
+    let (low, high) = four_sigma(SPLIT_REQUESTS, 10);
+    let stable = results.by(V1);
+    let canary = results.by(V3);
     Ok(Row {
         step: "90/10 between v1 and v3",
-        expected: format!("{low} to {high} of {SPLIT_VISITS} by {V3} (4 sigma), the others by {V1}"),
-        measured: visits.summary(),
+        expected: format!("{low} to {high} of {SPLIT_REQUESTS} by {V3} (4 sigma), the others by {V1}"),
+        measured: results.summary(),
         propagation: Some(propagation),
-        passed: visits.failed() == 0 && stable + canary == SPLIT_VISITS && (low..=high).contains(&canary),
+        passed: results.failed() == 0 && stable + canary == SPLIT_REQUESTS && (low..=high).contains(&canary),
     })
 }
 
 /// Routes user jason to version 2, and all others to version 1.
-pub(super) async fn by_user(bookinfo: &mut Bookinfo, visitors: &Visitors, jason: &Session) -> anyhow::Result<Row> {
+pub(super) async fn by_user(bookinfo: &mut Bookinfo, load: &LoadGenerator, jason: &Session) -> anyhow::Result<Row> {
     let propagation = reviews_change(bookinfo, examples::REVIEWS_JASON_V2, Some("jason"), 1, V2).await?;
-    let (his, others) = tokio::join!(visitors.visit(SAME_VISITS, Some(jason)), visitors.visit(SAME_VISITS, None));
+    let (his, others) = tokio::join!(load.run(SAME_REQUESTS, Some(jason)), load.run(SAME_REQUESTS, None));
     Ok(Row {
         step: "user jason to v2",
-        expected: format!("jason: {SAME_VISITS} by {V2}, black stars; others: {SAME_VISITS} by {V1}"),
+        expected: format!("jason: {SAME_REQUESTS} by {V2}, black stars; others: {SAME_REQUESTS} by {V1}"),
         measured: format!("jason: {}; others: {}", his.summary(), others.summary()),
         propagation: Some(propagation),
         passed: his.all_saw(V2, Stars::Black) && others.all_saw(V1, Stars::None),
@@ -73,11 +73,11 @@ pub(super) async fn by_user(bookinfo: &mut Bookinfo, visitors: &Visitors, jason:
 }
 
 /// Injects errors into jason's requests for ratings.
-pub(super) async fn abort(bookinfo: &mut Bookinfo, visitors: &Visitors, jason: &Session) -> anyhow::Result<Row> {
+pub(super) async fn abort(bookinfo: &mut Bookinfo, load: &LoadGenerator, jason: &Session) -> anyhow::Result<Row> {
     let aborted = |sample: &Sample| sample.status == StatusCode::INTERNAL_SERVER_ERROR;
     let propagation =
         propagation::measure(bookinfo.apply(examples::RATINGS_ABORT), &ratings(bookinfo, "jason"), 1, aborted).await?;
-    let (his, others) = tokio::join!(visitors.visit(SAME_VISITS, Some(jason)), visitors.visit(SAME_VISITS, None));
+    let (his, others) = tokio::join!(load.run(SAME_REQUESTS, Some(jason)), load.run(SAME_REQUESTS, None));
     let another = ratings(bookinfo, "robin").send().await?.status;
     Ok(Row {
         step: "ratings abort with 500 for jason",
@@ -89,11 +89,11 @@ pub(super) async fn abort(bookinfo: &mut Bookinfo, visitors: &Visitors, jason: &
 }
 
 /// Injects a delay into jason's requests for ratings.
-pub(super) async fn delay(bookinfo: &mut Bookinfo, visitors: &Visitors, jason: &Session) -> anyhow::Result<Row> {
+pub(super) async fn delay(bookinfo: &mut Bookinfo, load: &LoadGenerator, jason: &Session) -> anyhow::Result<Row> {
     let delayed = |sample: &Sample| sample.latency() >= DELAY;
     let shown =
         propagation::measure(bookinfo.apply(examples::RATINGS_DELAY), &ratings(bookinfo, "jason"), 1, delayed).await?;
-    let (his, others) = tokio::join!(visitors.visit(DELAYED_VISITS, Some(jason)), visitors.visit(SAME_VISITS, None));
+    let (his, others) = tokio::join!(load.run(DELAYED_REQUESTS, Some(jason)), load.run(SAME_REQUESTS, None));
     let another = ratings(bookinfo, "robin").send().await?.latency();
     Ok(Row {
         step: "ratings delayed for jason",

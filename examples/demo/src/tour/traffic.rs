@@ -5,44 +5,44 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
-use super::visitors::{Visitors, Visits};
+use super::load_generator::{LoadGenerator, LoadResults};
 
-/// Concurrent visitors.
-const VISITORS: usize = 4;
-/// Number of visits that show whether a change causes failures.
-const SAMPLE_VISITS: usize = 200;
+/// Concurrent clients.
+const CLIENTS: usize = 4;
+/// Number of requests that show whether a change causes failures.
+const SAMPLE_REQUESTS: usize = 200;
 
-/// The number of visits so far.
-pub(super) struct Visited(watch::Receiver<usize>);
+/// The number of requests so far.
+pub(super) struct RequestCounter(watch::Receiver<usize>);
 
-impl Visited {
-    /// Waits for [`SAMPLE_VISITS`] more visits. Returns how many there were.
+impl RequestCounter {
+    /// Waits for [`SAMPLE_REQUESTS`] more requests. Returns how many there were.
     pub(super) async fn more(&mut self) -> anyhow::Result<usize> {
         let before = *self.0.borrow_and_update();
-        let after = *self.0.wait_for(|visits| *visits >= before + SAMPLE_VISITS).await?;
+        let after = *self.0.wait_for(|count| *count >= before + SAMPLE_REQUESTS).await?;
         Ok(after - before)
     }
 }
 
-/// Runs `scenario` under constant traffic. Returns all visits, and its result.
+/// Runs `scenario` under constant traffic. Returns all requests, and its result.
 pub(super) async fn during<T>(
-    visitors: &Visitors,
-    scenario: impl AsyncFnOnce(Visited) -> anyhow::Result<T>,
-) -> anyhow::Result<(Visits, T)> {
+    load: &LoadGenerator,
+    scenario: impl AsyncFnOnce(RequestCounter) -> anyhow::Result<T>,
+) -> anyhow::Result<(LoadResults, T)> {
     let on = AtomicBool::new(true);
-    let (count, visited) = watch::channel(0_usize);
+    let (count, counter) = watch::channel(0_usize);
     let traffic = async {
-        let visited = || count.send_modify(|visits| *visits += 1);
-        let each = (0..VISITORS).map(|_| visitors.keep_visiting(|| on.load(Ordering::Relaxed), visited));
-        let mut all = Visits::default();
-        join_all(each).await.into_iter().for_each(|visits| all.merge(visits));
+        let on_request = || count.send_modify(|count| *count += 1);
+        let each = (0..CLIENTS).map(|_| load.run_while(|| on.load(Ordering::Relaxed), on_request));
+        let mut all = LoadResults::default();
+        join_all(each).await.into_iter().for_each(|results| all.merge(results));
         all
     };
     let scenario = async {
-        let result = scenario(Visited(visited)).await;
+        let result = scenario(RequestCounter(counter)).await;
         on.store(false, Ordering::Relaxed);
         result
     };
-    let (visits, result) = tokio::join!(traffic, scenario);
-    Ok((visits, result?))
+    let (results, result) = tokio::join!(traffic, scenario);
+    Ok((results, result?))
 }

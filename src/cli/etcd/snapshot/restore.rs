@@ -2,7 +2,7 @@
 
 use super::snapshot_failure;
 use crate::cli::{etcd::progress_bar::ProgressBar, failure::Failure};
-use ca::OpenSecrets;
+use ca::UnusedTokens;
 use server::{RestoreOptions, RestoreProgress, RestoreSummary};
 use std::{
     io::{self, Write},
@@ -72,9 +72,7 @@ impl Args {
         }
         if self.initial_cluster.is_some_and(|members| members.len() > 1) {
             let failure = Failure::bad_args("--initial-cluster can have one member only");
-            return Err(
-                failure.hint("restore and start one member, then add the others with 'meshstore cluster add'")
-            );
+            return Err(failure.hint("restore and start one member, then add the others with 'meshstore cluster add'"));
         }
         let default = ::server::Config::default();
         let name = self.name.unwrap_or(default.name);
@@ -113,7 +111,7 @@ fn summary(restored: &RestoreSummary, data_dir: &str) -> String {
 }
 
 /// Says that earlier join tokens are invalid, lists those in the snapshot, and says how to make others.
-fn revoked_lines(revoked: &OpenSecrets) -> Vec<String> {
+fn revoked_lines(revoked: &UnusedTokens) -> Vec<String> {
     /// Maximum number of service accounts that are named.
     const NAMED_MAX: usize = 20;
     let account = |(id, count): (&SpiffeId, &usize)| {
@@ -124,8 +122,7 @@ fn revoked_lines(revoked: &OpenSecrets) -> Vec<String> {
     if let Some(more) = revoked.tokens.len().checked_sub(NAMED_MAX).filter(|more| *more > 0) {
         accounts.push(format!("{more} more service accounts"));
     }
-    let mut lines =
-        vec!["All earlier join tokens are invalid, since they may have been used already".to_owned()];
+    let mut lines = vec!["All earlier join tokens are invalid, since they may have been used already".to_owned()];
     if !accounts.is_empty() {
         lines.push(format!("- unused join tokens of {}: make others with", accounts.join(", ")));
         lines.push("  meshstore cluster token create NAMESPACE/SERVICE_ACCOUNT".to_owned());

@@ -395,7 +395,7 @@ mod tests {
             format!("{{apiVersion: {group}, kind: {kind}, metadata: {{name: r{number}}}, spec: {spec}}}\n")
         };
         let text = resources.iter().enumerate().map(document).collect::<Vec<_>>().join("---\n");
-        let documents = Documents::read(&[SourceText { name: "a.yaml".into(), text }], "shop");
+        let documents = Documents::parse(&[SourceText { name: "a.yaml".into(), text }], "shop");
         assert_eq!(documents.parsed.len(), resources.len(), "{:?}", documents.problems);
         let mesh: Vec<_> = documents.parsed.iter().map(|parsed| &parsed.resource).collect();
         Usage::of("shop", &mesh, &ClusterDomain::default()).excess(&Usage::default())

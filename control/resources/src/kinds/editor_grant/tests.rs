@@ -15,7 +15,7 @@ fn rejected_fields(kind: &str, spec: &str) -> Vec<String> {
         _ => "networking.istio.io/v1",
     };
     let text = format!("{{apiVersion: {group}, kind: {kind}, metadata: {{name: a}}, spec: {spec}}}");
-    let documents = Documents::read(&[SourceText { name: "a.yaml".into(), text }], namespace);
+    let documents = Documents::parse(&[SourceText { name: "a.yaml".into(), text }], namespace);
     assert_eq!(documents.problems, [], "{spec}");
     let grant = EditorGrant { hostnames: vec!["*.shop.example.com".to_owned()] };
     let scope = EditorScope::new([("shop", &grant)].into_iter(), &ClusterDomain::default());

@@ -1,6 +1,6 @@
-//! Simulated visitors of the page, and what they saw.
+//! A load generator for the page, and its results.
 //!
-//! - A visit succeeds if the page has status 200 and is complete.
+//! - A request succeeds if the page has status 200 and is complete.
 
 use std::{
     collections::BTreeMap,
@@ -14,9 +14,9 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 
 use crate::http::{Call, Client, HttpError, HttpResponse};
 
-/// Concurrent visits.
+/// Concurrent requests.
 const CONCURRENCY: usize = 8;
-/// Timeout of a visit.
+/// Timeout of a request.
 const DEADLINE: Duration = Duration::from_secs(30);
 /// Different failures kept for the report.
 const FAILURES_SHOWN: usize = 3;
@@ -31,33 +31,33 @@ pub(super) enum Stars {
     Missing,
 }
 
-/// The session cookie of a signed-in visitor.
+/// The session cookie of a signed-in user.
 #[derive(Clone, Debug)]
 pub(super) struct Session(HeaderValue);
 
-/// What a visitor saw.
+/// What one page showed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Visit {
+pub(super) struct PageContent {
     /// The pod that served the reviews, for example `reviews-v2`.
     pub(super) reviews: String,
     pub(super) stars: Stars,
 }
 
-/// The results of many visits.
+/// The results of many requests.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Visits {
+pub(super) struct LoadResults {
     seen: BTreeMap<(String, Stars), usize>,
     latencies: Vec<Duration>,
     failures: Vec<String>,
     failed: usize,
 }
 
-impl Visits {
-    fn add(&mut self, latency: Duration, outcome: Result<Visit, String>) {
+impl LoadResults {
+    fn add(&mut self, latency: Duration, outcome: Result<PageContent, String>) {
         match outcome {
-            Ok(visit) => {
+            Ok(page) => {
                 self.latencies.push(latency);
-                *self.seen.entry((visit.reviews, visit.stars)).or_default() += 1;
+                *self.seen.entry((page.reviews, page.stars)).or_default() += 1;
             }
             Err(failure) => {
                 self.failed += 1;
@@ -79,7 +79,7 @@ impl Visits {
         self.failures.truncate(FAILURES_SHOWN);
     }
 
-    /// All visits, failed ones too.
+    /// All requests, failed ones too.
     pub(super) fn total(&self) -> usize {
         self.latencies.len() + self.failed
     }
@@ -88,24 +88,24 @@ impl Visits {
         self.failed
     }
 
-    /// Visits that saw reviews of this pod.
+    /// Requests that saw reviews of this pod.
     pub(super) fn by(&self, pod: &str) -> usize {
         self.seen.iter().filter(|((seen, _), _)| seen == pod).map(|(_, count)| count).sum()
     }
 
-    /// Whether all visits succeeded, and saw reviews of this pod with these stars.
+    /// Whether all requests succeeded, and saw reviews of this pod with these stars.
     pub(super) fn all_saw(&self, pod: &str, stars: Stars) -> bool {
         self.failed == 0 && self.seen.keys().all(|(seen, seen_stars)| seen == pod && *seen_stars == stars)
     }
 
-    /// The p50 latency of the successful visits.
+    /// The p50 latency of the successful requests.
     pub(super) fn median(&self) -> Duration {
         let mut latencies = self.latencies.clone();
         latencies.sort_unstable();
         latencies.get(latencies.len() / 2).copied().unwrap_or_default()
     }
 
-    /// Visits by pod, and failures, for the report.
+    /// Requests by pod, and failures, for the report.
     pub(super) fn summary(&self) -> String {
         let mut pods = BTreeMap::<&str, usize>::new();
         for ((pod, _), count) in &self.seen {
@@ -119,14 +119,14 @@ impl Visits {
     }
 }
 
-/// Visits the page.
+/// Sends requests for the page.
 #[derive(Clone, Debug)]
-pub(super) struct Visitors {
+pub(super) struct LoadGenerator {
     page: SocketAddr,
     client: Client,
 }
 
-impl Visitors {
+impl LoadGenerator {
     /// `page`: the gateway's address.
     pub(super) fn new(page: SocketAddr) -> Self {
         Self { page, client: Client::new() }
@@ -143,27 +143,27 @@ impl Visitors {
     }
 
     /// Opens the page `count` times, several times concurrently.
-    pub(super) async fn visit(&self, count: usize, session: Option<&Session>) -> Visits {
-        let mut visits = Visits::default();
+    pub(super) async fn run(&self, count: usize, session: Option<&Session>) -> LoadResults {
+        let mut results = LoadResults::default();
         let mut outcomes = stream::iter(0..count).map(|_| self.once(session)).buffer_unordered(CONCURRENCY);
         while let Some((latency, outcome)) = outcomes.next().await {
-            visits.add(latency, outcome);
+            results.add(latency, outcome);
         }
-        visits
+        results
     }
 
     /// Opens the page repeatedly while `on` is true.
-    pub(super) async fn keep_visiting(&self, on: impl Fn() -> bool, visited: impl Fn()) -> Visits {
-        let mut visits = Visits::default();
+    pub(super) async fn run_while(&self, on: impl Fn() -> bool, on_request: impl Fn()) -> LoadResults {
+        let mut results = LoadResults::default();
         while on() {
             let (latency, outcome) = self.once(None).await;
-            visits.add(latency, outcome);
-            visited();
+            results.add(latency, outcome);
+            on_request();
         }
-        visits
+        results
     }
 
-    async fn once(&self, session: Option<&Session>) -> (Duration, Result<Visit, String>) {
+    async fn once(&self, session: Option<&Session>) -> (Duration, Result<PageContent, String>) {
         let start = Instant::now();
         let host = self.page.to_string();
         let response = self.client.get(self.call(&host, "/productpage", session)).await;
@@ -176,7 +176,7 @@ impl Visitors {
     }
 }
 
-fn seen(response: Result<HttpResponse, HttpError>) -> Result<Visit, String> {
+fn seen(response: Result<HttpResponse, HttpError>) -> Result<PageContent, String> {
     let response = response.map_err(|error| error.to_string())?;
     let html = response.text();
     if response.status != StatusCode::OK {
@@ -186,7 +186,7 @@ fn seen(response: Result<HttpResponse, HttpError>) -> Result<Visit, String> {
         return Err(format!("a part of the page failed with status {code}"));
     }
     let reviews = between(&html, "data-service=\"reviews\" data-pod=\"", "\"").ok_or("a page without reviews")?;
-    Ok(Visit { reviews: reviews.to_owned(), stars: stars(&html) })
+    Ok(PageContent { reviews: reviews.to_owned(), stars: stars(&html) })
 }
 
 fn stars(html: &str) -> Stars {
@@ -206,14 +206,14 @@ mod tests {
 
     use super::*;
 
-    fn page(status: StatusCode, body: &'static str) -> Result<Visit, String> {
+    fn page(status: StatusCode, body: &'static str) -> Result<PageContent, String> {
         seen(Ok(HttpResponse { status, headers: HeaderMap::new(), body: Bytes::from_static(body.as_bytes()) }))
     }
 
     #[test]
     fn only_a_whole_page_is_a_success() {
         let whole = "<section data-service=\"reviews\" data-pod=\"reviews-v3\"><span class=\"red\">";
-        let expected = Visit { reviews: "reviews-v3".to_owned(), stars: Stars::Red };
+        let expected = PageContent { reviews: "reviews-v3".to_owned(), stars: Stars::Red };
         assert_eq!(page(StatusCode::OK, whole), Ok(expected));
         assert!(page(StatusCode::BAD_GATEWAY, whole).is_err());
         assert!(page(StatusCode::OK, "<section data-service=\"details\" data-failed=\"503\">").is_err());
@@ -221,18 +221,20 @@ mod tests {
     }
 
     #[test]
-    fn visits_add_up() {
-        let visit = |pod: &str| Ok(Visit { reviews: pod.to_owned(), stars: Stars::None });
-        let mut visits = Visits::default();
-        for (milliseconds, outcome) in [(1, visit("a")), (9, visit("a")), (5, visit("b")), (7, Err("x".to_owned()))] {
-            visits.add(Duration::from_millis(milliseconds), outcome);
+    fn results_add_up() {
+        let served_by = |pod: &str| Ok(PageContent { reviews: pod.to_owned(), stars: Stars::None });
+        let mut results = LoadResults::default();
+        for (milliseconds, outcome) in
+            [(1, served_by("a")), (9, served_by("a")), (5, served_by("b")), (7, Err("x".to_owned()))]
+        {
+            results.add(Duration::from_millis(milliseconds), outcome);
         }
-        let mut twice = visits.clone();
-        twice.merge(visits.clone());
-        assert_eq!((visits.total(), visits.failed(), visits.by("a"), visits.by("b")), (4, 1, 2, 1));
-        assert_eq!(visits.median(), Duration::from_millis(5));
-        assert_eq!(visits.summary(), "a 2, b 1, 1 failed (x)");
+        let mut twice = results.clone();
+        twice.merge(results.clone());
+        assert_eq!((results.total(), results.failed(), results.by("a"), results.by("b")), (4, 1, 2, 1));
+        assert_eq!(results.median(), Duration::from_millis(5));
+        assert_eq!(results.summary(), "a 2, b 1, 1 failed (x)");
         assert_eq!((twice.total(), twice.failed(), twice.by("a")), (8, 2, 4));
-        assert!(!visits.all_saw("a", Stars::None));
+        assert!(!results.all_saw("a", Stars::None));
     }
 }

@@ -10,7 +10,7 @@ use engine::Batch;
 use types::SpiffeId;
 
 use super::{
-    MemberToken, Ledger, LedgerError, LedgerView,
+    Ledger, LedgerError, LedgerView, MemberToken,
     record::{Token, key},
 };
 use crate::time::Time;
@@ -18,16 +18,16 @@ use crate::time::Time;
 /// Rows that are read at once.
 const PAGE: usize = 1000;
 
-/// The secrets that are still outstanding.
+/// The tokens that can still be used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct OpenSecrets {
+pub struct UnusedTokens {
     /// The identities with unused join tokens, and how many each has.
     pub tokens: BTreeMap<SpiffeId, usize>,
     /// The names of members with an unused member token.
     pub member_tokens: Vec<String>,
 }
 
-impl OpenSecrets {
+impl UnusedTokens {
     /// Whether there are none.
     pub fn is_empty(&self) -> bool {
         self.tokens.is_empty() && self.member_tokens.is_empty()
@@ -39,8 +39,8 @@ impl LedgerView {
     ///
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
-    pub fn open_secrets(&self, now: Time) -> Result<OpenSecrets, LedgerError> {
-        let mut open = OpenSecrets::default();
+    pub fn usable_tokens(&self, now: Time) -> Result<UnusedTokens, LedgerError> {
+        let mut open = UnusedTokens::default();
         self.scan(key::TOKEN, |_, row| {
             let token = Token::decode(row)?;
             if !token.used && token.expires > now {
@@ -56,7 +56,7 @@ impl LedgerView {
 
 impl Ledger {
     /// Deletes all unused tokens and all member tokens.
-    pub(super) fn revoke_secrets(&mut self, batch: &mut Batch) -> Result<(), LedgerError> {
+    pub(super) fn revoke_tokens(&mut self, batch: &mut Batch) -> Result<(), LedgerError> {
         self.for_all_expiries(key::TOKEN_EXPIRY, |ledger, expiry| {
             let token = [&[key::TOKEN], key::after_time(expiry)].concat();
             let row = ledger.rows.get(&token)?.as_deref().map(Token::decode).transpose()?;

@@ -1,4 +1,4 @@
-//! Simulated visitors, so that the dashboard has something to show.
+//! Background traffic, so that the dashboard has something to show.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -7,23 +7,23 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::http::{Call, Client};
 
-/// Time between two visits.
+/// Time between two requests.
 const INTERVAL: Duration = Duration::from_millis(300);
-/// Timeout of a visit.
+/// Timeout of a request.
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// One visitor in this many is signed in as jason, whom some of the example routes treat in another way.
+/// One request in this many is from jason, whom some of the example routes treat in another way.
 const JASON: usize = 3;
 
 /// Opens the page repeatedly. Failures are ignored: the dashboard shows them.
-pub(super) async fn visit(page: SocketAddr) -> anyhow::Result<()> {
+pub(super) async fn run(page: SocketAddr) -> anyhow::Result<()> {
     let client = Client::new();
     let host = page.to_string();
     let mut next = interval(INTERVAL);
     next.set_missed_tick_behavior(MissedTickBehavior::Skip);
-    for visitor in (0..JASON).cycle() {
+    for user in (0..JASON).cycle() {
         next.tick().await;
-        let cookie = (visitor == 0).then(|| (COOKIE, HeaderValue::from_static("session=jason")));
+        let cookie = (user == 0).then(|| (COOKIE, HeaderValue::from_static("session=jason")));
         let headers = HeaderMap::from_iter(cookie);
         drop(client.get(Call { to: page, host: &host, path: "/productpage", headers, deadline: DEADLINE }).await);
     }
