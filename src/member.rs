@@ -152,13 +152,9 @@ pub(crate) async fn run(settings: Settings, stop: CancellationToken) -> anyhow::
         info!(address = %listener.local_addr()?, ?purpose, "client port is open");
         let services = services_for(&member, &services, &settings, purpose);
         let site = if purpose == Purpose::Metrics { dashboard.for_monitoring() } else { dashboard.clone() };
-        let http = services.http.map(|http| {
-            let http = http.with_bundle(issuer.clone()).with_site(Arc::new(site));
-            match metrics.clone() {
-                Some(metrics) => http.with_metrics(metrics),
-                None => http,
-            }
-        });
+        let http = services
+            .http
+            .map(|http| http.with_bundle(issuer.clone()).with_web_ui(Arc::new(site)).with_metrics(metrics.clone()));
         let server = HttpServer { http2: settings.http2, ..settings.limits.http_server(security) };
         listeners
             .spawn_fallible("client-listener", server.serve(Services { http, ..services }, listener, stop.clone()));

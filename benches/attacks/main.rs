@@ -1,7 +1,7 @@
 //! Measures what an attack costs the server in memory, and its other clients in latency.
 //!
 //! Load: one member with a mesh. A well-behaved client writes a key, then opens a new connection as the administrator
-//! and requests the last certificate, in a closed loop: first alone, then during each attack. All share the machine's
+//! and requests the last certificate, in a closed loop: first as a baseline, then during each attack. All share the machine's
 //! cores. Unit: milliseconds (p50 and p99), and MiB by which the server's memory grew until the end of the attack.
 //!
 //! `cargo bench --bench attacks -- --seconds 5 idle`.
@@ -54,7 +54,7 @@ enum Attack {
     Registrations,
     /// A workload opens 400 streams, and subscribes on eight of them to half a million names each.
     Subscriptions,
-    /// A workload requests certificates without pause.
+    /// A workload requests certificates in a tight loop.
     Certificates,
 }
 
@@ -63,7 +63,7 @@ async fn main() -> anyhow::Result<()> {
     let args = Args::parse();
     let attacks = if args.attacks.is_empty() { Attack::value_variants().to_vec() } else { args.attacks };
     let time = Duration::from_secs(args.seconds);
-    println!("{:14} {:>20} {:>24} {:>10}", "attack", "put ms, p50 / p99", "new caller ms, p50 / p99", "memory MiB");
+    println!("{:14} {:>20} {:>24} {:>10}", "attack", "put ms, p50 / p99", "new client ms, p50 / p99", "memory MiB");
     for attack in attacks {
         let mesh = Mesh::start(&["attacker"]).await;
         let alone = measure(&mesh, time).await?;

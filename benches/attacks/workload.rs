@@ -102,7 +102,7 @@ impl Workload {
         }
     }
 
-    /// Requests certificates without pause.
+    /// Requests certificates in a tight loop.
     pub(crate) async fn renew(self) {
         let mut ca_client = IstioCertificateServiceClient::new(self.channel);
         loop {

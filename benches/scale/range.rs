@@ -1,4 +1,4 @@
-//! Reads the whole store, in every way that the API offers. Values have 16 KiB. Measures how far resident memory rises.
+//! Reads the whole store, in every way that the API offers. Values have 16 KiB. Measures the growth of resident memory.
 
 use std::time::{Duration, Instant};
 

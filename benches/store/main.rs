@@ -2,12 +2,12 @@
 //!
 //! Load: closed loops of CLIENTS tasks on at most eight connections over loopback. There are 10,000 keys with values of
 //! 256 bytes, and both servers use fsync. `range` reads 1,000 keys, `txn` is a compare-and-swap, `lease` renews a lease
-//! on a stream. `watch` has CLIENTS watchers of one key, which eight tasks write without pause. The servers alternate
+//! on a stream. `watch` has CLIENTS watchers of one key, which eight tasks write in a tight loop. The servers alternate
 //! after each round, so that noise affects them equally.
 //! - `--cluster` measures three members of each implementation. Writes go to all members, reads to the followers.
 //! - `--slow-follower MS` measures two clusters of each implementation. In the second one, each sync of one follower takes
 //!   this many milliseconds longer. Clients do not use that follower. The ratio compares the two clusters of an implementation.
-//! - `echo` is the upper limit: the gRPC stack alone, without a store.
+//! - `echo` is the upper bound: the gRPC stack alone, without a store.
 //!
 //! Unit: operations a second (for `watch`: delivered events); milliseconds for a request (for `watch`: for a put);
 //! microseconds of CPU time for an operation, of server and clients. All figures are medians of the rounds.

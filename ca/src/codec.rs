@@ -42,7 +42,7 @@ impl Writer {
         self.u64(time.get())
     }
 
-    /// Bytes of a length that the reader knows.
+    /// Bytes of a length that the decoder knows.
     pub(crate) fn array(&mut self, bytes: &[u8]) -> &mut Self {
         self.0.extend_from_slice(bytes);
         self

@@ -4,10 +4,10 @@
 //! - Administration requires the administrator's identity.
 
 mod identities;
+mod jwt_svids;
 mod proofs;
 mod revocation;
 mod rotation;
-mod tokens;
 mod workloads;
 
 use std::{
@@ -34,8 +34,8 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 use types::{Namespace, ServiceAccount, SpiffeId, UserRole};
 
+pub use jwt_svids::jwt_svid_service;
 pub use proofs::proof_service;
-pub use tokens::jwt_svid_service;
 
 use crate::{
     csr::CSR_BYTES_MAX,

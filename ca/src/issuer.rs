@@ -4,25 +4,25 @@
 //!
 //! - A request gets its response only after this member has applied its ledger entry.
 //! - A request with an unknown token is rejected without a log entry.
-//! - Each identity is rate limited; see [`rates`].
+//! - Each identity is rate limited; see [`rate_limits`].
 //! - When too many requests are in flight, further ones are rejected at once. Signing runs outside the async workers, on
 //!   at most as many threads as there are cores.
 
 mod admin;
 mod credential;
-mod member_tokens;
+mod jwt_svids;
 mod ledger_clock;
-mod proving;
-mod rates;
+mod member_tokens;
+mod proofs;
+mod rate_limits;
 mod revocation;
 mod rotation;
 mod server_identity;
-mod tokens;
 mod trust;
-mod trust_feed;
+mod trust_publisher;
 mod workloads;
 
-use std::{fmt, net::IpAddr, num::NonZero, sync::Arc, thread, time::Duration};
+use std::{net::IpAddr, num::NonZero, sync::Arc, thread, time::Duration};
 
 use bytes::Bytes;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -31,19 +31,19 @@ use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain, UserRole};
 
 pub use credential::{Certificate, Credential};
 pub use ledger_clock::keep_ledger_time;
-pub(crate) use proving::Proof;
+pub(crate) use proofs::Proof;
 pub use revocation::Revoked;
 pub use rotation::{CaStatus, LaggingProxies, LaggingUnknown, run_rotation};
 pub use server_identity::{ServerIdentity, ServerIdentityError};
 pub use trust::TrustSnapshot;
-pub use trust_feed::publish_trust;
+pub use trust_publisher::publish_trust;
 
-use self::rates::IssueRateLimits;
+use self::rate_limits::IssueRateLimits;
 use crate::{
     csr::{self, CsrError},
     ledger::{
         CaInit, Caller, CreateToken, EntryNumber, Issue, IssuedRecord, Labels, LedgerCommand, LedgerError,
-        LedgerResponse, LedgerView, Profile, Rejection, TrustedCa, WITH_LABELS, in_family_of, is_server,
+        LedgerResponse, LedgerView, Profile, Rejection, TrustedCa, WITH_LABELS, in_lineage_of, is_server,
     },
     log::{Log, LogError},
     signer::{CaError, CaSigner, SignError, generate, random_serial},
@@ -51,7 +51,7 @@ use crate::{
     token::JoinToken,
 };
 
-/// Attempts to generate an unused serial number. Two equal numbers of 64 random bits or more mean a broken random generator.
+/// Attempts to generate an unused serial number. A collision of 64 random bits or more means a broken RNG.
 const SERIAL_ATTEMPTS: usize = 3;
 
 types::limits! {
@@ -145,12 +145,14 @@ pub enum IssueError {
 }
 
 /// Issues certificates and join tokens.
+#[derive(derive_more::Debug)]
+#[debug("Issuer {{ signer: {ca:?}, .. }}")]
 pub struct Issuer {
     log: Arc<dyn Log>,
     ledger: LedgerView,
     ca: Arc<CaSigner>,
     limits: Limits,
-    rates: IssueRateLimits,
+    rate_limits: IssueRateLimits,
     requests: Semaphore,
     crypto: Semaphore,
 }
@@ -170,8 +172,8 @@ impl Issuer {
     pub fn new(log: Arc<dyn Log>, ledger: LedgerView, ca: Arc<CaSigner>, limits: Limits) -> Self {
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
         let requests = Semaphore::new(limits.certificate_requests_max);
-        let rates = IssueRateLimits::new(&limits);
-        Self { log, ledger, ca, limits, rates, requests, crypto: Semaphore::new(cores) }
+        let rate_limits = IssueRateLimits::new(&limits);
+        Self { log, ledger, ca, limits, rate_limits, requests, crypto: Semaphore::new(cores) }
     }
 
     /// The ledger of issued certificates.
@@ -231,7 +233,7 @@ impl Issuer {
         csr: String,
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
-        self.rates.admit_token(from)?;
+        self.rate_limits.admit_token(from)?;
         let _request = self.request()?;
         let hash = token.hash();
         let spiffe_id = if let Some(id) = self.ledger.token_identity(&hash, Time::now())? {
@@ -263,7 +265,7 @@ impl Issuer {
         if id.account().is_none() {
             return Err(Rejection::IdentityNotAllowed(id).into());
         }
-        self.rates.admit_renewal(&self.origin(&id, serial).await?, self.ttl_for(&id, ttl))?;
+        self.rate_limits.admit_renewal(&self.origin(&id, serial).await?, self.ttl_for(&id, ttl))?;
         let _request = self.request()?;
         let caller = match serial.filter(|_| self.log.release() >= WITH_LABELS) {
             Some(serial) => Caller::Certificate(id.clone(), serial),
@@ -384,7 +386,7 @@ impl Issuer {
         let by_oldest = is_server(&request.spiffe_id);
         let renewed = if let Caller::Certificate(_, serial) = request.caller { Some(serial) } else { None };
         let new_serial =
-            || random_serial().map(|random| renewed.map_or(random, |renewed| in_family_of(&renewed, random)));
+            || random_serial().map(|random| renewed.map_or(random, |renewed| in_lineage_of(&renewed, random)));
         let mut issue = Issue {
             time: Time::now(),
             profile: if self.log.release() >= WITH_LABELS { Profile::SvidV2 } else { Profile::SvidV1 },
@@ -443,12 +445,6 @@ impl Issuer {
     async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, IssueError> {
         let _core = self.crypto.acquire().await.map_err(|_| IssueError::Interrupted)?;
         tokio::task::spawn_blocking(work).await.map_err(|_| IssueError::Interrupted)
-    }
-}
-
-impl fmt::Debug for Issuer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Issuer").field("signer", &self.ca).finish_non_exhaustive()
     }
 }
 

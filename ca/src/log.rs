@@ -19,7 +19,7 @@ pub trait Log: Send + Sync + 'static {
     /// [`LogError::Unavailable`] if the cluster has no leader.
     async fn catch_up(&self) -> Result<(), LogError>;
 
-    /// The release whose commands all members can read.
+    /// The release whose commands all members can decode.
     fn release(&self) -> Release;
 }
 

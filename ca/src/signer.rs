@@ -10,10 +10,10 @@
 //!   there is a ledger, so that no ledger records them.
 //! - Keys have neither `Debug` nor `Serialize`. On disk they are encrypted (see [`KeyStore`]).
 
-mod confidential;
 mod jwt;
 mod key_store;
 mod members;
+mod shared_secret;
 mod successor;
 mod tree_head;
 
@@ -32,7 +32,7 @@ pub(crate) use jwt::JwtKey;
 pub use key_store::{CaKeys, KeyStore};
 pub use members::{MemberCa, recovery_credential};
 
-use self::confidential::SharedSecret;
+use self::shared_secret::SharedSecret;
 use crate::{
     ledger::{EntryNumber, LedgerError, LedgerView, RevokedCertificate, TrustedCa},
     profile::{self, KeyId},
@@ -182,9 +182,7 @@ impl CaSigner {
         }
         Ok(certificate)
     }
-}
 
-impl CaSigner {
     /// The CA's revocation list, PEM. `number`: greater for later lists. Its content is that of this member's ledger.
     pub(crate) fn revocation_list(
         &self,

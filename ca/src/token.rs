@@ -9,14 +9,14 @@ use crate::{
     signer::{CaError, random},
 };
 
-/// Marks the text as a secret, for people and for secret scanners.
+/// Marks the string as a secret, for people and for secret scanners.
 const PREFIX: &str = "meshstore-join-";
 /// 256 bits.
 const RANDOM_BYTES: usize = 32;
 /// Longest accepted token, bytes.
-const TEXT_BYTES_MAX: usize = 256;
+const TOKEN_BYTES_MAX: usize = 256;
 
-/// A join token's text; cleared when dropped, and never printed by `Debug`.
+/// A join token; cleared when dropped, and never printed by `Debug`.
 #[derive(Clone, derive_more::Debug)]
 #[debug("JoinToken([redacted])")]
 pub struct JoinToken(Zeroizing<String>);
@@ -25,7 +25,7 @@ impl JoinToken {
     /// A new random token.
     pub(crate) fn random() -> Result<Self, CaError> {
         let bytes: Zeroizing<[u8; RANDOM_BYTES]> = Zeroizing::new(random()?);
-        let mut text = Zeroizing::new(String::with_capacity(TEXT_BYTES_MAX));
+        let mut text = Zeroizing::new(String::with_capacity(TOKEN_BYTES_MAX));
         text.push_str(PREFIX);
         URL_SAFE_NO_PAD.encode_string(&bytes[..], &mut text);
         Ok(Self(text))
@@ -33,11 +33,11 @@ impl JoinToken {
 
     /// Parses a caller's token; `None` if the text cannot be one.
     pub fn parse(text: &str) -> Option<Self> {
-        let is_token = text.starts_with(PREFIX) && text.len() <= TEXT_BYTES_MAX;
+        let is_token = text.starts_with(PREFIX) && text.len() <= TOKEN_BYTES_MAX;
         is_token.then(|| Self(Zeroizing::new(text.to_owned())))
     }
 
-    /// The secret text.
+    /// The secret.
     pub fn reveal(&self) -> &str {
         &self.0
     }
@@ -66,6 +66,6 @@ mod tests {
         assert_eq!(JoinToken::parse(one.reveal()).unwrap().hash(), one.hash());
         assert!(!format!("{one:?}").contains(&one.reveal()[PREFIX.len()..]));
         assert!(JoinToken::parse("x").is_none());
-        assert!(JoinToken::parse(&(PREFIX.to_owned() + &"a".repeat(TEXT_BYTES_MAX))).is_none());
+        assert!(JoinToken::parse(&(PREFIX.to_owned() + &"a".repeat(TOKEN_BYTES_MAX))).is_none());
     }
 }

@@ -1,7 +1,7 @@
 //! Users, roles, and authentication.
 
 use crate::{
-    Client, ClientError, Header, Password,
+    Client, ClientError, Header, Password, PermissionKind,
     transport::{Retry, rpc},
 };
 use proto::{
@@ -34,17 +34,6 @@ pub struct NamesResponse {
     pub names: Vec<String>,
 }
 
-/// The type of a permission.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PermissionKind {
-    /// To read keys.
-    Read,
-    /// To write and delete keys.
-    Write,
-    /// Both.
-    ReadWrite,
-}
-
 /// A permission for a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Permission {
@@ -56,25 +45,14 @@ pub struct Permission {
 
 impl Permission {
     fn from_wire(permission: authpb::Permission) -> Result<Self, ClientError> {
-        let kind = match permission.perm_type() {
-            _ if authpb::permission::Type::try_from(permission.perm_type).is_err() => {
-                return Err(ClientError::Protocol("unknown permission type"));
-            }
-            authpb::permission::Type::Read => PermissionKind::Read,
-            authpb::permission::Type::Write => PermissionKind::Write,
-            authpb::permission::Type::Readwrite => PermissionKind::ReadWrite,
-        };
+        let unknown = |_| ClientError::Protocol("unknown permission type");
+        let kind = PermissionKind::try_from(permission.perm_type).map_err(unknown)?;
         Ok(Self { kind, range: KeyRange::from_wire(permission.key, permission.range_end) })
     }
 
     fn into_wire(self) -> authpb::Permission {
-        let kind = match self.kind {
-            PermissionKind::Read => authpb::permission::Type::Read,
-            PermissionKind::Write => authpb::permission::Type::Write,
-            PermissionKind::ReadWrite => authpb::permission::Type::Readwrite,
-        };
         let (key, range_end) = crate::kv::range_to_wire(&self.range);
-        authpb::Permission { perm_type: kind.into(), key, range_end }
+        authpb::Permission { perm_type: self.kind.into(), key, range_end }
     }
 }
 
@@ -92,7 +70,7 @@ pub struct RoleGetResponse {
 type Acknowledged = Result<(Header, Revision), ClientError>;
 
 /// etcd's `Auth` service. Changes return the responding member and the store's revision. They fail with
-/// [`ClientError::Rejected`] if a name is taken or unknown, and with [`ClientError::Denied`] without the role `root`.
+/// [`ClientError::Rejected`] if a name exists already or is unknown, and with [`ClientError::Denied`] without the role `root`.
 impl Client {
     /// Enables authentication. The user `root` must have the role `root`.
     ///

@@ -71,7 +71,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn member_list_unconfirmed(&self) -> Result<MemberListResponse, ClientError> {
+    pub async fn member_list_serializable(&self) -> Result<MemberListResponse, ClientError> {
         self.list_members(false).await
     }
 

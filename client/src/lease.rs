@@ -34,7 +34,7 @@ pub struct LeaseResponse {
     pub ttl: Duration,
 }
 
-/// The remaining time of a lease.
+/// The remaining TTL of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimeToLiveResponse {
     /// The responding member.
@@ -43,7 +43,7 @@ pub struct TimeToLiveResponse {
     pub revision: Revision,
     /// The lease.
     pub id: LeaseId,
-    /// The remaining time in whole seconds. `None` if there is no such lease.
+    /// The remaining TTL in whole seconds. `None` if there is no such lease.
     pub remaining: Option<Duration>,
     /// The TTL of the lease. Zero if there is no such lease.
     pub granted: Duration,
@@ -121,7 +121,7 @@ impl Client {
         Ok(LeaseKeepAlive { id, state, _task: AbortOnDropHandle::new(task) })
     }
 
-    /// The remaining time of a lease, and with `keys` its attached keys. Source: etcd v3 `Lease.LeaseTimeToLive`.
+    /// The remaining TTL of a lease, and with `keys` its attached keys. Source: etcd v3 `Lease.LeaseTimeToLive`.
     ///
     /// # Errors
     /// See [`ClientError`]. An unknown lease is not an error.

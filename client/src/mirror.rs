@@ -126,7 +126,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Retries a transaction with an unknown outcome once, because it is safe to write it twice in a row.
+    /// Retries a transaction with an unknown outcome once, because it is safe to write it twice.
     async fn write_txn(&self, txn: Txn) -> Result<(), ClientError> {
         match self.destination.txn(txn.clone()).await {
             Err(ClientError::Uncertain { .. }) => self.destination.txn(txn).await.map(drop),

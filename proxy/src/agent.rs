@@ -134,7 +134,7 @@ impl Agent {
         self.serving.stop_token().cancel();
     }
 
-    /// Deregisters the workload, and waits until no other proxy sends requests here any more. Without a server, the
+    /// Deregisters the workload, and waits until no other proxy sends requests here any more. Without a control plane, the
     /// entry expires.
     pub(crate) async fn deregister(&mut self) {
         self.serving.stop_token().cancel();

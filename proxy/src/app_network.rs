@@ -23,7 +23,7 @@ use crate::settings::{AppRoute, Config, SocketRequest};
 /// A port is open, but the application has bound it to loopback only.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
-    "port {0} is bound to loopback only, so it is not published: let the program listen on 0.0.0.0, or give --publish-loopback"
+    "port {0} is bound to loopback only, so it is not published: let the application listen on 0.0.0.0, or give --publish-loopback"
 )]
 pub(crate) struct LoopbackOnly(u16);
 
@@ -142,7 +142,7 @@ impl Workload {
         if let Some(mark) = mark {
             SockRef::from(&socket).set_mark(mark)?;
         }
-        // Otherwise `bind` reserves a port for all destinations, and connections in TIME_WAIT use them up.
+        // Otherwise `bind` reserves a port for all destinations, and connections in TIME_WAIT exhaust them.
         setsockopt(&socket, IpBindAddressNoPort, &true)?;
         socket.bind((source, 0).into())?;
         Ok(socket)

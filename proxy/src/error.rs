@@ -38,10 +38,10 @@ pub enum ProxyError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The control plane does not register the workload, and another attempt cannot succeed.
-    #[error("the server refused to register the workload: {}", .0.message())]
+    #[error("the control plane refused to register the workload: {}", .0.message())]
     Registration(Box<Status>),
     /// No administrator has bound the labels or the role of the proxy to its identity.
-    #[error("the server refused this proxy: {}", .0.message())]
+    #[error("the control plane refused this proxy: {}", .0.message())]
     NotAuthorized(Box<Status>),
     /// The Envoy that runs in place of our data plane has exited.
     #[error("Envoy has exited: {0}")]

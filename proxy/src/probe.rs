@@ -32,7 +32,7 @@ pub(crate) enum Failure {
     #[error("does not report SERVING in its gRPC health service")]
     NotServing,
     #[error("does not respond with the expected text")]
-    Text,
+    PayloadMismatch,
     #[error("does not respond within {0:?}")]
     Timeout(Duration),
 }
@@ -87,7 +87,7 @@ async fn send_and_expect(
     let mut response = Vec::new();
     while memchr::memmem::find(&response, expect).is_none() {
         if io.read_buf(&mut response).await? == 0 {
-            return Err(Failure::Text);
+            return Err(Failure::PayloadMismatch);
         }
     }
     Ok(())
@@ -153,6 +153,6 @@ mod tests {
         let parts = tokio::io::join(b"+PO".chain(&b"NG\r\n"[..]), tokio::io::sink());
         assert!(run(&check, parts, Scheme::HTTP).await.is_ok());
         let endless = tokio::io::join(tokio::io::repeat(b'-'), tokio::io::sink());
-        assert!(matches!(run(&check, endless, Scheme::HTTP).await, Err(Failure::Text)));
+        assert!(matches!(run(&check, endless, Scheme::HTTP).await, Err(Failure::PayloadMismatch)));
     }
 }

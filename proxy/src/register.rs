@@ -1,7 +1,7 @@
 //! Registers the workload, so that other proxies find it.
 //!
 //! Owns: the stream that keeps the registration.
-//! In:   the connection to the mesh, the open listeners, and the workload's health.
+//! In:   the connection to the control plane, the open listeners, and the workload's health.
 //! Out:  the workload's entry in the mesh.
 //!
 //! - The workload is registered while it is ready: its inbound listeners are open, it is healthy, and its group's probe passes.
@@ -231,10 +231,10 @@ fn app_ports(config: &Config) -> impl Iterator<Item = (String, String)> {
 }
 
 async fn next(responses: &mut Streaming<RegisterResponse>) -> Result<RegisterResponse, Status> {
-    responses.message().await?.ok_or_else(|| Status::unavailable("the server closed the stream"))
+    responses.message().await?.ok_or_else(|| Status::unavailable("the control plane closed the stream"))
 }
 
-/// The workload's entry. `server`: the mesh server, which decides how others reach this host.
+/// The workload's entry. `server`: the control plane address, which decides how others reach this host.
 fn workload(config: &Config, server: SocketAddr) -> Workload {
     let address = config.address_towards(server);
     for port in &config.inbound {

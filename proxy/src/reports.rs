@@ -39,7 +39,7 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    /// Sends to the server that the proxy is connected to. Traffic does not depend on these tasks, so they are restarted.
+    /// Sends to the member that the proxy is connected to. Traffic does not depend on these tasks, so they are restarted.
     pub(crate) fn spawn(self, connections: ServerConnections, tasks: &TaskGroup) {
         let sender = (Arc::new(self), connections);
         let for_spans = sender.clone();
@@ -76,13 +76,13 @@ impl Reporter {
         loop {
             let reports = reports(self.shared.clone(), own.clone(), self.stopping.clone());
             if let Err(status) = ObserveClient::new(connection.channel.clone()).report(reports).await {
-                tracing::debug!(error = net::call_error(&status), "the report stream to the server ended");
+                tracing::debug!(error = net::call_error(&status), "the report stream to the control plane ended");
             }
             tokio::time::sleep(INTERVAL).await;
         }
     }
 
-    /// The address at which others can read the proxy's metrics. `None` if only this host can, and the server is on another.
+    /// The address at which others can read the proxy's metrics. `None` if only this host can, and the control plane is on another.
     fn metrics_address(&self, server: SocketAddr) -> Option<SocketAddr> {
         let mut address = self.admin?;
         if address.ip().is_unspecified() {
@@ -92,7 +92,7 @@ impl Reporter {
     }
 }
 
-/// The fields that are the same in each report to the same server.
+/// The fields that are the same in each report to the same member.
 #[derive(Clone)]
 struct ReportHeader {
     /// The ID of its xDS node.

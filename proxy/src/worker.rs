@@ -44,7 +44,7 @@ impl ProxyShared {
     /// The first call of a host waits for the control plane.
     ///
     /// # Errors
-    /// The host may belong to the mesh, and no server has responded in time.
+    /// The host may belong to the mesh, and the control plane has not responded in time.
     pub(crate) async fn load_host(&self, authority: &str) -> Result<Arc<Snapshot>, HostFailure> {
         let snapshot = self.snapshot.load_full();
         if !snapshot.needs_loading(authority) {

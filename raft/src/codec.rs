@@ -4,7 +4,7 @@
 //!       depend on the version of any library.
 //!
 //! - A record is a format byte, its fields, and a CRC-32 of both. Integers are big-endian.
-//! - All older formats can be read. A newer format is distinguished from corruption by its valid checksum. Format 1 had no
+//! - All older formats can be decoded. A newer format is distinguished from corruption by its valid checksum. Format 1 had no
 //!   member names and URLs, no removed members and no incarnation.
 //! - Any bytes decode to a value that round-trips, or to an error. Decoding never panics, and never
 //!   allocates more than the length of the bytes justifies.
@@ -38,7 +38,7 @@ pub(crate) enum DecodeError {
     Checksum,
     #[error("this release does not know format {0}")]
     Format(u8),
-    #[error("field {0} has an impossible value")]
+    #[error("field {0} has an invalid value")]
     Value(&'static str),
     #[error("it has extra bytes at its end")]
     Long,

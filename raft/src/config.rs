@@ -39,7 +39,7 @@ pub struct Config {
     pub election_timeout: Duration,
     /// How long a command or a read waits for a leader, and an entry for its response. Default 7 s.
     pub request_timeout: Duration,
-    /// Commands that may wait to be packed into an entry. More are rejected with [`crate::ProposeError::Busy`]. Default
+    /// Commands that may wait to be batched into an entry. More are rejected with [`crate::ProposeError::Busy`]. Default
     /// 10 000.
     pub queue_commands_max: usize,
     /// Total length of the commands that may wait. More are rejected with [`crate::ProposeError::Busy`]. Default 128
@@ -146,12 +146,12 @@ impl Config {
         if initial_voters.is_empty() {
             return Ok(Some(BTreeMap::from([(self.member.0, Node::default())])));
         }
-        let fault = if initial_voters.contains_key(&self.member) {
+        let reason = if initial_voters.contains_key(&self.member) {
             initial_voters.values().find_map(Node::invalid_reason)
         } else {
             Some(format!("member {} is missing among the voters of the new cluster", self.member))
         };
-        match fault {
+        match reason {
             Some(reason) => Err(RaftError::Config { reason }),
             None => Ok(Some(initial_voters.iter().map(|(member, node)| (member.0, node.clone())).collect())),
         }
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_are_valid_and_impossible_limits_are_rejected() {
+    fn the_defaults_are_valid_and_invalid_limits_are_rejected() {
         let good = Config::new(ClusterId(1), MemberId(1));
         assert!(good.validate().is_ok());
         let bad = [

@@ -58,7 +58,7 @@ pub enum RaftError {
     /// The member was removed from the cluster. Its id is never used again: add a new member on an empty disk.
     #[error("this member was removed from the cluster")]
     Removed,
-    /// The cluster has agreed to write data that this release cannot read.
+    /// The cluster has agreed to write data that this release cannot decode.
     #[error(
         "this is release {release}, and the cluster is at {version}, which it does not understand: \
          start this member with release {version} or the next one"
@@ -81,7 +81,7 @@ pub enum RaftError {
         /// The cluster's version, or the leader's release if there is no version yet.
         version: Release,
     },
-    /// An intact record of a later release, which this release cannot read.
+    /// An intact record of a later release, which this release cannot decode.
     #[error(
         "{what} was written by a later release, in format {format}, which release {} cannot read: \
          start this member with the release that the others run",

@@ -41,7 +41,7 @@ pub struct Node {
 
 impl Node {
     /// Limits for a node's strings, and for its URLs of each kind.
-    pub(crate) const TEXT_BYTES_MAX: usize = 4_096;
+    pub(crate) const STRING_BYTES_MAX: usize = 4_096;
     pub(crate) const URLS_MAX: usize = 64;
 
     /// What is wrong with the node, if anything.
@@ -50,7 +50,7 @@ impl Node {
         if self.peer_urls.len() > Self::URLS_MAX || self.client_urls.len() > Self::URLS_MAX {
             return Some(format!("a member has more than {} URLs", Self::URLS_MAX));
         }
-        let too_long = urls().chain([&self.name]).any(|text| text.len() > Self::TEXT_BYTES_MAX);
-        too_long.then(|| format!("a name or URL is longer than {} bytes", Self::TEXT_BYTES_MAX))
+        let too_long = urls().chain([&self.name]).any(|text| text.len() > Self::STRING_BYTES_MAX);
+        too_long.then(|| format!("a name or URL is longer than {} bytes", Self::STRING_BYTES_MAX))
     }
 }

@@ -35,7 +35,7 @@ use crate::{
     membership_change::{Change, MembershipChanges},
     peer::{self, KnownPeers, Network, PingResults},
     propose::{Batcher, Queue},
-    read::{LeaderCheck, ReadIndexLoop, Reader},
+    read::{LeaderCheck, ReadIndexLoop, ReadWaiter},
     service::{self, CheckpointSlot, Service},
     threads::Threads,
     types::{LogId, Types},
@@ -50,7 +50,7 @@ struct Inner<M: StateMachine> {
     member: MemberId,
     openraft: Openraft,
     commands: Queue<M::Response>,
-    readers: mpsc::Sender<Reader>,
+    readers: mpsc::Sender<ReadWaiter>,
     applied: watch::Receiver<Option<LogId>>,
     member_set: watch::Receiver<Arc<MemberSet>>,
     leadership: watch::Receiver<Leadership>,
@@ -228,7 +228,7 @@ impl<M: StateMachine> Raft<M> {
     }
 
     /// Replicates and applies `command`, and returns the state machine's response. Works on any member. Dropping the
-    /// future does not cancel a command that is already packed into an entry.
+    /// future does not cancel a command that is already batched into an entry.
     ///
     /// # Errors
     /// After [`ProposeError::Unknown`] the command may or may not be applied. After any other error it never is.
@@ -390,7 +390,7 @@ impl<M: StateMachine> Raft<M> {
         self.0.changes.change(Change::Update(member, node)).await
     }
 
-    /// Makes `member` the leader, and returns when the old leader has given up leadership.
+    /// Makes `member` the leader, and returns when the old leader has stepped down.
     ///
     /// # Errors
     /// See [`ChangeError`]. After [`ChangeError::Unknown`] there will be a new leader soon.

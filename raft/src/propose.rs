@@ -1,4 +1,4 @@
-//! Packs many callers' commands into few log entries, and sends the entries to the leader.
+//! Batches many callers' commands into few log entries, and sends the entries to the leader.
 //!
 //! Owns: the queue of commands, and the entries that are on their way to the leader.
 //! In:   commands from [`crate::Raft::propose`].
@@ -9,7 +9,7 @@
 //!   entries.
 //! - An entry is sent to the leader of one term. It is sent again only if it is certain that it was not appended, so no
 //!   command is applied twice. A leader change only adds latency for callers.
-//! - Each caller has a deadline. A command whose caller has given up is not packed and not sent. An entry carries the
+//! - Each caller has a deadline. A command whose caller is gone or has timed out is not batched and not sent. An entry carries the
 //!   earliest deadline of its callers, and the leader does not append it after that.
 //! - No caller waits longer than [`Config::request_timeout`]. It then gets [`ProposeError::NoLeader`], or
 //!   [`ProposeError::Unknown`] if the entry was sent.
@@ -85,7 +85,7 @@ impl<A> Queue<A> {
     }
 }
 
-/// Packs queued commands into entries until it is stopped.
+/// Batches queued commands into entries until it is stopped.
 pub(crate) struct Batcher<A> {
     raft: Openraft,
     queue: mpsc::Receiver<Queued<A>>,
@@ -99,7 +99,7 @@ pub(crate) struct Batcher<A> {
     leader_link: LeaderLink,
     /// Number of the next entry.
     sequence: u64,
-    /// Entries that may have to be sent again, with the time when they were packed, by sequence.
+    /// Entries that may have to be sent again, with the time when they were batched, by sequence.
     in_flight: BTreeMap<u64, (Proposal, Instant)>,
     /// Entries to send again, by sequence.
     retries: VecDeque<u64>,
@@ -306,7 +306,7 @@ impl<A: Send + 'static> Batcher<A> {
         }
     }
 
-    /// Removes commands whose callers have given up from an entry that no leader has.
+    /// Removes commands whose callers are gone or have timed out from an entry that no leader has.
     fn drop_expired(&mut self, sequence: u64) {
         let Some(wanted) = self.pending.drop_expired(sequence, Instant::now()) else { return };
         if let Some((proposal, _)) = self.in_flight.get_mut(&sequence) {
@@ -398,7 +398,7 @@ async fn next_entry<A>(
     let mut bytes = 0;
     let now = Instant::now();
     while let Some(Queued { command, caller, .. }) = next.take() {
-        // The caller has given up, and nothing was acknowledged to it.
+        // The caller is gone or has timed out, and nothing was acknowledged to it.
         if caller.has_expired(now) {
             caller.reply(Err(ProposeError::Expired));
         } else {

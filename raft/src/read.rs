@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// Receives the read index of one caller.
-pub(crate) type Reader = oneshot::Sender<Result<u64, ReadError>>;
+pub(crate) type ReadWaiter = oneshot::Sender<Result<u64, ReadError>>;
 
 /// Runs one round after another for the callers that wait.
 pub(crate) struct ReadIndexLoop {
@@ -43,7 +43,7 @@ pub(crate) struct ReadIndexLoop {
 
 impl ReadIndexLoop {
     /// Runs until `stop`, or until the queue is closed.
-    pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<Reader>, stop: CancellationToken) {
+    pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<ReadWaiter>, stop: CancellationToken) {
         while let Some(Some(first)) = stop.run_until_cancelled(queue.recv()).await {
             let mut readers = vec![first];
             readers.extend(std::iter::from_fn(|| queue.try_recv().ok()));

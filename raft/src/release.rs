@@ -56,7 +56,7 @@ impl Releases {
     }
 }
 
-/// Whether `release` can read what is written at `version`.
+/// Whether `release` can decode what is written at `version`.
 pub(crate) fn check_not_too_old(release: Release, version: Release) -> Result<(), RaftError> {
     if version > release { Err(RaftError::TooOld { release, version }) } else { Ok(()) }
 }

@@ -30,7 +30,7 @@ use crate::{
         wire::{self, InvalidMessage},
     },
     propose::is_rejected,
-    read::{Reader, read_index_with_vote},
+    read::{ReadWaiter, read_index_with_vote},
     types::{LogId, Proposal, ReceivedCheckpoint, Types},
 };
 
@@ -47,7 +47,7 @@ pub(crate) struct Inner {
     pub(crate) last_vote: LastVote,
     pub(crate) apply_handle: WeakApplyHandle,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) readers: mpsc::Sender<Reader>,
+    pub(crate) readers: mpsc::Sender<ReadWaiter>,
     pub(crate) changes: Arc<MembershipChanges>,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) applied: watch::Receiver<Option<LogId>>,
@@ -81,8 +81,8 @@ fn split_request<T>(request: Request<T>) -> (Authenticated, T) {
     (request.extensions().get().copied(), request.into_inner())
 }
 
-fn invalid(fault: InvalidMessage) -> Status {
-    Rejection::from(fault).status()
+fn invalid(error: InvalidMessage) -> Status {
+    Rejection::from(error).status()
 }
 
 fn stopped<E>(_: E) -> Status {
@@ -108,9 +108,9 @@ impl Inner {
     }
 
     /// Rejects a leader's message. Stops this member if the message is in a newer format.
-    fn reject_unreadable(&self, rejection: &Rejection) -> Status {
-        if let Rejection::Invalid(fault) = rejection {
-            self.peers.known.stop_if_newer_format(*fault);
+    fn reject_invalid(&self, rejection: &Rejection) -> Status {
+        if let Rejection::Invalid(error) = rejection {
+            self.peers.known.stop_if_newer_format(*error);
         }
         rejection.status()
     }
@@ -238,7 +238,7 @@ impl Inner {
         progress_sender: ReceivedBytesSender,
     ) -> CheckpointOutcome {
         let (permit, end) = self.checkpoint_slot.acquire(self.config.election_timeout).await?;
-        let offer = CheckpointOffer::read(offer).map_err(|rejection| self.reject_unreadable(&rejection))?;
+        let offer = CheckpointOffer::read(offer).map_err(|rejection| self.reject_invalid(&rejection))?;
         let partial = self.apply_handle.receive_checkpoint(offer.id.clone()).await;
         let partial = partial.map_err(|error| Status::internal(error.to_string()))?;
         let (bytes, received) = checkpoint_receiver::received_bytes(
@@ -328,8 +328,8 @@ impl Peer for Service {
         let (authenticated, mut requests) = split_request(request);
         let opening = requests.message().await?.ok_or_else(|| invalid(InvalidMessage::Missing("header")))?;
         let sender = self.0.check_caller(authenticated, opening.header.as_ref()).await?;
-        let (fault, faults) = oneshot::channel();
-        let requests = append_requests(Arc::clone(&self.0), sender, requests, fault);
+        let (error_sender, error_receiver) = oneshot::channel();
+        let requests = append_requests(Arc::clone(&self.0), sender, requests, error_sender);
         let member_state = Arc::clone(&self.0.member_state);
         let requests = requests.inspect(move |request| member_state.record_leader_contact(request.vote.leader_id.term));
         let starts = self.0.peers.known.own().disk.starts;
@@ -344,7 +344,7 @@ impl Peer for Service {
             std::future::ready(outcome)
         });
         // An error of a request is reported after the outcomes of the requests before it.
-        let end = futures_util::stream::once(faults).filter_map(|fault| async { fault.ok().map(Err) });
+        let end = futures_util::stream::once(error_receiver).filter_map(|error| async { error.ok().map(Err) });
         Ok(Response::new(outcomes.chain(end).boxed()))
     }
 
@@ -352,7 +352,7 @@ impl Peer for Service {
         let (authenticated, request) = split_request(request);
         let sender = self.0.check_caller(authenticated, request.header.as_ref()).await?;
         Inner::own_vote(sender, request.vote.as_ref())?;
-        let request = wire::append_from_wire(request).map_err(|fault| self.0.reject_unreadable(&fault.into()))?;
+        let request = wire::append_from_wire(request).map_err(|error| self.0.reject_invalid(&error.into()))?;
         self.0.member_state.record_leader_contact(request.vote.leader_id.term);
         let starts = self.0.peers.known.own().disk.starts;
         if self.0.is_leader_check(&request) {
@@ -384,7 +384,7 @@ impl Peer for Service {
         let receiving = async move { inner.receive_checkpoint(*offer, requests, progress_sender).await };
         // The transfer ends when the sender stops listening.
         let steps =
-            CheckpointSteps { progress_receiver: Some(progress_receiver), receiving: Some(Box::pin(receiving)) };
+            CheckpointResponses { progress_receiver: Some(progress_receiver), receiving: Some(Box::pin(receiving)) };
         let responses = futures_util::stream::unfold(steps, |mut steps| async move {
             let step = steps.next().await?;
             Some((step.map(checkpoint_response), steps))
@@ -451,27 +451,27 @@ impl Peer for Service {
     }
 }
 
-/// The leader's append requests, up to the first invalid one. `fault` receives its error.
+/// The leader's append requests, up to the first invalid one. `error_sender` gets its error.
 fn append_requests(
     inner: Arc<Inner>,
     sender: u64,
     requests: Streaming<pb::AppendRequest>,
-    fault: oneshot::Sender<Status>,
+    error_sender: oneshot::Sender<Status>,
 ) -> impl Stream<Item = AppendEntriesRequest<Types>> + Send + 'static {
-    futures_util::stream::unfold((requests, Some(fault)), move |(mut requests, mut fault)| {
+    futures_util::stream::unfold((requests, Some(error_sender)), move |(mut requests, mut error_sender)| {
         let inner = Arc::clone(&inner);
         async move {
             let request = async {
                 let Some(request) = requests.message().await? else { return Ok(None) };
                 Inner::own_vote(sender, request.vote.as_ref())?;
-                wire::append_from_wire(request).map(Some).map_err(|fault| inner.reject_unreadable(&fault.into()))
+                wire::append_from_wire(request).map(Some).map_err(|error| inner.reject_invalid(&error.into()))
             };
             match request.await {
-                Ok(request) => request.map(|request| (request, (requests, fault))),
+                Ok(request) => request.map(|request| (request, (requests, error_sender))),
                 Err(status) => {
-                    if let Some(fault) = fault.take() {
+                    if let Some(error_sender) = error_sender.take() {
                         // If the receiver is closed, the stream itself is gone.
-                        drop(fault.send(status));
+                        drop(error_sender.send(status));
                     }
                     None
                 }
@@ -481,12 +481,12 @@ fn append_requests(
 }
 
 /// The responses to one checkpoint: first what is already there, then that it is installed.
-struct CheckpointSteps {
+struct CheckpointResponses {
     progress_receiver: Option<oneshot::Receiver<pb::SnapshotProgress>>,
     receiving: Option<BoxFuture<'static, CheckpointOutcome>>,
 }
 
-impl CheckpointSteps {
+impl CheckpointResponses {
     async fn next(&mut self) -> Option<Result<pb::install_snapshot_response::Step, Status>> {
         use pb::install_snapshot_response::Step;
         let receiving = self.receiving.as_mut()?;

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use futures_util::{FutureExt, future::BoxFuture};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use observe::{Dashboard, is_dashboard_path};
-use server::WebSite;
+use server::WebUi;
 use tonic::body::Body;
 
 /// Metrics of the whole mesh, which ports for monitoring serve, too.
@@ -33,7 +33,7 @@ impl DashboardSite {
     }
 }
 
-impl WebSite for DashboardSite {
+impl WebUi for DashboardSite {
     fn has(&self, path: &str) -> bool {
         if self.only_metrics { path.starts_with(METRICS) } else { is_dashboard_path(path) }
     }

@@ -13,7 +13,7 @@ use control::{Cipher, CipherError, Control, OwnServer, ServerEntry};
 use federation::Federation;
 use net::{HttpServer, Security};
 use observe::DashboardAccess;
-use server::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MoreMetrics, workload_ca_keys};
+use server::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MetricsCollector, workload_ca_keys};
 use tasks::{Supervisor, TaskGroup};
 use tls::ClientAuth;
 use tokio_util::sync::CancellationToken;
@@ -100,9 +100,9 @@ impl MeshPort {
     }
 
     /// The metrics of the control plane.
-    pub(super) fn metrics(&self) -> MoreMetrics {
+    pub(super) fn metrics(&self) -> MetricsCollector {
         let metrics = self.metrics.clone();
-        MoreMetrics::new(move |page| metrics.write(page))
+        MetricsCollector::new(move |page| metrics.write(page))
     }
 
     /// Serves until `stop`, then finishes the open connections. `site` opens with the port.
@@ -129,11 +129,11 @@ impl MeshPort {
         let clients = observe::Clients { store: client.clone(), editor: control.editor() };
         let observe = observe::service(observe::Config {
             own_server,
-            connected: control.connected(),
-            directory: control.directory(),
-            description: control.description(),
-            peers: federation::Statuses::new(client.clone(), control.federation()),
-            settings: control.telemetry(),
+            connected: control.connected.clone(),
+            directory: control.directory.clone(),
+            description: control.description.clone(),
+            peers: federation::Statuses::new(client.clone(), control.federation.clone()),
+            settings: control.telemetry.clone(),
             streams: control.stream_limiter(),
             log_streams: control.stream_limiter(),
             envoy_streams: control.thread_stream_limiter(),
@@ -149,8 +149,8 @@ impl MeshPort {
         let federation = Federation::new(federation::Config {
             store: client,
             editor: control.editor(),
-            configuration: control.federation(),
-            directory: control.directory(),
+            configuration: control.federation.clone(),
+            directory: control.directory.clone(),
             issuer: Arc::clone(&identity.issuer),
             credentials: credentials.clone(),
             proxies: all_proxies(observe.clone()),
@@ -159,7 +159,7 @@ impl MeshPort {
             stop: stop.clone(),
         });
         let lagging_proxies = federation.with_lagging_peers(lagging_proxies(observe.clone()));
-        let policy = registration_policy(control.registrations());
+        let policy = registration_policy(control.registrations.clone());
         let hosts = control.hosts().expect("the control plane has a ledger");
         let tokens = ca::jwt_svid_service(Arc::clone(&identity.issuer), policy.clone());
         let certificates = ca::certificate_service(Arc::clone(&identity.issuer), policy);
@@ -176,8 +176,8 @@ impl MeshPort {
             .add_service(hosts)
             .add_service(control.workloads())
             .add_service(observe.server())
-            .add_service(observe.access_logs().server())
-            .add_service(observe.spans().server());
+            .add_service(observe.access_logs())
+            .add_service(observe.spans());
         let tls = tls::server_config(&credentials, ClientAuth::Optional, federation.clients(), tls::H2);
         info!(address = %listener.local_addr()?, trust_domain = %credentials.trust_domain(), "mesh port is open");
         observe.start(&tasks);

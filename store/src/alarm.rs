@@ -5,7 +5,7 @@ use bytes::Bytes;
 /// Kinds of alarms. Source: etcd v3 `AlarmType`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AlarmKind {
-    /// A member's space quota is used up.
+    /// A member's space quota is exceeded.
     NoSpace,
     /// A member's keys differ from those of the others.
     Corrupt,

@@ -24,7 +24,7 @@ use crate::{
 /// Maximum number of keys whose rows are read one by one.
 const READ_KEYS_MAX: usize = 10_000;
 /// Maximum size of the keys that are copied while the index is locked.
-const TEXT_BYTES_MAX: usize = 4 << 20;
+const KEY_BYTES_MAX: usize = 4 << 20;
 /// Number of rows to skip one by one before seeking. A seek costs about as much.
 const STEPS_BEFORE_SEEK: usize = 8;
 
@@ -157,8 +157,8 @@ struct IndexedRange {
     revision: Revision,
     count: usize,
     /// The prefixes of the requested keys' rows, concatenated in order.
-    text: Bytes,
-    /// For each key, the end of its prefix in `text`, and its latest version.
+    prefixes: Bytes,
+    /// For each key, the end of its prefix in `prefixes`, and its latest version.
     keys: Vec<(usize, LatestVersion)>,
 }
 
@@ -179,17 +179,17 @@ impl IndexedRange {
             return Ok(None);
         }
         // Copied instead of reference-counted: counters that all processors update are slower.
-        let mut text = Vec::new();
+        let mut prefixes = Vec::new();
         let mut keys = Vec::with_capacity(wanted);
         for Entry { prefix, newest } in head.key_index.from(&start).take(wanted) {
-            if text.len() + prefix.len() > TEXT_BYTES_MAX {
+            if prefixes.len() + prefix.len() > KEY_BYTES_MAX {
                 return Ok(None);
             }
-            text.extend_from_slice(prefix);
-            keys.push((text.len(), newest));
+            prefixes.extend_from_slice(prefix);
+            keys.push((prefixes.len(), newest));
         }
         let with = with(if range.projection == Projection::Whole { wanted } else { 0 })?;
-        Ok(Some((Self { revision: head.published.revision, count, text: text.into(), keys }, with)))
+        Ok(Some((Self { revision: head.published.revision, count, prefixes: prefixes.into(), keys }, with)))
     }
 
     /// Builds the response. Returns `None` if `row` does not return a row that is needed.
@@ -199,12 +199,12 @@ impl IndexedRange {
         bytes_max: usize,
         mut row: impl FnMut(Entry<'_>) -> Result<Option<Bytes>, StoreError>,
     ) -> Result<Option<Outcome>, StoreError> {
-        let Self { revision, count, text, keys } = self;
+        let Self { revision, count, prefixes, keys } = self;
         let more = projection != Projection::CountOnly && keys.len() < count;
         let mut kvs = Vec::with_capacity(keys.len());
         let (mut start, mut bytes) = (0, 0);
         for (end, newest) in keys {
-            let prefix = &text[start..end];
+            let prefix = &prefixes[start..end];
             start = end;
             let row = if projection == Projection::Whole {
                 let Some(row) = row(Entry { prefix, newest })? else { return Ok(None) };
@@ -213,7 +213,7 @@ impl IndexedRange {
                 None
             };
             let key = match layout::unescape(prefix)? {
-                Cow::Borrowed(key) => text.slice_ref(key),
+                Cow::Borrowed(key) => prefixes.slice_ref(key),
                 Cow::Owned(key) => key.into(),
             };
             let kv = newest.key_value(key, row)?;

@@ -5,7 +5,7 @@
 //! In:   changes of leadership; leases granted, renewed and revoked; checkpoints; the time.
 //! Out:  expired leases to revoke and remaining TTLs to store, in batches to propose.
 //!
-//! - The caller passes the time as the span since a fixed origin. It never goes backwards.
+//! - The caller passes the time as the span since a fixed origin. It is monotonic.
 //! - A lease never expires early. A new leader starts each lease with its stored remaining TTL, or else with its full
 //!   TTL, and adds an extension.
 //! - A member that is not the leader has no deadlines, and neither renews nor expires leases.
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewed_lease_has_its_full_time_again() {
+    fn a_renewed_lease_has_its_full_ttl_again() {
         let mut lessor = leader(&[1]);
         assert_eq!(lessor.renew(lease(1), 9 * SECOND), Renewal::Renewed(TTL));
         assert_eq!(lessor.remaining(lease(1), 10 * SECOND), Some(9 * SECOND));
@@ -343,7 +343,7 @@ mod tests {
         let mut lessor = leader(&[1]);
         assert_eq!(lessor.persisted([lease(1)]), []);
         assert_eq!(lessor.checkpoints(4 * SECOND, 10).len(), 1);
-        // The full time is stored before the proposal has completed, so the proposal may still be applied after it.
+        // The full TTL is stored before the proposal has completed, so the proposal may still be applied after it.
         lessor.checkpointed(lease(1), None);
         assert_eq!(lessor.persisted([lease(1)]), [lease(1)]);
         lessor.checkpointed(lease(1), Some(6 * SECOND));
@@ -352,7 +352,7 @@ mod tests {
         lessor.checkpointed(lease(1), None);
         assert_eq!(lessor.persisted([lease(1), lease(9)]), []);
         assert_eq!(lessor.renew(lease(1), 5 * SECOND), Renewal::Renewed(TTL));
-        assert_eq!(lessor.checkpoints(8 * SECOND, 10), [], "its time starts again");
+        assert_eq!(lessor.checkpoints(8 * SECOND, 10), [], "its TTL restarts");
         assert_eq!(lessor.checkpoints(9 * SECOND, 10), [(lease(1), Some(6 * SECOND))]);
     }
 

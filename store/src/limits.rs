@@ -28,7 +28,7 @@ pub struct Limits {
     pub watch_queue: QueueLimits,
     /// Queue from the writer to all watch streams. When it is full, all watchers read from history.
     pub watch_feed: QueueLimits,
-    /// Space quota for keys and their history, in bytes. When it is used up, the alarm NOSPACE is raised. 0 means 2
+    /// Space quota for keys and their history, in bytes. When it is exceeded, the alarm NOSPACE is raised. 0 means 2
     /// GiB, a negative number means no quota. Source: etcd `--quota-backend-bytes`. Default 0.
     pub quota_backend_bytes: i64,
     /// Automatic compaction of history. Source: etcd `--auto-compaction-mode`, `--auto-compaction-retention` (a

@@ -71,7 +71,7 @@ pub enum CommandResponse {
     LeaseCheckpoint(LeaseCheckpointResponse),
     /// To an alarm raised or cleared.
     Alarm(AlarmResponse),
-    /// To one batch of deletes of revoked leases.
+    /// To one batch of a lease cleanup.
     LeaseCleanup(LeaseCleanupResponse),
     /// To a change of users and roles, or a login.
     Auth(AuthResponse),
@@ -163,7 +163,7 @@ pub struct LeaseRevokeResponse {
     pub left: Vec<LeaseId>,
 }
 
-/// Remaining times of leases were stored.
+/// Remaining TTLs of leases were stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseCheckpointResponse {
     /// The store's revision. Checkpoints do not change it.

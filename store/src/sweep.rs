@@ -53,7 +53,7 @@ impl Sweeper {
         Self { shared: current.load_full(), current, progress: None }
     }
 
-    /// Makes replacements for this sweeper, to continue after a failure. Unlike an idle sweeper, it keeps no old state
+    /// A factory of new sweepers, to continue after a failure. Unlike an idle sweeper, it keeps no old state
     /// open.
     pub fn factory(&self) -> impl Fn() -> Self + use<> {
         let current = Arc::clone(&self.current);

@@ -56,7 +56,7 @@ impl Watchers {
         self.tasks.spawn(watch_with_our_client(client, Arc::clone(&self.recorder), reached));
     }
 
-    /// Watches one member: all keys, and the deletes of some keys.
+    /// Watches one member: all keys, and the delete events of some keys.
     pub(crate) fn of(&mut self, member: &str, address: SocketAddr) {
         let part =
             WatchSpec { keys: Keys::Prefix("k0".to_owned()), start: 1, prev: false, filter: Some(Filter::NoPut) };

@@ -1,4 +1,4 @@
-//! What unauthorized or malicious callers can cost a server. `benches/attacks` measures the same with a
+//! What unauthorized or malicious clients can cost a server. `benches/attacks` measures the same with a
 //! well-behaved client beside it.
 
 #[path = "attacks/caller.rs"]
@@ -26,7 +26,7 @@ use tonic::transport::Endpoint;
 use self::caller::{Caller, memory};
 
 /// The most memory that an attack may cost a server.
-const RISE_MAX_BYTES: u64 = 256 << 20;
+const GROWTH_MAX_BYTES: u64 = 256 << 20;
 /// A message of the mesh API can be this long.
 const APPLY_BYTES: usize = 32 << 20;
 
@@ -53,7 +53,7 @@ async fn no_request_body_is_read_before_authentication() {
     let sent: usize = callers.iter().map(|caller| caller.sent).sum();
     assert!(sent < 200 << 20, "{} MiB were accepted", sent >> 20);
     let rise = memory(mesh.server_id()).saturating_sub(before);
-    assert!(rise < RISE_MAX_BYTES, "memory rose by {} MiB", rise >> 20);
+    assert!(rise < GROWTH_MAX_BYTES, "memory rose by {} MiB", rise >> 20);
     mesh.mesh(&["status"]).await.expect("the administrator is served");
 }
 
@@ -87,7 +87,7 @@ async fn unfinished_requests_of_clients_are_bounded() {
         callers.push(caller);
     }
     let rise = memory(server.id()).saturating_sub(before);
-    assert!(rise < RISE_MAX_BYTES, "memory rose by {} MiB", rise >> 20);
+    assert!(rise < GROWTH_MAX_BYTES, "memory rose by {} MiB", rise >> 20);
     let channel = Endpoint::from_shared(format!("http://{}", server.endpoint())).unwrap().connect().await.unwrap();
     let put = PutRequest { key: "a".into(), value: vec![b'v'; 100_000].into(), ..PutRequest::default() };
     KvClient::new(channel).put(put).await.expect("others are served");

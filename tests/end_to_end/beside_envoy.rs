@@ -121,7 +121,9 @@ async fn apply(mesh: &Mesh, backends: &Backends, proxies: &[Proxy], files: &[Fil
         args.extend(["-f".to_owned(), path]);
     }
     let args: Vec<_> = args.iter().map(String::as_str).collect();
-    mesh.mesh(&args).await.unwrap_or_else(|problems| panic!("the server rejects the configuration:\n{problems}"));
+    mesh.mesh(&args)
+        .await
+        .unwrap_or_else(|problems| panic!("the control plane rejects the configuration:\n{problems}"));
 }
 
 /// Sends the request of a case through both kinds of proxies. Returns what is wrong with the outcomes.

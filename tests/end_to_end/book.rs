@@ -31,7 +31,7 @@ pub(crate) fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Whether an output has the words of the text. In those, `…` stands for anything.
-pub(crate) fn has_form(printed: &str, text: &str) -> bool {
+pub(crate) fn matches_pattern(printed: &str, text: &str) -> bool {
     let fits = |(printed, text): (&str, &str)| match text.split_once('…') {
         Some((start, end)) => printed.starts_with(start) && printed.ends_with(end),
         None => printed == text,
@@ -43,7 +43,7 @@ pub(crate) fn has_form(printed: &str, text: &str) -> bool {
 
 #[test]
 fn an_output_may_have_other_secrets() {
-    assert!(has_form("shop  SYNCED\n23h ok", "shop SYNCED …h ok"));
-    assert!(!has_form("shop SYNCED 23h", "shop SYNCED …m"));
-    assert!(!has_form("shop SYNCED 23h", "shop SYNCED"));
+    assert!(matches_pattern("shop  SYNCED\n23h ok", "shop SYNCED …h ok"));
+    assert!(!matches_pattern("shop SYNCED 23h", "shop SYNCED …m"));
+    assert!(!matches_pattern("shop SYNCED 23h", "shop SYNCED"));
 }

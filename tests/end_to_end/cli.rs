@@ -36,7 +36,7 @@ struct CommandOutput {
 enum Comparison {
     /// Everything.
     All,
-    /// Only the exit code: errors in the command line have different texts.
+    /// Only the exit code: errors in the command line have different messages.
     Code,
 }
 

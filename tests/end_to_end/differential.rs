@@ -2,7 +2,7 @@
 //!
 //! - A seed always gives the same sequence of requests. A failure prints the seed, the operation, both responses, the
 //!   shortest failing sequence that was found, and the command that repeats it.
-//! - Responses are compared field by field, except for IDs, terms and remaining seconds; errors by code and text.
+//! - Responses are compared field by field, except for IDs, terms and remaining seconds; errors by code and message.
 //! - Deliberate differences are in `docs/migration/etcd-differences.md`. This test knows them by name and counts them.
 //!
 //! Variables:

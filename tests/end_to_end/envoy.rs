@@ -9,11 +9,11 @@ mod forwarded;
 mod generated;
 pub(crate) mod headers;
 mod identity;
+mod jwt;
 mod proxy_protocol;
 pub(crate) mod revocation;
 mod rotation;
 mod telemetry;
-mod tokens;
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 

@@ -1,6 +1,6 @@
 //! Debian's etcdctl prints the same, word for word, with meshstore and with etcd.
 //!
-//! All expected texts come from etcd 3.4. `harness/server.rs` says how to run these tests against etcd itself.
+//! All expected output comes from etcd 3.4. `harness/server.rs` says how to run these tests against etcd itself.
 
 mod auth;
 
@@ -205,7 +205,7 @@ async fn an_expired_lease_deletes_its_keys() {
 }
 
 #[tokio::test]
-async fn compacted_and_future_revisions_are_rejected_with_etcds_texts() {
+async fn compacted_and_future_revisions_are_rejected_with_etcds_messages() {
     let server = Server::start().await;
     let etcdctl = Etcdctl::new(&server);
     for value in ["1", "2", "3", "4"] {

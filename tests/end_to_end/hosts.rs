@@ -4,4 +4,4 @@
 mod failures;
 mod guide;
 mod load;
-mod site;
+mod testbed;

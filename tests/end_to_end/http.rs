@@ -425,7 +425,7 @@ async fn plaintext_requests_need_an_allowed_host() {
 
 type Headers<'a> = &'a [(&'a str, &'a str)];
 
-/// Sends what browsers send for a page that its visitor opened on the member's host.
+/// Sends what browsers send for a page that a user opened on the member's host.
 #[tokio::test]
 async fn a_web_page_cannot_use_the_store() {
     let server = Server::start().await;

@@ -74,7 +74,7 @@ async fn a_mesh_grows_and_shrinks_without_a_failed_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_servers_only_the_first_call_of_a_mesh_host_fails() {
+async fn without_a_control_plane_only_the_first_call_of_a_mesh_host_fails() {
     let mut mesh = mesh_of(SERVICES).await;
     let sidecar = Sidecar::start(&mesh, &[]).await;
     sidecar.expect_response("s1", "200 v1").await;

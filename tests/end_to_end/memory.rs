@@ -19,7 +19,7 @@ const PAGE_KEYS: i64 = 500;
 /// Size of the engine's cache. Source: `engine::Options`.
 const CACHE_BYTES: u64 = 64 << 20;
 /// The cache and half of the data: RocksDB is still compacting the earlier writes.
-const RISE_MAX_BYTES: u64 = CACHE_BYTES + (KEYS * VALUE_BYTES) as u64 / 2;
+const GROWTH_MAX_BYTES: u64 = CACHE_BYTES + (KEYS * VALUE_BYTES) as u64 / 2;
 
 async fn load(mut kv: KvClient<Channel>) {
     let keys: Vec<_> = (0..KEYS).collect();
@@ -108,6 +108,6 @@ async fn reading_the_whole_store_takes_little_memory() {
         assert!(keys >= KEYS, "{way}: {keys} of {KEYS} keys arrived");
         let rise = memory(&server, "VmHWM:").saturating_sub(before);
         println!("{way}: {} MiB above {} MiB", rise >> 20, before >> 20);
-        assert!(rise <= RISE_MAX_BYTES, "{way}: memory rose by {} MiB", rise >> 20);
+        assert!(rise <= GROWTH_MAX_BYTES, "{way}: memory rose by {} MiB", rise >> 20);
     }
 }

@@ -226,7 +226,7 @@ fn csr_with_id(key: &KeyPair, identity: &SpiffeId) -> String {
 }
 
 #[tokio::test]
-async fn a_token_for_another_account_is_not_used_up() {
+async fn a_token_for_another_account_is_not_consumed() {
     let server = TestServer::start().await;
     let token = server.token().await;
     let key = KeyPair::generate().unwrap();
@@ -238,7 +238,7 @@ async fn a_token_for_another_account_is_not_used_up() {
         "{status}"
     );
     let right = csr_with_id(&key, &id("default", "reviews"));
-    server.create_certificate(certificate_request(right, Some(&token)), None).await.expect("the token is not used up");
+    server.create_certificate(certificate_request(right, Some(&token)), None).await.expect("the token is not consumed");
 }
 
 #[tokio::test]

@@ -1,7 +1,5 @@
 //! Issued certificates, with or without their private keys.
 
-use std::fmt;
-
 use bytes::Bytes;
 use tls::{CredentialsError, Svid, TrustBundle};
 use zeroize::Zeroizing;
@@ -22,12 +20,12 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// The leaf, the issuing certificate, and all roots to trust, as one PEM text each.
+    /// The leaf, the issuing certificate, and all roots to trust, as one PEM string each.
     pub fn chain_pem(&self) -> Vec<String> {
         vec![tls::certificate_pem(&self.leaf), tls::certificate_pem(&self.issuing), self.roots_pem()]
     }
 
-    /// The leaf and the issuing certificate as one PEM text, as a TLS server or client sends them.
+    /// The leaf and the issuing certificate as one PEM string, as a TLS server or client sends them.
     pub fn presented_chain_pem(&self) -> String {
         tls::certificate_pem(&self.leaf) + &tls::certificate_pem(&self.issuing)
     }
@@ -39,6 +37,8 @@ impl Certificate {
 }
 
 /// A certificate with its private key. The key is zeroed when this is dropped, and never printed.
+#[derive(derive_more::Debug)]
+#[debug("Credential {{ spiffe_id: {:?}, .. }}", certificate.record.spiffe_id)]
 pub struct Credential {
     certificate: Certificate,
     pkcs8: Zeroizing<Vec<u8>>,
@@ -64,11 +64,5 @@ impl Credential {
         let bundle = TrustBundle::from_pem(self.certificate.roots_pem().as_bytes())?;
         let svid = Svid::from_pem(self.certificate.presented_chain_pem().as_bytes(), self.key_pem().as_bytes())?;
         Ok((bundle, svid))
-    }
-}
-
-impl fmt::Debug for Credential {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credential").field("spiffe_id", &self.certificate.record.spiffe_id).finish_non_exhaustive()
     }
 }

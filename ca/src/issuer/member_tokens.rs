@@ -24,7 +24,8 @@ impl Issuer {
         ttl: Option<Duration>,
     ) -> Result<(JoinToken, Time), IssueError> {
         let ttl = self.token_ttl(ttl)?;
-        for (token_hash, _) in self.ledger().pending_member_tokens()?.into_iter().filter(|(_, open)| open.name == name) {
+        for (token_hash, _) in self.ledger().pending_member_tokens()?.into_iter().filter(|(_, open)| open.name == name)
+        {
             self.withdraw(token_hash).await?;
         }
         let token = JoinToken::random()?;
@@ -50,9 +51,9 @@ impl Issuer {
     /// Counts a request with a member token, as for other join tokens. `from`: its sender.
     ///
     /// # Errors
-    /// [`IssueError::TooMany`] if the sender has used up its limit.
+    /// [`IssueError::TooMany`] if the sender has exceeded its rate limit.
     pub fn admit_token_from(&self, from: IpAddr) -> Result<(), IssueError> {
-        self.rates.admit_token(from)
+        self.rate_limits.admit_token(from)
     }
 
     /// Uses a member token: admits its bearer as `member`. A repeated request with the same `nonce` returns the member of

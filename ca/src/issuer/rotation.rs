@@ -124,7 +124,7 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
             Ok::<_, IssueError>(None)
         };
         let problem = match step.await {
-            // Another member was faster.
+            // Another member won the race.
             Ok(None) | Err(IssueError::Rejected(Rejection::StepAlreadyDone | Rejection::RotationInProgress)) => {
                 continue;
             }

@@ -17,9 +17,9 @@ use crate::{ledger::Rejection, signer::KeyStore};
 const TTL: Duration = Duration::from_hours(24);
 /// How often the certificate is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The delays after a failed renewal.
+/// The backoff after a failed renewal.
 const RENEWAL_RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
-/// The delays between attempts to get the first certificate, while there is no leader or no log.
+/// The backoff between attempts to get the first certificate, while there is no leader or no log.
 const FIRST_RETRY: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_millis(150));
 
 /// Why a server has no certificate or no roots for its mesh port.

@@ -19,7 +19,7 @@ impl Issuer {
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
         let origin = self.origin(&evidence.proxy, Some(evidence.serial)).await?;
-        self.rates.admit_renewal(&origin, self.ttl_for(&identity, ttl))?;
+        self.rate_limits.admit_renewal(&origin, self.ttl_for(&identity, ttl))?;
         let _request = self.request()?;
         self.sign_csr(Caller::AttestedWorkload(evidence), identity, csr, ttl).await
     }

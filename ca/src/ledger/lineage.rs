@@ -1,10 +1,10 @@
 //! What each certificate descends from, so that a revocation covers the descendants.
 //!
 //! - A renewal has the first half of the serial number of the certificate that it renews. So a serial number names its
-//!   *family* for ever, without a row for each expired ancestor, and no number of renewals leaves the family.
-//! - A certificate that a host or a proxy obtains for a workload starts a new family. Its record names the *delegator*, and the
+//!   lineage permanently, without a row for each expired ancestor, and no number of renewals leaves the lineage.
+//! - A certificate that a host or a proxy obtains for a workload starts a new lineage. Its record names the *delegator*, and the
 //!   delegator's delegators. Renewals inherit them, and the join token.
-//! - The descendants of a certificate are the later ones of its family, and all that these or itself have delegated. A family
+//! - The descendants of a certificate are the later ones of its lineage, and all that these or itself have delegated. A lineage
 //!   has branches only if two clients hold one key. Then the later certificates of both count.
 //! - The key of a certificate with descendants is remembered for [`KEY_LIFETIMES`] times its lifetime. So the rate limit that
 //!   bounds the records bounds these rows, too.
@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The bytes of a serial number that a renewal keeps. The other 64 bits are random.
-const FAMILY_BYTES: usize = 8;
+const LINEAGE_ID_BYTES: usize = 8;
 /// Maximum number of delegators of a certificate. A host, a proxy on it and that proxy's workload need two.
 const DELEGATORS_MAX: usize = 4;
 /// See the module.
@@ -34,7 +34,7 @@ const KEY_LIFETIMES: u32 = 30;
 pub struct Lineage {
     /// The certificate that authenticated the request.
     pub parent: Option<[u8; 16]>,
-    /// The host or proxy that obtained the family's first certificate, after its own delegators.
+    /// The host or proxy that obtained the lineage's first certificate, after its own delegators.
     pub delegators: Vec<Delegator>,
     /// Whether the certificate can renew itself.
     pub is_renewable: bool,
@@ -92,10 +92,10 @@ impl IssuedRecord {
     /// Whether it is one of the result of [`ancestors`], or descends from one.
     pub(super) fn descends_from(&self, ancestors: &[Ancestor]) -> bool {
         let follows = |serial: &Serial, entry: EntryNumber| {
-            let found = ancestors.binary_search_by(|ancestor| family(&ancestor.serial).cmp(family(serial)));
+            let found = ancestors.binary_search_by(|ancestor| lineage_id(&ancestor.serial).cmp(lineage_id(serial)));
             found.is_ok_and(|index| entry >= ancestors[index].entry_number)
         };
-        // Earlier profiles have no families, and their entries must apply as they always did.
+        // Earlier profiles have no lineage, and their entries must apply as they always did.
         self.lineage.is_some()
             && (follows(&self.serial, self.entry_number)
                 || self.delegators().iter().any(|delegator| follows(&delegator.serial, delegator.entry_number)))
@@ -105,11 +105,11 @@ impl IssuedRecord {
 /// A certificate whose descendants are revoked.
 pub(super) struct Ancestor {
     serial: Serial,
-    /// 0 if its record is deleted. Then its whole family counts.
+    /// 0 if its record is deleted. Then its whole lineage counts.
     entry_number: EntryNumber,
 }
 
-/// The certificates that `target` names by serial number or key: the earliest of each family, ordered by family.
+/// The certificates that `target` names by serial number or key: the earliest of each lineage, ordered by lineage.
 /// Descendants carry identities and tokens themselves.
 pub(super) fn ancestors(rows: &Rows, target: &RevocationTarget) -> Result<Vec<Ancestor>, LedgerError> {
     let ancestor = |serial: Serial, row: &[u8]| {
@@ -124,8 +124,8 @@ pub(super) fn ancestors(rows: &Rows, target: &RevocationTarget) -> Result<Vec<An
             let of_row = |row: &Bytes| ancestor(*row.last_chunk().ok_or(DecodeError("key of a parent"))?, row);
             let mut all = uses.iter().map(of_row).collect::<Result<Vec<Ancestor>, LedgerError>>()?;
             all.sort_by_key(|one| one.entry_number);
-            all.sort_by(|one, other| family(&one.serial).cmp(family(&other.serial)));
-            all.dedup_by(|later, earlier| same_family(&later.serial, &earlier.serial));
+            all.sort_by(|one, other| lineage_id(&one.serial).cmp(lineage_id(&other.serial)));
+            all.dedup_by(|later, earlier| same_lineage(&later.serial, &earlier.serial));
             Ok(all)
         }
         RevocationTarget::Identity(_) | RevocationTarget::Token(_) => Ok(Vec::new()),
@@ -133,17 +133,17 @@ pub(super) fn ancestors(rows: &Rows, target: &RevocationTarget) -> Result<Vec<An
 }
 
 /// The serial number for a renewal of `parent`, from a random one.
-pub(crate) fn in_family_of(parent: &Serial, mut random: Serial) -> Serial {
-    random[..FAMILY_BYTES].copy_from_slice(&parent[..FAMILY_BYTES]);
+pub(crate) fn in_lineage_of(parent: &Serial, mut random: Serial) -> Serial {
+    random[..LINEAGE_ID_BYTES].copy_from_slice(&parent[..LINEAGE_ID_BYTES]);
     random
 }
 
-fn family(serial: &Serial) -> &[u8] {
-    &serial[..FAMILY_BYTES]
+fn lineage_id(serial: &Serial) -> &[u8] {
+    &serial[..LINEAGE_ID_BYTES]
 }
 
-fn same_family(one: &Serial, other: &Serial) -> bool {
-    family(one) == family(other)
+fn same_lineage(one: &Serial, other: &Serial) -> bool {
+    lineage_id(one) == lineage_id(other)
 }
 
 impl Caller {
@@ -166,7 +166,7 @@ impl Ledger {
         }
         let lineage = self.with_serial(serial)?.and_then(|parent| parent.lineage);
         let rejection = match (&issue.caller, lineage) {
-            (Caller::Certificate(..), _) if !same_family(serial, &issue.serial) => Rejection::Malformed("serial"),
+            (Caller::Certificate(..), _) if !same_lineage(serial, &issue.serial) => Rejection::Malformed("serial"),
             (Caller::Certificate(..), Some(lineage)) if !lineage.is_renewable => Rejection::NotRenewable,
             (Caller::AttestedWorkload(_), Some(lineage)) if lineage.delegators.len() >= DELEGATORS_MAX => {
                 Rejection::IdentityNotAllowed(issue.spiffe_id.clone())
@@ -239,7 +239,7 @@ impl LedgerView {
     }
 }
 
-fn record_of(rows: &Rows, serial: &Serial) -> Result<Option<IssuedRecord>, LedgerError> {
+pub(super) fn record_of(rows: &Rows, serial: &Serial) -> Result<Option<IssuedRecord>, LedgerError> {
     let Some(entry_number) = rows.get(&key::serial(serial))? else { return Ok(None) };
     let row = rows.get(&key::issued(EntryNumber::decode(&entry_number)?))?;
     Ok(row.as_deref().map(IssuedRecord::decode).transpose()?)

@@ -16,7 +16,7 @@ use crate::{
 
 pub(super) type RequestId = [u8; 32];
 
-/// Stands for a missing token in a row that has further fields.
+/// The placeholder for a missing token in a row that has further fields.
 const NO_TOKEN: [u8; 16] = [0; 16];
 
 /// The number of a ledger entry, from 0; also the index of its leaf in the Merkle tree.

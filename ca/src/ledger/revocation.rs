@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// Longest reason and longest name of an administrator, bytes.
-const TEXT_BYTES_MAX: usize = 1024;
+const STRING_BYTES_MAX: usize = 1024;
 /// Maximum number of certificates that a proposer names. Apply finds the others.
 const FOUND_MAX: usize = 50_000;
 /// Rows that are read at once.
@@ -224,7 +224,7 @@ impl LedgerView {
 impl Ledger {
     pub(super) fn check_revocation(&self, revoke: &Revoke) -> Result<Time, CheckError> {
         let time = self.time_after(revoke.time)?;
-        let is_well_formed = revoke.reason.len().max(revoke.administrator.len()) <= TEXT_BYTES_MAX
+        let is_well_formed = revoke.reason.len().max(revoke.administrator.len()) <= STRING_BYTES_MAX
             && revoke.found.len() <= FOUND_MAX
             && revoke.found.is_sorted_by(|left, right| left < right);
         require_valid("revocation", is_well_formed)?;

@@ -14,7 +14,7 @@ use super::{LedgerError, SPACE};
 
 pub(super) struct Rows {
     engine: Engine,
-    /// Changes in the current batch; `None` is a deletion.
+    /// Changes in the current batch; `None` is a tombstone.
     changed: BTreeMap<Bytes, Option<Bytes>>,
 }
 

@@ -1,6 +1,6 @@
 //! The join tokens that can still be used: lists and deletes them.
 //!
-//! - A token is named by its [`TokenId`], never by its secret.
+//! - A token is identified by its [`TokenId`], never by its secret.
 
 use engine::Batch;
 use types::SpiffeId;

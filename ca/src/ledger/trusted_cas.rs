@@ -107,7 +107,7 @@ impl LedgerView {
         loop {
             let page = self.list_issued(&query)?;
             for Issued { record, caller, revocation } in page.certificates {
-                // A renewal comes before what it replaces.
+                // A renewal comes before the certificate that it renews.
                 if let Some(Caller::Certificate(_, replaced)) = caller {
                     renewed.insert(replaced);
                 }

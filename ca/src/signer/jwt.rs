@@ -20,7 +20,7 @@ use super::CaError;
 
 /// The domain separation label of this key derivation.
 const PURPOSE: &[u8] = b"meshstore JWT-SVIDs 1";
-/// Nearly every 256-bit number is a valid private key of the curve. Two invalid ones in a row mean a broken library.
+/// Nearly every 256-bit number is a valid private key of the curve. Two consecutive invalid ones mean a broken library.
 const ATTEMPTS: u8 = 8;
 
 /// A key that signs JWTs.

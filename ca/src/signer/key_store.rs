@@ -25,7 +25,7 @@ use types::TrustDomain;
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 use zeroize::Zeroizing;
 
-use super::{CaError, confidential::SharedSecret, generate, public_key_info, random, random_serial, sign_checked};
+use super::{CaError, generate, public_key_info, random, random_serial, shared_secret::SharedSecret, sign_checked};
 use crate::{
     ledger::{CaInit, TrustedCa},
     profile::{self, CaCertificate, KeyId, Tier},
@@ -195,7 +195,7 @@ impl KeyStore {
         let malformed = || CaError::Content { path: self.dir.clone(), expected: "a CA's keys" };
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &given.issuing_key);
         let (_, key) = public_key_info(&key.map_err(|_| malformed())?)?;
-        if IssuerInfo::of(&given.issuing).is_none_or(|facts| facts.key != key) {
+        if IssuerInfo::of(&given.issuing).is_none_or(|info| info.key != key) {
             return Err(malformed());
         }
         let shared = SharedSecret::of(&given.shared_secret).ok_or_else(malformed)?;

@@ -97,7 +97,7 @@ impl CaSigner {
     }
 }
 
-/// Under which name the key is encrypted.
+/// The name under which the key is encrypted.
 fn name(key: &KeyId) -> String {
     format!("issuing key {}", const_hex::encode(key))
 }

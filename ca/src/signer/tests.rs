@@ -131,7 +131,7 @@ async fn private_keys_do_not_leak() {
 }
 
 #[test]
-fn confidential_values_are_read_only_under_their_name_and_by_their_ca() {
+fn encrypted_values_decrypt_only_under_their_name_and_by_their_ca() {
     let setup = TestCa::new();
     let other = TestCa::new();
     let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();

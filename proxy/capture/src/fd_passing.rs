@@ -17,7 +17,7 @@ use rustix::{
 /// Maximum number of file descriptors in a message. Linux allows 253.
 pub(crate) const FILES_MAX: usize = 128;
 /// Bytes of a message; longer ones are truncated.
-const TEXT_BYTES_MAX: usize = 4_096;
+const MESSAGE_BYTES_MAX: usize = 4_096;
 
 /// Sends a non-empty message and file descriptors.
 pub(crate) fn send(socket: impl AsFd, text: &str, files: &[BorrowedFd<'_>]) -> std::io::Result<()> {
@@ -26,7 +26,7 @@ pub(crate) fn send(socket: impl AsFd, text: &str, files: &[BorrowedFd<'_>]) -> s
     if !files.is_empty() && !control.push(SendAncillaryMessage::ScmRights(files)) {
         return Err(std::io::ErrorKind::InvalidInput.into());
     }
-    let text = [IoSlice::new(&text.as_bytes()[..text.len().min(TEXT_BYTES_MAX)])];
+    let text = [IoSlice::new(&text.as_bytes()[..text.len().min(MESSAGE_BYTES_MAX)])];
     sendmsg(socket, &text, &mut control, SendFlags::NOSIGNAL)?;
     Ok(())
 }
@@ -35,7 +35,7 @@ pub(crate) fn send(socket: impl AsFd, text: &str, files: &[BorrowedFd<'_>]) -> s
 pub(crate) fn receive(socket: impl AsFd) -> std::io::Result<(String, Vec<OwnedFd>)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FILES_MAX))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
-    let mut text = vec![0; TEXT_BYTES_MAX];
+    let mut text = vec![0; MESSAGE_BYTES_MAX];
     let received = retry_on_intr(|| {
         recvmsg(socket.as_fd(), &mut [IoSliceMut::new(&mut text)], &mut control, RecvFlags::CMSG_CLOEXEC)
     })?;

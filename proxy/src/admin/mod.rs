@@ -1,10 +1,10 @@
 //! The admin server: readiness, metrics, configuration and certificates, for administrators and Prometheus.
 //!
 //! - It changes nothing, and shows neither keys nor tokens.
-//! - Cross-origin browser requests are rejected: see [`web_pages`].
+//! - Cross-origin browser requests are rejected: see [`cross_origin`].
 //! - Idle connections do not keep others waiting.
 
-mod web_pages;
+mod cross_origin;
 
 use std::{
     io,
@@ -26,7 +26,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::prometheus::Page;
 
-use self::web_pages::is_from_web_page;
+use self::cross_origin::is_from_web_page;
 use crate::{ads::Resources, hot_restart::HotRestart, telemetry::SharedFlag, worker::ProxyShared};
 
 const CONNECTIONS_MAX: usize = 64;

@@ -88,7 +88,7 @@ impl Client {
         let saved = match disk::load(dir) {
             Ok(saved) => saved,
             Err(error) => {
-                return tracing::warn!(%error, "cannot read the saved configuration, waiting for the server's");
+                return tracing::warn!(%error, "cannot read the saved configuration, waiting for the control plane");
             }
         };
         if saved.is_empty() {

@@ -32,19 +32,19 @@ use crate::{
 const REQUESTS_QUEUE: usize = 64;
 /// The error code of a NACK. Source: `google.rpc.Code.INVALID_ARGUMENT`.
 const INVALID_ARGUMENT: i32 = 3;
-/// Longest error text of a NACK, bytes.
+/// Longest error message of a NACK, bytes.
 const REASON_BYTES_MAX: usize = 4_096;
 
 /// Why a stream ended. The next attempt may succeed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SessionEnd {
-    #[error("the connection to the server is lost")]
+    #[error("the connection to the control plane is lost")]
     Lost,
     #[error("{}", net::call_error(.0))]
     Status(#[from] Status),
-    #[error("the server closed the stream")]
+    #[error("the control plane closed the stream")]
     Closed,
-    #[error("the server does not read the proxy's requests")]
+    #[error("the control plane does not read the proxy's requests")]
     QueueFull,
 }
 

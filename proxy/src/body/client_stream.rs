@@ -108,7 +108,7 @@ impl SharedSocket {
         decoder.is_done()
     }
 
-    /// Discards the rest of the request's body as it arrives. Ready also if the client gives up, or the body is malformed.
+    /// Discards the rest of the request's body as it arrives. Ready also if the client disconnects, or the body is malformed.
     pub(crate) fn poll_discard(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut state = self.0.lock();
         let SharedSocketState { socket: Some(socket), decoder, .. } = &mut *state else { return Poll::Ready(()) };

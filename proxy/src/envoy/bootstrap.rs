@@ -27,7 +27,7 @@ pub(super) struct Bootstrap<'a> {
     /// The metadata of the node.
     pub(super) metadata: Value,
     pub(super) admin: Option<SocketAddr>,
-    /// The SPIFFE ID of the servers.
+    /// The SPIFFE ID of the control plane.
     pub(super) server_id: &'a SpiffeId,
     /// The state directory, as an absolute path.
     pub(super) dir: &'a Path,
@@ -78,7 +78,7 @@ impl Bootstrap<'_> {
                 "lds_config": from_ads,
                 "cds_config": from_ads,
             },
-            "static_resources": { "clusters": [self.servers()] },
+            "static_resources": { "clusters": [self.control_plane_cluster()] },
         });
         if let Some(admin) = self.admin {
             let allowed: Vec<_> = ADMIN_PATHS.iter().map(|path| json!({ "prefix": path })).collect();
@@ -94,7 +94,7 @@ impl Bootstrap<'_> {
     }
 
     /// The control plane, by mutual TLS. Envoy checks its SPIFFE ID, and reconnects if it is unresponsive.
-    fn servers(&self) -> Value {
+    fn control_plane_cluster(&self) -> Value {
         let names = [json!({ "san_type": "URI", "matcher": { "exact": self.server_id.to_string() } })];
         json!({
             "name": "mesh",

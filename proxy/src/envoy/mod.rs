@@ -1,10 +1,10 @@
 //! Runs an unmodified Envoy in place of our own data plane.
 //!
 //! Owns: the Envoy process, its bootstrap file, and the SDS files that name its certificate.
-//! In:   the proxy's identity, and a connection to the mesh.
+//! In:   the proxy's identity, and a connection to the control plane.
 //! Out:  the workload's registration, as with our own data plane.
 //!
-//! - Envoy gets its configuration from the mesh servers by itself. Certificate and roots are files, which it watches.
+//! - Envoy gets its configuration from the control plane by itself. Certificate and roots are files, which it watches.
 //! - If Envoy exits, so does the proxy. A service manager starts both again.
 
 mod bootstrap;

@@ -1,6 +1,6 @@
 //! Gets the roots of the mesh for Envoy, which reads them from files.
 //!
-//! - This needs a separate ADS stream. The mesh counts it as a part of Envoy: an ACK here confirms that Envoy has the
+//! - This needs a separate ADS stream. The control plane counts it as a part of Envoy: an ACK here confirms that Envoy has the
 //!   roots.
 
 use futures_util::stream;
@@ -55,7 +55,7 @@ async fn receive(node: &Node, trust: &TrustStore, connection: &ServerConnection)
         resource_names_subscribe: vec![ROOTS_SECRET.to_owned()],
         ..DeltaDiscoveryRequest::default()
     };
-    let queue_full = |_| Status::unavailable("the server does not read the proxy's requests");
+    let queue_full = |_| Status::unavailable("the control plane does not read the proxy's requests");
     requests.try_send(first).map_err(queue_full)?;
     let mut api = AggregatedDiscoveryServiceClient::new(connection.channel.clone());
     let mut responses =

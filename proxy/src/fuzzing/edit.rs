@@ -10,7 +10,7 @@ pub(super) const EDIT_BYTES: usize = 5;
 const NUMBERS: [u64; 12] = [0, 1, 2, 3, 80, 100, 65_535, 65_536, u32::MAX as u64, i64::MAX as u64, 1 << 63, u64::MAX];
 
 /// Magic strings.
-const TEXTS: [&str; 20] = [
+const STRINGS: [&str; 20] = [
     "",
     "*",
     "/",
@@ -84,7 +84,7 @@ fn mutate(message: &mut Vec<Field>, at: &mut usize, (what, number): (u8, u8)) {
 }
 
 fn mutate_field(message: &mut Vec<Field>, index: usize, what: u8, number: usize) {
-    let text = || TEXTS[number % TEXTS.len()].as_bytes().to_vec();
+    let text = || STRINGS[number % STRINGS.len()].as_bytes().to_vec();
     match what % 7 {
         0 => drop(message.remove(index)),
         1 => message.insert(index, message[index].clone()),

@@ -43,7 +43,7 @@ static TELEMETRY: LazyLock<Arc<Telemetry>> = LazyLock::new(|| {
     Arc::new(Telemetry::new(own, &Config::default()).expect("there is no log to open"))
 });
 
-/// Changes `resources` as `edits` say, and accepts them as the proxy accepts what a server sends. Then builds
+/// Changes `resources` as `edits` say, and accepts them as the proxy accepts what the control plane sends. Then builds
 /// snapshots, and sends requests to each route table, for paths that its routes name and for others.
 pub fn configuration(resources: &[Resource], edits: &[u8]) {
     // DNS lookups never run, because nothing drives this runtime.

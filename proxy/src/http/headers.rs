@@ -14,7 +14,7 @@ pub(crate) static X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-
 pub(crate) static X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// The number of gateways that a request has passed.
 pub(crate) static HOPS: HeaderName = HeaderName::from_static("x-meshstore-hops");
-/// A request may pass this many gateways. Without a limit, a route back to its gateway would use up that gateway's connections.
+/// A request may pass this many gateways. Without a limit, a route back to its gateway would exhaust that gateway's connections.
 pub(crate) const HOPS_MAX: u8 = 5;
 static X_ENVOY_EXTERNAL_ADDRESS: HeaderName = HeaderName::from_static("x-envoy-external-address");
 static X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");

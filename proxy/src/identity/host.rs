@@ -28,7 +28,7 @@ pub async fn host_credentials(config: &Config) -> Result<Credentials, IdentityEr
     let is_due = |not_before: SystemTime| not_before.elapsed().is_ok_and(|age| age > RENEWAL_AGE);
     match (&config.token, identity.credentials.svid()) {
         (Some(token), _) => {
-            // The servers would reject a connection that presents a revoked certificate.
+            // The control plane would reject a connection that presents a revoked certificate.
             identity.credentials.clear_svid();
             obtain(&identity, &identity.first_key()?, Attestation::Token(token)).await?;
             identity.dir.remove(FIRST_KEY_FILE)?;

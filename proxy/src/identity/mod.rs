@@ -8,7 +8,7 @@
 //! - Renewal starts at half of the certificate's lifetime: see [`schedule`].
 //! - Each attempt chooses its credential: the certificate; once that has expired, the host's credentials, else a new token of
 //!   the [`TokenSource`](crate::TokenSource), else an unused token. With none left, the proxy exits.
-//! - A revoked certificate is replaced only by a token that an administrator gives to the proxy.
+//! - A revoked certificate is reissued only with a token that an administrator gives to the proxy.
 //! - With a valid certificate on disk, the proxy starts without a token and without the control plane.
 //! - The state directory of another workload or of another mesh is rejected, and not changed.
 //! - A proxy whose token is rejected exits, since no further attempt can succeed. It keeps its first key until it has a
@@ -101,11 +101,11 @@ pub enum IdentityError {
     /// The key or the certificate request could not be generated.
     #[error("cannot generate a certificate request: {0}")]
     Request(#[from] rcgen::Error),
-    /// No server is reachable, or they presented another identity. Another attempt may succeed.
+    /// The control plane is unreachable, or has presented another identity. Another attempt may succeed.
     #[error(transparent)]
     Connect(#[from] ServersUnreachable),
     /// The control plane rejected the request; its message says what to do.
-    #[error("the server refused to issue a certificate: {}", .0.message())]
+    #[error("the CA refused to issue a certificate: {}", .0.message())]
     Rejected(Box<tonic::Status>),
     /// The join token was used, has expired or was revoked.
     #[error(
@@ -203,7 +203,7 @@ impl Identity {
         Ok(Self { credentials, trust, dir, config: config.clone() })
     }
 
-    /// The roots, which the mesh replaces.
+    /// The roots, which the control plane rotates.
     pub(crate) fn trust(&self) -> TrustStore {
         self.trust.clone()
     }
@@ -281,28 +281,28 @@ impl Identity {
     /// Waits until the active CA is not this certificate's issuer, and then for a random time, so that not all
     /// workloads renew at once. `known`: the root for which this has happened already.
     async fn ca_rotated(&self, known: Option<&CertificateDer<'static>>) -> CertificateDer<'static> {
-        let mut replacements = self.credentials.rotations();
+        let mut rotations = self.credentials.rotations();
         loop {
             if let Some(root) = self.newer_ca().filter(|root| Some(root) != known) {
                 tokio::time::sleep(ROTATION_WINDOW.mul_f64(rand::random())).await;
                 return root;
             }
-            replacements.changed().await;
+            rotations.changed().await;
         }
     }
 
     /// Waits until the certificate is revoked.
     async fn revoked(&self) {
-        let mut replacements = self.credentials.rotations();
+        let mut rotations = self.credentials.rotations();
         while !self.credentials.is_revoked() {
-            replacements.changed().await;
+            rotations.changed().await;
         }
     }
 
     /// Rotates the revoked certificate. That takes a new join token.
     async fn rejoin(&self, servers: &Servers, gauges: &Gauges) -> Result<(), IdentityError> {
         tracing::error!("the certificate of this proxy was revoked, so it needs a new join token");
-        // The servers reject a connection that presents it.
+        // The control plane rejects a connection that presents it.
         self.credentials.clear_svid();
         self.dir.remove(IDENTITY_FILE)?;
         if self.config.host.is_some() || self.config.token_source.is_some() {
@@ -312,7 +312,7 @@ impl Identity {
         self.ensure(servers, gauges).await
     }
 
-    /// The root of the active CA, if another one has issued this certificate. The mesh sends this root first.
+    /// The root of the active CA, if another one has issued this certificate. The control plane sends this root first.
     fn newer_ca(&self) -> Option<CertificateDer<'static>> {
         let bundle = self.credentials.bundle();
         let svid = self.credentials.svid()?;
@@ -353,7 +353,7 @@ impl Identity {
     async fn reattest(&self, servers: &Servers, key: &KeyPair) -> Result<IssuedCertificate, IdentityError> {
         let id = self.id();
         let expired = self.credentials.svid();
-        // The servers reject a connection that presents the expired certificate.
+        // The control plane rejects a connection that presents the expired certificate.
         let presenting = |svid| {
             let credentials = Credentials::new(self.credentials.bundle(), svid)?;
             Ok::<_, IdentityError>((Servers::load(&servers.all(), &credentials, self.dir.clone())?, credentials))
@@ -416,5 +416,5 @@ pub(crate) fn new_key() -> Result<KeyPair, rcgen::Error> {
 
 fn parse_certificate(saved: &[u8]) -> Option<Svid> {
     let read = Svid::from_pem(saved, saved);
-    read.inspect_err(|error| tracing::warn!(%error, "ignoring the saved certificate: it is unreadable")).ok()
+    read.inspect_err(|error| tracing::warn!(%error, "ignoring the saved certificate: it cannot be parsed")).ok()
 }

@@ -243,7 +243,7 @@ impl AcceptLoop {
     }
 
     /// Lets policies match the client certificate that a gateway has verified. An ID of the mesh's own trust domain counts only
-    /// if the mesh has issued it.
+    /// if the mesh's CA has issued it.
     fn set_client_principals(&self, chain: &FilterChain, io: &Io, connection: &mut ConnectionInfo) {
         let Some(xds::DownstreamTls::Edge(edge)) = &chain.tls else { return };
         let is_verified = edge.clients.as_ref().is_some_and(|rules| !rules.accepts_untrusted);

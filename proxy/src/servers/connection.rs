@@ -25,14 +25,14 @@ const STABLE: Duration = Duration::from_secs(2);
 /// How often a persistent failure is logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
-/// A connection to one of the servers.
+/// A connection to the control plane.
 #[derive(Clone, Debug)]
 pub(crate) struct ServerConnection {
     pub(crate) channel: Channel,
     pub(crate) address: SocketAddr,
     /// Ends all streams of the connection. A stream that fails cancels it, too.
     pub(crate) lost: CancellationToken,
-    /// When the certificate expires that the proxy presented. The server closes the connection then.
+    /// When the certificate expires that the proxy presented. The control plane closes the connection then.
     expires: Option<SystemTime>,
 }
 
@@ -61,7 +61,7 @@ impl ServerConnections {
     }
 }
 
-/// Keeps a connection to one of the servers until `tasks` stop.
+/// Keeps a connection to the control plane until `tasks` stop.
 pub(crate) fn keep_connected(servers: Servers, tasks: &TaskGroup) -> ServerConnections {
     let (publish, receiver) = watch::channel(None);
     tasks.spawn("control-plane-connection", async move { reconnect(&servers, &publish).await });
@@ -72,7 +72,7 @@ async fn reconnect(servers: &Servers, publish: &watch::Sender<Option<ServerConne
     let mut backoff = BACKOFF;
     let mut reported = None::<Instant>;
     loop {
-        // No server would accept it. The renewal reports what it does about that.
+        // The control plane would not accept it. The renewal reports what it does about that.
         while servers.0.credentials.svid().is_some_and(|svid| svid.validity().not_after <= SystemTime::now()) {
             backoff.sleep().await;
         }
@@ -115,7 +115,7 @@ async fn use_connection(servers: &Servers, publish: &watch::Sender<Option<Server
     if shared.has_expired() {
         return tracing::info!("reconnecting to the mesh with the new certificate");
     }
-    tracing::warn!(server = %connection.server, reason = net::call_error(&reason), "lost the mesh server, failing over to another");
+    tracing::warn!(server = %connection.server, reason = net::call_error(&reason), "lost the control plane, failing over to another member");
     servers.mark_failed(connection.server);
 }
 
@@ -129,7 +129,7 @@ async fn watch_members(servers: &Servers, connection: &Connection) -> Status {
     loop {
         match responses.message().await {
             Ok(Some(response)) => servers.update_members(connection.address, &response.servers).await,
-            Ok(None) => return Status::unavailable("the server closed the stream"),
+            Ok(None) => return Status::unavailable("the control plane closed the stream"),
             Err(status) => return status,
         }
     }

@@ -1,4 +1,4 @@
-//! The mesh servers: the members of the cluster, as the proxy sees them.
+//! The control plane: the members of the cluster, as the proxy sees them.
 //!
 //! Owns: the addresses of all members, in memory and on disk, and the connection that the proxy's streams share.
 //! In:   the configured addresses, and the list that the connected member sends.
@@ -44,7 +44,7 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// No server can be reached. The message has the reason for each address.
 #[derive(Debug, thiserror::Error)]
-#[error("no mesh server responds: {}", .0.join("; "))]
+#[error("the control plane is unreachable: {}", .0.join("; "))]
 pub struct ServersUnreachable(Vec<String>);
 
 /// Why one server cannot be reached.
@@ -186,7 +186,7 @@ impl Servers {
         let dir = self.0.dir.clone();
         let saved = tokio::task::spawn_blocking(move || dir.write(FILE, lines.as_bytes())).await;
         if let Ok(Err(error)) = saved {
-            tracing::warn!(%error, "cannot save the addresses of the mesh servers to the state directory");
+            tracing::warn!(%error, "cannot save the control plane's addresses to the state directory");
         }
     }
 }

@@ -205,7 +205,7 @@ pub struct Config {
     /// Mesh ports of some members: ADS, CA and workload registry. One is enough, since it knows all others. Default
     /// 127.0.0.1:15012.
     pub servers: Vec<ServerAddress>,
-    /// Root certificates in PEM, which verify the server and peers and name the trust domain. Required.
+    /// Root certificates in PEM, which verify the control plane and peers and name the trust domain. Required.
     pub trust_bundle: Vec<u8>,
     /// Required unless the state directory holds a valid certificate. Default none.
     pub token: Option<JoinToken>,
@@ -224,7 +224,7 @@ pub struct Config {
     /// Labels of the workload, which selectors and subsets match. Default none.
     pub labels: BTreeMap<String, String>,
     /// Address at which other proxies reach this one. `None` takes that of an inbound listener, or this host's address on
-    /// the route to the mesh server. Default none.
+    /// the route to the control plane. Default none.
     pub address: Option<IpAddr>,
     /// Inbound listeners. Default none.
     pub inbound: Vec<InboundPort>,
@@ -345,7 +345,7 @@ impl Config {
     }
 
     /// The address at which other proxies reach this one: the given one, or that of an inbound listener, or this host's
-    /// address on the route to the mesh server. It is a loopback address only if the server is on the same host.
+    /// address on the route to the control plane. It is a loopback address only if that is on the same host.
     pub(crate) fn address_towards(&self, server: SocketAddr) -> IpAddr {
         let reachable = |ip: &IpAddr| !ip.is_unspecified() && (!ip.is_loopback() || server.ip().is_loopback());
         let inbound = || self.inbound.iter().map(|port| port.bind.ip()).find(reachable);

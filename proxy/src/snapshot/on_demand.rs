@@ -6,7 +6,7 @@
 //!
 //! - The control plane decides: if its table `http_proxy` lists no domains of the mesh, it is complete.
 //! - A name that may belong to the mesh is never treated as external. Without the control plane's response, the call fails.
-//! - A host that is loaded, and a name outside the mesh, need no server and take no lock.
+//! - A host that is loaded, and a name outside the mesh, need no xDS request and take no lock.
 //! - At the limit, the least recently used host is evicted.
 
 use std::{

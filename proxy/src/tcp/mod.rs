@@ -66,7 +66,7 @@ pub(crate) fn cluster(shared: &ProxyShared, name: &Arc<str>) -> Result<Arc<Clust
     shared.snapshot.load().clusters.get(name).cloned().ok_or_else(|| Failure::NoCluster(name.clone()))
 }
 
-/// Rejects a cluster that leads back to the client's listener. One connection would become as many as the proxy can hold.
+/// Rejects a cluster that loops back to the client's listener. One connection would become as many as the proxy can hold.
 pub(crate) fn without_loop(cluster: Arc<Cluster>, client: &ConnectionInfo) -> Result<Arc<Cluster>, Failure> {
     // A captured application has its sidecar's address, in another network namespace.
     let is_loop =

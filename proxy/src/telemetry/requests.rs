@@ -36,7 +36,7 @@ impl Telemetry {
     async fn send_to(self: &Arc<Self>, connection: &ServerConnection, node: &str) {
         loop {
             if let Err(status) = self.exchange(connection, node).await {
-                tracing::debug!(error = net::call_error(&status), "the access log stream to the server ended");
+                tracing::debug!(error = net::call_error(&status), "the access log stream to the control plane ended");
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }

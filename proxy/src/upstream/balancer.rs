@@ -65,7 +65,7 @@ pub(crate) struct Preference<'a> {
     pub(crate) hash: Option<u64>,
     /// The endpoints of earlier attempts. They are chosen only as a last resort.
     pub(crate) tried: &'a [EndpointId],
-    /// The number of priorities that earlier attempts have used up. After the last one comes the first again.
+    /// The number of priorities that earlier attempts have exhausted. After the last one comes the first again.
     pub(crate) priorities_tried: usize,
 }
 

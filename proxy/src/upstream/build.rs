@@ -21,8 +21,8 @@ use super::{
     endpoint::{ConnectionSettings, Connector},
     health_check::EndpointHealthChecker,
     outlier::{RequestResult, may_eject},
+    tls_origination::{self, ClientCertificates},
     tunnel,
-    web_tls::{self, ClientCertificates},
 };
 use crate::{
     app_network::AppNetwork,
@@ -278,11 +278,12 @@ impl ClusterBuilder {
     fn connector(&self, settings: ConnectionSettings, is_inbound: bool) -> Connector {
         let tls = match &settings.transport {
             Transport::Plain => Ok(None),
-            Transport::Web(context) => {
-                web_tls::connector(context, &self.certificates).map(Some).map_err(Arc::new).inspect_err(|error| {
+            Transport::Web(context) => tls_origination::connector(context, &self.certificates)
+                .map(Some)
+                .map_err(Arc::new)
+                .inspect_err(|error| {
                     tracing::warn!(%error, "cannot set up TLS origination for an external service");
-                })
-            }
+                }),
             Transport::Tls(context) => {
                 let alpn: Vec<&[u8]> = context.alpn.iter().map(Vec::as_slice).collect();
                 let client = tls::client_config(&self.credentials, context.peers.expect(), &alpn);

@@ -15,7 +15,9 @@ use tls::Credentials;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use xds::{EndpointId, Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
-use super::{ClientAddresses, connect::CertificateExpiry, outlier::Health, pool::Pool, web_tls::TlsOriginationError};
+use super::{
+    ClientAddresses, connect::CertificateExpiry, outlier::Health, pool::Pool, tls_origination::TlsOriginationError,
+};
 use crate::{
     app_network::AppNetwork,
     telemetry::{PeerLabelsId, Telemetry},

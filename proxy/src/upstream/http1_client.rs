@@ -264,7 +264,7 @@ impl Client {
         self.keep_alive
     }
 
-    /// Sends the rest of the request after the response has ended, until either side gives up.
+    /// Sends the rest of the request after the response has ended, until either side aborts.
     pub(crate) fn poll_rest(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.poll_upload(cx).is_ready() {
             return Poll::Ready(());

@@ -22,8 +22,8 @@ mod pool;
 mod proxy_protocol;
 mod requester;
 mod send;
+mod tls_origination;
 mod tunnel;
-mod web_tls;
 
 pub(crate) use balancer::{Balancer, Preference};
 pub(crate) use breaker::{Breakers, Permit, Resource};

@@ -89,7 +89,9 @@ impl Identities {
     fn own(&self) -> Result<Svid, Status> {
         let svid = self.own.svid().ok_or_else(|| Status::unavailable("the proxy has no certificate yet"))?;
         if svid.validity().not_after <= SystemTime::now() {
-            return Err(Status::unavailable("the proxy's certificate has expired, and no mesh server responds"));
+            return Err(Status::unavailable(
+                "the proxy's certificate has expired, and the control plane is unreachable",
+            ));
         }
         Ok(svid)
     }
@@ -146,7 +148,7 @@ impl IdentityWatch {
     fn current(&mut self) -> Result<Option<CurrentIdentities>, Status> {
         let Identities { own, uid, issued, .. } = &*self.identities;
         let entries = self.entries.borrow_and_update().clone();
-        let entries = entries.ok_or_else(|| Status::unavailable("the proxy waits for a mesh server"))?;
+        let entries = entries.ok_or_else(|| Status::unavailable("the proxy waits for the control plane"))?;
         let matching = entries.iter().filter(|entry| self.caller.has(&entry.selectors));
         self.cached = matching.map(|entry| issued.get(entry, &self.caller)).collect();
         let mut svids = Vec::new();

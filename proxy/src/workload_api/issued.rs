@@ -58,9 +58,9 @@ impl CachedSvid {
     pub(super) fn state(&self) -> SvidState {
         let state = self.state.lock().clone();
         match state {
-            SvidState::Ready(svid) if has_expired(&svid) => {
-                SvidState::Failed(Status::unavailable("the certificate has expired, and no mesh server responds"))
-            }
+            SvidState::Ready(svid) if has_expired(&svid) => SvidState::Failed(Status::unavailable(
+                "the certificate has expired, and the control plane is unreachable",
+            )),
             state => state,
         }
     }

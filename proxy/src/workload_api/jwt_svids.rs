@@ -3,7 +3,7 @@
 //! Owns: the keys of the trust domain, in memory.
 //! In:   the control plane, which signs each token and has the keys.
 //!
-//! - The keys are fetched again when the roots change, since both are replaced together, and every few minutes.
+//! - The keys are fetched again when the roots change, since both are rotated together, and every few minutes.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -66,7 +66,7 @@ impl JwtSvids {
                     REFRESH
                 }
                 Err(error) => {
-                    tracing::debug!(error = net::call_error(&error), "cannot read the JWT bundle");
+                    tracing::debug!(error = net::call_error(&error), "cannot fetch the JWT bundle");
                     RETRY
                 }
             };
@@ -91,7 +91,7 @@ impl JwtSvids {
         audience: Vec<String>,
         caller: &Caller,
     ) -> Result<String, Status> {
-        let unavailable = || Status::unavailable("the proxy waits for a mesh server");
+        let unavailable = || Status::unavailable("the proxy waits for the control plane");
         let mut connections = self.connections.get().ok_or_else(unavailable)?.clone();
         let spiffe_id = identity.to_string();
         let selectors = caller.selectors.to_vec();

@@ -100,7 +100,7 @@ impl Proxy {
     }
 }
 
-/// The identities of a proxy without registration entries, and without a server.
+/// The identities of a proxy without registration entries, and without a control plane.
 fn identities(credentials: &Credentials, directory: &Path) -> (watch::Sender<entries::KnownEntries>, Arc<Identities>) {
     let dir = StateDir::open(&directory.join("state"), &crate::HotRestart::default()).expect("a directory");
     let issued = SvidCache::new(Servers::load(&[], credentials, dir).expect("loaded"), tasks::Supervisor::default());
@@ -217,7 +217,7 @@ async fn an_identity_is_for_its_user() {
     for (uid, expected) in [(own, Ok(1)), (0, Ok(1)), (own + 1, Err(Code::PermissionDenied))] {
         assert_eq!(outcome(&identities, uid).await, expected, "{uid}");
     }
-    // An entry for the proxy's own user replaces the proxy's identity. Here no server issues its certificate.
+    // An entry for the proxy's own user replaces the proxy's identity. Here no CA issues its certificate.
     let identity = ID.parse().expect("valid");
     let entry = entries::Entry { name: "default/db".to_owned(), identity, selectors: vec![format!("unix:uid:{own}")] };
     known.send_replace(Some(Arc::new([entry])));

@@ -47,7 +47,7 @@ async fn a_bad_resource_is_rejected_by_name_and_the_rest_applies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_configuration_outlives_the_server_and_a_restart() {
+async fn the_last_configuration_outlives_the_control_plane_and_a_restart() {
     let mut fixture = Fixture::start(vec![route_to("a")]).await;
     fixture.mesh.state.put("routes", &table("routes", vec![route_to("b")]));
     eventually("the change is active", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "b").await;
@@ -99,7 +99,7 @@ async fn no_request_fails_while_routes_and_clusters_change() {
         eventually("the cluster is accepted", async || dump().await.contains(&format!("\"{name}\""))).await;
         let before = routes_version().await;
         fixture.mesh.state.put("routes", &table("routes", vec![route_to(&name)]));
-        // The fake server sends clusters first, so a removal that came sooner would overtake the route.
+        // The fake control plane sends clusters first, so a removal that came sooner would overtake the route.
         eventually("the route is accepted", async || routes_version().await != before).await;
         fixture.mesh.state.delete::<Cluster>(&old);
         fixture.mesh.state.delete::<ClusterLoadAssignment>(&old);

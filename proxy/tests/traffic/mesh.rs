@@ -1,4 +1,4 @@
-//! A mesh server for tests: delta ADS, Istio's CSR API and the workload registry on one mTLS port.
+//! A fake control plane: delta ADS, Istio's CSR API and the workload registry on one mTLS port.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -55,7 +55,7 @@ use crate::{
 };
 
 const SERVER: &str = "spiffe://cluster.local/ns/meshstore-system/sa/server";
-/// Resource types in the order in which a server should send them.
+/// Resource types in the order in which a control plane should send them.
 const ORDER: [&str; 5] = [
     "type.googleapis.com/envoy.config.cluster.v3.Cluster",
     "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment",
@@ -190,7 +190,7 @@ impl Mesh {
         Self::with_lifetime(Duration::from_hours(1))
     }
 
-    /// A server that issues certificates with this lifetime.
+    /// A control plane that issues certificates with this lifetime.
     pub(crate) fn with_lifetime(lifetime: Duration) -> Self {
         let _ = tracing_subscriber::fmt()
             .with_test_writer()
@@ -202,7 +202,7 @@ impl Mesh {
         mesh
     }
 
-    /// Another server with the same state.
+    /// Another member with the same state.
     pub(crate) fn another(&self) -> Self {
         let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
         let mut mesh = Self { state: self.state.clone(), address, runtime: None };

@@ -158,7 +158,7 @@ fn a_count_beyond_the_record_allocates_nothing() {
 }
 
 #[test]
-fn impossibly_large_numbers_are_rejected() {
+fn out_of_range_numbers_are_rejected() {
     for far in [COUNT_MAX + 1, u64::MAX] {
         assert_eq!(decode_log_id(encode_log_id(&log_id(far, 1))), Err(DecodeError::Value("term")));
         assert_eq!(decode_log_id(encode_log_id(&log_id(1, far))), Err(DecodeError::Value("index")));
@@ -184,7 +184,7 @@ fn an_unknown_format_is_named() {
 }
 
 #[test]
-fn the_first_format_is_still_read() {
+fn the_first_format_is_still_decoded() {
     let mut fields = BytesMut::new();
     put_optional_log_id(&mut fields, Some(&log_id(3, 9)));
     put_optional_log_id(&mut fields, Some(&log_id(0, 0)));

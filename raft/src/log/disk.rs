@@ -211,7 +211,7 @@ fn for_each(
         let index = <[u8; 8]>::try_from(key).map(u64::from_be_bytes);
         let index = index.map_err(|_| corrupt("log", format!("key {key:?} is not an index")))?;
         if index > COUNT_MAX {
-            return Err(corrupt(&entry_name(index), "its index is impossibly large"));
+            return Err(corrupt(&entry_name(index), "its index is out of range"));
         }
         if index >= span.end || !visit(entry(index, Bytes::copy_from_slice(value))?)? {
             break;

@@ -105,7 +105,7 @@ impl Writer {
         self.save_committed();
     }
 
-    /// After an orderly shutdown, the next start knows how long the log must be.
+    /// After a graceful shutdown, the next start knows how long the log must be.
     fn save_committed(&mut self) {
         let mut batch = Batch::new();
         self.add_committed(&mut batch);

@@ -124,7 +124,7 @@ async fn transfer(
     let member = MemberId(member);
     let bytes = checkpoint.data.parts().iter().map(|part| part.bytes).sum::<u64>();
     info!(%member, bytes, elapsed_ms = started.elapsed().as_millis(), "sent a checkpoint");
-    wire::vote_from_wire(Some(vote)).map_err(|fault| invalid(member.0, &fault).into())
+    wire::vote_from_wire(Some(vote)).map_err(|error| invalid(member.0, &error).into())
 }
 
 /// Longest time for a receiver to install a checkpoint.

@@ -174,7 +174,7 @@ impl Peers {
         } else {
             self.await_response(member, deadline, client.pre_vote(request)).await?
         };
-        wire::vote_response_from_wire(response).map_err(|fault| invalid(member, &fault))
+        wire::vote_response_from_wire(response).map_err(|error| invalid(member, &error))
     }
 
     pub(super) async fn transfer(
@@ -205,12 +205,12 @@ impl Peers {
         let started = Instant::now();
         let response = self.await_response(member, deadline, client.ping(request)).await?;
         let round_trip = started.elapsed();
-        let fault = |fault| invalid(member, &fault);
+        let to_call_error = |error| invalid(member, &error);
         let known = response.known.iter().map(|known| Ok((known.member, wire::last_seen_from_wire(known)?)));
-        let known: BTreeMap<_, _> = known.collect::<Result<_, _>>().map_err(fault)?;
-        let own = known.get(&member).ok_or(wire::InvalidMessage::Missing("disk")).map_err(fault)?;
-        let history =
-            wire::start_history_from_wire(own.disk, &response.sessions, response.log_end_at_start).map_err(fault)?;
+        let known: BTreeMap<_, _> = known.collect::<Result<_, _>>().map_err(to_call_error)?;
+        let own = known.get(&member).ok_or(wire::InvalidMessage::Missing("disk")).map_err(to_call_error)?;
+        let history = wire::start_history_from_wire(own.disk, &response.sessions, response.log_end_at_start)
+            .map_err(to_call_error)?;
         let checked = self.known.check_and_remember(member, &history).await;
         checked
             .map_err(|rejection| CallError::Unreachable { member: MemberId(member), reason: rejection.to_string() })?;
@@ -220,7 +220,7 @@ impl Peers {
     }
 
     /// Whether an earlier start of a member, identified by its session, is still running at the member's address. The
-    /// response is known before the later start, which must wait for it, gives up its ping.
+    /// response is known before the later start, which must wait for it, times out its ping.
     pub(crate) async fn is_running(&self, member: u64, session: u64) -> bool {
         let Ok(mut client) = self.client(member, None, ConnectionClass::Heartbeat) else { return false };
         let response = timeout(self.config.election_timeout * 3 / 4, client.identify(pb::IdentifyRequest {})).await;
@@ -236,7 +236,7 @@ impl Peers {
         let request = AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries: Vec::new() };
         let request = wire::append_to_wire(Some(self.header(member)), &request);
         let response = self.await_response(member, self.config.election_timeout, client.heartbeat(request)).await?;
-        let result = wire::append_result_from_wire(response).map_err(|fault| invalid(member, &fault))?;
+        let result = wire::append_result_from_wire(response).map_err(|error| invalid(member, &error))?;
         Ok(!matches!(result, Err(StreamAppendError::HigherVote(_))))
     }
 
@@ -364,6 +364,6 @@ fn opened_by<T: Send + 'static>(opening: T, queue: mpsc::Receiver<T>) -> impl St
     })
 }
 
-pub(super) fn invalid(member: u64, fault: &wire::InvalidMessage) -> CallError {
-    CallError::Unreachable { member: MemberId(member), reason: format!("its response is invalid: {fault}") }
+pub(super) fn invalid(member: u64, error: &wire::InvalidMessage) -> CallError {
+    CallError::Unreachable { member: MemberId(member), reason: format!("its response is invalid: {error}") }
 }

@@ -323,8 +323,8 @@ impl KnownPeers {
     }
 
     /// Stops this member if the leader sent data in a newer format.
-    pub(crate) fn stop_if_newer_format(&self, fault: InvalidMessage) {
-        if let InvalidMessage::Corrupt(what, error) = fault
+    pub(crate) fn stop_if_newer_format(&self, error: InvalidMessage) {
+        if let InvalidMessage::Corrupt(what, error) = error
             && error.later().is_some()
         {
             self.fatal.report(error.of(format!("the leader's {what}")));

@@ -3,7 +3,7 @@
 //! - Entries are sent on one pipelined stream for each session. openraft gets the outcomes in order.
 //! - If a member does not respond for two election timeouts, it counts as unreachable, and a new stream is opened.
 //! - If the next entries of a stream are purged, the stream is closed, and the member gets a checkpoint. openraft may
-//!   otherwise wait for a stream that it has already given up.
+//!   otherwise wait for a stream that it has already abandoned.
 //! - A member that lost entries which it had acknowledged to the leader of this term also counts as unreachable. It
 //!   cannot be trusted with further entries, and openraft assumes that this never happens.
 
@@ -173,7 +173,7 @@ impl Link {
     fn outcome(&self, response: proto::peer::AppendResponse) -> Result<Outcome, RPCError<Types>> {
         let starts = response.starts;
         let result = wire::append_result_from_wire(response);
-        Ok((starts, result.map_err(|fault| rpc_error(&invalid(self.target, &fault)))?))
+        Ok((starts, result.map_err(|error| rpc_error(&invalid(self.target, &error)))?))
     }
 
     async fn stream<S>(

@@ -24,8 +24,8 @@ pub(crate) enum InvalidMessage {
     Missing(&'static str),
     #[error("its {0} is inconsistent with the rest")]
     Inconsistent(&'static str),
-    #[error("its {0} is impossibly large")]
-    Impossible(&'static str),
+    #[error("its {0} is out of range")]
+    OutOfRange(&'static str),
     #[error("its {0} is corrupt: {1}")]
     Corrupt(&'static str, DecodeError),
 }
@@ -37,7 +37,7 @@ pub(crate) fn release_to_wire(release: Release) -> u32 {
 
 /// A deadline, in microseconds since a stream was opened.
 pub(crate) fn deadline_to_wire(opened: Instant, deadline: Instant) -> u64 {
-    // 0 stands for no deadline.
+    // 0 means no deadline.
     u64::try_from(deadline.saturating_duration_since(opened).as_micros()).unwrap_or(u64::MAX).max(1)
 }
 
@@ -66,7 +66,7 @@ fn log_id_from_wire(at: pb::LogId) -> Result<LogId, InvalidMessage> {
 }
 
 fn bounded_count(number: u64, what: &'static str) -> Result<u64, InvalidMessage> {
-    if number > COUNT_MAX { Err(InvalidMessage::Impossible(what)) } else { Ok(number) }
+    if number > COUNT_MAX { Err(InvalidMessage::OutOfRange(what)) } else { Ok(number) }
 }
 
 pub(crate) fn last_seen_to_wire(member: u64, known: &LastSeen) -> pb::Known {

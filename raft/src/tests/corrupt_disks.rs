@@ -9,7 +9,7 @@ use crate::{ClusterId, Config, MemberId, RaftError, SPACES};
 const ENTRIES: usize = 0;
 const META: usize = 1;
 
-/// A disk with a log of ten commands, after an orderly shutdown.
+/// A disk with a log of ten commands, after a graceful shutdown.
 async fn used_disk() -> Disk {
     let disk = Disk::in_memory();
     let raft = disk.start(config()).await.unwrap();

@@ -180,7 +180,7 @@ async fn a_follower_that_voted_for_another_does_not_confirm_the_leader() {
     cluster.shutdown().await;
 }
 
-/// On one thread, so that both commands are packed into one entry.
+/// On one thread, so that both commands are batched into one entry.
 #[tokio::test]
 async fn expired_commands_are_not_sent_to_a_new_leader() {
     let cluster = Cluster::with_members(3).await;

@@ -124,29 +124,29 @@ async fn dropped_callers_free_their_slots() {
     let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
 
-    let mut packed = Box::pin(raft.propose(command(0)));
-    assert!(poll!(&mut packed).is_pending());
+    let mut batched = Box::pin(raft.propose(command(0)));
+    assert!(poll!(&mut batched).is_pending());
     gate_control.entered.recv().await.unwrap();
     let mut queued = Box::pin(raft.propose(command(1)));
     assert!(poll!(&mut queued).is_pending());
-    drop((packed, queued));
+    drop((batched, queued));
     drop(gate_control.passes);
 
-    // The packed command is applied all the same. The queued one is dropped.
+    // The batched command is applied all the same. The queued one is dropped.
     assert_eq!(raft.propose(command(2)).await, Ok((1, command(2))));
     assert_eq!(journal::read(&disk.state), [command(0), command(2)]);
     raft.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_expired_command_is_not_packed() {
+async fn an_expired_command_is_not_batched() {
     let disk = Disk::in_memory();
     let config = Config { entries_in_flight_max: 1, ..config() };
     let (machine, mut gate_control) = Journal::new(disk.state.clone()).gated();
     let raft = Raft::start(config, disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
 
-    let mut packed = Box::pin(raft.propose(command(0)));
-    assert!(poll!(&mut packed).is_pending());
+    let mut batched = Box::pin(raft.propose(command(0)));
+    assert!(poll!(&mut batched).is_pending());
     gate_control.entered.recv().await.unwrap();
     let deadline = Instant::now() + Duration::from_millis(20);
     let mut late = Box::pin(raft.propose_with_deadline(command(1), Some(deadline)));
@@ -157,7 +157,7 @@ async fn an_expired_command_is_not_packed() {
     drop(gate_control.passes);
 
     assert_eq!(late.await, Err(ProposeError::Expired));
-    assert_eq!((packed.await, no_deadline.await), (Ok((0, command(0))), Ok((1, command(2)))));
+    assert_eq!((batched.await, no_deadline.await), (Ok((0, command(0))), Ok((1, command(2)))));
     assert_eq!(journal::read(&disk.state), [command(0), command(2)]);
     raft.shutdown().await.unwrap();
 }

@@ -112,7 +112,7 @@ impl Token {
             headers.get_mut(field).into_iter().for_each(|value| value.set_sensitive(true));
         }
         let value = TOKEN_FIELDS.into_iter().find_map(|field| headers.get(field))?;
-        // An unreadable token becomes the empty token, which is always rejected.
+        // A malformed token becomes the empty token, which is always rejected.
         let text = value.to_str().ok().filter(|text| text.len() <= TOKEN_BYTES_MAX).unwrap_or_default();
         Some(Self(text.strip_prefix("Bearer ").unwrap_or(text).into()))
     }

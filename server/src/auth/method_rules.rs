@@ -5,7 +5,7 @@
 pub(crate) enum Rule {
     /// Any caller.
     Public,
-    /// Any user who is logged in.
+    /// Any authenticated user.
     User,
     /// Users with permissions for the keys in the request. The method's handler checks these.
     Keys,

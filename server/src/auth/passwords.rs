@@ -32,17 +32,17 @@ pub(crate) struct Passwords {
     execution_mode: ExecutionMode,
     concurrency: Semaphore,
     waiting: Semaphore,
-    /// Checked instead when a user has no password.
-    decoy: Arc<OnceLock<PasswordHash>>,
+    /// The dummy hash that is checked when a user has no password.
+    dummy: Arc<OnceLock<PasswordHash>>,
 }
 
 impl Passwords {
     /// `cost`: see [`AuthConfig`](crate::AuthConfig).
     pub(crate) fn new(cost: u32, execution_mode: ExecutionMode) -> Self {
-        // Half of the cores, so that users who are logged in already are served meanwhile.
+        // Half of the cores, so that authenticated users are served meanwhile.
         let concurrency = thread::available_parallelism().map_or(1, usize::from).div_ceil(2);
         let (concurrency, waiting) = (Semaphore::new(concurrency), Semaphore::new(WAITING_MAX));
-        Self { cost, execution_mode, concurrency, waiting, decoy: Arc::default() }
+        Self { cost, execution_mode, concurrency, waiting, dummy: Arc::default() }
     }
 
     /// Hashes a new password.
@@ -57,10 +57,10 @@ impl Passwords {
     /// Whether `password` matches the hash. Without a hash it never matches, but takes the same time.
     pub(crate) async fn check(&self, password: Password, expected: Option<PasswordHash>) -> Result<bool, Status> {
         let cost = self.cost;
-        let decoy = Arc::clone(&self.decoy);
+        let dummy = Arc::clone(&self.dummy);
         self.work(move || {
-            let decoy = decoy.get_or_init(|| hash("decoy", cost).unwrap_or_default());
-            let matches = verify(&password, expected.as_ref().unwrap_or(decoy));
+            let dummy = dummy.get_or_init(|| hash("dummy", cost).unwrap_or_default());
+            let matches = verify(&password, expected.as_ref().unwrap_or(dummy));
             matches && expected.is_some()
         })
         .await
@@ -105,7 +105,7 @@ mod tests {
             assert!(passwords.check(password(text), Some(hash.clone())).await.expect("checked"));
             assert!(!passwords.check(password("other"), Some(hash)).await.expect("checked"));
         }
-        assert!(!passwords.check(password("decoy"), None).await.expect("checked"));
+        assert!(!passwords.check(password("dummy"), None).await.expect("checked"));
         assert!(!passwords.check(password(""), Some(PasswordHash::default())).await.expect("checked"));
         let rejected = passwords.hash(password(&"x".repeat(73))).await.expect_err("too long");
         assert_eq!(rejected.message(), "bcrypt: password length exceeds 72 bytes");

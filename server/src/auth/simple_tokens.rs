@@ -27,7 +27,7 @@ const PREFIX_LETTERS: usize = 16;
 /// Maximum number of tokens on a member. At the limit, the least recently used half is dropped.
 const TOKENS_MAX: usize = 100_000;
 /// Fewer tokens than this are not searched for expired ones.
-const TOKENS_BEFORE_CLEANING: usize = 1024;
+const EVICTION_THRESHOLD_MIN: usize = 1024;
 
 /// The tokens of one member.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ pub(crate) struct SimpleTokens {
 struct Table {
     tokens: HashMap<TokenDigest, Entry>,
     /// The number of tokens at which expired ones are removed.
-    clean_at: usize,
+    evict_at: usize,
 }
 
 #[derive(Debug)]
@@ -116,7 +116,7 @@ fn hash(prefix: &str) -> TokenDigest {
 
 impl SimpleTokens {
     pub(crate) fn new(ttl: Duration, clock: Clock) -> Self {
-        let table = Table { tokens: HashMap::new(), clean_at: TOKENS_BEFORE_CLEANING };
+        let table = Table { tokens: HashMap::new(), evict_at: EVICTION_THRESHOLD_MIN };
         Self { ttl, clock, table: RwLock::new(table) }
     }
 
@@ -162,7 +162,7 @@ impl Table {
     /// Removes expired tokens when their number has doubled since the last time. At the limit, removes the least
     /// recently used half.
     fn evict(&mut self, now: u64) {
-        if self.tokens.len() < self.clean_at {
+        if self.tokens.len() < self.evict_at {
             return;
         }
         self.tokens.retain(|_, entry| now < *entry.expires_ms.get_mut());
@@ -172,7 +172,7 @@ impl Table {
             let (_, &mut median, _) = expiries.select_nth_unstable(TOKENS_MAX / 2);
             self.tokens.retain(|_, entry| *entry.expires_ms.get_mut() > median);
         }
-        self.clean_at = (2 * self.tokens.len()).clamp(TOKENS_BEFORE_CLEANING, TOKENS_MAX);
+        self.evict_at = (2 * self.tokens.len()).clamp(EVICTION_THRESHOLD_MIN, TOKENS_MAX);
     }
 }
 
@@ -257,6 +257,6 @@ mod tests {
         for index in 0..3000_u64 {
             expiring.apply(issued(&index.to_string(), index, "u"));
         }
-        assert!(expiring.table.read().tokens.len() <= TOKENS_BEFORE_CLEANING);
+        assert!(expiring.table.read().tokens.len() <= EVICTION_THRESHOLD_MIN);
     }
 }

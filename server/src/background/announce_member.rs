@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use crate::{core::Core, identity::member_file::Identity};
 
-/// Interval between two tries, while there is no leader or this member has not received the log yet.
+/// Retry interval, while there is no leader or this member has not received the log yet.
 const RETRY: Duration = Duration::from_millis(200);
 
 /// Retries until the cluster has this member's data.

@@ -1,6 +1,6 @@
 //! The cluster's version: the oldest release that any member runs, as the log knows it.
 //!
-//! - A member proposes only commands that every member can read: see [`Core::replicate`].
+//! - A member proposes only commands that every member can decode: see [`Core::replicate`].
 //! - Until a version was agreed on, it is the first release.
 
 use raft::{MemberId, ProposeError};
@@ -23,7 +23,7 @@ pub(crate) struct MemberRelease {
     pub(crate) is_connected: bool,
 }
 
-/// A command that not all members can read yet. Nothing was proposed.
+/// A command that not all members can decode yet. Nothing was proposed.
 #[derive(Debug, thiserror::Error)]
 #[error("all members must run release {needed} for this, but the cluster is at {version}: {}", reasons(.members, *.needed))]
 pub(crate) struct VersionTooLow {
@@ -60,7 +60,7 @@ impl Core {
         self.raft.members().into_iter().map(with_release).collect()
     }
 
-    /// Proposes a command, and returns its response once it is applied. Rejects a command that some member cannot read
+    /// Proposes a command, and returns its response once it is applied. Rejects a command that some member cannot decode
     /// yet. `deadline`: when the call that it belongs to is dropped.
     pub(crate) async fn replicate(
         &self,

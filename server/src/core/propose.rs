@@ -16,7 +16,7 @@ use crate::{
     wire::{
         deadline::Deadline,
         status::{
-            auth_rejected, broken, deadline_exceeded, leader_changed, not_proposed, rejected, timed_out,
+            auth_rejected, database_failed, deadline_exceeded, leader_changed, not_proposed, rejected, timed_out,
             unexpected_response,
         },
     },
@@ -103,7 +103,7 @@ impl Core {
     /// Rejects a command for which there is no space, and raises the alarm NOSPACE. When a command is applied, the
     /// alarm alone decides.
     async fn check_space(&self, command: &Command, caller: &Caller) -> Result<(), Status> {
-        let has_space = || self.space.has_space_for(command).map_err(|error| broken(&error));
+        let has_space = || self.space.has_space_for(command).map_err(|error| database_failed(&error));
         if has_space()? || (self.space.reclaim_swept(&self.view).await && has_space()?) {
             return Ok(());
         }

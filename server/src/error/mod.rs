@@ -45,7 +45,7 @@ pub enum ServerError {
     /// The replicated log cannot be opened, or has stopped.
     #[error(transparent)]
     Raft(#[from] RaftError),
-    /// The file that says which member this is cannot be read or written.
+    /// The member's identity file cannot be read or written.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The keys of a CA cannot be used.
@@ -156,7 +156,7 @@ pub enum ServerError {
     Rejected(#[from] ChangeError),
     /// Join tokens of a lost or restored state are still valid.
     #[error("cannot revoke the join tokens that may have been used already: {0}")]
-    SecretsNotRevoked(String),
+    TokensNotRevoked(String),
     /// Data on the disk is corrupt. The message says where, and what to do.
     #[error("{0}")]
     Corrupt(String),

@@ -95,7 +95,7 @@ mod tests {
         [&[bucket], &lengths[..], key, value].concat()
     }
 
-    /// Two puts, a deletion, a lease, a compaction, an alarm, and entries that only etcd reads.
+    /// Two puts, a tombstone, a lease, a compaction, an alarm, and entries that only etcd reads.
     fn sample() -> Vec<Vec<u8>> {
         let revision = |number| Revision::new(number).expect("positive");
         let put = |at, version| {

@@ -1,6 +1,6 @@
 //! Protects the client port from web pages.
 //!
-//! - A web page can make its visitor's browser send requests to a server that only the visitor reaches. The browser
+//! - A web page can make a user's browser send requests to a server that only this user reaches. The browser
 //!   names the page in the header `Origin`. A request with an origin that is not allowed is rejected. Other clients,
 //!   such as curl and etcd's clients, send no such header.
 //! - By DNS rebinding, the name of the page's own host gets the address of this server, and the browser takes both for
@@ -28,8 +28,8 @@ pub struct HttpAccess {
 
 impl HttpAccess {
     /// The response to a request that a web page may not send; `None` if it is allowed. `secure`: it came by TLS.
-    /// `own_site`: the path is one of this server's web site.
-    pub(crate) fn reject<B>(&self, request: &Request<B>, secure: bool, own_site: bool) -> Option<Response<Body>> {
+    /// `is_web_ui`: the path is one of this server's web UI.
+    pub(crate) fn reject<B>(&self, request: &Request<B>, secure: bool, is_web_ui: bool) -> Option<Response<Body>> {
         let host = host(request);
         if !secure && !self.allows_host(&host) {
             let text = format!(
@@ -40,7 +40,7 @@ impl HttpAccess {
             return Some(response::text(StatusCode::MISDIRECTED_REQUEST, text));
         }
         let origin = self.rejected_origin(request.headers())?;
-        if own_site && is_own_origin(origin, request, secure) {
+        if is_web_ui && is_own_origin(origin, request, secure) {
             return None;
         }
         let text = format!(
@@ -155,12 +155,12 @@ mod tests {
         }
     }
     #[test]
-    fn pages_of_this_server_may_use_its_site_and_nothing_else() {
+    fn pages_of_this_server_may_use_its_web_ui_and_nothing_else() {
         let access = HttpAccess::default();
-        let rejects = |origin: &str, own_site| {
+        let rejects = |origin: &str, is_web_ui| {
             let request =
                 Request::builder().header("host", "localhost:2379").header("origin", origin).body(()).unwrap();
-            access.reject(&request, false, own_site).is_some()
+            access.reject(&request, false, is_web_ui).is_some()
         };
         assert!(!rejects("http://localhost:2379", true));
         assert!(rejects("http://localhost:2379", false), "keys are not for pages");

@@ -1,4 +1,4 @@
-//! The HTTP API: etcd's JSON gateway, health checks, version and metrics, and a web site that others add.
+//! The HTTP API: etcd's JSON gateway, health checks, version and metrics, and a web UI that others add.
 //!
 //! In:   requests of HTTP/1.1 and HTTP/2 that are not gRPC.
 //!
@@ -23,7 +23,6 @@ use types::prometheus::Page;
 
 use crate::{
     core::Core,
-    grpc::server::GrpcService,
     http::{allowed_origins::HttpAccess, gateway::Gateway},
     wire::versions::{binary_version, etcd_api, etcd_minor},
 };
@@ -49,8 +48,8 @@ pub enum HttpEndpoints {
 }
 
 /// Additional paths that serve a web UI.
-pub trait WebSite: fmt::Debug + Send + Sync {
-    /// Whether the site has this path.
+pub trait WebUi: fmt::Debug + Send + Sync {
+    /// Whether the web UI serves this path.
     fn has(&self, path: &str) -> bool;
 
     /// Handles one request. `secure`: the connection uses TLS.
@@ -65,39 +64,24 @@ pub struct HttpService {
     access: Arc<HttpAccess>,
     /// For the trust domain's bundle; `None` without a mesh.
     issuer: Option<Arc<Issuer>>,
-    site: Option<Arc<dyn WebSite>>,
-    more_metrics: Option<MoreMetrics>,
+    web_ui: Option<Arc<dyn WebUi>>,
+    metrics_collector: Option<MetricsCollector>,
 }
 
-/// Adds what other parts of the process count to the page of metrics.
-#[derive(Clone)]
-pub struct MoreMetrics(Arc<dyn Fn(&mut Page) + Send + Sync>);
+/// Adds the metrics of other components of the process to `/metrics`.
+#[derive(Clone, derive_more::Debug)]
+pub struct MetricsCollector(#[debug(skip)] Arc<dyn Fn(&mut Page) + Send + Sync>);
 
-impl MoreMetrics {
+impl MetricsCollector {
     /// `write` is called for each request.
     pub fn new(write: impl Fn(&mut Page) + Send + Sync + 'static) -> Self {
         Self(Arc::new(write))
     }
 }
 
-impl fmt::Debug for MoreMetrics {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MoreMetrics").finish_non_exhaustive()
-    }
-}
-
 impl HttpService {
-    pub(crate) fn new(
-        core: Arc<Core>,
-        methods: Arc<gateway::Methods>,
-        services: GrpcService,
-        request_bytes_max: usize,
-        access: Arc<HttpAccess>,
-        serves: HttpEndpoints,
-    ) -> Self {
-        let has_gateway = serves == HttpEndpoints::All { gateway: true };
-        let gateway = has_gateway.then(|| Gateway::new(methods, services, request_bytes_max));
-        Self { core, gateway, access, issuer: None, more_metrics: None, site: None }
+    pub(crate) fn new(core: Arc<Core>, gateway: Option<Gateway>, access: Arc<HttpAccess>) -> Self {
+        Self { core, gateway, access, issuer: None, metrics_collector: None, web_ui: None }
     }
 
     /// The same API with the bundle of the mesh's trust domain.
@@ -106,16 +90,16 @@ impl HttpService {
         Self { issuer, ..self }
     }
 
-    /// The same API with a web site. Its own pages may use it.
+    /// The same API with a web UI. Its own pages may use it.
     #[must_use]
-    pub fn with_site(self, site: Arc<dyn WebSite>) -> Self {
-        Self { site: Some(site), ..self }
+    pub fn with_web_ui(self, web_ui: Arc<dyn WebUi>) -> Self {
+        Self { web_ui: Some(web_ui), ..self }
     }
 
     /// The same API with more metrics.
     #[must_use]
-    pub fn with_metrics(self, more: MoreMetrics) -> Self {
-        Self { more_metrics: Some(more), ..self }
+    pub fn with_metrics(self, metrics_collector: Option<MetricsCollector>) -> Self {
+        Self { metrics_collector, ..self }
     }
 
     /// The same API with call counters of its own.
@@ -127,15 +111,15 @@ impl HttpService {
     /// Handles one request. `secure`: the connection uses TLS.
     pub async fn handle(&self, request: Request<Body>, secure: bool) -> Response<Body> {
         let request = drain_body::read_to_end(request, &self.core);
-        let site = self.site.as_ref().filter(|site| site.has(request.uri().path())).cloned();
-        if let Some(rejected) = self.access.reject(&request, secure, site.is_some()) {
+        let web_ui = self.web_ui.as_ref().filter(|web_ui| web_ui.has(request.uri().path())).cloned();
+        if let Some(rejected) = self.access.reject(&request, secure, web_ui.is_some()) {
             return rejected;
         }
         let request_headers = request.headers().clone();
         let mut response = if request.method() == Method::OPTIONS {
             response::empty(StatusCode::OK)
-        } else if let Some(site) = site {
-            site.handle(request, secure).await
+        } else if let Some(web_ui) = web_ui {
+            web_ui.handle(request, secure).await
         } else {
             self.route(request).await
         };
@@ -195,10 +179,10 @@ impl HttpService {
 
     async fn metrics(&self) -> Response<Body> {
         let core = Arc::clone(&self.core);
-        let more = self.more_metrics.clone();
+        let collector = self.metrics_collector.clone();
         let write = move || {
             let mut page = metrics::page(&core);
-            if let Some(MoreMetrics(write)) = more {
+            if let Some(MetricsCollector(write)) = collector {
                 write(&mut page);
             }
             page.into_text()

@@ -44,7 +44,7 @@ pub enum JoinError {
         /// The reason.
         source: io::Error,
     },
-    /// The file that says which member this is cannot be read or written.
+    /// The member's identity file cannot be read or written.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The received keys could not be saved.

@@ -19,8 +19,9 @@ use crate::{
     wire::{
         convert::{alarm_kind, alarm_member, alarm_type},
         status::{
-            bad_leader_transferee, broken, downgrades_by_export, invalid_downgrade_version, no_downgrade_in_progress,
-            not_changed, not_leader, unknown_enum, unknown_method, wrong_downgrade_version_format,
+            bad_leader_transferee, database_failed, downgrades_by_export, invalid_downgrade_version,
+            no_downgrade_in_progress, not_changed, not_leader, unknown_enum, unknown_method,
+            wrong_downgrade_version_format,
         },
         versions::{etcd_api, etcd_minor},
     },
@@ -42,8 +43,8 @@ impl Maintenance for MaintenanceService {
     async fn status(&self, _request: Request<pb::StatusRequest>) -> Result<Response<pb::StatusResponse>, Status> {
         let core = &self.core;
         let raft = core.raft.status();
-        let in_use = core.space.measure().map_err(|error| broken(&error))?;
-        let on_disk = core.space.disk_bytes().map_err(|error| broken(&error))?.max(in_use);
+        let in_use = core.space.measure().map_err(|error| database_failed(&error))?;
+        let on_disk = core.space.disk_bytes().map_err(|error| database_failed(&error))?.max(in_use);
         let no_leader = raft.leader.is_none().then(|| "etcdserver: no leader".to_owned());
         let alarms = core.view.alarms().into_iter().map(alarm_text);
         Ok(Response::new(pb::StatusResponse {

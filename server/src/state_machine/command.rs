@@ -2,7 +2,7 @@
 //!
 //! Owns: the first byte of each command, which says which state machine applies it, and the cluster's own commands.
 //!
-//! - Only a [`Proposal`] can be proposed. It knows which release every member needs to read it.
+//! - Only a [`Proposal`] can be proposed. It knows which release every member needs to decode it.
 //! - A member rejects a command that its release does not know. Checksums are verified before, so a later release must
 //!   have written it.
 //! - Numbers are never reused.
@@ -63,7 +63,7 @@ impl Proposal {
         Self { since, bytes: bytes.freeze(), start }
     }
 
-    /// The oldest release that can read the command.
+    /// The oldest release that can decode the command.
     pub(crate) fn since(&self) -> Release {
         self.since
     }
@@ -98,25 +98,25 @@ pub(crate) enum ClusterCommand {
     Probe,
 }
 
-/// A command that this release cannot read.
+/// A command that this release cannot decode.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the log has a command that release {release} does not understand ({reason}): start this member with the release \
      that the others run"
 )]
-pub(crate) struct Unreadable {
+pub(crate) struct UnsupportedCommand {
     release: Release,
     reason: String,
 }
 
 impl Command {
     /// Decodes a command as a member of `release`, which rejects commands of later releases.
-    pub(crate) fn decode(bytes: &Bytes, release: Release) -> Result<Self, Unreadable> {
-        let command = Self::read(bytes).map_err(|reason| Unreadable { release, reason })?;
+    pub(crate) fn decode(bytes: &Bytes, release: Release) -> Result<Self, UnsupportedCommand> {
+        let command = Self::read(bytes).map_err(|reason| UnsupportedCommand { release, reason })?;
         let since = command.since();
         if since > release {
             let reason = format!("it is new in release {since}");
-            return Err(Unreadable { release, reason });
+            return Err(UnsupportedCommand { release, reason });
         }
         Ok(command)
     }
@@ -212,7 +212,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_release_reads_the_first_commands(command in any_store_command(), term: u64, release in any_release()) {
+        fn every_release_decodes_the_first_commands(command in any_store_command(), term: u64, release in any_release()) {
             let release = release.max(Release::FIRST);
             let plain = Proposal::store(&command, &Principal::Anonymous);
             let in_term = Proposal::store_in_term(&command, &Principal::Anonymous, term);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_the_first_release_are_still_read() {
+    fn commands_of_the_first_release_are_still_decoded() {
         let written = Bytes::from_static(b"S\x01\x22");
         let cleanup = Command::Store(anonymous(store::Command::CleanUpLeases));
         for release in [Release::FIRST, Release::THIS] {

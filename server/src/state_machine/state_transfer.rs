@@ -9,16 +9,16 @@ use bytes::Bytes;
 use engine::{Checkpoint, EngineDir, IncomingCheckpoint};
 use raft::{CheckpointPart, CheckpointReceiver, MachineError};
 
-/// A copy of this member's state, for raft to send.
+/// A checkpoint of this member's state, for raft to send.
 struct OutgoingState {
     checkpoint: Checkpoint,
     parts: Vec<CheckpointPart>,
 }
 
-/// A copy of another member's state, as raft receives it.
+/// A checkpoint of another member's state, as raft receives it.
 struct IncomingState(IncomingCheckpoint);
 
-/// Makes a copy of the applied state.
+/// Creates a checkpoint of the applied state.
 pub(crate) fn copy(engine_dir: &EngineDir) -> Result<Arc<dyn raft::Checkpoint>, MachineError> {
     let checkpoint = engine_dir.create_checkpoint().map_err(MachineError::new)?;
     let parts =

@@ -211,14 +211,14 @@ fn the_version_survives_restarts_and_never_decreases() {
 }
 
 #[test]
-fn an_old_member_stops_before_a_command_that_it_cannot_read() {
+fn an_old_member_stops_before_a_command_that_it_cannot_decode() {
     let mut fixture = Fixture::new();
     fixture.machine.release = Release::FIRST;
     fixture.put("a", "1");
     let put = Proposal::store(&put("a", "2"), &Principal::Anonymous).into_bytes();
     let commands = vec![put, Proposal::cluster(ClusterCommand::Version(Release::THIS)).into_bytes()];
     let outcome = fixture.machine.apply(vec![CommittedEntry { index: 2, term: 1, commands }], record(2));
-    let error = outcome.map(drop).expect_err("it cannot be read");
+    let error = outcome.map(drop).expect_err("it cannot be decoded");
     let reported = std::error::Error::source(&error).expect("why").to_string();
     assert!(
         reported.contains("new in release 0.2") && reported.contains("release 0.1 does not understand"),

@@ -31,10 +31,10 @@ impl CorruptionMonitor {
 
     /// Records a failed read if corruption is the reason.
     pub(crate) fn check(&self, failure: &Failure) {
-        if let Failure::Storage(broken) = failure
-            && is_corruption(broken)
+        if let Failure::Storage(cause) = failure
+            && is_corruption(cause)
         {
-            let text = with_causes(broken);
+            let text = with_causes(cause);
             self.0.send_if_modified(|first| {
                 if first.is_some() {
                     return false;

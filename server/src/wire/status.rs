@@ -83,15 +83,15 @@ pub(crate) fn unknown_enum(field: &str, value: i32) -> Status {
 pub(crate) fn failed(failure: &Failure) -> Status {
     match failure {
         Failure::Rejected(rejection) => rejected(rejection),
-        Failure::Storage(broken) => {
-            error!(error = %broken, "cannot read the store");
-            Status::unknown(format!("etcdserver: {broken}"))
+        Failure::Storage(cause) => {
+            error!(error = %cause, "cannot read the store");
+            Status::unknown(format!("etcdserver: {cause}"))
         }
     }
 }
 
 /// The member's database failed.
-pub(crate) fn broken(error: &engine::EngineError) -> Status {
+pub(crate) fn database_failed(error: &engine::EngineError) -> Status {
     error!(%error, "the database failed");
     Status::unknown(format!("etcdserver: {error}"))
 }

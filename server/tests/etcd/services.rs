@@ -103,7 +103,7 @@ async fn headers_inside_a_transaction_are_like_etcds() {
 }
 
 #[tokio::test]
-async fn errors_have_etcds_codes_and_texts() {
+async fn errors_have_etcds_codes_and_messages() {
     let server = Server::start().await;
     server.put("a", "1").await;
     let mut kv = server.kv();

@@ -136,7 +136,7 @@ async fn query(context: &Context) -> Result<ClusterStatus, Failure> {
     let client = context.client()?;
     let (list, unconfirmed) = match timeout(QUORUM_TIMEOUT, client.member_list()).await {
         Ok(Ok(list)) => (list, false),
-        _ => (client.member_list_unconfirmed().await?, true),
+        _ => (client.member_list_serializable().await?, true),
     };
     let query = async |member: MemberInfo| {
         let response = match context.connection.client_of(member.client_urls.clone()) {

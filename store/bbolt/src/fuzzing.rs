@@ -49,7 +49,7 @@ pub fn file(bytes: &[u8]) {
 }
 
 /// Reads a valid file after changing it as `bytes` says. Each change is four bytes: a page, a position in it, and the
-/// new value. The checksums of the meta pages are corrected, so that the reader continues.
+/// new value. The checksums of the meta pages are corrected, so that the parser continues.
 pub fn corrupt(bytes: &[u8]) {
     let mut corrupted = SAMPLE.clone();
     let pages = corrupted.len() / PAGE_BYTES;

@@ -2,7 +2,7 @@
 //!
 //! Owns: the revision that is being written.
 //!
-//! - The revision takes effect only after [`RevisionWriter::finish`]. A revision without writes is not used up.
+//! - The revision takes effect only after [`RevisionWriter::finish`]. A revision without writes is not consumed.
 //! - All checks come first: a write can only fail if the disk fails.
 
 use std::ops::ControlFlow;

@@ -1,8 +1,8 @@
 //! The binary format of log entries.
 //!
-//! Owns: the encoding of commands. All later versions must be able to read it, so it can only be extended.
+//! Owns: the encoding of commands. All later versions must be able to decode it, so it can only be extended.
 //!
-//! - The first byte is the format. Every listed format stays readable.
+//! - The first byte is the format. Every listed format stays decodable.
 //! - Each entry has exactly one encoding, and trailing bytes are an error.
 //! - Decoded keys and values share the input's memory. Decoding never panics, and its recursion is limited.
 

@@ -137,7 +137,7 @@ fn revisions_that_cannot_be_read_cannot_be_hashed() {
     assert!(view.range(&crate::Range::new(KeyRange::One(bytes("b")))).is_ok());
 }
 
-/// In a simulation, one thread runs whole members. A hash that blocks it would wait forever for the deletes of the
+/// In a simulation, one thread runs whole members. A hash that blocks it would wait forever for the tombstones of the
 /// lease.
 #[tokio::test]
 async fn a_hash_waits_for_a_revoked_lease_without_blocking_its_thread() {

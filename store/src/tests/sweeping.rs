@@ -25,7 +25,7 @@ fn only_unreachable_rows_are_deleted() {
 }
 
 #[test]
-fn the_revision_never_goes_back_even_if_nothing_is_left() {
+fn the_revision_never_decreases_even_if_nothing_is_left() {
     let mut fixture = Fixture::on_disk();
     fixture.apply(vec![put("a", "1"), delete(one("a"))]);
     fixture.run(compact(3)).expect("a compaction");

@@ -27,7 +27,7 @@ pub enum LoadError {
     NotEmpty,
     /// A write is invalid.
     #[error("revision {revision}: {what}")]
-    Impossible {
+    InvalidWrite {
         /// The revision of the write.
         revision: Revision,
         /// What is wrong.
@@ -139,17 +139,17 @@ impl<'a> Load<'a> {
     /// Adds a write, which must come after the previous one in history.
     ///
     /// # Errors
-    /// [`LoadError::Impossible`]; [`LoadError::Store`] if the engine fails.
+    /// [`LoadError::InvalidWrite`]; [`LoadError::Store`] if the engine fails.
     pub fn key_write(&mut self, key_write: &KeyWrite) -> Result<(), LoadError> {
         let position = HistoryPosition { revision: key_write.revision(), sub_revision: key_write.sub_revision };
-        let impossible = |what| Err(LoadError::Impossible { revision: position.revision, what });
+        let invalid = |what| Err(LoadError::InvalidWrite { revision: position.revision, what });
         if self.last.is_some_and(|last| last >= position) {
-            return impossible("writes are out of order");
+            return invalid("writes are out of order");
         }
         let (key, put, value) = match &key_write.change {
             Change::Put(kv) => {
                 if kv.version < 1 || kv.create_revision > kv.mod_revision {
-                    return impossible("the version or creation revision is invalid");
+                    return invalid("the version or creation revision is invalid");
                 }
                 let (created, version, lease) = (kv.create_revision, kv.version, kv.lease);
                 (&kv.key, Some(Meta { sub_revision: key_write.sub_revision, created, version, lease }), &kv.value[..])

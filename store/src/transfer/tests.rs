@@ -158,7 +158,7 @@ fn a_key_of_a_missing_lease_is_attached_to_none() {
 fn invalid_rows_are_rejected() {
     let cases = [vec![put("a", 2, 0, 0, None)], vec![put("a", 3, 0, 1, None), put("b", 2, 0, 1, None)]];
     for key_writes in cases {
-        assert!(matches!(loaded(&key_writes, None), Err(LoadError::Impossible { .. })), "{key_writes:?}");
+        assert!(matches!(loaded(&key_writes, None), Err(LoadError::InvalidWrite { .. })), "{key_writes:?}");
     }
     let (engine, _) = loaded(&[], None).expect("loads");
     assert!(matches!(Load::new(&engine), Err(LoadError::NotEmpty)));

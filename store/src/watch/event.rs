@@ -18,7 +18,7 @@ pub enum Change {
     Delete {
         /// The key.
         key: Bytes,
-        /// The revision of the delete.
+        /// The revision of the tombstone.
         revision: Revision,
     },
 }

@@ -70,9 +70,9 @@ pub(super) fn read(
     Ok(chunk)
 }
 
-/// The deletes of a revoked lease with many keys, whether they are on the engine yet or not. `None` if some may be
+/// The delete events of a revoked lease with many keys, whether they are on the engine yet or not. `None` if some may be
 /// compacted.
-pub(super) fn deletes_of_lease(
+pub(super) fn lease_delete_events(
     shared: &StoreState,
     revision: Revision,
     lease: LeaseId,

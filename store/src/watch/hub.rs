@@ -228,10 +228,10 @@ impl WatchHub {
             WatchUpdate::Events(events) => Some(Arc::clone(events)),
             WatchUpdate::LeaseRevoked { .. } if self.core.registry.lock().inboxes.is_empty() => None,
             WatchUpdate::LeaseRevoked { revision, lease } => {
-                match history::deletes_of_lease(&self.shared(), *revision, *lease) {
+                match history::lease_delete_events(&self.shared(), *revision, *lease) {
                     Ok(events) => events,
                     Err(error) => {
-                        tracing::error!(%error, %revision, "cannot read the deletes of a revoked lease for watchers");
+                        tracing::error!(%error, %revision, "cannot read the delete events of a revoked lease for watchers");
                         None
                     }
                 }

@@ -1,4 +1,4 @@
-//! Each watcher gets each event once and in order, with lag, compactions, and watchers that come and go.
+//! Each watcher gets each event once and in order, with lag, compactions, and watcher churn.
 
 mod examples;
 mod stress;

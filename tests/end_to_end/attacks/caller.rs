@@ -1,4 +1,4 @@
-//! A caller that sends arbitrary HTTP/2 frames.
+//! A client that sends arbitrary HTTP/2 frames.
 
 use std::{fs, future::poll_fn, net::SocketAddr, path::Path, time::Duration};
 

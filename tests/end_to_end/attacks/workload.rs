@@ -28,7 +28,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use super::{RISE_MAX_BYTES, caller::memory};
+use super::{GROWTH_MAX_BYTES, caller::memory};
 use crate::envoy::obtain;
 
 /// A connection with a certificate of the account.
@@ -109,7 +109,7 @@ async fn a_workload_cannot_fill_the_memory_of_a_member() {
     }
     assert!(rejection > 0);
     let rise = memory(mesh.server_id()).saturating_sub(before);
-    assert!(rise < RISE_MAX_BYTES, "memory rose by {} MiB", rise >> 20);
+    assert!(rise < GROWTH_MAX_BYTES, "memory rose by {} MiB", rise >> 20);
 }
 
 /// Regression test: these 4 MB took a gigabyte.

@@ -26,7 +26,7 @@ use tokio_rustls::rustls::{
 const NAMES: [&str; 8] = ["alice", "bob", "other", "revoked", "rsa", "secure", "shop", "untrusted"];
 
 /// `NAME.crt`, `NAME.key` and `ca.crl` in PEM; `NAME.hash` and `NAME.spki` as a Gateway names a client.
-static TEXTS: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| {
+static FILES: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| {
     let [ca, unknown] = ["ca", "unknown"].map(new_ca);
     let mut texts = BTreeMap::from([("ca.crt".to_owned(), ca.pem()), ("ca.crl".to_owned(), revocations(&ca))]);
     for name in NAMES {
@@ -80,7 +80,7 @@ fn revocations(ca: &CertifiedIssuer<'_, KeyPair>) -> String {
 
 /// Fills in `{text:NAME.crt}`, and `{file:NAME.crt}` with a file in `dir`.
 pub(super) fn render(config: String, dir: &Path) -> String {
-    TEXTS.iter().fold(config, |config, (name, text)| {
+    FILES.iter().fold(config, |config, (name, text)| {
         let placeholder = format!("{{file:{name}}}");
         let path = dir.join(format!("case-{name}"));
         if config.contains(&placeholder) {
@@ -91,17 +91,17 @@ pub(super) fn render(config: String, dir: &Path) -> String {
 }
 
 fn certificate(name: &str) -> CertificateDer<'static> {
-    CertificateDer::from_pem_slice(TEXTS[&format!("{name}.crt")].as_bytes()).unwrap()
+    CertificateDer::from_pem_slice(FILES[&format!("{name}.crt")].as_bytes()).unwrap()
 }
 
 /// The CA `ca`.
 pub(super) fn roots() -> RootCertStore {
-    tls::web::ca_certificates(TEXTS["ca.crt"].as_bytes()).unwrap()
+    tls::web::ca_certificates(FILES["ca.crt"].as_bytes()).unwrap()
 }
 
 /// A certificate with its key, for a client or a server.
 pub(super) fn identity(name: &str) -> Arc<SingleCertAndKey> {
-    let key = PrivateKeyDer::from_pem_slice(TEXTS[&format!("{name}.key")].as_bytes()).unwrap();
+    let key = PrivateKeyDer::from_pem_slice(FILES[&format!("{name}.key")].as_bytes()).unwrap();
     Arc::new(CertifiedKey::from_der(vec![certificate(name)], key, &tls::provider()).unwrap().into())
 }
 

@@ -1,6 +1,6 @@
 //! Each task that builds on the sample application runs as one shell script, on its own host.
 
-use super::{blocks, has_form, page, path};
+use super::{blocks, matches_pattern, page, path};
 use crate::run::host::{Host, User};
 
 /// The link by which a task requests the sample application.
@@ -48,7 +48,10 @@ async fn follow(task: &str) {
     let output = run_with_sample(&host, &text_of(task, "sh")).await;
     let mut printed = output.lines();
     for line in text_of(task, "text").lines() {
-        assert!(printed.any(|printed| has_form(printed, line)), "{line:?} is missing or out of order in:\n{output}");
+        assert!(
+            printed.any(|printed| matches_pattern(printed, line)),
+            "{line:?} is missing or out of order in:\n{output}"
+        );
     }
 }
 

@@ -2,7 +2,7 @@
 
 use harness::eventually;
 
-use super::{blocks, has_form, page};
+use super::{blocks, matches_pattern, page};
 use crate::run::host::{Host, User};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -18,7 +18,7 @@ async fn a_second_host_joins_and_serves() {
                 host.start(command.split(' ').nth(1).unwrap(), command);
             } else if command.contains('…') {
                 let join = printed.lines().last().unwrap();
-                assert!(has_form(join, command), "{join} is not like {command}");
+                assert!(matches_pattern(join, command), "{join} is not like {command}");
                 host.join(join).await;
             } else {
                 printed = eventually(command, || async { host.run(command).await.ok() }).await;

@@ -23,7 +23,7 @@ async fn connect(server: &Server, options: Option<ConnectOptions>) -> Client {
     Client::connect([server.endpoint()], options).await.unwrap()
 }
 
-/// The error text of a rejected call.
+/// The error message of a rejected call.
 fn error_text<T>(outcome: Result<T, Error>) -> String {
     match outcome {
         Ok(_) => panic!("the call was not rejected"),

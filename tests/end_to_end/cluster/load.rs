@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 use types::{KeyRange, Revision};
 
 const WRITERS: usize = 8;
-/// The client's error text after a timeout.
+/// The client's error message after a timeout.
 const TIMEOUT: &str = "no response within";
 
 #[derive(Default)]

@@ -2,15 +2,15 @@
 //!
 //! - All hosts are this machine. So addresses in the commands become loopback addresses, and environment variables set
 //!   the default ports. Nothing else in a command is changed.
-//! - These tests create the situations that the text assumes: an etcd to move from, a full store, different data on a
+//! - These tests create the situations that the page assumes: an etcd to move from, a full store, different data on a
 //!   member, a lost host.
 
 mod cluster;
 mod commands;
 mod member;
 mod readme;
-mod site;
 mod store;
+mod testbed;
 
 use self::commands::Commands;
 use crate::book::page;

@@ -311,7 +311,7 @@ fn volatile_dir() -> TempDir {
 }
 
 fn error_reply(status: &Status) -> Reply {
-    // etcd's maintenance service has other texts for the same errors.
+    // etcd's maintenance service has other messages for the same errors.
     let (code, text) = match (status.code(), status.message()) {
         (Code::Unknown, "auth: permission denied") => (Code::PermissionDenied, "etcdserver: permission denied"),
         (Code::Unknown, "auth: user name is empty") => (Code::InvalidArgument, "etcdserver: user name is empty"),

@@ -83,7 +83,7 @@ impl Bootstrap<'_> {
         ])
     }
 
-    /// The mesh server, by mutual TLS 1.3. Envoy checks its SPIFFE ID.
+    /// The control plane, by mutual TLS 1.3. Envoy checks its SPIFFE ID.
     fn mesh_cluster(&self) -> Value {
         let server = json!({ "san_type": "URI", "matcher": { "exact": SERVER } });
         json!({

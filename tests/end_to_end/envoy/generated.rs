@@ -1,6 +1,6 @@
-//! Generated configurations: whatever the server accepts, our proxy and Envoy accept, too.
+//! Generated configurations: whatever the control plane accepts, our proxy and Envoy accept, too.
 //!
-//! Each resource is a line of JSON, which is also YAML. The server names the lines with mistakes. All others are
+//! Each resource is a line of JSON, which is also YAML. The control plane names the invalid lines. All others are
 //! applied.
 
 use std::{collections::BTreeSet, fs};
@@ -15,7 +15,7 @@ use super::{ACCOUNT, Envoy, Protocol, get};
 const HOSTS: usize = 25;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn proxies_accept_what_the_server_accepts() {
+async fn proxies_accept_what_the_control_plane_accepts() {
     let mut mesh = Mesh::start(&["bookinfo-ratings", ACCOUNT]).await;
     mesh.apply_examples(&["services.yaml"]).await;
     let ours = mesh.start_pod("ratings", "bookinfo-ratings").await;
@@ -38,7 +38,7 @@ async fn proxies_accept_what_the_server_accepts() {
             .await;
         }
     }
-    assert!(accepted > HOSTS, "the server rejects nearly everything, seed {seed}");
+    assert!(accepted > HOSTS, "the control plane rejects nearly everything, seed {seed}");
     let metrics = get(ours.admin, "ratings", "/metrics").await.unwrap().1;
     let rejected = metrics.lines().find(|line| line.starts_with("meshstore_xds_rejected") && !line.ends_with(" 0"));
     assert_eq!(rejected, None, "our proxy rejects resources: see its log. Seed {seed}");
@@ -103,7 +103,7 @@ const REGEXES: &[&str] = &[
     "(?s).",
     r"\Qa\E",
 ];
-const TEXTS: &[&str] = &["a", "A-b_c", "a b", "é", "x:y", "100%", "a\tb", "a\nb", "", "\"q\"", "*"];
+const STRINGS: &[&str] = &["a", "A-b_c", "a b", "é", "x:y", "100%", "a\tb", "a\nb", "", "\"q\"", "*"];
 const NAMES: &[&str] =
     &["x-a", "X-B", "end-user", "cookie", "host", ":authority", ":path", "a b", "content-length", "te"];
 const DURATIONS: &[&str] = &["0s", "1ms", "1s", "90s", "32767s", "32768s", "24h", "25h", "0.1ms", "1.5s"];
@@ -208,7 +208,7 @@ impl Random {
     }
 
     fn text(&mut self) -> Value {
-        if self.chance(2) { json!("x".repeat(self.one(&[1_000, 5_000, 17_000]))) } else { json!(self.one(TEXTS)) }
+        if self.chance(2) { json!("x".repeat(self.one(&[1_000, 5_000, 17_000]))) } else { json!(self.one(STRINGS)) }
     }
 
     fn matcher(&mut self, texts: &[&str]) -> Value {
@@ -242,10 +242,10 @@ impl Random {
         let fields = vec![
             ("uri", self.matcher(PATHS)),
             ("method", json!({ "exact": self.one(&["GET", "POST", "get"]) })),
-            ("authority", self.matcher(TEXTS)),
-            ("headers", json!({ self.one(NAMES): self.matcher(TEXTS) })),
+            ("authority", self.matcher(STRINGS)),
+            ("headers", json!({ self.one(NAMES): self.matcher(STRINGS) })),
             ("withoutHeaders", json!({ self.one(NAMES): {} })),
-            ("queryParams", json!({ self.one(&["q", "a b", ""]): self.matcher(TEXTS) })),
+            ("queryParams", json!({ self.one(&["q", "a b", ""]): self.matcher(STRINGS) })),
             ("port", json!(self.one(NUMBERS))),
             ("ignoreUriCase", json!(true)),
         ];

@@ -9,10 +9,10 @@ use tls::{Credentials, ExpectedPeer, H2, TrustBundle};
 use tonic::{Request, transport::Endpoint};
 use types::SpiffeId;
 
-/// Identity of the mesh server.
+/// Identity of the control plane.
 pub(super) const SERVER: &str = "spiffe://cluster.local/ns/meshstore-system/sa/server";
 
-/// PEM texts.
+/// PEM-encoded.
 pub(crate) struct Svid {
     /// The certificate chain, leaf first, without the root.
     pub(crate) chain: String,

@@ -1,6 +1,6 @@
 //! Users and roles: etcdctl as root, as a user with a role, and without a user.
 //!
-//! Expected texts and exit codes come from etcd 3.5.30.
+//! Expected output and exit codes come from etcd 3.5.30.
 
 use super::*;
 

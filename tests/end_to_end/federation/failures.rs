@@ -26,7 +26,7 @@ async fn a_cluster_that_loses_a_peer_loses_nothing_else() {
     partition(&east, &mut west).await;
     moving_gateway(&mut east, &mut west).await;
 
-    // Without the north's servers, its gateway and its workloads keep running.
+    // Without the north's control plane, its gateway and its workloads keep running.
     (0..north.members).for_each(|at| north.process(&format!("member-{at}")).kill());
     west.expect_peer_status("north", "no link", |north| {
         north["state"] == "unreachable" && north["reachableGateways"] == 1

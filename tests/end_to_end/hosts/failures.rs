@@ -5,7 +5,7 @@
 
 use std::net::Ipv4Addr;
 
-use super::{load::Load, site::Site};
+use super::{load::Load, testbed::Testbed};
 
 const SERVERS: [Ipv4Addr; 3] = [host(1), host(2), host(3)];
 const WORKLOADS: [Ipv4Addr; 2] = [host(11), host(12)];
@@ -33,40 +33,40 @@ const fn host(number: u8) -> Ipv4Addr {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mesh_survives_the_loss_of_any_process_and_any_host() {
     let hosts: Vec<_> = SERVERS.into_iter().chain(WORKLOADS).collect();
-    let Some(mut site) = Site::build(&hosts) else { return };
-    start_servers(&mut site).await;
+    let Some(mut testbed) = Testbed::build(&hosts) else { return };
+    start_servers(&mut testbed).await;
     for workload in WORKLOADS {
-        start_workloads(&mut site, workload).await;
+        start_workloads(&mut testbed, workload).await;
     }
-    let loads = WORKLOADS.map(|host| Load::start(&site, host, CLIENTS, 15001, "orders"));
+    let loads = WORKLOADS.map(|host| Load::start(&testbed, host, CLIENTS, 15001, "orders"));
     expect_failures(&loads, 0, "before any loss").await;
 
     for server in SERVERS {
         let name = format!("server on {server}");
-        site.kill(&name);
+        testbed.kill(&name);
         expect_failures(&loads, 0, &format!("without the {name}")).await;
-        site.restart(&name);
-        all_servers_respond(&site).await;
+        testbed.restart(&name);
+        all_servers_respond(&testbed).await;
         expect_failures(&loads, 0, &format!("with the {name} again")).await;
     }
-    site.set_link_down(SERVERS[0]);
+    testbed.set_link_down(SERVERS[0]);
     expect_failures(&loads, 0, "without the host of a server").await;
-    site.heal();
-    all_servers_respond(&site).await;
+    testbed.heal();
+    all_servers_respond(&testbed).await;
 
     for part in ["orders", "sidecar of orders"] {
         let name = format!("{part} on {}", WORKLOADS[1]);
-        site.kill(&name);
+        testbed.kill(&name);
         expect_failures(&loads, LOST_MAX, &format!("without {name}")).await;
-        site.restart(&name);
-        wait_for_orders(&site).await;
+        testbed.restart(&name);
+        wait_for_orders(&testbed).await;
         expect_failures(&loads, 0, &format!("with {name} again")).await;
     }
 
     let [first, second] = loads;
     // Requests on the lost host itself do not count.
     drop(second);
-    site.set_link_down(WORKLOADS[1]);
+    testbed.set_link_down(WORKLOADS[1]);
     expect_failures(&[first], LOST_MAX, "without the second host").await;
 }
 
@@ -79,44 +79,46 @@ async fn expect_failures(loads: &[Load], max: usize, when: &str) {
 }
 
 /// Three servers, formed by `cluster bootstrap` and `cluster join`.
-async fn start_servers(site: &mut Site) {
+async fn start_servers(testbed: &mut Testbed) {
     let bootstrap = "meshstore cluster bootstrap --data-dir data --name a --member-token b --member-token c \
         --initial-advertise-peer-urls https://10.0.0.1:2380";
-    let printed = site.retry(SERVERS[0], bootstrap, |_| true).await;
+    let printed = testbed.retry(SERVERS[0], bootstrap, |_| true).await;
     let joins: Vec<_> =
         printed.lines().map(str::trim).filter(|line| line.starts_with("meshstore cluster join")).collect();
     assert_eq!(joins.len(), 2, "{printed}");
     for (at, server) in SERVERS.into_iter().enumerate() {
         if at > 0 {
-            site.retry(server, &format!("{} --data-dir data", joins[at - 1]), |_| true).await;
+            testbed.retry(server, &format!("{} --data-dir data", joins[at - 1]), |_| true).await;
         }
         let serve = format!(
             "meshstore server --data-dir data --initial-cluster-state existing --listen-mesh-addr 0.0.0.0:15012 \
              --listen-client-urls http://127.0.0.1:2379,http://{server}:2379 \
              --advertise-client-urls http://{server}:2379 --insecure-plaintext"
         );
-        site.start(&format!("server on {server}"), server, &serve);
+        testbed.start(&format!("server on {server}"), server, &serve);
     }
-    all_servers_respond(site).await;
-    site.write(SERVERS[0], "mesh.yaml", MESH);
-    site.retry(SERVERS[0], "meshstore mesh apply -f mesh.yaml", |_| true).await;
+    all_servers_respond(testbed).await;
+    testbed.write(SERVERS[0], "mesh.yaml", MESH);
+    testbed.retry(SERVERS[0], "meshstore mesh apply -f mesh.yaml", |_| true).await;
 }
 
-async fn all_servers_respond(site: &Site) {
+async fn all_servers_respond(testbed: &Testbed) {
     for server in SERVERS {
-        site.retry(server, "meshstore cluster members", |printed| printed.contains("3 of 3 voters are healthy")).await;
+        testbed
+            .retry(server, "meshstore cluster members", |printed| printed.contains("3 of 3 voters are healthy"))
+            .await;
     }
 }
 
 /// `orders` behind its sidecar, and the sidecar of `shop`.
-async fn start_workloads(site: &mut Site, host: Ipv4Addr) {
-    site.copy(SERVERS[0], "credentials/ca.crt", host);
+async fn start_workloads(testbed: &mut Testbed, host: Ipv4Addr) {
+    testbed.copy(SERVERS[0], "credentials/ca.crt", host);
     for account in ["orders", "shop"] {
         let token = format!("meshstore cluster token create default/{account} > {account}.token");
-        site.retry(SERVERS[0], &token, |_| true).await;
-        site.copy(SERVERS[0], &format!("{account}.token"), host);
+        testbed.retry(SERVERS[0], &token, |_| true).await;
+        testbed.copy(SERVERS[0], &format!("{account}.token"), host);
     }
-    site.start(&format!("orders on {host}"), host, "python3 -m http.server 8080 --bind 127.0.0.1");
+    testbed.start(&format!("orders on {host}"), host, "python3 -m http.server 8080 --bind 127.0.0.1");
     let sidecar = |account: &str, more: &str| {
         format!(
             "meshstore proxy sidecar --server 10.0.0.1:15012,10.0.0.2:15012 --trust-bundle ca.crt \
@@ -126,17 +128,17 @@ async fn start_workloads(site: &mut Site, host: Ipv4Addr) {
         )
     };
     let orders = sidecar("orders", &format!("--inbound http={host}:18080:8080"));
-    site.start(&format!("sidecar of orders on {host}"), host, &orders);
+    testbed.start(&format!("sidecar of orders on {host}"), host, &orders);
     let shop = sidecar("shop", "--http-outbound 15001 --admin 127.0.0.1:15100");
-    site.start(&format!("sidecar of shop on {host}"), host, &shop);
-    wait_for_orders(site).await;
+    testbed.start(&format!("sidecar of shop on {host}"), host, &shop);
+    wait_for_orders(testbed).await;
 }
 
 /// Waits until each workload of `orders` that was started is registered, and a request succeeds.
-async fn wait_for_orders(site: &Site) {
-    for host in WORKLOADS.into_iter().filter(|host| site.has(&format!("sidecar of shop on {host}"))) {
+async fn wait_for_orders(testbed: &Testbed) {
+    for host in WORKLOADS.into_iter().filter(|host| testbed.has(&format!("sidecar of shop on {host}"))) {
         let registered = |printed: &str| printed.contains(&format!("orders-{}", host.octets()[3]));
-        site.retry(SERVERS[0], "meshstore mesh get workloadentries", registered).await;
-        site.retry(host, "curl --fail --silent --proxy http://127.0.0.1:15001 http://orders/", |_| true).await;
+        testbed.retry(SERVERS[0], "meshstore mesh get workloadentries", registered).await;
+        testbed.retry(host, "curl --fail --silent --proxy http://127.0.0.1:15001 http://orders/", |_| true).await;
     }
 }

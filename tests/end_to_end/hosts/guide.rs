@@ -3,8 +3,8 @@
 
 use std::net::Ipv4Addr;
 
-use super::site::Site;
-use crate::book::{blocks, has_form, page};
+use super::testbed::Testbed;
+use crate::book::{blocks, matches_pattern, page};
 
 /// The later pages build on the first.
 const PAGES: [&str; 3] = ["tasks/manual-sidecar.md", "tasks/envoy.md", "tasks/workload-api.md"];
@@ -16,27 +16,29 @@ async fn every_command_of_the_guide_works() {
     hosts.sort_unstable();
     hosts.dedup();
     assert_eq!(hosts.len(), 3, "{hosts:?}");
-    let Some(mut site) = Site::build(&hosts) else { return };
+    let Some(mut testbed) = Testbed::build(&hosts) else { return };
     let mut started = 0;
     for (at, step) in steps.iter().enumerate() {
         match step {
             Step::File { name, text } => {
                 let host = steps[at..].iter().find_map(Step::host).expect("a command after the file");
-                site.write(host, name, text);
+                testbed.write(host, name, text);
             }
             Step::Run { host, command } => {
                 if let Some(command) = command.strip_suffix(" &") {
                     started += 1;
                     let program: Vec<_> = command.split_whitespace().take(3).collect();
-                    site.start(&format!("{started} {}", program.join(" ")), *host, command);
+                    testbed.start(&format!("{started} {}", program.join(" ")), *host, command);
                 } else if let Some(copied) = command.strip_prefix("scp ") {
-                    copy(&site, *host, copied);
+                    copy(&testbed, *host, copied);
                 } else {
                     let output = match steps.get(at + 1) {
                         Some(Step::Output(output)) => output.as_str(),
                         _ => "",
                     };
-                    site.retry(*host, command, |printed| output.is_empty() || has_form(printed, output)).await;
+                    testbed
+                        .retry(*host, command, |printed| output.is_empty() || matches_pattern(printed, output))
+                        .await;
                 }
             }
             Step::Output(_) => {}
@@ -45,12 +47,12 @@ async fn every_command_of_the_guide_works() {
 }
 
 /// `scp FILE… HOST:`
-fn copy(site: &Site, from: Ipv4Addr, args: &str) {
+fn copy(testbed: &Testbed, from: Ipv4Addr, args: &str) {
     let args: Vec<_> = args.split_whitespace().collect();
     let (to, files) = args.split_last().expect("a target");
     let to = to.strip_suffix(':').expect("a host").parse().expect("an address");
     for file in files {
-        site.copy(from, file, to);
+        testbed.copy(from, file, to);
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use super::site::Site;
+use super::testbed::Testbed;
 use harness::eventually;
 
 /// A request without a response fails after this time.
@@ -34,11 +34,11 @@ struct LoadState {
 
 impl Load {
     /// Starts `clients` on a host, which request `http://SERVICE/` from the proxy at this port of 127.0.0.1.
-    pub(super) fn start(site: &Site, host: Ipv4Addr, clients: usize, proxy: u16, service: &'static str) -> Self {
+    pub(super) fn start(testbed: &Testbed, host: Ipv4Addr, clients: usize, proxy: u16, service: &'static str) -> Self {
         let shared = Arc::<LoadState>::default();
         let client = || {
             let shared = Arc::clone(&shared);
-            site.spawn(host, move || {
+            testbed.spawn(host, move || {
                 while !shared.stop.load(Relaxed) {
                     match request(proxy, service) {
                         Ok(()) => drop(shared.succeeded.fetch_add(1, Relaxed)),

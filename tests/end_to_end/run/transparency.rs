@@ -5,7 +5,7 @@ use harness::{Requirement, skip};
 use super::host::{Host, User};
 
 /// The cases of `programs/transparency.py` that hold for any destination.
-const CASES: &str = "addresses server_resets client_resets client_closes half_close refused spelling early_hints \
+const CASES: &str = "addresses server_resets client_resets client_closes half_close refused header_case early_hints \
                      half_closed_request upgrade latin1 options paths not_modified expect_continue early_response";
 
 /// Nothing serves the last port.

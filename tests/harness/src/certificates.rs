@@ -1,4 +1,4 @@
-//! Certificates for members, as an operator would make them.
+//! Certificates for members, as an operator would issue them.
 
 use std::{
     fs,

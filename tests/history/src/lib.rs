@@ -49,7 +49,7 @@ pub enum Rule {
     Consistent,
     /// A response is at least as new as everything that any client knew when the call started.
     RealTime,
-    /// The linearizable responses to one client never go back in revisions, whichever member responds.
+    /// The linearizable responses to one client have monotonic revisions, whichever member responds.
     Monotonic,
     /// There is an order of all operations that explains every response and respects real time.
     Linearizable,

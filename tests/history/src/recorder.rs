@@ -87,7 +87,7 @@ struct Recorded {
 }
 
 impl Recorder {
-    /// `clock` returns the nanoseconds since the start of the run. It may stand still, but never goes back.
+    /// `clock` returns the nanoseconds since the start of the run. It is monotonic, but need not advance.
     pub fn new(clock: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self { clock: Box::new(clock), recorded: Mutex::default() }
     }

@@ -104,7 +104,7 @@ impl FaultInjector {
                 let most = *[2, 10, 3_600].choose(&mut self.rng).expect("there are some");
                 for machine in machines {
                     if self.rng.random_bool(0.5) {
-                        machine.wall_clock().set_by(self.rng.random_range(-most..=most));
+                        machine.wall_clock().step_by(self.rng.random_range(-most..=most));
                     }
                 }
             }

@@ -103,7 +103,7 @@ async fn same_membership(context: &RunContext, members: &[String]) -> Result<(),
     }
     let mut first = None;
     for host in members {
-        let list = context.client_of(vec![host.clone()]).member_list_unconfirmed().await;
+        let list = context.client_of(vec![host.clone()]).member_list_serializable().await;
         let list = list.map_err(|error| format!("{host}: {error}"))?.members;
         let listed: BTreeMap<_, _> =
             list.into_iter().map(|member| (member.id, (member.name, member.is_learner))).collect();

@@ -26,7 +26,7 @@ pub(crate) enum Fault {
     Loss,
     /// A member's disk is slow.
     SlowDisk,
-    /// Members' wall clocks are set forward and back.
+    /// Members' wall clocks jump forward and backward.
     Clock,
     /// Members are added and removed.
     Churn,

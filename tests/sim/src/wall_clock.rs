@@ -1,12 +1,12 @@
 //! The members' wall clocks.
 //!
-//! Owns: for each member the initial offset of its clock, its drift, and by how much it was set since.
+//! Owns: for each member the initial offset of its clock, its drift, and by how much it was stepped since.
 //!
 //! - No two members agree on the time of day, and no lease may depend on it.
 //! - A clock belongs to the machine, and keeps running while the member is down.
 //! - The runtime that a caller runs in determines which member it belongs to. Outside of members the clock shows the
 //!   true time.
-//! - Clocks may be set during a run, so they cannot measure durations.
+//! - Clocks may be stepped during a run, so they cannot measure durations.
 
 use std::{
     cell::{Cell, RefCell},
@@ -39,7 +39,7 @@ thread_local! {
 pub(crate) struct WallClock {
     drift_ppm: i64,
     /// Offset from the true time in nanoseconds, without the drift.
-    set_by: Arc<AtomicI64>,
+    offset_ns: Arc<AtomicI64>,
 }
 
 /// Begins a run on this thread.
@@ -67,28 +67,28 @@ impl WallClock {
     pub(crate) fn new(seed: u64, number: usize) -> Self {
         let mut rng = StdRng::seed_from_u64(seed.rotate_left(16) ^ number as u64);
         let most = nanoseconds(OFFSET_MAX);
-        let set_by = Arc::new(AtomicI64::new(rng.random_range(-most..=most)));
-        Self { drift_ppm: rng.random_range(-DRIFT_PPM_MAX..=DRIFT_PPM_MAX), set_by }
+        let offset_ns = Arc::new(AtomicI64::new(rng.random_range(-most..=most)));
+        Self { drift_ppm: rng.random_range(-DRIFT_PPM_MAX..=DRIFT_PPM_MAX), offset_ns }
     }
 
     /// Makes this the wall clock of the current runtime, and of no other.
     pub(crate) fn install(&self) {
         let here = Handle::current().id();
         CLOCKS.with_borrow_mut(|clocks| {
-            clocks.retain(|(runtime, clock)| *runtime != here && !Arc::ptr_eq(&clock.set_by, &self.set_by));
+            clocks.retain(|(runtime, clock)| *runtime != here && !Arc::ptr_eq(&clock.offset_ns, &self.offset_ns));
             clocks.push((here, self.clone()));
         });
     }
 
-    /// Sets the clock forward or back.
-    pub(crate) fn set_by(&self, seconds: i64) {
-        self.set_by.fetch_add(seconds * nanoseconds(Duration::from_secs(1)), Ordering::Relaxed);
+    /// Steps the clock forward or backward.
+    pub(crate) fn step_by(&self, seconds: i64) {
+        self.offset_ns.fetch_add(seconds * nanoseconds(Duration::from_secs(1)), Ordering::Relaxed);
     }
 
     fn time(&self) -> Duration {
         let elapsed = nanoseconds(ELAPSED.get());
         let gained = elapsed / 1_000_000 * self.drift_ppm;
-        let time = nanoseconds(EPOCH) + elapsed + gained + self.set_by.load(Ordering::Relaxed);
+        let time = nanoseconds(EPOCH) + elapsed + gained + self.offset_ns.load(Ordering::Relaxed);
         Duration::from_nanos(u64::try_from(time).expect("no clock is set to before 1970"))
     }
 }
@@ -125,22 +125,22 @@ mod tests {
     #[test]
     fn a_clock_affects_only_its_own_member() {
         begin();
-        let fast = WallClock { drift_ppm: 1_000, set_by: Arc::default() };
-        let slow = WallClock { drift_ppm: -1_000, set_by: Arc::default() };
+        let fast = WallClock { drift_ppm: 1_000, offset_ns: Arc::default() };
+        let slow = WallClock { drift_ppm: -1_000, offset_ns: Arc::default() };
         let (one, other) = (running(&fast), running(&slow));
         assert_eq!((time_in(&one), time_in(&other), caller_time()), (EPOCH, EPOCH, EPOCH));
         set_elapsed(Duration::from_secs(1_000));
         let after = |seconds| EPOCH + Duration::from_secs(seconds);
         assert_eq!((time_in(&one), time_in(&other)), (after(1_001), after(999)));
-        slow.set_by(-60);
+        slow.step_by(-60);
         assert_eq!((time_in(&one), time_in(&other), caller_time()), (after(1_001), after(939), after(1_000)));
     }
 
     #[test]
     fn a_clock_keeps_running_when_its_member_restarts() {
         begin();
-        let clock = WallClock { drift_ppm: 0, set_by: Arc::default() };
-        clock.set_by(7);
+        let clock = WallClock { drift_ppm: 0, offset_ns: Arc::default() };
+        clock.step_by(7);
         let (before, after) = (running(&clock), running(&clock));
         assert_eq!((time_in(&before), time_in(&after)), (EPOCH, EPOCH + Duration::from_secs(7)));
     }

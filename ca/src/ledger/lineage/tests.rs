@@ -26,7 +26,7 @@ impl Fixture {
     /// A certificate for an hour, for the key `number`.
     fn issue(&self, caller: Caller, spiffe_id: SpiffeId, number: u8) -> Result<TestCertificate, Rejection> {
         let serial = match &caller {
-            Caller::Certificate(_, parent) => in_family_of(parent, [number; 16]),
+            Caller::Certificate(_, parent) => in_lineage_of(parent, [number; 16]),
             _ => [number; 16],
         };
         let order = issue_request(caller, number, self.view.time().unwrap().get());

@@ -61,7 +61,7 @@ pub(super) fn open_log() -> io::Result<OwnedFd> {
 /// Accepts, resets or drops each SYN.
 ///
 /// # Errors
-/// The log cannot be read.
+/// The NFLOG socket cannot be read.
 pub(super) async fn serve(log: OwnedFd, packets: Arc<PacketWriter>, egress: Egress) -> io::Result<()> {
     // Tokio has no type for netlink, whose datagrams are read in the same way.
     let log = UdpSocket::from_std(log.into())?;

@@ -143,19 +143,19 @@ fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
         added => added.is_ok(),
     };
     let name_servers = use_own_dns(&args.namespace, &args.cluster_domain)
-        .context("cannot give the program a resolv.conf of its own")?;
+        .context("cannot give the application a resolv.conf of its own")?;
     run_with_input("nft", &["-f", "-"], &rules::table(&args.addresses, &name_servers, args.ipv6))
         .context("capture needs the kernel modules nft_tproxy, nft_socket, nft_limit, nft_log and nfnetlink_log")?;
-    use_own_hostname(args.addresses[0]).context("cannot give the program an /etc/hosts of its own")?;
+    use_own_hostname(args.addresses[0]).context("cannot give the application an /etc/hosts of its own")?;
     for path in &args.hide {
-        hide(path).with_context(|| format!("cannot hide {} from the program", path.display()))?;
+        hide(path).with_context(|| format!("cannot hide {} from the application", path.display()))?;
     }
     // Only this application sees the socket, so no other gets its identity.
     mount("tmpfs", &args.api_directory, "tmpfs", MountFlags::NOSUID, c"mode=0755").context("cannot mount a tmpfs")?;
     let mut files = vec![
         directory().context("cannot mount a tmpfs")?,
         fs::File::open(&args.api_directory)?.into(),
-        handshakes::open_log().context("cannot read the log of nftables")?,
+        handshakes::open_log().context("cannot open the NFLOG socket")?,
     ];
     files.extend(listeners((Ipv4Addr::LOCALHOST, DNS_LISTENER_PORT).into(), 1)?);
     let loopback_v6 = args.ipv6.then_some(IpAddr::from(Ipv6Addr::LOCALHOST));

@@ -75,7 +75,7 @@ impl PacketWriter {
     fn send(&self, packet: &[u8], destination: IpAddr) {
         let socket = if destination.is_ipv4() { Some(&self.ipv4) } else { self.ipv6.as_ref() };
         if let Some(Err(error)) = socket.map(|socket| socket.send_to(packet, &SocketAddr::new(destination, 0).into())) {
-            tracing::debug!(%destination, %error, "cannot pass a packet to the program");
+            tracing::debug!(%destination, %error, "cannot pass a packet to the application");
         }
     }
 }

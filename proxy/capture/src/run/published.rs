@@ -26,7 +26,7 @@ const CLIENTS_MAX: usize = 16 << 10;
 pub(super) struct PublishedPort {
     socket: UdpSocket,
     /// The address of the port in the application's network namespace.
-    program: SocketAddr,
+    application: SocketAddr,
     /// By the address that the application sees: the real one, and the time of its last datagram.
     clients: Cache<SocketAddr, (SocketAddr, Instant)>,
 }
@@ -35,7 +35,7 @@ impl PublishedPort {
     /// Opens `port` on all IPv4 addresses of the host. `own`: the application's address.
     pub(super) async fn open(own: Ipv4Addr, port: u16) -> io::Result<Self> {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
-        Ok(Self { socket, program: (own, port).into(), clients: Cache::new(CLIENTS_MAX) })
+        Ok(Self { socket, application: (own, port).into(), clients: Cache::new(CLIENTS_MAX) })
     }
 
     /// Passes the datagrams of clients to the application.
@@ -46,15 +46,16 @@ impl PublishedPort {
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {
             let (length, client) = self.socket.recv_from(&mut buffer).await?;
-            let visible = if client.ip().is_loopback() { (self.program.ip(), client.port()).into() } else { client };
+            let visible =
+                if client.ip().is_loopback() { (self.application.ip(), client.port()).into() } else { client };
             self.clients.insert(visible, (client, Instant::now()));
-            packets.udp(visible, self.program, &buffer[..length]);
+            packets.udp(visible, self.application, &buffer[..length]);
         }
     }
 
     /// Sends a datagram of the application if it is a response from this port. Returns whether it is.
     pub(super) fn respond(&self, source: SocketAddr, destination: SocketAddr, datagram: &[u8]) -> bool {
-        let client = (source.port() == self.program.port()).then(|| self.clients.get(&destination)).flatten();
+        let client = (source.port() == self.application.port()).then(|| self.clients.get(&destination)).flatten();
         let Some((client, _)) = client.filter(|(_, last)| last.elapsed() < IDLE_TIMEOUT) else { return false };
         let _dropped = self.socket.try_send_to(datagram, client);
         true

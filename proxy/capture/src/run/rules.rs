@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use super::addresses::{CALLER_V6, OWN_V6};
 
 /// The port of the proxy's TCP and UDP sockets, and that of its TCP socket for DNS. IANA has assigned neither, so that the application
-/// can have all ports that applications use.
+/// can bind all well-known ports.
 pub(super) const PROXY_PORT: u16 = 4;
 pub(super) const DNS_LISTENER_PORT: u16 = 6;
 /// The mark of the proxy's connections to the application.
@@ -43,7 +43,7 @@ pub(super) fn ipv6_commands(has_route: bool) -> String {
 /// The table. `name_servers`: those of the application's resolv.conf, at least one.
 ///
 /// The first packet of a connection goes to the proxy by NFLOG, which re-injects it once it has reached the server. In a burst,
-/// connections are accepted without that, since the log's buffer would overflow.
+/// connections are accepted without that, since the NFLOG buffer would overflow.
 pub(super) fn table(addresses: &[Ipv4Addr], name_servers: &[Ipv4Addr], has_ipv6_route: bool) -> String {
     let list = |addresses: &[Ipv4Addr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let own = list(addresses);

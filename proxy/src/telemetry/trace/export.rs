@@ -53,7 +53,7 @@ impl Telemetry {
             match timeout(TIMEOUT, export(channel, target, message.clone())).await {
                 Ok(Ok(())) => return true,
                 Ok(Err(status)) if !is_retryable(&status) => {
-                    tracing::debug!(error = net::call_error(&status), "the server rejects spans");
+                    tracing::debug!(error = net::call_error(&status), "the control plane rejects spans");
                     return false;
                 }
                 _ => sleep(RETRY_INTERVAL).await,

@@ -50,27 +50,27 @@ fn entries_that_are_not_consecutive_are_rejected() {
 }
 
 #[test]
-fn impossibly_large_numbers_are_rejected() {
+fn out_of_range_numbers_are_rejected() {
     let at = |term, index| Some(pb::LogId { term, index });
     let vote = |term| Some(pb::Vote { term, member: 1, committed: true });
     for far in [COUNT_MAX + 1, u64::MAX] {
         let append = pb::AppendRequest { vote: vote(5), previous: at(5, far), ..pb::AppendRequest::default() };
-        assert_eq!(append_from_wire(append).unwrap_err(), InvalidMessage::Impossible("index"));
+        assert_eq!(append_from_wire(append).unwrap_err(), InvalidMessage::OutOfRange("index"));
         let append = pb::AppendRequest { vote: vote(5), committed: at(5, far), ..pb::AppendRequest::default() };
-        assert_eq!(append_from_wire(append).unwrap_err(), InvalidMessage::Impossible("index"));
+        assert_eq!(append_from_wire(append).unwrap_err(), InvalidMessage::OutOfRange("index"));
         let requested = pb::VoteRequest { vote: vote(far), ..pb::VoteRequest::default() };
-        assert_eq!(vote_request_from_wire(&requested).unwrap_err(), InvalidMessage::Impossible("term"));
+        assert_eq!(vote_request_from_wire(&requested).unwrap_err(), InvalidMessage::OutOfRange("term"));
         let requested = pb::VoteRequest { vote: vote(5), last_log_id: at(far, 1), ..pb::VoteRequest::default() };
-        assert_eq!(vote_request_from_wire(&requested).unwrap_err(), InvalidMessage::Impossible("term"));
+        assert_eq!(vote_request_from_wire(&requested).unwrap_err(), InvalidMessage::OutOfRange("term"));
         let response = pb::VoteResponse { vote: vote(5), last_log_id: at(5, far), granted: true };
-        assert_eq!(vote_response_from_wire(response).unwrap_err(), InvalidMessage::Impossible("index"));
+        assert_eq!(vote_response_from_wire(response).unwrap_err(), InvalidMessage::OutOfRange("index"));
         let outcome = Some(pb::append_response::Outcome::Conflict(pb::LogId { term: 1, index: far }));
         assert_eq!(
             append_result_from_wire(pb::AppendResponse { outcome, starts: 1 }).unwrap_err(),
-            InvalidMessage::Impossible("index")
+            InvalidMessage::OutOfRange("index")
         );
         let transfer = pb::TransferRequest { vote: vote(5), last_log_id: at(5, far), ..pb::TransferRequest::default() };
-        assert_eq!(transfer_from_wire(&transfer).unwrap_err(), InvalidMessage::Impossible("index"));
+        assert_eq!(transfer_from_wire(&transfer).unwrap_err(), InvalidMessage::OutOfRange("index"));
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! - The gateway only translates. Each message goes to the same gRPC services that the client port has, with the same
 //!   limits, authentication and errors.
-//! - A streaming method reads JSON objects in a row, and responds with one line a message: `{"result":…}`, or
+//! - A streaming method reads consecutive JSON objects, and responds with one line a message: `{"result":…}`, or
 //!   `{"error":…}` at the end if it failed. An invalid object ends the stream after the responses to earlier ones.
 //! - Client certificates are ignored. As in etcd, only the header `authorization` authenticates a request.
 
@@ -127,8 +127,7 @@ impl Gateway {
         if rpc.path == RANGE_PATH && range::may_be_long(request.get_ref()) {
             return self.range(rpc, request).await;
         }
-        let mut services = self.services();
-        let response = services.unary(request.map(Ok), rpc.path.clone(), Raw).await?;
+        let response = self.services().unary(request.map(Ok), rpc.path.clone(), Raw).await?;
         let (metadata, message) = (response.metadata().clone(), response.into_inner());
         let text = if message.len() <= INLINE_BYTES_MAX {
             json::to_text(&rpc.output, message)?
@@ -143,25 +142,19 @@ impl Gateway {
     /// Handles a `Range` whose response may be long.
     async fn range(&self, rpc: &Rpc, mut request: tonic::Request<Bytes>) -> Result<Response<Body>, Status> {
         request.extensions_mut().insert(AnyRange);
-        let mut services = self.services();
         let path = PathAndQuery::from_static(range::PAGES_PATH);
-        let reply = services.server_streaming(request.map(Ok), path, Raw).await?;
+        let reply = self.services().server_streaming(request.map(Ok), path, Raw).await?;
         let metadata = reply.metadata().clone();
         let response = match range::to_json(rpc.output.clone(), reply.into_inner()).await? {
             range::RangeBody::Whole(text) => response::json(StatusCode::OK, text),
-            range::RangeBody::Long(text) => {
-                let mut response = Response::new(Body::new(StreamBody::new(text.map_ok(http_body::Frame::data))));
-                response.headers_mut().insert(header::CONTENT_TYPE, response::JSON);
-                response
-            }
+            range::RangeBody::Long(text) => json_stream(text),
         };
         Ok(with_metadata(response, &metadata))
     }
 
     async fn stream_out(&self, rpc: &Rpc, request: Request<Body>) -> Result<Response<Body>, Status> {
         let request = self.read(rpc, request).await?;
-        let mut services = self.services();
-        let response = services.server_streaming(request.map(Ok), rpc.path.clone(), Raw).await?;
+        let response = self.services().server_streaming(request.map(Ok), rpc.path.clone(), Raw).await?;
         Ok(lines(rpc, response, None))
     }
 
@@ -169,8 +162,7 @@ impl Gateway {
         let (failed, failure) = oneshot::channel();
         let (head, body) = request.into_parts();
         let messages = messages(body, rpc.input.clone(), self.body_bytes_max, failed);
-        let mut services = self.services();
-        let response = services.streaming(grpc_request(&head.headers, messages)?, rpc.path.clone(), Raw).await?;
+        let response = self.services().streaming(grpc_request(&head.headers, messages)?, rpc.path.clone(), Raw).await?;
         Ok(lines(rpc, response, Some(failure)))
     }
 
@@ -258,12 +250,14 @@ fn lines(
 ) -> Response<Body> {
     let metadata = reply.metadata().clone();
     let lines = Lines { output: rpc.output.clone(), messages: reply.into_inner(), failure, ended: false };
-    let frames = stream::unfold(lines, |mut lines| async {
-        lines.next().await.map(|line| (Ok::<_, Status>(http_body::Frame::data(line)), lines))
-    });
-    let mut response = Response::new(Body::new(StreamBody::new(frames)));
+    let text = stream::unfold(lines, |mut lines| async { lines.next().await.map(|line| (Ok(line), lines)) });
+    with_metadata(json_stream(text), &metadata)
+}
+
+fn json_stream(text: impl Stream<Item = Result<Bytes, Status>> + Send + 'static) -> Response<Body> {
+    let mut response = Response::new(Body::new(StreamBody::new(text.map_ok(http_body::Frame::data))));
     response.headers_mut().insert(header::CONTENT_TYPE, response::JSON);
-    with_metadata(response, &metadata)
+    response
 }
 
 /// The responses of a streaming method, as lines.

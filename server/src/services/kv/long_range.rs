@@ -4,7 +4,7 @@
 //! - At most two pages of the response are in memory, even if the client is slow.
 //! - If reading fails halfway, the call ends with that error and without a complete message.
 //!
-//! Source of the encoding: Protocol Buffers, "Encoding": several partial messages in a row are merged into one.
+//! Source of the encoding: Protocol Buffers, "Encoding": consecutive partial messages are merged into one.
 
 use std::{convert::Infallible, sync::Arc};
 
@@ -16,7 +16,6 @@ use http_body_util::StreamBody;
 use prost::Message;
 use proto::etcdserverpb as pb;
 use store::{Order, PagedRange, Principal, Range};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, body::Body};
 
 use crate::{
@@ -56,7 +55,7 @@ pub(crate) async fn handle(core: &Arc<Core>, principal: Principal, range: Range)
 
     let core_for_task = Arc::clone(core);
     let send = |frames| async move { send(&core_for_task, begin.freeze(), unread, length, &frames).await };
-    let frames = ReceiverStream::new(response_stream::start(core, QUEUE_MAX, send));
+    let frames = response_stream::start(core, QUEUE_MAX, send);
     let frames = frames.map(|frame| Ok::<_, Infallible>(frame.unwrap_or_else(|status| end(&status))));
     Ok(frame::response(Body::new(StreamBody::new(frames))))
 }

@@ -3,21 +3,14 @@
 //! - Events for several watches of a stream are encoded once. Each response adds only its own fields.
 //! - Responses that are ready together are sent together.
 
-use std::{
-    pin::Pin,
-    task::{Context, Poll, ready},
-    vec,
-};
-
 use bytes::{BufMut, Bytes, BytesMut};
-use futures_util::Stream;
+use futures_util::stream::BoxStream;
 use prost::{Message, encoding};
 use proto::{
     etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse},
     mvccpb::{self, event::EventType},
 };
 use store::{Change, Events, KeyValue};
-use tokio::sync::mpsc;
 use tonic::{
     Status,
     codec::{Codec, EncodeBuf, Encoder},
@@ -50,7 +43,7 @@ pub(crate) fn encode(events: &Events) -> Bytes {
     out.freeze()
 }
 
-/// A deletion has only the key and its revision.
+/// A delete event has only the key and its revision.
 pub(crate) fn event(change: &Change, previous: Option<&KeyValue>) -> mvccpb::Event {
     let (kind, kv) = match change {
         Change::Put(kv) => (EventType::Put, convert::key_value(kv.clone())),
@@ -62,38 +55,8 @@ pub(crate) fn event(change: &Change, previous: Option<&KeyValue>) -> mvccpb::Eve
     mvccpb::Event { r#type: kind.into(), kv: Some(kv), prev_kv: previous.cloned().map(convert::key_value) }
 }
 
-/// Some responses, or the status that ends the stream.
-pub(crate) type Batch = Result<Vec<WatchMessage>, Status>;
-
 /// The responses of one stream.
-#[derive(Debug)]
-pub(crate) struct WatchMessages {
-    batches: mpsc::Receiver<Batch>,
-    current: vec::IntoIter<WatchMessage>,
-}
-
-impl WatchMessages {
-    pub(crate) fn new(batches: mpsc::Receiver<Batch>) -> Self {
-        Self { batches, current: Vec::new().into_iter() }
-    }
-}
-
-impl Stream for WatchMessages {
-    type Item = Result<WatchMessage, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        loop {
-            if let Some(message) = self.current.next() {
-                return Poll::Ready(Some(Ok(message)));
-            }
-            match ready!(self.batches.poll_recv(cx)) {
-                Some(Ok(batch)) => self.current = batch.into_iter(),
-                Some(Err(status)) => return Poll::Ready(Some(Err(status))),
-                None => return Poll::Ready(None),
-            }
-        }
-    }
-}
+pub(crate) type WatchMessages = BoxStream<'static, Result<WatchMessage, Status>>;
 
 /// Decodes requests as usual, and encodes [`WatchMessage`]s.
 pub(crate) struct WatchCodec;

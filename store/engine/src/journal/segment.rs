@@ -115,7 +115,7 @@ impl Segment {
             return Err(corrupt(&path, "the header is missing or corrupt"));
         };
         if number.max(first) > NUMBER_MAX {
-            return Err(corrupt(&path, "the header has an impossible number"));
+            return Err(corrupt(&path, "the header has an out-of-range number"));
         }
         let reader = FrameReader { path: path.clone(), bytes, salt, at: HEADER_BYTES };
         Ok((Self { path, file, number, first, salt }, reader))

@@ -1,4 +1,4 @@
-//! Compares watchers with the log, with lag, compactions, sweeps, and watchers that come and go.
+//! Compares watchers with the log, with lag, compactions, sweeps, and watcher churn.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ use crate::{
 #[derive(Clone, Debug)]
 enum Step {
     Batch(Vec<Command>),
-    /// Another member applies more commands, and this store takes over its state.
+    /// Another member applies more commands, and this store installs its snapshot.
     InstallSnapshot(Vec<Command>),
     Sweep,
     SweepOther,

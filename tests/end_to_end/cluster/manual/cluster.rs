@@ -5,7 +5,7 @@ use types::Release;
 
 use super::{
     commands::{Commands, matches_except_secrets},
-    site::{Site, stop, wait_for_exit},
+    testbed::{Testbed, stop, wait_for_exit},
 };
 use crate::cluster::corrupt_check::rewrite;
 
@@ -15,13 +15,13 @@ const REPORT: &str = "meshstore cluster members";
 
 /// The cluster's hosts, and the servers that run on them.
 struct Hosts<'a> {
-    site: &'a Site,
+    testbed: &'a Testbed,
     servers: [Option<Process>; 4],
 }
 
 impl Hosts<'_> {
     async fn serve(&mut self, host: usize, command: &str) {
-        self.servers[host - 1] = Some(self.site.serve(host, command).await);
+        self.servers[host - 1] = Some(self.testbed.serve(host, command).await);
     }
 
     fn server(&mut self, host: usize) -> Process {
@@ -31,38 +31,38 @@ impl Hosts<'_> {
     /// Kills the server and deletes its disk.
     fn lose(&mut self, host: usize) {
         drop(self.server(host));
-        self.site.wipe(host);
+        self.testbed.wipe(host);
     }
 
     /// Runs the printed join command on a host, and starts the member.
     async fn join(&mut self, host: usize, printed: &str) {
         let line = printed.lines().last().unwrap();
         assert!(line.starts_with("meshstore cluster join "), "{printed}");
-        self.site.retry(host, line).await;
+        self.testbed.retry(host, line).await;
         self.serve(host, JOINED).await;
     }
 }
 
 pub(super) async fn follow(manual: &mut Commands) {
-    let site = Site::new();
+    let testbed = Testbed::new();
     let exports = Exports::of(manual);
-    exports.on(&site);
+    exports.on(&testbed);
     // The cluster is upgraded later.
-    site.set("ETCD_AS_RELEASE", Release::THIS.before().to_string());
-    site.set("ETCD_CORRUPT_CHECK_TIME", "500ms");
-    let mut hosts = Hosts { site: &site, servers: [const { None }; 4] };
+    testbed.set("ETCD_AS_RELEASE", Release::THIS.before().to_string());
+    testbed.set("ETCD_CORRUPT_CHECK_TIME", "500ms");
+    let mut hosts = Hosts { testbed: &testbed, servers: [const { None }; 4] };
     bootstrap_cluster(manual, &mut hosts).await;
     add_members(manual, &mut hosts).await;
     replace_member(manual, &mut hosts).await;
     detect_corruption(manual, &mut hosts).await;
 
-    site.retry(1, &manual.next("meshstore cluster remove d")).await;
+    testbed.retry(1, &manual.next("meshstore cluster remove d")).await;
     assert_ne!(wait_for_exit(hosts.server(4)).await, Some(0), "the removed server must fail");
-    voters(&site, 3).await;
+    voters(&testbed, 3).await;
 
     rolling_upgrade(manual, &mut hosts).await;
-    site.run_ok(1, &manual.next("meshstore store snapshot save backup.db")).await;
-    assert!(!site.run_ok(1, &manual.next("meshstore store snapshot status backup.db")).await.is_empty());
+    testbed.run_ok(1, &manual.next("meshstore store snapshot save backup.db")).await;
+    assert!(!testbed.run_ok(1, &manual.next("meshstore store snapshot status backup.db")).await.is_empty());
     force_new_cluster(manual, &mut hosts).await;
     restore_snapshot(manual, &mut hosts).await;
     drop(hosts);
@@ -81,19 +81,19 @@ impl Exports {
     }
 
     /// Sets the variables on each host, with its own address.
-    fn on(&self, site: &Site) {
+    fn on(&self, testbed: &Testbed) {
         for host in 1..=4 {
             let own = |export: &String| export.replace("10.0.0.1", &format!("10.0.0.{host}"));
             let exports = self.servers.iter().map(own).chain(self.administrators.iter().cloned());
-            exports.for_each(|export| site.export(host, &export));
+            exports.for_each(|export| testbed.export(host, &export));
         }
     }
 }
 
 /// Waits until the cluster has `count` healthy voters.
-async fn voters(site: &Site, count: usize) {
+async fn voters(testbed: &Testbed, count: usize) {
     let all_healthy = || async {
-        let report = site.run(1, REPORT).await.ok()?;
+        let report = testbed.run(1, REPORT).await.ok()?;
         let whole = report.contains(&format!("{count} of {count} voter"));
         // The first line is the summary.
         let healthy = report.lines().skip(1).filter(|member| member.contains("healthy")).count();
@@ -102,14 +102,14 @@ async fn voters(site: &Site, count: usize) {
     eventually(&format!("{count} voters"), all_healthy).await;
 }
 
-async fn put(site: &Site, key: &str, value: &str) {
-    site.retry(1, &format!("meshstore put {key} '{value}'")).await;
+async fn put(testbed: &Testbed, key: &str, value: &str) {
+    testbed.retry(1, &format!("meshstore put {key} '{value}'")).await;
 }
 
 /// The value of a key on one host's member, and the response's revision.
-async fn get_value(site: &Site, host: usize, key: &str) -> (String, i64) {
+async fn get_value(testbed: &Testbed, host: usize, key: &str) -> (String, i64) {
     let reported =
-        site.retry(host, &format!("meshstore get {key} -w fields --endpoints https://10.0.0.{host}:2379")).await;
+        testbed.retry(host, &format!("meshstore get {key} -w fields --endpoints https://10.0.0.{host}:2379")).await;
     let field = |name: &str| {
         let line = reported.lines().find_map(|line| line.strip_prefix(&format!("\"{name}\" : ")));
         line.unwrap_or_else(|| panic!("no {name} in {reported}")).trim_matches('"').to_owned()
@@ -118,144 +118,144 @@ async fn get_value(site: &Site, host: usize, key: &str) -> (String, i64) {
 }
 
 async fn bootstrap_cluster(manual: &mut Commands, hosts: &mut Hosts<'_>) {
-    let site = hosts.site;
-    let printed = site.run_ok(1, &manual.next("meshstore cluster bootstrap")).await;
+    let testbed = hosts.testbed;
+    let printed = testbed.run_ok(1, &manual.next("meshstore cluster bootstrap")).await;
     hosts.serve(1, &manual.next("meshstore server")).await;
     let (join, line) = (
-        site.with_real_addresses(&manual.next("meshstore cluster join")),
-        site.with_real_addresses(printed.lines().last().unwrap()),
+        testbed.with_real_addresses(&manual.next("meshstore cluster join")),
+        testbed.with_real_addresses(printed.lines().last().unwrap()),
     );
     assert!(matches_except_secrets(&line, &join), "{line} is not like {join}");
     assert_eq!(manual.next("meshstore server"), JOINED);
     hosts.join(2, &printed).await;
-    voters(site, 2).await;
-    put(site, "kept", "as it was written").await;
+    voters(testbed, 2).await;
+    put(testbed, "kept", "as it was written").await;
 }
 
 async fn add_members(manual: &mut Commands, hosts: &mut Hosts<'_>) {
-    let site = hosts.site;
-    let line = site.retry(1, &manual.next("meshstore cluster add c")).await;
+    let testbed = hosts.testbed;
+    let line = testbed.retry(1, &manual.next("meshstore cluster add c")).await;
     hosts.join(3, &line).await;
-    voters(site, 3).await;
-    let line = site.retry(1, &manual.next("meshstore cluster add d --learner")).await;
+    voters(testbed, 3).await;
+    let line = testbed.retry(1, &manual.next("meshstore cluster add d --learner")).await;
     hosts.join(4, &line).await;
-    site.retry(1, &manual.next("meshstore cluster promote d")).await;
-    voters(site, 4).await;
-    let made = site.retry(1, &manual.next("meshstore cluster credential create alice")).await;
+    testbed.retry(1, &manual.next("meshstore cluster promote d")).await;
+    voters(testbed, 4).await;
+    let made = testbed.retry(1, &manual.next("meshstore cluster credential create alice")).await;
     assert!(made.contains("credentials-alice/admin.crt"), "{made}");
-    site.retry(1, "meshstore mesh status --credentials credentials-alice").await;
-    let report = site.run_ok(1, &manual.next(REPORT)).await;
+    testbed.retry(1, "meshstore mesh status --credentials credentials-alice").await;
+    let report = testbed.run_ok(1, &manual.next(REPORT)).await;
     assert!(report.contains("member-2") && report.contains("of 4 voters are healthy"), "{report}");
 
-    site.retry(1, &manual.next("meshstore cluster transfer c")).await;
-    eventually("c leads", || async { (leader(site).await == "c").then_some(()) }).await;
+    testbed.retry(1, &manual.next("meshstore cluster transfer c")).await;
+    eventually("c leads", || async { (leader(testbed).await == "c").then_some(()) }).await;
 }
 
 /// The name of the leader.
-async fn leader(site: &Site) -> String {
+async fn leader(testbed: &Testbed) -> String {
     let leads = |line: &str| {
         let mut cells = line.split_whitespace();
         cells.next().filter(|_| cells.next() == Some("leader")).map(str::to_owned)
     };
-    eventually("a leader", || async { site.run(1, REPORT).await.ok()?.lines().find_map(leads) }).await
+    eventually("a leader", || async { testbed.run(1, REPORT).await.ok()?.lines().find_map(leads) }).await
 }
 
 async fn replace_member(manual: &mut Commands, hosts: &mut Hosts<'_>) {
     hosts.lose(2);
-    let printed = hosts.site.retry(1, &manual.next("meshstore cluster replace member-2")).await;
+    let printed = hosts.testbed.retry(1, &manual.next("meshstore cluster replace member-2")).await;
     hosts.join(2, &printed).await;
-    voters(hosts.site, 4).await;
-    assert_eq!(get_value(hosts.site, 2, "kept").await.0, "as it was written");
+    voters(hosts.testbed, 4).await;
+    assert_eq!(get_value(hosts.testbed, 2, "kept").await.0, "as it was written");
 }
 
 /// A member whose data differs.
 async fn detect_corruption(manual: &mut Commands, hosts: &mut Hosts<'_>) {
-    let site = hosts.site;
+    let testbed = hosts.testbed;
     stop(hosts.server(3)).await;
-    rewrite(&site.dir(3).join("default.meshstore"), b"as it was written", b"as it was altered");
+    rewrite(&testbed.dir(3).join("default.meshstore"), b"as it was written", b"as it was altered");
     hosts.serve(3, JOINED).await;
-    site.retry_until(1, &manual.next(REPORT), "alarm CORRUPT at c").await;
-    assert!(site.run(1, "meshstore put kept 'something else'").await.unwrap_err().contains("corrupt cluster"));
+    testbed.retry_until(1, &manual.next(REPORT), "alarm CORRUPT at c").await;
+    assert!(testbed.run(1, "meshstore put kept 'something else'").await.unwrap_err().contains("corrupt cluster"));
 
     hosts.lose(3);
-    let printed = site.retry(1, &manual.next("meshstore cluster replace c")).await;
+    let printed = testbed.retry(1, &manual.next("meshstore cluster replace c")).await;
     hosts.join(3, &printed).await;
-    site.retry(1, &manual.next("meshstore store alarm disarm")).await;
-    voters(site, 4).await;
-    assert_eq!(get_value(site, 3, "kept").await.0, "as it was written");
+    testbed.retry(1, &manual.next("meshstore store alarm disarm")).await;
+    voters(testbed, 4).await;
+    assert_eq!(get_value(testbed, 3, "kept").await.0, "as it was written");
 }
 
 /// A rolling upgrade, the leader last.
 async fn rolling_upgrade(manual: &mut Commands, hosts: &mut Hosts<'_>) {
-    let site = hosts.site;
-    site.unset("ETCD_AS_RELEASE");
+    let testbed = hosts.testbed;
+    testbed.unset("ETCD_AS_RELEASE");
     let (first, report) = (manual.next("meshstore server"), manual.next(REPORT));
-    let leader = leader(site).await;
+    let leader = leader(testbed).await;
     let mut order = [("a", 1, first.as_str()), ("member-2", 2, JOINED), ("c", 3, JOINED)];
     order.sort_by_key(|(name, ..)| *name == leader);
     for (_, host, command) in order {
         stop(hosts.server(host)).await;
         hosts.serve(host, command).await;
-        site.retry_until(1, &report, "3 of 3 voters are healthy").await;
-        voters(site, 3).await;
+        testbed.retry_until(1, &report, "3 of 3 voters are healthy").await;
+        voters(testbed, 3).await;
     }
-    let probed = site.retry(1, &manual.next("meshstore cluster probe")).await;
+    let probed = testbed.retry(1, &manual.next("meshstore cluster probe")).await;
     assert!(probed.contains(&format!("(cluster version {})", Release::THIS)), "{probed}");
 }
 
 /// Two of three members are lost.
 async fn force_new_cluster(manual: &mut Commands, hosts: &mut Hosts<'_>) {
-    let site = hosts.site;
-    put(site, "late", "1").await;
-    let (_, before) = get_value(site, 1, "late").await;
+    let testbed = hosts.testbed;
+    put(testbed, "late", "1").await;
+    let (_, before) = get_value(testbed, 1, "late").await;
     hosts.lose(2);
     hosts.lose(3);
-    site.run_ok(1, &manual.next("meshstore store snapshot save rescue.db")).await;
+    testbed.run_ok(1, &manual.next("meshstore store snapshot save rescue.db")).await;
     stop(hosts.server(1)).await;
     hosts.serve(1, &manual.next("meshstore server")).await;
-    site.retry_until(1, &manual.next(REPORT), "1 of 1 voter is healthy").await;
-    let (value, after) = get_value(site, 1, "late").await;
+    testbed.retry_until(1, &manual.next(REPORT), "1 of 1 voter is healthy").await;
+    let (value, after) = get_value(testbed, 1, "late").await;
     assert!(value == "1" && after >= before, "{value} at revision {after}, before {before}");
-    let line = site.retry(1, &manual.next("meshstore cluster add c")).await;
+    let line = testbed.retry(1, &manual.next("meshstore cluster add c")).await;
     hosts.join(3, &line).await;
-    voters(site, 2).await;
-    assert_eq!(get_value(site, 3, "late").await.0, "1");
+    voters(testbed, 2).await;
+    assert_eq!(get_value(testbed, 3, "late").await.0, "1");
 }
 
 /// The last member is lost too; a snapshot is left.
 async fn restore_snapshot(manual: &mut Commands, hosts: &mut Hosts<'_>) {
-    let site = hosts.site;
-    let (_, before) = get_value(site, 1, "late").await;
+    let testbed = hosts.testbed;
+    let (_, before) = get_value(testbed, 1, "late").await;
     hosts.lose(3);
     drop(hosts.server(1));
-    site.run_ok(1, &manual.next("meshstore store snapshot restore rescue.db")).await;
-    site.run_ok(1, &manual.next("cp -R")).await;
-    let printed = site.run_ok(1, &manual.next("meshstore cluster bootstrap")).await;
+    testbed.run_ok(1, &manual.next("meshstore store snapshot restore rescue.db")).await;
+    testbed.run_ok(1, &manual.next("cp -R")).await;
+    let printed = testbed.run_ok(1, &manual.next("meshstore cluster bootstrap")).await;
     hosts.serve(1, &manual.next("meshstore server")).await;
     hosts.join(2, &printed).await;
-    voters(site, 2).await;
+    voters(testbed, 2).await;
     for (host, key) in [(1, "kept"), (1, "late"), (2, "kept"), (2, "late")] {
-        let (_, revision) = get_value(site, host, key).await;
+        let (_, revision) = get_value(testbed, host, key).await;
         assert!(revision > before, "a revision that clients may have seen is used again");
     }
 }
 
 /// A cluster formed by etcd's flags.
 async fn static_bootstrap(manual: &mut Commands, exports: &Exports) {
-    let site = Site::new();
-    exports.on(&site);
+    let testbed = Testbed::new();
+    exports.on(&testbed);
     let command = manual.next("meshstore server --name a");
     let mut servers = Vec::new();
     for (host, name) in [(1, "a"), (2, "b"), (3, "c")] {
         let own = command.replacen("--name a", &format!("--name {name}"), 1);
         let own = own.replacen("https://10.0.0.1", &format!("https://10.0.0.{host}"), 1);
-        servers.push(site.serve(host, &own).await);
+        servers.push(testbed.serve(host, &own).await);
     }
-    voters(&site, 3).await;
-    let printed = site.retry(1, &manual.next("meshstore store member add d")).await;
+    voters(&testbed, 3).await;
+    let printed = testbed.retry(1, &manual.next("meshstore store member add d")).await;
     for variable in printed.lines().filter(|line| line.starts_with("ETCD_")) {
-        site.export(4, &format!("export {variable}"));
+        testbed.export(4, &format!("export {variable}"));
     }
-    servers.push(site.serve(4, &manual.next("meshstore server")).await);
-    voters(&site, 4).await;
+    servers.push(testbed.serve(4, &manual.next("meshstore server")).await);
+    voters(&testbed, 4).await;
 }

@@ -63,8 +63,8 @@ impl Commands {
     /// The next command. It must start with `prefix`.
     #[track_caller]
     pub(super) fn next(&mut self, prefix: &str) -> String {
-        let next = self.0.next().unwrap_or_else(|| panic!("the text has no more commands; expected {prefix:?}"));
-        assert!(next.starts_with(prefix), "the text has {next:?}; expected {prefix:?}");
+        let next = self.0.next().unwrap_or_else(|| panic!("the page has no more commands; expected {prefix:?}"));
+        assert!(next.starts_with(prefix), "the page has {next:?}; expected {prefix:?}");
         next
     }
 
@@ -80,7 +80,7 @@ impl Commands {
     }
 }
 
-/// Whether a printed command equals the one in the text, except for its secrets.
+/// Whether a printed command equals the one in the page, except for its secrets.
 pub(super) fn matches_except_secrets(printed: &str, manual: &str) -> bool {
     let printed = printed.split(' ').collect::<Vec<_>>();
     let manual = manual.split(' ').collect::<Vec<_>>();

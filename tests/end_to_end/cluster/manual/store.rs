@@ -2,23 +2,23 @@
 
 use super::{
     commands::Commands,
-    site::{Site, stop},
+    testbed::{Testbed, stop},
 };
 
 pub(super) async fn follow(manual: &mut Commands) {
-    let site = Site::with_defaults();
-    let server = site.serve(1, &in_foreground(&manual.next("meshstore server"))).await;
-    site.retry(1, &manual.next("meshstore put greeting hello")).await;
-    assert_eq!(site.run_ok(1, &manual.next("meshstore get greeting")).await, "greeting\nhello\n");
+    let testbed = Testbed::with_defaults();
+    let server = testbed.serve(1, &in_foreground(&manual.next("meshstore server"))).await;
+    testbed.retry(1, &manual.next("meshstore put greeting hello")).await;
+    assert_eq!(testbed.run_ok(1, &manual.next("meshstore get greeting")).await, "greeting\nhello\n");
     // The watch runs until it is stopped.
     let watch = format!("! timeout 2 {}", manual.next("etcdctl watch greeting"));
-    site.retry_until(1, &watch, "PUT\ngreeting\nhello\n").await;
+    testbed.retry_until(1, &watch, "PUT\ngreeting\nhello\n").await;
     stop(server).await;
 
-    site.write_config("default.meshstore");
-    let _server = site.serve(1, &manual.next("meshstore server --config-file")).await;
+    testbed.write_config("default.meshstore");
+    let _server = testbed.serve(1, &manual.next("meshstore server --config-file")).await;
     for response in [r#""value":"aGVsbG8=""#, r#""health":"true""#, "etcd_server_has_leader 1"] {
-        site.retry_until(1, &manual.next("curl"), response).await;
+        testbed.retry_until(1, &manual.next("curl"), response).await;
     }
 }
 

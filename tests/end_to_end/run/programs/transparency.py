@@ -48,7 +48,7 @@ def serve_tcp(connection):
             connection.sendall(repr(seen_by_server.get(timeout=30)).encode())
         case b"address\n":
             connection.sendall(f"{connection.getpeername()[0]} to {connection.getsockname()}".encode())
-        case b"break off\n":
+        case b"abort\n":
             connection.sendall(b"half")
             connection.recv(1)
             reset(connection)
@@ -112,7 +112,7 @@ def send(host, port, data):
     return connection
 
 
-def break_off(connection):
+def abort(connection):
     data = connection.recv(4, socket.MSG_WAITALL)
     connection.sendall(b"!")
     return data, until_end(connection)
@@ -131,7 +131,7 @@ class Cases:
         return until_end(send(host, TCP, b"address\n"))
 
     def server_resets(host):
-        return break_off(send(host, TCP, b"break off\n"))
+        return abort(send(host, TCP, b"abort\n"))
 
     def client_resets(host):
         connection = send(host, TCP, b"listen\n")
@@ -157,7 +157,7 @@ class Cases:
 
         return error(CLOSED), error(UNDECLARED)
 
-    def spelling(host):
+    def header_case(host):
         return response(request(host, b'/?q={"a":"<b>"}', b"SOAPAction: order\r\nProxy-Authorization: Basic YQ==\r\n"))
 
     def paths(host):
@@ -203,8 +203,8 @@ class Cases:
     def upgrade(host):
         connection = request(host, b"/upgrade", b"Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\n")
         switched = head(connection)
-        connection.sendall(b"break off\n")
-        return switched, break_off(connection)
+        connection.sendall(b"abort\n")
+        return switched, abort(connection)
 
     def held_upgrade(host):
         connection = request(host, b"/%61dmin/../upgrade", b"Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\n")

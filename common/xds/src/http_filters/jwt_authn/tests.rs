@@ -1,4 +1,4 @@
-//! Which JWTs pass, and what later filters and the workload get. `tests/end_to_end/envoy/tokens.rs` compares with Envoy.
+//! Which JWTs pass, and what later filters and the workload get. `tests/end_to_end/envoy/jwt.rs` compares with Envoy.
 
 use jsonwebtoken::{EncodingKey, Header, encode};
 use prost::{Message, Name};

@@ -9,7 +9,7 @@ use tracing::error;
 
 use super::{IssueError, Issuer, ServerIdentityError, TrustSnapshot};
 
-/// The delays after the ledger could not be read.
+/// The backoff after the ledger could not be read.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// Applies the current state to `credentials`, so that a port rejects revoked certificates from its start. A task of `tasks`

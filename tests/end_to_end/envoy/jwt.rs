@@ -180,7 +180,7 @@ async fn gateways_route_by_jwt_claims() {
     }
 }
 
-/// An issuer that publishes the key "secret", and where it is.
+/// An issuer whose JWKS has the key "secret", and its URL.
 async fn start_issuer() -> (String, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let issuer = format!("http://{}", listener.local_addr().unwrap());

@@ -14,25 +14,25 @@ use tokio::process::Command;
 pub(super) const CLIENTS: u16 = 2379;
 pub(super) const PEERS: u16 = 2380;
 const MESH: u16 = 15012;
-/// The ports in the text.
+/// The ports in the page.
 const PORTS: [u16; 3] = [CLIENTS, PEERS, MESH];
-/// The text uses at most this many hosts.
+/// The page uses at most this many hosts.
 const HOSTS: usize = 4;
 /// Timeout for a command to succeed.
 const TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Hosts 10.0.0.1, 10.0.0.2 and so on, each with a directory and an environment.
-pub(super) struct Site {
+pub(super) struct Testbed {
     dir: TempDir,
     ports: RefCell<HashMap<(usize, u16), u16>>,
-    /// Environment variables of all hosts, in addition to those that the text sets.
+    /// Environment variables of all hosts, in addition to those that the page sets.
     variables: RefCell<BTreeMap<String, String>>,
     /// The `export` commands of each host.
     exports: RefCell<HashMap<usize, String>>,
     logs: Cell<usize>,
 }
 
-impl Site {
+impl Testbed {
     pub(super) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         peer_certificates(dir.path());
@@ -50,14 +50,14 @@ impl Site {
 
     /// Like [`new`](Self::new), for a server and clients that use their default addresses.
     pub(super) fn with_defaults() -> Self {
-        let site = Self::new();
-        let (clients, mesh) = (site.address(1, CLIENTS), site.address(1, MESH));
-        site.set("ETCD_LISTEN_CLIENT_URLS", format!("http://{clients}"));
-        site.set("ETCD_ADVERTISE_CLIENT_URLS", format!("http://{clients}"));
-        site.set("ETCD_LISTEN_MESH_ADDR", &mesh);
-        site.set("ETCDCTL_ENDPOINTS", clients);
-        site.set("MESHSTORE_MESH_ENDPOINT", mesh);
-        site
+        let testbed = Self::new();
+        let (clients, mesh) = (testbed.address(1, CLIENTS), testbed.address(1, MESH));
+        testbed.set("ETCD_LISTEN_CLIENT_URLS", format!("http://{clients}"));
+        testbed.set("ETCD_ADVERTISE_CLIENT_URLS", format!("http://{clients}"));
+        testbed.set("ETCD_LISTEN_MESH_ADDR", &mesh);
+        testbed.set("ETCDCTL_ENDPOINTS", clients);
+        testbed.set("MESHSTORE_MESH_ENDPOINT", mesh);
+        testbed
     }
 
     /// The real address for a port of a host.

@@ -19,22 +19,22 @@ use tokio::process::Command;
 const TIMEOUT: Duration = Duration::from_secs(50);
 
 /// A process, and the command that started it.
-struct Program {
+struct HostProcess {
     host: Ipv4Addr,
     command: String,
     process: Process,
 }
 
 /// Hosts that only reach each other.
-pub(super) struct Site {
+pub(super) struct Testbed {
     /// The processes by name. Dropped first: they exit before their network.
-    programs: BTreeMap<String, Program>,
+    processes: BTreeMap<String, HostProcess>,
     hosts: Vec<Ipv4Addr>,
     network: Arc<Namespaces>,
     dir: TempDir,
 }
 
-impl Site {
+impl Testbed {
     /// `None` if the machine does not allow network namespaces; this is reported.
     pub(super) fn build(hosts: &[Ipv4Addr]) -> Option<Self> {
         let network = Namespaces::isolated(hosts)?;
@@ -42,7 +42,7 @@ impl Site {
         for host in hosts {
             fs::create_dir(dir.path().join(host.to_string())).unwrap();
         }
-        Some(Self { programs: BTreeMap::new(), hosts: hosts.to_vec(), network: Arc::new(network), dir })
+        Some(Self { processes: BTreeMap::new(), hosts: hosts.to_vec(), network: Arc::new(network), dir })
     }
 
     fn dir(&self, host: Ipv4Addr) -> PathBuf {
@@ -50,7 +50,7 @@ impl Site {
     }
 
     fn index(&self, host: Ipv4Addr) -> usize {
-        self.hosts.iter().position(|one| *one == host).expect("a host of the site")
+        self.hosts.iter().position(|one| *one == host).expect("a host of the testbed")
     }
 
     /// The arguments that run a shell script on a host, in its directory.
@@ -64,28 +64,29 @@ impl Site {
             .collect()
     }
 
-    /// Starts a program on a host. It runs until the site is dropped.
+    /// Starts a process on a host. It runs until the testbed is dropped.
     pub(super) fn start(&mut self, name: &str, host: Ipv4Addr, command: &str) {
         // `exec` replaces the shell, so that signals reach the program.
         let argv = self.argv(host, &format!("exec {command}"));
         let process = Process::start(name, &argv[0], &argv[1..], self.dir.path());
-        self.programs.insert(name.to_owned(), Program { host, command: command.to_owned(), process });
+        self.processes.insert(name.to_owned(), HostProcess { host, command: command.to_owned(), process });
     }
 
     /// Kills a process.
     pub(super) fn kill(&mut self, name: &str) {
-        self.programs.get_mut(name).unwrap_or_else(|| panic!("{name} was not started")).process.kill();
+        self.processes.get_mut(name).unwrap_or_else(|| panic!("{name} was not started")).process.kill();
     }
 
-    /// Starts a program again, by the same command.
+    /// Restarts a process, by the same command.
     pub(super) fn restart(&mut self, name: &str) {
-        let Program { host, command, .. } = self.programs.remove(name).unwrap_or_else(|| panic!("{name} never ran"));
+        let HostProcess { host, command, .. } =
+            self.processes.remove(name).unwrap_or_else(|| panic!("{name} never ran"));
         self.start(name, host, &command);
     }
 
-    /// Whether a program was started.
+    /// Whether a process was started.
     pub(super) fn has(&self, name: &str) -> bool {
-        self.programs.contains_key(name)
+        self.processes.contains_key(name)
     }
 
     /// Partitions a host from all others.

@@ -36,7 +36,7 @@ impl SharedSecret {
         &self.0[..]
     }
 
-    /// Names the secret without revealing it.
+    /// Identifies the secret without revealing it.
     fn id(&self) -> [u8; ID_BYTES] {
         let digest = Sha256::new().chain_update(IDENTIFIER).chain_update(self.as_bytes()).finalize();
         std::array::from_fn(|at| digest[at])
@@ -49,7 +49,7 @@ impl SharedSecret {
 }
 
 impl CaSigner {
-    /// Encrypts a value. `name` is authenticated, so that the value cannot be read under another name.
+    /// Encrypts a value. `name` is authenticated, so that the value cannot be decrypted under another name.
     pub fn encrypt(&self, name: &str, plain: &[u8]) -> Result<Vec<u8>, CaError> {
         let failed = || CaError::Crypto("encrypt a value");
         let nonce: [u8; NONCE_BYTES] = random()?;

@@ -30,7 +30,7 @@ async fn assert_revoked(cluster: &Cluster, line: &str, token: &str) {
 }
 
 /// Creates a member token and a join token. Returns the join command and the token's file.
-async fn create_secrets(cluster: &Cluster) -> (String, String) {
+async fn create_tokens(cluster: &Cluster) -> (String, String) {
     let line = cluster.join_command(&["add", "c"]).await.unwrap();
     let (credentials, mesh) = (cluster.path("credentials"), cluster.member(0).mesh.to_string());
     let flags = ["--credentials", &credentials, "--mesh-endpoint", &mesh];
@@ -41,9 +41,9 @@ async fn create_secrets(cluster: &Cluster) -> (String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_secret_works_after_a_restore_or_a_forced_new_cluster() {
+async fn no_token_works_after_a_restore_or_a_forced_new_cluster() {
     let mut cluster = Cluster::bootstrap().await;
-    let (line, token) = create_secrets(&cluster).await;
+    let (line, token) = create_tokens(&cluster).await;
     cluster.stop(0).await;
     cluster.member_mut(0).add_flag("--force-new-cluster");
     cluster.start(0).await;
@@ -52,7 +52,7 @@ async fn no_secret_works_after_a_restore_or_a_forced_new_cluster() {
     let log = cluster.member_mut(0).process().unwrap().log();
     assert!(log.contains("revoked all unused join tokens and member tokens"), "{log}");
 
-    let (line, token) = create_secrets(&cluster).await;
+    let (line, token) = create_tokens(&cluster).await;
     cluster.stop(0).await;
     cluster.member_mut(0).remove_flag("--force-new-cluster");
     let (data, saved, restored) =
