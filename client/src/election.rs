@@ -125,7 +125,7 @@ impl Observer {
 
     /// The current leader.
     async fn leader(&self) -> Result<GetResponse, ClientError> {
-        let sort = Some((SortBy::CreateRevision, SortOrder::Ascending));
+        let sort = Some((SortBy::Create, SortOrder::Ascend));
         self.client.get(Get { limit: Some(1), sort, ..Get::prefix(self.prefix.clone()) }).await
     }
 

@@ -1,7 +1,7 @@
 //! Reads and writes keys.
 
 use crate::{
-    Client, ClientError,
+    Client, ClientError, SortBy, SortOrder,
     transport::{Retry, rpc},
 };
 use bytes::Bytes;
@@ -68,7 +68,7 @@ impl Get {
 
     pub(crate) fn into_wire(self) -> pb::RangeRequest {
         let (key, range_end) = range_to_wire(&self.range);
-        let (target, order) = self.sort.map_or((0, 0), |(by, order)| (by.to_wire().into(), order.to_wire().into()));
+        let (target, order) = self.sort.map_or((0, 0), |(by, order)| (by.into(), order.into()));
         pb::RangeRequest {
             key,
             range_end,
@@ -87,54 +87,10 @@ impl Get {
     }
 }
 
-/// The field to sort by.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SortBy {
-    /// The key.
-    Key,
-    /// The number of changes since the key was created.
-    Version,
-    /// The revision that created the key.
-    CreateRevision,
-    /// The revision that last changed the key.
-    ModRevision,
-    /// The value.
-    Value,
-}
-
-impl SortBy {
-    fn to_wire(self) -> pb::range_request::SortTarget {
-        use pb::range_request::SortTarget;
-        match self {
-            Self::Key => SortTarget::Key,
-            Self::Version => SortTarget::Version,
-            Self::CreateRevision => SortTarget::Create,
-            Self::ModRevision => SortTarget::Mod,
-            Self::Value => SortTarget::Value,
-        }
-    }
-}
-
-/// The sort order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SortOrder {
-    /// Lowest first.
-    Ascending,
-    /// Highest first.
-    Descending,
-}
-
-impl SortOrder {
-    fn to_wire(self) -> pb::range_request::SortOrder {
-        match self {
-            Self::Ascending => pb::range_request::SortOrder::Ascend,
-            Self::Descending => pb::range_request::SortOrder::Descend,
-        }
-    }
-}
-
 /// A write of a key. Source: etcd v3 `PutRequest`.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, derive_more::Debug)]
+// Without the value, which may be a secret.
+#[debug("Put {{ key: {key:?}, lease: {lease:?}, .. }}")]
 pub struct Put {
     /// The key.
     pub key: Bytes,
@@ -153,14 +109,7 @@ pub struct Put {
 impl Put {
     /// Writes `key` without a lease.
     pub fn new(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        Self {
-            key: key.into(),
-            value: value.into(),
-            lease: None,
-            prev_kv: false,
-            ignore_value: false,
-            ignore_lease: false,
-        }
+        Self { key: key.into(), value: value.into(), ..Self::default() }
     }
 
     pub(crate) fn into_wire(self) -> pb::PutRequest {
@@ -172,13 +121,6 @@ impl Put {
             ignore_value: self.ignore_value,
             ignore_lease: self.ignore_lease,
         }
-    }
-}
-
-/// Without the value, which may be a secret.
-impl std::fmt::Debug for Put {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Put").field("key", &self.key).field("lease", &self.lease).finish_non_exhaustive()
     }
 }
 
@@ -245,7 +187,9 @@ impl Header {
 }
 
 /// A key and its value at some revision.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+// Without the value, which may be a secret.
+#[debug("KeyValue {{ key: {key:?}, mod_revision: {mod_revision:?}, version: {version}, .. }}")]
 pub struct KeyValue {
     /// The key.
     pub key: Bytes,
@@ -276,17 +220,6 @@ impl KeyValue {
 
     fn all_from_wire(kvs: Vec<mvccpb::KeyValue>) -> Result<Vec<Self>, ClientError> {
         kvs.into_iter().map(Self::from_wire).collect()
-    }
-}
-
-/// Without the value, which may be a secret.
-impl std::fmt::Debug for KeyValue {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("KeyValue")
-            .field("key", &self.key)
-            .field("mod_revision", &self.mod_revision)
-            .field("version", &self.version)
-            .finish_non_exhaustive()
     }
 }
 
@@ -352,15 +285,6 @@ impl DeleteResponse {
     }
 }
 
-/// The response to a compaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CompactResponse {
-    /// The responding member.
-    pub header: Header,
-    /// The store's latest revision.
-    pub revision: Revision,
-}
-
 /// A range as `key` and `range_end`. etcd rejects an empty `key`, so it becomes the lowest possible key, `\0`.
 pub(crate) fn range_to_wire(range: &KeyRange) -> (Bytes, Bytes) {
     let (key, range_end) = range.to_wire();
@@ -405,11 +329,9 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Compacted`] if it is compacted already, `Rejected` if it is in the future.
-    pub async fn compact(&self, revision: Revision, physical: bool) -> Result<CompactResponse, ClientError> {
+    pub async fn compact(&self, revision: Revision, physical: bool) -> Result<(Header, Revision), ClientError> {
         let request = pb::CompactionRequest { revision: revision.get(), physical };
-        let response = rpc!(self, Retry::IfUnsent, KvClient::compact(request))?;
-        let (header, revision) = Header::with_revision(response.header, None)?;
-        Ok(CompactResponse { header, revision })
+        Header::with_revision(rpc!(self, Retry::IfUnsent, KvClient::compact(request))?.header, None)
     }
 }
 

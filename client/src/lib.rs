@@ -34,13 +34,13 @@ mod error;
 pub mod federation;
 pub mod hosts;
 pub mod identity;
-pub mod membership;
 mod kv;
 mod leader;
 mod lease;
 mod lock;
 mod login;
 mod maintenance;
+pub mod membership;
 pub mod mesh;
 mod metrics;
 mod mirror;
@@ -51,24 +51,29 @@ mod txn;
 mod versions;
 mod watch;
 
-pub use auth::{AuthStatusResponse, NamesResponse, Permission, PermissionKind, RoleGetResponse};
+pub use auth::{AuthStatusResponse, NamesResponse, Permission, RoleGetResponse};
 pub use cluster::{MemberAddResponse, MemberInfo, MemberListResponse};
 pub use config::Config;
 pub use election::Leadership;
 pub use error::ClientError;
-pub use kv::{
-    CompactResponse, Delete, DeleteResponse, Get, GetResponse, Header, KeyValue, Put, PutResponse, SortBy, SortOrder,
-};
+pub use kv::{Delete, DeleteResponse, Get, GetResponse, Header, KeyValue, Put, PutResponse};
 pub use lease::{LeaseKeepAlive, LeaseLost, LeaseResponse, LeasesResponse, TimeToLiveResponse};
 pub use lock::Lock;
 pub use login::{Password, User};
 pub use maintenance::{Alarm, AlarmKind, AlarmsResponse, HashKvResponse, StatusResponse};
 pub use mirror::{Mirror, Mirrored};
+pub use proto::{
+    authpb::permission::Type as PermissionKind,
+    etcdserverpb::{
+        compare::CompareResult,
+        range_request::{SortOrder, SortTarget as SortBy},
+    },
+};
 pub use session::Session;
 pub use snapshot::Snapshot;
 pub use tonic::Code;
 pub use txn::{Compare, CompareTarget, Comparison, Op, OpResponse, Txn, TxnResponse};
-pub use versions::{Probed, Versions};
+pub use versions::Versions;
 pub use watch::{Event, EventFilter, Progress, Watch, WatchBatch, WatchOptions};
 
 use tonic::{service::Routes, transport::Channel};

@@ -61,19 +61,19 @@ impl Session {
     pub(crate) async fn queue(&self, prefix: &[u8], value: Bytes) -> Result<QueueEntry, ClientError> {
         let mut key = prefix.to_vec();
         key.extend_from_slice(format!("{:x}", self.lease().get()).as_bytes());
-        let Enqueued { is_first, mut entry } = self.enter(prefix, key.into(), value).await?;
+        let (mut entry, is_first) = self.enter(prefix, key.into(), value).await?;
         if !is_first {
             entry.revision = self.wait_for_predecessors(prefix, &entry).await?;
         }
         Ok(entry)
     }
 
-    /// Enters the queue, or finds the existing entry.
-    async fn enter(&self, prefix: &[u8], key: Bytes, value: Bytes) -> Result<Enqueued, ClientError> {
+    /// Enters the queue, or finds the existing entry. Also returns whether it is the first in the queue.
+    async fn enter(&self, prefix: &[u8], key: Bytes, value: Bytes) -> Result<(QueueEntry, bool), ClientError> {
         let put = Put { lease: Some(self.lease()), ..Put::new(key.clone(), value) };
         let front = Get {
             limit: Some(1),
-            sort: Some((SortBy::CreateRevision, SortOrder::Ascending)),
+            sort: Some((SortBy::Create, SortOrder::Ascend)),
             ..Get::prefix(Bytes::copy_from_slice(prefix))
         };
         let txn = Txn::new()
@@ -91,21 +91,22 @@ impl Session {
         let front = found.next().flatten();
         let created = own.map_or(response.revision, |own| own.create_revision);
         let is_first = front.is_none_or(|front| front.create_revision == created);
-        Ok(Enqueued { is_first, entry: QueueEntry { key, created, revision: response.revision } })
+        Ok((QueueEntry { key, created, revision: response.revision }, is_first))
     }
 
     /// Waits until `entry` is first. Fails if its key is gone by then.
     async fn wait_for_predecessors(&self, prefix: &[u8], entry: &QueueEntry) -> Result<Revision, ClientError> {
+        let is_delete = |event: &Event| matches!(event, Event::Delete { .. });
         loop {
             let before = Get {
                 limit: Some(1),
-                sort: Some((SortBy::CreateRevision, SortOrder::Descending)),
+                sort: Some((SortBy::Create, SortOrder::Descend)),
                 max_create_revision: entry.created.previous(),
                 ..Get::prefix(Bytes::copy_from_slice(prefix))
             };
             let found = self.client.get(before).await?;
             match found.kvs.into_iter().next() {
-                Some(one) => self.client.deleted(one.key, found.revision.next()).await?,
+                Some(one) => self.client.wait_for(KeyRange::One(one.key), found.revision.next(), is_delete).await?,
                 None => return self.check_entry_exists(entry).await,
             }
         }
@@ -123,11 +124,6 @@ impl Session {
 }
 
 impl Client {
-    /// Waits until a key is deleted, at revision `from` or later.
-    pub(crate) async fn deleted(&self, key: Bytes, from: Revision) -> Result<(), ClientError> {
-        self.wait_for(KeyRange::One(key), from, |event| matches!(event, Event::Delete { .. })).await
-    }
-
     /// Waits for an event of these keys that is `awaited`, at revision `from` or later.
     pub(crate) async fn wait_for(
         &self,
@@ -153,9 +149,4 @@ pub(crate) struct QueueEntry {
     pub(crate) created: Revision,
     /// The store's revision when its position was last confirmed.
     pub(crate) revision: Revision,
-}
-
-struct Enqueued {
-    is_first: bool,
-    entry: QueueEntry,
 }

@@ -11,6 +11,7 @@ use crate::{
     error::FailureKind,
     login::{self, Login, SentLogin},
 };
+use futures_util::TryFutureExt;
 use net::{Connector, HttpClient};
 use proto::etcdserverpb::auth_client::AuthClient;
 use std::{
@@ -373,14 +374,8 @@ impl Service<Request<Body>> for Link {
             login.add_token(request.headers_mut());
         }
         match &mut self.channel {
-            LinkChannel::Network(channel) => {
-                let response = channel.call(request);
-                Box::pin(async { Ok(response.await?) })
-            }
-            LinkChannel::InProcess(routes) => {
-                let response = routes.call(request);
-                Box::pin(async { Ok(response.await?) })
-            }
+            LinkChannel::Network(channel) => Box::pin(channel.call(request).err_into()),
+            LinkChannel::InProcess(routes) => Box::pin(routes.call(request).err_into()),
         }
     }
 }

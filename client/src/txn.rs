@@ -1,7 +1,7 @@
 //! Transactions.
 
 use crate::{
-    Client, ClientError, Delete, DeleteResponse, Get, GetResponse, Header, Put, PutResponse,
+    Client, ClientError, CompareResult, Delete, DeleteResponse, Get, GetResponse, Header, Put, PutResponse,
     transport::{Retry, rpc},
 };
 use bytes::Bytes;
@@ -127,7 +127,7 @@ pub enum CompareTarget {
 pub struct Comparison {
     key: Bytes,
     target: CompareTarget,
-    result: pb::compare::CompareResult,
+    result: CompareResult,
 }
 
 impl Comparison {
@@ -191,26 +191,12 @@ impl Compare<Option<LeaseId>> {
 impl<V> Compare<V> {
     /// True if it equals `operand`.
     pub fn equal(self, operand: impl Into<V>) -> Comparison {
-        self.comparison(pb::compare::CompareResult::Equal, operand.into())
+        self.is(CompareResult::Equal, operand)
     }
 
-    /// True if it does not equal `operand`.
-    pub fn not_equal(self, operand: impl Into<V>) -> Comparison {
-        self.comparison(pb::compare::CompareResult::NotEqual, operand.into())
-    }
-
-    /// True if it is greater than `operand`.
-    pub fn greater(self, operand: impl Into<V>) -> Comparison {
-        self.comparison(pb::compare::CompareResult::Greater, operand.into())
-    }
-
-    /// True if it is less than `operand`.
-    pub fn less(self, operand: impl Into<V>) -> Comparison {
-        self.comparison(pb::compare::CompareResult::Less, operand.into())
-    }
-
-    fn comparison(self, result: pb::compare::CompareResult, operand: V) -> Comparison {
-        Comparison { key: self.key, target: (self.target)(operand), result }
+    /// The target compares to `operand` as `result` says.
+    pub fn is(self, result: CompareResult, operand: impl Into<V>) -> Comparison {
+        Comparison { key: self.key, target: (self.target)(operand.into()), result }
     }
 }
 

@@ -23,15 +23,6 @@ pub struct Versions {
     pub members: BTreeMap<u64, String>,
 }
 
-/// A committed probe.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Probed {
-    /// Its index in the log.
-    pub index: u64,
-    /// The cluster version at that index, `MAJOR.MINOR`.
-    pub cluster_version: String,
-}
-
 impl Client {
     /// The versions that the preferred endpoint knows. `None` for etcd and meshstore 0.1.
     ///
@@ -53,9 +44,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if a member runs a release that does not support this.
-    pub async fn probe(&self) -> Result<Probed, ClientError> {
-        let pb::ProbeResponse { index, cluster_version } =
-            rpc!(self, Retry::Always, UpgradeClient::probe(pb::ProbeRequest {}))?;
-        Ok(Probed { index, cluster_version })
+    pub async fn probe(&self) -> Result<pb::ProbeResponse, ClientError> {
+        rpc!(self, Retry::Always, UpgradeClient::probe(pb::ProbeRequest {}))
     }
 }

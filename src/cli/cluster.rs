@@ -4,15 +4,16 @@
 //!   etcdctl's flags.
 //! - Commands that add members, or create tokens or credentials, connect to the mesh port, with the administrator's certificate.
 
-pub(crate) mod credential;
 mod add;
+pub(crate) mod credential;
 mod join;
 mod members;
 mod render;
 
 pub(crate) use add::JoinCommand;
 
-use client::{Client, MemberInfo, Probed};
+use client::{Client, MemberInfo};
+use proto::upgrade::ProbeResponse;
 
 use super::{bootstrap, connection::ConnectionFlags, etcd::Context, failure::Failure, token};
 use std::{
@@ -90,7 +91,7 @@ async fn probe(context: &Context) -> Result<(), Failure> {
     // Connects first, so that the time is that of the entry alone.
     client.versions().await?;
     let started = Instant::now();
-    let Probed { index, cluster_version } = client.probe().await?;
+    let ProbeResponse { index, cluster_version } = client.probe().await?;
     let latency = started.elapsed().as_secs_f64() * 1000.0;
     Ok(writeln!(io::stdout(), "committed entry {index} in {latency:.1} ms (cluster version {cluster_version})")?)
 }

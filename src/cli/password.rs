@@ -3,25 +3,13 @@
 use super::failure::Failure;
 use client::Password;
 use rustix::termios::{self, LocalModes, OptionalActions, Termios};
-use std::{
-    convert::Infallible,
-    io::{self, BufRead, IsTerminal, Write},
-    str::FromStr,
-};
+use std::io::{self, BufRead, IsTerminal, Write};
 use tokio::sync::oneshot;
 
 /// An argument with a password or a token, which is never printed.
-#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug, derive_more::FromStr)]
 #[debug("Secret(…)")]
 pub(crate) struct Secret(pub(crate) String);
-
-impl FromStr for Secret {
-    type Err = Infallible;
-
-    fn from_str(text: &str) -> Result<Self, Infallible> {
-        Ok(Self(text.to_owned()))
-    }
-}
 
 /// Prompts for a password. Restores the terminal, also after Ctrl-C.
 pub(crate) async fn prompt_for(prompt: &str) -> Result<Password, Failure> {

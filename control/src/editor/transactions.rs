@@ -4,7 +4,7 @@
 //!   since the validation. So one comparison covers all resources that the change was validated against.
 //! - A change is one transaction, unless it exceeds the store's limits for one.
 
-use client::{Client, ClientError, Compare, Comparison, Get, Op, Put, Txn};
+use client::{Client, ClientError, Compare, CompareResult, Comparison, Get, Op, Put, Txn};
 use resources::Key;
 use types::{LeaseId, Revision, names::LAST_CHANGE_KEY};
 
@@ -98,7 +98,8 @@ fn transaction(writes: &[Write], guard: Guard<'_>, previous: Option<Revision>) -
     match guard {
         Guard::Fence(fence) => fence.iter().cloned().fold(txn, Txn::when),
         Guard::ValidatedAt(validated) => {
-            let is_latest = Compare::mod_revision(LAST_CHANGE_KEY).less(previous.unwrap_or(validated).next().get());
+            let is_latest = Compare::mod_revision(LAST_CHANGE_KEY)
+                .is(CompareResult::Less, previous.unwrap_or(validated).next().get());
             txn.when(is_latest).then(Op::put(LAST_CHANGE_KEY, ""))
         }
     }

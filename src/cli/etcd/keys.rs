@@ -103,19 +103,19 @@ pub(crate) fn revision(value: i64) -> Result<Option<Revision>, Failure> {
 impl GetRequest {
     pub(crate) fn parse(&self) -> Result<Get, Failure> {
         let sort_by = self.sort_by.map(|target| match target {
-            SortTarget::Create => SortBy::CreateRevision,
+            SortTarget::Create => SortBy::Create,
             SortTarget::Key => SortBy::Key,
-            SortTarget::Modify => SortBy::ModRevision,
+            SortTarget::Modify => SortBy::Mod,
             SortTarget::Value => SortBy::Value,
             SortTarget::Version => SortBy::Version,
         });
         let order = self.order.map(|order| match order {
-            Order::Ascend => SortOrder::Ascending,
-            Order::Descend => SortOrder::Descending,
+            Order::Ascend => SortOrder::Ascend,
+            Order::Descend => SortOrder::Descend,
         });
         let sort = match (sort_by, order) {
             (None, None) => None,
-            (sort_by, order) => Some((sort_by.unwrap_or(SortBy::Key), order.unwrap_or(SortOrder::Ascending))),
+            (sort_by, order) => Some((sort_by.unwrap_or(SortBy::Key), order.unwrap_or(SortOrder::Ascend))),
         };
         let range = self.keys.range()?;
         Ok(Get {
@@ -308,8 +308,7 @@ impl CompactionArgs {
     pub(crate) async fn run(self, context: Context) -> Result<(), Failure> {
         let malformed = || Failure::bad_args(format!("{} is not a revision", self.revision));
         let revision = Revision::new(self.revision).ok_or_else(malformed)?;
-        let response = context.client()?.compact(revision, self.physical).await?;
-        let header = (response.header, response.revision);
+        let header = context.client()?.compact(revision, self.physical).await?;
         context.print(&Response::Done(Some(header), format!("compacted revision {revision}")))
     }
 }

@@ -86,7 +86,7 @@ impl From<Kind> for PermissionKind {
         match kind {
             Kind::Read => Self::Read,
             Kind::Write => Self::Write,
-            Kind::Readwrite => Self::ReadWrite,
+            Kind::Readwrite => Self::Readwrite,
         }
     }
 }

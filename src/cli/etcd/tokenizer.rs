@@ -3,16 +3,8 @@
 //! A token may have single quotes, or double quotes with Go's escapes.
 
 use bytes::Bytes;
+use client::CompareResult;
 use std::{iter::Peekable, str::Chars};
-
-/// The operator of a comparison.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Operator {
-    Equal,
-    NotEqual,
-    Greater,
-    Less,
-}
 
 /// Splits a line into tokens.
 pub(crate) struct Tokenizer<'a> {
@@ -49,13 +41,13 @@ impl<'a> Tokenizer<'a> {
     }
 
     /// `=`, `!=`, `>` or `<`.
-    pub(crate) fn operator(&mut self) -> Option<Operator> {
+    pub(crate) fn operator(&mut self) -> Option<CompareResult> {
         self.skip_spaces();
         let operator = match self.rest.next()? {
-            '=' => Operator::Equal,
-            '>' => Operator::Greater,
-            '<' => Operator::Less,
-            '!' => self.rest.next_if_eq(&'=').map(|_| Operator::NotEqual)?,
+            '=' => CompareResult::Equal,
+            '>' => CompareResult::Greater,
+            '<' => CompareResult::Less,
+            '!' => self.rest.next_if_eq(&'=').map(|_| CompareResult::NotEqual)?,
             _ => return None,
         };
         if self.rest.peek() == Some(&'=') { None } else { Some(operator) }

@@ -103,28 +103,19 @@ fn comparison(line: &str) -> Result<Comparison, Failure> {
     let not_a_number = || invalid(format!("invalid txn compare request: {line}")).hint("compare it with a number");
     let number = || tokenizer::text(&operand).and_then(|text| text.parse::<i64>().ok()).ok_or_else(not_a_number);
     Ok(match target.trim() {
-        "ver" | "version" => compared(Compare::version(key), operator, number()?),
-        "c" | "create" => compared(Compare::create_revision(key), operator, number()?),
-        "m" | "mod" => compared(Compare::mod_revision(key), operator, number()?),
-        "val" | "value" => compared(Compare::value(key), operator, operand),
+        "ver" | "version" => Compare::version(key).is(operator, number()?),
+        "c" | "create" => Compare::create_revision(key).is(operator, number()?),
+        "m" | "mod" => Compare::mod_revision(key).is(operator, number()?),
+        "val" | "value" => Compare::value(key).is(operator, operand),
         "lease" => {
             let lease = tokenizer::text(&operand).and_then(|text| i64::from_str_radix(text, 16).ok());
-            compared(Compare::lease(key), operator, LeaseId::new(lease.ok_or_else(not_a_number)?))
+            Compare::lease(key).is(operator, LeaseId::new(lease.ok_or_else(not_a_number)?))
         }
         target => {
             let failure = invalid(format!("malformed comparison: {line} (unknown target {target})"));
             return Err(failure.hint("compare version, create, mod, value or lease"));
         }
     })
-}
-
-fn compared<V>(target: Compare<V>, operator: tokenizer::Operator, operand: V) -> Comparison {
-    match operator {
-        tokenizer::Operator::Equal => target.equal(operand),
-        tokenizer::Operator::NotEqual => target.not_equal(operand),
-        tokenizer::Operator::Greater => target.greater(operand),
-        tokenizer::Operator::Less => target.less(operand),
-    }
 }
 
 /// A request, with the arguments of the command of the same name.
@@ -150,6 +141,8 @@ fn request(line: &str) -> Result<Op, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use client::CompareResult;
+
     use super::*;
     use client::{Delete, Get};
 
@@ -161,8 +154,8 @@ mod tests {
     fn a_transaction_has_three_blocks() {
         let text = "mod(\"k1\") > \"0\"\nvalue(k2) != x\n\nput k1 \"a b\"\nget foo\ndel zz --prefix\n\nput k1 'f'\n\n";
         let expected = Txn::new()
-            .when(Compare::mod_revision("k1").greater(0))
-            .when(Compare::value("k2").not_equal("x"))
+            .when(Compare::mod_revision("k1").is(CompareResult::Greater, 0))
+            .when(Compare::value("k2").is(CompareResult::NotEqual, "x"))
             .then(Op::put("k1", "a b"))
             .then(Op::get("foo"))
             .then(Op::Delete(Delete::prefix("zz")))
@@ -180,13 +173,13 @@ mod tests {
         let cases = [
             (r#"ver("a") = "1""#, Some(Compare::version("a").equal(1))),
             (r#"version("a") = "1""#, Some(Compare::version("a").equal(1))),
-            (r#"c("a") < "2""#, Some(Compare::create_revision("a").less(2))),
-            (r#"create("a") < "2""#, Some(Compare::create_revision("a").less(2))),
-            (r#"m("a)b") > "3""#, Some(Compare::mod_revision("a)b").greater(3))),
+            (r#"c("a") < "2""#, Some(Compare::create_revision("a").is(CompareResult::Less, 2))),
+            (r#"create("a") < "2""#, Some(Compare::create_revision("a").is(CompareResult::Less, 2))),
+            (r#"m("a)b") > "3""#, Some(Compare::mod_revision("a)b").is(CompareResult::Greater, 3))),
             (r#"val("a") = "x y\n""#, Some(Compare::value("a").equal("x y\n"))),
             (r#"lease("a") = "1f""#, Some(Compare::lease("a").equal(lease))),
-            ("lease(a) != 0", Some(Compare::lease("a").not_equal(None))),
-            ("mod(a)>0", Some(Compare::mod_revision("a").greater(0))),
+            ("lease(a) != 0", Some(Compare::lease("a").is(CompareResult::NotEqual, None))),
+            ("mod(a)>0", Some(Compare::mod_revision("a").is(CompareResult::Greater, 0))),
             ("mod(a) >= 0", None),
             ("mod(a) > x", None),
             ("mod(a) > 0 1", None),

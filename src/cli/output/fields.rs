@@ -4,7 +4,7 @@ use super::{EndpointHash, EndpointHealth, EndpointStatus, Response, alarm, quote
 use bytes::Bytes;
 use client::{
     AlarmsResponse, DeleteResponse, Event, GetResponse, Header, KeyValue, MemberInfo, MemberListResponse,
-    NamesResponse, OpResponse, Permission, PermissionKind, PutResponse, TimeToLiveResponse, TxnResponse,
+    NamesResponse, OpResponse, Permission, PutResponse, TimeToLiveResponse, TxnResponse,
 };
 use std::{
     fmt::Display,
@@ -97,14 +97,9 @@ impl Fields<'_> {
     }
 
     fn permission(&mut self, permission: &Permission) -> Result<()> {
-        let kind = match permission.kind {
-            PermissionKind::Read => "READ",
-            PermissionKind::Write => "WRITE",
-            PermissionKind::ReadWrite => "READWRITE",
-        };
         let (key, end) = permission.range.to_wire();
         // etcdctl writes two spaces here.
-        self.field("PermType", format_args!(" {kind}"))?;
+        self.field("PermType", format_args!(" {}", permission.kind.as_str_name()))?;
         self.quoted("Key", &key)?;
         self.quoted("RangeEnd", &end)
     }

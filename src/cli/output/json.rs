@@ -5,8 +5,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use client::{
     AlarmsResponse, DeleteResponse, Event, GetResponse, Header, KeyValue, MemberInfo, MemberListResponse,
-    NamesResponse, OpResponse, Permission, PermissionKind, PutResponse, RoleGetResponse, TimeToLiveResponse,
-    TxnResponse, WatchBatch,
+    NamesResponse, OpResponse, Permission, PutResponse, RoleGetResponse, TimeToLiveResponse, TxnResponse, WatchBatch,
 };
 use serde_json::{Map, Value, json};
 use std::io::{Result, Write};
@@ -114,13 +113,8 @@ fn role(response: &RoleGetResponse) -> Value {
 }
 
 fn permission(permission: &Permission) -> Value {
-    let kind = match permission.kind {
-        PermissionKind::Read => 0,
-        PermissionKind::Write => 1,
-        PermissionKind::ReadWrite => 2,
-    };
     let (key, end) = permission.range.to_wire();
-    nonzero(json!({"permType": kind, "key": base64(&key), "range_end": base64(&end)}))
+    nonzero(json!({"permType": i32::from(permission.kind), "key": base64(&key), "range_end": base64(&end)}))
 }
 
 fn alarms(response: &AlarmsResponse) -> Value {

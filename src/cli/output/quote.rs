@@ -22,30 +22,20 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
 }
 
 fn push(text: &mut String, c: char) {
-    let escape = match c {
-        '"' => "\\\"",
-        '\\' => "\\\\",
-        '\u{7}' => "\\a",
-        '\u{8}' => "\\b",
-        '\u{c}' => "\\f",
-        '\n' => "\\n",
-        '\r' => "\\r",
-        '\t' => "\\t",
-        '\u{b}' => "\\v",
-        c if c.is_ascii_control() => {
-            text.push_str(&hex(&[c as u8]));
-            return;
-        }
-        c if c.is_control() => {
-            let _ = write!(text, "\\u{:04x}", u32::from(c));
-            return;
-        }
-        c => {
-            text.push(c);
-            return;
-        }
-    };
-    text.push_str(escape);
+    match c {
+        '"' => text.push_str("\\\""),
+        '\\' => text.push_str("\\\\"),
+        '\u{7}' => text.push_str("\\a"),
+        '\u{8}' => text.push_str("\\b"),
+        '\u{c}' => text.push_str("\\f"),
+        '\n' => text.push_str("\\n"),
+        '\r' => text.push_str("\\r"),
+        '\t' => text.push_str("\\t"),
+        '\u{b}' => text.push_str("\\v"),
+        c if c.is_ascii_control() => text.push_str(&hex(&[c as u8])),
+        c if c.is_control() => text.extend(["\\u", &format!("{:04x}", u32::from(c))]),
+        c => text.push(c),
+    }
 }
 
 #[cfg(test)]

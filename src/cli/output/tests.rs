@@ -195,7 +195,7 @@ fn users_and_roles_are_printed_as_etcdctl_prints_them() {
         revision: revision(7),
         permissions: vec![
             permission(PermissionKind::Read, KeyRange::Between("a".into(), "b".into())),
-            permission(PermissionKind::ReadWrite, KeyRange::One("foo".into())),
+            permission(PermissionKind::Readwrite, KeyRange::One("foo".into())),
             permission(PermissionKind::Write, KeyRange::Between("k".into(), "z".into())),
             permission(PermissionKind::Read, KeyRange::AtLeast("zz".into())),
         ],

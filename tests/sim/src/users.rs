@@ -88,7 +88,7 @@ fn ignore_already_exists(error: ClientError) -> Result<(), ClientError> {
 async fn change(context: &RunContext, root: &Client, subject: Subject, grant: Grant) -> Result<(), ClientError> {
     let requested = context.now();
     let permission = match grant {
-        Grant { read: true, write: true } => Some(PermissionKind::ReadWrite),
+        Grant { read: true, write: true } => Some(PermissionKind::Readwrite),
         Grant { read: true, write: false } => Some(PermissionKind::Read),
         Grant { read: false, write: true } => Some(PermissionKind::Write),
         Grant { read: false, write: false } => None,
