@@ -5,7 +5,7 @@
 //! - The signature is verified before anything else is read.
 
 use std::{
-    fmt, fs, io,
+    fs, io,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -48,11 +48,11 @@ pub enum KeyError {
         /// `private key` or `public key`.
         what: &'static str,
         /// The configured signature method.
-        method: &'static str,
+        method: SignMethod,
     },
     /// The configured signature method needs a key.
     #[error("{0} needs priv-key, or pub-key to only verify tokens")]
-    Missing(&'static str),
+    Missing(SignMethod),
     /// The public key does not belong to the private key.
     #[error("pub-key does not belong to priv-key")]
     Mismatch,
@@ -69,6 +69,9 @@ impl KeyError {
 }
 
 /// Signs and verifies tokens.
+#[derive(derive_more::Debug)]
+// Prints neither keys nor tokens.
+#[debug("Jwt {{ method: {method}, ttl: {ttl:?}, .. }}")]
 pub(crate) struct Jwt {
     method: SignMethod,
     ttl: Duration,
@@ -105,13 +108,6 @@ struct Claims {
     nbf: Option<f64>,
 }
 
-/// Prints neither keys nor tokens.
-impl fmt::Debug for Jwt {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Jwt").field("method", &self.method).field("ttl", &self.ttl).finish_non_exhaustive()
-    }
-}
-
 impl Jwt {
     /// Reads the keys.
     pub(crate) fn load(config: &JwtConfig) -> Result<Self, KeyError> {
@@ -119,18 +115,18 @@ impl Jwt {
         let read = |path: &Option<PathBuf>| path.clone().map(|path| Ok((read(&path)?, path))).transpose();
         let (private, public) = (read(&config.private_key)?, read(&config.public_key)?);
         if let Some(algorithm) = hmac_of(method) {
-            let (secret, _) = private.ok_or(KeyError::Missing(method.name()))?;
+            let (secret, _) = private.ok_or(KeyError::Missing(method))?;
             let key = || Box::new(hmac::Key::new(algorithm, &secret));
             return Ok(Self { method, ttl, signer: Some(Signer::Hmac(key())), verifier: Verifier::Hmac(key()) });
         }
-        let unusable = |path, what| KeyError::Unusable { path, what, method: method.name() };
+        let unusable = |path, what| KeyError::Unusable { path, what, method };
         let signer = private.map(|(pem, path)| Signer::read(method, &pem).ok_or_else(|| unusable(path, "private key")));
         let signer = signer.transpose()?;
         let given = public
             .map(|(pem, path)| public_key(method, &pem).ok_or_else(|| unusable(path, "public key")))
             .transpose()?;
         let own = signer.as_ref().and_then(|signer| signer.public_key(method));
-        let verifier = Verifier::Key(given.or(own).ok_or(KeyError::Missing(method.name()))?);
+        let verifier = Verifier::Key(given.or(own).ok_or(KeyError::Missing(method))?);
         if signer.as_ref().is_some_and(|signer| !verifier.accepts(signer)) {
             return Err(KeyError::Mismatch);
         }
@@ -152,7 +148,7 @@ impl Jwt {
         let end = now.saturating_add(self.ttl).as_secs();
         #[expect(clippy::cast_precision_loss, reason = "a time in seconds is far below 2^53")]
         let claims = Claims { username: username.to_owned(), revision, exp: Some(end as f64), nbf: None };
-        let header = Header { alg: self.method.name(), typ: "JWT" };
+        let header = Header { alg: &self.method.to_string(), typ: "JWT" };
         let mut token = [part(&header)?, part(&claims)?].join(".");
         let signature = signer.sign(token.as_bytes()).ok_or_else(token_cannot_be_signed)?;
         token.push('.');
@@ -172,7 +168,7 @@ impl Jwt {
         let claims: Claims = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()?;
         let now = now.as_secs_f64();
         let is_current = claims.exp.is_none_or(|end| now < end) && claims.nbf.is_none_or(|begin| begin <= now);
-        let valid = header.alg == self.method.name() && is_current;
+        let valid = header.alg == self.method.to_string() && is_current;
         valid.then(|| Principal::User { name: claims.username.into(), revision: claims.revision })
     }
 }

@@ -10,7 +10,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use proto::member::HashRequest;
+use proto::member::{HashRequest, HashResponse};
 use raft::{Member, MemberId};
 use store::{Alarm, AlarmChange, AlarmKind, Command};
 use tokio::time::sleep;
@@ -22,14 +22,6 @@ use crate::{auth::caller::Caller, core::Core};
 
 /// How long a member may take to read all of its keys.
 const RESPONSE_TIMEOUT: Duration = Duration::from_mins(10);
-
-/// The hash of a member's keys and history, up to a revision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Hash {
-    /// The compacted revision; -1 if nothing was compacted, as in etcd.
-    pub(crate) compacted: i64,
-    pub(crate) hash: u32,
-}
 
 /// Compares all members at the configured interval while this one leads.
 pub(crate) async fn run(core: Arc<Core>, interval: Duration) {
@@ -69,24 +61,23 @@ async fn compare(core: &Core) -> Result<(), Status> {
 }
 
 /// Hashes this member's data up to a revision.
-pub(crate) async fn hash_local(core: &Core, at: Option<Revision>) -> Result<Hash, Status> {
+pub(crate) async fn hash_local(core: &Core, at: Option<Revision>) -> Result<HashResponse, Status> {
     let history = core.view.complete_history(at).await;
     let hash = core.read(true, move |_| history.hash_keys()).await?;
-    Ok(Hash { compacted: hash.compacted, hash: hash.hash })
+    Ok(HashResponse { compact_revision: hash.compacted, hash: hash.hash })
 }
 
-async fn hash_remote(core: &Core, member: &Member, at: Revision) -> Result<Hash, Status> {
+async fn hash_remote(core: &Core, member: &Member, at: Revision) -> Result<HashResponse, Status> {
     let mut peers = core.connections.to(member).ok_or_else(|| Status::unavailable("cannot connect to the member"))?;
     let mut request = Request::new(HashRequest { revision: at.get() });
     request.set_timeout(RESPONSE_TIMEOUT);
-    let hash = peers.hash(request).await?.into_inner();
-    Ok(Hash { compacted: hash.compact_revision, hash: hash.hash })
+    Ok(peers.hash(request).await?.into_inner())
 }
 
 /// The members whose hash differs from the majority's; in a tie, from the leader's.
-fn differing(leader: MemberId, members: usize, hashes: &BTreeMap<MemberId, Hash>) -> Vec<MemberId> {
+fn differing(leader: MemberId, members: usize, hashes: &BTreeMap<MemberId, HashResponse>) -> Vec<MemberId> {
     let Some(own) = hashes.get(&leader) else { return Vec::new() };
-    let comparable = || hashes.iter().filter(|(_, hash)| hash.compacted == own.compacted);
+    let comparable = || hashes.iter().filter(|(_, hash)| hash.compact_revision == own.compact_revision);
     let mut counts: BTreeMap<u32, usize> = BTreeMap::new();
     for (_, hash) in comparable() {
         *counts.entry(hash.hash).or_default() += 1;
@@ -120,7 +111,7 @@ mod tests {
         ];
         for (what, count, hashes, expected) in cases {
             let members = (1..).map(MemberId);
-            let hashes = hashes.iter().map(|&(compacted, hash)| Hash { compacted, hash });
+            let hashes = hashes.iter().map(|&(compacted, hash)| HashResponse { compact_revision: compacted, hash });
             let differing = differing(MemberId(1), count, &members.zip(hashes).collect());
             assert_eq!(differing, expected.iter().copied().map(MemberId).collect::<Vec<_>>(), "{what}");
         }

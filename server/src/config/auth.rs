@@ -56,7 +56,7 @@ impl JwtConfig {
 }
 
 /// How a JWT is signed. Source: RFC 7518, section 3.1; RFC 8037.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 #[expect(missing_docs, reason = "the names are the standard's")]
 pub enum SignMethod {
     HS256,
@@ -91,34 +91,18 @@ impl SignMethod {
         Self::ES512,
         Self::EdDSA,
     ];
-
-    /// The standard's name.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::HS256 => "HS256",
-            Self::HS384 => "HS384",
-            Self::HS512 => "HS512",
-            Self::RS256 => "RS256",
-            Self::RS384 => "RS384",
-            Self::RS512 => "RS512",
-            Self::PS256 => "PS256",
-            Self::PS384 => "PS384",
-            Self::PS512 => "PS512",
-            Self::ES256 => "ES256",
-            Self::ES384 => "ES384",
-            Self::ES512 => "ES512",
-            Self::EdDSA => "EdDSA",
-        }
-    }
 }
 
 impl FromStr for SignMethod {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let known = Self::ALL.into_iter().find(|method| method.name() == text);
+        let known = Self::ALL.into_iter().find(|method| method.to_string() == text);
         known.ok_or_else(|| {
-            format!("{text:?} is not a valid sign-method, use one of {}", Self::ALL.map(Self::name).join(", "))
+            format!(
+                "{text:?} is not a valid sign-method, use one of {}",
+                Self::ALL.map(|method| method.to_string()).join(", ")
+            )
         })
     }
 }

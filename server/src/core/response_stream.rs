@@ -6,7 +6,8 @@
 
 use std::future::Future;
 
-use tokio::sync::mpsc::{self, Receiver, Sender};
+use tokio::sync::mpsc::{self, Sender};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::{core::Core, wire::status::server_stopped};
@@ -20,7 +21,7 @@ pub(crate) fn start<T, F>(
     core: &Core,
     waiting_max: usize,
     produce: impl FnOnce(ResponseSender<T>) -> F,
-) -> Receiver<Result<T, Status>>
+) -> ReceiverStream<Result<T, Status>>
 where
     T: Send + 'static,
     F: Future<Output = Result<(), Status>> + Send + 'static,
@@ -41,5 +42,5 @@ where
             end.send(Err(status));
         }
     });
-    stream
+    ReceiverStream::new(stream)
 }

@@ -29,15 +29,11 @@ use crate::{
 /// The service.
 #[derive(Clone)]
 pub(crate) struct JoinService {
-    core: Arc<Core>,
-    issuer: Arc<Issuer>,
+    pub(crate) core: Arc<Core>,
+    pub(crate) issuer: Arc<Issuer>,
 }
 
 impl JoinService {
-    pub(crate) fn new(core: Arc<Core>, issuer: Arc<Issuer>) -> Self {
-        Self { core, issuer }
-    }
-
     fn require_admin<T>(&self, request: &Request<T>) -> Result<(), Status> {
         let peer = request.extensions().get::<PeerInfo>().and_then(|peer| peer.spiffe_id.clone());
         let peer = peer.ok_or_else(|| Status::unauthenticated("a client certificate is required"))?;
@@ -69,8 +65,7 @@ impl JoinService {
         match self.core.raft.add_learner(id, node).await {
             Ok(()) | Err(ChangeError::Exists(_)) => {}
             Err(ChangeError::Removed(_)) => {
-                let text =
-                    "the member of this join token was removed: create another with 'meshstore cluster add'";
+                let text = "the member of this join token was removed: create another with 'meshstore cluster add'";
                 return Err(Status::failed_precondition(text));
             }
             Err(error) => return Err(not_changed(&error)),

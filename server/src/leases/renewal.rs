@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use proto::member::{RemainingRequest, RenewRequest, peers_client::PeersClient};
+use proto::member::{RemainingRequest, RenewRequest, RenewResponse, peers_client::PeersClient};
 use store::{Lessor, Renewal};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Status, transport::Channel};
@@ -20,15 +20,6 @@ use crate::{
 
 /// Interval between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-
-/// The response to a renewal.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Renewed {
-    /// The store's revision before the renewal.
-    pub(crate) revision: i64,
-    /// The TTL of each lease in seconds, in the order of the request; 0 for a lease that does not exist.
-    pub(crate) ttls: Vec<i64>,
-}
 
 /// A lease and its remaining TTL.
 pub(crate) type Remaining = (LeaseId, Duration);
@@ -78,17 +69,13 @@ impl RetryDeadline {
 }
 
 /// Renews leases at the leader.
-pub(crate) async fn renew(core: &Core, ids: Vec<i64>) -> Result<Renewed, Status> {
+pub(crate) async fn renew(core: &Core, ids: Vec<i64>) -> Result<RenewResponse, Status> {
     let deadline = RetryDeadline::new(core);
     loop {
         let response = match core.leader() {
             Ok(Leader::Local) => renew_local(core, &ids).await,
             Ok(Leader::Remote(mut peers)) => {
-                let response = peers.renew(deadline.request(RenewRequest { ids: ids.clone() })).await;
-                response.map(|response| {
-                    let response = response.into_inner();
-                    Renewed { revision: response.revision, ttls: response.ttls }
-                })
+                peers.renew(deadline.request(RenewRequest { ids: ids.clone() })).await.map(tonic::Response::into_inner)
             }
             Err(status) => Err(status),
         };
@@ -123,7 +110,7 @@ pub(crate) async fn remaining(core: &Core, one: Option<LeaseId>) -> Result<Vec<R
 }
 
 /// Renews leases on this member, which must be the leader. One `ReadIndex` serves all of them.
-pub(crate) async fn renew_local(core: &Core, ids: &[i64]) -> Result<Renewed, Status> {
+pub(crate) async fn renew_local(core: &Core, ids: &[i64]) -> Result<RenewResponse, Status> {
     core.wait_for_read_index().await?;
     let revision = core.view.revision().get();
     let renew_all = |lessor: &mut Lessor| {
@@ -136,7 +123,7 @@ pub(crate) async fn renew_local(core: &Core, ids: &[i64]) -> Result<Renewed, Sta
         ids.iter().map(renew).collect::<Result<_, Status>>()
     };
     let ttls = expiry::renew_after_checkpoint(core, ids, renew_all).await??;
-    Ok(Renewed { revision, ttls })
+    Ok(RenewResponse { revision, ttls })
 }
 
 pub(crate) async fn remaining_local(core: &Core, one: Option<LeaseId>) -> Result<Vec<Remaining>, Status> {

@@ -1,6 +1,6 @@
 //! Connections to the other members, for requests outside of the replicated log.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use proto::member::peers_client::PeersClient;
@@ -8,15 +8,11 @@ use raft::{ConnectionClass, Dialer, Member, MemberId};
 use tonic::transport::Channel;
 
 /// One connection to each member. It is replaced when the member's addresses change.
+#[derive(derive_more::Debug)]
+#[debug("Connections {{ is_open: {}, .. }}", dialer.is_some())]
 pub(crate) struct Connections {
     dialer: Option<Arc<dyn Dialer>>,
     channels: Mutex<BTreeMap<MemberId, (Vec<String>, Channel)>>,
-}
-
-impl fmt::Debug for Connections {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Connections").field("is_open", &self.is_open()).finish_non_exhaustive()
-    }
 }
 
 impl Connections {

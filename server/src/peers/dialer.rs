@@ -4,11 +4,7 @@
 
 use std::{
     error::Error,
-    fmt,
-    future::Future,
-    pin::Pin,
     sync::{Arc, atomic::Ordering::Relaxed},
-    task::{Context, Poll},
 };
 
 use http::Uri;
@@ -24,7 +20,8 @@ use crate::peers::{
 };
 
 /// Opens connections to members.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("PeerDialer {{ security: {security:?}, .. }}")]
 pub(crate) struct PeerDialer {
     security: PeerSecurity,
     config: Arc<raft::Config>,
@@ -45,13 +42,7 @@ impl PeerDialer {
         let connector = PeerConnector { security: self.security.clone(), to, addresses, traffic };
         // The connector has the addresses. This one appears only in HTTP headers.
         raft::tune_endpoint(Endpoint::from_static("https://member"), &self.config)
-            .connect_with_connector_lazy(connector)
-    }
-}
-
-impl fmt::Debug for PeerDialer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PeerDialer").field("security", &self.security).finish_non_exhaustive()
+            .connect_with_connector_lazy(tower::service_fn(move |_: Uri| connector.clone().connect()))
     }
 }
 
@@ -89,19 +80,5 @@ impl PeerConnector {
             counts.failures.fetch_add(1, Relaxed);
         }
         Err(failed)
-    }
-}
-
-impl Service<Uri> for PeerConnector {
-    type Response = Connected;
-    type Error = BoxError;
-    type Future = Pin<Box<dyn Future<Output = Result<Connected, BoxError>> + Send>>;
-
-    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _name: Uri) -> Self::Future {
-        Box::pin(self.clone().connect())
     }
 }

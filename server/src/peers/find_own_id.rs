@@ -18,13 +18,6 @@ use crate::{
 /// How long one member may take to respond.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The ids of this member, as the cluster knows them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct OwnIds {
-    pub(crate) cluster: ClusterId,
-    pub(crate) member: MemberId,
-}
-
 /// Asks one member after another until one responds. `own_urls`: the peer URLs of this member.
 ///
 /// # Errors
@@ -34,7 +27,7 @@ pub(crate) async fn find_own_id(
     security: &PeerSecurity,
     own_urls: &[String],
     others: &[Vec<String>],
-) -> Result<OwnIds, ServerError> {
+) -> Result<(ClusterId, MemberId), ServerError> {
     let dialer = PeerDialer::new(security.clone(), raft::Config::new(ClusterId(0), MemberId(0)), Arc::default());
     for addresses in others {
         let mut peers = PeersClient::new(dialer.channel(None, addresses));
@@ -56,7 +49,7 @@ pub(crate) async fn find_own_id(
             return Err(ServerError::NotAdded { cluster, peer_urls: own_urls.to_vec() });
         }
         info!(%cluster, %member, "received this member's id from the cluster");
-        return Ok(OwnIds { cluster, member });
+        return Ok((cluster, member));
     }
     Err(ServerError::NoMemberResponds { peer_urls: others.concat() })
 }

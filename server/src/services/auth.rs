@@ -30,28 +30,22 @@ const BCRYPT_COSTS: RangeInclusive<u32> = 4..=16;
 pub(crate) struct AuthService(pub(crate) Arc<Core>);
 
 type RpcResult<T> = Result<Response<T>, Status>;
+type Header = Option<pb::ResponseHeader>;
 
 #[tonic::async_trait]
 impl Auth for AuthService {
     async fn auth_enable(&self, request: Request<pb::AuthEnableRequest>) -> RpcResult<pb::AuthEnableResponse> {
-        let caller = Caller::of(&request);
-        let command = AuthCommand::Enable;
-        let header = Some(self.change(command, &caller).await?);
+        let header = self.change(request, |_| AuthCommand::Enable).await?;
         Ok(Response::new(pb::AuthEnableResponse { header }))
     }
 
     async fn auth_disable(&self, request: Request<pb::AuthDisableRequest>) -> RpcResult<pb::AuthDisableResponse> {
-        let caller = Caller::of(&request);
-        let command = AuthCommand::Disable;
-        let header = Some(self.change(command, &caller).await?);
+        let header = self.change(request, |_| AuthCommand::Disable).await?;
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 
     async fn user_delete(&self, request: Request<pb::AuthUserDeleteRequest>) -> RpcResult<pb::AuthUserDeleteResponse> {
-        let caller = Caller::of(&request);
-        let request = request.into_inner();
-        let command = AuthCommand::UserDelete { name: request.name };
-        let header = Some(self.change(command, &caller).await?);
+        let header = self.change(request, |request| AuthCommand::UserDelete { name: request.name }).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
     }
 
@@ -59,10 +53,9 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthUserGrantRoleRequest>,
     ) -> RpcResult<pb::AuthUserGrantRoleResponse> {
-        let caller = Caller::of(&request);
-        let request = request.into_inner();
-        let command = AuthCommand::UserGrantRole { user: request.user, role: request.role };
-        let header = Some(self.change(command, &caller).await?);
+        let header = self
+            .change(request, |request| AuthCommand::UserGrantRole { user: request.user, role: request.role })
+            .await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
     }
 
@@ -70,26 +63,19 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthUserRevokeRoleRequest>,
     ) -> RpcResult<pb::AuthUserRevokeRoleResponse> {
-        let caller = Caller::of(&request);
-        let request = request.into_inner();
-        let command = AuthCommand::UserRevokeRole { user: request.name, role: request.role };
-        let header = Some(self.change(command, &caller).await?);
+        let header = self
+            .change(request, |request| AuthCommand::UserRevokeRole { user: request.name, role: request.role })
+            .await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
     }
 
     async fn role_add(&self, request: Request<pb::AuthRoleAddRequest>) -> RpcResult<pb::AuthRoleAddResponse> {
-        let caller = Caller::of(&request);
-        let request = request.into_inner();
-        let command = AuthCommand::RoleAdd { name: request.name };
-        let header = Some(self.change(command, &caller).await?);
+        let header = self.change(request, |request| AuthCommand::RoleAdd { name: request.name }).await?;
         Ok(Response::new(pb::AuthRoleAddResponse { header }))
     }
 
     async fn role_delete(&self, request: Request<pb::AuthRoleDeleteRequest>) -> RpcResult<pb::AuthRoleDeleteResponse> {
-        let caller = Caller::of(&request);
-        let request = request.into_inner();
-        let command = AuthCommand::RoleDelete { name: request.role };
-        let header = Some(self.change(command, &caller).await?);
+        let header = self.change(request, |request| AuthCommand::RoleDelete { name: request.role }).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
     }
 
@@ -101,7 +87,7 @@ impl Auth for AuthService {
         let request = request.into_inner();
         let perm = request.perm.ok_or_else(|| auth_rejected(AuthRejection::PermissionNotGiven))?;
         let command = AuthCommand::RoleGrantPermission { role: request.name, permission: convert::permission(perm)? };
-        let header = Some(self.change(command, &caller).await?);
+        let header = self.propose(command, &caller).await?;
         Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header }))
     }
 
@@ -109,13 +95,12 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleRevokePermissionRequest>,
     ) -> RpcResult<pb::AuthRoleRevokePermissionResponse> {
-        let caller = Caller::of(&request);
-        let request = request.into_inner();
-        let command = AuthCommand::RoleRevokePermission {
-            role: request.role,
-            keys: KeyRange::from_wire(request.key, request.range_end),
-        };
-        let header = Some(self.change(command, &caller).await?);
+        let header = self
+            .change(request, |request| AuthCommand::RoleRevokePermission {
+                role: request.role,
+                keys: KeyRange::from_wire(request.key, request.range_end),
+            })
+            .await?;
         Ok(Response::new(pb::AuthRoleRevokePermissionResponse { header }))
     }
 
@@ -128,7 +113,7 @@ impl Auth for AuthService {
             Some(self.hashed(Zeroizing::new(request.password), &request.hashed_password).await?)
         };
         let command = AuthCommand::UserAdd { name: request.name, password };
-        let header = Some(self.change(command, &caller).await?);
+        let header = self.propose(command, &caller).await?;
         Ok(Response::new(pb::AuthUserAddResponse { header }))
     }
 
@@ -140,7 +125,7 @@ impl Auth for AuthService {
         let request = request.into_inner();
         let password = self.hashed(Zeroizing::new(request.password), &request.hashed_password).await?;
         let command = AuthCommand::UserChangePassword { name: request.name, password };
-        let header = Some(self.change(command, &caller).await?);
+        let header = self.propose(command, &caller).await?;
         Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
     }
 
@@ -206,10 +191,15 @@ impl AuthService {
     }
 
     /// Changes users or roles. Returns the header of the response.
-    async fn change(&self, command: AuthCommand, caller: &Caller) -> Result<pb::ResponseHeader, Status> {
+    async fn change<T>(&self, request: Request<T>, command: fn(T) -> AuthCommand) -> Result<Header, Status> {
+        let caller = Caller::of(&request);
+        self.propose(command(request.into_inner()), &caller).await
+    }
+
+    async fn propose(&self, command: AuthCommand, caller: &Caller) -> Result<Header, Status> {
         let command = Command::Auth(command);
         match self.0.propose(&command, caller, &self.0.config.store).await? {
-            CommandResponse::Auth(response) => Ok(self.0.header(response.revision)),
+            CommandResponse::Auth(response) => Ok(Some(self.0.header(response.revision))),
             other => Err(unexpected_response(&other)),
         }
     }

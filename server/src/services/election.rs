@@ -78,7 +78,7 @@ impl Election for ElectionService {
             Observer { session, prefix: lock_queue::prefix(&name), leaders }.run().await;
             Ok(())
         };
-        Ok(Response::new(ReceiverStream::new(response_stream::start(&core, OBSERVED_QUEUE_MAX, response))))
+        Ok(Response::new(response_stream::start(&core, OBSERVED_QUEUE_MAX, response)))
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Result<Response<ResignResponse>, Status> {

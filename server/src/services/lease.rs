@@ -72,7 +72,7 @@ impl Lease for LeaseService {
         let core = Arc::clone(&self.core);
         let caller = Caller::of(&request);
         let response = |sender| serve_renewals(core, caller, request.into_inner(), sender);
-        Ok(Response::new(ReceiverStream::new(response_stream::start(&self.core, KEEP_ALIVE_QUEUE_MAX, response))))
+        Ok(Response::new(response_stream::start(&self.core, KEEP_ALIVE_QUEUE_MAX, response)))
     }
 
     async fn lease_time_to_live(

@@ -45,8 +45,7 @@ impl Peers for PeersService {
     async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
         // Makes sure that this member has applied the revision to hash.
         self.0.wait_for_read_index().await?;
-        let hash = corruption_check::hash_local(&self.0, Revision::new(request.into_inner().revision)).await?;
-        Ok(Response::new(pb::HashResponse { hash: hash.hash, compact_revision: hash.compacted }))
+        corruption_check::hash_local(&self.0, Revision::new(request.into_inner().revision)).await.map(Response::new)
     }
 
     async fn renew(&self, request: Request<pb::RenewRequest>) -> Result<Response<pb::RenewResponse>, Status> {
@@ -54,8 +53,7 @@ impl Peers for PeersService {
         if ids.len() > RENEWALS_MAX {
             return Err(too_many_leases());
         }
-        let renewal::Renewed { revision, ttls } = renewal::renew_local(&self.0, &ids).await?;
-        Ok(Response::new(pb::RenewResponse { revision, ttls }))
+        renewal::renew_local(&self.0, &ids).await.map(Response::new)
     }
 
     async fn remaining(

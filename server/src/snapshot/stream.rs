@@ -68,7 +68,7 @@ pub(crate) fn stream(
             no_snapshot(&error)
         })
     };
-    ReceiverStream::new(response_stream::start(core, QUEUE_MAX, response))
+    response_stream::start(core, QUEUE_MAX, response)
 }
 
 /// Sends the file and its checksum.

@@ -13,6 +13,7 @@ use crate::{
     snapshot::{
         SnapshotError,
         read::{SnapshotFile, invalid_entry},
+        write::write_bucket,
     },
     wire::convert,
 };
@@ -30,20 +31,10 @@ const REVISION: &str = "authRevision";
 
 /// Writes users and roles.
 pub(crate) fn write(auth: &Auth, writer: &mut Writer<File>) -> Result<(), SnapshotError> {
-    let mut bucket = writer.bucket(AUTH.as_bytes())?;
-    bucket.put(ENABLED.as_bytes(), &[u8::from(auth.is_enabled())])?;
-    bucket.put(REVISION.as_bytes(), &auth.revision().to_be_bytes())?;
-    bucket.finish()?;
-    let mut bucket = writer.bucket(ROLES.as_bytes())?;
-    for role in auth.roles() {
-        bucket.put(role.name.as_bytes(), &role_record(role).encode_to_vec())?;
-    }
-    bucket.finish()?;
-    let mut bucket = writer.bucket(USERS.as_bytes())?;
-    for user in auth.users() {
-        bucket.put(user.name.as_bytes(), &user_record(user).encode_to_vec())?;
-    }
-    Ok(bucket.finish()?)
+    let enabled = vec![u8::from(auth.is_enabled())];
+    write_bucket(writer, AUTH, [(ENABLED, enabled), (REVISION, auth.revision().to_be_bytes().to_vec())])?;
+    write_bucket(writer, ROLES, auth.roles().map(|role| (&role.name, role_record(role).encode_to_vec())))?;
+    write_bucket(writer, USERS, auth.users().map(|user| (&user.name, user_record(user).encode_to_vec())))
 }
 
 /// Reads users and roles. There are none in a file without these buckets.

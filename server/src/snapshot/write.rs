@@ -114,21 +114,13 @@ fn write_leases(export: &Export<'_, Snapshot<'_>>, writer: &mut Writer<File>) ->
     let mut leases: Vec<_> = export.leases()?.into_iter().map(format::lease_entry).collect();
     // Negative ids sort after the positive ones.
     leases.sort_unstable();
-    let mut bucket = writer.bucket(format::LEASE.as_bytes())?;
-    for (key, value) in leases {
-        bucket.put(&key, &value)?;
-    }
-    Ok(bucket.finish()?)
+    write_bucket(writer, format::LEASE, leases)
 }
 
 fn write_alarms(export: &Export<'_, Snapshot<'_>>, writer: &mut Writer<File>) -> Result<(), SnapshotError> {
     let mut alarms: Vec<_> = export.alarms()?.into_iter().map(format::alarm_key).collect();
     alarms.sort_unstable();
-    let mut bucket = writer.bucket(format::ALARM.as_bytes())?;
-    for alarm in alarms {
-        bucket.put(&alarm, &[])?;
-    }
-    Ok(bucket.finish()?)
+    write_bucket(writer, format::ALARM, alarms.into_iter().map(|alarm| (alarm, b"")))
 }
 
 fn write_meta(
@@ -149,13 +141,7 @@ fn write_meta(
         (meta::STORAGE_VERSION, Some(ETCD_API_VERSION.into())),
         (meta::TERM, Some(info.term.to_be_bytes().to_vec())),
     ];
-    let mut bucket = writer.bucket(format::META.as_bytes())?;
-    for (key, value) in entries {
-        if let Some(value) = value {
-            bucket.put(key.as_bytes(), &value)?;
-        }
-    }
-    Ok(bucket.finish()?)
+    write_bucket(writer, format::META, entries.into_iter().filter_map(|(key, value)| Some((key, value?))))
 }
 
 fn write_members(info: &SnapshotInfo, writer: &mut Writer<File>) -> Result<(), SnapshotError> {
@@ -173,9 +159,18 @@ fn write_members(info: &SnapshotInfo, writer: &mut Writer<File>) -> Result<(), S
     };
     let mut members: Vec<_> = info.members.iter().map(entry).collect();
     members.sort_unstable();
-    let mut bucket = writer.bucket(format::MEMBERS.as_bytes())?;
-    for (key, value) in members {
-        bucket.put(key.as_bytes(), value.as_bytes())?;
+    write_bucket(writer, format::MEMBERS, members)
+}
+
+/// Writes one bucket. `entries` are in the order of their keys.
+pub(super) fn write_bucket(
+    writer: &mut Writer<File>,
+    name: &str,
+    entries: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
+) -> Result<(), SnapshotError> {
+    let mut bucket = writer.bucket(name.as_bytes())?;
+    for (key, value) in entries {
+        bucket.put(key.as_ref(), value.as_ref())?;
     }
     Ok(bucket.finish()?)
 }

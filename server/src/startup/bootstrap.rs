@@ -12,10 +12,7 @@ use crate::{
     config::{Config, InitialCluster, InitialMember},
     error::ServerError,
     identity::{ids, member_file::Identity},
-    peers::{
-        certificates::PeerSecurity,
-        find_own_id::{OwnIds, find_own_id},
-    },
+    peers::{certificates::PeerSecurity, find_own_id::find_own_id},
     storage::ca_keys::member_ca_keys,
 };
 
@@ -97,7 +94,7 @@ async fn create_identity(config: &Config, initial_cluster: &InitialCluster) -> R
         InitialCluster::Existing(members) => {
             let files = config.peer_files.clone().ok_or(ServerError::NoPeerCertificates)?;
             let others: Vec<_> = others(members, &config.name).map(|other| other.peer_urls.clone()).collect();
-            let OwnIds { cluster, member } = find_own_id(&PeerSecurity::Files(files), &urls, &others).await?;
+            let (cluster, member) = find_own_id(&PeerSecurity::Files(files), &urls, &others).await?;
             Identity::joined_member(cluster, member, name, urls)
         }
         InitialCluster::AlreadyFormed => return Err(ServerError::EmptyDataDir { path: config.data_dir.clone() }),

@@ -50,7 +50,7 @@ fn principal(name: &str, revision: u64) -> Principal {
 fn only_the_signing_key_verifies_a_token() {
     let dir = tempfile::tempdir().expect("a directory");
     for method in SignMethod::ALL {
-        let name = method.name();
+        let name = &method.to_string();
         let (jwt, other) = if hmac_of(method).is_some() {
             let secret = |name: &str| pem(&dir, name, "SECRET", name.as_bytes());
             let load = |path: PathBuf| load(method, Some(&path), None).expect(name);

@@ -50,7 +50,7 @@ pub(crate) fn check(range: Range) -> Result<Range, Status> {
 pub(crate) fn start(core: &Arc<Core>, principal: Principal, range: Range) -> Pages {
     let core_for_task = Arc::clone(core);
     let response = |stream| async move { send(&core_for_task, principal, range, &stream).await };
-    ReceiverStream::new(response_stream::start(core, QUEUE_MAX, response))
+    response_stream::start(core, QUEUE_MAX, response)
 }
 
 async fn send(core: &Core, principal: Principal, range: Range, stream: &Stream) -> Result<(), Status> {

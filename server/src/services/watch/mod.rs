@@ -13,7 +13,7 @@ pub(crate) mod server;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures_util::StreamExt;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use proto::{
     etcdserverpb::{self as pb, WatchResponse, watch_create_request::FilterType, watch_request::RequestUnion},
@@ -58,7 +58,8 @@ impl WatchService {
             messages,
         };
         let run = |messages| session(messages).run(request.into_inner());
-        WatchMessages::new(response_stream::start(&self.0, BATCHES_MAX, run))
+        let batches = response_stream::start(&self.0, BATCHES_MAX, run);
+        Box::pin(batches.map_ok(|batch| stream::iter(batch.into_iter().map(Ok))).try_flatten())
     }
 }
 

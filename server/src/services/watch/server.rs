@@ -23,13 +23,7 @@ use crate::services::watch::{
 
 /// The watch service, with its own encoding.
 #[derive(Clone, Debug)]
-pub(crate) struct WatchServer(WatchService);
-
-impl WatchServer {
-    pub(crate) const fn new(service: WatchService) -> Self {
-        Self(service)
-    }
-}
+pub(crate) struct WatchServer(pub(crate) WatchService);
 
 impl NamedService for WatchServer {
     const NAME: &'static str = "etcdserverpb.Watch";
