@@ -27,6 +27,7 @@ use super::{
     retry::RetryPolicy,
     wire::{XdsError, duration, enabled, inline, number, reject_unread_fields},
 };
+use crate::wire::{status_code, take_all};
 
 /// The action of a route.
 #[derive(Debug)]
@@ -60,7 +61,7 @@ pub struct Forward {
 }
 
 /// A cluster, and the changes to requests that go there.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Target {
     /// The name of the xDS cluster.
     pub cluster: Arc<str>,
@@ -97,7 +98,7 @@ pub enum PathRewrite {
 }
 
 /// A redirect action.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Redirect {
     /// One of 301, 302, 303, 307 and 308.
     pub status: StatusCode,
@@ -215,12 +216,7 @@ pub(crate) fn forward(
     outer_retry: Option<&WireRetry>,
 ) -> Result<Action, XdsError> {
     let targets = match wire.cluster_specifier.take().ok_or(XdsError::Missing("cluster_specifier"))? {
-        ClusterSpecifier::Cluster(name) => Targets::One(Target {
-            cluster: name.into(),
-            request: Mutations::default(),
-            response: Mutations::default(),
-            host: None,
-        }),
+        ClusterSpecifier::Cluster(name) => Targets::One(Target { cluster: name.into(), ..Target::default() }),
         ClusterSpecifier::WeightedClusters(weighted) => weighted_targets(weighted)?,
         _ => return Err(XdsError::Unsupported("a cluster specifier other than a name or weights".to_owned())),
     };
@@ -247,7 +243,7 @@ pub(crate) fn forward(
         path: path_rewrite(mem::take(&mut wire.prefix_rewrite), wire.regex_rewrite.take(), matched)?,
         host,
         sets_forwarded_host: mem::take(&mut wire.append_x_forwarded_host),
-        mirrors: wire.request_mirror_policies.drain(..).map(Mirror::compile).collect::<Result<_, _>>()?,
+        mirrors: take_all(&mut wire.request_mirror_policies, Mirror::compile)?,
         no_cluster,
     };
     reject_unread_fields(&wire)?;
@@ -370,8 +366,7 @@ pub(crate) fn redirect(mut wire: RedirectAction, matched: &PathMatch) -> Result<
 
 /// Parses a direct response, whose body has at most `body_bytes_max` bytes.
 pub(crate) fn direct(mut wire: DirectResponseAction, body_bytes_max: usize) -> Result<Action, XdsError> {
-    let status = u16::try_from(mem::take(&mut wire.status)).map_err(|error| XdsError::bad("status", error))?;
-    let status = StatusCode::from_u16(status).map_err(|error| XdsError::bad("status", error))?;
+    let status = status_code("status", mem::take(&mut wire.status))?;
     let body = inline("body", wire.body.take())?;
     if body.len() > body_bytes_max {
         return Err(XdsError::bad("body", format!("is longer than {body_bytes_max} bytes")));
@@ -382,14 +377,7 @@ pub(crate) fn direct(mut wire: DirectResponseAction, body_bytes_max: usize) -> R
 
 /// Redirects plaintext requests of a virtual host with `require_tls`.
 pub(crate) fn to_https() -> Redirect {
-    Redirect {
-        status: StatusCode::MOVED_PERMANENTLY,
-        scheme: Some("https".into()),
-        host: None,
-        port: None,
-        path: None,
-        strip_query: false,
-    }
+    Redirect { status: StatusCode::MOVED_PERMANENTLY, scheme: Some("https".into()), ..Redirect::default() }
 }
 
 /// A route's timeout. If absent, it is Envoy's default; 0 means no timeout.

@@ -42,6 +42,7 @@ use super::{
         socket_address, unpack,
     },
 };
+use crate::wire::take_all;
 
 /// One listener.
 #[derive(Debug)]
@@ -216,7 +217,7 @@ impl ListenerConfig {
                 "listener_filters_timeout",
                 wire.listener_filters_timeout.take(),
             )?,
-            chains: mem::take(&mut wire.filter_chains).into_iter().map(chain).collect::<Result<_, _>>()?,
+            chains: take_all(&mut wire.filter_chains, chain)?,
             default_chain: wire.default_filter_chain.take().map(chain).transpose()?,
         };
         // The proxy itself decides how workers share the port; names have no effect.
@@ -469,9 +470,7 @@ impl HttpConfig {
         reject_unread_fields(&wire)?;
         Ok(config)
     }
-}
 
-impl HttpConfig {
     /// Whether policies protect it, as they do a sidecar's inbound ports and gateways. Otherwise it carries the workload's
     /// own requests.
     pub fn is_protected(&self) -> bool {

@@ -30,6 +30,7 @@ use super::{
     matcher::{HeaderMatch, RequestView, StringMatcher},
     wire::{Within, XdsError, number, reject_unread_fields},
 };
+use crate::wire::take_all;
 
 /// How Envoy's filter names the shadow rule that matched, after the prefix of its settings.
 const EFFECTIVE_POLICY: &str = "shadow_effective_policy_id";
@@ -215,8 +216,8 @@ impl MetadataMatcher {
 
 impl Policy {
     fn compile(mut wire: WirePolicy) -> Result<Self, XdsError> {
-        let permissions = mem::take(&mut wire.permissions).into_iter().map(permission).collect::<Result<_, _>>()?;
-        let principals = mem::take(&mut wire.principals).into_iter().map(principal).collect::<Result<_, _>>()?;
+        let permissions = take_all(&mut wire.permissions, permission)?;
+        let principals = take_all(&mut wire.principals, principal)?;
         reject_unread_fields(&wire)?;
         Ok(Self { permissions, principals })
     }

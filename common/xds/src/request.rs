@@ -30,7 +30,7 @@ impl FilterRequest<'_> {
 }
 
 /// A response that the proxy generates itself, without an endpoint.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct LocalReply {
     /// The response's status.
     pub status: StatusCode,
@@ -49,14 +49,7 @@ pub struct LocalReply {
 impl LocalReply {
     /// A local reply with a plain body.
     pub fn new(status: StatusCode, body: &'static str) -> Self {
-        Self {
-            status,
-            body: Bytes::from_static(body.as_bytes()),
-            headers: HeaderMap::new(),
-            grpc_status: None,
-            flags: ResponseFlags::default(),
-            details: None,
-        }
+        Self { status, body: Bytes::from_static(body.as_bytes()), ..Self::default() }
     }
 }
 

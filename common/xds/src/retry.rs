@@ -16,6 +16,7 @@ use super::{
     matcher::HeaderMatch,
     wire::{XdsError, number, optional_duration, reject_unread_fields, unpack},
 };
+use crate::wire::{status_code, take_all};
 
 /// Envoy's defaults: retries, base interval, and the longest interval as a multiple of the base.
 const RETRIES: u32 = 1;
@@ -73,7 +74,7 @@ impl RetryPolicy {
     pub(crate) fn compile(mut wire: WireRetry) -> Result<Self, XdsError> {
         let (on, mut statuses) = RetryOn::parse(&mem::take(&mut wire.retry_on))?;
         for code in mem::take(&mut wire.retriable_status_codes) {
-            statuses.push(status(code)?);
+            statuses.push(status_code("status code", code)?);
         }
         let back_off = wire.retry_back_off.take().unwrap_or_default();
         let base_interval = optional_duration("base_interval", back_off.base_interval)?.unwrap_or(BASE_INTERVAL);
@@ -82,10 +83,7 @@ impl RetryPolicy {
             retries: number(wire.num_retries.take()).unwrap_or(RETRIES),
             on,
             statuses,
-            headers: mem::take(&mut wire.retriable_headers)
-                .into_iter()
-                .map(HeaderMatch::compile)
-                .collect::<Result<_, _>>()?,
+            headers: take_all(&mut wire.retriable_headers, HeaderMatch::compile)?,
             per_try_timeout: optional_duration("per_try_timeout", wire.per_try_timeout.take())?,
             base_interval,
             max_interval: max_interval.unwrap_or(base_interval * MAX_INTERVAL_FACTOR).max(base_interval),
@@ -155,7 +153,8 @@ impl RetryOn {
                 "internal" => on.grpc |= 1 << 13,
                 "unavailable" => on.grpc |= 1 << 14,
                 number if number.bytes().all(|byte| byte.is_ascii_digit()) => {
-                    statuses.push(status(number.parse().map_err(|error| XdsError::bad("retry_on", error))?)?);
+                    let code = number.parse().map_err(|error| XdsError::bad("retry_on", error))?;
+                    statuses.push(status_code("status code", code)?);
                     on.retriable_status_codes = true;
                 }
                 other => return Err(XdsError::Unsupported(format!("retry_on {other:?}"))),
@@ -163,11 +162,6 @@ impl RetryOn {
         }
         Ok((on, statuses))
     }
-}
-
-fn status(code: u32) -> Result<StatusCode, XdsError> {
-    let code = u16::try_from(code).map_err(|error| XdsError::bad("status code", error))?;
-    StatusCode::from_u16(code).map_err(|error| XdsError::bad("status code", error))
 }
 
 fn attempts_per_priority(wire: RetryPriority) -> Result<NonZeroU32, XdsError> {

@@ -34,6 +34,7 @@ use super::{
     mutation::{Mutations, take_mutations},
     wire::{Within, XdsError, flag, metadata_strings, number, reject_unread_fields},
 };
+use crate::wire::take_all;
 
 /// Largest body of a direct response, bytes, if the table has no limit: Envoy's default.
 const DIRECT_BODY_BYTES_MAX: u32 = 4_096;
@@ -223,7 +224,8 @@ impl VirtualHost {
         };
         let https_redirect = match TlsRequirementType::try_from(mem::take(&mut wire.require_tls)) {
             Ok(TlsRequirementType::None) => None,
-            Ok(TlsRequirementType::All) => Some(Arc::new(Route::https_redirect())),
+            // As in Envoy, the redirect to the same URL under https inherits nothing.
+            Ok(TlsRequirementType::All) => Some(Arc::new(Route::of(Action::Redirect(action::to_https())))),
             other => return Err(XdsError::Unsupported(format!("VirtualHost.require_tls {other:?}"))),
         };
         let mut host = Self { name: mem::take(&mut wire.name).into(), https_redirect, routes: Vec::new() };
@@ -300,11 +302,6 @@ impl Route {
         of_targets.chain([&self.request, &self.response]).any(Mutations::has_variables)
     }
 
-    /// Redirects to the same URL under https. As in Envoy, it inherits nothing.
-    fn https_redirect() -> Self {
-        Self::of(Action::Redirect(action::to_https()))
-    }
-
     fn direct_response(status: StatusCode, body: &'static str) -> Arc<Self> {
         Arc::new(Self::of(Action::DirectResponse(DirectResponse { status, body: Bytes::from_static(body.as_bytes()) })))
     }
@@ -364,15 +361,9 @@ impl RouteMatch {
         let matcher = Self {
             path: PathMatch::compile(wire.path_specifier.take().ok_or(XdsError::Missing("path_specifier"))?)?,
             ignore_case: case_sensitive.is_some() && !flag(case_sensitive),
-            headers: mem::take(&mut wire.headers).into_iter().map(HeaderMatch::compile).collect::<Result<_, _>>()?,
-            query: mem::take(&mut wire.query_parameters)
-                .into_iter()
-                .map(QueryMatch::compile)
-                .collect::<Result<_, _>>()?,
-            claims: mem::take(&mut wire.dynamic_metadata)
-                .into_iter()
-                .map(ClaimMatch::compile)
-                .collect::<Result<_, _>>()?,
+            headers: take_all(&mut wire.headers, HeaderMatch::compile)?,
+            query: take_all(&mut wire.query_parameters, QueryMatch::compile)?,
+            claims: take_all(&mut wire.dynamic_metadata, ClaimMatch::compile)?,
             fraction,
             grpc_only: wire.grpc.take().is_some(),
         };

@@ -21,6 +21,7 @@ use super::{
     matcher::Fraction,
     wire::{Within, XdsError, flag, number, reject_unread_fields, unpack},
 };
+use crate::wire::take_all;
 
 /// The cluster that stands for the member to which the proxy is connected.
 const MEMBERS: &str = "mesh";
@@ -76,7 +77,7 @@ impl Tracing {
             propagates: !mem::take(&mut wire.no_context_propagation),
             operation: format(mem::take(&mut wire.operation))?,
             upstream_operation: format(mem::take(&mut wire.upstream_operation))?,
-            tags: mem::take(&mut wire.custom_tags).into_iter().map(tag).collect::<Result<_, _>>()?,
+            tags: take_all(&mut wire.custom_tags, tag)?,
             target: Arc::new(target(config)?),
         };
         // Spans always have all known attributes.
@@ -128,7 +129,7 @@ pub(super) fn member_service(mut wire: GrpcService) -> Result<Vec<(String, Strin
         let valid = header.key.parse::<HeaderName>().is_ok() && HeaderValue::from_str(&header.value).is_ok();
         if valid { Ok((header.key, header.value)) } else { Err(XdsError::bad("initial_metadata", header.key)) }
     };
-    let metadata = mem::take(&mut wire.initial_metadata).into_iter().map(pair).collect::<Result<_, _>>()?;
+    let metadata = take_all(&mut wire.initial_metadata, pair)?;
     reject_unread_fields(&wire)?;
     Ok(metadata)
 }

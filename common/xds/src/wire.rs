@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::HeaderValue;
+use http::{HeaderValue, StatusCode};
 use prost::{Message, Name};
 use proto::{
     envoy::config::core::v3::{
@@ -123,6 +123,19 @@ pub(crate) fn duration(field: &'static str, wire: WireDuration) -> Result<Durati
 /// Parses a duration for which 0 means "off".
 pub(crate) fn optional_duration(field: &'static str, wire: Option<WireDuration>) -> Result<Option<Duration>, XdsError> {
     Ok(wire.map(|wire| duration(field, wire)).transpose()?.filter(|duration| !duration.is_zero()))
+}
+
+/// Takes the items of a repeated field, and compiles each.
+pub(crate) fn take_all<W, T>(
+    wire: &mut Vec<W>,
+    compile: impl Fn(W) -> Result<T, XdsError>,
+) -> Result<Vec<T>, XdsError> {
+    wire.drain(..).map(compile).collect()
+}
+
+pub(crate) fn status_code(field: &'static str, code: u32) -> Result<StatusCode, XdsError> {
+    let code = u16::try_from(code).map_err(|error| XdsError::bad(field, error))?;
+    StatusCode::from_u16(code).map_err(|error| XdsError::bad(field, error))
 }
 
 pub(crate) fn number(wire: Option<UInt32Value>) -> Option<u32> {

@@ -1,7 +1,7 @@
 //! The fault injection filter: delays or aborts a percentage of the requests. Source: Envoy's
 //! `envoy.filters.http.fault`.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
 use proto::{
@@ -16,7 +16,7 @@ use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
     ResponseFlags,
     matcher::{Fraction, HeaderMatch},
-    wire::{XdsError, duration, reject_unread_fields, unpack},
+    wire::{XdsError, duration, reject_unread_fields, status_code, take_all, unpack},
 };
 
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let fault = Fault {
         delay: wire.delay.take().map(delay).transpose()?,
         abort: wire.abort.take().map(abort).transpose()?,
-        headers: mem::take(&mut wire.headers).into_iter().map(HeaderMatch::compile).collect::<Result<_, _>>()?,
+        headers: take_all(&mut wire.headers, HeaderMatch::compile)?,
     };
     reject_unread_fields(&wire)?;
     Ok(Arc::new(fault))
@@ -49,10 +49,7 @@ fn delay(mut wire: FaultDelay) -> Result<(Fraction, Duration), XdsError> {
 fn abort(mut wire: FaultAbort) -> Result<(Fraction, LocalReply), XdsError> {
     let fraction = Fraction::compile(wire.percentage.take().ok_or(XdsError::Missing("abort.percentage"))?)?;
     let (status, grpc_status) = match wire.error_type.take() {
-        Some(ErrorType::HttpStatus(code)) => {
-            let code = u16::try_from(code).map_err(|error| XdsError::bad("http_status", error))?;
-            (StatusCode::from_u16(code).map_err(|error| XdsError::bad("http_status", error))?, None)
-        }
+        Some(ErrorType::HttpStatus(code)) => (status_code("http_status", code)?, None),
         Some(ErrorType::GrpcStatus(code)) => (StatusCode::OK, Some(code)),
         _ => return Err(XdsError::Unsupported("a fault abort without a status".to_owned())),
     };

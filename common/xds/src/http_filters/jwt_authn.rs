@@ -48,7 +48,7 @@ struct Challenge(HeaderValue);
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RequestAge(pub Duration);
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct JwtAuthn {
     providers: Vec<Provider>,
     /// The locations of JWTs, each with the providers that expect one there. Headers come first.
@@ -127,13 +127,8 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let mut wire: JwtAuthentication = unpack(config)?;
     let bypasses_preflight = mem::take(&mut wire.bypass_cors_preflight);
     let required = requirement(&mut wire)?;
-    let mut filter = JwtAuthn {
-        providers: Vec::new(),
-        locations: BTreeMap::new(),
-        claim_header_names: BTreeSet::new(),
-        allows_missing: required.iter().any(Option::is_none),
-        bypasses_preflight,
-    };
+    let mut filter =
+        JwtAuthn { allows_missing: required.iter().any(Option::is_none), bypasses_preflight, ..JwtAuthn::default() };
     for name in required.into_iter().flatten() {
         let provider = wire.providers.remove(&name).ok_or_else(|| XdsError::bad("provider_name", &name))?;
         filter.add(provider).within(|| format!("provider {name:?}"))?;
