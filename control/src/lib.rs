@@ -163,14 +163,20 @@ pub struct Control {
     workloads: Workloads,
     hosts: Option<Hosts>,
     ledger: Option<SharedLedger>,
-    connected: ConnectedProxies,
-    directory: Directory,
-    registrations: Registrations,
-    description: MeshDescription,
-    federation: FederationWatch,
+    /// The proxies that get their configuration from this member.
+    pub connected: ConnectedProxies,
+    /// The mesh ports of the cluster's members.
+    pub directory: Directory,
+    /// Decides which identities proxies may issue to workloads on their hosts.
+    pub registrations: Registrations,
+    /// Descriptions of the services, for the dashboard.
+    pub description: MeshDescription,
+    /// The other clusters of the federation, and what is shared with them.
+    pub federation: FederationWatch,
     limits: Limits,
     tasks: TaskGroup,
-    telemetry: watch::Receiver<Arc<TelemetrySettings>>,
+    /// The backends for telemetry and the SLOs, as the configuration has them.
+    pub telemetry: watch::Receiver<Arc<TelemetrySettings>>,
 }
 
 impl Control {
@@ -279,11 +285,6 @@ impl Control {
         self.hosts.clone().map(HostsServer::new)
     }
 
-    /// The proxies that get their configuration from this member.
-    pub fn connected(&self) -> ConnectedProxies {
-        self.connected.clone()
-    }
-
     /// Counts the streams of another service for workloads, by the same limits.
     pub fn stream_limiter(&self) -> StreamLimiter {
         StreamLimiter::new(&self.limits, self.tasks.stop_token()).by_host(self.ledger.clone())
@@ -303,31 +304,6 @@ impl Control {
             self.tasks.stop_token(),
         )
         .by_host(self.ledger.clone())
-    }
-
-    /// Decides which identities proxies may issue to workloads on their hosts.
-    pub fn registrations(&self) -> Registrations {
-        self.registrations.clone()
-    }
-
-    /// Descriptions of the services, for the dashboard.
-    pub fn description(&self) -> MeshDescription {
-        self.description.clone()
-    }
-
-    /// The other clusters of the federation, and what is shared with them.
-    pub fn federation(&self) -> FederationWatch {
-        self.federation.clone()
-    }
-
-    /// The backends for telemetry and the SLOs, as the configuration has them.
-    pub fn telemetry(&self) -> watch::Receiver<Arc<TelemetrySettings>> {
-        self.telemetry.clone()
-    }
-
-    /// The mesh ports of the cluster's members.
-    pub fn directory(&self) -> Directory {
-        self.directory.clone()
     }
 
     /// Ends all streams and the tasks behind them. Registered workloads stay until their leases expire.

@@ -55,6 +55,13 @@ pub fn merge(counts: &mut Traffic, more: &Traffic) {
     }
 }
 
+/// All counts together.
+pub(crate) fn sum<'a>(all: impl Iterator<Item = &'a Traffic>) -> Traffic {
+    let mut total = Traffic::default();
+    all.for_each(|traffic| merge(&mut total, traffic));
+    total
+}
+
 /// All requests, with and without a response.
 pub fn requests(traffic: &Traffic) -> u64 {
     let Traffic { succeeded, client_errors, server_errors, no_response, .. } = traffic;

@@ -45,7 +45,6 @@ pub use api::{Dashboard, PeerDescription, is_dashboard_path};
 pub use counts::{error_percent, merge, quantile, requests, was_connected};
 pub use objectives::Clients;
 pub use proxies::{ConfigState, ProxyNode, proxy_problems};
-pub use requests::{AccessLogs, Spans};
 pub use service::ObserveService;
 
 use self::{

@@ -13,8 +13,8 @@ use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    AccessLogs, Dashboard, ObserveState, Spans, api::ServiceHealth, backends::MetricsSource, objectives,
-    report::ReportingProxy, requests, sessions::SESSION_TTL,
+    Dashboard, ObserveState, api::ServiceHealth, backends::MetricsSource, objectives, report::ReportingProxy, requests,
+    sessions::SESSION_TTL,
 };
 
 /// The minimum interval between two reports of a proxy. It sends one per second.
@@ -106,16 +106,6 @@ impl ObserveService {
     /// The dashboard, and its API.
     pub fn dashboard(&self) -> Dashboard {
         Dashboard::new(Arc::clone(&self.0))
-    }
-
-    /// Receives the access logs of Envoys.
-    pub fn access_logs(&self) -> AccessLogs {
-        AccessLogs(Arc::clone(&self.0))
-    }
-
-    /// Receives spans of proxies and Envoys.
-    pub fn spans(&self) -> Spans {
-        Spans(Arc::clone(&self.0))
     }
 
     /// Sends telemetry to backends and evaluates SLOs, until `tasks` stops. Each of the two is restarted on its own.

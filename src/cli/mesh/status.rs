@@ -97,7 +97,7 @@ fn row(proxy: &ObservedProxy, status: &ProxiesResponse, wide: bool, now: Time) -
         state.spiffe_id.rsplit_once("/sa/").map_or("-", |(_, account)| account).to_owned(),
         node.kind.to_owned(),
         proxy.member.clone(),
-        ConfigState::of(proxy, &status.revisions).text(),
+        ConfigState::of(proxy, &status.revisions).to_string(),
         certificate(proxy.certificate_not_after, now),
     ];
     if wide {
@@ -155,7 +155,7 @@ fn proxy_document(proxy: &ObservedProxy, revisions: &[i64]) -> Value {
         "name": node.name,
         "kind": node.kind,
         "member": proxy.member,
-        "config": if behind > 0 { "behind".to_owned() } else { sync.text() },
+        "config": if behind > 0 { "behind".to_owned() } else { sync.to_string() },
         "revisionsBehind": behind,
         "certificateNotAfter": expiry.map(Time::rfc3339),
         "problems": problems(proxy),

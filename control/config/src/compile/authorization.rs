@@ -116,13 +116,8 @@ impl Authorization {
                 http_filters::filter(ext_authz::HTTP, any(&provider.http(HTTP))),
             ]
         };
-        let port =
-            Port { numbers: ports, is_http: true, trust_domains: &self.trust_domains, federated: &self.federated };
-        let custom = self
-            .providers
-            .custom_rules(&self.policies, |applied| rules_of(applied, port))
-            .into_iter()
-            .flat_map(custom_filters);
+        let port = self.port(ports, true);
+        let custom = self.custom_rules(port).into_iter().flat_map(custom_filters);
         custom.chain(self.jwt.iter().cloned()).chain(self.rules(port).map(filter)).collect()
     }
 
@@ -156,18 +151,21 @@ impl Authorization {
             };
             vec![network_filter(NETWORK, any(&shadow)), network_filter(ext_authz::NETWORK, any(&check))]
         };
-        let port =
-            Port { numbers: ports, is_http: false, trust_domains: &self.trust_domains, federated: &self.federated };
-        let custom = self
-            .providers
-            .custom_rules(&self.policies, |applied| rules_of(applied, port))
-            .into_iter()
-            .flat_map(custom_filters);
+        let port = self.port(ports, false);
+        let custom = self.custom_rules(port).into_iter().flat_map(custom_filters);
         // A caller could evade the JWT filter, and forge its headers, by posing as another protocol.
         let evades_jwt = declared == Protocol::Unknown && self.jwt.is_some();
         let deny_tcp =
             evades_jwt.then(|| Rules::denying(deny(UNDECLARED_WITH_JWT, vec![principal(Condition::Always(true))])));
         custom.chain(self.rules(port).chain(deny_tcp).map(filter)).collect()
+    }
+
+    fn port<'a>(&'a self, numbers: &'a [u16], is_http: bool) -> Port<'a> {
+        Port { numbers, is_http, trust_domains: &self.trust_domains, federated: &self.federated }
+    }
+
+    fn custom_rules(&self, port: Port<'_>) -> Vec<CustomRules<'_>> {
+        self.providers.custom_rules(&self.policies, |applied| rules_of(applied, port))
     }
 
     /// In Istio's order: `AUDIT`, `DENY`, `ALLOW`. So a request is audited even if it is then denied.

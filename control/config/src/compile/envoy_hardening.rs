@@ -20,7 +20,7 @@ use proto::envoy::{
             principal::{Authenticated, Identifier},
             rbac::Action,
         },
-        route::v3::{HeaderMatcher, header_matcher::HeaderMatchSpecifier},
+        route::v3::header_matcher::HeaderMatchSpecifier,
     },
     extensions::{
         filters::{
@@ -35,7 +35,7 @@ use proto::envoy::{
             downstream_tls_context::SessionTicketKeysType,
         },
     },
-    r#type::matcher::v3::{StringMatcher, string_matcher::MatchPattern},
+    r#type::matcher::v3::string_matcher::MatchPattern,
 };
 use types::{RESERVED_NAMESPACES, SpiffeId, TrustDomain};
 
@@ -43,7 +43,7 @@ use super::{
     EncodedResource, authorization, http_filters,
     listener::network_filter,
     tls::CERTIFICATE,
-    wire::{any, edit, regex},
+    wire::{any, edit, match_header, regex, safe_regex_matcher},
 };
 
 /// The same resource with these settings, if it is a listener.
@@ -93,8 +93,7 @@ fn harden(chain: &mut FilterChain, trust_domain: &TrustDomain) {
 }
 
 fn deny_lower_case_methods() -> HttpFilter {
-    let header_match_specifier = Some(HeaderMatchSpecifier::StringMatch(matching(".*[a-z].*")));
-    let method = HeaderMatcher { name: ":method".to_owned(), header_match_specifier, ..Default::default() };
+    let method = match_header(":method", HeaderMatchSpecifier::StringMatch(safe_regex_matcher(".*[a-z].*")));
     let rules = Some(denying("method-in-lower-case", Rule::Header(method), Identifier::Any(true)));
     http_filters::filter(authorization::HTTP, any(&HttpRbac { rules, ..Default::default() }))
 }
@@ -109,7 +108,7 @@ fn peer_domain(context: &CommonTlsContext) -> Option<&str> {
 
 /// Envoy matches a principal against each SAN, and against the subject.
 fn deny_identities(expression: &str) -> Filter {
-    let principal_name = Some(matching(expression));
+    let principal_name = Some(safe_regex_matcher(expression));
     let principal = Identifier::Authenticated(Authenticated { principal_name });
     let rules = Some(denying("identity-from-the-wrong-ca", Rule::Any(true), principal));
     let config = NetworkRbac { rules, stat_prefix: "tcp.".to_owned(), ..Default::default() };
@@ -130,10 +129,6 @@ fn denying(name: &str, rule: Rule, identifier: Identifier) -> Rbac {
         ..Default::default()
     };
     Rbac { action: Action::Deny.into(), policies: [(name.to_owned(), policy)].into(), ..Default::default() }
-}
-
-fn matching(expression: &str) -> StringMatcher {
-    StringMatcher { match_pattern: Some(MatchPattern::SafeRegex(regex(expression))), ..Default::default() }
 }
 
 /// Excludes the identities of [`RESERVED_NAMESPACES`].

@@ -45,7 +45,6 @@ pub(crate) mod wire;
 
 use std::{
     collections::BTreeMap,
-    ops::Deref,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -153,8 +152,9 @@ impl Provenance {
 }
 
 /// The configuration at a revision, with everything that is compiled once for all proxies.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Deref)]
 pub struct Compiled {
+    #[deref]
     mesh: Mesh,
     host_count: usize,
     /// This revision and those before it, in order.
@@ -169,14 +169,6 @@ pub struct Compiled {
     bundle_cache: Arc<WeakMap<(RoutePart, RouteKey, Caller), Bundle>>,
     /// The client labels that some rule matches on. Only these distinguish the route tables of sidecars.
     source_labels: Vec<String>,
-}
-
-impl Deref for Compiled {
-    type Target = Mesh;
-
-    fn deref(&self) -> &Mesh {
-        &self.mesh
-    }
 }
 
 impl Compiled {

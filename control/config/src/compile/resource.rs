@@ -2,7 +2,6 @@
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
-    ops::Deref,
     sync::{Arc, Weak},
 };
 
@@ -78,19 +77,12 @@ impl EncodedResource {
 
 /// Resources by name, and what the last changes have changed. So the cost of a change for each proxy depends on its size, not
 /// on that of the mesh.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, derive_more::Deref)]
 pub struct ResourceMap {
+    #[deref]
     resources: OrderedMap<String, Arc<EncodedResource>>,
     /// The resources before each change, and the names that it changed. The newest is the last.
     changes: Vec<(Weak<Self>, Arc<[String]>)>,
-}
-
-impl Deref for ResourceMap {
-    type Target = OrderedMap<String, Arc<EncodedResource>>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.resources
-    }
 }
 
 impl ResourceMap {

@@ -108,10 +108,7 @@ impl<'a> DescribedService<'a> {
         if !is_host && !routes::routes_to(service, stored, &self.host.name) {
             return None;
         }
-        let mut settings = Vec::new();
-        for route in &service.http {
-            settings.extend(route_settings(route));
-        }
+        let mut settings: Vec<_> = service.http.iter().flat_map(route_settings).collect();
         settings.dedup();
         let hosts = if service.hosts == ["*"] { "all hosts".to_owned() } else { service.hosts.join(", ") };
         let settings = if settings.is_empty() { String::new() } else { format!(", with {}", settings.join(", ")) };

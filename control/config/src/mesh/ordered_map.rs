@@ -11,6 +11,7 @@ const CHUNK_MAX: usize = 128;
 type Chunk<K, V> = Arc<Vec<(K, V)>>;
 
 /// A map from `K` to `V`, ordered by key. No chunk is empty.
+#[derive(Clone)]
 pub struct OrderedMap<K, V> {
     chunks: Vec<Chunk<K, V>>,
 }
@@ -25,12 +26,6 @@ pub(crate) struct Difference<K, V> {
 impl<K, V> Default for OrderedMap<K, V> {
     fn default() -> Self {
         Self { chunks: Vec::new() }
-    }
-}
-
-impl<K, V> Clone for OrderedMap<K, V> {
-    fn clone(&self) -> Self {
-        Self { chunks: self.chunks.clone() }
     }
 }
 

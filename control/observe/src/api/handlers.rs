@@ -8,7 +8,7 @@ use axum::{
     response::Response,
 };
 use http::StatusCode;
-use proto::mesh::{ObserveRequest, Traffic};
+use proto::mesh::ObserveRequest;
 use serde::Deserialize;
 
 use super::{
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     ObserveState,
-    counts::merge,
+    counts::sum,
     metrics::{page, scrape, targets},
     objectives,
     report::unix_time,
@@ -57,8 +57,7 @@ pub(super) async fn graph(
     let draw = async {
         let view = shared.view((until, seconds)).await?;
         let (nodes, edges) = draw(&view.catalog, &view.traffic.edges, &selection, view.traffic.seconds);
-        let mut total = Traffic::default();
-        view.traffic.edges.iter().filter_map(|edge| edge.traffic.as_ref()).for_each(|one| merge(&mut total, one));
+        let total = sum(view.traffic.edges.iter().filter_map(|edge| edge.traffic.as_ref()));
         Ok(Graph {
             until: if until == 0 { unix_time().as_secs() } else { until },
             seconds: u64::from(seconds),

@@ -18,7 +18,10 @@ use super::{
     },
     view::{MeshView, TimeRange},
 };
-use crate::{ObserveState, counts::merge};
+use crate::{
+    ObserveState,
+    counts::{merge, sum},
+};
 
 /// The state of one service.
 pub(crate) struct ServiceHealth {
@@ -46,7 +49,7 @@ impl ServiceHealth {
         ServiceState {
             namespace,
             name,
-            health: health.text().to_owned(),
+            health: health.to_string(),
             reason: reason.unwrap_or_default(),
             endpoints: u32::try_from(endpoints).unwrap_or(u32::MAX),
             traffic: Some(received),
@@ -155,12 +158,7 @@ fn is_service(node_key: &NodeKey, service: &Name) -> bool {
 }
 
 fn received(links: &Links, service: &Name) -> Traffic {
-    let mut received = Traffic::default();
-    links
-        .iter()
-        .filter(|((_, to), _)| is_service(to, service))
-        .for_each(|(_, link)| merge(&mut received, &link.traffic));
-    received
+    sum(links.iter().filter(|((_, to), _)| is_service(to, service)).map(|(_, link)| &link.traffic))
 }
 
 fn ports(service: &ServiceDescription) -> Vec<Port> {
@@ -190,10 +188,8 @@ fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a NodeKey, &'a
 /// The endpoints of a service, and the workloads that have disconnected.
 fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
     let numbers = |workload: &str| {
-        let mut traffic = Traffic::default();
         let edges = view.traffic.edges.iter().filter(|edge| is_call(edge, host, workload));
-        edges.for_each(|edge| merge(&mut traffic, edge.traffic.as_ref().unwrap_or(&Traffic::default())));
-        TrafficStats::new(&traffic, view.traffic.seconds)
+        TrafficStats::new(&sum(edges.filter_map(|edge| edge.traffic.as_ref())), view.traffic.seconds)
     };
     let described = view.catalog.description(service).map(|service| service.endpoints.as_slice()).unwrap_or_default();
     let mut instances: Vec<_> = described

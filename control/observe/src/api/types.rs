@@ -25,9 +25,10 @@ pub(crate) struct TrafficStats {
 }
 
 /// From best to worst. "idle": no requests in the time range. "down": no healthy endpoint.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, derive_more::Display)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
 pub(crate) enum Health {
     #[default]
     Idle,
@@ -35,18 +36,6 @@ pub(crate) enum Health {
     Degraded,
     Failing,
     Down,
-}
-
-impl Health {
-    pub(crate) fn text(self) -> &'static str {
-        match self {
-            Self::Idle => "idle",
-            Self::Healthy => "healthy",
-            Self::Degraded => "degraded",
-            Self::Failing => "failing",
-            Self::Down => "down",
-        }
-    }
 }
 
 #[derive(Debug, Serialize)]

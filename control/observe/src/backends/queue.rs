@@ -155,16 +155,7 @@ impl Batch {
     }
 
     /// The backend has accepted all but `rejected` spans, metrics or log entries.
-    pub(super) fn accepted(self, rejected: u64) {
-        self.finish(rejected);
-    }
-
-    /// The backend has rejected the batch permanently.
-    pub(super) fn rejected(self) {
-        self.finish(u64::MAX);
-    }
-
-    fn finish(mut self, rejected: u64) {
+    pub(super) fn accepted(mut self, rejected: u64) {
         let count: u64 = self.entries.iter().map(|entry| entry.count).sum();
         let bytes: usize = self.entries.iter().map(|entry| entry.bytes.len()).sum();
         self.entries.clear();
@@ -172,6 +163,11 @@ impl Batch {
         state.dropped += rejected.min(count);
         state.sent += count.saturating_sub(rejected);
         self.queue.bytes.send_modify(|all| *all -= bytes);
+    }
+
+    /// The backend has rejected the batch permanently.
+    pub(super) fn rejected(self) {
+        self.accepted(u64::MAX);
     }
 }
 

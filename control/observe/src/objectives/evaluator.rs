@@ -112,7 +112,7 @@ impl SloEvaluator<'_> {
     }
 
     async fn compute_one(&mut self, id: &Id, settings: &ObjectiveSettings) -> Result<ObjectiveState, ClientError> {
-        let now = seconds_now();
+        let now = unix_time().as_secs();
         let mut slo = if let Some(slo) = self.slos.remove(id) {
             slo
         } else {
@@ -157,8 +157,4 @@ fn record_state((namespace, name): &Id, state: &ObjectiveState, record: &mut Rec
         info!(%namespace, %name, service = %state.service, %before, %after, %budget_left, "SLO state changed");
     }
     true
-}
-
-fn seconds_now() -> u64 {
-    unix_time().as_secs()
 }

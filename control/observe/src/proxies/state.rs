@@ -2,14 +2,16 @@
 
 use proto::mesh::{ObservedProxy, TypeStatus};
 
-/// The xDS sync status of a proxy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The xDS sync status of a proxy. It displays as `mesh status` shows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum ConfigState {
     /// It has not acknowledged its first configuration yet.
     Starting,
     /// It has acknowledged the newest configuration.
     Synced,
     /// The number of newer revisions.
+    #[display("{_0} behind")]
     Behind(usize),
     /// It rejected (NACK) the newest configuration, and runs an older one.
     Rejected,
@@ -33,17 +35,6 @@ impl ConfigState {
                 0 => Self::Synced,
                 count => Self::Behind(count),
             },
-        }
-    }
-
-    /// The status as `mesh status` shows it.
-    pub fn text(self) -> String {
-        match self {
-            Self::Starting => "starting".to_owned(),
-            Self::Synced => "synced".to_owned(),
-            Self::Behind(count) => format!("{count} behind"),
-            Self::Rejected => "rejected".to_owned(),
-            Self::Disconnected => "disconnected".to_owned(),
         }
     }
 }

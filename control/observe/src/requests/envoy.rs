@@ -23,7 +23,7 @@ use super::{
     log::{REQUESTS_MAX, sanitized},
 };
 use crate::{
-    ObserveState,
+    ObserveService, ObserveState,
     report::{own_peer, truncate, truncated},
     series::number,
 };
@@ -31,19 +31,15 @@ use crate::{
 /// The log that every Envoy of the mesh has.
 const MESH_LOG: &str = "meshstore";
 
-/// Receives the access logs of Envoys.
-#[derive(Clone)]
-pub struct AccessLogs(pub(crate) Arc<ObserveState>);
-
-impl AccessLogs {
-    /// The gRPC service.
-    pub fn server(&self) -> AccessLogServiceServer<Self> {
+impl ObserveService {
+    /// The gRPC service that receives the access logs of Envoys.
+    pub fn access_logs(&self) -> AccessLogServiceServer<Self> {
         AccessLogServiceServer::new(self.clone()).max_decoding_message_size(self.0.limits.telemetry_bytes_max)
     }
 }
 
 #[tonic::async_trait]
-impl AccessLogService for AccessLogs {
+impl AccessLogService for ObserveService {
     async fn stream_access_logs(
         &self,
         request: Request<Streaming<StreamAccessLogsMessage>>,

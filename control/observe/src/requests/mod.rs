@@ -28,7 +28,6 @@ use parking_lot::Mutex;
 use types::{RateLimiter, SpiffeId};
 
 pub(crate) use self::{access::tap_as, log::log_requests};
-pub use self::{envoy::AccessLogs, spans::Spans};
 use self::{envoy::EnvoyAccounts, taps::Taps};
 use crate::Limits;
 

@@ -3,34 +3,28 @@
 //! - The metadata `x-meshstore-backend` names the backends. Without it, all that accept traces get the spans.
 //! - The caller's SPIFFE ID is added to the spans' resource, as it is in the certificate.
 
-use std::sync::Arc;
-
 use proto::opentelemetry::collector::trace::v1::{
     ExportTraceServiceRequest, ExportTraceServiceResponse,
     trace_service_server::{TraceService, TraceServiceServer},
 };
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
-use crate::{ObserveState, backends::messages::text};
+use crate::{ObserveService, backends::messages::text};
 
 /// Names of backends, separated by commas.
 const BACKEND: &str = "x-meshstore-backend";
 /// The attribute of a resource with the SPIFFE ID of the proxy that sent the spans.
 const SENDER: &str = "meshstore.spiffe_id";
 
-/// Receives spans.
-#[derive(Clone)]
-pub struct Spans(pub(crate) Arc<ObserveState>);
-
-impl Spans {
-    /// The gRPC service.
-    pub fn server(&self) -> TraceServiceServer<Self> {
+impl ObserveService {
+    /// The gRPC service that receives the spans of proxies and Envoys.
+    pub fn spans(&self) -> TraceServiceServer<Self> {
         TraceServiceServer::new(self.clone()).max_decoding_message_size(self.0.limits.telemetry_bytes_max)
     }
 }
 
 #[tonic::async_trait]
-impl TraceService for Spans {
+impl TraceService for ObserveService {
     async fn export(
         &self,
         request: Request<ExportTraceServiceRequest>,

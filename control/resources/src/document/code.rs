@@ -1,7 +1,8 @@
 //! The codes by which `istioctl analyze` names its messages.
 
 /// A class of errors. The value is Istio's number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("IST{:04}", *self as u16)]
 pub enum Code {
     /// `ReferencedResourceNotFound`.
     NotFound = 101,
@@ -29,10 +30,4 @@ pub enum Code {
     ConflictingGateways = 145,
     /// `UnknownDestinationRuleHost`.
     UnknownRuleHost = 174,
-}
-
-impl std::fmt::Display for Code {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "IST{:04}", *self as u16)
-    }
 }

@@ -208,9 +208,7 @@ impl EgressListener {
             |port: &SidecarPort| port.is_http_proxy() || Protocol::parse(&port.protocol).is_some_and(Protocol::is_http);
         self.port.as_ref().is_some_and(is_http)
     }
-}
 
-impl EgressListener {
     /// Whether an entry of `hosts` includes the host, and none excludes it.
     pub fn imports(&self, owner: &str, host: &str, client_namespace: &str) -> bool {
         let is_owner = |namespace: &str| match namespace {
