@@ -6,7 +6,9 @@ use engine::Engine;
 
 use super::{
     Caller, LedgerCommand, LedgerError, LedgerView, Revocation, SPACE,
+    lineage::record_of,
     record::{EntryNumber, IssuedRecord, key},
+    rows::Rows,
     view::head,
 };
 use crate::codec::{DecodeError, Reader};
@@ -69,9 +71,7 @@ impl LedgerView {
     /// [`LedgerError`] if the ledger cannot be read.
     pub fn with_serial(&self, serial: &[u8; 16]) -> Result<Option<Issued>, LedgerError> {
         let engine = self.engine();
-        let Some(entry_number) = engine.get(SPACE, &key::serial(serial))? else { return Ok(None) };
-        let row = engine.get(SPACE, &key::issued(EntryNumber::decode(&entry_number)?))?;
-        let record = row.as_deref().map(IssuedRecord::decode).transpose()?;
+        let record = record_of(&Rows::new(engine.clone()), serial)?;
         record.map(|record| with_caller(&engine, record)).transpose()
     }
 

@@ -29,6 +29,8 @@ const BACKDATE: Duration = Duration::from_mins(5);
 const RECOVERY_LIFETIME: Duration = Duration::from_mins(5);
 
 /// Signs members' certificates.
+#[derive(derive_more::Debug)]
+#[debug("MemberCa {{ cluster: {:?}, .. }}", self.cluster())]
 pub struct MemberCa {
     key: EcdsaKeyPair,
     ca_init: CaInit,
@@ -100,12 +102,6 @@ impl MemberCa {
 pub fn recovery_credential(keys: &KeyStore, now: Time) -> Result<(TrustBundle, Svid), CaError> {
     let ca = MemberCa { key: keys.issuing_key()?, ca_init: keys.ca_init()? };
     ca.issue(&SpiffeId::admin(ca.ca_init.trust_domain.clone()), RECOVERY_LIFETIME, now)
-}
-
-impl std::fmt::Debug for MemberCa {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("MemberCa").field("cluster", self.cluster()).finish_non_exhaustive()
-    }
 }
 
 #[cfg(test)]

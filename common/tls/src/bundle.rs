@@ -2,7 +2,7 @@
 //!
 //! - The roots of a trust domain verify its own identities, and no other domain's.
 
-use std::{collections::BTreeMap, fmt, path::Path, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use rustls::{
     RootCertStore, pki_types::CertificateDer, server::WebPkiClientVerifier, server::danger::ClientCertVerifier,
@@ -12,7 +12,8 @@ use types::TrustDomain;
 use crate::{CredentialsError, Revocations, peer, pem, provider};
 
 /// The roots of one trust domain: one, or several during a rotation. A clone shares them.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("TrustBundle {{ trust_domain: {trust_domain:?}, roots: {} }}", roots.len())]
 pub struct TrustBundle {
     trust_domain: TrustDomain,
     roots: Vec<CertificateDer<'static>>,
@@ -88,13 +89,6 @@ impl TrustBundle {
     /// The roots, DER.
     pub fn roots(&self) -> &[CertificateDer<'static>] {
         &self.roots
-    }
-}
-
-impl fmt::Debug for TrustBundle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { trust_domain, roots, .. } = self;
-        f.debug_struct("TrustBundle").field("trust_domain", trust_domain).field("roots", &roots.len()).finish()
     }
 }
 

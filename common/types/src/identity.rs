@@ -51,7 +51,7 @@ pub enum IdentityError {
 macro_rules! name_type {
     ($(#[$doc:meta])* $name:ident, $valid:path, $error:path) => {
         $(#[$doc])*
-        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
         pub struct $name(String);
 
         impl $name {
@@ -66,11 +66,6 @@ macro_rules! name_type {
             }
         }
 
-        impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str(&self.0)
-            }
-        }
 
         impl FromStr for $name {
             type Err = IdentityError;

@@ -26,8 +26,9 @@ use tokio::net::TcpListener;
 
 use self::upstream::Upstream;
 
-/// An app.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+/// An app. It displays as the service's name, which is the `app` label of its workloads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub(crate) enum App {
     /// The web page; calls details and reviews
     Productpage,
@@ -39,20 +40,10 @@ pub(crate) enum App {
     Ratings,
 }
 
-impl App {
-    /// The service's name, and the app label of its workloads.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Productpage => "productpage",
-            Self::Details => "details",
-            Self::Reviews => "reviews",
-            Self::Ratings => "ratings",
-        }
-    }
-}
-
 /// The version of an app. Only reviews differ: v1 shows no stars, v2 black ones, v3 red ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+/// It displays as the value of the `version` label.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub(crate) enum Version {
     /// No stars
     V1,
@@ -60,17 +51,6 @@ pub(crate) enum Version {
     V2,
     /// Red stars
     V3,
-}
-
-impl Version {
-    /// The value of the `version` label.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::V1 => "v1",
-            Self::V2 => "v2",
-            Self::V3 => "v3",
-        }
-    }
 }
 
 /// Arguments of one app process.
@@ -107,7 +87,7 @@ fn router(app: App, version: Version, pod: Arc<str>, upstream: Upstream) -> Rout
         App::Reviews => reviews::router(version, pod, upstream),
         App::Ratings => ratings::router(),
     };
-    let healthy = Json(json!({ "status": format!("{} is healthy", app.name()) }));
+    let healthy = Json(json!({ "status": format!("{app} is healthy") }));
     own.route("/health", get(move || async move { healthy }))
 }
 

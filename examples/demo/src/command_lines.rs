@@ -79,7 +79,7 @@ pub(crate) fn tokens(dir: &DemoDir, topology: &Topology) -> Vec<(PathBuf, Comman
 }
 
 fn labels(pod: &Pod) -> String {
-    format!("app={},version={}", pod.workload.app.name(), pod.workload.version.name())
+    format!("app={},version={}", pod.workload.app, pod.workload.version)
 }
 
 /// The server, a cluster of one member.
@@ -101,8 +101,8 @@ pub(crate) fn administration(dir: &DemoDir, topology: &Topology, words: &[&str])
 /// The app of a workload.
 pub(crate) fn app(topology: &Topology, pod: &Pod) -> CommandLine {
     let name = pod.workload.name();
-    CommandLine::new(format!("{name}-app"), &["demo", "app", pod.workload.app.name()])
-        .flag("version", pod.workload.version.name())
+    CommandLine::new(format!("{name}-app"), &["demo", "app", &pod.workload.app.to_string()])
+        .flag("version", pod.workload.version.to_string())
         .flag("pod", pod.workload.name_in(topology.cluster))
         .flag("listen", pod.app.to_string())
         .flag("outbound", pod.outbound.to_string())

@@ -69,7 +69,8 @@ impl CommandLine {
 /// A running child.
 #[derive(Debug)]
 pub(crate) struct Process {
-    name: String,
+    /// The name in messages.
+    pub(crate) name: String,
     log: PathBuf,
     child: Child,
     /// Never written to. The child stops when it closes.
@@ -94,11 +95,6 @@ impl Process {
         // Otherwise `Child::wait` closes it.
         let stdin = child.stdin.take();
         Ok(Self { name: command_line.name.clone(), log, child, _stdin: stdin })
-    }
-
-    /// The name in messages.
-    pub(crate) fn name(&self) -> &str {
-        &self.name
     }
 
     /// Waits until it exits. Cancel safe.

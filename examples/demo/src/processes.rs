@@ -45,7 +45,7 @@ impl Processes {
     pub(crate) async fn next_exit(&mut self) -> anyhow::Result<String> {
         match self.first_exit().await {
             (0, status) => Err(self.report(0, status)),
-            (index, _) => Ok(self.processes.remove(index).name().to_owned()),
+            (index, _) => Ok(self.processes.remove(index).name),
         }
     }
 
@@ -64,13 +64,13 @@ impl Processes {
         let log = process.log_tail();
         status.map_or_else(
             |error| error,
-            |status| anyhow!("{} exited unexpectedly ({status}). The end of its log:\n{log}", process.name()),
+            |status| anyhow!("{} exited unexpectedly ({status}). The end of its log:\n{log}", process.name),
         )
     }
 
     /// Kills a process with SIGKILL, and stops tracking it.
     pub(crate) async fn kill(&mut self, name: &str) -> anyhow::Result<()> {
-        let index = self.processes.iter().position(|process| process.name() == name);
+        let index = self.processes.iter().position(|process| process.name == name);
         self.processes.remove(index.with_context(|| format!("{name} is not running"))?).kill().await
     }
 

@@ -17,18 +17,14 @@ const RED: &str = "31";
 /// Prints to standard output.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terminal {
-    colour: bool,
+    /// Whether the output is coloured.
+    pub(crate) colour: bool,
 }
 
 impl Terminal {
     /// Detects whether standard output takes colours.
     pub(crate) fn stdout() -> Self {
         Self { colour: stdout().is_terminal() && env::var_os("NO_COLOR").is_none() }
-    }
-
-    /// Whether the output is coloured.
-    pub(crate) fn is_coloured(self) -> bool {
-        self.colour
     }
 
     /// Prints a title after an empty line.

@@ -36,7 +36,7 @@ pub(crate) const WORKLOADS: [Workload; 6] = [
 impl Workload {
     /// For example `reviews-v2`.
     pub(crate) fn name(self) -> String {
-        format!("{}-{}", self.app.name(), self.version.name())
+        format!("{}-{}", self.app, self.version)
     }
 
     /// The name on the page, which has that of the cluster if there are several.
@@ -46,7 +46,7 @@ impl Workload {
 
     /// All versions of an app share a service account, as in Istio's sample.
     pub(crate) fn service_account(self) -> String {
-        format!("bookinfo-{}", self.app.name())
+        format!("bookinfo-{}", self.app)
     }
 }
 

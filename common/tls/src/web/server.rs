@@ -3,7 +3,7 @@
 //! Owns: what the certificate files held when they were last read, and when that was.
 
 use std::{
-    fmt, fs, io,
+    fs, io,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant, SystemTime},
@@ -33,7 +33,7 @@ use crate::{CredentialsError, Policy, config, peer, pem, provider};
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The PEM files of a server.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerFiles {
     /// The server's certificates, at least one. The first that is valid for the host name a client requests is
     /// presented, else the first of all.
@@ -51,13 +51,7 @@ pub struct ServerFiles {
 impl ServerFiles {
     /// One certificate; clients need none.
     pub fn new(cert: PathBuf, key: PathBuf) -> Self {
-        Self {
-            certificates: vec![CertificateFiles { cert, key }],
-            client_ca: None,
-            client_crl: None,
-            client_hosts: Vec::new(),
-            client_names: Vec::new(),
-        }
+        Self { certificates: vec![CertificateFiles { cert, key }], ..Self::default() }
     }
 }
 
@@ -117,6 +111,8 @@ fn client_verifier(ca: &Path, crl: Option<&Path>) -> Result<Arc<dyn ClientCertVe
 type FileVersion = (SystemTime, u64);
 
 /// The files, what they held last, and when they were last checked.
+#[derive(derive_more::Debug)]
+#[debug("Reloading {{ files: {files:?}, .. }}")]
 pub(super) struct ReloadingFiles {
     files: ServerFiles,
     current: ArcSwap<LoadedFiles>,
@@ -168,12 +164,6 @@ fn versions(files: &ServerFiles) -> Vec<Option<FileVersion>> {
     };
     let certificates = files.certificates.iter().flat_map(|one| [&one.cert, &one.key]);
     certificates.chain(&files.client_ca).chain(&files.client_crl).map(|path| version(path).ok()).collect()
-}
-
-impl fmt::Debug for ReloadingFiles {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Reloading").field("files", &self.files).finish_non_exhaustive()
-    }
 }
 
 /// Chooses the certificate to present.

@@ -49,7 +49,7 @@ impl Shop {
         let proxy = Arc::new(proxy);
         let outbound = serve(Router::new().fallback(HostProxy::forward).with_state(Arc::clone(&proxy))).await;
         let start = async |app: App, version: Version| {
-            let pod = format!("{}-{}", app.name(), version.name());
+            let pod = format!("{app}-{version}");
             serve(router(app, version, pod.into(), Upstream::new(outbound))).await
         };
         let reviews = start(App::Reviews, version).await;
@@ -89,7 +89,7 @@ async fn reviews_show_stars_by_version() {
         let shop = Shop::open(version, "").await;
         let response = shop.json(shop.reviews, "/reviews/0").await;
         assert_eq!(response["reviews"][0]["rating"], expected, "{version:?}");
-        assert_eq!(response["podname"], format!("reviews-{}", version.name()));
+        assert_eq!(response["podname"], format!("reviews-{version}"));
     }
 }
 

@@ -47,7 +47,8 @@ pub(super) async fn identities(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
 }
 
 /// A connection between two workloads, as the called sidecar reports it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("from {source:?} to {destination:?} by {security:?}")]
 struct Hop {
     security: String,
     source: String,
@@ -59,8 +60,8 @@ impl Hop {
     fn expected(pod: &Pod) -> Self {
         let caller = match pod.workload.app {
             App::Productpage => GATEWAY.to_owned(),
-            App::Details | App::Reviews => format!("bookinfo-{}", App::Productpage.name()),
-            App::Ratings => format!("bookinfo-{}", App::Reviews.name()),
+            App::Details | App::Reviews => format!("bookinfo-{}", App::Productpage),
+            App::Ratings => format!("bookinfo-{}", App::Reviews),
         };
         Self {
             security: "mutual_tls".to_owned(),
@@ -82,12 +83,6 @@ impl Hop {
             source: label("source_principal"),
             destination: label("destination_principal"),
         }
-    }
-}
-
-impl std::fmt::Display for Hop {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "from {:?} to {:?} by {:?}", self.source, self.destination, self.security)
     }
 }
 

@@ -57,7 +57,7 @@ impl Report {
     fn table(&self) -> Table {
         let mut table = Table::new();
         table.load_preset(UTF8_BORDERS_ONLY).set_content_arrangement(ContentArrangement::Dynamic);
-        if !self.terminal.is_coloured() {
+        if !self.terminal.colour {
             table.force_no_tty().set_width(TABLE_WIDTH);
         }
         table.set_header(["", "step", "expected", "measured", "propagation", "result"]);

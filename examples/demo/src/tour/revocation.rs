@@ -47,7 +47,7 @@ pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, load: &LoadGenerator)
 /// Returns the time from the command to the end of the attacker's connection.
 async fn revoke(bookinfo: &mut Bookinfo) -> anyhow::Result<Duration> {
     let directory = bookinfo.dir.state().join("attacker");
-    let account = format!("{NAMESPACE}/bookinfo-{}", COMPROMISED.name());
+    let account = format!("{NAMESPACE}/bookinfo-{COMPROMISED}");
     let out = directory.display().to_string();
     bookinfo.command(&["identity", "issue", &account, "--out", &out]).await?;
     let details = bookinfo.topology.pod(App::Details, Version::V1).inbound;
@@ -68,7 +68,7 @@ async fn revoke(bookinfo: &mut Bookinfo) -> anyhow::Result<Duration> {
 async fn connect(directory: &Path, to: SocketAddr) -> anyhow::Result<TlsStream<TcpStream>> {
     let file = |name| directory.join(name);
     let credentials = Credentials::from_files(&file("tls.crt"), &file("tls.key"), &file("ca.crt"))?;
-    let details = SpiffeId::parse(&spiffe_id(&format!("bookinfo-{}", App::Details.name())))?;
+    let details = SpiffeId::parse(&spiffe_id(&format!("bookinfo-{}", App::Details)))?;
     let config = tls::client_config(&credentials, ExpectedPeer::OneOf(vec![details]), &[b"http/1.1"]);
     let stream = TcpStream::connect(to).await?;
     Ok(TlsConnector::from(config).connect(ServerName::try_from("details")?, stream).await?)
