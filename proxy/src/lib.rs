@@ -1,6 +1,6 @@
 //! The data plane: a proxy that is configured by xDS, as Envoy is.
 //!
-//! Owns: listeners, connection pools, and the proxy's own identity, saved configuration and telemetry.
+//! Owns: listeners, connection pools, and the proxy's saved configuration and telemetry.
 //! In:   Envoy resources by delta ADS, certificates from the mesh's CA, connections from workloads and peers.
 //! Out:  connections to endpoints, metrics, access logs, traces.
 //!
@@ -18,57 +18,38 @@
 //! the `snapshot` that all `worker`s share, `upstream` sends it to an endpoint, and `telemetry` counts it.
 //!
 //! Above that path is what drives it: `run`, the `ads` client that builds each snapshot with the crate `xds`, `admin` and
-//! `reports`. Below it is what several steps share: `body`, `settings`, and the crate `http1`.
+//! `reports`. Below it is what several steps share: `body`, and the crate `http1`.
 //!
-//! Beside it, `agent` keeps the proxy's `identity`, its connection to the control plane's `servers`, its registration and the `workload_api`.
+//! Beside it, the crate `agent` keeps the proxy's settings, identity, connection to the control plane, registration and Workload API.
 //! `envoy` runs an Envoy with the same agent in place of our data plane.
 //!
-//! `capture` handles the redirected connections of an unmodified application, `resolve` looks up DNS names, and `hot_restart`
-//! keeps the sockets for a hot restart.
+//! `capture` handles the redirected connections of an unmodified application, and `resolve` looks up DNS names.
 
 mod admin;
 mod ads;
-mod agent;
-mod app_network;
 mod body;
 mod capture;
 mod downstream;
 mod envoy;
-mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
-mod health;
-mod hot_restart;
 mod http;
-mod identity;
 mod listener;
-mod node;
-mod probe;
-mod readiness;
-mod register;
 mod reports;
 mod resolve;
 mod run;
-mod servers;
-mod settings;
 mod snapshot;
-mod state_dir;
 mod tcp;
 mod telemetry;
 mod upstream;
 mod websocket;
 mod worker;
-mod workload_api;
 
+pub use agent::{
+    AccessLogTarget, AppRoute, AppRouteV6, Capture, Config, HealthCheck, HotRestart, IdentityError, InboundPort,
+    InvalidHealthCheck, InvalidServerAddress, JoinToken, Limits, NamedFiles, OutboundUser, Program, ProxyError, Role,
+    ServerAddress, ServersUnreachable, SocketRequest, TcpOutbound, TokenSource, host_credentials,
+};
 pub use capture::{Egress, Handshake, Unreachable};
-pub use error::ProxyError;
-pub use hot_restart::{HotRestart, NamedFiles};
-pub use identity::{IdentityError, host_credentials};
 pub use listener::listen;
 pub use run::{run, run_captured};
-pub use servers::ServersUnreachable;
-pub use settings::{
-    AccessLogTarget, AppRoute, AppRouteV6, Capture, Config, HealthCheck, InboundPort, InvalidHealthCheck,
-    InvalidServerAddress, JoinToken, Limits, OutboundUser, Program, Role, ServerAddress, SocketRequest, TcpOutbound,
-    TokenSource,
-};

@@ -9,17 +9,13 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use agent::{Config, ServerConnection, ServerConnections, node};
 use futures_util::{Stream, stream};
 use proto::mesh::{ProxyReport, UnhealthyEndpoint, observe_client::ObserveClient};
 use tasks::TaskGroup;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    node::node,
-    servers::{ServerConnection, ServerConnections},
-    settings::Config,
-    worker::ProxyShared,
-};
+use crate::worker::ProxyShared;
 
 /// Time between two reports.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use agent::{Agent, AppNetwork, Config, Identity, ProxyError, Role, StateDir, cannot};
 use arc_swap::ArcSwap;
 use futures_util::FutureExt;
 use tasks::TaskGroup;
@@ -17,19 +18,13 @@ use xds::Workload;
 use crate::{
     admin::{Admin, AdminState},
     ads::{self, Client},
-    agent::Agent,
-    app_network::AppNetwork,
     body::MirrorBudget,
     capture::{self, CaptureState, Egress},
     envoy,
-    error::{ProxyError, cannot},
-    identity::Identity,
     listener::Listeners,
     reports::Reporter,
     resolve::{DnsClusters, RequestedHosts, Resolver},
-    settings::{Config, Role},
     snapshot::{AwaitedHosts, Snapshot, SnapshotBuilder},
-    state_dir::StateDir,
     telemetry::{OwnWorkload, SharedFlag, Telemetry},
     upstream::ClusterBuilder,
     worker::{ProxyShared, Workers},
@@ -75,7 +70,7 @@ pub async fn run_captured(
         client.restore(&dir);
     }
     let telemetry = &shared.telemetry;
-    let mut agent = Agent::start(&config, &dir, identity, telemetry.gauges.clone(), &tasks, &stop).await?;
+    let mut agent = Agent::start(&config, &dir, identity, telemetry.gauges.issuance.clone(), &tasks, &stop).await?;
     agent.register(client.open_listeners(), telemetry.problems.clone(), telemetry.refused_locally.clone())?;
     let upload_backlogs = shared.upload_backlogs.clone();
     let reporter = Reporter { config: config.clone(), shared, admin: admin_address, stopping: stop.clone() };

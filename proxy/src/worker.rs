@@ -5,6 +5,7 @@
 
 use std::{io, sync::Arc, thread, time::Duration};
 
+use agent::Limits;
 use arc_swap::ArcSwap;
 use net::http2::WindowBudget;
 use tasks::{Supervisor, TaskGroup};
@@ -15,7 +16,6 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     body::MirrorBudget,
     resolve::{HostFailure, RequestedHosts},
-    settings::Limits,
     snapshot::{AwaitedHosts, Snapshot, host_of_authority},
     telemetry::Telemetry,
 };

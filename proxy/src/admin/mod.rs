@@ -13,6 +13,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use agent::HotRestart;
 use bytes::Bytes;
 use http::{
     HeaderMap, HeaderValue, Method, Request, Response, StatusCode,
@@ -27,7 +28,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::prometheus::Page;
 
 use self::web_pages::is_from_web_page;
-use crate::{ads::Resources, hot_restart::HotRestart, telemetry::SharedFlag, worker::ProxyShared};
+use crate::{ads::Resources, telemetry::SharedFlag, worker::ProxyShared};
 
 const CONNECTIONS_MAX: usize = 64;
 /// Timeout for a request's head to arrive, also for the next one on a connection.

@@ -4,12 +4,13 @@
 
 use std::{io, time::Duration};
 
+use agent::StateDir;
 use prost::Message;
 use proto::envoy::service::discovery::v3::{DeltaDiscoveryResponse, Resource as WireResource};
 use tokio_util::sync::CancellationToken;
 
 use super::{NamedResource, Resources};
-use crate::{snapshot::ResourceType, state_dir::StateDir};
+use crate::snapshot::ResourceType;
 
 const FILE: &str = "configuration.pb";
 /// Changes within this time are written together.

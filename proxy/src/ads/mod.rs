@@ -15,6 +15,7 @@ mod session;
 
 use std::{collections::BTreeSet, net::SocketAddr, pin::pin, sync::Arc, time::Instant};
 
+use agent::{Config, ProblemSource, ServerConnections, StateDir, TrustStore};
 use futures_util::future::OptionFuture;
 use proto::google::protobuf::Any;
 use tokio::{sync::watch, time::sleep_until};
@@ -23,13 +24,9 @@ use types::names::ROOTS_SECRET;
 use xds::{MeshRoots, XdsError, unpack};
 
 use crate::{
-    identity::TrustStore,
     listener::Listeners,
-    servers::ServerConnections,
-    settings::Config,
     snapshot::{ResourceError, ResourceType, SnapshotBuilder},
-    state_dir::StateDir,
-    telemetry::{ProblemSource, SharedFlag},
+    telemetry::SharedFlag,
     worker::{ProxyShared, Workers},
 };
 

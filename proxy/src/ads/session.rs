@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use agent::{ServerConnection, node};
 use futures_util::stream;
 use prost::Name;
 use proto::{
@@ -22,11 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use super::{Client, NamedResource};
-use crate::{
-    node::node,
-    servers::ServerConnection,
-    snapshot::{RESOURCE_TYPES, ResourceType, host_of_table},
-};
+use crate::snapshot::{RESOURCE_TYPES, ResourceType, host_of_table};
 
 /// Requests that wait to be sent. If the control plane does not read this many, the stream ends.
 const REQUESTS_QUEUE: usize = 64;

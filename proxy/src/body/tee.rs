@@ -6,12 +6,12 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use agent::Limits;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::BodyError;
-use crate::settings::Limits;
 
 /// The minimum size that a queued frame is charged. A small frame keeps its whole read buffer alive.
 const FRAME_BYTES_MIN: usize = 1 << 10;

@@ -26,6 +26,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use agent::{Capture, Config};
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
@@ -38,7 +39,6 @@ use self::names::MeshNames;
 use crate::{
     downstream::{Destination, Instance},
     resolve::Resolver,
-    settings::{Capture, Config},
     tcp::Attempt,
     worker::ProxyShared,
 };

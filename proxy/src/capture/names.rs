@@ -6,12 +6,12 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
+use agent::Config;
 use types::{ClusterDomain, Namespace, names::service_of_host};
 
 use super::addresses::AddressAllocator;
 use crate::{
     downstream::{Destination, Instance},
-    settings::Config,
     snapshot::{Directory, HostPort},
 };
 

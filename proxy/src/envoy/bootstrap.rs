@@ -5,11 +5,10 @@
 
 use std::{net::SocketAddr, path::Path};
 
+use agent::{IDENTITY_FILE, REVOCATIONS_FILE, ROOTS_FILE};
 use proto::envoy::config::core::v3::Node;
 use serde_json::{Value, json};
 use types::{SpiffeId, names::ROOTS_SECRET};
-
-use crate::identity;
 
 /// The endpoints of the cluster `mesh`.
 pub(super) const MEMBER_FILE: &str = "mesh.json";
@@ -46,13 +45,13 @@ impl Bootstrap<'_> {
             });
             (format!("{name}.json"), json!({ "resources": [secret] }))
         };
-        let identity = file(identity::IDENTITY_FILE);
-        let roots = file(identity::ROOTS_FILE);
+        let identity = file(IDENTITY_FILE);
+        let roots = file(ROOTS_FILE);
         let certificate =
             json!({ "certificate_chain": identity, "private_key": identity, "watched_directory": watched });
         let trust = json!({
             "trusted_ca": roots,
-            "crl": file(identity::REVOCATIONS_FILE),
+            "crl": file(REVOCATIONS_FILE),
             // Otherwise Envoy also needs a CRL for each root.
             "only_verify_leaf_cert_crl": true,
             "watched_directory": watched,

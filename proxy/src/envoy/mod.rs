@@ -12,6 +12,9 @@ mod roots;
 
 use std::{collections::BTreeSet, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
+use agent::{
+    Agent, Config, Identity, InboundPort, Problems, ProxyError, ServerConnections, StateDir, cannot, metadata, node,
+};
 use tokio::{
     net::TcpStream,
     process::{Child, Command},
@@ -23,16 +26,6 @@ use tokio_util::sync::CancellationToken;
 use types::SpiffeId;
 
 use self::bootstrap::{Bootstrap, MEMBER_FILE, member};
-use crate::{
-    agent::Agent,
-    error::{ProxyError, cannot},
-    identity::Identity,
-    node::{metadata, node},
-    servers::ServerConnections,
-    settings::{Config, InboundPort},
-    state_dir::StateDir,
-    telemetry::Problems,
-};
 
 /// How often the proxy checks whether Envoy's inbound listeners are open.
 const LISTENERS_CHECK: Duration = Duration::from_millis(250);

@@ -3,6 +3,7 @@
 //! - This needs a separate ADS stream. The mesh counts it as a part of Envoy: an ACK here confirms that Envoy has the
 //!   roots.
 
+use agent::{ServerConnection, ServerConnections, TrustStore};
 use futures_util::stream;
 use prost::Name;
 use proto::{
@@ -21,11 +22,7 @@ use tonic::Status;
 use types::names::ROOTS_SECRET;
 use xds::XdsError;
 
-use crate::{
-    ads,
-    identity::TrustStore,
-    servers::{ServerConnection, ServerConnections},
-};
+use crate::ads;
 
 /// Requests that wait to be sent. There is one for each response.
 const REQUESTS_QUEUE: usize = 4;

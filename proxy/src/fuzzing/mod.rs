@@ -10,6 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use agent::{Config, Limits};
 use http::{HeaderMap, Method};
 use prost::{Message, Name};
 use proto::envoy::{config::route::v3::RouteConfiguration, service::discovery::v3::Resource};
@@ -19,7 +20,6 @@ use xds::{Action, RequestView, RouteTable};
 
 use crate::{
     resolve::{DnsClusters, Resolver},
-    settings::{Config, Limits},
     snapshot::{RESOURCE_TYPES, ResourceType, Snapshot, SnapshotBuilder},
     telemetry::{OwnWorkload, Telemetry},
     upstream::{ClusterBuilder, Preference},

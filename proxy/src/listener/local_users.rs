@@ -8,11 +8,10 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+use agent::{Config, OutboundUser};
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink::SOCK_DIAG, recv, send, socket_with,
 };
-
-use crate::settings::{Config, OutboundUser};
 
 /// Constants of `linux/sock_diag.h`, `linux/netlink.h` and `linux/tcp_states.h`.
 const SOCK_DIAG_BY_FAMILY: u16 = 20;

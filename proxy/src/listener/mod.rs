@@ -28,6 +28,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use agent::{Config, HotRestart, ProblemSource, Role};
 use arc_swap::ArcSwap;
 use socket2::{Domain, Socket, Type};
 use tasks::Backoff;
@@ -39,9 +40,6 @@ use xds::{Direction, DownstreamTls, ListenerConfig, SecretContent};
 use self::{local_users::LocalUsers, rejections::RejectionReporter, tls_acceptor::TlsServer};
 use crate::{
     capture::CaptureState,
-    hot_restart::HotRestart,
-    settings::{Config, Role},
-    telemetry::ProblemSource,
     upstream::{SLOW_KEEPALIVE, keep_alive},
     worker::{ProxyShared, Workers},
 };

@@ -14,15 +14,13 @@ use std::{
     time::{Duration, Instant},
 };
 
+use agent::Config;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use xds::{ClusterConfig, EndpointConfig, Family, Locality, Service, Transport, Workload};
 
 use super::{Resolver, is_on_loopback, resolver::DnsResponse};
-use crate::{
-    settings::Config,
-    upstream::{Cluster, ClusterBuilder},
-};
+use crate::upstream::{Cluster, ClusterBuilder};
 
 /// The port of a host without one.
 const HTTP_PORT: u16 = 80;

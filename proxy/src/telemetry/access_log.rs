@@ -13,6 +13,7 @@ use std::{
     time::SystemTime,
 };
 
+use agent::{AccessLogTarget, Config};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tasks::Supervisor;
@@ -20,7 +21,6 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use xds::{HttpRecord, Record};
 
 use super::Counter;
-use crate::settings::{AccessLogTarget, Config};
 
 /// One request, as Istio's JSON access log names its fields.
 #[derive(Debug, Serialize)]

@@ -158,10 +158,8 @@ mod tests {
     use xds::{Service, Workload};
 
     use super::*;
-    use crate::{
-        settings::Config,
-        telemetry::{OwnWorkload, RequestKey, RequestStats, TagsId, TcpKey},
-    };
+    use crate::telemetry::{OwnWorkload, RequestKey, RequestStats, TagsId, TcpKey};
+    use agent::Config;
 
     fn orders() -> PeerLabels {
         PeerLabels {

@@ -18,7 +18,6 @@ mod label_table;
 mod metrics;
 mod peer_labels;
 pub(crate) mod peer_metadata;
-mod problems;
 mod requests;
 mod tags;
 mod taps;
@@ -32,6 +31,7 @@ use std::{
     },
 };
 
+use agent::{Config, Problems};
 use http::HeaderValue;
 use parking_lot::Mutex;
 use prost::Message;
@@ -44,12 +44,10 @@ use self::{
     access_log::LogFiles, dns_failures::DnsFailures, edges::LastReported, export_queue::ExportQueue,
     label_table::LabelTable, metrics::Shard, tags::Tags, taps::Taps,
 };
-use crate::settings::Config;
 
 pub(crate) use dns_failures::DnsFailure;
 pub(crate) use metrics::{Gauges, RequestKey, RequestProtocol, RequestStats, TcpKey};
 pub(crate) use peer_labels::{OwnWorkload, PeerLabelsId};
-pub(crate) use problems::{ProblemSource, Problems};
 pub(crate) use tags::TagsId;
 pub(crate) use trace::{ClientSpans, Trace, trace_of};
 

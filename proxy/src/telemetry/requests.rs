@@ -5,17 +5,13 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use agent::{Config, ServerConnection, ServerConnections, node};
 use futures_util::{Stream, stream};
 use proto::mesh::{LoggedRequest, LoggedRequests, TapConfig, TrafficPeer, observe_client::ObserveClient};
 use tonic::{Request, Status, metadata::MetadataValue};
 use xds::{Direction, HttpRecord, PeerLabels, Record};
 
 use super::{Telemetry, edges::traffic_peer};
-use crate::{
-    node::node,
-    servers::{ServerConnection, ServerConnections},
-    settings::Config,
-};
 
 /// Backoff after a stream that ended.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,6 +8,7 @@ use std::{
     time::Instant,
 };
 
+use agent::{AppNetwork, Limits};
 use net::http2::WindowBudget;
 use tls::Credentials;
 use tokio::time::timeout;
@@ -25,9 +26,7 @@ use super::{
     web_tls::{self, ClientCertificates},
 };
 use crate::{
-    app_network::AppNetwork,
     downstream::Instance,
-    settings::Limits,
     telemetry::{PeerLabelsId, Telemetry},
 };
 

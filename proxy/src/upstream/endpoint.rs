@@ -10,16 +10,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use agent::AppNetwork;
 use net::http2::{WindowBudget, Windows};
 use tls::Credentials;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use xds::{EndpointId, Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
 use super::{ClientAddresses, connect::CertificateExpiry, outlier::Health, pool::Pool, web_tls::TlsOriginationError};
-use crate::{
-    app_network::AppNetwork,
-    telemetry::{PeerLabelsId, Telemetry},
-};
+use crate::telemetry::{PeerLabelsId, Telemetry};
 
 /// Opens connections to an endpoint. Endpoints of a cluster share it.
 #[derive(Clone)]

@@ -5,6 +5,7 @@
 
 use std::{io, sync::Arc, time::Instant};
 
+use agent::{probe, probe::Failure, probe::ResultStreak};
 use http::uri::Scheme;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
@@ -12,7 +13,6 @@ use tokio_util::sync::DropGuard;
 use xds::{CheckMethod, HealthCheckConfig, Transport};
 
 use super::{Endpoint, balancer::HealthChanges, pool::HttpVersion};
-use crate::probe::{self, Failure, ResultStreak};
 
 /// Checks an endpoint until it is dropped.
 #[derive(Debug)]

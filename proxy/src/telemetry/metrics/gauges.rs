@@ -1,7 +1,8 @@
 //! Counters and flags of the proxy itself.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
+use agent::IssuanceCounters;
 use types::prometheus::Page;
 
 use crate::telemetry::{Counter, SharedFlag, Telemetry};
@@ -12,10 +13,7 @@ pub(crate) struct Gauges {
     pub(crate) xds_accepted: Counter,
     pub(crate) xds_rejected: Counter,
     pub(crate) xds_connected: SharedFlag,
-    pub(crate) certificates_issued: Counter,
-    pub(crate) certificate_failures: Counter,
-    /// JWT-SVIDs for Workload API clients.
-    pub(crate) tokens_issued: Arc<Counter>,
+    pub(crate) issuance: Arc<IssuanceCounters>,
     pub(crate) dns_failures: Counter,
     /// Requests and connections that `AUDIT` policies match.
     pub(crate) audited: Counter,
@@ -28,16 +26,20 @@ impl Telemetry {
         for (name, help, value) in [
             ("meshstore_xds_accepted_total", "xDS resources accepted.", gauges.xds_accepted.get()),
             ("meshstore_xds_rejected_total", "xDS resources rejected (NACK).", gauges.xds_rejected.get()),
-            ("meshstore_certificates_issued_total", "Certificates obtained.", gauges.certificates_issued.get()),
+            (
+                "meshstore_certificates_issued_total",
+                "Certificates obtained.",
+                gauges.issuance.certificates.load(Relaxed),
+            ),
             (
                 "meshstore_certificate_failures_total",
                 "Certificate requests that failed.",
-                gauges.certificate_failures.get(),
+                gauges.issuance.failures.load(Relaxed),
             ),
             (
                 "meshstore_tokens_issued_total",
                 "JWT-SVIDs obtained for Workload API clients.",
-                gauges.tokens_issued.get(),
+                gauges.issuance.jwt_svids.load(Relaxed),
             ),
             ("meshstore_dns_failures_total", "DNS lookups that returned no address.", gauges.dns_failures.get()),
             ("meshstore_audited_total", "Requests and connections that AUDIT policies match.", gauges.audited.get()),

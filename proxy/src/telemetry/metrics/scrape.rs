@@ -154,10 +154,8 @@ mod tests {
     use xds::{Direction, ResponseFlags};
 
     use super::*;
-    use crate::{
-        settings::Config,
-        telemetry::{OwnWorkload, PeerLabelsId, RequestKey, RequestStats, TagsId},
-    };
+    use crate::telemetry::{OwnWorkload, PeerLabelsId, RequestKey, RequestStats, TagsId};
+    use agent::Config;
 
     fn telemetry() -> Arc<Telemetry> {
         let telemetry = Telemetry::new(OwnWorkload::default(), &Config::default()).expect("there is no log");

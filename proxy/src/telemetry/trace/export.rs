@@ -5,6 +5,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use agent::ServerConnections;
 use proto::opentelemetry::{
     collector::trace::v1::{ExportTraceServiceRequest, trace_service_client::TraceServiceClient},
     common::v1::InstrumentationScope,
@@ -20,7 +21,7 @@ use tonic::{
 use xds::SpanTarget;
 
 use super::span::Attributes;
-use crate::{servers::ServerConnections, telemetry::Telemetry};
+use crate::telemetry::Telemetry;
 
 /// Timeout of one call.
 const TIMEOUT: Duration = Duration::from_secs(5);

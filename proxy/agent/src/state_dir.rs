@@ -19,7 +19,7 @@ const INSTANCE_FILE: &str = "instance";
 
 /// The directory. Only its owner can read it.
 #[derive(Clone, Debug)]
-pub(crate) struct StateDir {
+pub struct StateDir {
     path: PathBuf,
     /// Locked until the last clone is dropped.
     _lock: Arc<File>,
@@ -30,7 +30,7 @@ impl StateDir {
     ///
     /// # Errors
     /// [`io::ErrorKind::ResourceBusy`] if another proxy uses it; otherwise the OS error.
-    pub(crate) fn open(path: &Path, hot_restart: &HotRestart) -> io::Result<Self> {
+    pub fn open(path: &Path, hot_restart: &HotRestart) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o700))?;
         let mut options = OpenOptions::new();
@@ -50,12 +50,12 @@ impl StateDir {
     }
 
     /// Its path, for messages.
-    pub(crate) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// A random string that stays the same as long as the directory exists. It distinguishes workloads with the same name.
-    pub(crate) fn instance(&self) -> io::Result<String> {
+    pub fn instance(&self) -> io::Result<String> {
         if let Some(saved) = self.read(INSTANCE_FILE)?.and_then(|saved| String::from_utf8(saved).ok()) {
             return Ok(saved);
         }
@@ -65,7 +65,7 @@ impl StateDir {
     }
 
     /// The content of a file; `None` if it does not exist.
-    pub(crate) fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+    pub fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         match fs::read(self.path.join(name)) {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -74,7 +74,7 @@ impl StateDir {
     }
 
     /// Removes a file, if it exists.
-    pub(crate) fn remove(&self, name: &str) -> io::Result<()> {
+    pub fn remove(&self, name: &str) -> io::Result<()> {
         match fs::remove_file(self.path.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -82,7 +82,7 @@ impl StateDir {
     }
 
     /// Replaces a file. This blocks, so never call it on a worker.
-    pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+    pub fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         // During a hot restart, two processes write.
         let dir = File::open(&self.path)?;
         dir.lock()?;

@@ -30,7 +30,8 @@ use types::SpiffeId;
 
 use crate::{settings::ServerAddress, state_dir::StateDir};
 
-pub(crate) use connection::{ServerConnection, ServerConnections, keep_connected};
+pub(crate) use connection::keep_connected;
+pub use connection::{ServerConnection, ServerConnections};
 
 /// The addresses of all members, one in each line.
 const FILE: &str = "servers";
@@ -64,7 +65,7 @@ enum ConnectError {
 
 /// The known servers. Clones share them.
 #[derive(Clone)]
-pub(crate) struct Servers(Arc<Inner>);
+pub struct Servers(Arc<Inner>);
 
 struct Inner {
     configured: Vec<ServerAddress>,

@@ -34,11 +34,11 @@ use self::{
     sds::SecretDiscovery, service::WorkloadApi, socket::Socket,
 };
 use crate::{
+    counters::IssuanceCounters,
     error::{ProxyError, cannot},
     servers::{ServerConnections, Servers},
     settings::Config,
     state_dir::StateDir,
-    telemetry::Counter,
 };
 
 /// Concurrent requests on one connection.
@@ -64,7 +64,7 @@ impl WorkloadApiTasks {
         own: &Credentials,
         servers: &Servers,
         dir: &StateDir,
-        tokens_issued: Arc<Counter>,
+        counters: Arc<IssuanceCounters>,
         tasks: &TaskGroup,
     ) -> Result<Option<Self>, ProxyError> {
         let Some(path) = &config.workload_api else { return Ok(None) };
@@ -75,7 +75,7 @@ impl WorkloadApiTasks {
         let issued = Arc::new(SvidCache::new(servers.clone(), config.supervisor.clone()));
         let stop = tasks.stop_token();
         let identities = Arc::new(Identities::new(own.clone(), entries.known(), issued, stop.clone()));
-        let jwt_svids = Arc::new(JwtSvids::new(tokens_issued));
+        let jwt_svids = Arc::new(JwtSvids::new(counters));
         let service = WorkloadApi { identities, jwt_svids: jwt_svids.clone() };
         tasks.spawn_graceful(
             "workload-api",

@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 use crate::settings::{Config, InboundPort, Role, TcpOutbound};
 
 /// The node of a stream. `address`: where other proxies reach this one.
-pub(crate) fn node(config: &Config, address: IpAddr) -> Node {
+pub fn node(config: &Config, address: IpAddr) -> Node {
     let role = match config.role {
         Role::Sidecar => "sidecar",
         Role::Gateway => "router",
@@ -30,7 +30,7 @@ pub(crate) fn node(config: &Config, address: IpAddr) -> Node {
 }
 
 /// The metadata of the node.
-pub(crate) fn metadata(config: &Config, address: IpAddr) -> Json {
+pub fn metadata(config: &Config, address: IpAddr) -> Json {
     let mut metadata = json!({
         "NAME": config.name,
         "NAMESPACE": config.namespace.as_str(),

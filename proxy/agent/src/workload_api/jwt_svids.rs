@@ -6,6 +6,7 @@
 //! - The keys are fetched again when the roots change, since both are replaced together, and every few minutes.
 
 use std::{
+    sync::atomic::Ordering::Relaxed,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -25,7 +26,7 @@ use tonic::{Status, transport::Channel};
 use types::{SpiffeId, TrustDomain};
 
 use super::caller::Caller;
-use crate::{servers::ServerConnections, telemetry::Counter};
+use crate::{counters::IssuanceCounters, servers::ServerConnections};
 
 /// How often the keys are fetched.
 const REFRESH: Duration = Duration::from_mins(5);
@@ -41,11 +42,11 @@ pub(super) struct JwtSvids {
     connections: OnceLock<ServerConnections>,
     keys: watch::Sender<Option<JwkSet>>,
     /// The number of issued tokens.
-    issued: Arc<Counter>,
+    issued: Arc<IssuanceCounters>,
 }
 
 impl JwtSvids {
-    pub(super) fn new(issued: Arc<Counter>) -> Self {
+    pub(super) fn new(issued: Arc<IssuanceCounters>) -> Self {
         Self { connections: OnceLock::new(), keys: watch::Sender::new(None), issued }
     }
 
@@ -101,7 +102,7 @@ impl JwtSvids {
             JwtSvidsClient::new(channel).create_jwt_svid(request).await
         };
         let token = timeout(REQUEST_TIMEOUT, issued).await.map_err(|_| unavailable())??.into_inner().token;
-        self.issued.add();
+        self.issued.jwt_svids.fetch_add(1, Relaxed);
         Ok(token)
     }
 

@@ -23,6 +23,7 @@ use std::{
     convert::Infallible,
     io,
     path::PathBuf,
+    sync::atomic::Ordering::Relaxed,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -35,21 +36,23 @@ use types::SpiffeId;
 
 use self::request::{IssuedCertificate, request_reissue};
 use crate::{
+    counters::IssuanceCounters,
     servers::{Servers, ServersUnreachable},
     settings::{Config, JoinToken},
     state_dir::StateDir,
-    telemetry::Gauges,
 };
 
-pub use self::host::host_credentials;
+pub use self::{
+    host::host_credentials,
+    trust::{REVOCATIONS_FILE, ROOTS_FILE, TrustStore},
+};
 pub(crate) use self::{
     request::{Attestation, request},
     schedule::RenewalSchedule,
-    trust::{REVOCATIONS_FILE, ROOTS_FILE, TrustStore},
 };
 
 /// Key and chain, PEM, in one file so that they change together.
-pub(crate) const IDENTITY_FILE: &str = "identity.pem";
+pub const IDENTITY_FILE: &str = "identity.pem";
 /// The key of the first certificate, PEM, until that has arrived.
 const FIRST_KEY_FILE: &str = "first.key";
 /// The longest backoff between attempts.
@@ -175,7 +178,7 @@ pub(crate) fn account(id: &SpiffeId) -> String {
 }
 
 /// The proxy's identity and its renewal.
-pub(crate) struct Identity {
+pub struct Identity {
     credentials: Credentials,
     trust: TrustStore,
     dir: StateDir,
@@ -184,7 +187,7 @@ pub(crate) struct Identity {
 
 impl Identity {
     /// Loads the roots, and the certificate of an earlier run if it is still valid.
-    pub(crate) fn load(config: &Config, dir: StateDir) -> Result<Self, IdentityError> {
+    pub fn load(config: &Config, dir: StateDir) -> Result<Self, IdentityError> {
         let bundle = trust::load(&config.trust_bundle, &dir)?;
         let expected = config.spiffe_id(bundle.trust_domain());
         let saved = dir.read(IDENTITY_FILE)?.as_deref().and_then(parse_certificate);
@@ -204,11 +207,12 @@ impl Identity {
     }
 
     /// The roots, which the mesh replaces.
-    pub(crate) fn trust(&self) -> TrustStore {
+    pub fn trust(&self) -> TrustStore {
         self.trust.clone()
     }
 
-    pub(crate) fn credentials(&self) -> Credentials {
+    /// The certificate and the roots. They follow each rotation.
+    pub fn credentials(&self) -> Credentials {
         self.credentials.clone()
     }
 
@@ -220,11 +224,11 @@ impl Identity {
     ///
     /// # Errors
     /// [`IdentityError`] if no further attempt can succeed.
-    pub(crate) async fn ensure(&self, servers: &Servers, gauges: &Gauges) -> Result<(), IdentityError> {
+    pub(crate) async fn ensure(&self, servers: &Servers, counters: &IssuanceCounters) -> Result<(), IdentityError> {
         if self.credentials.svid().is_some() {
             return Ok(());
         }
-        self.obtain(servers, &self.first_key()?, gauges).await?;
+        self.obtain(servers, &self.first_key()?, counters).await?;
         Ok(self.dir.remove(FIRST_KEY_FILE)?)
     }
 
@@ -243,21 +247,25 @@ impl Identity {
     ///
     /// # Errors
     /// [`IdentityError`] if the certificate was revoked or has expired, and no other credential is accepted.
-    pub(crate) async fn renew(self, servers: &Servers, gauges: &Gauges) -> Result<Infallible, IdentityError> {
+    pub(crate) async fn renew(
+        self,
+        servers: &Servers,
+        counters: &IssuanceCounters,
+    ) -> Result<Infallible, IdentityError> {
         let mut schedule = RenewalSchedule::saved(self.validity()?, SystemTime::now());
         let mut is_warned = false;
         let mut rotated_for = None;
         loop {
             tokio::select! {
                 () = self.revoked() => {
-                    self.rejoin(servers, gauges).await?;
+                    self.rejoin(servers, counters).await?;
                     schedule = RenewalSchedule::saved(self.validity()?, SystemTime::now());
                     continue;
                 }
                 () = schedule.due() => {}
                 root = self.ca_rotated(rotated_for.as_ref()) => rotated_for = Some(root),
             }
-            match self.obtain(servers, &new_key()?, gauges).await {
+            match self.obtain(servers, &new_key()?, counters).await {
                 Ok(()) => {}
                 Err(_) if self.credentials.is_revoked() => continue,
                 Err(error) => {
@@ -300,7 +308,7 @@ impl Identity {
     }
 
     /// Rotates the revoked certificate. That takes a new join token.
-    async fn rejoin(&self, servers: &Servers, gauges: &Gauges) -> Result<(), IdentityError> {
+    async fn rejoin(&self, servers: &Servers, counters: &IssuanceCounters) -> Result<(), IdentityError> {
         tracing::error!("the certificate of this proxy was revoked, so it needs a new join token");
         // The servers reject a connection that presents it.
         self.credentials.clear_svid();
@@ -309,7 +317,7 @@ impl Identity {
             // Either would get another certificate at once, and the revocation would have no effect.
             return Err(IdentityError::Revoked);
         }
-        self.ensure(servers, gauges).await
+        self.ensure(servers, counters).await
     }
 
     /// The root of the active CA, if another one has issued this certificate. The mesh sends this root first.
@@ -323,7 +331,7 @@ impl Identity {
     ///
     /// # Errors
     /// [`IdentityError`] if no credential is left, or if the certificate is revoked.
-    async fn obtain(&self, servers: &Servers, key: &KeyPair, gauges: &Gauges) -> Result<(), IdentityError> {
+    async fn obtain(&self, servers: &Servers, key: &KeyPair, counters: &IssuanceCounters) -> Result<(), IdentityError> {
         let mut backoff = BACKOFF;
         loop {
             let can_renew = self.credentials.svid().is_some_and(|svid| !has_expired(&svid));
@@ -337,10 +345,10 @@ impl Identity {
                 Err(error) => Err(error),
             };
             let Err(error) = installed else {
-                gauges.certificates_issued.add();
+                counters.certificates.fetch_add(1, Relaxed);
                 return Ok(());
             };
-            gauges.certificate_failures.add();
+            counters.failures.fetch_add(1, Relaxed);
             if self.credentials.is_revoked() || (!can_renew && error.is_permanent()) {
                 return Err(error);
             }

@@ -27,29 +27,31 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A connection to one of the servers.
 #[derive(Clone, Debug)]
-pub(crate) struct ServerConnection {
-    pub(crate) channel: Channel,
-    pub(crate) address: SocketAddr,
+pub struct ServerConnection {
+    /// For gRPC calls to the member.
+    pub channel: Channel,
+    /// The member's mesh port.
+    pub address: SocketAddr,
     /// Ends all streams of the connection. A stream that fails cancels it, too.
-    pub(crate) lost: CancellationToken,
+    pub lost: CancellationToken,
     /// When the certificate expires that the proxy presented. The server closes the connection then.
     expires: Option<SystemTime>,
 }
 
 impl ServerConnection {
     /// Whether the connection closed because its certificate expired. The proxy has a new one by then.
-    pub(crate) fn has_expired(&self) -> bool {
+    pub fn has_expired(&self) -> bool {
         self.expires.is_some_and(|expires| expires <= SystemTime::now())
     }
 }
 
 /// The connection in use.
 #[derive(Clone)]
-pub(crate) struct ServerConnections(watch::Receiver<Option<ServerConnection>>);
+pub struct ServerConnections(watch::Receiver<Option<ServerConnection>>);
 
 impl ServerConnections {
     /// Waits for a connection.
-    pub(crate) async fn next(&mut self) -> ServerConnection {
+    pub async fn next(&mut self) -> ServerConnection {
         let usable =
             |shared: &Option<ServerConnection>| shared.as_ref().is_some_and(|shared| !shared.lost.is_cancelled());
         let shared = self.0.wait_for(usable).await.ok().and_then(|shared| shared.clone());

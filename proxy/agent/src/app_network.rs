@@ -29,7 +29,7 @@ pub(crate) struct LoopbackOnly(u16);
 
 /// The network path to an endpoint. By default it is not the workload, and the connection is an ordinary one.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct AppNetwork(Option<Arc<Workload>>);
+pub struct AppNetwork(Option<Arc<Workload>>);
 
 #[derive(Debug)]
 struct Workload {
@@ -40,13 +40,13 @@ struct Workload {
 
 impl AppNetwork {
     /// The network path to the proxy's own workload.
-    pub(crate) fn new(config: &Config) -> Self {
+    pub fn new(config: &Config) -> Self {
         let sockets = config.capture.as_ref().and_then(|capture| capture.sockets.clone());
         Self(Some(Arc::new(Workload { sockets, route: config.app_route.clone() })))
     }
 
     /// The original source address that the workload sees, if it can be preserved. A caller on the same host has that of the host.
-    pub(crate) fn source_for(&self, caller: IpAddr) -> Option<Ipv4Addr> {
+    pub fn source_for(&self, caller: IpAddr) -> Option<Ipv4Addr> {
         let route = self.0.as_ref().filter(|workload| workload.sockets.is_some())?.route.as_ref()?;
         match caller.to_canonical() {
             caller if caller.is_loopback() => Some(route.destination),
@@ -59,7 +59,7 @@ impl AppNetwork {
     ///
     /// # Errors
     /// The OS error. A refused connection may have [`LoopbackOnly`] as its cause.
-    pub(crate) async fn connect(&self, address: SocketAddr, source: Option<Ipv4Addr>) -> io::Result<TcpStream> {
+    pub async fn connect(&self, address: SocketAddr, source: Option<Ipv4Addr>) -> io::Result<TcpStream> {
         let Some(workload) = &self.0 else { return TcpStream::connect(address).await };
         workload.connect(address, source, false).await
     }

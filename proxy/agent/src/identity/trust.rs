@@ -16,15 +16,15 @@ use super::IdentityError;
 use crate::state_dir::StateDir;
 
 /// The roots, PEM. An Envoy beside the proxy reads them, too.
-pub(crate) const ROOTS_FILE: &str = "roots.pem";
+pub const ROOTS_FILE: &str = "roots.pem";
 /// The CRLs, PEM. Empty if there are none.
-pub(crate) const REVOCATIONS_FILE: &str = "revocations.pem";
+pub const REVOCATIONS_FILE: &str = "revocations.pem";
 /// The administrator's bundle when the roots were saved. It shows whether the roots are those of the same mesh.
 const CONFIGURED_FILE: &str = "trust-bundle.pem";
 
 /// The trusted roots, in memory and on disk. Clones share them.
 #[derive(Clone)]
-pub(crate) struct TrustStore(Arc<Inner>);
+pub struct TrustStore(Arc<Inner>);
 
 struct Inner {
     credentials: Credentials,
@@ -69,7 +69,7 @@ impl TrustStore {
     ///
     /// # Errors
     /// [`IdentityError`] if they cannot be read or saved.
-    pub(crate) fn replace(&self, roots: &[u8], revocations: &[u8]) -> Result<(), IdentityError> {
+    pub fn replace(&self, roots: &[u8], revocations: &[u8]) -> Result<(), IdentityError> {
         let bundle = TrustBundle::from_pem(roots)?;
         let revoked = Revocations::from_pem(revocations)?;
         self.0.credentials.replace_bundle(&bundle)?;
@@ -85,7 +85,7 @@ impl TrustStore {
     }
 
     /// Writes the present roots to disk. Blocks for some milliseconds.
-    pub(crate) fn save(&self) -> io::Result<()> {
+    pub fn save(&self) -> io::Result<()> {
         let Inner { credentials, configured, dir, saving } = &*self.0;
         let _saving = saving.lock();
         // An Envoy needs the file, even if it is empty.

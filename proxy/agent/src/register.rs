@@ -31,10 +31,10 @@ use tonic::{Code, Status, Streaming};
 
 use crate::{
     app_network::AppNetwork,
+    problems::{ProblemSource, Problems},
     readiness::Readiness,
     servers::{ServerConnection, ServerConnections},
     settings::{Config, Role},
-    telemetry::{ProblemSource, Problems},
 };
 
 /// Initial and maximum backoff after a rejected registration.

@@ -20,30 +20,37 @@ const RESPONSE_BYTES_MAX: u16 = 16 << 10;
 
 /// Why a check failed. Each message follows the name of what was checked.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
+pub enum Failure {
+    /// The connection has failed.
     #[error("cannot be reached: {0}")]
     Io(#[from] io::Error),
+    /// The request cannot be built.
     #[error("cannot be probed: {0}")]
     Request(#[from] http::Error),
+    /// The HTTP exchange has failed.
     #[error("gives no response: {0}")]
     Http(#[from] hyper::Error),
+    /// The status is not an expected one.
     #[error("responds with status {0}")]
     Status(StatusCode),
+    /// The gRPC health service reports another status.
     #[error("does not report SERVING in its gRPC health service")]
     NotServing,
+    /// The response lacks the expected payload.
     #[error("does not respond with the expected text")]
     Text,
+    /// The check has timed out.
     #[error("does not respond within {0:?}")]
     Timeout(Duration),
 }
 
 /// Counts the consecutive results that contradict a workload's current health status.
 #[derive(Debug, Default)]
-pub(crate) struct ResultStreak(u32);
+pub struct ResultStreak(u32);
 
 impl ResultStreak {
     /// Records a result. Returns true if it is the one that reaches `threshold`, so that the health changes.
-    pub(crate) fn reaches(&mut self, threshold: u32, contradicts: bool) -> bool {
+    pub fn reaches(&mut self, threshold: u32, contradicts: bool) -> bool {
         let is_reached = contradicts && self.0 + 1 >= threshold;
         self.0 = if contradicts && !is_reached { self.0 + 1 } else { 0 };
         is_reached
@@ -51,7 +58,7 @@ impl ResultStreak {
 }
 
 /// Makes one check over a new connection. `scheme` is for requests by HTTP/2.
-pub(crate) async fn run(
+pub async fn run(
     method: &CheckMethod,
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     scheme: Scheme,

@@ -1,4 +1,4 @@
-//! What a proxy does for its workload besides carrying traffic, with our data plane and with Envoy. Istio calls it the agent.
+//! Starts and stops the tasks of the agent.
 //!
 //! Owns: the tasks that renew the certificate, keep the connection to the control plane, serve the Workload API, check the
 //!       workload's health and register it.
@@ -16,23 +16,26 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    counters::IssuanceCounters,
     error::{ProxyError, cannot},
     health::HealthChecker,
     identity::Identity,
+    problems::Problems,
     register::{Registration, wait_for_denial},
     servers::{ServerConnections, Servers, keep_connected},
     settings::Config,
     state_dir::StateDir,
-    telemetry::{Gauges, Problems},
     workload_api::WorkloadApiTasks,
 };
 
 /// The agent of one workload.
-pub(crate) struct Agent {
+pub struct Agent {
     config: Config,
     dir: StateDir,
-    pub(crate) servers: Servers,
-    pub(crate) connections: ServerConnections,
+    /// The members of the control plane.
+    pub servers: Servers,
+    /// The current connection to one of them.
+    pub connections: ServerConnections,
     /// The tasks that bring traffic to the workload. They stop first.
     serving: TaskGroup,
     /// Yields the revision since when the workload has no entry, or 0.
@@ -44,22 +47,21 @@ pub(crate) struct Agent {
 impl Agent {
     /// Gets the first certificate, unless `stop` comes first, and keeps it valid until `tasks` stop. After `stop` the
     /// workload is deregistered.
-    pub(crate) async fn start(
+    pub async fn start(
         config: &Config,
         dir: &StateDir,
         identity: Identity,
-        gauges: Arc<Gauges>,
+        counters: Arc<IssuanceCounters>,
         tasks: &TaskGroup,
         stop: &CancellationToken,
     ) -> Result<Self, ProxyError> {
         let credentials = identity.credentials();
         let servers =
             Servers::load(&config.servers, &credentials, dir.clone()).map_err(cannot("read the known servers"))?;
-        let workload_api =
-            WorkloadApiTasks::open(config, &credentials, &servers, dir, gauges.tokens_issued.clone(), tasks)?;
+        let workload_api = WorkloadApiTasks::open(config, &credentials, &servers, dir, counters.clone(), tasks)?;
         tokio::select! {
             biased;
-            ensured = identity.ensure(&servers, &gauges) => ensured?,
+            ensured = identity.ensure(&servers, &counters) => ensured?,
             () = stop.cancelled() => {}
             failure = config.supervisor.fatal() => return Err(failure.into()),
         }
@@ -72,7 +74,7 @@ impl Agent {
             let servers = servers.clone();
             let cause = cause.clone();
             tasks.spawn("certificate-renewal", async move {
-                let Err(error) = identity.renew(&servers, &gauges).await;
+                let Err(error) = identity.renew(&servers, &counters).await;
                 cause.lock().get_or_insert(error.into());
             });
         }
@@ -90,7 +92,7 @@ impl Agent {
 
     /// Keeps a workload with inbound ports registered while it is healthy and its listeners are `open`. `refused` signals that a
     /// request found a port of the workload closed.
-    pub(crate) fn register(
+    pub fn register(
         &mut self,
         open: watch::Receiver<BTreeSet<SocketAddr>>,
         problems: Problems,
@@ -123,20 +125,20 @@ impl Agent {
     }
 
     /// Waits until any task of the proxy has failed that cannot be restarted.
-    pub(crate) async fn failure(&self) -> ProxyError {
+    pub async fn failure(&self) -> ProxyError {
         let failure = self.config.supervisor.fatal().await;
         self.cause.lock().take().unwrap_or_else(|| failure.into())
     }
 
     /// Stops the registration and keeps the workload's entry, for a child process or until it expires.
-    pub(crate) fn stop_without_deregistering(&mut self) {
+    pub fn stop_without_deregistering(&mut self) {
         self.registration.take().inspect(JoinHandle::abort);
         self.serving.stop_token().cancel();
     }
 
     /// Deregisters the workload, and waits until no other proxy sends requests here any more. Without a server, the
     /// entry expires.
-    pub(crate) async fn deregister(&mut self) {
+    pub async fn deregister(&mut self) {
         self.serving.stop_token().cancel();
         let Some(mut registration) = self.registration.take() else { return };
         let deregistered = async {

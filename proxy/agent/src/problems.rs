@@ -6,25 +6,31 @@ use parking_lot::Mutex;
 
 /// The components of the proxy that report problems, in the order in which they are shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ProblemSource {
+pub enum ProblemSource {
+    /// A port cannot be bound.
     Listeners,
+    /// The application's ports or health checks.
     Application,
+    /// The workload is not ready.
     Readiness,
+    /// The workload cannot be registered.
     Registration,
+    /// No Service selects the workload as it should.
     Service,
 }
 
 /// The problems of all components. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Problems(Arc<Mutex<BTreeMap<ProblemSource, Vec<String>>>>);
+pub struct Problems(Arc<Mutex<BTreeMap<ProblemSource, Vec<String>>>>);
 
 impl Problems {
     /// Replaces the problems of one component.
-    pub(crate) fn set(&self, part: ProblemSource, problems: impl IntoIterator<Item = String>) {
+    pub fn set(&self, part: ProblemSource, problems: impl IntoIterator<Item = String>) {
         self.0.lock().insert(part, problems.into_iter().collect());
     }
 
-    pub(crate) fn all(&self) -> Vec<String> {
+    /// The problems of all components, in order.
+    pub fn all(&self) -> Vec<String> {
         self.0.lock().values().flatten().cloned().collect()
     }
 }

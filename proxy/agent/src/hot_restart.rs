@@ -59,7 +59,7 @@ impl HotRestart {
     }
 
     /// Closes the kept file descriptors whose names `is_closed` accepts.
-    pub(crate) fn close(&self, is_closed: impl Fn(&str) -> bool) {
+    pub fn close(&self, is_closed: impl Fn(&str) -> bool) {
         if let Some(files) = &self.files {
             files.lock().retain(|name, _| !is_closed(name));
         }

@@ -51,6 +51,7 @@ pub enum ProxyError {
     Task(#[from] TaskFailure),
 }
 
-pub(crate) fn cannot(action: &'static str) -> impl FnOnce(io::Error) -> ProxyError {
+/// Wraps an OS error. `action` completes the message "cannot …".
+pub fn cannot(action: &'static str) -> impl FnOnce(io::Error) -> ProxyError {
     move |source| ProxyError::Io { action, source }
 }

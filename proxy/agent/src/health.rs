@@ -25,8 +25,8 @@ use xds::{CheckMethod, HttpCheck};
 use crate::{
     app_network::{AppNetwork, LoopbackOnly},
     probe,
+    problems::{ProblemSource, Problems},
     settings::{Config, HealthCheck, InboundPort, Limits},
-    telemetry::{ProblemSource, Problems},
 };
 
 /// Minimum interval between two checks.

@@ -23,8 +23,8 @@ use crate::{
     app_network::AppNetwork,
     health::authority,
     probe::{self, Failure, ResultStreak},
+    problems::{ProblemSource, Problems},
     servers::{ServerConnection, ServerConnections},
-    telemetry::{ProblemSource, Problems},
 };
 
 /// The delay before a retry on the same member.

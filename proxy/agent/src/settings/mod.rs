@@ -312,41 +312,42 @@ impl Default for Config {
 }
 
 impl Config {
-    pub(crate) fn requests_service(&self) -> bool {
+    /// Whether the workload asks for a Service with the name of its account.
+    pub fn requests_service(&self) -> bool {
         self.labels.contains_key(types::names::CREATE_SERVICE_LABEL)
             && self.labels.get("app").is_some_and(|app| app == self.service_account.as_str())
     }
 
     /// Whether the proxy accepts inbound connections.
-    pub(crate) fn has_inbound(&self) -> bool {
+    pub fn has_inbound(&self) -> bool {
         self.role == Role::Gateway || !self.inbound.is_empty()
     }
 
     /// The SPIFFE ID of this workload in `trust_domain`.
-    pub(crate) fn spiffe_id(&self, trust_domain: &TrustDomain) -> SpiffeId {
+    pub fn spiffe_id(&self, trust_domain: &TrustDomain) -> SpiffeId {
         SpiffeId::new(trust_domain.clone(), self.namespace.clone(), self.service_account.clone())
     }
 
     /// Whether the proxy carries traffic. One that does not may still serve the Workload API.
-    pub(crate) fn has_ports(&self) -> bool {
+    pub fn has_ports(&self) -> bool {
         let outbound = self.http_outbound.is_some() || !self.tcp_outbound.is_empty();
         self.has_inbound() || outbound
     }
 
     /// Whether a request may name this host's loopback as its destination. Not if the client lacks that access itself, or would gain
     /// that of the proxy's user.
-    pub(crate) fn passes_through_to_loopback(&self) -> bool {
+    pub fn passes_through_to_loopback(&self) -> bool {
         self.capture.is_none() && self.outbound_users.is_empty()
     }
 
     /// The listener of the workload's outgoing requests.
-    pub(crate) fn outbound_listener(&self) -> Option<SocketAddr> {
+    pub fn outbound_listener(&self) -> Option<SocketAddr> {
         self.http_outbound.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
     }
 
     /// The address at which other proxies reach this one: the given one, or that of an inbound listener, or this host's
     /// address on the route to the mesh server. It is a loopback address only if the server is on the same host.
-    pub(crate) fn address_towards(&self, server: SocketAddr) -> IpAddr {
+    pub fn address_towards(&self, server: SocketAddr) -> IpAddr {
         let reachable = |ip: &IpAddr| !ip.is_unspecified() && (!ip.is_loopback() || server.ip().is_loopback());
         let inbound = || self.inbound.iter().map(|port| port.bind.ip()).find(reachable);
         let found = self.address.or_else(inbound).or_else(|| net::own_address(server).ok());
@@ -470,13 +471,13 @@ types::limits! {
 
 impl Limits {
     /// The initial windows of an HTTP/2 connection on which `slow` streams can wait without stopping the others.
-    pub(crate) fn h2_windows(&self, slow: u32) -> Windows {
+    pub fn h2_windows(&self, slow: u32) -> Windows {
         let stream = self.h2_window_bytes;
         Windows { stream, connection: stream.saturating_mul(slow).min(WINDOW_BYTES_MAX) }
     }
 
     /// Client connections of the whole proxy at once. Upstream connections need as many file descriptors again.
-    pub(crate) fn client_connections(&self) -> usize {
+    pub fn client_connections(&self) -> usize {
         let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let files = files.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX);
         self.connections_max.saturating_mul(self.worker_count()).min(files / 2)

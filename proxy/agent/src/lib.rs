@@ -1,0 +1,43 @@
+//! What a proxy does for its workload besides carrying traffic. Istio's `pilot-agent` has the same role.
+//!
+//! Owns: the proxy's settings, its state directory, its certificate, and its connection to the control plane.
+//! In:   certificates and roots from the mesh's CA, results of health checks, calls of the Workload API.
+//! Out:  credentials for the data plane, the workload's registration, SVIDs for applications.
+//!
+//! - It does not know the data plane, so it serves both ours and an Envoy.
+//! - [`Agent`] starts its tasks, and reports the first failure that makes the proxy exit.
+
+mod agent;
+mod app_network;
+mod counters;
+mod error;
+mod health;
+mod hot_restart;
+mod identity;
+mod node;
+pub mod probe;
+mod problems;
+mod readiness;
+mod register;
+mod servers;
+mod settings;
+mod state_dir;
+mod workload_api;
+
+pub use agent::Agent;
+pub use app_network::AppNetwork;
+pub use counters::IssuanceCounters;
+pub use error::{ProxyError, cannot};
+pub use hot_restart::{HotRestart, NamedFiles};
+pub use identity::{
+    IDENTITY_FILE, Identity, IdentityError, REVOCATIONS_FILE, ROOTS_FILE, TrustStore, host_credentials,
+};
+pub use node::{metadata, node};
+pub use problems::{ProblemSource, Problems};
+pub use servers::{ServerConnection, ServerConnections, Servers, ServersUnreachable};
+pub use settings::{
+    AccessLogTarget, AppRoute, AppRouteV6, Capture, Config, HealthCheck, InboundPort, InvalidHealthCheck,
+    InvalidServerAddress, JoinToken, Limits, OutboundUser, Program, Role, ServerAddress, SocketRequest, TcpOutbound,
+    TokenSource,
+};
+pub use state_dir::StateDir;
