@@ -39,6 +39,7 @@ mod reports;
 mod resolve;
 mod run;
 mod snapshot;
+mod sock_diag;
 mod tcp;
 mod telemetry;
 mod upstream;

@@ -87,7 +87,7 @@ pub(crate) struct SidecarArgs {
     #[arg(long, value_name = "BIND:PORT=HOST:SERVICE_PORT", value_parser = tcp_outbound)]
     tcp_outbound: Vec<TcpOutbound>,
     /// Users who may connect to the outbound ports on loopback, besides root and the sidecar's own; '*' for all
-    #[arg(long, value_name = "USER,…", value_delimiter = ',', value_parser = outbound_user, conflicts_with = "envoy")]
+    #[arg(long, value_name = "USER,…", value_delimiter = ',', value_parser = outbound_user)]
     outbound_user: Vec<OutboundUser>,
 }
 

@@ -11,6 +11,8 @@ pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 53);
 pub const HTTP_PROXY_ROUTES: &str = "http_proxy";
 /// The route for unknown hosts, under `ALLOW_ANY`.
 pub const ALLOW_ANY_ROUTE: &str = "allow_any";
+/// The route of a host that no routing resource names. Source: Istio.
+pub const DEFAULT_ROUTE: &str = "default";
 /// The route for hosts that the mesh does not know, under `REGISTRY_ONLY`.
 pub const BLOCK_ALL_ROUTE: &str = "block_all";
 /// The xDS cluster of hosts that the mesh does not know.

@@ -57,6 +57,8 @@ pub struct Forward {
     pub mirrors: Vec<Mirror>,
     /// The response's status if the cluster does not exist.
     pub no_cluster: StatusCode,
+    /// Whether the endpoint gets a CONNECT request. Otherwise the proxy terminates it.
+    pub forwards_connect: bool,
 }
 
 /// A cluster, and the changes to requests that go there.
@@ -237,9 +239,8 @@ pub(crate) fn forward(
         other => return Err(XdsError::bad("cluster_not_found_response_code", other)),
     };
     no_stream_limit(wire.max_stream_duration.take())?;
-    if matches!(matched, PathMatch::Connect) {
-        terminates_connect(mem::take(&mut wire.upgrade_configs))?;
-    }
+    let forwards_connect =
+        matches!(matched, PathMatch::Connect) && forwards_connect(mem::take(&mut wire.upgrade_configs))?;
     let forward = Forward {
         targets,
         timeout: route_timeout(wire.timeout.take())?,
@@ -249,21 +250,22 @@ pub(crate) fn forward(
         sets_forwarded_host: mem::take(&mut wire.append_x_forwarded_host),
         mirrors: wire.request_mirror_policies.drain(..).map(Mirror::compile).collect::<Result<_, _>>()?,
         no_cluster,
+        forwards_connect,
     };
     reject_unread_fields(&wire)?;
     Ok(Action::Forward(Box::new(forward)))
 }
 
-/// Checks that a route for CONNECT opens the tunnel itself. The alternative would pass CONNECT on to another proxy.
-fn terminates_connect(upgrades: Vec<UpgradeConfig>) -> Result<(), XdsError> {
-    let terminates = |upgrade: UpgradeConfig| {
-        let is_terminated = upgrade.connect_config == Some(ConnectConfig::default());
-        is_terminated && upgrade.upgrade_type.eq_ignore_ascii_case("CONNECT") && enabled(upgrade.enabled)
-    };
-    if upgrades.into_iter().any(terminates) {
-        return Ok(());
+/// Whether a route for CONNECT passes it on to another proxy. As in Envoy, a `connect_config` terminates it.
+fn forwards_connect(upgrades: Vec<UpgradeConfig>) -> Result<bool, XdsError> {
+    let upgrade = upgrades.into_iter().find(|upgrade| upgrade.upgrade_type.eq_ignore_ascii_case("CONNECT"));
+    match upgrade.filter(|upgrade| enabled(upgrade.enabled)).map(|upgrade| upgrade.connect_config) {
+        Some(None) => Ok(true),
+        Some(Some(config)) if config == ConnectConfig::default() => Ok(false),
+        _ => Err(XdsError::Unsupported(
+            "a route for CONNECT without its upgrade, or with settings in connect_config".to_owned(),
+        )),
     }
-    Err(XdsError::Unsupported("a route for CONNECT that does not have an empty connect_config".to_owned()))
 }
 
 #[expect(deprecated, reason = "a total that differs from the sum must be rejected, not ignored")]

@@ -195,6 +195,14 @@ impl RouteTable {
         self.virtual_host(authority).is_some_and(|host| host.routes.iter().any(is_request))
     }
 
+    /// The route of all requests to this authority, unless it has several.
+    pub fn only_request_route(&self, authority: &str) -> Option<&Route> {
+        let all = self.virtual_host(authority)?.routes.iter();
+        let mut routes = all.filter(|(matcher, _)| !matches!(matcher.path, PathMatch::Connect));
+        let (_, first) = routes.next()?;
+        routes.next().is_none().then_some(first)
+    }
+
     /// Whether it has no virtual host.
     pub fn is_empty(&self) -> bool {
         self.virtual_hosts.is_empty()

@@ -115,6 +115,7 @@ pub fn proxy(role: Role) -> Proxy {
         is_envoy: false,
         trusted_proxies: None,
         secrets_dir: None,
+        agent_cluster: None,
     }
 }
 

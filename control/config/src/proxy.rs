@@ -54,6 +54,8 @@ pub struct Proxy {
     /// The directory from which an Envoy reads its certificate. Without it, the certificate is in Envoy's bootstrap
     /// file.
     pub secrets_dir: Option<String>,
+    /// The cluster of an Envoy's bootstrap file that checks its connections: see [`crate::with_connection_checks`].
+    pub agent_cluster: Option<String>,
 }
 
 /// A listener in front of a port of the workload.
@@ -122,6 +124,7 @@ impl Proxy {
             on_demand: text("MESHSTORE_PRELOADED_HOSTS").and_then(|count| count.parse().ok()).map(OnDemandState::new),
             is_envoy: node.user_agent_name == "envoy",
             trusted_proxies: trusted_proxies(metadata),
+            agent_cluster: text("MESHSTORE_AGENT_CLUSTER").map(str::to_owned),
             secrets_dir: text("MESHSTORE_SECRETS_DIR").map(str::to_owned),
         })
     }

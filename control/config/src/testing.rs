@@ -113,6 +113,7 @@ pub fn sidecar(app: &str) -> Proxy {
         is_envoy: false,
         trusted_proxies: None,
         secrets_dir: None,
+        agent_cluster: None,
     }
 }
 

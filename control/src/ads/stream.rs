@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
-use config::{Compiled, Proxy, ResourceType, Role, hardened_for_envoy, with_secrets_from};
+use config::{Compiled, Proxy, ResourceType, Role, hardened_for_envoy, with_connection_checks, with_secrets_from};
 use futures_util::{Stream, stream};
 use prost::Message;
 use proto::envoy::config::core::v3::Node;
@@ -144,6 +144,9 @@ impl<F: XdsVariant> Connection<F> {
         if proxy.is_envoy && response.resource_type == ResourceType::Listener {
             for resource in &mut response.resources {
                 *resource = Arc::new(hardened_for_envoy(resource, self.open.spiffe_id().trust_domain()));
+                if let Some(cluster) = &proxy.agent_cluster {
+                    *resource = Arc::new(with_connection_checks(cluster, resource));
+                }
             }
         }
         let bytes = response.resources.iter().map(|resource| resource.body.value.len()).sum();

@@ -16,7 +16,7 @@ use tonic::Status;
 use types::names::CREATE_SERVICE_LABEL;
 
 /// Workloads create no Service beyond this many ports in their namespace. Each port is an xDS cluster of every Envoy.
-const NAMESPACE_PORTS_MAX: usize = 5_000;
+const NAMESPACE_PORTS_MAX: usize = 1_000;
 
 /// The Service that a workload requests, if it may have one and it is valid.
 pub(super) fn wanted(workload: &Resource) -> Option<Resource> {
@@ -69,7 +69,7 @@ mod tests {
                 "---\n{{apiVersion: v1, kind: Service, metadata: {{name: s{number}}}, spec: {{ports: [{ports}]}}}}\n"
             )
         };
-        let full = config::testing::mesh(&(0..20).map(service).collect::<String>());
+        let full = config::testing::mesh(&(0..4).map(service).collect::<String>());
         for (namespace, name, fits) in [("default", "new", false), ("default", "s0", true), ("other", "new", true)] {
             let spec = Service { ports: vec![ServicePort::default()], ..Service::default() };
             let wanted = Resource::new(Id::new(Kind::Service, namespace, name), Spec::Service(spec));

@@ -23,5 +23,5 @@ pub use framing::{BodyLength, Malformed};
 pub use head::{
     HeadLimits, MalformedHead, RequestHead, ResponseHead, expects_continue, first_line, take_request, take_response,
 };
-pub use outgoing::{Outgoing, ResponseContext, date};
+pub use outgoing::{AbsoluteForm, Outgoing, ResponseContext, date};
 pub use preserved_case::OriginalHead;

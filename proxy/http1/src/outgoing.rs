@@ -13,11 +13,16 @@ use http::{
     HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version,
     header::{CONNECTION, CONTENT_LENGTH, DATE, HOST, TRANSFER_ENCODING},
     request, response,
+    uri::Scheme,
 };
 use tokio::io::AsyncWrite;
 
 use super::{framing::BodyLength, preserved_case::PreservedCase};
 use net::Io;
+
+/// Among the extensions of a request, it makes the target a URL with this scheme, as for an HTTP proxy (RFC 9112, section 3.2.2).
+#[derive(Clone, Debug)]
+pub struct AbsoluteForm(pub Scheme);
 
 /// One outgoing message: its head and the part of the body that is written now.
 #[derive(Default)]
@@ -34,6 +39,8 @@ pub struct Outgoing {
     preserved_case: PreservedCase,
     /// Whether any byte of the message was written.
     pub begun: bool,
+    /// Whether the last write or flush has not finished. TLS may hold bytes that the buffers no longer have.
+    is_writing: bool,
 }
 
 impl Outgoing {
@@ -41,8 +48,16 @@ impl Outgoing {
     pub fn request(&mut self, head: &request::Parts, length: BodyLength) {
         self.begin(length);
         self.preserved_case.load(&head.extensions);
-        let path = head.uri.path_and_query().map_or("/", |target| target.path());
-        put(&mut self.head, &[head.method.as_str().as_bytes(), b" ", path.as_bytes()]);
+        put(&mut self.head, &[head.method.as_str().as_bytes(), b" "]);
+        let host = head.headers.get(HOST).map(HeaderValue::as_bytes).unwrap_or_default();
+        if head.method == Method::CONNECT {
+            self.head.put_slice(host);
+        } else {
+            if let Some(AbsoluteForm(scheme)) = head.extensions.get() {
+                put(&mut self.head, &[scheme.as_str().as_bytes(), b"://", host]);
+            }
+            self.head.put_slice(head.uri.path_and_query().map_or("/", |target| target.path()).as_bytes());
+        }
         if let Some(query) = head.uri.query() {
             put(&mut self.head, &[b"?", self.preserved_case.query(query)]);
         }
@@ -105,6 +120,11 @@ impl Outgoing {
         }
         self.end_head();
         keep_alive
+    }
+
+    /// Leaves out the first bytes of the head, which the peer has got in advance.
+    pub fn skip(&mut self, bytes: usize) {
+        self.head.advance(bytes.min(self.head.len()));
     }
 
     fn begin(&mut self, length: BodyLength) {
@@ -207,13 +227,18 @@ impl Outgoing {
         self.until_close
     }
 
-    /// Whether nothing waits to be written.
-    pub fn is_empty(&self) -> bool {
+    /// Whether all that was added has been written and flushed.
+    pub fn is_flushed(&self) -> bool {
+        self.is_empty() && !self.is_writing
+    }
+
+    fn is_empty(&self) -> bool {
         self.head.is_empty() && self.data.is_empty() && self.tail.is_empty()
     }
 
     /// Writes everything that was added.
     pub fn poll_write(&mut self, io: &mut Io, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.is_writing = true;
         while !self.is_empty() {
             let parts = [IoSlice::new(&self.head), IoSlice::new(&self.data), IoSlice::new(self.tail)];
             let written = ready!(Pin::new(&mut *io).poll_write_vectored(cx, &parts))?;
@@ -223,7 +248,9 @@ impl Outgoing {
             self.begun = true;
             (&mut self.head).chain(&mut self.data).chain(&mut self.tail).advance(written);
         }
-        Pin::new(io).poll_flush(cx)
+        let flushed = ready!(Pin::new(io).poll_flush(cx));
+        self.is_writing = false;
+        Poll::Ready(flushed)
     }
 }
 

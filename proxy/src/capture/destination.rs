@@ -4,7 +4,7 @@ use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use http::{Method, Request, header::HOST};
 use tokio::time::{sleep, timeout};
-use types::names::{ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE};
+use types::names::{ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE, DEFAULT_ROUTE};
 use xds::{Action, ConnectionInfo, RequestView, Route, Routes};
 
 use super::CaptureState;
@@ -74,6 +74,25 @@ impl CapturedRoutes<'_> {
             && self.shared.snapshot.load().directory().port(destination.host(), destination.port).is_none()
     }
 
+    /// Whether the destination is a host without endpoints, and without routes that could respond in their place.
+    ///
+    /// An application that waits for a port to open has to be refused. One that has sent HTTP there gets 503 instead, which counts for
+    /// the service's SLOs.
+    pub(super) fn is_down(self, destination: &Destination) -> bool {
+        let snapshot = self.shared.snapshot.load();
+        let Some(port) = snapshot.directory().port(destination.host(), destination.port) else { return false };
+        let table = snapshot.route_table(self.routes, &destination.authority);
+        let is_default = |route: &Route| {
+            let is_own =
+                matches!(&route.action, Action::Forward(to) if to.target().cluster == port.cluster.config.name);
+            is_own && &*route.name == DEFAULT_ROUTE
+        };
+        destination.address.is_none()
+            && has_no_endpoints(&port.cluster)
+            && self.state.http_destinations.get(&destination.authority).is_none()
+            && table.and_then(|table| table.only_request_route(&destination.authority)).is_some_and(is_default)
+    }
+
     /// Whether the mesh has routes of its own for requests or connections to this host and port.
     async fn is_known(self, authority: &str) -> bool {
         for method in [Method::GET, Method::CONNECT] {
@@ -103,13 +122,13 @@ impl CapturedRoutes<'_> {
         if destination.address.is_some() || self.shared.load_host(&destination.authority).await.is_err() {
             return;
         }
-        let has_no_endpoints = || {
+        let is_empty = || {
             let snapshot = self.shared.snapshot.load();
             let declared = snapshot.directory().port(destination.host(), destination.port);
-            declared.is_some_and(|port| port.cluster.config.requested().is_none() && port.cluster.endpoints.is_empty())
+            declared.is_some_and(|port| has_no_endpoints(&port.cluster))
         };
         let served = async {
-            while has_no_endpoints() {
+            while is_empty() {
                 sleep(ENDPOINT_INTERVAL).await;
             }
         };
@@ -149,6 +168,10 @@ impl CapturedRoutes<'_> {
         let table = snapshot.route_table(self.routes, authority);
         Ok(table.and_then(|table| table.route(&RequestView::new(&head, self.client))).cloned())
     }
+}
+
+fn has_no_endpoints(cluster: &Cluster) -> bool {
+    cluster.config.requested().is_none() && cluster.endpoints.is_empty()
 }
 
 /// The requested name, else those that the application has looked up for the address. The latest prevails over a `Host` that is none of them.

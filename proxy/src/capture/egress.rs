@@ -60,7 +60,7 @@ pub struct Egress {
 
 impl Egress {
     /// Connects to the server before the application's `connect` returns, so that it fails where it would without the mesh. A port that
-    /// may carry HTTP always accepts, since each request has its own route.
+    /// may carry HTTP accepts unless its host is down, since each request has its own route.
     pub async fn handshake(&self, client: SocketAddr, server: SocketAddr) -> Handshake {
         let Self { shared, state } = self;
         // The application does not listen there yet. On the host, its own sidecar does.
@@ -71,10 +71,13 @@ impl Egress {
         let info = ConnectionInfo::plaintext(client, server);
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
         let destination = routes.named(&state.destination(shared, server), None).await;
-        if !routes.is_opaque(&destination).await && !routes.is_closed_port(&destination).await {
+        let may_be_http = !routes.is_opaque(&destination).await && !routes.is_closed_port(&destination).await;
+        if !may_be_http || routes.is_down(&destination) {
+            routes.await_endpoint(&destination).await;
+        }
+        if may_be_http && !routes.is_down(&destination) {
             return Handshake::Accept;
         }
-        routes.await_endpoint(&destination).await;
         let cluster = routes.cluster(&destination).await;
         // A workload is an endpoint only while its port is open.
         let has_workloads = cluster.as_ref().is_ok_and(|cluster| match destination.instance_in(&cluster.config.name) {

@@ -52,6 +52,7 @@ pub(crate) use self::{
 /// Addresses outside the mesh whose names are kept, and the names of each.
 const RESOLVED_ADDRESSES_MAX: usize = 4_096;
 const RESOLVED_NAMES_MAX: usize = 8;
+const HTTP_DESTINATIONS_MAX: usize = 1_024;
 /// A connection that was opened for a handshake is closed if the application's does not arrive in this time.
 const PRECONNECTED_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -67,6 +68,8 @@ pub(crate) struct CaptureState {
     /// The names that the system's DNS servers have resolved to an address, the latest first. Applications keep addresses beyond their
     /// TTL, so an entry does not expire.
     resolved: Cache<IpAddr, Vec<Arc<str>>>,
+    /// The authorities that the application has sent HTTP to.
+    http_destinations: Cache<Arc<str>, ()>,
     /// That of the listener for the application's connections.
     listener: ArcSwapOption<HttpConfig>,
     /// By the address of the application's socket, and its destination.
@@ -85,6 +88,7 @@ impl CaptureState {
             own_ports: own_ports.collect(),
             host_address,
             resolved: Cache::new(RESOLVED_ADDRESSES_MAX),
+            http_destinations: Cache::new(HTTP_DESTINATIONS_MAX),
             listener: ArcSwapOption::empty(),
             preconnected: Mutex::default(),
         }))
@@ -165,6 +169,10 @@ impl CaptureState {
         };
         let addresses: Vec<_> = port.cluster.endpoints.iter().filter(is_called).map(address).collect();
         current.filter(|current| addresses.contains(current)).or_else(|| addresses.choose(&mut rand::rng()).copied())
+    }
+
+    pub(crate) fn record_http(&self, destination: &Destination) {
+        self.http_destinations.insert(destination.authority.clone(), ());
     }
 
     fn record_resolved(&self, name: &str, address: IpAddr) {

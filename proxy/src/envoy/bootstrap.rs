@@ -13,6 +13,9 @@ use types::{SpiffeId, names::ROOTS_SECRET};
 /// The endpoints of the cluster `mesh`.
 pub(super) const MEMBER_FILE: &str = "mesh.json";
 
+/// The cluster whose endpoint is this process.
+const AGENT_CLUSTER: &str = "agent";
+
 /// The secret with the certificate, as the mesh's configuration names it.
 const CERTIFICATE: &str = "default";
 
@@ -28,6 +31,8 @@ pub(super) struct Bootstrap<'a> {
     pub(super) admin: Option<SocketAddr>,
     /// The SPIFFE ID of the servers.
     pub(super) server_id: &'a SpiffeId,
+    /// The name of the abstract Unix socket on which this process checks connections.
+    pub(super) checks_socket: &'a str,
     /// The state directory, as an absolute path.
     pub(super) dir: &'a Path,
 }
@@ -77,7 +82,7 @@ impl Bootstrap<'_> {
                 "lds_config": from_ads,
                 "cds_config": from_ads,
             },
-            "static_resources": { "clusters": [self.servers()] },
+            "static_resources": { "clusters": [self.servers(), self.agent()] },
         });
         if let Some(admin) = self.admin {
             let allowed: Vec<_> = ADMIN_PATHS.iter().map(|path| json!({ "prefix": path })).collect();
@@ -89,6 +94,7 @@ impl Bootstrap<'_> {
     fn node(&self) -> Value {
         let mut metadata = self.metadata.clone();
         metadata["MESHSTORE_SECRETS_DIR"] = json!(self.dir);
+        metadata["MESHSTORE_AGENT_CLUSTER"] = json!(AGENT_CLUSTER);
         json!({ "id": self.node.id, "cluster": self.node.cluster, "metadata": metadata })
     }
 
@@ -105,14 +111,7 @@ impl Bootstrap<'_> {
                 "tcp_keepalive": { "keepalive_time": 1, "keepalive_interval": 1, "keepalive_probes": 3 },
             },
             "eds_cluster_config": { "eds_config": self.source(MEMBER_FILE) },
-            "typed_extension_protocol_options": {
-                "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
-                    "@type": "type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions",
-                    "explicit_http_config": {
-                        "http2_protocol_options": { "connection_keepalive": { "interval": "15s", "timeout": "20s" } },
-                    },
-                },
-            },
+            "typed_extension_protocol_options": http2(&json!({ "connection_keepalive": { "interval": "15s", "timeout": "20s" } })),
             "transport_socket": {
                 "name": "envoy.transport_sockets.tls",
                 "typed_config": {
@@ -128,6 +127,19 @@ impl Bootstrap<'_> {
                     },
                 },
             },
+        })
+    }
+
+    fn agent(&self) -> Value {
+        let endpoint = json!({ "endpoint": { "address": { "pipe": { "path": format!("@{}", self.checks_socket) } } } });
+        json!({
+            "name": AGENT_CLUSTER,
+            "type": "STATIC",
+            "connect_timeout": "10s",
+            // Each connection has at most one check. By default, a burst of 1,024 would be rejected.
+            "circuit_breakers": { "thresholds": [{ "max_requests": u32::MAX, "max_pending_requests": u32::MAX }] },
+            "load_assignment": { "cluster_name": AGENT_CLUSTER, "endpoints": [{ "lb_endpoints": [endpoint] }] },
+            "typed_extension_protocol_options": http2(&json!({})),
         })
     }
 
@@ -150,6 +162,16 @@ pub(super) fn member(address: SocketAddr) -> Value {
         "endpoints": [{ "lb_endpoints": [endpoint] }],
     });
     json!({ "resources": [assignment] })
+}
+
+/// The protocol options of a cluster that uses HTTP/2.
+fn http2(options: &Value) -> Value {
+    json!({
+        "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": {
+            "@type": "type.googleapis.com/envoy.extensions.upstreams.http.v3.HttpProtocolOptions",
+            "explicit_http_config": { "http2_protocol_options": options },
+        },
+    })
 }
 
 fn socket(address: SocketAddr) -> Value {

@@ -5,10 +5,13 @@
 //! Out:  the workload's registration, as with our own data plane.
 //!
 //! - Envoy gets its configuration from the mesh servers by itself. Certificate and roots are files, which it watches.
+//! - Envoy lets this process check each new connection, and this process resets those whose certificate is no longer valid.
 //! - If Envoy exits, so does the proxy. A service manager starts both again.
 
 mod bootstrap;
+mod connections;
 mod roots;
+mod sockets;
 
 use std::{collections::BTreeSet, io, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
@@ -51,7 +54,9 @@ pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) 
     let node = node(&config, address);
     let path = dir.path().canonicalize().map_err(cannot("open the state directory"))?;
     let server_id = SpiffeId::server(credentials.trust_domain());
+    let checks = connections::start(&config, credentials, &tasks).map_err(cannot("open a socket for Envoy"))?;
     let bootstrap = Bootstrap {
+        checks_socket: &checks,
         node: &node,
         metadata: metadata(&config, address),
         admin: config.admin,

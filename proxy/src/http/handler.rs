@@ -3,12 +3,12 @@
 use std::{pin::pin, sync::Arc, time::Instant};
 
 use futures_util::future::OptionFuture;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts, uri::Scheme};
 use http_body::Body;
 use tokio::time::sleep;
 use types::names::BLOCK_ALL_ROUTE;
 use xds::{
-    Action, DirectResponse, Forward, GrpcWebCall, Malformed, OriginalPath, Protocol, Redirect, RequestView,
+    Action, DirectResponse, Direction, Forward, GrpcWebCall, Malformed, OriginalPath, Protocol, Redirect, RequestView,
     ResponseFlags, Route, Routes, Target, is_grpc, normalize,
 };
 
@@ -18,8 +18,8 @@ use super::{
     exchange::{AttemptStats, Exchange, Outcome},
     filters, grpc_web,
     headers::{
-        HOPS, HOPS_MAX, client_at_edge, client_behind_proxies, join_cookies, set_forwarded, strip_hop_by_hop,
-        strip_internal, take_hops, upgrade,
+        AMPLIFYING_HOPS_MAX, HOPS, HOPS_MAX, client_at_edge, client_behind_proxies, join_cookies, set_forwarded,
+        strip_hop_by_hop, strip_internal, take_hops, upgrade,
     },
     http2_server,
     layers::{self, Handle},
@@ -51,6 +51,8 @@ struct NormalizedRequest {
     interim: Arc<InterimResponses>,
     /// At a gateway, the number of gateways that the request has passed, with this one.
     hops: Option<u8>,
+    /// Only if the endpoint should get the target in absolute form, as the client has sent it.
+    scheme: Option<Scheme>,
 }
 
 /// The cluster that was chosen for a request.
@@ -131,12 +133,18 @@ fn receive(
         head.headers.entry(header::HOST).or_insert(host);
     }
     let rules = connection.config.request_rules(connection.shared.limits.uri_bytes_max);
+    // The workload may be an HTTP proxy. Over HTTP/2, every request has a scheme.
+    let is_for_workload = connection.config.direction == Direction::Inbound && !connection.config.edge;
+    let scheme = head.uri.scheme().filter(|_| is_for_workload && head.version != Version::HTTP_2).cloned();
     normalize(&mut head, rules).map_err(Failure::Malformed)?;
     let metadata = peer_metadata::take(&mut head.headers);
     report.sent_by(connection.downstream.labels_of(metadata, &connection.shared.telemetry));
     let upgrade = upgrade(&head.headers).filter(|_| head.version != Version::HTTP_10);
     strip_hop_by_hop(&mut head.headers);
-    if connection.config.upgrades.connect && connection.downstream.destination.is_none() {
+    if connection.config.upgrades.connect
+        && !connection.config.is_protected()
+        && connection.downstream.destination.is_none()
+    {
         // The client uses this proxy as its HTTP proxy, so the credentials are not for the endpoint.
         head.headers.remove(header::PROXY_AUTHORIZATION);
     }
@@ -159,7 +167,7 @@ fn receive(
         }
         None => RequestBody::Empty,
     };
-    Ok(NormalizedRequest { head, body, body_stats, upgrade, interim, hops })
+    Ok(NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme })
 }
 
 /// Finds the route, runs the filters, and acts on the route unless a filter has sent a local reply.
@@ -170,7 +178,9 @@ async fn serve(
     grpc: bool,
     report: &mut Report,
 ) -> Response<ResponseBody> {
-    if received.head.method == Method::CONNECT && !connection.config.upgrades.connect {
+    let allows_connect = connection.config.upgrades.connect
+        && !(connection.config.is_protected() && received.head.version == Version::HTTP_2);
+    if received.head.method == Method::CONNECT && !allows_connect {
         return reply(&Failure::UpgradeRejected, grpc, report);
     }
     let routes = &connection.config.routes;
@@ -301,11 +311,15 @@ async fn forward(
     report: &mut Report,
 ) -> Outcome {
     let Destination { forward, target, cluster } = destination;
-    let NormalizedRequest { head, body, body_stats, upgrade, interim, hops } = received;
+    let NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme } = received;
     let mut request = Request::from_parts(head, body);
     let envoy_headers = connection.config.filters.envoy_headers;
     let captured = connection.downstream.destination.as_ref();
     Rewrite { route, forward, target, envoy_headers }.apply(&mut request, report)?;
+    // An application might not find the path that a policy has checked in a URL.
+    if let Some(scheme) = scheme.filter(|_| connection.config.forwards_original_path(route)) {
+        request.extensions_mut().insert(http1::AbsoluteForm(scheme));
+    }
     if let Some(hops) = hops {
         // After the route's changes, which must not reset it.
         request.headers_mut().insert(&HOPS, u16::from(hops).into());
@@ -320,16 +334,22 @@ async fn forward(
         .as_ref()
         .is_ok_and(|cluster| matches!(cluster.config.http.protocol, Protocol::Http2 | Protocol::Negotiated));
     let upgrade = upgrade.filter(|_| !is_http2 || (request.method() == Method::GET && body_stats.is_none()));
+    let may_amplify = hops.is_none_or(|hops| hops <= AMPLIFYING_HOPS_MAX);
     if let Some(protocol) = &upgrade {
         accept_upgrade(connection, &mut request, protocol)?;
-    } else if request.method() != Method::CONNECT {
+    } else if request.method() != Method::CONNECT && may_amplify {
         mirror::send_mirrors(connection, forward, &mut request, hops);
     }
     let (hash, cookie) = cluster.as_ref().ok().and_then(|cluster| hash(connection, cluster, &request)).unzip();
     // An HTTP/2 connection may carry the requests of many clients.
     let pinned = (request.version() != Version::HTTP_2).then(|| connection.pinned.clone());
     let mut exchange = Exchange {
-        requester: Requester { addresses: Some((&connection.downstream.info).into()), pinned, interim: Some(interim) },
+        requester: Requester {
+            addresses: Some((&connection.downstream.info).into()),
+            pinned,
+            interim: Some(interim),
+            forwards_connect: forward.forwards_connect,
+        },
         instance: captured
             .zip(cluster.as_ref().ok())
             .and_then(|(to, cluster)| to.instance_in(&cluster.config.name).cloned()),
@@ -340,7 +360,7 @@ async fn forward(
         worker: connection.worker,
         cluster,
         timeout: forward.timeout,
-        retry: forward.retry.clone(),
+        retry: forward.retry.clone().filter(|_| may_amplify),
         retry_buffer_bytes_max: connection.shared.limits.retry_buffer_bytes_max,
         count_attempts: route.attempt_count,
         permit: None,

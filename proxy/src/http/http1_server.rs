@@ -24,12 +24,13 @@ use http1::{
     ResponseContext, first_line, take_request,
 };
 use net::ByteStream;
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::Instant;
 use tokio_util::sync::WaitForCancellationFuture;
 
 use super::{
     access::RequestAuthorization,
     connection::{ConnectionVersions, HttpConnection},
+    fin_probe::{FinProbe, PROBE},
     handler::{handle, reject_malformed},
     headers::strip_hop_by_hop,
     response_body::ResponseBody,
@@ -39,9 +40,9 @@ use crate::{body::SharedSocket, upstream::InterimResponses};
 
 /// How long an idle connection that drains waits for a last request.
 const DRAIN_GRACE: Duration = Duration::from_secs(1);
-/// A FIN that follows a request within this time belongs to it: the client has half-closed, or needs no response. A later one cancels it.
+/// A FIN that follows a request within this time is most likely a half-close.
 const PROMPT_FIN_WINDOW: Duration = Duration::from_millis(250);
-/// How long such a request waits for its response to begin. It may have been cancelled after all.
+/// How long such a request waits for its response before its client is probed. A simple client may expect the response in one read.
 const PROMPT_FIN_GRACE: Duration = Duration::from_secs(5);
 
 /// Serves requests until the connection closes.
@@ -62,7 +63,6 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
         searched: 0,
         outgoing: Outgoing::default(),
         ended: false,
-        is_writing: false,
         fin: ClientFin::Cancels,
         interim: Arc::default(),
         timer: DeadlineTimer::after(connection.idle_timeout()),
@@ -118,10 +118,10 @@ enum ClientFin {
     Cancels,
     /// After its last request, a client may half-close and wait for the response (RFC 9112, section 9.6).
     HalfCloses,
-    /// It depends on the time since the request was read completely.
+    /// It has not arrived. Its meaning depends on the time since the request was read completely.
     Undecided { request_read: Option<Instant> },
-    /// It has arrived within [`PROMPT_FIN_WINDOW`].
-    WasPrompt(Pin<Box<Sleep>>),
+    /// It has arrived before the response.
+    Arrived(Box<FinProbe>),
 }
 
 struct Server {
@@ -133,8 +133,6 @@ struct Server {
     outgoing: Outgoing,
     /// Whether the whole response was added to `outgoing`.
     ended: bool,
-    /// Whether the last write or flush has not finished. TLS may hold bytes that `outgoing` no longer has.
-    is_writing: bool,
     fin: ClientFin,
     interim: Arc<InterimResponses>,
     timer: DeadlineTimer,
@@ -214,7 +212,8 @@ impl Server {
             let response = poll_fn(|cx| {
                 let response = handled.as_mut().poll(cx);
                 // An HTTP/1.0 client would mistake an interim response for the final one.
-                for mut head in self.interim.take().into_iter().filter(|_| to.version == Version::HTTP_11) {
+                let takes_interim = to.version == Version::HTTP_11 && !self.is_probed();
+                for mut head in self.interim.take().into_iter().filter(|_| takes_interim) {
                     strip_hop_by_hop(&mut head.headers);
                     self.shared.0.lock().add_interim(&Outgoing::interim(&head));
                 }
@@ -223,7 +222,7 @@ impl Server {
                     Poll::Pending if matches!(self.shared.0.lock().poll_interim(cx), Poll::Ready(Err(_))) => {
                         Poll::Ready(None)
                     }
-                    Poll::Pending => self.poll_gone(cx).map(|()| None),
+                    Poll::Pending => self.poll_gone(cx, false).map(|()| None),
                 }
             });
             response.await
@@ -232,22 +231,34 @@ impl Server {
         self.respond(response, &to, keep_alive, access).await
     }
 
+    /// Whether the client has got the start of its final response.
+    fn is_probed(&self) -> bool {
+        matches!(&self.fin, ClientFin::Arrived(probe) if probe.is_sent())
+    }
+
     /// Waits until the client no longer wants the response.
-    fn poll_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_gone(&mut self, cx: &mut Context<'_>, has_responded: bool) -> Poll<()> {
         if let ClientFin::Undecided { request_read: read @ None } = &mut self.fin {
             *read = self.shared.is_request_read().then(Instant::now);
         }
         if ready!(self.shared.poll_disconnected(cx)).is_err() {
             return Poll::Ready(());
         }
-        if let ClientFin::Undecided { request_read } = self.fin
-            && request_read.is_none_or(|read| read.elapsed() < PROMPT_FIN_WINDOW)
-        {
-            self.fin = ClientFin::WasPrompt(Box::pin(sleep(PROMPT_FIN_GRACE)));
+        if let ClientFin::Undecided { request_read } = self.fin {
+            let is_prompt = request_read.is_none_or(|read| read.elapsed() < PROMPT_FIN_WINDOW);
+            self.fin = match (has_responded, is_prompt) {
+                (true, true) => ClientFin::HalfCloses,
+                (true, false) => ClientFin::Cancels,
+                (false, true) => ClientFin::Arrived(Box::new(FinProbe::after(PROMPT_FIN_GRACE))),
+                (false, false) => ClientFin::Arrived(Box::new(FinProbe::after(Duration::ZERO))),
+            };
         }
         match &mut self.fin {
             ClientFin::HalfCloses => self.timer.poll(cx),
-            ClientFin::WasPrompt(grace) => grace.as_mut().poll(cx),
+            ClientFin::Arrived(probe) => match probe.poll_closed(&self.shared, cx) {
+                Poll::Pending => self.timer.poll(cx),
+                closed @ Poll::Ready(()) => closed,
+            },
             ClientFin::Cancels | ClientFin::Undecided { .. } => Poll::Ready(()),
         }
     }
@@ -288,7 +299,8 @@ impl Server {
         access: &mut RequestAuthorization,
     ) -> io::Result<AfterResponse> {
         let (head, mut body) = response.into_parts();
-        if matches!(self.fin, ClientFin::WasPrompt(_)) {
+        let is_probed = self.is_probed();
+        if matches!(self.fin, ClientFin::Arrived(_)) {
             // If the client has closed its socket, it resets the connection when the response arrives.
             self.fin = ClientFin::HalfCloses;
         }
@@ -308,6 +320,9 @@ impl Server {
         })
         .await?;
         let keep_alive = self.outgoing.response(&head, to, length, keep_alive);
+        if is_probed {
+            self.outgoing.skip(PROBE.len());
+        }
         self.ended = !to.has_body(head.status);
         if self.ended {
             body.finish();
@@ -353,8 +368,8 @@ impl Server {
                             body.finish();
                         }
                     }
-                    Poll::Pending if self.outgoing.is_empty() && !self.is_writing => {
-                        return self.poll_gone(cx).map(|()| Err(io::ErrorKind::ConnectionAborted.into()));
+                    Poll::Pending if self.outgoing.is_flushed() => {
+                        return self.poll_gone(cx, true).map(|()| Err(io::ErrorKind::ConnectionAborted.into()));
                     }
                     Poll::Pending => {}
                 }
@@ -363,8 +378,7 @@ impl Server {
                 let mut state = self.shared.0.lock();
                 self.outgoing.poll_write(&mut state.socket()?.io, cx)?
             };
-            self.is_writing = written.is_pending();
-            if self.is_writing {
+            if written.is_pending() {
                 body.poll_progress(cx).map_err(io::Error::other)?;
                 return self.timer.poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()));
             }

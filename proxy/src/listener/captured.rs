@@ -54,6 +54,7 @@ pub(super) async fn detect(
         None => assumed.clone(),
     };
     if is_http && !routes.is_opaque(&destination).await {
+        routes.state.record_http(&destination);
         return Ok((destination, DetectedProtocol::Http));
     }
     let attempt = match early.filter(|_| destination == assumed) {

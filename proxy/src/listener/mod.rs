@@ -13,7 +13,7 @@ mod accept;
 mod captured;
 mod current_secret;
 mod detect;
-mod local_users;
+pub(crate) mod local_users;
 mod proxy_protocol;
 mod rejections;
 mod request_line;

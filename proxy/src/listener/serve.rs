@@ -209,6 +209,10 @@ impl ActiveConnection<'_> {
                 self.identity.as_ref().map_or(!require_client_certificate, |identity| peers.accept(identity))
             }
             (Some(DownstreamTls::Edge(before)), Some(context @ DownstreamTls::Edge(now))) => {
+                // Another server of the port has taken its name. Its open streams must not outlive the check of their certificate.
+                if before.clients.is_some() && now.clients.is_none() && before.certificates != now.certificates {
+                    return Err(CloseReason::Changed);
+                }
                 if before.parameters != now.parameters {
                     self.drain.cancel();
                 }

@@ -30,15 +30,12 @@ const CLOSE_MARGIN: Duration = Duration::from_millis(500);
 static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
 /// A connection to an endpoint, which carries one request at a time.
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Client {
     socket: BufferedSocket,
     limits: HeadLimits,
     outgoing: Outgoing,
     /// The request's body, until it is fully sent.
     upload: Option<RequestBody>,
-    /// Whether the last write or flush has not finished. TLS may hold bytes that `outgoing` no longer has.
-    is_writing: bool,
     has_responded_early: bool,
     /// The last part of the request's body that was sent, until the response begins. Most bodies have only one.
     last_part: Bytes,
@@ -69,7 +66,6 @@ impl Client {
             limits,
             outgoing: Outgoing::default(),
             upload: None,
-            is_writing: false,
             has_responded_early: false,
             decoder: Decoder::Exact(0),
             last_part: Bytes::new(),
@@ -176,7 +172,7 @@ impl Client {
     fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
         loop {
             let Some(body) = &mut self.upload else {
-                return self.poll_write(cx).map(|written| {
+                return self.outgoing.poll_write(&mut self.socket.io, cx).map(|written| {
                     self.keep_alive &= written.is_ok();
                     Ok(())
                 });
@@ -184,23 +180,17 @@ impl Client {
             if self.outgoing.takes_body() {
                 let frame = if body.is_end_stream() { Poll::Ready(None) } else { Pin::new(&mut *body).poll_frame(cx) };
                 match frame {
-                    Poll::Pending if self.outgoing.is_empty() && !self.is_writing => return Poll::Pending,
+                    Poll::Pending if self.outgoing.is_flushed() => return Poll::Pending,
                     Poll::Pending => {}
                     Poll::Ready(frame) => self.add(frame.transpose()?)?,
                 }
             }
-            if ready!(self.poll_write(cx)).is_err() {
+            if ready!(self.outgoing.poll_write(&mut self.socket.io, cx)).is_err() {
                 // The endpoint has stopped reading. The response has the reason, if there is one.
                 (self.upload, self.keep_alive) = (None, false);
                 return Poll::Ready(Ok(()));
             }
         }
-    }
-
-    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let written = self.outgoing.poll_write(&mut self.socket.io, cx);
-        self.is_writing = written.is_pending();
-        written
     }
 
     fn add(&mut self, frame: Option<Frame<Bytes>>) -> Result<(), BodyError> {
@@ -256,7 +246,7 @@ impl Client {
 
     /// Whether a part of the request is not sent yet.
     pub(crate) fn is_uploading(&self) -> bool {
-        self.upload.is_some() || !self.outgoing.is_empty() || self.is_writing
+        self.upload.is_some() || !self.outgoing.is_flushed()
     }
 
     /// Whether the endpoint keeps the connection after this exchange.

@@ -17,6 +17,8 @@ pub(crate) struct Requester {
     /// Keeps the connections on which the client authenticates. Without it, such a connection is closed after its response.
     pub(crate) pinned: Option<Arc<PinnedConnections>>,
     pub(crate) interim: Option<Arc<InterimResponses>>,
+    /// Whether the endpoint gets a `CONNECT` request. Otherwise the connection to it is the tunnel.
+    pub(crate) forwards_connect: bool,
 }
 
 /// The 1xx responses of an endpoint on their way to the client (RFC 9110, section 15.2). One task adds and takes them, so

@@ -2,7 +2,11 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use http::{Method, Request, Response, StatusCode, Version, response};
+use http::{
+    Method, Request, Response, StatusCode, Version,
+    header::{CONTENT_LENGTH, TRANSFER_ENCODING},
+    response,
+};
 use http1::Malformed;
 use net::{ByteStream, http2::Incoming};
 use xds::Protocol;
@@ -55,11 +59,13 @@ pub(crate) async fn send(
 ) -> Result<UpstreamResponse, SendFailure> {
     let client = requester.addresses;
     let pinned = requester.pinned.as_ref();
-    if request.method() == Method::CONNECT {
+    let is_connect = request.method() == Method::CONNECT;
+    if is_connect && !requester.forwards_connect {
         return connect(cluster, endpoint, worker, request, permit, client).await;
     }
     let busy = endpoint.busy();
     let version = match endpoint.connector.settings.protocol {
+        _ if is_connect => HttpVersion::H1,
         Protocol::Http2 => HttpVersion::H2,
         Protocol::Negotiated => HttpVersion::Negotiated,
         Protocol::Downstream if request.version() == Version::HTTP_2 => HttpVersion::H2,
@@ -89,9 +95,16 @@ pub(crate) async fn send(
         match held.exchange(request, requester.interim.as_deref()).await {
             Ok((parts, body)) => {
                 cluster.record_response(endpoint, &parts);
+                let is_tunnel = is_connect && parts.status.is_success();
+                // A tunnel has no framing (RFC 9110, section 9.3.6). A server that responds so to any method would parse what follows as
+                // requests, which no policy has checked.
+                if is_tunnel && !opens_tunnel(&parts) {
+                    return Err(SendFailure::Malformed(Malformed::Syntax));
+                }
                 let mut pooled = PooledConnection::new(held, worker, busy, permit);
-                let switched =
-                    (parts.status == StatusCode::SWITCHING_PROTOCOLS).then(|| pooled.take_socket()).flatten();
+                let switched = (is_tunnel || parts.status == StatusCode::SWITCHING_PROTOCOLS)
+                    .then(|| pooled.take_socket())
+                    .flatten();
                 let body = switched.map_or(body, |socket| UpstreamBody::Tunnel(Box::new(socket)));
                 return Ok(UpstreamResponse { response: Response::from_parts(parts, body), pooled, labels, address });
             }
@@ -99,6 +112,11 @@ pub(crate) async fn send(
             Err(failure) => return Err(failure),
         }
     }
+}
+
+fn opens_tunnel(response: &response::Parts) -> bool {
+    response.status == StatusCode::OK
+        && ![CONTENT_LENGTH, TRANSFER_ENCODING].iter().any(|name| response.headers.contains_key(name))
 }
 
 /// Opens the tunnel of a `CONNECT` request.

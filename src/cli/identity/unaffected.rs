@@ -40,8 +40,9 @@ fn warnings(response: &ProxiesResponse) -> Vec<String> {
     let envoys = states.filter(|state| state.client_version.starts_with("envoy/")).map(|state| proxy_name(&state.id));
     let unhealthy =
         response.members.iter().filter(|member| !member.problem.is_empty()).map(|member| member.name.clone());
-    let envoys = listed(envoys)
-        .map(|names| format!("these Envoys keep open streams and TCP connections until they restart: {names}"));
+    let envoys = listed(envoys).map(|names| {
+        format!("these Envoys keep open connections, unless 'meshstore proxy --envoy' runs them: {names}")
+    });
     let unhealthy = listed(unhealthy)
         .map(|names| format!("these members are unhealthy, and may not have the revocation yet: {names}"));
     envoys.into_iter().chain(unhealthy).collect()
@@ -74,7 +75,7 @@ mod tests {
         let response = ProxiesResponse { proxies: ["meshstore", "envoy"].map(proxy).into(), ..Default::default() };
         assert_eq!(
             warnings(&response),
-            ["these Envoys keep open streams and TCP connections until they restart: shop/envoy"]
+            ["these Envoys keep open connections, unless 'meshstore proxy --envoy' runs them: shop/envoy"]
         );
     }
 }

@@ -6,7 +6,8 @@ use super::host::{Host, User};
 
 /// The cases of `programs/transparency.py` that hold for any destination.
 const CASES: &str = "addresses server_resets client_resets client_closes half_close refused spelling early_hints \
-                     half_closed_request upgrade latin1 options paths not_modified expect_continue early_response";
+                     half_closed_request upgrade latin1 options paths not_modified expect_continue early_response \
+                     half_closed_slow_requests forward_proxy";
 
 /// Nothing serves the last port.
 const SERVICES: &str = "{apiVersion: v1, kind: Service, metadata: {name: peer}, spec: {selector: {app: peer},
@@ -31,10 +32,10 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     second
         .expect("python3 transparency.py call 10.0.0.1 half_close", "half_close: (b'1048576 bytes, end', 'end')")
         .await;
-    let direct = second.run(&call("10.0.0.1", "datagrams closed_udp_port unreachable")).await.unwrap();
+    let direct = second.run(&call("10.0.0.1", "datagrams tftp closed_udp_port unreachable")).await.unwrap();
     assert!(direct.contains("ConnectionResetError") && direct.contains("ConnectionRefusedError"), "{direct}");
     assert_eq!(
-        second.run(&in_mesh(call("10.0.0.1", "datagrams closed_udp_port unreachable"))).await.unwrap(),
+        second.run(&in_mesh(call("10.0.0.1", "datagrams tftp closed_udp_port unreachable"))).await.unwrap(),
         direct,
         "to a server outside"
     );
@@ -54,6 +55,18 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     for host in ["peer", "one.peer", "10.0.0.1"] {
         assert_eq!(second.run(&in_mesh(call(host, ""))).await.unwrap(), direct, "to {host}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_without_instances_refuses_connections() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.serve("db", "--port 7001 -- python3 transparency.py serve").await;
+    host.write("wait.py", "import os, socket; print(os.strerror(socket.socket().connect_ex(('db', 7001))))");
+    let wait = "meshstore run --service shop -- python3 wait.py";
+    host.expect(wait, "Success").await;
+    host.terminate("db").await;
+    host.expect(wait, "Connection refused").await;
 }
 
 /// Uses one port for TCP and UDP.
@@ -90,6 +103,8 @@ async fn a_policy_on_paths_makes_the_application_get_the_path_that_it_has_checke
         format!("{curl} | grep -o 'GET [^ ]*\\|RBAC'")
     };
     host.expect(&call("/admin/../public"), "GET /admin/../public").await;
+    let tunnel = "meshstore run --service shop -- python3 transparency.py call peer connect_to_no_proxy";
+    host.expect(tunnel, "connect_to_no_proxy: b'502'").await;
     let stream = "python3 transparency.py call peer held_upgrade";
     host.start("stream", &format!("meshstore run --service shop --name stream -- {stream}"));
     harness::eventually("an open stream", || async { host.log("stream").contains("is open").then_some(()) }).await;

@@ -3,8 +3,14 @@
 use std::net::Ipv4Addr;
 
 use proto::envoy::{
-    config::{cluster::v3::Cluster, listener::v3::Listener},
-    extensions::filters::network::http_connection_manager::v3::HttpConnectionManager,
+    config::{
+        cluster::v3::Cluster,
+        listener::v3::{Filter, Listener, filter::ConfigType},
+    },
+    extensions::filters::network::http_connection_manager::v3::{
+        HttpConnectionManager,
+        http_connection_manager::{RouteSpecifier, UpgradeConfig},
+    },
 };
 use resources::{
     Protocol,
@@ -20,9 +26,11 @@ use super::{
     east_west::admit_peers,
     listener::{self, Routes, Side},
     names::inbound_cluster,
+    outbound::forwarded_connect,
     protocol_detection::{self, AcceptedTransports},
     routes::{default_route, inbound_retry_policy},
     tls,
+    wire::edit,
 };
 use crate::{
     mesh::{Catalog, Host, Mesh, Port, Snapshot, Target, mutual_tls::mode},
@@ -77,6 +85,9 @@ pub(super) fn listeners(compiled: &Compiled, proxy: &Proxy, authorization: &Auth
                 let mut http = listener::http(&stats, routes, side, authorization.http(&ports), snapshot);
                 if proxy.is_envoy {
                     listener::limit_connection_age(&mut http);
+                } else {
+                    // Envoy would open a tunnel after any successful response, also to a server that continues to parse requests.
+                    forward_connect(&mut http, &name);
                 }
                 vec![http]
             } else {
@@ -127,6 +138,17 @@ fn routes(cluster: &str, port: u16) -> proto::envoy::config::route::v3::RouteCon
     let mut table = listener::single_route(cluster.to_owned(), format!("inbound|http|{port}"), route);
     table.request_headers_to_remove.extend(SPOOFED_IDENTITY.map(str::to_owned));
     table
+}
+
+/// Passes CONNECT requests to the workload, which may be an HTTP proxy.
+fn forward_connect(http: &mut Filter, cluster: &str) {
+    let Some(ConfigType::TypedConfig(config)) = &mut http.config_type else { return };
+    edit(config, |manager: &mut HttpConnectionManager| {
+        manager.upgrade_configs.push(UpgradeConfig { upgrade_type: "CONNECT".to_owned(), ..Default::default() });
+        if let Some(RouteSpecifier::RouteConfig(table)) = &mut manager.route_specifier {
+            table.virtual_hosts.iter_mut().for_each(|host| host.routes.push(forwarded_connect(cluster)));
+        }
+    });
 }
 
 /// The protocol of a port: as the proxy declares it, else as a Service declares it.

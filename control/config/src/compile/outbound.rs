@@ -9,6 +9,8 @@
 mod listeners;
 mod routes;
 
+pub(super) use routes::forwarded_connect;
+
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use proto::envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost};

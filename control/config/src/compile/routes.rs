@@ -125,7 +125,7 @@ pub(crate) fn default_route(cluster: String, mesh: &MeshConfig) -> Route {
         retry_policy: retry_policy(None, mesh),
         ..Default::default()
     };
-    plain_route("default", every_path(), route::Action::Route(action))
+    plain_route(types::names::DEFAULT_ROUTE, every_path(), route::Action::Route(action))
 }
 
 /// A route without metadata, header mutations and filter settings.

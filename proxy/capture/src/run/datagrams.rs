@@ -3,8 +3,9 @@
 //! In:   datagrams that the kernel redirects by TPROXY.
 //! Out:  DNS queries to the proxy; all others to where the egress policy allows; and the responses to the application.
 //!
-//! - A flow has a socket of its own on the host, which only its server can send to.
-//! - A flow that the policy no longer allows ends within a second.
+//! - A flow has a socket of its own on the host. Only its server can send to that, from any port, as TFTP needs: RFC 4787 calls this
+//!   address-dependent filtering.
+//! - A port that the policy no longer allows is closed within a second.
 
 use std::{
     io::{self, IoSliceMut},
@@ -16,7 +17,7 @@ use std::{
 
 use nix::sys::socket::{
     ControlMessageOwned, MsgFlags, SockaddrIn, SockaddrIn6, SockaddrStorage, recvmsg, setsockopt,
-    sockopt::{Ipv4OrigDstAddr, Ipv6OrigDstAddr},
+    sockopt::{Ipv4OrigDstAddr, Ipv4RecvErr, Ipv6OrigDstAddr, Ipv6RecvErr},
 };
 use proxy::{Egress, Unreachable};
 use quick_cache::unsync::Cache;
@@ -37,6 +38,8 @@ const FLOWS_MAX: usize = 1_024;
 const QUERIES_MAX: usize = 1_024;
 /// Datagrams of one flow that wait to be sent. More are dropped.
 const QUEUE_MAX: usize = 256;
+/// Ports of its server that one flow remembers.
+const PORTS_MAX: usize = 64;
 /// Source: RFC 4787, section 4.3.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
 const POLICY_INTERVAL: Duration = Duration::from_millis(500);
@@ -69,7 +72,7 @@ pub(super) async fn serve(
 ) -> io::Result<()> {
     let socket = UdpSocket::from_std(socket)?;
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
-    let mut queues = Cache::<_, mpsc::Sender<Vec<u8>>>::new(FLOWS_MAX);
+    let mut queues = Cache::<_, mpsc::Sender<(u16, Vec<u8>)>>::new(FLOWS_MAX);
     let mut flows = JoinSet::new();
     let mut queries = JoinSet::new();
     loop {
@@ -82,21 +85,21 @@ pub(super) async fn serve(
             continue;
         }
         let datagram = buffer[..length].to_vec();
-        let flow = || Flow { client, server, packets: packets.clone(), egress: egress.clone() };
+        let flow = || Flow { client, server: server.ip(), packets: packets.clone(), egress: egress.clone() };
         if server.port() == DNS_PORT {
             if queries.len() < QUERIES_MAX {
                 queries.spawn(flow().resolve(datagram));
             }
             continue;
         }
-        let queue = queues.get(&(client, server)).filter(|queue| !queue.is_closed()).cloned();
+        let queue = queues.get(&(client, server.ip())).filter(|queue| !queue.is_closed()).cloned();
         let queue = queue.unwrap_or_else(|| {
             let (queue, datagrams) = mpsc::channel(QUEUE_MAX);
             flows.spawn(flow().run(datagrams));
-            queues.insert((client, server), queue.clone());
+            queues.insert((client, server.ip()), queue.clone());
             queue
         });
-        let _dropped = queue.try_send(datagram);
+        let _dropped = queue.try_send((server.port(), datagram));
     }
 }
 
@@ -110,89 +113,161 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Option<(usize, S
         ControlMessageOwned::Ipv6OrigDstAddr(address) => Some(SockaddrIn6::from(address).into()),
         _ => None,
     });
-    let client = message.address.and_then(|address| match address.as_sockaddr_in() {
+    let client = message.address.as_ref().and_then(socket_address);
+    Ok(client.zip(server).map(|(client, server)| (message.bytes, client, server)))
+}
+
+fn socket_address(address: &SockaddrStorage) -> Option<SocketAddr> {
+    match address.as_sockaddr_in() {
         Some(address) => Some((*address).into()),
         None => Some((*address.as_sockaddr_in6()?).into()),
-    });
-    Ok(client.zip(server).map(|(client, server)| (message.bytes, client, server)))
+    }
 }
 
 /// The datagrams between one socket of the application and one server.
 struct Flow {
     client: SocketAddr,
-    server: SocketAddr,
+    server: IpAddr,
     packets: Arc<PacketWriter>,
     egress: Egress,
 }
 
+/// A port of the server, and where the proxy sends its datagrams.
+#[derive(Clone, Copy)]
+struct PortMapping {
+    port: u16,
+    target: SocketAddr,
+}
+
 impl Flow {
     async fn resolve(self, query: Vec<u8>) {
-        if let Some(response) = self.egress.resolve(&query, self.server).await {
-            self.packets.udp(self.server, self.client, &response);
+        let server = SocketAddr::new(self.server, DNS_PORT);
+        if let Some(response) = self.egress.resolve(&query, server).await {
+            self.packets.udp(server, self.client, &response);
         }
     }
 
-    async fn run(self, datagrams: mpsc::Receiver<Vec<u8>>) {
+    /// `datagrams` come with the server's port.
+    async fn run(self, datagrams: mpsc::Receiver<(u16, Vec<u8>)>) {
         if let Err(error) = self.relay(datagrams).await {
             tracing::debug!(server = %self.server, %error, "datagrams not forwarded");
-            self.report(&error);
         }
     }
 
-    /// Relays the ICMP error of the flow's own socket to the application.
-    fn report(&self, error: &io::Error) {
-        if let Some(what) = Unreachable::of(error) {
-            self.packets.udp_unreachable(self.client, self.server, what);
-        }
-    }
-
-    async fn relay(&self, mut datagrams: mpsc::Receiver<Vec<u8>>) -> io::Result<()> {
-        let target = self.target(None).await?;
-        let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-        let socket = UdpSocket::bind((any, 0)).await?;
-        socket.connect(target).await?;
+    async fn relay(&self, mut datagrams: mpsc::Receiver<(u16, Vec<u8>)>) -> io::Result<()> {
+        let mut mappings = Vec::new();
+        let Some((port, first)) = datagrams.recv().await else { return Ok(()) };
+        let target = self.target(port, &mut mappings).await?;
+        let socket = open_upstream(target).await?;
+        self.send(&socket, PortMapping { port, target }, &first).await;
         let mut checks = interval(POLICY_INTERVAL);
         let mut last_used = Instant::now();
         loop {
-            // An error is that of an earlier datagram, which the server has refused.
             tokio::select! {
                 datagram = datagrams.recv() => {
-                    let Some(datagram) = datagram else { return Ok(()) };
-                    if let Err(error) = socket.send(&datagram).await {
-                        self.report(&error);
-                        let _lost = socket.send(&datagram).await;
+                    let Some((port, datagram)) = datagram else { return Ok(()) };
+                    if let Ok(target) = self.target(port, &mut mappings).await {
+                        self.send(&socket, PortMapping { port, target }, &datagram).await;
+                        last_used = Instant::now();
                     }
                 }
                 readable = socket.readable() => {
                     readable?;
                     // An idle flow holds no buffer.
                     let mut response = Vec::with_capacity(DATAGRAM_BYTES_MAX);
-                    match socket.try_recv_buf(&mut response) {
-                        Ok(_) => self.packets.udp(self.server, self.client, &response),
-                        Err(error) => self.report(&error),
+                    // An error is also in the socket's error queue.
+                    let source = socket.try_recv_buf_from(&mut response).ok();
+                    if let Some(port) = source.and_then(|(_, source)| server_port(&mappings, source)) {
+                        self.packets.udp((self.server, port).into(), self.client, &response);
+                        last_used = Instant::now();
                     }
                 }
-                error = pending_error(&socket) => self.report(&error),
+                queued = socket.async_io(Interest::ERROR, || queued_error(&socket)) => {
+                    if let Some((target, error)) = queued? && let Some(port) = server_port(&mappings, target) {
+                        self.report(port, &error);
+                    }
+                }
                 _ = checks.tick() => {
-                    if last_used.elapsed() > IDLE_TIMEOUT || self.target(Some(target)).await? != target {
+                    mappings = self.still_allowed(mappings).await;
+                    if mappings.is_empty() || last_used.elapsed() > IDLE_TIMEOUT {
                         return Ok(());
                     }
-                    continue;
                 }
             }
-            last_used = Instant::now();
         }
     }
 
-    async fn target(&self, current: Option<SocketAddr>) -> io::Result<SocketAddr> {
-        let target = self.egress.datagram_target(self.client, self.server, current).await;
-        target
-            .ok_or_else(|| io::Error::new(io::ErrorKind::PermissionDenied, "no route allows plaintext to this server"))
+    async fn send(&self, socket: &UdpSocket, to: PortMapping, datagram: &[u8]) {
+        // The first error may be that of an earlier datagram.
+        if socket.send_to(datagram, to.target).await.is_err()
+            && let Err(error) = socket.send_to(datagram, to.target).await
+        {
+            self.report(to.port, &error);
+        }
+    }
+
+    /// Relays the ICMP error of the flow's own socket to the application.
+    fn report(&self, port: u16, error: &io::Error) {
+        if let Some(what) = Unreachable::of(error) {
+            self.packets.udp_unreachable(self.client, (self.server, port).into(), what);
+        }
+    }
+
+    /// Where the datagrams for a port go. A new port stays with the instance of the others.
+    async fn target(&self, port: u16, mappings: &mut Vec<PortMapping>) -> io::Result<SocketAddr> {
+        if let Some(known) = mappings.iter().find(|known| known.port == port) {
+            return Ok(known.target);
+        }
+        let preferred = mappings.last().map(|other| SocketAddr::new(other.target.ip(), port));
+        let target = self.egress.datagram_target(self.client, (self.server, port).into(), preferred).await;
+        let target = target.ok_or_else(|| {
+            io::Error::new(io::ErrorKind::PermissionDenied, "no route allows plaintext to this server")
+        })?;
+        if mappings.len() == PORTS_MAX {
+            mappings.remove(0);
+        }
+        mappings.push(PortMapping { port, target });
+        Ok(target)
+    }
+
+    async fn still_allowed(&self, mappings: Vec<PortMapping>) -> Vec<PortMapping> {
+        let mut allowed = Vec::new();
+        for one in mappings {
+            let target =
+                self.egress.datagram_target(self.client, (self.server, one.port).into(), Some(one.target)).await;
+            allowed.extend((target == Some(one.target)).then_some(one));
+        }
+        allowed
     }
 }
 
-/// Waits until the socket has got an ICMP error.
-async fn pending_error(socket: &UdpSocket) -> io::Error {
-    let take = || socket.take_error()?.ok_or_else(|| io::ErrorKind::WouldBlock.into());
-    socket.async_io(Interest::ERROR, take).await.unwrap_or_else(|error| error)
+/// The server's port as the application knows it. `None` if `address` is not the server's.
+fn server_port(mappings: &[PortMapping], address: SocketAddr) -> Option<u16> {
+    let exact = mappings.iter().find(|one| one.target == address).map(|one| one.port);
+    exact.or_else(|| mappings.iter().any(|one| one.target.ip() == address.ip()).then_some(address.port()))
+}
+
+/// A socket on the host for the address family of `target`. It gets ICMP errors, although it is not connected.
+async fn open_upstream(target: SocketAddr) -> io::Result<UdpSocket> {
+    let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    if target.is_ipv4() {
+        setsockopt(&socket, Ipv4RecvErr, &true)?;
+    } else {
+        setsockopt(&socket, Ipv6RecvErr, &true)?;
+    }
+    Ok(socket)
+}
+
+/// The next entry of the socket's error queue: the destination of a datagram, and why it has not arrived.
+fn queued_error(socket: &UdpSocket) -> io::Result<Option<(SocketAddr, io::Error)>> {
+    let mut control = nix::cmsg_space!(nix::libc::sock_extended_err, SockaddrStorage);
+    let message = recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut [], Some(&mut control), MsgFlags::MSG_ERRQUEUE)?;
+    let error = message.cmsgs()?.find_map(|control| match control {
+        ControlMessageOwned::Ipv4RecvErr(error, _) | ControlMessageOwned::Ipv6RecvErr(error, _) => {
+            Some(io::Error::from_raw_os_error(error.ee_errno.cast_signed()))
+        }
+        _ => None,
+    });
+    Ok(message.address.as_ref().and_then(socket_address).zip(error))
 }

@@ -67,6 +67,12 @@ def serve_http(connection):
         if b"/upgrade" in request[0]:
             connection.sendall(b"HTTP/1.1 101 Go Ahead\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n")
             return serve_tcp(connection)
+        if request[0].startswith(b"CONNECT"):
+            framing = b"Content-Length: 0\r\n" if b"no-proxy" in request[0] else b""
+            connection.sendall(b"HTTP/1.1 200 Established\r\n%s\r\n" % framing)
+            return connection.sendall(repr((request, read_through(connection, b"\n"))).encode())
+        if b"/slow" in request[0]:
+            time.sleep(6)
         if b"/hints" in request[0]:
             connection.sendall(b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\n")
         if b"/early" in request[0]:
@@ -103,7 +109,14 @@ def serve():
     for arguments in (TCP, serve_tcp), (HTTP, serve_http):
         threading.Thread(target=accept, args=arguments, daemon=True).start()
     while True:
-        datagrams.sendto(*datagrams.recvfrom(65536))
+        data, client = datagrams.recvfrom(65536)
+        if data != b"another port":
+            datagrams.sendto(data, client)
+            continue
+        with socket.socket(type=socket.SOCK_DGRAM) as transfer:
+            transfer.settimeout(30)
+            transfer.sendto(b"block", client)
+            transfer.sendto(b"same port: %r" % (transfer.recvfrom(65536)[1] == client), client)
 
 
 def send(host, port, data):
@@ -199,6 +212,31 @@ class Cases:
             return response(connection)
 
         return with_header(b"Connection: close\r\n"), with_header(b"")
+
+    def half_closed_slow_requests(host):
+        prompt, late = request(host, b"/slow"), request(host, b"/slow")
+        prompt.shutdown(socket.SHUT_WR)
+        time.sleep(1)
+        late.shutdown(socket.SHUT_WR)
+        return response(prompt), response(late)
+
+    def forward_proxy(host):
+        credentials = b"Proxy-Authorization: Basic YQ==\r\n"
+        tunnel = send(host, HTTP, b"CONNECT db.example:443 HTTP/1.1\r\nHost: db.example:443\r\n%s\r\n" % credentials)
+        established = head(tunnel)
+        tunnel.sendall(b"\x16hello\n")
+        return response(request(host, b"http://www.example/a?b", credentials)), established, until_end(tunnel)
+
+    def connect_to_no_proxy(host):
+        return head(send(host, HTTP, b"CONNECT no-proxy:80 HTTP/1.1\r\nHost: no-proxy:80\r\n\r\n"))[0].split()[1]
+
+    def tftp(host):
+        with socket.socket(type=socket.SOCK_DGRAM) as udp:
+            udp.settimeout(30)
+            udp.sendto(b"another port", (host, UDP))
+            block, transfer = udp.recvfrom(65536)
+            udp.sendto(b"ack", transfer)
+            return block, udp.recv(65536)
 
     def upgrade(host):
         connection = request(host, b"/upgrade", b"Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\n")

@@ -21,7 +21,8 @@ use crate::{
     },
 };
 
-const CLUSTERS_MAX: usize = 5_000;
+/// Each Envoy gets all of them, and applies no policy while it updates them.
+const CLUSTERS_MAX: usize = 1_000;
 /// At most 64 MiB: a ring entry takes 16 bytes.
 const HASH_ENTRIES_MAX: usize = 4 << 20;
 const BYTES_MAX: usize = 32 << 20;

@@ -1,0 +1,212 @@
+//! Enforces on Envoy's connections what Envoy cannot: revocation and expiry after the handshake, and the user of a local client.
+//!
+//! In:   one `ext_authz` check for each connection with the mesh's mTLS or to an outbound port, when its client first sends.
+//! Out:  the decision; later, the sockets to reset.
+//!
+//! - A check without a certificate is that of an outbound port.
+//! - Only processes that can read the workload's key may send checks, and a check concerns only its sender's sockets.
+
+use std::{
+    io,
+    net::SocketAddr,
+    os::unix::ffi::OsStrExt,
+    time::{Duration, SystemTime},
+};
+
+use agent::Config;
+use futures_util::{StreamExt, future::OptionFuture, stream};
+use percent_encoding::percent_decode_str;
+use proto::{
+    envoy::{
+        config::core::v3::{address::Address, socket_address::PortSpecifier},
+        service::auth::v3::{
+            CheckRequest, CheckResponse,
+            attribute_context::Peer,
+            authorization_server::{Authorization, AuthorizationServer},
+        },
+    },
+    google::rpc,
+};
+use rustix::process::{Pid, geteuid};
+use tasks::{Backoff, TaskGroup};
+use tls::{Credentials, RevocationWatch};
+use tokio::{net::UnixListener, sync::mpsc, task::JoinSet, time::sleep};
+use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject};
+use tonic::{
+    Code, Request, Response, Status,
+    transport::{Server, server::UdsConnectInfo},
+};
+use types::RateLimiter;
+
+use super::sockets::{self, ProcessSocket};
+use crate::{
+    listener::local_users::{LocalUsers, UserRejected},
+    sock_diag,
+};
+
+/// Admitted connections that wait to be watched. Beyond that, checks wait.
+const QUEUE_MAX: usize = 1_024;
+/// Envoy does not report the end of a connection. Most are short, so they are soon forgotten.
+const LIVENESS_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
+/// The wait after an accept that failed, for example for lack of file descriptors.
+const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+
+/// Serves the checks until `tasks` stop. Returns the name of their abstract Unix socket. A path in the state directory could be too long.
+pub(super) fn start(config: &Config, credentials: Credentials, tasks: &TaskGroup) -> io::Result<String> {
+    let name = format!("meshstore-agent-{:016x}", rand::random::<u64>());
+    let listener = UnixListener::bind(std::ffi::OsStr::from_bytes(format!("\0{name}").as_bytes()))?;
+    let (admitted, connections) = mpsc::channel(QUEUE_MAX);
+    let users = LocalUsers::named(config).with_owners();
+    let warnings = RateLimiter::new(1, Duration::from_mins(1), 1).into();
+    tasks.spawn("envoy-checks", serve(listener, ConnectionChecks { credentials, users, admitted, warnings }));
+    tasks.spawn("envoy-connections", enforce(connections));
+    Ok(name)
+}
+
+async fn serve(listener: UnixListener, checks: ConnectionChecks) {
+    let accept = async |listener: UnixListener| loop {
+        match listener.accept().await {
+            Ok((stream, _)) if stream.peer_cred().is_ok_and(|peer| [0, geteuid().as_raw()].contains(&peer.uid())) => {
+                return Some((io::Result::Ok(stream), listener));
+            }
+            Ok(_) => {}
+            Err(_) => sleep(ACCEPT_RETRY).await,
+        }
+    };
+    let server = Server::builder().add_service(AuthorizationServer::new(checks));
+    if let Err(error) = server.serve_with_incoming(stream::unfold(listener, accept).boxed()).await {
+        tracing::error!(%error, "cannot serve Envoy's connection checks");
+    }
+}
+
+/// Why a connection is not admitted.
+#[derive(Debug, thiserror::Error)]
+enum Denial {
+    #[error("Envoy has sent no address, or a malformed certificate")]
+    Malformed,
+    #[error("the client's certificate has expired or was revoked")]
+    Certificate,
+    #[error(transparent)]
+    User(#[from] UserRejected),
+}
+
+struct ConnectionChecks {
+    credentials: Credentials,
+    users: LocalUsers,
+    admitted: mpsc::Sender<AdmittedConnection>,
+    warnings: parking_lot::Mutex<RateLimiter<()>>,
+}
+
+#[tonic::async_trait]
+impl Authorization for ConnectionChecks {
+    async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
+        let sender = request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred?.pid());
+        let code = match self.admit(request.get_ref(), sender.and_then(Pid::from_raw)) {
+            Ok(None) => Code::Ok,
+            Ok(Some(connection)) => self.admitted.send(connection).await.map_or(Code::Unavailable, |()| Code::Ok),
+            Err(error) => {
+                if self.warnings.lock().take(&(), 1, std::time::Instant::now()).is_ok() {
+                    tracing::warn!(%error, "connection rejected, further ones are logged once a minute");
+                }
+                Code::PermissionDenied
+            }
+        };
+        let status = Some(rpc::Status { code: code.into(), ..rpc::Status::default() });
+        Ok(Response::new(CheckResponse { status, ..CheckResponse::default() }))
+    }
+}
+
+impl ConnectionChecks {
+    /// Returns the connection if it has to be watched.
+    fn admit(&self, request: &CheckRequest, envoy: Option<Pid>) -> Result<Option<AdmittedConnection>, Denial> {
+        let attributes = request.attributes.as_ref().ok_or(Denial::Malformed)?;
+        let source = attributes.source.as_ref().ok_or(Denial::Malformed)?;
+        let peer = address(source).ok_or(Denial::Malformed)?;
+        let local = attributes.destination.as_ref().and_then(address).ok_or(Denial::Malformed)?;
+        if source.certificate.is_empty() {
+            self.users.check(peer, local)?;
+            return Ok(None);
+        }
+        let pem: Vec<_> = percent_decode_str(&source.certificate).collect();
+        let chain = [CertificateDer::from_pem_slice(&pem).map_err(|_| Denial::Malformed)?];
+        let not_after = tls::not_after(&chain).ok_or(Denial::Malformed)?;
+        // Only Envoy has the CRLs of federated clusters.
+        let is_own = tls::peer_id(&chain).is_ok_and(|id| *id.trust_domain() == self.credentials.trust_domain());
+        let revocation = is_own.then(|| self.credentials.watch_revocation(&chain)).flatten();
+        // The client may have been silent since its handshake.
+        if not_after <= SystemTime::now() || revocation.as_ref().is_some_and(RevocationWatch::is_revoked) {
+            return Err(Denial::Certificate);
+        }
+        // Behind the PROXY protocol, the addresses are not those of the socket.
+        let Some((process, inode)) = envoy.zip(inode(local, peer)) else { return Ok(None) };
+        Ok(Some(AdmittedConnection { socket: ProcessSocket { process, inode }, local, peer, not_after, revocation }))
+    }
+}
+
+fn address(peer: &Peer) -> Option<SocketAddr> {
+    let Address::SocketAddress(socket) = peer.address.as_ref()?.address.as_ref()? else { return None };
+    let PortSpecifier::PortValue(port) = socket.port_specifier.as_ref()? else { return None };
+    Some(SocketAddr::new(socket.address.parse().ok()?, (*port).try_into().ok()?))
+}
+
+fn inode(local: SocketAddr, peer: SocketAddr) -> Option<u32> {
+    Some(sock_diag::find(local, peer).ok()??.inode).filter(|inode| *inode != 0)
+}
+
+/// A connection whose client has a certificate of the mesh.
+struct AdmittedConnection {
+    socket: ProcessSocket,
+    local: SocketAddr,
+    peer: SocketAddr,
+    not_after: SystemTime,
+    revocation: Option<RevocationWatch>,
+}
+
+impl AdmittedConnection {
+    /// Waits until the certificate is no longer valid, and returns the socket. `None` if the connection ends first.
+    async fn invalidated(self) -> Option<ProcessSocket> {
+        tokio::select! {
+            Some(()) = OptionFuture::from(self.revocation.as_ref().map(RevocationWatch::revoked)) => Some(self.socket),
+            () = net::expiry(Some(self.not_after)) => Some(self.socket),
+            () = self.ended() => None,
+        }
+    }
+
+    async fn ended(&self) {
+        let mut backoff = LIVENESS_BACKOFF;
+        loop {
+            backoff.sleep().await;
+            match sock_diag::find(self.local, self.peer) {
+                Ok(Some(socket)) if socket.inode == self.socket.inode => {}
+                // A lookup that fails, as for lack of file descriptors, proves nothing.
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {}
+                Ok(_) | Err(_) => return,
+            }
+        }
+    }
+}
+
+/// Resets each connection when its certificate is no longer valid.
+async fn enforce(mut admitted: mpsc::Receiver<AdmittedConnection>) {
+    let mut watches = JoinSet::new();
+    loop {
+        tokio::select! {
+            connection = admitted.recv() => {
+                let Some(connection) = connection else { return };
+                watches.spawn(connection.invalidated());
+            }
+            Some(first) = watches.join_next() => {
+                // One revocation may end thousands, and finding a socket takes a pass over all of Envoy's.
+                let ended = std::iter::once(first).chain(std::iter::from_fn(|| watches.try_join_next()));
+                let invalid: Vec<_> = ended.flatten().flatten().collect();
+                if let Err(error) = sockets::reset(invalid).await {
+                    tracing::error!(
+                        %error,
+                        "cannot close Envoy's connections with an expired or revoked certificate: restart this proxy. \
+                         In a container, it needs CAP_SYS_PTRACE"
+                    );
+                }
+            }
+        }
+    }
+}
