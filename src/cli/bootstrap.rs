@@ -143,7 +143,10 @@ mod tests {
         let url = ["--initial-advertise-peer-urls", "https://[::1]:2380"];
         assert_eq!(new_members(&[]).unwrap(), [""; 0]);
         assert_eq!(new_members(&url).unwrap(), ["member-2"]);
-        assert_eq!(new_members(&[&url[..], &["--member-token", "b", "--member-token", "c"]].concat()).unwrap(), ["b", "c"]);
+        assert_eq!(
+            new_members(&[&url[..], &["--member-token", "b", "--member-token", "c"]].concat()).unwrap(),
+            ["b", "c"]
+        );
         assert!(new_members(&["--member-token", "b"]).is_err());
         let member = server::Config { advertise_peer_urls: vec![url[1].to_owned()], ..server::Config::default() };
         assert_eq!(mesh_endpoint(&member).as_deref(), Some("[::1]:15012"));

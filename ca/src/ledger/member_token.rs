@@ -7,7 +7,8 @@ use bytes::Bytes;
 use engine::Batch;
 
 use super::{
-    Accepted, Admit, CheckError, CreateMemberToken, Ledger, LedgerError, LedgerResponse, Rejection, record::key, require_valid,
+    Accepted, Admit, CheckError, CreateMemberToken, Ledger, LedgerError, LedgerResponse, Rejection, record::key,
+    require_valid,
 };
 use crate::{
     codec::{DecodeError, Reader, Writer},

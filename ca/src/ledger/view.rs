@@ -9,7 +9,7 @@ use engine::Engine;
 use tokio::sync::watch;
 
 use super::{
-    MemberToken, LedgerError, SPACE,
+    LedgerError, MemberToken, SPACE,
     command::CaInit,
     merkle::TreeHead,
     record::{EntryNumber, Head, IssuedRecord, Token, key},

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use types::UserRole;
 
 use crate::{
-    Config, Statuses, confirmation, dial, error::VerifyError, peering_token, ledger, status::LinkStatus, unavailable,
+    Config, Statuses, confirmation, dial, error::VerifyError, ledger, peering_token, status::LinkStatus, unavailable,
 };
 
 pub(crate) struct AdminService(pub(crate) Arc<Config>);

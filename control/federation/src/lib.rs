@@ -14,10 +14,10 @@ mod confirmation;
 mod dial;
 mod error;
 mod feed;
-mod peering_token;
 mod ledger;
 mod link;
 mod peering;
+mod peering_token;
 mod status;
 mod supervisor;
 

@@ -10,6 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use agent::AppNetwork;
 use net::http2::{WindowBudget, Windows};
 use tls::Credentials;
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
@@ -18,10 +19,7 @@ use xds::{EndpointId, Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, T
 use super::{
     ClientAddresses, connect::CertificateExpiry, outlier::Health, pool::Pool, tls_origination::TlsOriginationError,
 };
-use crate::{
-    app_network::AppNetwork,
-    telemetry::{PeerLabelsId, Telemetry},
-};
+use crate::telemetry::{PeerLabelsId, Telemetry};
 
 /// Opens connections to an endpoint. Endpoints of a cluster share it.
 #[derive(Clone)]

@@ -271,10 +271,7 @@ async fn a_grant_binds_labels_and_the_limits_count_the_host() {
     let mesh = Mesh::start_with(&[], &["--limit", "account-workloads-max=1"]).await;
     join_host(&mesh, "vm", &["--service-accounts=*", "--labels=tier=gold"]).await;
     let log = Sidecar::on_host(&mesh, "vm", "a", &["--labels=team=red"]).fails().await;
-    assert!(
-        log.contains(r#"add vm --namespace default --service-accounts "*" --labels team=red,tier=gold"#),
-        "{log}"
-    );
+    assert!(log.contains(r#"add vm --namespace default --service-accounts "*" --labels team=red,tier=gold"#), "{log}");
     let _first = Sidecar::on_host(&mesh, "vm", "b", &["--labels=tier=gold"]);
     wait_for_registration(&mesh, "vm.b", true).await;
     Sidecar::on_host(&mesh, "vm", "c", &[]).logs("meshstore-hosts/sa/vm has 1 workloads").await;

@@ -119,7 +119,8 @@ impl Cluster {
         let credentials = cluster.path("credentials");
         let (url, mesh) = (member.peer_url(), member.mesh.to_string());
         let args = ["cluster", "bootstrap", "--data-dir", member.data_dir(), "--credentials-dir", &credentials];
-        let more = ["--name", "a", "--initial-advertise-peer-urls", &url, "--member-token", "b", "--join-endpoint", &mesh];
+        let more =
+            ["--name", "a", "--initial-advertise-peer-urls", &url, "--member-token", "b", "--join-endpoint", &mesh];
         let printed = cluster.run(&[&args[..], &more, &["--mtls", "permissive"]].concat()).await.unwrap();
         assert!(printed.lines().last().unwrap().starts_with("meshstore cluster join "), "{printed}");
         cluster.members.push(member);
