@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::{CREATED_BY, failed, is_namespaced};
 use crate::cli::failure::Failure;
 
-/// Kinds that `host add` and peering create. They are pruned only by files that manage the kind themselves.
+/// Kinds that other commands create. They are pruned only by files that manage the kind themselves.
 const MADE_BY_COMMANDS: [&str; 3] = ["HostGrant", "EditorGrant", "ClusterPeer"];
 
 #[derive(Debug, clap::Args)]

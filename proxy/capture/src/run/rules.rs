@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use super::addresses::{CALLER_V6, OWN_V6};
 
 /// The port of the proxy's TCP and UDP sockets, and that of its TCP socket for DNS. IANA has assigned neither, so that the application
-/// can bind all well-known ports.
+/// can bind every assigned port.
 pub(super) const PROXY_PORT: u16 = 4;
 pub(super) const DNS_LISTENER_PORT: u16 = 6;
 /// The mark of the proxy's connections to the application.

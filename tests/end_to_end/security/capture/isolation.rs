@@ -106,7 +106,7 @@ async fn another_user_cannot_use_the_identity_of_an_outbound_port() {
 const HOLD: &str = "import socket, sys
 connection = socket.create_connection(('127.0.0.1', int(sys.argv[1])))
 connection.sendall(b'listen\\n')
-assert connection.recv(1)
+assert connection.recv(1) == b'!'
 print('open', flush=True)
 try:
     connection.recv(1)
@@ -124,7 +124,7 @@ async fn an_envoy_serves_no_other_user_and_no_revoked_certificate() {
         "{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {selector: {app: db}, ports: [{name: tcp, port: 7001}]}}",
     )
     .await;
-    start_sidecar(&mut host, "db", &format!("--inbound tcp=10.0.0.1:9001:7001 {envoy}")).await;
+    start_sidecar(&mut host, "db", &format!("--inbound tcp=10.0.0.1:9001:7001:tcp {envoy}")).await;
     for (name, port) in [("shop", 9002), ("bank", 9003)] {
         start_sidecar(&mut host, name, &format!("--tcp-outbound 127.0.0.1:{port}=db:7001 {envoy}")).await;
         let call = format!("timeout 2 python3 hold.py {port} 2>/dev/null | grep open || echo closed");
@@ -135,9 +135,10 @@ async fn an_envoy_serves_no_other_user_and_no_revoked_certificate() {
         host.start(&holder, &format!("python3 hold.py {port}"));
         eventually("a connection", || async { host.log(&holder).contains("open").then_some(()) }).await;
     }
+    assert!(!host.log("shop-app").contains("ended"));
     // A thief's proxy would not exit by itself.
     host.process("shop").signal(Signal::STOP);
-    host.run("meshstore identity revoke default/shop").await.unwrap();
+    host.run("meshstore identity revoke default/shop --reason stolen").await.unwrap();
     eventually("its end", || async { host.log("shop-app").contains("ended").then_some(()) }).await;
     host.process("shop").signal(Signal::CONT);
     assert!(!host.log("bank-app").contains("ended"));
