@@ -95,7 +95,7 @@ pub fn normalize(parts: &mut Parts, rules: RequestRules) -> Result<(), Malformed
     if rules.upper_case_methods && parts.method.as_str().bytes().any(|byte| byte.is_ascii_lowercase()) {
         return Err(Malformed::Method);
     }
-    if parts.method == Method::CONNECT && parts.uri.port().is_none() {
+    if parts.method == Method::CONNECT && (parts.uri.port().is_none() || parts.uri.scheme().is_some()) {
         return Err(Malformed::Connect);
     }
     let host = authority(parts)?;

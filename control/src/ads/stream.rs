@@ -145,7 +145,7 @@ impl<F: XdsVariant> Connection<F> {
             for resource in &mut response.resources {
                 *resource = Arc::new(hardened_for_envoy(resource, self.open.spiffe_id().trust_domain()));
                 if let Some(cluster) = &proxy.agent_cluster {
-                    *resource = Arc::new(with_connection_checks(cluster, resource));
+                    *resource = Arc::new(with_connection_checks(cluster, proxy.role, resource));
                 }
             }
         }

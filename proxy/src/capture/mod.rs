@@ -168,7 +168,10 @@ impl CaptureState {
             )
         };
         let addresses: Vec<_> = port.cluster.endpoints.iter().filter(is_called).map(address).collect();
-        current.filter(|current| addresses.contains(current)).or_else(|| addresses.choose(&mut rand::rng()).copied())
+        let on_same_host =
+            || addresses.iter().find(|address| Some(address.ip()) == current.map(|current| current.ip()));
+        let kept = addresses.iter().find(|address| Some(**address) == current).or_else(on_same_host);
+        kept.or_else(|| addresses.choose(&mut rand::rng())).copied()
     }
 
     pub(crate) fn record_http(&self, destination: &Destination) {

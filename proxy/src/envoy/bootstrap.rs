@@ -10,6 +10,8 @@ use proto::envoy::config::core::v3::Node;
 use serde_json::{Value, json};
 use types::{SpiffeId, names::ROOTS_SECRET};
 
+use super::connections::SOCKET_FILE;
+
 /// The endpoints of the cluster `mesh`.
 pub(super) const MEMBER_FILE: &str = "mesh.json";
 
@@ -31,8 +33,6 @@ pub(super) struct Bootstrap<'a> {
     pub(super) admin: Option<SocketAddr>,
     /// The SPIFFE ID of the control plane.
     pub(super) server_id: &'a SpiffeId,
-    /// The name of the abstract Unix socket on which this process checks connections.
-    pub(super) checks_socket: &'a str,
     /// The state directory, as an absolute path.
     pub(super) dir: &'a Path,
 }
@@ -82,7 +82,7 @@ impl Bootstrap<'_> {
                 "lds_config": from_ads,
                 "cds_config": from_ads,
             },
-            "static_resources": { "clusters": [self.control_plane_cluster(), self.agent()] },
+            "static_resources": { "clusters": [self.control_plane_cluster(), Self::agent_cluster()] },
         });
         if let Some(admin) = self.admin {
             let allowed: Vec<_> = ADMIN_PATHS.iter().map(|path| json!({ "prefix": path })).collect();
@@ -130,8 +130,8 @@ impl Bootstrap<'_> {
         })
     }
 
-    fn agent(&self) -> Value {
-        let endpoint = json!({ "endpoint": { "address": { "pipe": { "path": format!("@{}", self.checks_socket) } } } });
+    fn agent_cluster() -> Value {
+        let endpoint = json!({ "endpoint": { "address": { "pipe": { "path": SOCKET_FILE } } } });
         json!({
             "name": AGENT_CLUSTER,
             "type": "STATIC",

@@ -7,9 +7,11 @@
 //! - Only processes that can read the workload's key may send checks, and a check concerns only its sender's sockets.
 
 use std::{
+    fs::{self, File},
     io,
     net::SocketAddr,
-    os::unix::ffi::OsStrExt,
+    os::fd::AsRawFd,
+    path::Path,
     time::{Duration, SystemTime},
 };
 
@@ -27,7 +29,7 @@ use proto::{
     },
     google::rpc,
 };
-use rustix::process::{Pid, geteuid};
+use rustix::process::Pid;
 use tasks::{Backoff, TaskGroup};
 use tls::{Credentials, RevocationWatch};
 use tokio::{net::UnixListener, sync::mpsc, task::JoinSet, time::sleep};
@@ -44,32 +46,36 @@ use crate::{
     sock_diag,
 };
 
+/// The socket for checks, in the state directory.
+pub(super) const SOCKET_FILE: &str = "agent.sock";
 /// Admitted connections that wait to be watched. Beyond that, checks wait.
 const QUEUE_MAX: usize = 1_024;
 /// Envoy does not report the end of a connection. Most are short, so they are soon forgotten.
 const LIVENESS_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
+const RESET_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
 /// The wait after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-/// Serves the checks until `tasks` stop. Returns the name of their abstract Unix socket. A path in the state directory could be too long.
-pub(super) fn start(config: &Config, credentials: Credentials, tasks: &TaskGroup) -> io::Result<String> {
-    let name = format!("meshstore-agent-{:016x}", rand::random::<u64>());
-    let listener = UnixListener::bind(std::ffi::OsStr::from_bytes(format!("\0{name}").as_bytes()))?;
+/// Serves the checks until `tasks` stop, on [`SOCKET_FILE`] in the state directory `dir`.
+pub(super) fn start(config: &Config, dir: &Path, credentials: Credentials, tasks: &TaskGroup) -> io::Result<()> {
+    // The directory's own path may be too long for a socket address.
+    let dir = File::open(dir)?;
+    let path = format!("/proc/self/fd/{}/{SOCKET_FILE}", dir.as_raw_fd());
+    // If an earlier one cannot be removed, binding reports that.
+    let _removed = fs::remove_file(&path);
+    let listener = UnixListener::bind(path)?;
     let (admitted, connections) = mpsc::channel(QUEUE_MAX);
     let users = LocalUsers::named(config).with_owners();
     let warnings = RateLimiter::new(1, Duration::from_mins(1), 1).into();
     tasks.spawn("envoy-checks", serve(listener, ConnectionChecks { credentials, users, admitted, warnings }));
     tasks.spawn("envoy-connections", enforce(connections));
-    Ok(name)
+    Ok(())
 }
 
 async fn serve(listener: UnixListener, checks: ConnectionChecks) {
     let accept = async |listener: UnixListener| loop {
         match listener.accept().await {
-            Ok((stream, _)) if stream.peer_cred().is_ok_and(|peer| [0, geteuid().as_raw()].contains(&peer.uid())) => {
-                return Some((io::Result::Ok(stream), listener));
-            }
-            Ok(_) => {}
+            Ok((stream, _)) => return Some((io::Result::Ok(stream), listener)),
             Err(_) => sleep(ACCEPT_RETRY).await,
         }
     };
@@ -86,6 +92,8 @@ enum Denial {
     Malformed,
     #[error("the client's certificate has expired or was revoked")]
     Certificate,
+    #[error("cannot look up Envoy's socket: {0}")]
+    Lookup(io::Error),
     #[error(transparent)]
     User(#[from] UserRejected),
 }
@@ -137,8 +145,12 @@ impl ConnectionChecks {
         if not_after <= SystemTime::now() || revocation.as_ref().is_some_and(RevocationWatch::is_revoked) {
             return Err(Denial::Certificate);
         }
-        // Behind the PROXY protocol, the addresses are not those of the socket.
-        let Some((process, inode)) = envoy.zip(inode(local, peer)) else { return Ok(None) };
+        let found = match sock_diag::find(local, peer) {
+            // Behind the PROXY protocol, the addresses are not those of the socket.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            found => found.map_err(Denial::Lookup)?,
+        };
+        let Some((process, inode)) = envoy.zip(found.map(|socket| socket.inode)) else { return Ok(None) };
         Ok(Some(AdmittedConnection { socket: ProcessSocket { process, inode }, local, peer, not_after, revocation }))
     }
 }
@@ -147,10 +159,6 @@ fn address(peer: &Peer) -> Option<SocketAddr> {
     let Address::SocketAddress(socket) = peer.address.as_ref()?.address.as_ref()? else { return None };
     let PortSpecifier::PortValue(port) = socket.port_specifier.as_ref()? else { return None };
     Some(SocketAddr::new(socket.address.parse().ok()?, (*port).try_into().ok()?))
-}
-
-fn inode(local: SocketAddr, peer: SocketAddr) -> Option<u32> {
-    Some(sock_diag::find(local, peer).ok()??.inode).filter(|inode| *inode != 0)
 }
 
 /// A connection whose client has a certificate of the mesh.
@@ -199,14 +207,22 @@ async fn enforce(mut admitted: mpsc::Receiver<AdmittedConnection>) {
                 // One revocation may end thousands, and finding a socket takes a pass over all of Envoy's.
                 let ended = std::iter::once(first).chain(std::iter::from_fn(|| watches.try_join_next()));
                 let invalid: Vec<_> = ended.flatten().flatten().collect();
-                if let Err(error) = sockets::reset(invalid).await {
-                    tracing::error!(
-                        %error,
-                        "cannot close Envoy's connections with an expired or revoked certificate: restart this proxy. \
-                         In a container, it needs CAP_SYS_PTRACE"
-                    );
-                }
+                reset(&invalid).await;
             }
         }
+    }
+}
+
+/// Retries while that may succeed. Meanwhile new connections wait for their check.
+async fn reset(invalid: &[ProcessSocket]) {
+    let mut backoff = RESET_BACKOFF;
+    while let Err(error) = sockets::reset(invalid).await {
+        if error.kind() == io::ErrorKind::PermissionDenied {
+            return tracing::error!(
+                "cannot close Envoy's connections with an expired or revoked certificate: restart this proxy, with CAP_SYS_PTRACE"
+            );
+        }
+        tracing::warn!(%error, "cannot close Envoy's connections with an expired or revoked certificate, will try again");
+        backoff.sleep().await;
     }
 }

@@ -54,9 +54,8 @@ pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) 
     let node = node(&config, address);
     let path = dir.path().canonicalize().map_err(cannot("open the state directory"))?;
     let server_id = SpiffeId::server(credentials.trust_domain());
-    let checks = connections::start(&config, credentials, &tasks).map_err(cannot("open a socket for Envoy"))?;
+    connections::start(&config, &path, credentials, &tasks).map_err(cannot("open a socket for Envoy"))?;
     let bootstrap = Bootstrap {
-        checks_socket: &checks,
         node: &node,
         metadata: metadata(&config, address),
         admin: config.admin,
@@ -68,7 +67,7 @@ pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) 
     for (name, content) in bootstrap.files().into_iter().chain([member]) {
         dir.write(&name, content.to_string().as_bytes()).map_err(cannot("write the state directory"))?;
     }
-    let mut envoy = start(binary, &path.join("envoy.json"))?;
+    let mut envoy = start(binary, &path)?;
 
     tasks.spawn("envoy-failover", follow_connection(connections.clone(), dir.clone()));
     tasks.spawn("envoy-roots", roots::watch(node, trust, connections));
@@ -92,13 +91,19 @@ pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) 
     outcome
 }
 
-fn start(binary: &Path, bootstrap: &Path) -> Result<Child, ProxyError> {
-    let mut command = Command::new(binary);
+fn start(binary: &Path, dir: &Path) -> Result<Child, ProxyError> {
+    // The bootstrap file names the socket for checks by a relative path, which is short enough for a socket address.
+    let is_on_path = binary.components().count() == 1;
+    let absolute = std::path::absolute(binary).ok().filter(|_| !is_on_path);
+    let mut command = Command::new(absolute.as_deref().unwrap_or(binary));
+    command.current_dir(dir);
     // By default, callers would continue using connections of a replaced listener, with its old policies, for minutes.
     // Streams and TCP connections keep those policies until the drain ends. Source of its length: Istio's `drainDuration`.
     command.args(["--drain-strategy", "immediate", "--drain-time-s", "45"]);
     // Hot restart would allow only one Envoy on a host. Older Envoys do not know every field. Istio sets both, too.
-    command.args(["--disable-hot-restart", "--allow-unknown-static-fields", "--config-path"]).arg(bootstrap);
+    command
+        .args(["--disable-hot-restart", "--allow-unknown-static-fields", "--config-path"])
+        .arg(dir.join("envoy.json"));
     let started = command.kill_on_drop(true).spawn();
     started.map_err(|error| {
         let text = format!("{}: {error}", binary.display());

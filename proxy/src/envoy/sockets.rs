@@ -23,8 +23,8 @@ pub(super) struct ProcessSocket {
 /// Resets the connections of these sockets, unless they are closed already.
 ///
 /// # Errors
-/// This process may not trace theirs: see `pidfd_getfd(2)`.
-pub(super) async fn reset(sockets: Vec<ProcessSocket>) -> io::Result<()> {
+/// This process may not trace the owner of a socket: see `pidfd_getfd(2)`.
+pub(super) async fn reset(sockets: &[ProcessSocket]) -> io::Result<()> {
     let mut by_process = HashMap::<_, HashSet<_>>::new();
     for socket in sockets {
         by_process.entry(socket.process).or_default().insert(u64::from(socket.inode));
@@ -36,12 +36,17 @@ pub(super) async fn reset(sockets: Vec<ProcessSocket>) -> io::Result<()> {
 }
 
 fn reset_in(process: Pid, inodes: &HashSet<u64>) -> io::Result<()> {
-    let handle = pidfd_open(process, PidfdFlags::empty())?;
+    let handle = match pidfd_open(process, PidfdFlags::empty()) {
+        Err(Errno::SRCH) => return Ok(()),
+        Err(Errno::NOSYS) => return Err(io::ErrorKind::PermissionDenied.into()),
+        handle => handle?,
+    };
     for entry in fs::read_dir(format!("/proc/{}/fd", process.as_raw_nonzero()))? {
         let Some(number) = entry?.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
         // The copy is inspected, since the process may close the descriptor and reuse its number at any time.
         let copy = match pidfd_getfd(&handle, number, PidfdGetfdFlags::empty()) {
             Err(Errno::BADF) => continue,
+            Err(Errno::NOSYS) => return Err(io::ErrorKind::PermissionDenied.into()),
             copy => copy?,
         };
         if inodes.contains(&fstat(&copy)?.st_ino) {

@@ -36,6 +36,8 @@ pub(crate) struct Exchange {
     pub(crate) cluster: Result<Arc<Cluster>, StatusCode>,
     pub(crate) timeout: Option<Duration>,
     pub(crate) retry: Option<Arc<RetryPolicy>>,
+    /// Without it, the policy only limits the time of the first attempt.
+    pub(crate) may_retry: bool,
     pub(crate) retry_buffer_bytes_max: usize,
     pub(crate) count_attempts: bool,
     /// The circuit breaker's permit for the next attempt.
@@ -80,6 +82,7 @@ impl Exchange {
             cluster,
             timeout,
             retry: None,
+            may_retry: false,
             retry_buffer_bytes_max: 0,
             count_attempts: false,
             permit: None,

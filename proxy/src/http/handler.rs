@@ -18,7 +18,7 @@ use super::{
     exchange::{AttemptStats, Exchange, Outcome},
     filters, grpc_web,
     headers::{
-        AMPLIFYING_HOPS_MAX, HOPS, HOPS_MAX, client_at_edge, client_behind_proxies, join_cookies, set_forwarded,
+        HOPS, HOPS_MAX, RETRYING_HOPS_MAX, client_at_edge, client_behind_proxies, join_cookies, set_forwarded,
         strip_hop_by_hop, strip_internal, take_hops, upgrade,
     },
     http2_server,
@@ -312,6 +312,10 @@ async fn forward(
 ) -> Outcome {
     let Destination { forward, target, cluster } = destination;
     let NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme } = received;
+    // CONNECT has no path that such a policy could check.
+    if head.method == Method::CONNECT && forward.forwards_connect && !connection.config.forwards_original_path(route) {
+        return Err(Failure::UpgradeRejected);
+    }
     let mut request = Request::from_parts(head, body);
     let envoy_headers = connection.config.filters.envoy_headers;
     let captured = connection.downstream.destination.as_ref();
@@ -334,10 +338,9 @@ async fn forward(
         .as_ref()
         .is_ok_and(|cluster| matches!(cluster.config.http.protocol, Protocol::Http2 | Protocol::Negotiated));
     let upgrade = upgrade.filter(|_| !is_http2 || (request.method() == Method::GET && body_stats.is_none()));
-    let may_amplify = hops.is_none_or(|hops| hops <= AMPLIFYING_HOPS_MAX);
     if let Some(protocol) = &upgrade {
         accept_upgrade(connection, &mut request, protocol)?;
-    } else if request.method() != Method::CONNECT && may_amplify {
+    } else if request.method() != Method::CONNECT {
         mirror::send_mirrors(connection, forward, &mut request, hops);
     }
     let (hash, cookie) = cluster.as_ref().ok().and_then(|cluster| hash(connection, cluster, &request)).unzip();
@@ -360,7 +363,8 @@ async fn forward(
         worker: connection.worker,
         cluster,
         timeout: forward.timeout,
-        retry: forward.retry.clone().filter(|_| may_amplify),
+        retry: forward.retry.clone(),
+        may_retry: hops.is_none_or(|hops| hops <= RETRYING_HOPS_MAX),
         retry_buffer_bytes_max: connection.shared.limits.retry_buffer_bytes_max,
         count_attempts: route.attempt_count,
         permit: None,

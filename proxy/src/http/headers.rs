@@ -16,8 +16,8 @@ pub(crate) static X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwa
 pub(crate) static HOPS: HeaderName = HeaderName::from_static("x-meshstore-hops");
 /// A request may pass this many gateways. Without a limit, a route back to its gateway would exhaust that gateway's connections.
 pub(crate) const HOPS_MAX: u8 = 5;
-/// Only the first gateways retry and mirror a request: an ingress and an egress gateway. In a routing loop, these would multiply at each hop.
-pub(crate) const AMPLIFYING_HOPS_MAX: u8 = 2;
+/// Only the first gateways retry a request: an ingress and an egress gateway. In a routing loop, retries after a timeout would multiply at each hop.
+pub(crate) const RETRYING_HOPS_MAX: u8 = 2;
 static X_ENVOY_EXTERNAL_ADDRESS: HeaderName = HeaderName::from_static("x-envoy-external-address");
 static X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");

@@ -36,7 +36,7 @@ use super::{
     response_body::ResponseBody,
     tunnel::Tunnel,
 };
-use crate::{body::SharedSocket, upstream::InterimResponses};
+use crate::{body::SharedSocket, tcp::request_line::TcpClient, upstream::InterimResponses};
 
 /// How long an idle connection that drains waits for a last request.
 const DRAIN_GRACE: Duration = Duration::from_secs(1);
@@ -71,6 +71,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     loop {
         let request = server.read_head(drained.as_mut()).await?;
         server.connection = access.begin();
+        let is_connect = matches!(&request, NextRequest::Request(head) if head.parts.method == Method::CONNECT);
         let next = match request {
             NextRequest::Request(head) => server.respond_to(head, &mut access).await?,
             NextRequest::MalformedHead(malformed) => server.reject_head(&malformed, &mut access).await?,
@@ -85,6 +86,8 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
             }
             AfterResponse::Tunnel(tunnel) => {
                 let Some(client) = server.shared.0.lock().socket.take() else { return Ok(()) };
+                // A server that responds with 200 to any method would parse what follows as requests, which no policy has checked.
+                let client = TcpClient::new(client, is_connect && server.connection.config.is_protected());
                 Box::pin(tunnel.relay(&server.connection.shared, &mut access, client)).await;
                 return Ok(());
             }
@@ -247,7 +250,11 @@ impl Server {
         if let ClientFin::Undecided { request_read } = self.fin {
             let is_prompt = request_read.is_none_or(|read| read.elapsed() < PROMPT_FIN_WINDOW);
             self.fin = match (has_responded, is_prompt) {
-                (true, true) => ClientFin::HalfCloses,
+                (true, true) => {
+                    // Until the next write, which a closed socket resets.
+                    self.timer.set(PROMPT_FIN_GRACE);
+                    ClientFin::HalfCloses
+                }
                 (true, false) => ClientFin::Cancels,
                 (false, true) => ClientFin::Arrived(Box::new(FinProbe::after(PROMPT_FIN_GRACE))),
                 (false, false) => ClientFin::Arrived(Box::new(FinProbe::after(Duration::ZERO))),

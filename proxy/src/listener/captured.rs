@@ -13,11 +13,14 @@ use tokio::{
 };
 use xds::{TransportProtocol, without_port};
 
-use super::detect::{LINE_TIMEOUT, START_BYTES_MAX, peek_until, read_start, transport_protocol};
+use super::detect::{peek_until, read_start, transport_protocol};
 use crate::{
     capture::{CapturedRoutes, RequestedName},
     downstream::Destination,
-    tcp::Attempt,
+    tcp::{
+        Attempt,
+        request_line::{LINE_TIMEOUT, START_BYTES_MAX},
+    },
 };
 
 /// The detected protocol of a captured connection.

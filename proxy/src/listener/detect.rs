@@ -8,16 +8,12 @@ use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::rustls::server::Acceptor;
 use xds::{InspectedConnection, ListenerConfig, TransportProtocol};
 
-use super::request_line::looks_like_http;
+use crate::tcp::request_line::{LINE_TIMEOUT, START_BYTES_MAX, looks_like_http};
 
 /// The first byte of a TLS record that carries a handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// Maximum number of initial bytes that are inspected: one record of TLS.
-pub(super) const START_BYTES_MAX: usize = 16 << 10;
 /// The backoff between peeks at a client's first bytes.
 const PEEK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(200));
-/// Timeout for the rest of a request line. A client of another protocol may be waiting for a response.
-pub(super) const LINE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Detects the properties that the listener's filter chains match on. `limit`: the timeout, unless the listener sets one.
 ///

@@ -16,7 +16,6 @@ mod detect;
 pub(crate) mod local_users;
 mod proxy_protocol;
 mod rejections;
-mod request_line;
 mod serve;
 mod tls_acceptor;
 

@@ -25,13 +25,15 @@ use super::{
     Generation,
     accept::{AcceptLoop, CloseReason},
     captured::{self, DetectedProtocol},
-    request_line::{TcpClient, client_starts_http},
 };
 use crate::{
     capture::CapturedRoutes,
     downstream::Downstream,
     http::{self, HttpConnection},
-    tcp::{self, Attempt},
+    tcp::{
+        self, Attempt,
+        request_line::{TcpClient, client_starts_http},
+    },
     upstream::PinnedConnections,
 };
 
@@ -209,7 +211,7 @@ impl ActiveConnection<'_> {
                 self.identity.as_ref().map_or(!require_client_certificate, |identity| peers.accept(identity))
             }
             (Some(DownstreamTls::Edge(before)), Some(context @ DownstreamTls::Edge(now))) => {
-                // Another server of the port has taken its name. Its open streams must not outlive the check of their certificate.
+                // A wildcard server without client authentication now matches the SNI. Streams to the deleted server must not continue under it.
                 if before.clients.is_some() && now.clients.is_none() && before.certificates != now.certificates {
                     return Err(CloseReason::Changed);
                 }

@@ -7,6 +7,7 @@
 mod byte_counters;
 mod relayed;
 mod report;
+pub(crate) mod request_line;
 
 use std::{future::poll_fn, net::SocketAddr, sync::Arc};
 

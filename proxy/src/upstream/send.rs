@@ -2,11 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use http::{
-    Method, Request, Response, StatusCode, Version,
-    header::{CONTENT_LENGTH, TRANSFER_ENCODING},
-    response,
-};
+use http::{Method, Request, Response, StatusCode, Version, response};
 use http1::Malformed;
 use net::{ByteStream, http2::Incoming};
 use xds::Protocol;
@@ -96,11 +92,6 @@ pub(crate) async fn send(
             Ok((parts, body)) => {
                 cluster.record_response(endpoint, &parts);
                 let is_tunnel = is_connect && parts.status.is_success();
-                // A tunnel has no framing (RFC 9110, section 9.3.6). A server that responds so to any method would parse what follows as
-                // requests, which no policy has checked.
-                if is_tunnel && !opens_tunnel(&parts) {
-                    return Err(SendFailure::Malformed(Malformed::Syntax));
-                }
                 let mut pooled = PooledConnection::new(held, worker, busy, permit);
                 let switched = (is_tunnel || parts.status == StatusCode::SWITCHING_PROTOCOLS)
                     .then(|| pooled.take_socket())
@@ -112,11 +103,6 @@ pub(crate) async fn send(
             Err(failure) => return Err(failure),
         }
     }
-}
-
-fn opens_tunnel(response: &response::Parts) -> bool {
-    response.status == StatusCode::OK
-        && ![CONTENT_LENGTH, TRANSFER_ENCODING].iter().any(|name| response.headers.contains_key(name))
 }
 
 /// Opens the tunnel of a `CONNECT` request.

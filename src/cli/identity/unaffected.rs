@@ -41,7 +41,7 @@ fn warnings(response: &ProxiesResponse) -> Vec<String> {
     let unhealthy =
         response.members.iter().filter(|member| !member.problem.is_empty()).map(|member| member.name.clone());
     let envoys = listed(envoys).map(|names| {
-        format!("these Envoys keep open connections, unless 'meshstore proxy --envoy' runs them: {names}")
+        format!("these Envoys may keep open outbound streams and TCP connections until they restart: {names}")
     });
     let unhealthy = listed(unhealthy)
         .map(|names| format!("these members are unhealthy, and may not have the revocation yet: {names}"));
@@ -75,7 +75,7 @@ mod tests {
         let response = ProxiesResponse { proxies: ["meshstore", "envoy"].map(proxy).into(), ..Default::default() };
         assert_eq!(
             warnings(&response),
-            ["these Envoys keep open connections, unless 'meshstore proxy --envoy' runs them: shop/envoy"]
+            ["these Envoys may keep open outbound streams and TCP connections until they restart: shop/envoy"]
         );
     }
 }

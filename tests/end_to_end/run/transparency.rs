@@ -7,7 +7,7 @@ use super::host::{Host, User};
 /// The cases of `programs/transparency.py` that hold for any destination.
 const CASES: &str = "addresses server_resets client_resets client_closes half_close refused header_case early_hints \
                      half_closed_request upgrade latin1 options paths not_modified expect_continue early_response \
-                     half_closed_slow_requests forward_proxy";
+                     half_closed_slow_requests absolute_form";
 
 /// Nothing serves the last port.
 const SERVICES: &str = "{apiVersion: v1, kind: Service, metadata: {name: peer}, spec: {selector: {app: peer},
@@ -103,8 +103,9 @@ async fn a_policy_on_paths_makes_the_application_get_the_path_that_it_has_checke
         format!("{curl} | grep -o 'GET [^ ]*\\|RBAC'")
     };
     host.expect(&call("/admin/../public"), "GET /admin/../public").await;
-    let tunnel = "meshstore run --service shop -- python3 transparency.py call peer connect_to_no_proxy";
-    host.expect(tunnel, "connect_to_no_proxy: b'502'").await;
+    let tunnel = |case| format!("meshstore run --service shop -- python3 transparency.py call peer {case}");
+    host.expect(&(tunnel("tunnel") + " | grep -o 'CONNECT db:443.*Basic YQ==.*hello' | wc -l"), "1").await;
+    host.expect(&tunnel("request_in_tunnel"), "request_in_tunnel: closed").await;
     let stream = "python3 transparency.py call peer held_upgrade";
     host.start("stream", &format!("meshstore run --service shop --name stream -- {stream}"));
     harness::eventually("an open stream", || async { host.log("stream").contains("is open").then_some(()) }).await;
@@ -112,6 +113,7 @@ async fn a_policy_on_paths_makes_the_application_get_the_path_that_it_has_checke
     harness::eventually("its end", || async { host.log("stream").contains("held_upgrade:").then_some(()) }).await;
     host.expect(&call("/admin/../public"), "GET /public").await;
     host.expect(&call("/public/../admin"), "RBAC").await;
+    host.expect(&(tunnel("tunnel") + " 2>&1 | grep -c hello; true"), "0").await;
 }
 
 const ROUTE_TO_PAYROLL: &str = "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: alias},

@@ -85,8 +85,8 @@ pub(super) fn listeners(compiled: &Compiled, proxy: &Proxy, authorization: &Auth
                 let mut http = listener::http(&stats, routes, side, authorization.http(&ports), snapshot);
                 if proxy.is_envoy {
                     listener::limit_connection_age(&mut http);
-                } else {
-                    // Envoy would open a tunnel after any successful response, also to a server that continues to parse requests.
+                } else if protocol == Protocol::Unknown {
+                    // Such a port passes other protocols than HTTP anyway. Envoy cannot keep requests out of a tunnel.
                     forward_connect(&mut http, &name);
                 }
                 vec![http]

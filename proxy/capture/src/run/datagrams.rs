@@ -93,13 +93,15 @@ pub(super) async fn serve(
             continue;
         }
         let queue = queues.get(&(client, server.ip())).filter(|queue| !queue.is_closed()).cloned();
-        let queue = queue.unwrap_or_else(|| {
-            let (queue, datagrams) = mpsc::channel(QUEUE_MAX);
-            flows.spawn(flow().run(datagrams));
-            queues.insert((client, server.ip()), queue.clone());
-            queue
-        });
-        let _dropped = queue.try_send((server.port(), datagram));
+        let datagram = (server.port(), datagram);
+        if let Some(queue) = queue {
+            let _dropped = queue.try_send(datagram);
+            continue;
+        }
+        let (queue, datagrams) = mpsc::channel(QUEUE_MAX);
+        let _is_empty = queue.try_send(datagram);
+        flows.spawn(flow().run(datagrams));
+        queues.insert((client, server.ip()), queue);
     }
 }
 
@@ -156,8 +158,13 @@ impl Flow {
 
     async fn relay(&self, mut datagrams: mpsc::Receiver<(u16, Vec<u8>)>) -> io::Result<()> {
         let mut mappings = Vec::new();
-        let Some((port, first)) = datagrams.recv().await else { return Ok(()) };
-        let target = self.target(port, &mut mappings).await?;
+        let (port, first, target) = loop {
+            // A flow without an allowed port does not wait for one.
+            let Ok((port, datagram)) = datagrams.try_recv() else { return Ok(()) };
+            if let Some(target) = self.target(port, &mut mappings).await {
+                break (port, datagram, target);
+            }
+        };
         let socket = open_upstream(target).await?;
         self.send(&socket, PortMapping { port, target }, &first).await;
         let mut checks = interval(POLICY_INTERVAL);
@@ -166,7 +173,7 @@ impl Flow {
             tokio::select! {
                 datagram = datagrams.recv() => {
                     let Some((port, datagram)) = datagram else { return Ok(()) };
-                    if let Ok(target) = self.target(port, &mut mappings).await {
+                    if let Some(target) = self.target(port, &mut mappings).await {
                         self.send(&socket, PortMapping { port, target }, &datagram).await;
                         last_used = Instant::now();
                     }
@@ -214,20 +221,21 @@ impl Flow {
     }
 
     /// Where the datagrams for a port go. A new port stays with the instance of the others.
-    async fn target(&self, port: u16, mappings: &mut Vec<PortMapping>) -> io::Result<SocketAddr> {
+    async fn target(&self, port: u16, mappings: &mut Vec<PortMapping>) -> Option<SocketAddr> {
         if let Some(known) = mappings.iter().find(|known| known.port == port) {
-            return Ok(known.target);
+            return Some(known.target);
         }
         let preferred = mappings.last().map(|other| SocketAddr::new(other.target.ip(), port));
         let target = self.egress.datagram_target(self.client, (self.server, port).into(), preferred).await;
-        let target = target.ok_or_else(|| {
-            io::Error::new(io::ErrorKind::PermissionDenied, "no route allows plaintext to this server")
-        })?;
+        let Some(target) = target else {
+            tracing::debug!(server = %self.server, port, "datagram not forwarded: no route allows plaintext to this server");
+            return None;
+        };
         if mappings.len() == PORTS_MAX {
             mappings.remove(0);
         }
         mappings.push(PortMapping { port, target });
-        Ok(target)
+        Some(target)
     }
 
     async fn still_allowed(&self, mappings: Vec<PortMapping>) -> Vec<PortMapping> {
@@ -244,7 +252,11 @@ impl Flow {
 /// The server's port as the application knows it. `None` if `address` is not the server's.
 fn server_port(mappings: &[PortMapping], address: SocketAddr) -> Option<u16> {
     let exact = mappings.iter().find(|one| one.target == address).map(|one| one.port);
-    exact.or_else(|| mappings.iter().any(|one| one.target.ip() == address.ip()).then_some(address.port()))
+    // Any user of the server's host could bind a Service's port, if its target port is another one.
+    let is_unmapped = || mappings.iter().all(|one| one.port != address.port());
+    exact.or_else(|| {
+        (mappings.iter().any(|one| one.target.ip() == address.ip()) && is_unmapped()).then_some(address.port())
+    })
 }
 
 /// A socket on the host for the address family of `target`. It gets ICMP errors, although it is not connected.

@@ -18,7 +18,9 @@ pub(crate) struct WithRetry<S>(pub(super) S);
 
 impl<S: Handle> Handle for WithRetry<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
-        let (Some(policy), Ok(cluster)) = (exchange.retry.clone(), exchange.cluster.clone()) else {
+        let (Some(policy), Ok(cluster)) =
+            (exchange.retry.clone().filter(|_| exchange.may_retry), exchange.cluster.clone())
+        else {
             return self.0.handle(exchange).await;
         };
         let replay = policy.needs_replay(cluster.config.http.protocol);

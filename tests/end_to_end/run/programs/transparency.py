@@ -68,8 +68,7 @@ def serve_http(connection):
             connection.sendall(b"HTTP/1.1 101 Go Ahead\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n")
             return serve_tcp(connection)
         if request[0].startswith(b"CONNECT"):
-            framing = b"Content-Length: 0\r\n" if b"no-proxy" in request[0] else b""
-            connection.sendall(b"HTTP/1.1 200 Established\r\n%s\r\n" % framing)
+            connection.sendall(b"HTTP/1.1 200 Established\r\n\r\n")
             return connection.sendall(repr((request, read_through(connection, b"\n"))).encode())
         if b"/slow" in request[0]:
             time.sleep(6)
@@ -220,15 +219,18 @@ class Cases:
         late.shutdown(socket.SHUT_WR)
         return response(prompt), response(late)
 
-    def forward_proxy(host):
-        credentials = b"Proxy-Authorization: Basic YQ==\r\n"
-        tunnel = send(host, HTTP, b"CONNECT db.example:443 HTTP/1.1\r\nHost: db.example:443\r\n%s\r\n" % credentials)
-        established = head(tunnel)
-        tunnel.sendall(b"\x16hello\n")
-        return response(request(host, b"http://www.example/a?b", credentials)), established, until_end(tunnel)
+    def absolute_form(host):
+        return response(request(host, b"http://www.example/a?b"))
 
-    def connect_to_no_proxy(host):
-        return head(send(host, HTTP, b"CONNECT no-proxy:80 HTTP/1.1\r\nHost: no-proxy:80\r\n\r\n"))[0].split()[1]
+    def tunnel(host, first_line=b"\x16hello\n"):
+        connection = send(host, HTTP, b"CONNECT db:443 HTTP/1.1\r\nHost: db:443\r\nProxy-Authorization: Basic YQ==\r\n\r\n")
+        if b"200" not in head(connection)[0]:
+            return "rejected"
+        connection.sendall(first_line)
+        return until_end(connection)[0] or "closed"
+
+    def request_in_tunnel(host):
+        return Cases.tunnel(host, b"GET /admin HTTP/1.1\r\n")
 
     def tftp(host):
         with socket.socket(type=socket.SOCK_DGRAM) as udp:

@@ -4,13 +4,14 @@
 //! forged. So whatever a server might parse as a request line counts as one, and gets the proxy's strict parser.
 //!
 //! - A connection is HTTP if its first bytes say so, however late they come.
-//! - A connection that is forwarded as TCP already is closed before a request line reaches the workload.
+//! - A connection that is forwarded as TCP already, or as the tunnel of a `CONNECT`, is closed before a request line reaches the workload.
 
 use std::{
     future::poll_fn,
     io,
     pin::Pin,
     task::{Context, Poll, ready},
+    time::Duration,
 };
 
 use http1::BufferedSocket;
@@ -20,9 +21,12 @@ use tokio::{
     time::timeout,
 };
 
-use super::detect::{LINE_TIMEOUT, START_BYTES_MAX};
-use crate::tcp::Attempt;
+use super::Attempt;
 
+/// Maximum number of initial bytes that are inspected: one record of TLS.
+pub(crate) const START_BYTES_MAX: usize = 16 << 10;
+/// Timeout for the rest of a request line. A client of another protocol may be waiting for a response.
+pub(crate) const LINE_TIMEOUT: Duration = Duration::from_secs(1);
 const METHODS: [&[u8]; 10] =
     [b"GET", b"HEAD", b"POST", b"PUT", b"DELETE", b"CONNECT", b"OPTIONS", b"TRACE", b"PATCH", b"PRI"];
 
@@ -38,12 +42,12 @@ enum FirstLine {
 }
 
 /// Whether a connection that begins with these bytes is served as HTTP.
-pub(super) fn looks_like_http(start: &[u8]) -> bool {
+pub(crate) fn looks_like_http(start: &[u8]) -> bool {
     matches!(first_line(start), FirstLine::Request | FirstLine::LikelyRequest)
 }
 
 /// Waits until either side speaks. Returns whether that is the client, with a request. Cancel-safe.
-pub(super) async fn client_starts_http(client: &mut BufferedSocket, server: &mut Attempt) -> bool {
+pub(crate) async fn client_starts_http(client: &mut BufferedSocket, server: &mut Attempt) -> bool {
     tokio::select! {
         biased;
         _ = client.has_input() => {}
@@ -60,7 +64,7 @@ pub(super) async fn client_starts_http(client: &mut BufferedSocket, server: &mut
 }
 
 /// The client of a TCP connection. Reading fails if its first line turns out to be a request line.
-pub(super) struct TcpClient {
+pub(crate) struct TcpClient {
     socket: BufferedSocket,
     /// What has been read, while that is undecided.
     start: Option<Vec<u8>>,
@@ -68,7 +72,7 @@ pub(super) struct TcpClient {
 
 impl TcpClient {
     /// Without `rejects_http`, all bytes pass.
-    pub(super) fn new(socket: BufferedSocket, rejects_http: bool) -> Self {
+    pub(crate) fn new(socket: BufferedSocket, rejects_http: bool) -> Self {
         Self { socket, start: rejects_http.then(Vec::new) }
     }
 }
