@@ -5,7 +5,7 @@
 #   scripts/rocksdb.sh build    builds the archive, unless it is there
 #
 # `make` passes that directory to the build script of librocksdb-sys in ROCKSDB_LIB_DIR. Without it cargo compiles RocksDB file by
-# file, which takes six times as long: each of its 342 files parses the same headers. Here a few units include them all.
+# file, which takes six times as long: each of its 342 files parses the same headers. This is a unity build: a few translation units include them all.
 #
 # The flags and definitions are those of librocksdb-sys' own build.rs for Linux, and on x86-64 the instructions that make
 # checksums fast: every such processor since 2010 has them.

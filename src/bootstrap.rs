@@ -7,7 +7,7 @@
 //!   its configuration.
 //! - A new mesh requires mutual TLS. That policy is stored before the CA, so no proxy ever sees the mesh without it, and a mesh
 //!   that has a CA never gets it again.
-//! - After an interruption, a second run continues: it keeps the CA and the trust domain of the first.
+//! - After an interruption, a second run resumes: it keeps the CA and the trust domain of the first.
 
 use std::{
     fs,
@@ -66,7 +66,7 @@ pub(crate) struct Bootstrapped {
     pub(crate) credentials: [PathBuf; 3],
     /// One file for each token.
     pub(crate) tokens: Vec<PathBuf>,
-    /// The hash of the issuing certificate, by which joining members check this one.
+    /// The hash of the issuing certificate, which joining members pin.
     pub(crate) ca_cert_hash: CaCertHash,
     /// Names of new members, and the secret with which each joins.
     pub(crate) member_tokens: Vec<(String, JoinToken)>,
@@ -163,9 +163,9 @@ async fn check_no_mesh_keys(client: &Client, own: Option<String>) -> anyhow::Res
     let shown: Vec<_> = found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect();
     ensure!(
         shown.iter().all(|key| Some(key) == own.as_ref()),
-        "the store has {} keys under /mesh/, which would become the mesh's configuration without any check: {}{}. Start the \
+        "the store has {} keys under /mesh/, which would become the mesh's configuration without validation: {}{}. Start the \
          server, save them with 'meshstore get --prefix /mesh/' if you need them, delete them with 'meshstore del --prefix \
-         /mesh/', stop the server, and run this command again. Then 'meshstore mesh apply' checks and writes the configuration",
+         /mesh/', stop the server, and run this command again. Then 'meshstore mesh apply' validates and writes the configuration",
         found.count,
         shown.join(", "),
         if found.more { ", …" } else { "" },

@@ -12,5 +12,5 @@ pub(crate) fn find() -> Option<IpAddr> {
         let network = u32::from_str_radix(route.split_whitespace().nth(1)?, 16).ok()?;
         Some(Ipv4Addr::from(u32::from_be(network) | 1))
     });
-    std::iter::once(OUTSIDE).chain(neighbours).find_map(|other| net::own_address((other, 9).into()).ok())
+    std::iter::once(OUTSIDE).chain(neighbours).find_map(|other| net::source_address((other, 9).into()).ok())
 }

@@ -6,7 +6,7 @@
 //! - The mesh port serves xDS, the CA and the mesh API, always by mTLS. It opens once the cluster has
 //!   a trust domain.
 //! - The peer port serves other members, always by mTLS. It opens if the member has a certificate for it. It closes last,
-//!   because the member needs it to hand over its leadership.
+//!   because the member needs it to transfer its leadership.
 //! - The member's supervisor is that of the process: every long-running task is spawned in one of its groups.
 //! - All ports are opened before the store starts, so that a port in use is reported at once.
 
@@ -238,7 +238,7 @@ fn services_for(member: &Member, services: &GrpcService, settings: &Settings, pu
     }
 }
 
-/// Host names of the self-signed certificate: all addresses of TLS listeners and of advertised URLs.
+/// SANs of the self-signed certificate: all addresses of TLS listeners and of advertised URLs.
 fn certificate_hosts(settings: &Settings) -> Vec<String> {
     let secure = settings.listeners.iter().filter(|listener| listener.secure).map(|listener| listener.address.ip());
     let addresses: Vec<_> = secure.collect();

@@ -30,7 +30,7 @@ fn the_table_of_crates_has_the_real_dependencies() {
     let crates = product_crates();
     let names: BTreeSet<_> = crates.iter().map(|one| one.name.clone()).collect();
     let row = |one: &Crate| {
-        let all = one.dependencies.union(&one.test_dependencies);
+        let all = one.dependencies.union(&one.dev_dependencies);
         (one.dir.clone(), all.filter(|name| names.contains(*name) && **name != one.name).cloned().collect())
     };
     // The binary may use all crates.
@@ -111,7 +111,7 @@ struct Crate {
     /// Its `lib.rs` or `main.rs`.
     root: PathBuf,
     dependencies: BTreeSet<String>,
-    test_dependencies: BTreeSet<String>,
+    dev_dependencies: BTreeSet<String>,
 }
 
 /// All crates outside `tests/`.
@@ -136,7 +136,7 @@ fn product_crates() -> Vec<Crate> {
             dir: dir.strip_prefix(workspace).unwrap().display().to_string(),
             root: if library.exists() { library } else { dir.join("src/main.rs") },
             dependencies: dependencies(false),
-            test_dependencies: dependencies(true),
+            dev_dependencies: dependencies(true),
         }
     });
     crates.filter(|one| !one.dir.starts_with("tests/")).collect()

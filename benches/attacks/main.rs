@@ -66,14 +66,14 @@ async fn main() -> anyhow::Result<()> {
     println!("{:14} {:>20} {:>24} {:>10}", "attack", "put ms, p50 / p99", "new client ms, p50 / p99", "memory MiB");
     for attack in attacks {
         let mesh = Mesh::start(&["attacker"]).await;
-        let alone = measure(&mesh, time).await?;
+        let baseline = measure(&mesh, time).await?;
         let before = memory(mesh.server_id());
         let attackers = begin(attack, &mesh).await?;
         let attacked = measure(&mesh, time).await?;
         let rise = memory(mesh.server_id()).saturating_sub(before) >> 20;
         drop(attackers);
         let name = attack.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
-        println!("{:14} {:>20} {:>24}", "alone", alone.put, alone.caller);
+        println!("{:14} {:>20} {:>24}", "baseline", baseline.put, baseline.caller);
         println!("{name:14} {:>20} {:>24} {rise:>10}", attacked.put, attacked.caller);
     }
     Ok(())
@@ -125,14 +125,14 @@ async fn begin(attack: Attack, mesh: &Mesh) -> anyhow::Result<Attackers> {
     match attack {
         Attack::Unauthenticated => {
             for _ in 0..80 {
-                let mut caller = Caller::tls(mesh.address(), &mesh.roots()).await;
+                let mut caller = Caller::tls(mesh.address(), &mesh.trust_bundle()).await;
                 caller.send_unfinished("/meshstore.mesh.v1.Mesh/Apply", APPLY_BYTES).await;
                 callers.push(caller);
             }
         }
         Attack::Clients => {
             for _ in 0..16 {
-                let mut caller = Caller::plain(mesh.client_address()).await;
+                let mut caller = Caller::plaintext(mesh.client_address()).await;
                 for _ in 0..64 {
                     caller.send_unfinished("/etcdserverpb.KV/Put", PUT_BYTES).await;
                 }
@@ -141,7 +141,7 @@ async fn begin(attack: Attack, mesh: &Mesh) -> anyhow::Result<Attackers> {
         }
         Attack::Idle => {
             for _ in 0..9_000 {
-                callers.push(Caller::tls(mesh.address(), &mesh.roots()).await);
+                callers.push(Caller::tls(mesh.address(), &mesh.trust_bundle()).await);
             }
         }
         Attack::Registrations | Attack::Subscriptions | Attack::Certificates => {

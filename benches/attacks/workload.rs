@@ -39,7 +39,7 @@ impl Workload {
     /// Joins with the account's token.
     pub(crate) async fn join(mesh: &Mesh, account: &str) -> anyhow::Result<Self> {
         let token = fs::read_to_string(mesh.token_file(account))?;
-        let bundle = TrustBundle::from_pem(&fs::read(mesh.roots())?)?;
+        let bundle = TrustBundle::from_pem(&fs::read(mesh.trust_bundle())?)?;
         let connect = async |svid| -> anyhow::Result<Channel> {
             let credentials = Credentials::new(bundle.clone(), svid)?;
             let connector = Connector::tls(tls::client_config(&credentials, ExpectedPeer::OwnTrustDomain, H2));

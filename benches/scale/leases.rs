@@ -201,7 +201,7 @@ async fn measure_revoke(program: &Program, server: &Server, keys: usize) -> anyh
     client.grant(1, 3_600).await?;
     client.load("leased/", keys, 16, 1).await?;
     tokio::time::sleep(Duration::from_secs(5)).await;
-    let alone = SmallRequests::alone(server.client().await?, Duration::from_secs(5)).await?;
+    let baseline = SmallRequests::baseline(server.client().await?, Duration::from_secs(5)).await?;
     let small_requests = SmallRequests::start(server.client().await?);
     tokio::time::sleep(Duration::from_secs(1)).await;
     let begun = Instant::now();
@@ -211,7 +211,7 @@ async fn measure_revoke(program: &Program, server: &Server, keys: usize) -> anyh
     let name = program.name();
     let seen = small_requests.stop().await?;
     println!("{name:10} a lease with {keys} keys is revoked in {:.0} ms", took.as_secs_f64() * 1000.0);
-    println!("{name:10} alone:                     {alone}");
+    println!("{name:10} baseline:                  {baseline}");
     println!("{name:10} while it is revoked:     {seen}");
     Ok(())
 }

@@ -22,7 +22,7 @@ pub(crate) async fn measure(program: &Program, overwrites: usize) -> anyhow::Res
     for _ in 0..=ROUNDS {
         client.load("key/", keys, VALUE_BYTES, 0).await?;
     }
-    let alone = SmallRequests::alone(server.client().await?, BASELINE).await?;
+    let baseline = SmallRequests::baseline(server.client().await?, BASELINE).await?;
     let before = server.disk_mib();
     let small_requests = SmallRequests::start(server.client().await?);
     let begun = Instant::now();
@@ -41,7 +41,7 @@ pub(crate) async fn measure(program: &Program, overwrites: usize) -> anyhow::Res
         "{name:10} {live_mib} MiB live: disk {before} MiB before the compaction, {} MiB after a minute; twice the live data {back}",
         server.disk_mib()
     );
-    println!("{name:10} alone:      {alone}");
+    println!("{name:10} baseline:   {baseline}");
     println!("{name:10} compacting: {seen}");
     Ok(())
 }

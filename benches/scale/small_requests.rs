@@ -36,7 +36,7 @@ impl SmallRequests {
     }
 
     /// Measures for `span` on an idle server.
-    pub(crate) async fn alone(client: Client, span: Duration) -> anyhow::Result<Latencies> {
+    pub(crate) async fn baseline(client: Client, span: Duration) -> anyhow::Result<Latencies> {
         let requests = Self::start(client);
         tokio::time::sleep(span).await;
         requests.stop().await

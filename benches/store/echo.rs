@@ -33,7 +33,7 @@ use tokio::{net::TcpSocket, runtime, sync::broadcast};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status, Streaming, transport::Server};
 
-use super::{client::VALUE_BYTES, grpc::OneBuffer};
+use super::{client::VALUE_BYTES, grpc::NonVectoredStream};
 
 const CONNECTIONS_MAX: u32 = 1024;
 /// Maximum number of puts that a watch stream can lag behind. Older ones are lost.
@@ -188,7 +188,7 @@ fn serve_on_one_core(address: SocketAddr) -> anyhow::Result<()> {
         socket.bind(address)?;
         let incoming = TcpListenerStream::new(socket.listen(CONNECTIONS_MAX)?);
         let incoming =
-            incoming.map(|socket| socket.and_then(|socket| socket.set_nodelay(true).map(|()| OneBuffer(socket))));
+            incoming.map(|socket| socket.and_then(|socket| socket.set_nodelay(true).map(|()| NonVectoredStream(socket))));
         let server = Server::builder()
             .add_service(KvServer::new(Echo))
             .add_service(LeaseServer::new(Echo))

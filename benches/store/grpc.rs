@@ -23,7 +23,7 @@ use tonic::transport::server::Connected;
 
 /// HTTP/2 flow control window, in bytes.
 const WINDOW_BYTES: u32 = 16 << 20;
-/// A message's header: a flag and its length.
+/// The gRPC message prefix: the compressed flag and the length.
 const PREFIX_BYTES: usize = 5;
 
 /// One HTTP/2 connection. Clones share it.
@@ -39,7 +39,7 @@ impl Connection {
         socket.set_nodelay(true)?;
         let mut builder = h2::client::Builder::new();
         builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
-        let (requests, connection) = builder.handshake(OneBuffer(socket)).await?;
+        let (requests, connection) = builder.handshake(NonVectoredStream(socket)).await?;
         Ok((Self { requests, authority: address.to_owned() }, tokio::spawn(connection)))
     }
 
@@ -129,21 +129,21 @@ impl Responses {
 
 /// A socket without vectored writes. With it, the HTTP/2 library copies small messages into one buffer and writes them
 /// together.
-pub(crate) struct OneBuffer(pub(crate) TcpStream);
+pub(crate) struct NonVectoredStream(pub(crate) TcpStream);
 
-impl Connected for OneBuffer {
+impl Connected for NonVectoredStream {
     type ConnectInfo = ();
 
     fn connect_info(&self) {}
 }
 
-impl AsyncRead for OneBuffer {
+impl AsyncRead for NonVectoredStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_read(cx, buffer)
     }
 }
 
-impl AsyncWrite for OneBuffer {
+impl AsyncWrite for NonVectoredStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }

@@ -9,7 +9,7 @@ use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 /// Seconds after which consumers should refresh the bundle.
 const REFRESH_HINT: u64 = 300;
 
-/// `sequence`: grows with each change.
+/// `sequence`: the bundle's monotonically increasing sequence number.
 pub(crate) fn write(roots: &[impl AsRef<[u8]>], tokens: &[Jwk], sequence: u64) -> String {
     let roots = roots.iter().filter_map(|root| certificate_key(root.as_ref()));
     let keys: Vec<_> = roots.chain(tokens.iter().map(|key| json!(key))).collect();

@@ -167,7 +167,7 @@ impl<'a> Reader<'a> {
         (0..length).map(|_| read(self)).collect()
     }
 
-    /// Decodes labels, whose keys must ascend.
+    /// Decodes labels, whose keys must be sorted and unique.
     pub(crate) fn labels(&mut self) -> Result<BTreeMap<String, String>, DecodeError> {
         let pairs = self.list(|input| Ok((input.text()?, input.text()?)))?;
         let ascend = pairs.is_sorted_by(|(left, _), (right, _)| left < right);

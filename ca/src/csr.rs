@@ -1,8 +1,8 @@
-//! Certificate signing requests. They prove that the caller has the private key.
+//! Certificate signing requests. They are the caller's proof of possession of the private key.
 //!
 //! Only the public key of a request gets into the certificate. The identity that the request names, if any, is compared with
 //! that of the join token. Other names, attributes and extensions are ignored.
-//! Source: RFC 2986; key and signature kinds: RFC 5758, 8410, 4055.
+//! Source: RFC 2986; key and signature algorithms: RFC 5758, 8410, 4055.
 
 use aws_lc_rs::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use bytes::Bytes;
@@ -33,7 +33,7 @@ pub enum CsrError {
     #[error(
         "unsupported key or signature algorithm: use ECDSA P-256 or P-384, Ed25519, or RSA with at least 2048 bits"
     )]
-    Kind,
+    UnsupportedAlgorithm,
     /// The caller does not have the private key, or the request was changed.
     #[error("the signature of the certificate signing request is invalid")]
     Signature,
@@ -49,12 +49,12 @@ pub(crate) fn public_key(pem: &str) -> Result<Bytes, CsrError> {
     let info = &request.certification_request_info;
     let spki = info.subject_pki.raw;
     let key = der::public_key_bits(spki).ok_or(CsrError::Malformed)?;
-    let key_kind = info.subject_pki.algorithm.algorithm.to_id_string();
+    let key_algorithm = info.subject_pki.algorithm.algorithm.to_id_string();
     // `as_oid` does not check the tag: the NULL parameters of RSA must not be read as a curve.
     let parameters = info.subject_pki.algorithm.parameters.as_ref().filter(|parameters| parameters.tag() == Tag::Oid);
     let curve = parameters.and_then(|parameters| parameters.as_oid().ok()).map(|curve| curve.to_id_string());
-    let signed_with = request.signature_algorithm.algorithm.to_id_string();
-    let algorithm = algorithm(&key_kind, curve.as_deref(), &signed_with).ok_or(CsrError::Kind)?;
+    let signature_algorithm = request.signature_algorithm.algorithm.to_id_string();
+    let algorithm = algorithm(&key_algorithm, curve.as_deref(), &signature_algorithm).ok_or(CsrError::UnsupportedAlgorithm)?;
     UnparsedPublicKey::new(algorithm, key)
         .verify(info.raw, &request.signature_value.data)
         .map_err(|_| CsrError::Signature)?;
@@ -86,9 +86,9 @@ fn request_der(pem: &str) -> Result<Vec<u8>, CsrError> {
     }
 }
 
-/// The verification algorithm for a kind of key, its curve and the signature's algorithm. Verification itself rejects RSA
+/// The verification algorithm for a key algorithm, its curve and the signature's algorithm. Verification itself rejects RSA
 /// keys below 2048 bits.
-fn algorithm(key: &str, curve: Option<&str>, signed_with: &str) -> Option<&'static dyn VerificationAlgorithm> {
+fn algorithm(key: &str, curve: Option<&str>, signature_algorithm: &str) -> Option<&'static dyn VerificationAlgorithm> {
     const EC: &str = "1.2.840.10045.2.1";
     const P256: Option<&str> = Some("1.2.840.10045.3.1.7");
     const P384: Option<&str> = Some("1.3.132.0.34");
@@ -99,7 +99,7 @@ fn algorithm(key: &str, curve: Option<&str>, signed_with: &str) -> Option<&'stat
     const RSA_SHA256: &str = "1.2.840.113549.1.1.11";
     const RSA_SHA384: &str = "1.2.840.113549.1.1.12";
     const RSA_SHA512: &str = "1.2.840.113549.1.1.13";
-    Some(match (key, curve, signed_with) {
+    Some(match (key, curve, signature_algorithm) {
         (EC, P256, ECDSA_SHA256) => &signature::ECDSA_P256_SHA256_ASN1,
         (EC, P256, ECDSA_SHA384) => &signature::ECDSA_P256_SHA384_ASN1,
         (EC, P384, ECDSA_SHA256) => &signature::ECDSA_P384_SHA256_ASN1,

@@ -13,7 +13,7 @@ use x509_parser::{certificate::TbsCertificate, prelude::FromDer};
 
 use crate::{
     Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateMemberToken, CreateToken, DeleteToken,
-    EntryNumber, Issue, Labels, Ledger, LedgerCommand, LedgerResponse, LedgerView, Profile, PublishCa,
+    LeafIndex, Issue, Labels, Ledger, LedgerCommand, LedgerResponse, LedgerView, Profile, PublishCa,
     RevocationTarget, Revoke, RotationStep, Time, TokenId, csr, der,
 };
 
@@ -55,14 +55,14 @@ pub fn ledger(bytes: &[u8]) {
     let mut batched = TestLedger::new();
     let mut unbatched = TestLedger::new();
     let mut group = Vec::new();
-    for (entry_number, (same_batch, command)) in commands.iter().enumerate() {
+    for (leaf_index, (same_batch, command)) in commands.iter().enumerate() {
         group.push(command.clone());
-        if commands.get(entry_number + 1).is_none_or(|(same_batch, _)| !same_batch) {
+        if commands.get(leaf_index + 1).is_none_or(|(same_batch, _)| !same_batch) {
             batched.apply(&group);
             group.clear();
         }
         unbatched.apply(std::slice::from_ref(command));
-        if !same_batch && entry_number % 5 == 4 {
+        if !same_batch && leaf_index % 5 == 4 {
             unbatched.reopen();
         }
     }
@@ -119,7 +119,7 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<Led
             time,
             root: Bytes::from_static(b"root"),
             issuing: Bytes::from_static(b"next"),
-            issuer_key: issuer(next()),
+            issuer_key_id: issuer(next()),
             issuer_not_after: expires(next()),
             sealed_key: Bytes::from_static(b"sealed"),
             sealed_active_key: Bytes::from_static(b"sealed too"),
@@ -130,7 +130,7 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<Led
             let step = if next() % 2 == 1 { RotationStep::Remove } else { RotationStep::Activate };
             LedgerCommand::AdvanceRotation(AdvanceRotation {
                 time,
-                issuer_key: issuer(next()),
+                issuer_key_id: issuer(next()),
                 step,
                 reason: String::new(),
             })
@@ -149,11 +149,11 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<Led
                 2 => RevocationTarget::Key(Sha256::digest(spki(&key_bits(next()))).into()),
                 _ => RevocationTarget::Token(TokenId::of(&hash(next()))),
             };
-            let found = (0..next() % 4).map(u64::from).map(EntryNumber::new).collect();
+            let found = (0..next() % 4).map(u64::from).map(LeafIndex::new).collect();
             let searched = next() % 8;
             let reason = "stolen".to_owned();
             let administrator = "admin".to_owned();
-            let searched = EntryNumber::new(searched.into());
+            let searched = LeafIndex::new(searched.into());
             LedgerCommand::Revoke(Revoke { time, target, reason, administrator, found, searched })
         }
         _ => LedgerCommand::CaInit(ca_init()),
@@ -189,7 +189,7 @@ fn issue_command(time: Time, next: &mut impl FnMut() -> u8) -> Issue {
     Issue {
         time,
         profile: Profile::SvidV1,
-        issuer_key: issuer(names / 24),
+        issuer_key_id: issuer(names / 24),
         caller,
         spiffe_id: account(requested),
         dns,
@@ -208,7 +208,7 @@ fn spki(key: &[u8]) -> Vec<u8> {
     der::sequence(&[der::sequence(&[der::oid(&[42])]), der::bit_string(0, key)])
 }
 
-/// The first issuing key or one of the next.
+/// The key identifier of the first issuing CA or of a later one.
 fn issuer(number: u8) -> [u8; 20] {
     [KEY[0] + number % 3; 20]
 }
@@ -241,7 +241,7 @@ fn ca_init() -> CaInit {
         trust_domain: TrustDomain::parse("cluster.local").expect("valid"),
         root: Bytes::from_static(b"root"),
         issuing: Bytes::from_static(b"issuing"),
-        issuer_key: KEY,
+        issuer_key_id: KEY,
         issuer_not_after: Time::new(START + 30 * 86_400).expect("before the year 10000"),
     }
 }
@@ -275,13 +275,13 @@ impl TestLedger {
             let read = LedgerCommand::decode(&command.encode()).expect("it round-trips");
             assert_eq!(read, *command);
             match (self.ledger.apply(&mut batch, self.index, read).expect("the ledger decodes its own rows"), command) {
-                (Ok(LedgerResponse::Issued(entry_number)), LedgerCommand::Issue(issue)) => {
+                (Ok(LedgerResponse::Issued(leaf_index)), LedgerCommand::Issue(issue)) => {
                     // The same request may get the same response again.
-                    let is_new = self.numbers.insert(entry_number.get());
+                    let is_new = self.numbers.insert(leaf_index.get());
                     if let (true, Caller::Token(hash) | Caller::TracedToken(hash)) = (is_new, &issue.caller) {
                         assert!(self.used.insert(*hash), "a token is single-use");
                     }
-                    issued.push((entry_number, issue));
+                    issued.push((leaf_index, issue));
                 }
                 // A pruned token may be created again.
                 (Ok(_), LedgerCommand::CreateToken(token)) => {
@@ -292,15 +292,15 @@ impl TestLedger {
         }
         self.engine.write(batch, Durability::Buffered).expect("memory does not fail");
         self.ledger.publish();
-        for (entry_number, issue) in issued {
-            self.check(entry_number, issue);
+        for (leaf_index, issue) in issued {
+            self.check(leaf_index, issue);
         }
     }
 
-    fn check(&self, entry_number: EntryNumber, issue: &Issue) {
+    fn check(&self, leaf_index: LeafIndex, issue: &Issue) {
         // Within its batch it may have expired, and been pruned.
-        let Some(record) = self.view.issued(entry_number).expect("the ledger decodes its own rows") else { return };
-        assert_eq!((&record.spiffe_id, record.entry_number), (&issue.spiffe_id, entry_number));
+        let Some(record) = self.view.issued(leaf_index).expect("the ledger decodes its own rows") else { return };
+        assert_eq!((&record.spiffe_id, record.leaf_index), (&issue.spiffe_id, leaf_index));
         let (rest, _) = TbsCertificate::from_der(&record.tbs).expect("well formed");
         assert!(rest.is_empty() && record.not_before < record.not_after);
     }

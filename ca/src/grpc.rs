@@ -273,7 +273,7 @@ fn status(error: IssueError) -> Status {
         IssueError::Invalid(text) => Status::invalid_argument(text),
         IssueError::NotFound(text) => Status::not_found(text),
         IssueError::Unauthenticated => Status::unauthenticated(error.to_string()),
-        IssueError::Busy | IssueError::TooMany { .. } | IssueError::Log(LogError::Busy) => {
+        IssueError::Busy | IssueError::RateLimited { .. } | IssueError::Log(LogError::Busy) => {
             Status::resource_exhausted(error.to_string())
         }
         IssueError::Log(LogError::Unavailable(_)) | IssueError::Sign(SignError::NotOurKey) => {
@@ -297,7 +297,7 @@ fn rejection_status(rejection: &Rejection) -> Status {
         }
         Rejection::NothingToRevoke => Status::not_found(rejection.to_string()),
         Rejection::IdentityNotAllowed(_)
-        | Rejection::NamesNotAllowed
+        | Rejection::SansNotAllowed
         | Rejection::NotRenewable
         | Rejection::AppTaken(_) => Status::permission_denied(rejection.to_string()),
         Rejection::Malformed(_) => Status::invalid_argument(rejection.to_string()),

@@ -5,7 +5,7 @@
 //! - A request gets its response only after this member has applied its ledger entry.
 //! - A request with an unknown token is rejected without a log entry.
 //! - Each identity is rate limited; see [`rate_limits`].
-//! - When too many requests are in flight, further ones are rejected at once. Signing runs outside the async workers, on
+//! - When too many requests are in flight, further ones are rejected at once. Signing runs on the blocking thread pool, on
 //!   at most as many threads as there are cores.
 
 mod admin;
@@ -42,7 +42,7 @@ use self::rate_limits::IssueRateLimits;
 use crate::{
     csr::{self, CsrError},
     ledger::{
-        CaInit, Caller, CreateToken, EntryNumber, Issue, IssuedRecord, Labels, LedgerCommand, LedgerError,
+        CaInit, Caller, CreateToken, LeafIndex, Issue, IssuedRecord, Labels, LedgerCommand, LedgerError,
         LedgerResponse, LedgerView, Profile, Rejection, TrustedCa, WITH_LABELS, in_lineage_of, is_server,
     },
     log::{Log, LogError},
@@ -116,7 +116,7 @@ pub enum IssueError {
     NotFound(String),
     /// The caller has reached a rate limit. Retry later.
     #[error("{what}: try again in {seconds}s, or start the server with a greater --limit {limit}")]
-    TooMany {
+    RateLimited {
         /// The caller, and what it requested too often.
         what: String,
         /// How long to wait.
@@ -127,7 +127,7 @@ pub enum IssueError {
     /// Too many requests are in flight. Try later.
     #[error("the server is overloaded: too many certificate requests are in flight")]
     Busy,
-    /// There is no leader now. Try again; a repeated request returns the same certificate.
+    /// There is no leader now. Try again; the request is idempotent.
     #[error(transparent)]
     Log(#[from] LogError),
     /// The certificate is recorded in the ledger, but this member could not sign it.
@@ -181,12 +181,12 @@ impl Issuer {
         &self.ledger
     }
 
-    /// Reads the ledger outside the async workers, after all that was committed before the call.
+    /// Reads the ledger on the blocking thread pool, as a linearizable read.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         read: impl FnOnce(&LedgerView) -> Result<T, LedgerError> + Send + 'static,
     ) -> Result<T, IssueError> {
-        self.log.catch_up().await?;
+        self.log.read_barrier().await?;
         let ledger = self.ledger.clone();
         let found = tokio::task::spawn_blocking(move || read(&ledger)).await;
         Ok(found.map_err(|_| IssueError::Interrupted)??)
@@ -200,7 +200,7 @@ impl Issuer {
         if let Some(record) = self.ledger.record(serial)? {
             return Ok(Some(record));
         }
-        self.log.catch_up().await?;
+        self.log.read_barrier().await?;
         Ok(self.ledger.record(serial)?)
     }
 
@@ -234,13 +234,13 @@ impl Issuer {
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
         self.rate_limits.admit_token(from)?;
-        let _request = self.request()?;
+        let _permit = self.acquire_permit()?;
         let hash = token.hash();
         let spiffe_id = if let Some(id) = self.ledger.token_identity(&hash, Time::now())? {
             id
         } else {
             // The token may be so new that this member has not applied it yet.
-            self.log.catch_up().await?;
+            self.log.read_barrier().await?;
             self.ledger.token_identity(&hash, Time::now())?.ok_or(Rejection::TokenUnknown)?
         };
         if let Some(requested) = csr::spiffe_id(&csr)
@@ -266,7 +266,7 @@ impl Issuer {
             return Err(Rejection::IdentityNotAllowed(id).into());
         }
         self.rate_limits.admit_renewal(&self.origin(&id, serial).await?, self.ttl_for(&id, ttl))?;
-        let _request = self.request()?;
+        let _permit = self.acquire_permit()?;
         let caller = match serial.filter(|_| self.log.release() >= WITH_LABELS) {
             Some(serial) => Caller::Certificate(id.clone(), serial),
             None => Caller::Svid(id.clone()),
@@ -283,7 +283,7 @@ impl Issuer {
         name: &str,
         csr: String,
     ) -> Result<Certificate, IssueError> {
-        let _request = self.request()?;
+        let _permit = self.acquire_permit()?;
         let account = ServiceAccount::parse(&format!("{}-{name}", role.account_prefix())).map_err(|_| {
             IssueError::Invalid(format!(
                 "{name:?} is not a valid user name: use lower-case letters, digits and hyphens"
@@ -323,7 +323,7 @@ impl Issuer {
         let spiffe_id = SpiffeId::new(self.trust_domain()?, namespace, service_account);
         let token = JoinToken::random()?;
         let time = Time::now();
-        let expires = time.plus(ttl);
+        let expires = time.saturating_add(ttl);
         // A new cluster accepts only the basic commands until its members have agreed on a cluster version.
         let labels = Some(labels).filter(|labels| !labels.is_empty() || self.log.release() >= WITH_LABELS);
         let command = CreateToken { time, token_hash: token.hash(), spiffe_id: spiffe_id.clone(), expires, labels };
@@ -349,7 +349,7 @@ impl Issuer {
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
         let ttl = self.ttl_for(&spiffe_id, ttl);
-        let spki = self.compute(move || csr::public_key(&csr)).await??;
+        let spki = self.run_blocking(move || csr::public_key(&csr)).await??;
         self.record_and_sign(IssueRequest { caller, spiffe_id, dns: Vec::new(), ips: Vec::new(), spki, ttl }).await
     }
 
@@ -367,21 +367,21 @@ impl Issuer {
 
     /// Records the request in the ledger, then signs the entry.
     async fn record_and_sign(&self, request: IssueRequest) -> Result<Certificate, IssueError> {
-        let entry_number = self.commit(request).await?;
+        let leaf_index = self.commit(request).await?;
         let ca = self.ca.clone();
-        let leaf = self.compute(move || ca.sign(entry_number)).await??;
-        let record = self.ledger.issued(entry_number)?.ok_or(SignError::NotIssued(entry_number))?;
+        let leaf = self.run_blocking(move || ca.sign(leaf_index)).await??;
+        let record = self.ledger.issued(leaf_index)?.ok_or(SignError::NotIssued(leaf_index))?;
         let serial = const_hex::encode(record.serial);
-        info!(spiffe_id = %record.spiffe_id, serial, %entry_number, index = record.log_index, "certificate issued");
+        info!(spiffe_id = %record.spiffe_id, serial, %leaf_index, index = record.log_index, "certificate issued");
         let mut roots: Vec<_> = self.ledger.trusted_cas()?;
         // The signing CA first.
-        roots.sort_by_key(|one| one.issuer_key != record.issuer_key);
-        let issuing = roots.first().filter(|one| one.issuer_key == record.issuer_key).ok_or(SignError::NotOurKey)?;
+        roots.sort_by_key(|one| one.issuer_key_id != record.issuer_key_id);
+        let issuing = roots.first().filter(|one| one.issuer_key_id == record.issuer_key_id).ok_or(SignError::NotOurKey)?;
         let issuing = issuing.issuing.clone();
         Ok(Certificate { record, leaf, issuing, roots: roots.into_iter().map(|one| one.root).collect() })
     }
 
-    async fn commit(&self, request: IssueRequest) -> Result<EntryNumber, IssueError> {
+    async fn commit(&self, request: IssueRequest) -> Result<LeafIndex, IssueError> {
         // An administrator or a stopped proxy may know only the root of an earlier CA.
         let by_oldest = is_server(&request.spiffe_id);
         let renewed = if let Caller::Certificate(_, serial) = request.caller { Some(serial) } else { None };
@@ -390,7 +390,7 @@ impl Issuer {
         let mut issue = Issue {
             time: Time::now(),
             profile: if self.log.release() >= WITH_LABELS { Profile::SvidV2 } else { Profile::SvidV1 },
-            issuer_key: self.issuer_key(by_oldest)?,
+            issuer_key_id: self.issuer_key_id(by_oldest)?,
             caller: request.caller,
             spiffe_id: request.spiffe_id,
             dns: request.dns,
@@ -404,9 +404,9 @@ impl Issuer {
                 Err(IssueError::Rejected(Rejection::SerialTaken)) => issue.serial = new_serial()?,
                 // Another CA has become active in the meantime.
                 Err(IssueError::Rejected(Rejection::WrongIssuer))
-                    if self.issuer_key(by_oldest)? != issue.issuer_key =>
+                    if self.issuer_key_id(by_oldest)? != issue.issuer_key_id =>
                 {
-                    issue.issuer_key = self.issuer_key(by_oldest)?;
+                    issue.issuer_key_id = self.issuer_key_id(by_oldest)?;
                 }
                 result => return result,
             }
@@ -414,8 +414,8 @@ impl Issuer {
         self.propose(issue).await
     }
 
-    fn issuer_key(&self, by_oldest: bool) -> Result<[u8; 20], IssueError> {
-        if by_oldest { self.oldest_ca().map(|one| one.issuer_key) } else { Ok(self.ca_init()?.issuer_key) }
+    fn issuer_key_id(&self, by_oldest: bool) -> Result<[u8; 20], IssueError> {
+        if by_oldest { self.oldest_ca().map(|one| one.issuer_key_id) } else { Ok(self.ca_init()?.issuer_key_id) }
     }
 
     /// The CA whose root all clients know. It signs the certificates of the servers.
@@ -426,9 +426,9 @@ impl Issuer {
         self.ledger.trusted_cas()?.into_iter().next().ok_or(IssueError::Rejected(Rejection::NoCa))
     }
 
-    async fn propose(&self, issue: Issue) -> Result<EntryNumber, IssueError> {
+    async fn propose(&self, issue: Issue) -> Result<LeafIndex, IssueError> {
         match self.log.propose(LedgerCommand::Issue(issue)).await?? {
-            LedgerResponse::Issued(entry_number) => Ok(entry_number),
+            LedgerResponse::Issued(leaf_index) => Ok(leaf_index),
             _ => Err(IssueError::Interrupted),
         }
     }
@@ -437,12 +437,12 @@ impl Issuer {
         self.ledger.ca_init()?.ok_or(IssueError::Rejected(Rejection::NoCa))
     }
 
-    fn request(&self) -> Result<SemaphorePermit<'_>, IssueError> {
+    fn acquire_permit(&self) -> Result<SemaphorePermit<'_>, IssueError> {
         self.requests.try_acquire().map_err(|_| IssueError::Busy)
     }
 
-    /// Runs cryptography outside the async workers.
-    async fn compute<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, IssueError> {
+    /// Runs cryptography on the blocking thread pool.
+    async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, IssueError> {
         let _core = self.crypto.acquire().await.map_err(|_| IssueError::Interrupted)?;
         tokio::task::spawn_blocking(work).await.map_err(|_| IssueError::Interrupted)
     }

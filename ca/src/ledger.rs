@@ -1,13 +1,13 @@
 //! The ledger: join tokens, member tokens and issued certificates, as a state machine on the replicated log.
 //!
-//! Owns: these records, and the Merkle tree over all accepted entries. They are in an engine space of their own, so that
+//! Owns: these records, and the Merkle tree over all accepted entries. They are in a column family of their own (an engine `Space`), so that
 //! they do not change the store's revision.
 //! In:   committed [`LedgerCommand`]s, in log order, from the apply thread.
 //! Out:  an [`Outcome`] for each command; a [`LedgerView`] for readers.
 //!
 //! - Applying is deterministic: the same commands give the same rows on every member, however they are batched.
 //! - A rejected command changes nothing, not even the ledger's time.
-//! - The ledger's time is monotonic. One entry advances it by at most [`JUMP_MAX`].
+//! - The ledger's time is monotonic. One entry advances it by at most [`CLOCK_STEP_MAX`].
 //! - A token is consumed by the entry that issues its certificate, and by no other.
 //! - One CA issues at a time: see [`trusted_cas`].
 //! - An entry determines every byte of the certificate to be signed: see [`issuance`].
@@ -50,7 +50,7 @@ pub use self::{
     listing::{Issued, IssuedPage, IssuedQuery},
     member_token::MemberToken,
     merkle::TreeHead,
-    record::{EntryNumber, IssuedRecord},
+    record::{LeafIndex, IssuedRecord},
     rejection::Rejection,
     revocation::{Revocation, RevocationTarget, Revoke},
     tokens::{TokenId, UnusedToken},
@@ -69,7 +69,7 @@ use crate::{codec::Writer, time::Time};
 const SPACE: Space = Space::new("ledger");
 
 /// The most that one entry advances the ledger's time. It limits the effect of a leader whose clock is ahead.
-pub(crate) const JUMP_MAX: Duration = Duration::from_hours(1);
+pub(crate) const CLOCK_STEP_MAX: Duration = Duration::from_hours(1);
 /// Longest certificate of a CA, bytes of DER.
 const CA_BYTES_MAX: usize = 4096;
 
@@ -80,10 +80,10 @@ pub type Outcome = Result<LedgerResponse, Rejection>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LedgerResponse {
     /// The command is recorded in this entry.
-    Recorded(EntryNumber),
-    /// The certificate is recorded in this entry and can be signed. A repeated request gets the entry of the first.
-    Issued(EntryNumber),
-    /// The member token's bearer is admitted as this member. A repeated request gets the same response.
+    Recorded(LeafIndex),
+    /// The certificate is recorded in this entry and can be signed. A retry gets the entry of the first request.
+    Issued(LeafIndex),
+    /// The member token's bearer is admitted as this member. The request is idempotent.
     Admitted(u64),
     /// The command has revoked this many valid certificates and unused join tokens.
     Revoked {
@@ -170,12 +170,12 @@ impl Ledger {
         match checked {
             Err(CheckError::Rejected(rejection)) => Ok(Err(rejection)),
             Err(CheckError::Ledger(error)) => Err(error),
-            Ok(Accepted::Repeat(response)) => Ok(Ok(response)),
+            Ok(Accepted::Duplicate(response)) => Ok(Ok(response)),
             Ok(Accepted::Record(time)) => self.record(batch, log_index, time, command).map(Ok),
         }
     }
 
-    /// To be called when the batch is written: clears the copy of its changes.
+    /// To be called when the batch is written: clears the write overlay.
     pub fn publish(&mut self) {
         self.rows.publish();
         if std::mem::take(&mut self.trust_changed) {
@@ -214,7 +214,7 @@ impl Ledger {
             return Err(Rejection::NoCa);
         }
         let ledger = self.head.time;
-        if timestamp > ledger.plus(JUMP_MAX) {
+        if timestamp > ledger.saturating_add(CLOCK_STEP_MAX) {
             return Err(Rejection::ClockAhead { requested: timestamp, ledger });
         }
         Ok(timestamp.max(ledger))
@@ -231,13 +231,13 @@ impl Ledger {
             return Ok(Err(Rejection::NoCa));
         }
         let ledger = self.head.time;
-        self.head.time = requested.clamp(ledger, ledger.plus(JUMP_MAX));
+        self.head.time = requested.clamp(ledger, ledger.saturating_add(CLOCK_STEP_MAX));
         self.prune(batch)?;
         self.rows.put(batch, key::HEAD.to_vec(), self.head.encode());
         Ok(Ok(LedgerResponse::Time(self.head.time)))
     }
 
-    /// Records an accepted command: its entry number, its rows and its leaf in the Merkle tree.
+    /// Records an accepted command: its leaf index, its rows and its leaf in the Merkle tree.
     fn record(
         &mut self,
         batch: &mut Batch,
@@ -245,12 +245,12 @@ impl Ledger {
         time: Time,
         command: LedgerCommand,
     ) -> Result<LedgerResponse, LedgerError> {
-        let entry_number = EntryNumber::new(self.head.tree.size());
+        let leaf_index = LeafIndex::new(self.head.tree.size());
         let mut entry = Writer::default();
         entry.time(time).bytes(&command.encode());
         self.trust_changed |= command.changes_trust();
-        let position = Position { entry_number, log_index, time };
-        let mut response = LedgerResponse::Recorded(entry_number);
+        let position = Position { leaf_index, log_index, time };
+        let mut response = LedgerResponse::Recorded(leaf_index);
         match command {
             LedgerCommand::CaInit(ca_init) => {
                 self.rows.put(batch, key::CA_INIT.to_vec(), ca_init.encode());
@@ -261,21 +261,21 @@ impl Ledger {
             LedgerCommand::Issue(issue) => {
                 let tbs_hash = self.put_issued(batch, position, &issue)?;
                 entry.array(&tbs_hash);
-                response = LedgerResponse::Issued(entry_number);
+                response = LedgerResponse::Issued(leaf_index);
             }
             LedgerCommand::CreateMemberToken(create) => self.put_member_token(batch, create),
             LedgerCommand::Admit(admit) => response = self.put_admission(batch, &admit)?,
             LedgerCommand::PublishCa(new) => self.publish_ca(batch, position, new)?,
             LedgerCommand::AdvanceRotation(step) => self.advance_rotation(batch, time, &step)?,
             LedgerCommand::ClaimApp(ClaimApp { spiffe_id, app, time: _ }) => self.put_app(batch, &spiffe_id, &app),
-            LedgerCommand::Revoke(revoke) => response = self.revoke(batch, entry_number, time, revoke)?,
+            LedgerCommand::Revoke(revoke) => response = self.revoke(batch, leaf_index, time, revoke)?,
             LedgerCommand::RevokeTokens => self.revoke_tokens(batch)?,
             LedgerCommand::Tick { .. } => response = LedgerResponse::Time(time),
         }
         self.head.time = time;
         let entry = entry.finish();
-        if let LedgerResponse::Issued(entry_number) = response {
-            self.rows.put(batch, key::entry(entry_number), entry.clone());
+        if let LedgerResponse::Issued(leaf_index) = response {
+            self.rows.put(batch, key::entry(leaf_index), entry.clone());
         }
         self.append(batch, &entry)?;
         self.prune(batch)?;
@@ -298,8 +298,8 @@ impl Ledger {
 enum Accepted {
     /// Record the command, with this ledger time.
     Record(Time),
-    /// The command repeats an earlier one, which had this response.
-    Repeat(LedgerResponse),
+    /// The command is a retry of an earlier one, which had this response.
+    Duplicate(LedgerResponse),
 }
 
 /// Why a command does not pass its checks.
@@ -311,10 +311,10 @@ enum CheckError {
     Ledger(#[from] LedgerError),
 }
 
-/// Number, log index and time of an entry.
+/// Leaf index, log index and time of an entry.
 #[derive(Clone, Copy)]
 struct Position {
-    entry_number: EntryNumber,
+    leaf_index: LeafIndex,
     log_index: u64,
     time: Time,
 }

@@ -5,17 +5,17 @@
 //! In:   certificate signing requests with the caller's proof of identity; committed ledger commands.
 //! Out:  certificates.
 //!
-//! - A certificate is recorded in the log before it is signed: [`CaSigner::sign`] takes the number of a ledger entry,
+//! - A certificate is recorded in the log before it is signed: [`CaSigner::sign`] takes the leaf index of a ledger entry,
 //!   not bytes. So no certificate exists that the log does not have, except for a [`recovery_credential`] that is valid
 //!   for minutes.
 //! - [`Ledger::apply`] is pure: time, serial number and public key arrive in the command. It reads no clock, no random
 //!   numbers and no private key.
-//! - The identity comes from the caller's proof. Of the signing request only the public key is used.
+//! - The identity comes from the caller's proof. Of the CSR only the public key is used.
 //! - Private keys and tokens never appear in the ledger, in logs, in errors or in `Debug`.
 //!
 //! - The CA is rotated automatically, or when an administrator requests it: see `issuer::rotation`.
 //!
-//! - A revocation is a ledger entry, too. Proxies learn it as a revocation list that each member signs: see [`Issuer::trust`].
+//! - A revocation is a ledger entry, too. Proxies learn it as a CRL that each member signs: see [`Issuer::trust`].
 //!
 //! Signatures are not recorded. Signing an entry twice may give two valid signatures of the same bytes, since ECDSA draws
 //! a new nonce each time. Recording them would cost a second log entry for each certificate.
@@ -46,7 +46,7 @@ pub use issuer::{
 };
 pub use ledger::{
     Admit, AdvanceRotation, AttestedWorkload, CaInit, CaPhase, Caller, ClaimApp, CreateMemberToken, CreateToken,
-    DecodeError, Delegator, DeleteToken, EntryNumber, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels,
+    DecodeError, Delegator, DeleteToken, LeafIndex, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels,
     Ledger, LedgerCommand, LedgerError, LedgerResponse, LedgerView, Lineage, MemberToken, Outcome, Profile, PublishCa,
     Rejection, Revocation, RevocationTarget, Revoke, RotationStep, TokenId, TreeHead, TrustedCa, UnusedToken,
     UnusedTokens,

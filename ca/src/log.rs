@@ -13,13 +13,13 @@ pub trait Log: Send + Sync + 'static {
     /// See [`LogError`]. A rejection by the ledger is not an error here, but part of the [`Outcome`].
     async fn propose(&self, command: LedgerCommand) -> Result<Outcome, LogError>;
 
-    /// Waits until this member has applied all that was committed before the call.
+    /// A read barrier (`ReadIndex`): waits until this member has applied all that was committed before the call.
     ///
     /// # Errors
     /// [`LogError::Unavailable`] if the cluster has no leader.
-    async fn catch_up(&self) -> Result<(), LogError>;
+    async fn read_barrier(&self) -> Result<(), LogError>;
 
-    /// The release whose commands all members can decode.
+    /// The cluster version: the release whose commands all members can decode.
     fn release(&self) -> Release;
 }
 
@@ -30,7 +30,7 @@ pub enum LogError {
     #[error("the server is overloaded: too many proposals are waiting")]
     Busy,
     /// No leader is known, or this member is stopping. The command may or may not be applied. Requests for certificates
-    /// can be repeated safely.
+    /// are idempotent.
     #[error("the cluster cannot write now: {0}")]
     Unavailable(String),
 }

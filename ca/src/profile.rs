@@ -1,4 +1,4 @@
-//! The format of our certificates.
+//! The X.509 profile of our certificates.
 //!
 //! Owns: the encoding of the to-be-signed bytes. Every member must build the same bytes from the same entry: any change
 //! needs a new [`Profile`].
@@ -39,7 +39,7 @@ pub(crate) struct Leaf<'a> {
     pub(crate) serial: &'a Serial,
     /// The issuing certificate's subject, DER.
     pub(crate) issuer: &'a [u8],
-    pub(crate) issuer_key: &'a KeyId,
+    pub(crate) issuer_key_id: &'a KeyId,
     pub(crate) not_before: Time,
     pub(crate) not_after: Time,
     pub(crate) spiffe_id: &'a SpiffeId,
@@ -57,15 +57,15 @@ pub(crate) fn leaf_tbs(leaf: &Leaf<'_>) -> Vec<u8> {
         extension(BASIC_CONSTRAINTS, true, &der::sequence(&[])),
         extension(EXTENDED_KEY_USAGE, false, &der::sequence(&[der::oid(SERVER_AUTH), der::oid(CLIENT_AUTH)])),
         subject_key_id(leaf.subject_key),
-        authority_key_id(leaf.issuer_key),
+        authority_key_id(leaf.issuer_key_id),
         // Must be critical, since the subject is empty.
-        extension(SUBJECT_ALT_NAME, true, &leaf_names(leaf)),
+        extension(SUBJECT_ALT_NAME, true, &subject_alt_names(leaf)),
     ];
     let names = Names { issuer: leaf.issuer, subject: &der::sequence(&[]) };
     tbs(leaf.serial, names, (leaf.not_before, leaf.not_after), leaf.spki, &extensions)
 }
 
-fn leaf_names(leaf: &Leaf<'_>) -> Vec<u8> {
+fn subject_alt_names(leaf: &Leaf<'_>) -> Vec<u8> {
     let mut names = vec![uri(&leaf.spiffe_id.to_string())];
     names.extend(leaf.dns.iter().map(|name| der::implicit(2, name.as_bytes())));
     names.extend(leaf.ips.iter().map(|ip| match ip {
@@ -100,7 +100,7 @@ pub(crate) fn ca_tbs(certificate: &CaCertificate<'_>) -> Vec<u8> {
     let mut constraints = vec![der::boolean_true()];
     let mut extensions = vec![key_usage(CERTIFICATE_SIGNING)];
     if certificate.tier == Tier::Issuing {
-        constraints.push(der::integer(&[0])); // it may sign leaves only
+        constraints.push(der::integer(&[0])); // pathLenConstraint 0: it may sign leaves only
     }
     extensions.push(extension(BASIC_CONSTRAINTS, true, &der::sequence(&constraints)));
     extensions.push(subject_key_id(certificate.subject_key));
@@ -142,7 +142,7 @@ pub(crate) fn key_id(spki: &[u8]) -> Option<KeyId> {
 }
 
 /// Parses `N` bytes in lower-case hexadecimal, the canonical form of an ID.
-pub(crate) fn unhex<const N: usize>(text: &str) -> Option<[u8; N]> {
+pub(crate) fn decode_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     const_hex::decode_to_array(text).ok().filter(|bytes| const_hex::encode(bytes) == text)
 }
 

@@ -3,7 +3,7 @@
 //! - The formats are those of Certificate Transparency. Sources: RFC 6962, section 3.5, for the signed tree head; RFC 9162,
 //!   sections 2.1.3.2 and 2.1.4.2, for the proofs.
 //! - A leaf is the hash of a ledger entry. The entry of a certificate is: its time (8 bytes), the length of the command (4
-//!   bytes), the command, and SHA-256 of the certificate's bytes that are signed, its `tbsCertificate`.
+//!   bytes), the command, and SHA-256 of the certificate's `tbsCertificate`.
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use bytes::Bytes;
@@ -60,7 +60,7 @@ pub enum ProofError {
 pub struct SignedTreeHead {
     /// The size of the tree, and its root hash.
     pub head: TreeHead,
-    /// When it was signed, in milliseconds since 1970.
+    /// When it was signed, in milliseconds since the Unix epoch.
     pub timestamp: u64,
     /// The signature, as `DigitallySigned` of RFC 5246, section 4.7: ECDSA with P-256 and SHA-256.
     pub signature: Bytes,
@@ -149,7 +149,7 @@ pub fn verify_entry(entry: &[u8], certificate: &[u8]) -> Result<(), ProofError> 
     }
 }
 
-/// Checks that the tree contains `entry` at `index`.
+/// Verifies the inclusion proof of `entry` at leaf index `index`.
 ///
 /// # Errors
 /// [`ProofError::NotIncluded`] if the path does not prove that.
@@ -175,7 +175,7 @@ pub fn verify_inclusion(head: &TreeHead, index: u64, entry: &[u8], path: &[Hash]
     if last == 0 && hash == head.root { Ok(()) } else { Err(ProofError::NotIncluded) }
 }
 
-/// Checks that the tree `first` is a prefix of the tree `second`.
+/// Verifies the consistency proof that the tree `first` is a prefix of the tree `second`.
 ///
 /// # Errors
 /// [`ProofError::NotConsistent`] if the path does not prove that.

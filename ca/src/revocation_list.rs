@@ -14,8 +14,8 @@ const CRL_NUMBER: &[u8] = &[0x55, 0x1d, 0x14];
 /// The content of a CA's list.
 pub(crate) struct RevocationList<'a> {
     /// The issuing key that signs the list.
-    pub(crate) issuer_key: &'a KeyId,
-    /// Greater for later lists.
+    pub(crate) issuer_key_id: &'a KeyId,
+    /// The CRL number, which increases monotonically.
     pub(crate) number: u64,
     pub(crate) this_update: Time,
     pub(crate) next_update: Time,
@@ -26,17 +26,17 @@ pub(crate) struct RevocationList<'a> {
 impl RevocationList<'_> {
     /// The to-be-signed bytes.
     pub(crate) fn tbs(&self) -> Vec<u8> {
-        let own = self.revoked.iter().filter(|revoked| revoked.issuer_key == *self.issuer_key);
+        let own = self.revoked.iter().filter(|revoked| revoked.issuer_key_id == *self.issuer_key_id);
         let revoked: Vec<_> =
             own.map(|revoked| der::sequence(&[der::integer(&revoked.serial), der::time(revoked.time)])).collect();
         let extensions = [
-            profile::authority_key_id(self.issuer_key),
+            profile::authority_key_id(self.issuer_key_id),
             profile::extension(CRL_NUMBER, false, &der::integer(&self.number.to_be_bytes())),
         ];
         der::sequence(&[
             der::integer(&[1]), // version 2
             profile::algorithm(),
-            profile::ca_name(Tier::Issuing, self.issuer_key),
+            profile::ca_name(Tier::Issuing, self.issuer_key_id),
             der::time(self.this_update),
             der::time(self.next_update),
             // An empty list must be absent.

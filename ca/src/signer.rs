@@ -1,12 +1,12 @@
 //! The issuing key, and the signing of certificates that the ledger has recorded.
 //!
 //! Owns: the issuing keys in memory, and a cache of recent certificates.
-//! In:   the number of a ledger entry, never bytes.
-//! Out:  a certificate; the list of revoked ones.
+//! In:   the leaf index of a ledger entry, never bytes.
+//! Out:  a certificate; the CRL.
 //!
 //! - Only entries that this member has applied are signed: their bytes are read from its own ledger.
 //! - Every signature is verified before it is returned: a faulty signature could reveal the key.
-//! - The cluster's members identify each other by certificates of a separate [`MemberCa`]. They need these before
+//! - The cluster's members authenticate each other by certificates of a separate [`MemberCa`]. They need these before
 //!   there is a ledger, so that no ledger records them.
 //! - Keys have neither `Debug` nor `Serialize`. On disk they are encrypted (see [`KeyStore`]).
 
@@ -34,12 +34,12 @@ pub use members::{MemberCa, recovery_credential};
 
 use self::shared_secret::SharedSecret;
 use crate::{
-    ledger::{EntryNumber, LedgerError, LedgerView, RevokedCertificate, TrustedCa},
+    ledger::{LeafIndex, LedgerError, LedgerView, RevokedCertificate, TrustedCa},
     profile::{self, KeyId},
     revocation_list::RevocationList,
 };
 
-/// Revocation lists are valid from this long before the mesh began.
+/// How far a CRL's `thisUpdate` is backdated from the creation of the mesh.
 const BACKDATE: Duration = Duration::from_mins(3);
 /// Number of recent certificates that are cached for repeated requests.
 const SIGNED_MAX: usize = 1024;
@@ -95,8 +95,8 @@ pub enum CaError {
 #[derive(Debug, thiserror::Error)]
 pub enum SignError {
     /// The entry records no certificate, or one that has expired.
-    #[error("the ledger has no certificate with entry number {0}")]
-    NotIssued(EntryNumber),
+    #[error("the ledger has no certificate with leaf index {0}")]
+    NotIssued(LeafIndex),
     /// The ledger names an issuing key that this member does not hold.
     #[error("this member does not hold the issuing key")]
     NotOurKey,
@@ -116,7 +116,7 @@ pub struct CaSigner {
     /// The issuing keys that were used, by identifier. The others are in the ledger, encrypted.
     keys: Mutex<BTreeMap<KeyId, Arc<EcdsaKeyPair>>>,
     ledger: LedgerView,
-    signed: Mutex<BTreeMap<EntryNumber, Bytes>>,
+    signed: Mutex<BTreeMap<LeafIndex, Bytes>>,
 }
 
 impl CaSigner {
@@ -138,10 +138,10 @@ impl CaSigner {
             return Ok(Arc::clone(key));
         }
         let trusted = self.ledger.trusted_cas()?;
-        let named = trusted.iter().find(|one| one.issuer_key == *id).ok_or(SignError::NotOurKey)?;
+        let named = trusted.iter().find(|one| one.issuer_key_id == *id).ok_or(SignError::NotOurKey)?;
         let key = Arc::new(self.unseal(named).ok_or(SignError::NotOurKey)?);
         let mut keys = self.keys.lock();
-        keys.retain(|known, _| trusted.iter().any(|one| one.issuer_key == *known));
+        keys.retain(|known, _| trusted.iter().any(|one| one.issuer_key_id == *known));
         keys.insert(*id, Arc::clone(&key));
         Ok(key)
     }
@@ -157,33 +157,33 @@ impl CaSigner {
         let unreadable = |_| CaError::Crypto("read the issuing keys");
         let trusted = self.ledger.trusted_cas().map_err(unreadable)?;
         // A key that is missing here signs nothing here. Other members publish it.
-        let keys = trusted.iter().filter_map(|one| self.key(&one.issuer_key).ok());
+        let keys = trusted.iter().filter_map(|one| self.key(&one.issuer_key_id).ok());
         keys.map(|key| JwtKey::derive(&key).map(|key| key.public)).collect()
     }
 
-    /// The key of the CA that issues now.
+    /// The key of the active CA.
     fn active_key(&self) -> Result<Arc<EcdsaKeyPair>, SignError> {
-        self.key(&self.ledger.ca_init()?.ok_or(SignError::NotOurKey)?.issuer_key)
+        self.key(&self.ledger.ca_init()?.ok_or(SignError::NotOurKey)?.issuer_key_id)
     }
 
-    /// The certificate, DER, that the entry records. Takes about 0.3 ms of processor time: do not call it on an async
+    /// The certificate, DER, that the entry records. Takes about 0.3 ms of CPU time: do not call it on an async
     /// worker. A repeated call may return another signature of the same bytes.
-    pub fn sign(&self, entry_number: EntryNumber) -> Result<Bytes, SignError> {
-        if let Some(certificate) = self.signed.lock().get(&entry_number) {
+    pub fn sign(&self, leaf_index: LeafIndex) -> Result<Bytes, SignError> {
+        if let Some(certificate) = self.signed.lock().get(&leaf_index) {
             return Ok(certificate.clone());
         }
-        let record = self.ledger.issued(entry_number)?.ok_or(SignError::NotIssued(entry_number))?;
-        let signature = sign_checked(&*self.key(&record.issuer_key)?, &record.tbs).ok_or(SignError::Fault)?;
+        let record = self.ledger.issued(leaf_index)?.ok_or(SignError::NotIssued(leaf_index))?;
+        let signature = sign_checked(&*self.key(&record.issuer_key_id)?, &record.tbs).ok_or(SignError::Fault)?;
         let certificate = Bytes::from(profile::certificate(&record.tbs, &signature));
         let mut signed = self.signed.lock();
-        signed.insert(entry_number, certificate.clone());
+        signed.insert(leaf_index, certificate.clone());
         if signed.len() > SIGNED_MAX {
             signed.pop_first();
         }
         Ok(certificate)
     }
 
-    /// The CA's revocation list, PEM. `number`: greater for later lists. Its content is that of this member's ledger.
+    /// The CA's revocation list, PEM. `number`: the CRL number. Its content is that of this member's ledger.
     pub(crate) fn revocation_list(
         &self,
         ca: &TrustedCa,
@@ -192,16 +192,16 @@ impl CaSigner {
     ) -> Result<String, SignError> {
         // A list is valid from the beginning of the mesh on, so that a host whose clock is behind does not reject every
         // peer.
-        let this_update = self.ledger.ca_init()?.map_or(ca.since, |ca_init| ca_init.time).minus(BACKDATE);
+        let this_update = self.ledger.ca_init()?.map_or(ca.since, |ca_init| ca_init.time).saturating_sub(BACKDATE);
         let list = RevocationList {
-            issuer_key: &ca.issuer_key,
+            issuer_key_id: &ca.issuer_key_id,
             number,
             this_update,
             next_update: ca.issuer_not_after,
             revoked,
         };
         let tbs = list.tbs();
-        let signature = sign_checked(&*self.key(&ca.issuer_key)?, &tbs).ok_or(SignError::Fault)?;
+        let signature = sign_checked(&*self.key(&ca.issuer_key_id)?, &tbs).ok_or(SignError::Fault)?;
         Ok(tls::revocation_list_pem(&profile::certificate(&tbs, &signature)))
     }
 }

@@ -62,12 +62,12 @@ impl Log for TestLog {
         Ok(self.apply_one(command))
     }
 
-    async fn catch_up(&self) -> Result<(), LogError> {
+    async fn read_barrier(&self) -> Result<(), LogError> {
         Ok(())
     }
 
     fn release(&self) -> Release {
-        Release::THIS
+        Release::CURRENT
     }
 }
 
@@ -131,7 +131,7 @@ pub(crate) fn ca_init() -> CaInit {
         trust_domain: trust_domain(),
         root: Bytes::from_static(b"root"),
         issuing: Bytes::from_static(b"issuing"),
-        issuer_key: [7; 20],
+        issuer_key_id: [7; 20],
         issuer_not_after: time(START + 30 * 86_400),
     }
 }
@@ -147,7 +147,7 @@ pub(crate) fn spki(number: u8) -> Bytes {
     bytes.into()
 }
 
-/// A request without names, signed by a new key.
+/// A CSR without SANs, signed by a new key.
 pub(crate) fn csr() -> String {
     let key = rcgen::KeyPair::generate().unwrap();
     csr_of(&key, &rcgen::CertificateParams::default())

@@ -9,7 +9,7 @@ const LAST: u64 = 253_402_300_799;
 /// 2050-01-01T00:00:00Z: from here on X.509 writes four-digit years. Source: RFC 5280, section 4.1.2.5.
 const GENERALIZED_FROM: u64 = 2_524_608_000;
 
-/// A time in whole seconds since 1970-01-01 UTC, before the year 10000.
+/// A time in whole seconds since the Unix epoch, before the year 10000.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub struct Time(u64);
 
@@ -25,25 +25,25 @@ impl Time {
         Self(since_epoch.as_secs().min(LAST))
     }
 
-    /// Seconds since 1970.
+    /// Seconds since the Unix epoch.
     pub fn get(self) -> u64 {
         self.0
     }
 
-    /// Seconds since 1970, for protobuf messages.
+    /// Seconds since the Unix epoch, for protobuf messages.
     pub fn to_wire(self) -> i64 {
         i64::try_from(self.0).expect("years up to 9999 fit in an i64")
     }
 
-    /// Adds whole seconds. Stops at the year 9999.
+    /// Adds whole seconds. Saturates at the year 9999.
     #[must_use]
-    pub fn plus(self, span: Duration) -> Self {
+    pub fn saturating_add(self, span: Duration) -> Self {
         Self(self.0.saturating_add(span.as_secs()).min(LAST))
     }
 
-    /// Subtracts whole seconds. Stops at 1970.
+    /// Subtracts whole seconds. Saturates at the Unix epoch.
     #[must_use]
-    pub fn minus(self, span: Duration) -> Self {
+    pub fn saturating_sub(self, span: Duration) -> Self {
         Self(self.0.saturating_sub(span.as_secs()))
     }
 

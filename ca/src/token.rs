@@ -1,4 +1,4 @@
-//! Join tokens: secrets with which a workload gets its first certificate. Each works once.
+//! Join tokens: secrets with which a workload gets its first certificate. Each is single-use.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use sha2::{Digest, Sha256};
@@ -16,7 +16,7 @@ const RANDOM_BYTES: usize = 32;
 /// Longest accepted token, bytes.
 const TOKEN_BYTES_MAX: usize = 256;
 
-/// A join token; cleared when dropped, and never printed by `Debug`.
+/// A join token; zeroized when dropped, and never printed by `Debug`.
 #[derive(Clone, derive_more::Debug)]
 #[debug("JoinToken([redacted])")]
 pub struct JoinToken(Zeroizing<String>);

@@ -19,9 +19,9 @@ pub struct Config {
     pub connect_timeout: Duration,
     /// Timeout for a call with all its retries. Watches have none. Default: 5 s.
     pub request_timeout: Duration,
-    /// Interval of pings on an idle connection. etcd closes connections with less than 5 s. Default: 10 s.
+    /// Interval of keepalive pings on an idle connection. etcd closes connections with less than 5 s. Default: 10 s.
     pub keepalive_interval: Duration,
-    /// Timeout for the response to a ping, before the connection is closed. Default: 5 s.
+    /// Timeout for the response to a keepalive ping, before the connection is closed. Default: 5 s.
     pub keepalive_timeout: Duration,
 }
 

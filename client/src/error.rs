@@ -136,7 +136,7 @@ fn is_unsent(error: &(dyn Error + 'static)) -> bool {
         || error.downcast_ref::<h2::Error>().is_some_and(|error| error.reason() == Some(h2::Reason::REFUSED_STREAM))
 }
 
-/// The innermost cause, which is the most helpful, such as "connection refused".
+/// The root cause, which is the most helpful, such as "connection refused".
 fn cause(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut link = status.source();

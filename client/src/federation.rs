@@ -3,7 +3,7 @@
 //! The messages are documented in `meshstore/federation.proto`.
 
 pub use proto::federation::{
-    Addresses, Gateway, InviteRequest, JoinRequest, JoinResponse, ListLaggingResponse, ListPeersResponse, PeerStatus,
+    Addresses, Gateway, GeneratePeeringTokenRequest, JoinRequest, JoinResponse, ListLaggingResponse, ListPeersResponse, PeerStatus,
     VerifyRequest, VerifyResponse,
 };
 use proto::federation::{ListLaggingRequest, ListPeersRequest, federation_client::FederationClient};
@@ -18,8 +18,8 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Rejected`] for an invalid name or address.
-    pub async fn generate_peering_token(&self, request: InviteRequest) -> Result<String, ClientError> {
-        Ok(rpc!(self, Retry::IfUnsent, FederationClient::invite(request))?.token)
+    pub async fn generate_peering_token(&self, request: GeneratePeeringTokenRequest) -> Result<String, ClientError> {
+        Ok(rpc!(self, Retry::IfUnsent, FederationClient::generate_peering_token(request))?.token)
     }
 
     /// Lets this cluster use the peering token of another.
@@ -38,7 +38,7 @@ impl Client {
         rpc!(self, Retry::Always, FederationClient::list_peers(ListPeersRequest {}))
     }
 
-    /// The peers whose proxies may lack this cluster's newest roots or revocations.
+    /// The peers whose proxies may lack this cluster's newest roots or CRLs.
     ///
     /// # Errors
     /// See [`ClientError`]. A peer that does not respond is not an error: it is in the list.

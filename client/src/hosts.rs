@@ -19,7 +19,7 @@ impl Client {
         Ok(rpc!(self, Retry::Always, HostsClient::list_hosts(ListHostsRequest {}))?.hosts)
     }
 
-    /// Takes the workloads of a host out of all endpoints, and returns them. `undo`: lets them register again.
+    /// Takes the workloads of a host out of all endpoints, and returns them. `undo`: uncordons the host, so that they register again.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if the host has no grant.

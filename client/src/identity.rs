@@ -7,9 +7,9 @@ use proto::ca::{
     certificate_authority_client::CertificateAuthorityClient, jwt_svids_client::JwtSvidsClient,
 };
 pub use proto::ca::{
-    DeleteJoinTokenResponse, Evidence, IssueCertificateRequest, IssueCertificateResponse, IssuedCertificate,
+    DeleteJoinTokenResponse, Attestation, IssueCertificateRequest, IssueCertificateResponse, IssuedCertificate,
     JoinTokenInfo, ListIssuedRequest, ListIssuedResponse, ListJoinTokensResponse, ProveRequest, ProveResponse,
-    evidence::Kind,
+    attestation::Kind,
 };
 
 use crate::{
@@ -35,11 +35,11 @@ impl Client {
         &self,
         request: IssueCertificateRequest,
     ) -> Result<IssueCertificateResponse, ClientError> {
-        // A retried request gets the same certificate.
+        // Idempotent: a retry gets the same certificate.
         rpc!(self, Retry::Always, CertificateAuthorityClient::issue_certificate(request))
     }
 
-    /// Proves that the ledger contains a certificate, and that it still begins with an earlier tree.
+    /// Gets the inclusion proof of a certificate, and the consistency proof from an earlier tree.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if the ledger has no such certificate, or no longer the hashes for the proof.
@@ -56,12 +56,12 @@ impl Client {
         Ok(rpc!(self, Retry::Always, JwtSvidsClient::get_bundle(GetBundleRequest {}))?.bundle)
     }
 
-    /// Lists the join tokens that can be used: one page. `after`: `next` of the previous one.
+    /// Lists the join tokens that can be used: one page. `page_token`: `next_page_token` of the previous one.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is an administrator.
-    pub async fn list_join_tokens(&self, after: &str) -> Result<ListJoinTokensResponse, ClientError> {
-        let request = ListJoinTokensRequest { after: after.to_owned() };
+    pub async fn list_join_tokens(&self, page_token: &str) -> Result<ListJoinTokensResponse, ClientError> {
+        let request = ListJoinTokensRequest { page_token: page_token.to_owned() };
         rpc!(self, Retry::Always, CertificateAuthorityClient::list_join_tokens(request))
     }
 

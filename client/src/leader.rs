@@ -1,7 +1,7 @@
 //! Leader election for singleton tasks of a cluster.
 //!
 //! - The leader of the work holds a [`Lock`](crate::Lock). It need not be Raft's leader.
-//! - A leader may lose the lock without noticing in time. So each of its writes carries a fence: the condition that it
+//! - A leader may lose the lock without noticing in time. So each of its writes carries a fencing token: the condition that it
 //!   still holds the lock. The store rejects the writes of a deposed leader.
 
 use crate::{Client, ClientError, Code, Comparison, Op, Txn};
@@ -14,11 +14,11 @@ use tracing::{debug, warn};
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
 
 impl Client {
-    /// Competes for the lock `name` whenever `needed` has returned, and runs `work` while it holds the lock. Never
+    /// Campaigns for the lock `name` whenever `needed` has returned, and runs `work` while it holds the lock. Never
     /// returns.
     ///
-    /// `work` gets the fence that each of its writes must carry. It returns when there is nothing left to do, and is dropped when
-    /// the lock is lost. After an error, all members compete again. `ttl`: another member takes over this long after a leader has
+    /// `work` gets the fencing token that each of its writes must carry. It returns when there is nothing left to do, and is dropped when
+    /// the lock is lost. After an error, all members campaign again. `ttl`: another member takes over this long after a leader has
     /// died. While `needed` waits, nothing is written to the store.
     pub async fn run_as_leader<N, W>(
         &self,

@@ -5,7 +5,7 @@
 
 use crate::{
     Client, ClientError, Header,
-    transport::{Link, MESSAGE_BYTES_MAX, RETRY, Retry, rpc},
+    transport::{AuthChannel, MESSAGE_BYTES_MAX, RETRY, Retry, rpc},
 };
 use bytes::Bytes;
 use proto::etcdserverpb::{self as pb, lease_client::LeaseClient};
@@ -101,7 +101,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Rejected`] with `NotFound` if there is no such lease.
     pub async fn lease_keep_alive_once(&self, id: LeaseId) -> Result<LeaseResponse, ClientError> {
-        let response = self.transport.call(Retry::Always, |link| renew(link, id)).await?;
+        let response = self.transport.call(Retry::Always, |channel| renew(channel, id)).await?;
         let (header, revision) = Header::with_revision(response.header, None)?;
         if response.ttl <= 0 {
             return Err(ClientError::Rejected { code: Code::NotFound, text: NOT_FOUND.to_owned() });
@@ -152,9 +152,9 @@ impl Client {
 }
 
 /// Renews once. Each renewal has its own stream, so that it moves between endpoints like every other call.
-async fn renew(link: Link, id: LeaseId) -> Result<tonic::Response<pb::LeaseKeepAliveResponse>, Status> {
+async fn renew(channel: AuthChannel, id: LeaseId) -> Result<tonic::Response<pb::LeaseKeepAliveResponse>, Status> {
     let request = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: id.get() }]);
-    let mut client = LeaseClient::new(link).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let mut client = LeaseClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let mut responses = client.lease_keep_alive(request).await?.into_inner();
     let response = responses.message().await?;
     response.map(tonic::Response::new).ok_or_else(|| Status::unavailable("no response to a lease renewal"))
@@ -165,7 +165,7 @@ async fn renew(link: Link, id: LeaseId) -> Result<tonic::Response<pb::LeaseKeepA
 pub enum LeaseLost {
     /// It expired or was revoked.
     #[error("the lease expired or was revoked")]
-    Gone,
+    NotFound,
     /// No renewal succeeded within the TTL. The lease may have expired.
     #[error("the lease could not be renewed within its TTL: {0}")]
     Unconfirmed(ClientError),
@@ -199,7 +199,7 @@ impl LeaseKeepAlive {
         let state = self.state.wait_for(|state| matches!(state, KeepAliveState::Lost(_))).await;
         match state.as_deref() {
             Ok(KeepAliveState::Lost(lost)) => lost.clone(),
-            Ok(KeepAliveState::Held(_)) | Err(_) => LeaseLost::Gone,
+            Ok(KeepAliveState::Held(_)) | Err(_) => LeaseLost::NotFound,
         }
     }
 
@@ -215,7 +215,7 @@ impl LeaseKeepAlive {
         match &*self.state.borrow_and_update() {
             KeepAliveState::Lost(lost) => Err(lost.clone()),
             KeepAliveState::Held(response) if changed.is_ok() => Ok(*response),
-            KeepAliveState::Held(_) => Err(LeaseLost::Gone),
+            KeepAliveState::Held(_) => Err(LeaseLost::NotFound),
         }
     }
 }
@@ -251,7 +251,7 @@ async fn renew_within(client: &Client, id: LeaseId, deadline: Instant) -> Result
         let sent = Instant::now();
         match timeout_at(deadline, client.lease_keep_alive_once(id)).await {
             Ok(Ok(response)) => return Ok((sent, response)),
-            Ok(Err(ClientError::Rejected { code: Code::NotFound, .. })) => return Err(LeaseLost::Gone),
+            Ok(Err(ClientError::Rejected { code: Code::NotFound, .. })) => return Err(LeaseLost::NotFound),
             Ok(Err(error)) if error.is_retryable() => last = error,
             Ok(Err(error)) => return Err(LeaseLost::Rejected(error)),
             Err(_elapsed) => return Err(LeaseLost::Unconfirmed(last)),

@@ -1,6 +1,6 @@
 //! A client for etcd v3 and for the mesh API, over the network or within one process.
 //!
-//! Owns: the choice of endpoints, retries, the login, and the position of watches.
+//! Owns: endpoint failover, retries, the login, and the position of watches.
 //!
 //! - A read is retried on the next endpoint until it succeeds or times out.
 //! - A write is retried only if it certainly was not sent. Otherwise it fails with [`ClientError::Uncertain`], and the
@@ -99,8 +99,8 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Config`] if there is no endpoint.
-    pub fn dialed(config: &Config, dial: impl Fn(&str) -> Channel) -> Result<Self, ClientError> {
-        Ok(Self { transport: Transport::dialed(config, dial)? })
+    pub fn with_dialer(config: &Config, dial: impl Fn(&str) -> Channel) -> Result<Self, ClientError> {
+        Ok(Self { transport: Transport::with_dialer(config, dial)? })
     }
 
     /// Creates a client for services in the same process, without a socket.

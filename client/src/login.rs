@@ -22,7 +22,7 @@ const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 const TOKEN_ERRORS: [&str; 3] =
     ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old", "etcdserver: user name is empty"];
 
-/// A password. It is never printed, and is wiped from memory when dropped.
+/// A password. It is never printed, and is zeroized when dropped.
 #[derive(Clone, PartialEq, Eq, derive_more::Debug)]
 #[debug("Password(…)")]
 pub struct Password(Zeroizing<String>);

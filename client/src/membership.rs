@@ -34,7 +34,7 @@ pub struct MemberToken {
     pub token: String,
     /// Expiry as Unix time in seconds.
     pub expires_at: i64,
-    /// The hash of the cluster's CA. A member must only send the secret to a server with this CA.
+    /// The hash that pins the cluster's CA certificate. A member must only send the secret to a server with this CA.
     #[debug(skip)]
     pub ca_cert_hash: String,
 }
@@ -46,18 +46,18 @@ impl Client {
     /// [`ClientError::Denied`] unless the caller is the administrator; [`ClientError::Rejected`] if the name is taken.
     pub async fn create_member_token(&self, member: NewMember) -> Result<MemberToken, ClientError> {
         let NewMember { name, ttl, learner, replaces } = member;
-        let request = proto::member::InviteRequest {
+        let request = proto::member::CreateMemberTokenRequest {
             name,
             ttl_seconds: ttl.map_or(0, |ttl| i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX)),
             learner,
             replaces: replaces.unwrap_or(0),
         };
-        let response = rpc!(self, Retry::IfUnsent, MembershipClient::invite(request))?;
+        let response = rpc!(self, Retry::IfUnsent, MembershipClient::create_member_token(request))?;
         Ok(MemberToken { token: response.token, expires_at: response.expires_at, ca_cert_hash: response.ca_cert_hash })
     }
 
-    /// Joins a cluster with a member token. The response has the private keys that all members share. The same request can be
-    /// sent again, and gets the same response.
+    /// Joins a cluster with a member token. The response has the private keys that all members share. The call is idempotent:
+    /// a retry gets the same response.
     ///
     /// # Errors
     /// [`ClientError::Denied`] if the member token is not accepted; [`ClientError::Rejected`] if name or addresses are

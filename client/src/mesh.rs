@@ -95,7 +95,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`ClientError`].
-    pub async fn mesh_objectives(&self) -> Result<Vec<ObjectiveState>, ClientError> {
+    pub async fn mesh_slos(&self) -> Result<Vec<ObjectiveState>, ClientError> {
         Ok(rpc!(self, Retry::Always, ObserveClient::objectives(ObjectivesRequest::default()))?.objectives)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! - It first copies all existing keys at one revision. Then it writes each later revision as one transaction, in
 //!   order.
-//! - After an error, it can continue from its last revision. It is safe to write a revision twice.
+//! - After an error, it can continue from its last revision. Writing a revision is idempotent.
 
 use crate::{Client, ClientError, Delete, Event, Get, Op, Put, Txn, WatchOptions};
 use bytes::Bytes;
@@ -69,7 +69,7 @@ impl Mirror {
             }
             range = match KeyRange::prefix(self.prefix.clone()) {
                 KeyRange::Between(_, end) => KeyRange::Between(from.clone(), end),
-                _ => KeyRange::AtLeast(from.clone()),
+                _ => KeyRange::FromKey(from.clone()),
             };
         }
     }
@@ -126,7 +126,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Retries a transaction with an unknown outcome once, because it is safe to write it twice.
+    /// Retries a transaction with an unknown outcome once, because it is idempotent.
     async fn write_txn(&self, txn: Txn) -> Result<(), ClientError> {
         match self.destination.txn(txn.clone()).await {
             Err(ClientError::Uncertain { .. }) => self.destination.txn(txn).await.map(drop),

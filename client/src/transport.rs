@@ -60,8 +60,8 @@ pub(crate) enum Retry {
 macro_rules! rpc {
     ($client:expr, $retry:expr, $service:ident::$method:ident($request:expr)) => {{
         let request = $request;
-        let attempt = |link| {
-            let mut service = $service::new(link).max_decoding_message_size($crate::transport::MESSAGE_BYTES_MAX);
+        let attempt = |channel| {
+            let mut service = $service::new(channel).max_decoding_message_size($crate::transport::MESSAGE_BYTES_MAX);
             let request = Clone::clone(&request);
             async move { service.$method(request).await }
         };
@@ -85,8 +85,8 @@ struct TransportInner {
 
 struct Endpoint {
     name: String,
-    calls: Link,
-    watches: Link,
+    calls: AuthChannel,
+    watches: AuthChannel,
     /// A client for the server's metrics, and their URL.
     metrics: Option<(HttpClient, String)>,
 }
@@ -103,21 +103,21 @@ impl Transport {
     }
 
     /// With channels from `dial`, two for each endpoint.
-    pub(crate) fn dialed(config: &Config, dial: impl Fn(&str) -> Channel) -> Result<Self, ClientError> {
+    pub(crate) fn with_dialer(config: &Config, dial: impl Fn(&str) -> Channel) -> Result<Self, ClientError> {
         if config.endpoints.is_empty() {
             return Err(ClientError::Config("no endpoints given".to_owned()));
         }
         let login = config.user.clone().map(|user| Arc::new(Login::new(user)));
-        let link = |name: &str| Link { channel: LinkChannel::Network(dial(name)), login: login.clone() };
+        let channel = |name: &str| AuthChannel { channel: InnerChannel::Network(dial(name)), login: login.clone() };
         let endpoint =
-            |name: &String| Endpoint { name: name.clone(), calls: link(name), watches: link(name), metrics: None };
+            |name: &String| Endpoint { name: name.clone(), calls: channel(name), watches: channel(name), metrics: None };
         let endpoints = config.endpoints.iter().map(endpoint).collect();
         Ok(Self::new(endpoints, config.request_timeout, login))
     }
 
     pub(crate) fn in_process(routes: Routes) -> Self {
-        let link = Link { channel: LinkChannel::InProcess(routes), login: None };
-        let endpoint = Endpoint { name: "in-process".to_owned(), calls: link.clone(), watches: link, metrics: None };
+        let channel = AuthChannel { channel: InnerChannel::InProcess(routes), login: None };
+        let endpoint = Endpoint { name: "in-process".to_owned(), calls: channel.clone(), watches: channel, metrics: None };
         Self::new(vec![endpoint], Config::default().request_timeout, None)
     }
 
@@ -134,7 +134,7 @@ impl Transport {
         let Some(login) = &self.shared.login else { return Ok(None) };
         let deadline = self.attempt_deadline(Retry::Always, deadline);
         let authenticate = |request| async move {
-            AuthClient::new(Link { login: None, ..preferred.calls() }).authenticate(request).await
+            AuthClient::new(AuthChannel { login: None, ..preferred.calls() }).authenticate(request).await
         };
         let used = timeout_at(deadline, login.ensure(authenticate)).await;
         used.unwrap_or_else(|_| Err(Status::unavailable("no response to a login"))).map(Some)
@@ -168,7 +168,7 @@ impl Transport {
     }
 
     /// Makes a call, with failover and retries as `retry` allows.
-    pub(crate) async fn call<T, F>(&self, retry: Retry, attempt: impl Fn(Link) -> F) -> Result<T, ClientError>
+    pub(crate) async fn call<T, F>(&self, retry: Retry, attempt: impl Fn(AuthChannel) -> F) -> Result<T, ClientError>
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
@@ -207,7 +207,7 @@ impl Transport {
         preferred: &Preferred<'_>,
         retry: Retry,
         deadline: Instant,
-        attempt: &impl Fn(Link) -> F,
+        attempt: &impl Fn(AuthChannel) -> F,
     ) -> Result<tonic::Response<T>, Result<Status, Duration>>
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
@@ -219,7 +219,7 @@ impl Transport {
         }
     }
 
-    /// A read uses half of its remaining time, to leave some for another endpoint.
+    /// A read's per-try timeout is half of its remaining time, to leave some for another endpoint.
     fn attempt_deadline(&self, retry: Retry, deadline: Instant) -> Instant {
         let now = Instant::now();
         if retry == Retry::Always && self.shared.endpoints.len() > 1 {
@@ -248,11 +248,11 @@ impl Preferred<'_> {
         &self.endpoint.name
     }
 
-    pub(crate) fn calls(&self) -> Link {
+    pub(crate) fn calls(&self) -> AuthChannel {
         self.endpoint.calls.clone()
     }
 
-    pub(crate) fn watches(&self) -> Link {
+    pub(crate) fn watches(&self) -> AuthChannel {
         self.endpoint.watches.clone()
     }
 
@@ -262,7 +262,7 @@ impl Preferred<'_> {
         let moved =
             self.shared.preferred.compare_exchange(self.index, next, Ordering::Relaxed, Ordering::Relaxed).is_ok();
         if moved && next != self.index {
-            tracing::debug!(from = %self.endpoint.name, to = %self.shared.endpoints[next].name, "changed endpoint");
+            tracing::debug!(from = %self.endpoint.name, to = %self.shared.endpoints[next].name, "failed over to another endpoint");
         }
     }
 
@@ -291,7 +291,7 @@ impl Preferred<'_> {
 
 impl Endpoint {
     fn network(name: &str, config: &Config, login: Option<&Arc<Login>>) -> Result<Self, ClientError> {
-        let uri = address(name, config.tls.is_some())?;
+        let uri = parse_endpoint(name, config.tls.is_some())?;
         let tls = config.tls.clone().filter(|_| uri.scheme_str() == Some("https"));
         let connector = tls.map_or_else(Connector::plain, Connector::tls);
         let dialer = Dialer::from(uri.clone())
@@ -299,15 +299,15 @@ impl Endpoint {
             .keep_alive_timeout(config.keepalive_timeout)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        let channel = || dialer.connect_with_connector_lazy(bounded(&connector, config.connect_timeout));
-        let connect = || Link { channel: LinkChannel::Network(channel()), login: login.cloned() };
+        let channel = || dialer.connect_with_connector_lazy(with_connect_timeout(&connector, config.connect_timeout));
+        let connect = || AuthChannel { channel: InnerChannel::Network(channel()), login: login.cloned() };
         let metrics = (HttpClient::new(connector.clone()), format!("{uri}metrics"));
         Ok(Self { name: name.to_owned(), calls: connect(), watches: connect(), metrics: Some(metrics) })
     }
 }
 
 /// Parses an endpoint. As in etcd's clients, its scheme decides about TLS. Without a scheme, it uses TLS if configured.
-fn address(name: &str, tls: bool) -> Result<Uri, ClientError> {
+fn parse_endpoint(name: &str, tls: bool) -> Result<Uri, ClientError> {
     let malformed = || {
         ClientError::Config(format!("invalid endpoint {name:?}: use HOST:PORT, http://HOST:PORT or https://HOST:PORT"))
     };
@@ -325,7 +325,7 @@ fn address(name: &str, tls: bool) -> Result<Uri, ClientError> {
 }
 
 /// Adds a connect timeout. tonic's own timeout does not show that no request was sent.
-fn bounded(
+fn with_connect_timeout(
     connector: &Connector,
     limit: Duration,
 ) -> impl Service<Uri, Response = <Connector as Service<Uri>>::Response, Error = BoxError, Future: Send>
@@ -344,28 +344,28 @@ fn bounded(
 
 /// A channel to a server that adds the login token, for tonic's generated clients.
 #[derive(Clone)]
-pub(crate) struct Link {
-    channel: LinkChannel,
+pub(crate) struct AuthChannel {
+    channel: InnerChannel,
     login: Option<Arc<Login>>,
 }
 
 #[derive(Clone)]
-enum LinkChannel {
+enum InnerChannel {
     Network(Channel),
     InProcess(Routes),
 }
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-impl Service<Request<Body>> for Link {
+impl Service<Request<Body>> for AuthChannel {
     type Response = Response<Body>;
     type Error = BoxError;
     type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, BoxError>> + Send>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         match &mut self.channel {
-            LinkChannel::Network(channel) => channel.poll_ready(context).map_err(Into::into),
-            LinkChannel::InProcess(routes) => Service::<Request<Body>>::poll_ready(routes, context).map_err(Into::into),
+            InnerChannel::Network(channel) => channel.poll_ready(context).map_err(Into::into),
+            InnerChannel::InProcess(routes) => Service::<Request<Body>>::poll_ready(routes, context).map_err(Into::into),
         }
     }
 
@@ -374,8 +374,8 @@ impl Service<Request<Body>> for Link {
             login.add_token(request.headers_mut());
         }
         match &mut self.channel {
-            LinkChannel::Network(channel) => Box::pin(channel.call(request).err_into()),
-            LinkChannel::InProcess(routes) => Box::pin(routes.call(request).err_into()),
+            InnerChannel::Network(channel) => Box::pin(channel.call(request).err_into()),
+            InnerChannel::InProcess(routes) => Box::pin(routes.call(request).err_into()),
         }
     }
 }
@@ -400,7 +400,7 @@ mod tests {
             ("a b", false, None),
         ];
         for (name, tls, expected) in cases {
-            let uri = address(name, tls).map(|uri| uri.to_string());
+            let uri = parse_endpoint(name, tls).map(|uri| uri.to_string());
             assert_eq!(uri.as_deref().ok(), expected, "{name:?} tls={tls}");
             assert!(matches!(uri, Ok(_) | Err(ClientError::Config(_))));
         }

@@ -40,7 +40,7 @@ impl Client {
         }
     }
 
-    /// Commits an entry without effect. If this succeeds, the cluster can write.
+    /// Commits a no-op entry. If this succeeds, the cluster can write.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if a member runs a release that does not support this.

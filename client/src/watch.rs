@@ -47,7 +47,7 @@ pub struct WatchOptions {
     /// Returns the previous key-value with each event.
     pub prev_kv: bool,
     /// Events to skip.
-    pub without: Option<EventFilter>,
+    pub filter: Option<EventFilter>,
     /// Yields a batch without events for each progress notification.
     pub progress: bool,
 }
@@ -163,7 +163,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Requests a notification. There is none if the watch is behind, without a connection, or has an open request
+    /// Requests a notification. There is none if the watch is unsynced, without a connection, or has an outstanding request
     /// already.
     pub fn request(&self) {
         let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
@@ -311,13 +311,13 @@ impl Cursor {
 
     /// Opens the watch on the preferred endpoint.
     async fn open(&mut self) -> Result<(Connection, Revision), WatchFailure> {
-        let link = self.transport.preferred().watches();
+        let channel = self.transport.preferred().watches();
         let (requests, outgoing) = mpsc::channel(1);
         requests.try_send(self.create_request()).expect("a new channel has capacity for one");
         let mut request = tonic::Request::new(ReceiverStream::new(outgoing));
         request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
         let open = async {
-            let mut client = WatchClient::new(link).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            let mut client = WatchClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
             let mut responses = client.watch(request).await?.into_inner();
             let created = responses.message().await?;
             Ok((
@@ -336,7 +336,7 @@ impl Cursor {
 
     fn create_request(&self) -> pb::WatchRequest {
         let (key, range_end) = self.range.to_wire();
-        let filter = self.options.without.map(|without| match without {
+        let filter = self.options.filter.map(|filter| match filter {
             EventFilter::Puts => FilterType::Noput,
             EventFilter::Deletes => FilterType::Nodelete,
         });

@@ -26,8 +26,8 @@ async fn a_lease_is_kept_alive_until_it_is_revoked() {
     assert_eq!(keep_alive.renewed().await.unwrap().ttl, TTL);
     wait_until("three renewals", || fake.state().renewals >= 3).await;
     client.lease_revoke(lease()).await.unwrap();
-    assert_eq!(timeout(TTL, keep_alive.lost()).await.unwrap(), LeaseLost::Gone);
-    assert_eq!(keep_alive.renewed().await, Err(LeaseLost::Gone));
+    assert_eq!(timeout(TTL, keep_alive.lost()).await.unwrap(), LeaseLost::NotFound);
+    assert_eq!(keep_alive.renewed().await, Err(LeaseLost::NotFound));
 }
 
 #[tokio::test]

@@ -197,7 +197,7 @@ async fn without_a_server_a_watch_fails_in_time() {
     drop(listener);
     let config = Config { request_timeout: Duration::from_millis(200), ..Config::new([endpoint]) };
     let client = Client::connect(&config).unwrap();
-    let options = WatchOptions { without: Some(EventFilter::Deletes), ..WatchOptions::default() };
+    let options = WatchOptions { filter: Some(EventFilter::Deletes), ..WatchOptions::default() };
     let error = client.watch(KeyRange::all(), options).await.unwrap_err();
     assert!(matches!(error, ClientError::Unavailable { .. }), "{error:?}");
 }

@@ -30,7 +30,7 @@ use UserRole::{Administrator, Editor, Viewer};
 const METHODS: &[(&str, &[&str], Callers)] = &[
     ("istio.v1.auth.IstioCertificateService", &["CreateCertificate"], Unauthenticated),
     ("meshstore.member.v1.Membership", &["Join"], Unauthenticated),
-    ("meshstore.federation.v1.Invitations", &["Accept"], Unauthenticated),
+    ("meshstore.federation.v1.PeeringTokens", &["Accept"], Unauthenticated),
     ("envoy.service.accesslog.v3.AccessLogService", &["StreamAccessLogs"], Workloads),
     (
         "envoy.service.discovery.v3.AggregatedDiscoveryService",
@@ -47,9 +47,9 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
     ("meshstore.mesh.v1.Mesh", &["Get", "Check"], Users(Viewer)),
     ("meshstore.federation.v1.Federation", &["ListPeers"], Users(Viewer)),
     ("meshstore.mesh.v1.Mesh", &["Apply", "Delete"], Users(Editor)),
-    ("meshstore.federation.v1.Federation", &["Invite", "Join", "ListLagging", "Verify"], Users(Administrator)),
+    ("meshstore.federation.v1.Federation", &["GeneratePeeringToken", "Join", "ListLagging", "Verify"], Users(Administrator)),
     ("meshstore.mesh.v1.Hosts", &["ListHosts", "DrainHost", "RemoveHost"], Users(Administrator)),
-    ("meshstore.member.v1.Membership", &["Invite"], Users(Administrator)),
+    ("meshstore.member.v1.Membership", &["CreateMemberToken"], Users(Administrator)),
     (
         "meshstore.ca.v1.CertificateAuthority",
         &[

@@ -173,7 +173,7 @@ impl DirectoryTask {
         Ok(found.kvs.iter().filter_map(entry).collect())
     }
 
-    /// Writes this member's entry if it is missing or old, and renews its lease in time. After a restart, the entry
+    /// Writes this member's entry if it is missing or stale, and renews its lease in time. After a restart, the entry
     /// continues.
     async fn register_self(&mut self, entries: &Entries) -> Result<(), ClientError> {
         let Some(own) = &self.own else { return Ok(()) };

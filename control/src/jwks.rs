@@ -25,14 +25,14 @@ use tracing::{info, warn};
 use crate::Limits;
 use fetch::Fetcher;
 
-/// The prefix of all fetched keys in the store. It begins like the configuration's, so one watch covers both.
+/// The key prefix of every fetched JWKS in the store. It begins like the configuration's, so one watch covers both.
 const KEY_PREFIX: &str = "/mesh/config-issuer-keys/";
 
 /// The poll interval for new URLs.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The initial backoff for an issuer that fails.
 const RETRY: Duration = Duration::from_secs(4);
-/// The lock of the member that fetches, and the time after which another member takes over.
+/// The leader election lock of the member that fetches, and its TTL.
 const LOCK: &str = "/mesh/jwks-member";
 const LOCK_TTL: Duration = Duration::from_secs(3);
 /// Maximum number of concurrent fetches.
@@ -110,7 +110,7 @@ async fn refresh(
     Ok(())
 }
 
-/// Writes keys to the store if they are new.
+/// Writes a JWKS to the store if it is new.
 async fn store(
     client: &Client,
     fence: &Comparison,

@@ -69,7 +69,7 @@ pub use resources::CipherError;
 use source::Source;
 use stream_limiter::LogLimiter;
 pub use stream_limiter::{OpenStream, StreamLimiter};
-pub use trust::TrustRoots;
+pub use trust::TrustBundleSecret;
 pub use workloads::{Registrations, Workloads};
 
 types::limits! {
@@ -133,8 +133,8 @@ pub struct Config {
     pub ledger: Option<SharedLedger>,
     /// Encrypts secrets for the store. The default refuses them.
     pub cipher: Cipher,
-    /// The roots of the mesh and the CRLs, for all proxies. By default there are none.
-    pub trust: watch::Receiver<TrustRoots>,
+    /// The mesh's trust bundle and CRLs, for all proxies. By default there are none.
+    pub trust: watch::Receiver<TrustBundleSecret>,
     /// Counts what the control plane does.
     pub metrics: Metrics,
 }
@@ -149,7 +149,7 @@ impl Config {
             own_server: None,
             ledger: None,
             cipher: Cipher::default(),
-            trust: watch::channel(TrustRoots::default()).1,
+            trust: watch::channel(TrustBundleSecret::default()).1,
             metrics: Metrics::default(),
         }
     }
@@ -290,7 +290,7 @@ impl Control {
         StreamLimiter::new(&self.limits, self.tasks.stop_token()).by_host(self.ledger.clone())
     }
 
-    /// As [`stream_limiter`](Self::stream_limiter), for a service to which an Envoy opens several streams from each of its threads.
+    /// As [`stream_limiter`](Self::stream_limiter), for a service to which an Envoy opens several streams from each of its worker threads.
     pub fn thread_stream_limiter(&self) -> StreamLimiter {
         const STREAMS: usize = 64;
         let Limits { account_streams_max, certificate_streams_max, stream_opens_max, .. } = self.limits;

@@ -81,7 +81,7 @@ impl ByType {
 /// A cumulative histogram of response sizes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sizes {
-    up_to: [u64; SIZES.len()],
+    buckets: [u64; SIZES.len()],
     count: u64,
     sum: u64,
 }
@@ -102,7 +102,7 @@ impl Metrics {
         let mut sizes = self.counts.sizes.lock();
         sizes.count += 1;
         sizes.sum = sizes.sum.saturating_add(bytes);
-        sizes.up_to.iter_mut().zip(SIZES).filter(|(_, bound)| bytes <= *bound).for_each(|(count, _)| *count += 1);
+        sizes.buckets.iter_mut().zip(SIZES).filter(|(_, bound)| bytes <= *bound).for_each(|(count, _)| *count += 1);
     }
 
     /// A proxy rejected a response (NACK).
@@ -155,7 +155,7 @@ impl Metrics {
         page.histogram("pilot_xds_push_time", "Seconds to compile a proxy's configuration.")
             .durations(&[], &counts.compiled);
         let sizes = *counts.sizes.lock();
-        let buckets = SIZES.into_iter().map(as_float).zip(sizes.up_to);
+        let buckets = SIZES.into_iter().map(as_float).zip(sizes.buckets);
         page.histogram("pilot_xds_config_size_bytes", "Sizes of xDS responses, in bytes.").distribution(
             &[],
             buckets,

@@ -38,7 +38,7 @@ pub(crate) struct ProxyStatus {
     pub(crate) client_version: String,
     pub(crate) protocol: Protocol,
     pub(crate) types: BTreeMap<ResourceType, Progress>,
-    /// The version of the mesh's roots that the proxy has acknowledged.
+    /// The version of the mesh's trust bundle that the proxy has acknowledged.
     pub(crate) roots: Option<Revision>,
 }
 

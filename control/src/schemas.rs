@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use client::{Client, ClientError, Get, Op};
 use config::Compiled;
-use resources::{Parsed, Problem, SCHEMA, SchemaGap};
+use resources::{Parsed, Problem, SCHEMA, SchemaSkew};
 
 /// It shares a prefix with the configuration's, so one watch covers both. The ID of the member follows.
 const KEY_PREFIX: &str = "/mesh/config-schemas/";
@@ -29,7 +29,7 @@ pub(crate) async fn publish(client: &Client, member: &str) -> Result<Option<Op>,
 
 /// The members that cannot decode all that this one can, each with its name. Outside of a rolling upgrade there are none.
 #[derive(Debug, Default)]
-pub(crate) struct OlderMembers(Vec<(String, SchemaGap)>);
+pub(crate) struct OlderMembers(Vec<(String, SchemaSkew)>);
 
 impl OlderMembers {
     /// Those whose schemas `compiled` has. If the store does not list its members, all count as present.

@@ -14,7 +14,7 @@ use std::{sync::Arc, time::Duration};
 use client::{Client, ClientError, Event, Get, KeyValue, Watch, WatchBatch, WatchOptions};
 use config::{Compiled, Snapshot};
 use futures_util::{FutureExt, StreamExt, future::OptionFuture};
-use resources::{Key, SchemaGap};
+use resources::{Key, SchemaSkew};
 use tasks::Backoff;
 use tokio::{sync::watch, time::Instant, time::sleep_until};
 use tracing::{error, info, warn};
@@ -178,8 +178,8 @@ fn put(snapshot: &mut Snapshot, kv: &KeyValue, cipher: &Cipher) {
     }
     if let Some(member) = schemas::member_of_key(&kv.key) {
         let gaps = Arc::make_mut(&mut snapshot.schema_gaps);
-        gaps.insert(member.to_owned(), SchemaGap::to(&String::from_utf8_lossy(&kv.value)));
-        return gaps.retain(|_, gap| *gap != SchemaGap::default());
+        gaps.insert(member.to_owned(), SchemaSkew::to(&String::from_utf8_lossy(&kv.value)));
+        return gaps.retain(|_, gap| *gap != SchemaSkew::default());
     }
     let Some(record) = cipher.read(kv) else {
         return warn!(key = %String::from_utf8_lossy(&kv.key), "ignoring a key in the configuration that is not the key of a resource");

@@ -8,17 +8,17 @@ use std::sync::Arc;
 use config::{EncodedResource, ResourceMap, named, roots_secret};
 use types::Revision;
 
-/// The roots of the mesh and the CRLs, ready to be sent. Clones share them.
+/// The mesh's trust bundle and CRLs, ready to be sent. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct TrustRoots {
+pub struct TrustBundleSecret {
     pub(crate) secrets: Arc<ResourceMap>,
 }
 
-impl TrustRoots {
-    /// `version`: greater for later states, by which each proxy's progress is known. `roots` and `revocations`:
+impl TrustBundleSecret {
+    /// `version`: greater for later states, by which each proxy's progress is known. `roots` and `crls`:
     /// certificates and their CAs' CRLs, PEM. Without CRLs, nothing is revoked.
-    pub fn new(version: Revision, roots: &str, revocations: &str) -> Self {
-        let secret = roots_secret(roots, revocations);
+    pub fn new(version: Revision, roots: &str, crls: &str) -> Self {
+        let secret = roots_secret(roots, crls);
         Self { secrets: named([EncodedResource::new(&secret.name, &secret, version)], None) }
     }
 }

@@ -521,7 +521,7 @@ impl Registration {
 
     /// `None` if the workload has no entry.
     async fn renew_entry(&self, registered: &Registered) -> Result<Option<Duration>, ClientError> {
-        // This member has applied the registration, so its own state is new enough.
+        // This member has applied the registration, so a serializable read is enough.
         let entry = Get { serializable: true, count_only: true, ..Get::key(registered.resource.id.key()) };
         if self.client().get(entry).await?.count == 0 {
             return Ok(None);

@@ -1,9 +1,9 @@
 # Ingress: a gateway, and its routes.
 #
-# The Gateway chooses its proxies by label and says where they listen. The VirtualService binds to it by name and
+# The Gateway selects its proxies by label and says where they listen. The VirtualService binds to it by name and
 # routes only the public paths: the page, signing in and out, and the product API. Everything else gets status 404.
 #
-# bind keeps the gateway on this machine; without it, it listens on every address.
+# bind keeps the gateway on loopback; without it, it listens on every address.
 apiVersion: networking.istio.io/v1
 kind: Gateway
 metadata:

@@ -3,7 +3,7 @@
 use crate::mesh::{LoggedRequest, TapFilter, Traffic, TrafficPeer};
 
 impl Traffic {
-    /// The count for a response with this status. 0 stands for no response.
+    /// The counter of this response's status class. 0 stands for no response.
     pub fn class_mut(&mut self, status: u32, grpc_status: Option<u32>) -> &mut u64 {
         match (status, grpc_status) {
             (0, _) => &mut self.no_response,

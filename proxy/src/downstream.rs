@@ -46,7 +46,7 @@ pub(crate) struct Destination {
     /// `HOST:PORT`. The host is an IP address unless the mesh knows it by a name.
     pub(crate) authority: Arc<str>,
     pub(crate) port: u16,
-    /// Where the connection goes if it passes through. `None` for a virtual address.
+    /// Where the connection goes if it passes through. `None` for a virtual IP.
     pub(crate) address: Option<SocketAddr>,
     /// Only if the application has called one instance of the host, with the xDS cluster of all instances.
     instance: Option<(Arc<str>, Instance)>,

@@ -9,7 +9,7 @@
 //! - A resource with a setting that the proxy does not support is rejected (NACK) by name. The other resources apply.
 //! - The last accepted configuration and the proxy's certificate are on disk. Traffic continues while the control plane is
 //!   unreachable, and after a restart.
-//! - Each core has one thread and one runtime. Sockets, pools and counters stay on the core that accepted the
+//! - Thread-per-core: each core has one thread and one runtime. Sockets, pools and counters stay on the core that accepted the
 //!   connection.
 //! - Each long-running task and thread has a name, and a supervisor. One that fails is restarted or makes the proxy
 //!   exit.
@@ -48,7 +48,7 @@ mod worker;
 
 pub use agent::{
     AccessLogTarget, AppRoute, AppRouteV6, Capture, Config, HealthCheck, HotRestart, IdentityError, InboundPort,
-    InvalidHealthCheck, InvalidServerAddress, JoinToken, Limits, NamedFiles, OutboundUser, Program, ProxyError, Role,
+    InvalidHealthCheck, InvalidServerAddress, JoinToken, Limits, NamedFds, OutboundUser, Program, ProxyError, Role,
     ServerAddress, ServersUnreachable, SocketRequest, TcpOutbound, TokenSource, host_credentials,
 };
 pub use capture::{Egress, Handshake, Unreachable};

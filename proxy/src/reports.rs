@@ -63,7 +63,7 @@ impl Reporter {
 
     async fn report_to(&self, connection: &ServerConnection) {
         let own = ReportHeader {
-            node: node(&self.config, self.config.address_towards(connection.address)).id,
+            node: node(&self.config, self.config.advertise_address(connection.address)).id,
             metrics_address: self
                 .metrics_address(connection.address)
                 .map(|address| address.to_string())
@@ -78,11 +78,11 @@ impl Reporter {
         }
     }
 
-    /// The address at which others can read the proxy's metrics. `None` if only this host can, and the control plane is on another.
+    /// The address at which others can scrape the proxy's metrics. `None` if only this host can, and the control plane is on another.
     fn metrics_address(&self, server: SocketAddr) -> Option<SocketAddr> {
         let mut address = self.admin?;
         if address.ip().is_unspecified() {
-            address.set_ip(self.config.address_towards(server));
+            address.set_ip(self.config.advertise_address(server));
         }
         Some(address).filter(|address| !address.ip().is_loopback() || server.ip().is_loopback())
     }

@@ -23,7 +23,7 @@ use crate::{
     envoy,
     listener::Listeners,
     reports::Reporter,
-    resolve::{DnsClusters, RequestedHosts, Resolver},
+    resolve::{DnsClusters, DynamicForwardProxy, Resolver},
     snapshot::{AwaitedHosts, Snapshot, SnapshotBuilder},
     telemetry::{OwnWorkload, SharedFlag, Telemetry},
     upstream::ClusterBuilder,
@@ -136,7 +136,7 @@ impl DataPlane {
             snapshot: ArcSwap::from_pointee(Snapshot::default()),
             awaited_hosts: AwaitedHosts::default(),
             telemetry,
-            requested_hosts: RequestedHosts::new(resolver.clone(), clusters.clone(), config),
+            dynamic_forward_proxy: DynamicForwardProxy::new(resolver.clone(), clusters.clone(), config),
             credentials,
             connections: net::ConnectionTable::new("connections-max", limits.client_connections()),
             limits: limits.clone(),
@@ -210,18 +210,18 @@ async fn drain(workers: Arc<Workers>, upload_backlogs: &TaskTracker, config: &Co
     let limits = &config.limits;
     let aborted = if let Some(program) = &config.program {
         // A stream ends only when the application ends it, so the application gets its signal while the streams are open.
-        program.exited.run_until_cancelled(workers.finish(limits.program_signal_delay)).await;
+        program.exited.run_until_cancelled(workers.drain(limits.program_signal_delay)).await;
         program.should_exit.cancel();
         program.exited.cancelled().await;
         workers.program_connections.close();
         upload_backlogs.close();
         let sent = timeout(LAST_BYTES_TIMEOUT, workers.program_connections.wait());
-        let (_, aborted) = tokio::join!(sent, workers.finish(LAST_BYTES_TIMEOUT));
+        let (_, aborted) = tokio::join!(sent, workers.drain(LAST_BYTES_TIMEOUT));
         // Without the mesh, the kernel would continue sending to a slow server.
         let _sent = timeout(limits.drain_timeout, upload_backlogs.wait()).await;
         aborted
     } else {
-        workers.finish(limits.drain_timeout).await
+        workers.drain(limits.drain_timeout).await
     };
     workers.stop().await;
     aborted
@@ -246,7 +246,7 @@ async fn sweep(shared: Arc<ProxyShared>, captured: Option<Arc<CaptureState>>) {
         for cluster in shared.snapshot.load().clusters.values() {
             cluster.sweep(now);
         }
-        shared.requested_hosts.sweep(now);
+        shared.dynamic_forward_proxy.sweep(now);
         if let Some(captured) = &captured {
             captured.sweep(&shared, now);
         }

@@ -1,4 +1,4 @@
-//! Finds a TCP socket of this host by its addresses, with `sock_diag(7)`.
+//! Finds a TCP socket of this host by its 4-tuple, with `sock_diag(7)`.
 
 use std::{
     io,
@@ -17,9 +17,9 @@ const IPPROTO_TCP: u8 = 6;
 /// The size of `nlmsghdr` and `inet_diag_req_v2`.
 const REQUEST_BYTES: u32 = 72;
 /// The offsets of `idiag_state`, `idiag_uid` and `idiag_inode` in a response.
-const STATE_AT: usize = 17;
-const UID_AT: usize = 80;
-const INODE_AT: usize = 84;
+const STATE_OFFSET: usize = 17;
+const UID_OFFSET: usize = 80;
+const INODE_OFFSET: usize = 84;
 /// The loopback interface has this index in every network namespace.
 const LOOPBACK_INTERFACE: u32 = 1;
 
@@ -36,7 +36,7 @@ pub(crate) fn find(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<Loc
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let kernel = socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(SOCK_DIAG))?;
     send(&kernel, &request(local, peer), SendFlags::empty())?;
-    let mut response = [0; INODE_AT + 4];
+    let mut response = [0; INODE_OFFSET + 4];
     recv(&kernel, &mut response, RecvFlags::empty())?;
     let number = |at: usize| u32::from_ne_bytes([response[at], response[at + 1], response[at + 2], response[at + 3]]);
     if response[4..6] != SOCK_DIAG_BY_FAMILY.to_ne_bytes() {
@@ -44,8 +44,8 @@ pub(crate) fn find(local: SocketAddr, peer: SocketAddr) -> io::Result<Option<Loc
         return Err(io::Error::from_raw_os_error(number(16).cast_signed().saturating_neg()));
     }
     // A closed socket has no inode, and the kernel may report UID 0 for it. Without the socket, it finds a listener on its port.
-    let is_known = response[STATE_AT] != TCP_LISTEN && (number(INODE_AT) != 0 || number(UID_AT) != 0);
-    Ok(is_known.then(|| LocalSocket { uid: number(UID_AT), inode: number(INODE_AT) }))
+    let is_known = response[STATE_OFFSET] != TCP_LISTEN && (number(INODE_OFFSET) != 0 || number(UID_OFFSET) != 0);
+    Ok(is_known.then(|| LocalSocket { uid: number(UID_OFFSET), inode: number(INODE_OFFSET) }))
 }
 
 fn request(local: SocketAddr, peer: SocketAddr) -> Vec<u8> {

@@ -10,7 +10,7 @@ use http::{
 use sha1::{Digest, Sha1};
 
 /// A server appends it to the client's key. Source: RFC 6455, section 1.3.
-const ACCEPT_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+const WEBSOCKET_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// Sets the headers of a message that switches protocols.
 pub(crate) fn mark_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
@@ -41,7 +41,7 @@ impl ExtendedConnect {
         head.status = StatusCode::SWITCHING_PROTOCOLS;
         mark_upgrade(&mut head.headers, self.protocol);
         if let Some(key) = self.key {
-            let digest = Sha1::new().chain_update(key).chain_update(ACCEPT_SUFFIX).finalize();
+            let digest = Sha1::new().chain_update(key).chain_update(WEBSOCKET_GUID).finalize();
             head.headers.insert(SEC_WEBSOCKET_ACCEPT, base64(&digest));
         }
     }

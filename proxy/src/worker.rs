@@ -15,7 +15,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     body::MirrorBudget,
-    resolve::{HostFailure, RequestedHosts},
+    resolve::{HostFailure, DynamicForwardProxy},
     snapshot::{AwaitedHosts, Snapshot, host_of_authority},
     telemetry::Telemetry,
 };
@@ -34,7 +34,7 @@ pub(crate) struct ProxyShared {
     /// TCP connections whose endpoint is slower than their client.
     pub(crate) upload_backlogs: TaskTracker,
     /// Hosts outside the mesh.
-    pub(crate) requested_hosts: RequestedHosts,
+    pub(crate) dynamic_forward_proxy: DynamicForwardProxy,
     /// This proxy's SPIFFE ID.
     pub(crate) own_id: String,
 }
@@ -93,7 +93,7 @@ impl Workers {
     }
 
     /// Waits until all connections have finished, at most for `limit`. Returns the number of the others.
-    pub(crate) async fn finish(&self, limit: Duration) -> usize {
+    pub(crate) async fn drain(&self, limit: Duration) -> usize {
         let finished = async {
             for worker in &self.all {
                 worker.connections.close();

@@ -1,13 +1,13 @@
 //! The apply thread.
 //!
-//! Owns: the state machine, on a thread of its own, and the position up to which it has applied the log.
+//! Owns: the state machine, on a thread of its own, and its applied index.
 //! In:   committed entries from openraft, in log order.
-//! Out:  results to [`PendingProposals`]; the applied position, the members and the cluster's version to their
+//! Out:  results to [`PendingProposals`]; the applied index, the members and the cluster's version to their
 //!       watchers.
 //!
 //! - All committed entries that are queued are applied in one batch.
-//! - openraft runs ahead: it considers an entry applied as soon as it is queued here. Reads, snapshots and the position
-//!   after a restart need the true position, so they query this thread, and are served after the entries queued before
+//! - openraft runs ahead: it considers an entry applied as soon as it is queued here. Reads, snapshots and the applied index
+//!   after a restart need the true applied index, so they query this thread, and are served after the entries queued before
 //!   them.
 //! - No entry is applied twice. If an entry comes again, the member stops.
 //! - While a checkpoint is sent to another member, the entries that follow it stay in the log, up to a limit.
@@ -55,7 +55,7 @@ enum Request {
 
 enum Query {
     /// Queries the applied state.
-    Position(oneshot::Sender<Record>),
+    AppliedState(oneshot::Sender<Record>),
     /// Starts a snapshot: returns its metadata, and the future that makes it durable.
     Sync(oneshot::Sender<(SnapshotMeta, Syncing)>),
     /// Completes a snapshot: it is durable now, or the member stops.
@@ -147,7 +147,7 @@ pub(crate) fn new_apply_thread<M: StateMachine>(
     let (member_set, members) = watch::channel(Arc::new(record.member_set.clone()));
     let (version, agreed) = watch::channel(machine.version());
     let checkpoint_entries_max =
-        config.snapshot_every_entries.saturating_mul(10).saturating_add(config.catch_up_entries);
+        config.snapshot_count.saturating_mul(10).saturating_add(config.snapshot_catchup_entries);
     let thread = ApplyThread {
         machine,
         record,
@@ -236,7 +236,7 @@ impl<M: StateMachine> ApplyThread<M> {
         Ok(())
     }
 
-    /// Publishes the new position, and returns the position before it.
+    /// Publishes the new applied log ID, and returns the previous one.
     fn publish(&self) -> Option<LogId> {
         let member_set = &self.record.member_set;
         self.member_set.send_if_modified(|before| {
@@ -278,7 +278,7 @@ impl<M: StateMachine> ApplyThread<M> {
     /// Handles a query. If the caller is gone, the response is dropped.
     fn run_query(&mut self, query: Query) -> Result<(), RaftError> {
         match query {
-            Query::Position(reply_to) => drop(reply_to.send(self.record.clone())),
+            Query::AppliedState(reply_to) => drop(reply_to.send(self.record.clone())),
             Query::Snapshot(reply_to) => drop(reply_to.send(self.snapshot.clone())),
             Query::Sync(reply_to) => {
                 let meta =
@@ -396,7 +396,7 @@ impl RaftStateMachine<Types> for ApplyHandle {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let record = self.query(Query::Position).await?;
+        let record = self.query(Query::AppliedState).await?;
         Ok((record.applied, record.member_set.membership))
     }
 

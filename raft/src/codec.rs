@@ -3,7 +3,7 @@
 //! Owns: the encoding of entries, votes, log ids, the member's identity and the state machine's record. It does not
 //!       depend on the version of any library.
 //!
-//! - A record is a format byte, its fields, and a CRC-32 of both. Integers are big-endian.
+//! - A record is a format version byte, its fields, and a CRC-32 of both. Integers are big-endian.
 //! - All older formats can be decoded. A newer format is distinguished from corruption by its valid checksum. Format 1 had no
 //!   member names and URLs, no removed members and no incarnation.
 //! - Any bytes decode to a value that round-trips, or to an error. Decoding never panics, and never
@@ -20,7 +20,7 @@ use openraft::EntryPayload;
 use crate::{
     Node, RaftError,
     membership::MemberSet,
-    start_history::{AcknowledgedEntry, Disk, LastSeen, SESSIONS_MAX},
+    start_history::{AcknowledgedEntry, Disk, LastSeen, BOOT_IDS_MAX},
     types::{COUNT_MAX, Entry, LogId, Membership, Proposal, StoredMembership, Tag, Vote, log_id},
 };
 
@@ -32,7 +32,7 @@ const CRC_BYTES: usize = size_of::<u32>();
 /// What is wrong with a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DecodeError {
-    #[error("it is too short")]
+    #[error("it is truncated")]
     Short,
     #[error("its checksum does not match")]
     Checksum,
@@ -40,13 +40,13 @@ pub(crate) enum DecodeError {
     Format(u8),
     #[error("field {0} has an invalid value")]
     Value(&'static str),
-    #[error("it has extra bytes at its end")]
+    #[error("it has trailing bytes")]
     Long,
 }
 
 impl DecodeError {
     /// The format, if the record is intact and was written by a later release.
-    pub(crate) fn later(self) -> Option<u8> {
+    pub(crate) fn newer_format(self) -> Option<u8> {
         match self {
             Self::Format(format) if format > FORMAT => Some(format),
             _ => None,
@@ -56,7 +56,7 @@ impl DecodeError {
     /// The error for a record named `what`.
     pub(crate) fn of(self, what: impl Into<String>) -> RaftError {
         let what = what.into();
-        match self.later() {
+        match self.newer_format() {
             Some(format) => RaftError::NewerFormat { what, format },
             None => RaftError::Corrupt { what, reason: self.to_string() },
         }
@@ -71,13 +71,13 @@ pub(crate) struct Identity {
     pub(crate) disk: Disk,
 }
 
-/// The sessions of a member's last starts, the latest first. Stored beside the identity, because release 0.1 does not
+/// The boot IDs of a member's last starts, the latest first. Stored beside the identity, because release 0.1 does not
 /// know them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Sessions {
+pub(crate) struct BootIds {
     /// How many starts the member had when this was written. Release 0.1 counts starts without updating this.
     pub(crate) starts: u64,
-    pub(crate) sessions: Vec<u64>,
+    pub(crate) boot_ids: Vec<u64>,
 }
 
 /// What the state machine stores together with the effects of the entries that it applied.
@@ -184,24 +184,24 @@ pub(crate) fn decode_identity(bytes: Bytes) -> Result<Identity, DecodeError> {
     })
 }
 
-pub(crate) fn encode_sessions(Sessions { starts, sessions }: &Sessions) -> Bytes {
-    with_checksum(32 + sessions.len() * size_of::<u64>(), |out| {
+pub(crate) fn encode_boot_ids(BootIds { starts, boot_ids }: &BootIds) -> Bytes {
+    with_checksum(32 + boot_ids.len() * size_of::<u64>(), |out| {
         out.put_u64(*starts);
-        put_count(out, sessions.len());
-        for session in sessions {
-            out.put_u64(*session);
+        put_count(out, boot_ids.len());
+        for boot_id in boot_ids {
+            out.put_u64(*boot_id);
         }
     })
 }
 
-pub(crate) fn decode_sessions(bytes: Bytes) -> Result<Sessions, DecodeError> {
+pub(crate) fn decode_boot_ids(bytes: Bytes) -> Result<BootIds, DecodeError> {
     open(bytes, |fields| {
         let starts = fields.u64()?;
         let count = fields.count(size_of::<u64>())?;
-        if count > SESSIONS_MAX {
+        if count > BOOT_IDS_MAX {
             return Err(DecodeError::Value("sessions"));
         }
-        Ok(Sessions { starts, sessions: (0..count).map(|_| fields.u64()).collect::<Result<_, _>>()? })
+        Ok(BootIds { starts, boot_ids: (0..count).map(|_| fields.u64()).collect::<Result<_, _>>()? })
     })
 }
 
@@ -221,7 +221,7 @@ pub(crate) fn encode_last_seen(known: &LastSeen) -> Bytes {
     with_checksum(64, |out| {
         out.put_u64(known.disk.incarnation);
         out.put_u64(known.disk.starts);
-        out.put_u64(known.session);
+        out.put_u64(known.boot_id);
         out.put_u64(known.acknowledged.map_or(0, |acknowledged| acknowledged.starts));
         put_optional_log_id(out, known.acknowledged.map(|acknowledged| acknowledged.log_id).as_ref());
     })
@@ -230,12 +230,12 @@ pub(crate) fn encode_last_seen(known: &LastSeen) -> Bytes {
 pub(crate) fn decode_last_seen(bytes: Bytes) -> Result<LastSeen, DecodeError> {
     open(bytes, |fields| {
         let disk = Disk { incarnation: fields.u64()?, starts: fields.u64()? };
-        let (session, starts) = (fields.u64()?, fields.u64()?);
+        let (boot_id, starts) = (fields.u64()?, fields.u64()?);
         let acknowledged = fields.optional_log_id()?.map(|log_id| AcknowledgedEntry { starts, log_id });
         if acknowledged.is_none() && starts != 0 {
             return Err(DecodeError::Value("starts"));
         }
-        Ok(LastSeen { disk, session, acknowledged })
+        Ok(LastSeen { disk, boot_id, acknowledged })
     })
 }
 
@@ -301,7 +301,7 @@ fn put_optional_log_id(out: &mut BytesMut, log_id: Option<&LogId>) {
 
 fn put_proposal(out: &mut BytesMut, proposal: &Proposal) {
     out.put_u64(proposal.tag.member);
-    out.put_u64(proposal.tag.session);
+    out.put_u64(proposal.tag.boot_id);
     out.put_u64(proposal.tag.sequence);
     put_count(out, proposal.commands.len());
     for command in proposal.commands.iter() {
@@ -392,7 +392,7 @@ impl Fields {
     }
 
     fn proposal(&mut self) -> Result<Proposal, DecodeError> {
-        let tag = Tag { member: self.u64()?, session: self.u64()?, sequence: self.u64()? };
+        let tag = Tag { member: self.u64()?, boot_id: self.u64()?, sequence: self.u64()? };
         let commands = (0..self.count(size_of::<u32>())?).map(|_| self.command()).collect::<Result<_, _>>()?;
         Ok(Proposal { tag, commands })
     }

@@ -9,7 +9,7 @@ use crate::{ClusterId, MemberId, Node, RaftError};
 /// How a member without a log bootstraps. Ignored if it has one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum InitialClusterState {
-    /// Forms a new cluster with these voters, which include this member. All of them start with the same map. If the
+    /// Bootstraps a new cluster with these voters, which include this member. All of them start with the same map. If the
     /// map is empty, this member is the only voter.
     NewCluster(BTreeMap<MemberId, Node>),
     /// Waits until the leader of the cluster to which this member was added sends it the log.
@@ -25,7 +25,7 @@ pub struct Config {
     pub member: MemberId,
     /// The release that this member reports to others. Default: this binary's.
     pub release: Release,
-    /// What to do on an empty log. Default: form a cluster of this member alone.
+    /// What to do on an empty log. Default: bootstrap a single-member cluster.
     pub initial_state: InitialClusterState,
     /// Make this member the only one of its cluster, because the quorum is permanently lost. Default no.
     pub force_new_cluster: bool,
@@ -56,7 +56,7 @@ pub struct Config {
     pub entry_bytes_max: usize,
     /// Entries of this member that may be proposed and not yet applied. Further commands wait. Default 16.
     pub entries_in_flight_max: u32,
-    /// Maximum number of bytes of entries in one append request, unless a single entry is longer. Default 1 MiB.
+    /// Maximum number of bytes of entries in one AppendEntries request, unless a single entry is longer. Default 1 MiB.
     pub append_bytes_max: usize,
     /// Size of the chunks in which a checkpoint is sent. Default 512 KiB; at most 4 MiB.
     pub checkpoint_chunk_bytes: usize,
@@ -64,11 +64,11 @@ pub struct Config {
     pub checkpoint_bytes_per_second: u64,
     /// Memory for recent entries, so that replication and apply need not read the disk. Default 32 MiB.
     pub cache_bytes_max: usize,
-    /// After this many entries the state machine's state is made durable, and the log is purged. Default 10 000.
-    pub snapshot_every_entries: u64,
+    /// After this many entries a snapshot is taken, and the log is purged. Default 10 000.
+    pub snapshot_count: u64,
     /// Entries that a purge keeps, so that a member that was down for a short time can catch up from the log. Default 5
     /// 000.
-    pub catch_up_entries: u64,
+    pub snapshot_catchup_entries: u64,
 }
 
 impl Config {
@@ -80,7 +80,7 @@ impl Config {
         Self {
             cluster,
             member,
-            release: Release::THIS,
+            release: Release::CURRENT,
             initial_state: InitialClusterState::NewCluster(BTreeMap::new()),
             force_new_cluster: false,
             salvage: false,
@@ -98,8 +98,8 @@ impl Config {
             checkpoint_chunk_bytes: 512 << 10,
             checkpoint_bytes_per_second: 64 << 20,
             cache_bytes_max: 32 << 20,
-            snapshot_every_entries: 10_000,
-            catch_up_entries: 5_000,
+            snapshot_count: 10_000,
+            snapshot_catchup_entries: 5_000,
         }
     }
 
@@ -126,8 +126,8 @@ impl Config {
         if self.member.0 == 0 {
             return Err(RaftError::Config { reason: "member id 0 is reserved".to_owned() });
         }
-        if self.snapshot_every_entries == 0 {
-            return Err(RaftError::Config { reason: "snapshot_every_entries must be at least 1".to_owned() });
+        if self.snapshot_count == 0 {
+            return Err(RaftError::Config { reason: "snapshot_count must be at least 1".to_owned() });
         }
         if self.heartbeat.as_millis() == 0 || self.election_timeout < self.heartbeat * 5 {
             let reason = "heartbeat must be at least 1 ms, and election_timeout at least five times as long".to_owned();
@@ -140,7 +140,7 @@ impl Config {
         self.initial_voters().map(drop)
     }
 
-    /// The voters of the new cluster, if this member forms one.
+    /// The voters of the new cluster, if this member bootstraps one.
     pub(crate) fn initial_voters(&self) -> Result<Option<BTreeMap<u64, Node>>, RaftError> {
         let InitialClusterState::NewCluster(initial_voters) = &self.initial_state else { return Ok(None) };
         if initial_voters.is_empty() {
@@ -175,7 +175,7 @@ mod tests {
             Config { queue_bytes_max: 4 << 30, ..good.clone() },
             Config { entry_bytes_max: 0, ..good.clone() },
             Config { entries_in_flight_max: 0, ..good.clone() },
-            Config { snapshot_every_entries: 0, ..good.clone() },
+            Config { snapshot_count: 0, ..good.clone() },
             Config { checkpoint_chunk_bytes: 5 << 20, ..good.clone() },
             Config {
                 initial_state: InitialClusterState::NewCluster(BTreeMap::from([(MemberId(2), Node::default())])),

@@ -73,7 +73,7 @@ pub enum RaftError {
     #[error(
         "this is release {release}, and the cluster is at {version}: releases cannot be skipped; \
          upgrade all members to {} first",
-        .release.before()
+        .release.previous()
     )]
     TooNew {
         /// This member's release.
@@ -85,7 +85,7 @@ pub enum RaftError {
     #[error(
         "{what} was written by a later release, in format {format}, which release {} cannot read: \
          start this member with the release that the others run",
-        Release::THIS
+        Release::CURRENT
     )]
     NewerFormat {
         /// The record, such as `entry 17` or `vote`.
@@ -206,7 +206,7 @@ pub enum ChangeError {
     /// It is already a voter.
     #[error("member {0} is not a learner")]
     NotLearner(MemberId),
-    /// It has no vote, so it cannot lead.
+    /// It is a learner, so it cannot lead.
     #[error("member {0} is not a voter")]
     NotVoter(MemberId),
     /// The learner has not caught up yet. Try later.
@@ -214,7 +214,7 @@ pub enum ChangeError {
     NotReady {
         /// The learner.
         member: MemberId,
-        /// The last entry that it is known to have.
+        /// Its match index.
         matched: u64,
         /// The leader's last entry.
         last: u64,

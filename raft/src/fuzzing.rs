@@ -35,7 +35,7 @@ pub fn records(bytes: &[u8]) {
     same(&record, codec::decode_vote, codec::encode_vote);
     same(&record, codec::decode_log_id, codec::encode_log_id);
     same(&record, codec::decode_identity, codec::encode_identity);
-    same(&record, codec::decode_sessions, codec::encode_sessions);
+    same(&record, codec::decode_boot_ids, codec::encode_boot_ids);
     same(&record, codec::decode_disk, codec::encode_disk);
     same(&record, codec::decode_last_seen, codec::encode_last_seen);
     same(&record, codec::decode_record, codec::encode_record);
@@ -51,7 +51,7 @@ fn same<T: Debug + PartialEq>(record: &Bytes, decode: fn(Bytes) -> Result<T, Dec
 }
 
 /// Decodes `bytes` as every message of another member, with valid checksums added to the records in it. Entries of an
-/// append request must be consecutive, and must round-trip.
+/// AppendEntries request must be consecutive, and must round-trip.
 ///
 /// # Panics
 /// If they are not, or do not.
@@ -77,7 +77,7 @@ pub fn messages(bytes: &[u8]) {
     let _vote = pb::VoteRequest::decode(bytes).map(|request| wire::vote_request_from_wire(&request));
     let _voted = pb::VoteResponse::decode(bytes).map(wire::vote_response_from_wire);
     let _appended = pb::AppendResponse::decode(bytes).map(wire::append_result_from_wire);
-    let _transfer = pb::TransferRequest::decode(bytes).map(|request| wire::transfer_from_wire(&request));
+    let _transfer = pb::TransferLeaderRequest::decode(bytes).map(|request| wire::transfer_from_wire(&request));
     if let Ok(rejection) = pb::ChangeRejection::decode(bytes) {
         let error = wire::rejection_from_wire(rejection);
         assert_eq!(wire::rejection_from_wire(wire::rejection_to_wire(&error)), error);
@@ -120,7 +120,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        codec::{Identity, Sessions},
+        codec::{Identity, BootIds},
         start_history::{Disk, LastSeen},
         types::{Entry, Vote},
     };
@@ -135,8 +135,8 @@ mod tests {
             (2, codec::encode_log_id(&log_id(2, 4))),
             (3, codec::encode_log_id(&log_id(1, 3))),
             (4, codec::encode_disk(&disk)),
-            (6, codec::encode_last_seen(&LastSeen { disk, session: 3, acknowledged: None })),
-            (7, codec::encode_sessions(&Sessions { starts: 1, sessions: vec![9] })),
+            (6, codec::encode_last_seen(&LastSeen { disk, boot_id: 3, acknowledged: None })),
+            (7, codec::encode_boot_ids(&BootIds { starts: 1, boot_ids: vec![9] })),
             (5, codec::encode_entry(&blank(4))),
             (5, codec::encode_entry(&blank(5))),
         ];

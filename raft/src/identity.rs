@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Identifies a cluster: one Raft group. Chosen when the cluster is formed. A member rejects the log of another
+/// Identifies a cluster: one Raft group. Chosen when the cluster is bootstrapped. A member rejects the log of another
 /// cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
@@ -31,9 +31,9 @@ impl fmt::Display for MemberId {
 pub struct Node {
     /// A human-readable name. Empty until the member has sent it.
     pub name: String,
-    /// URLs for other members.
+    /// Its advertised peer URLs.
     pub peer_urls: Vec<String>,
-    /// URLs for clients. Empty until the member has sent them.
+    /// Its advertised client URLs. Empty until the member has sent them.
     pub client_urls: Vec<String>,
     /// A learner that is promoted as soon as it has caught up.
     pub auto_promote: bool,

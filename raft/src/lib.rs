@@ -10,7 +10,7 @@
 //!
 //! - Nothing is acknowledged before a quorum has it on stable storage, the local disk included.
 //! - Each committed entry is applied exactly once and in log order, also after a crash: the state machine stores the
-//!   applied position (`record`) in the same atomic write as the effects.
+//!   applied index (`record`) in the same atomic write as the effects.
 //! - A command is applied at most once, even if the leader changes while it is forwarded.
 //! - A failed write or sync of the log stops the member ([`Raft::fatal`]). It is never retried.
 //! - A corrupt record is an error that names it. It is never skipped, and the log is never truncated there.

@@ -44,7 +44,7 @@ use crate::{
     codec::payload_bytes,
     fatal::Fatal,
     log::{
-        cache::{LogCache, Span},
+        cache::{LogCache, IndexRange},
         writer::{Change, Operation},
     },
     start_history::LastSeen,
@@ -74,7 +74,7 @@ struct SharedLog {
     state: Mutex<CachedState>,
     fatal: Fatal,
     /// How long synced writes took.
-    syncs: Arc<DurationHistogram>,
+    fsync_durations: Arc<DurationHistogram>,
     /// When the current write began.
     writing_since: Mutex<Option<Instant>>,
     /// Maximum number of bytes of entries in one read, unless a single entry is longer.
@@ -116,7 +116,7 @@ impl LogStore {
             engine,
             state: Mutex::new(state),
             fatal,
-            syncs: Arc::default(),
+            fsync_durations: Arc::default(),
             writing_since: Mutex::new(None),
             read_bytes_max,
             _closed: sender,
@@ -126,8 +126,8 @@ impl LogStore {
     }
 
     /// How long synced writes took.
-    pub(crate) fn syncs(&self) -> Arc<DurationHistogram> {
-        Arc::clone(&self.shared.syncs)
+    pub(crate) fn fsync_durations(&self) -> Arc<DurationHistogram> {
+        Arc::clone(&self.shared.fsync_durations)
     }
 
     /// Reports how long the current write has taken.
@@ -316,7 +316,7 @@ pub(crate) struct LogReader {
 impl LogReader {
     /// The entries of `range` that the log holds, consistent with one moment. Beyond `bytes_max` only the first part.
     async fn read(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> Result<Vec<Entry>, RaftError> {
-        let span = Span::of(&range);
+        let span = IndexRange::of(&range);
         loop {
             let (cached, missing, removals) = {
                 let state = self.shared.state.lock();
@@ -344,7 +344,7 @@ impl LogReader {
         })
     }
 
-    async fn read_disk(&self, span: Span, bytes_max: usize) -> Result<Vec<Entry>, RaftError> {
+    async fn read_disk(&self, span: IndexRange, bytes_max: usize) -> Result<Vec<Entry>, RaftError> {
         let engine = self.shared.engine.clone();
         let read = self.shared.engine.execution_mode().run_blocking(move || disk::read(&engine, span, bytes_max)).await;
         read.map_err(|error| RaftError::Stopped { reason: format!("a read of the log: {error}") })?

@@ -60,7 +60,7 @@ struct Inner<M: StateMachine> {
     ping_results: Arc<PingResults>,
     known_peers: Arc<KnownPeers>,
     service: Service,
-    log_syncs: Arc<DurationHistogram>,
+    log_fsync_durations: Arc<DurationHistogram>,
     fatal: Fatal,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -123,7 +123,7 @@ impl<M: StateMachine> Raft<M> {
         let openraft = openraft.map_err(|error| fatal.get().unwrap_or_else(|| stopped(&error)))?;
         let initial_voters = parts.config.initial_voters()?;
         let raft = Self::run(parts, openraft);
-        if let Err(error) = raft.form_or_join(initial_voters).await {
+        if let Err(error) = raft.bootstrap_or_join(initial_voters).await {
             // Its error, if there is one, is `error`.
             drop(raft.shutdown().await);
             return Err(error);
@@ -133,7 +133,7 @@ impl<M: StateMachine> Raft<M> {
 
     /// Starts the tasks around openraft.
     fn run(parts: Parts<M::Response>, openraft: Openraft) -> Self {
-        let Parts { config, fatal, pending, apply_handle, progress, peers, stall, last_vote, log_syncs, threads, log } =
+        let Parts { config, fatal, pending, apply_handle, progress, peers, stall, last_vote, log_fsync_durations, threads, log } =
             parts;
         let apply::Progress { applied, member_set, version: _ } = progress;
         let tasks = TaskTracker::new();
@@ -211,7 +211,7 @@ impl<M: StateMachine> Raft<M> {
             ping_results,
             known_peers: Arc::clone(&peers.known),
             service,
-            log_syncs,
+            log_fsync_durations,
             fatal,
             stop,
             tasks,
@@ -268,11 +268,11 @@ impl<M: StateMachine> Raft<M> {
         if self.0.member_state.is_stalled() {
             return Err(ReadError::NoLeader);
         }
-        self.confirmed_by_quorum().await
+        self.wait_for_read_index().await
     }
 
-    /// Asks a quorum whether the leader still leads, then waits until all that was committed by then is applied here.
-    pub(crate) async fn confirmed_by_quorum(&self) -> Result<(), ReadError> {
+    /// Gets a read index from the leader, then waits until it is applied here.
+    pub(crate) async fn wait_for_read_index(&self) -> Result<(), ReadError> {
         let (reader, index) = oneshot::channel();
         self.0.readers.try_send(reader).map_err(|error| match error {
             TrySendError::Full(_) => ReadError::Busy,
@@ -324,9 +324,9 @@ impl<M: StateMachine> Raft<M> {
         self.0.member_set.borrow().members()
     }
 
-    /// Whether a voter change is in progress, as far as this member knows. Until it is complete, a quorum of both
+    /// Whether the cluster is in joint consensus, as far as this member knows. Until it ends, a quorum of both
     /// the old and the new voters is needed.
-    pub fn is_changing_voters(&self) -> bool {
+    pub fn is_in_joint_consensus(&self) -> bool {
         self.0.changes.metrics().membership_config.get_joint_config().len() > 1
     }
 
@@ -351,7 +351,7 @@ impl<M: StateMachine> Raft<M> {
             .collect()
     }
 
-    /// Round trips to the other members, measured every ten seconds since this one started.
+    /// Round-trip times to the other members, measured every ten seconds since this one started.
     pub fn round_trips(&self) -> Vec<(MemberId, Arc<DurationHistogram>)> {
         self.0.ping_results.round_trips().into_iter().map(|(member, taken)| (MemberId(member), taken)).collect()
     }
@@ -418,9 +418,9 @@ impl<M: StateMachine> Raft<M> {
         purged.map(drop).map_err(|error| ended(error.to_string()))
     }
 
-    /// How long synced writes of the log took, since the start.
-    pub fn log_syncs(&self) -> &DurationHistogram {
-        &self.0.log_syncs
+    /// The fsync latency of the log, since the start.
+    pub fn log_fsync_durations(&self) -> &DurationHistogram {
+        &self.0.log_fsync_durations
     }
 
     /// The current leader, and whether this member may act as the leader.
@@ -448,7 +448,7 @@ impl<M: StateMachine> Raft<M> {
             self.transfer_to_any_voter().await;
             drop(self.0.openraft.shutdown().await);
             self.0.tasks.wait().await;
-            threads.ended().await;
+            threads.join().await;
             log.wait().await;
             info!(member = %self.0.member, "member shut down");
         }
@@ -466,8 +466,8 @@ impl<M: StateMachine> Raft<M> {
         }
     }
 
-    /// Forms the cluster if the configuration says so. The only voter of a cluster returns when it leads.
-    async fn form_or_join(&self, initial_voters: Option<BTreeMap<u64, Node>>) -> Result<(), RaftError> {
+    /// Bootstraps the cluster if the configuration says so. The only voter of a cluster returns when it leads.
+    async fn bootstrap_or_join(&self, initial_voters: Option<BTreeMap<u64, Node>>) -> Result<(), RaftError> {
         let Inner { openraft, member, fatal, .. } = &*self.0;
         let failed = |error: RaftError| fatal.get().unwrap_or(error);
         let is_new = !openraft.is_initialized().await.map_err(|error| failed(stopped(&error)))?;
@@ -504,8 +504,8 @@ impl<M: StateMachine> Raft<M> {
         &self.0.openraft
     }
 
-    /// The sets of voters in the latest membership.
-    pub(crate) fn voter_sets(&self) -> Vec<std::collections::BTreeSet<u64>> {
+    /// The joint configuration of the latest membership.
+    pub(crate) fn joint_config(&self) -> Vec<std::collections::BTreeSet<u64>> {
         self.0.changes.metrics().membership_config.get_joint_config().clone()
     }
 
@@ -538,7 +538,7 @@ mod tests {
         raft.propose(command(0)).await.unwrap();
         let Running { threads, log, .. } = raft.0.running.lock().await.take().unwrap();
         drop(raft);
-        threads.ended().await;
+        threads.join().await;
         log.wait().await;
         let raft = disk.start(config()).await.unwrap();
         assert_eq!(raft.propose(command(1)).await, Ok((1, command(1))));

@@ -134,7 +134,7 @@ pub(crate) fn watch_leadership(
             };
             tokio::select! {
                 changed = server.changed() => if changed.is_err() { break },
-                // A new leader is ready when its first entry is applied.
+                // A new leader is ready when its no-op entry is applied.
                 Ok(()) = applied.changed(), if is_new_leader => {}
             }
         }
@@ -149,7 +149,7 @@ pub(crate) fn watch_leadership(
     leadership
 }
 
-/// A new leader's first entry follows all entries that earlier leaders committed. When it is applied, all of them are.
+/// A new leader's no-op entry follows all entries that earlier leaders committed. When it is applied, all of them are.
 fn current_leadership(server: &RaftServerMetrics<Types>, applied: Option<LogId>) -> Leadership {
     let term = server.vote.leader_id.term;
     let is_current = applied.is_some_and(|applied| applied.leader_id.term == term);

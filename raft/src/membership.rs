@@ -21,7 +21,7 @@ pub enum Role {
 pub struct Member {
     /// Its id.
     pub id: MemberId,
-    /// During a voter change, both the old and the new voters are voters.
+    /// During joint consensus, both the old and the new voters are voters.
     pub role: Role,
     /// Its name and URLs.
     pub node: Node,

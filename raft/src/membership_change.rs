@@ -124,7 +124,7 @@ impl MembershipChanges {
             return Err(ChangeError::InProgress);
         };
         self.wait_until_applied().await?;
-        self.finish_voter_change().await?;
+        self.leave_joint_config().await?;
         // A new leader has not had contact with all members yet.
         let contact_deadline = Instant::now() + self.config.election_timeout * 2;
         while let Err(error) = self.check(&change) {
@@ -202,15 +202,15 @@ impl MembershipChanges {
         }
     }
 
-    /// Completes a voter change that another leader began. Returns whether there was one.
+    /// Leaves a joint configuration that another leader entered. Returns whether there was one.
     pub(crate) async fn complete_voter_change(&self) -> bool {
         let Ok(_guard) = self.change_lock.try_lock() else { return false };
-        self.finish_voter_change().await == Ok(true)
+        self.leave_joint_config().await == Ok(true)
     }
 
     /// As above, with `change_lock` held. This must happen before any other change: that would also complete the
     /// joint configuration, but keep the members that were to be removed.
-    async fn finish_voter_change(&self) -> Result<bool, ChangeError> {
+    async fn leave_joint_config(&self) -> Result<bool, ChangeError> {
         let is_joint = self.metrics().membership_config.get_joint_config().len() > 1;
         if !is_joint || !self.leadership.borrow().acting {
             return Ok(false);
@@ -241,7 +241,7 @@ impl MembershipChanges {
         let next = {
             let metrics = self.metrics();
             ClusterView { metrics: &metrics, member_set: &self.member_set.borrow().clone(), config: &self.config }
-                .next_leader()
+                .transferee()
         };
         match next {
             Some(next) => self.transfer(next).await.map(Some),
@@ -288,7 +288,7 @@ impl ClusterView<'_> {
             || last_ack.is_some_and(|last_ack| last_ack.elapsed() < self.config.election_timeout * 2)
     }
 
-    fn matched(&self, member: u64) -> u64 {
+    fn match_index(&self, member: u64) -> u64 {
         let matched = self.metrics.replication.as_ref().and_then(|matched| matched.get(&member).copied().flatten());
         matched.map_or(0, |matched| matched.index)
     }
@@ -331,7 +331,7 @@ impl ClusterView<'_> {
         if self.is_voter(member) {
             return Err(ChangeError::NotLearner(member));
         }
-        let matched = self.matched(member.0);
+        let matched = self.match_index(member.0);
         let last = self.metrics.last_log_index.unwrap_or(0);
         if u128::from(matched) * 10 < u128::from(last) * 9 || !self.is_active(member.0) {
             return Err(ChangeError::NotReady { member, matched, last });
@@ -365,10 +365,10 @@ impl ClusterView<'_> {
         if active > voters.len() / 2 { Ok(()) } else { Err(ChangeError::WouldLoseQuorum) }
     }
 
-    /// The other reachable voter that has most of the log.
-    fn next_leader(&self) -> Option<MemberId> {
+    /// The other reachable voter with the highest match index.
+    fn transferee(&self) -> Option<MemberId> {
         let others = self.voters().filter(|voter| *voter != self.metrics.id && self.is_active(*voter));
-        others.max_by_key(|voter| self.matched(*voter)).map(MemberId)
+        others.max_by_key(|voter| self.match_index(*voter)).map(MemberId)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Owns: the callers of every entry that was proposed here and is not applied yet.
 //! In:   callers from the batcher, before their entry is sent; results from the apply thread, by the entry's tag.
-//! Out:  one response or error to each caller; to the batcher, the entries that may be sent again.
+//! Out:  one response or error to each caller; to the batcher, the entries that may be retried.
 //!
 //! - Each caller gets exactly one response, or an error if there can be no response.
 //! - An entry is sent to the leader of one term, which appends it in that term or never. After an entry of a later term
@@ -79,7 +79,7 @@ pub(crate) enum EntryState {
 /// All callers, by the sequence number of their entry.
 pub(crate) struct PendingProposals<A> {
     member: u64,
-    session: u64,
+    boot_id: u64,
     entries: Mutex<BTreeMap<u64, PendingEntry<A>>>,
     /// The apply thread has exited. Changed only while `entries` is locked.
     is_closed: AtomicBool,
@@ -91,15 +91,15 @@ pub(crate) struct PendingProposals<A> {
 
 impl<A> PendingProposals<A> {
     /// For entries that this start of this member proposes.
-    pub(crate) fn new(member: u64, session: u64) -> Self {
+    pub(crate) fn new(member: u64, boot_id: u64) -> Self {
         let entries = Mutex::default();
         let is_closed = AtomicBool::new(false);
-        Self { member, session, entries, is_closed, term: AtomicU64::new(0), lost: Notify::new() }
+        Self { member, boot_id, entries, is_closed, term: AtomicU64::new(0), lost: Notify::new() }
     }
 
     /// The tag of entry number `sequence`.
     pub(crate) fn tag(&self, sequence: u64) -> Tag {
-        Tag { member: self.member, session: self.session, sequence }
+        Tag { member: self.member, boot_id: self.boot_id, sequence }
     }
 
     /// Adds the callers of an entry, before the entry can be applied. If the apply thread has exited, they fail at
@@ -196,7 +196,7 @@ impl<A> PendingProposals<A> {
 
     /// Sends the responses of an applied entry to its callers.
     pub(crate) fn complete(&self, tag: Tag, responses: Vec<A>) {
-        if (tag.member, tag.session) != (self.member, self.session) {
+        if (tag.member, tag.boot_id) != (self.member, self.boot_id) {
             return;
         }
         let Some(PendingEntry { callers, slot, .. }) = self.entries.lock().remove(&tag.sequence) else { return };
@@ -263,7 +263,7 @@ mod tests {
         let pending = PendingProposals::new(7, 2);
         let (entry, mut responses) = entry(&slots);
         pending.add(1, entry);
-        let earlier = [Tag { member: 8, ..pending.tag(1) }, Tag { session: 1, ..pending.tag(1) }, pending.tag(2)];
+        let earlier = [Tag { member: 8, ..pending.tag(1) }, Tag { boot_id: 1, ..pending.tag(1) }, pending.tag(2)];
         for tag in earlier {
             pending.complete(tag, vec![0, 0]);
         }

@@ -1,6 +1,6 @@
 //! Batches many callers' commands into few log entries, and sends the entries to the leader.
 //!
-//! Owns: the queue of commands, and the entries that are on their way to the leader.
+//! Owns: the queue of commands, and the entries in flight to the leader.
 //! In:   commands from [`crate::Raft::propose`].
 //! Out:  entries, to openraft if this member leads, otherwise to the leader; callers, to [`PendingProposals`].
 //!
@@ -101,7 +101,7 @@ pub(crate) struct Batcher<A> {
     sequence: u64,
     /// Entries that may have to be sent again, with the time when they were batched, by sequence.
     in_flight: BTreeMap<u64, (Proposal, Instant)>,
-    /// Entries to send again, by sequence.
+    /// Entries to retry, by sequence.
     retries: VecDeque<u64>,
     /// When to send them again. Delayed if the current leader rejected them.
     retry_at: Instant,
@@ -124,8 +124,8 @@ struct Limits {
     entry_bytes_max: usize,
     entries_in_flight_max: u32,
     request_timeout: Duration,
-    /// Pause before an entry that a leader rejected is sent to it again.
-    retry_pause: Duration,
+    /// Backoff before an entry that a leader rejected is retried.
+    retry_backoff: Duration,
     /// How long a shutdown waits for entries in flight.
     drain: Duration,
 }
@@ -137,7 +137,7 @@ impl Limits {
             entry_bytes_max: config.entry_bytes_max,
             entries_in_flight_max: config.entries_in_flight_max,
             request_timeout: config.request_timeout,
-            retry_pause: config.heartbeat,
+            retry_backoff: config.heartbeat,
             drain: config.election_timeout,
         }
     }
@@ -288,10 +288,10 @@ impl<A: Send + 'static> Batcher<A> {
 
     fn retry_later(&mut self, sequence: u64) {
         self.retries.push_back(sequence);
-        self.retry_at = Instant::now() + self.limits.retry_pause;
+        self.retry_at = Instant::now() + self.limits.retry_backoff;
     }
 
-    /// Sends entries again that an earlier leader lost: a later leader is active, and its log does not have them.
+    /// Retries entries that an earlier leader lost: a later leader is active, and its log does not have them.
     fn retry_lost(&mut self) {
         self.remove_completed();
         let lost = self.in_flight.keys().filter(|sequence| self.pending.entry_state(**sequence) == EntryState::Unsent);

@@ -63,7 +63,7 @@ pub(crate) fn check_not_too_old(release: Release, version: Release) -> Result<()
 
 /// Whether `release` is at most one release ahead of `version`.
 fn check_not_too_new(release: Release, version: Release) -> Result<(), RaftError> {
-    if version < release.before() { Err(RaftError::TooNew { release, version }) } else { Ok(()) }
+    if version < release.previous() { Err(RaftError::TooNew { release, version }) } else { Ok(()) }
 }
 
 #[cfg(test)]
@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn a_release_runs_at_its_own_version_and_the_one_before() {
         let first = Release::FIRST;
-        let this = Release::THIS;
+        let this = Release::CURRENT;
         let later = Release::from_number(this.number() + 1);
         let check = |own, version| Releases::new(own, watch::channel(None).1).check(version);
         assert!(check(this, this).is_ok() && check(this, first).is_ok() && check(first, first).is_ok());
@@ -90,11 +90,11 @@ mod tests {
     #[test]
     fn the_last_reported_release_counts() {
         let (applied, version) = watch::channel(None);
-        let releases = Releases::new(Release::THIS, version);
+        let releases = Releases::new(Release::CURRENT, version);
         assert_eq!(releases.record(2, Release::FIRST), None);
         applied.send_replace(Some(Release::FIRST));
-        assert_eq!(releases.record(2, Release::THIS), Some(Release::FIRST));
-        assert_eq!(releases.of(MemberId(2)), Some(Release::THIS));
+        assert_eq!(releases.record(2, Release::CURRENT), Some(Release::FIRST));
+        assert_eq!(releases.of(MemberId(2)), Some(Release::CURRENT));
         assert_eq!(releases.of(MemberId(4)), None);
     }
 }

@@ -97,7 +97,7 @@ impl Inner {
             return Err(Status::permission_denied(format!("the certificate belongs to member {authenticated}")));
         }
         if let Some((header, before)) =
-            header.and_then(|header| Some((header, self.peers.known.previous_session(header)?)))
+            header.and_then(|header| Some((header, self.peers.known.previous_boot_id(header)?)))
             && self.peers.is_running(header.sender, before).await
         {
             let member = MemberId(header.sender);
@@ -123,7 +123,7 @@ impl Inner {
         }
     }
 
-    async fn vote(&self, request: Request<pb::VoteRequest>, is_binding: bool) -> Result<pb::VoteResponse, Status> {
+    async fn vote(&self, request: Request<pb::VoteRequest>, is_pre_vote: bool) -> Result<pb::VoteResponse, Status> {
         let (authenticated, request) = split_request(request);
         let sender = self.check_caller(authenticated, request.header.as_ref()).await?;
         Self::own_vote(sender, request.vote.as_ref())?;
@@ -131,7 +131,7 @@ impl Inner {
         if request.vote.committed {
             return Err(invalid(InvalidMessage::Inconsistent("vote")));
         }
-        let response = if is_binding { self.raft.vote(request).await } else { self.raft.pre_vote(request).await };
+        let response = if is_pre_vote { self.raft.pre_vote(request).await } else { self.raft.vote(request).await };
         response.map(|response| wire::vote_response_to_wire(&response)).map_err(stopped)
     }
 
@@ -300,23 +300,23 @@ impl Peer for Service {
                 .version()
                 .filter(|_| leadership.borrow().acting)
                 .map_or(0, Release::number),
-            sessions: own.sessions.clone(),
+            boot_ids: own.boot_ids.clone(),
             log_end_at_start: own.log_end.as_ref().map(wire::log_id_to_wire),
         }))
     }
 
     async fn identify(&self, _: Request<pb::IdentifyRequest>) -> Result<Response<pb::IdentifyResponse>, Status> {
         let Config { cluster, member, .. } = self.0.config;
-        let session = self.0.peers.known.own().session();
-        Ok(Response::new(pb::IdentifyResponse { cluster: cluster.0, member: member.0, session }))
+        let boot_id = self.0.peers.known.own().boot_id();
+        Ok(Response::new(pb::IdentifyResponse { cluster: cluster.0, member: member.0, boot_id }))
     }
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
-        self.0.vote(request, false).await.map(Response::new)
+        self.0.vote(request, true).await.map(Response::new)
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
-        self.0.vote(request, true).await.map(Response::new)
+        self.0.vote(request, false).await.map(Response::new)
     }
 
     type AppendStream = BoxStream<'static, Result<pb::AppendResponse, Status>>;
@@ -392,14 +392,14 @@ impl Peer for Service {
         Ok(Response::new(responses.boxed()))
     }
 
-    async fn transfer(&self, request: Request<pb::TransferRequest>) -> Result<Response<pb::TransferResponse>, Status> {
+    async fn transfer_leader(&self, request: Request<pb::TransferLeaderRequest>) -> Result<Response<pb::TransferLeaderResponse>, Status> {
         let (authenticated, request) = split_request(request);
         let sender = self.0.check_caller(authenticated, request.header.as_ref()).await?;
         Inner::own_vote(sender, request.vote.as_ref())?;
         let request = wire::transfer_from_wire(&request).map_err(invalid)?;
         let result = self.0.raft.handle_transfer_leader(request).await.map_err(stopped)?;
         let rejected = result.err().map(|error| error.to_string()).unwrap_or_default();
-        Ok(Response::new(pb::TransferResponse { refused: rejected }))
+        Ok(Response::new(pb::TransferLeaderResponse { refused: rejected }))
     }
 
     type ForwardStream = BoxStream<'static, Result<pb::ForwardResponse, Status>>;

@@ -2,9 +2,9 @@
 //!
 //! Owns: what a member reports about its starts, what other members remember of it, and the comparison of both.
 //!
-//! - Each start of a member gets a random number, the session, which is stored before the member sends anything. If a
-//!   copy of its disk is started, that start has another session, and members that remember the first one notice.
-//! - A member sends the sessions of its last starts. So a copy is noticed even if it was started several times without
+//! - Each start of a member gets a random number, the boot ID, which is stored before the member sends anything. If a
+//!   copy of its disk is started, that start has another boot ID, and members that remember the first one notice.
+//! - A member sends the boot IDs of its last starts. So a copy is noticed even if it was started several times without
 //!   reaching a peer.
 //! - A member never loses committed entries. If a copy was made while the member ran, its log ends before an entry that
 //!   other members know the member has.
@@ -14,8 +14,8 @@ use std::fmt;
 
 use crate::types::LogId;
 
-/// A member sends the sessions of this many starts.
-pub(crate) const SESSIONS_MAX: usize = 16;
+/// A member sends the boot IDs of this many starts.
+pub(crate) const BOOT_IDS_MAX: usize = 16;
 
 /// A member's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +31,8 @@ pub(crate) struct Disk {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StartHistory {
     pub(crate) disk: Disk,
-    /// Sessions of the last starts, the current one first. 0 for an unknown one.
-    pub(crate) sessions: Vec<u64>,
+    /// Boot IDs of the last starts, the current one first. 0 for an unknown one.
+    pub(crate) boot_ids: Vec<u64>,
     /// The end of its log at the last start.
     pub(crate) log_end: Option<LogId>,
 }
@@ -41,8 +41,8 @@ pub(crate) struct StartHistory {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LastSeen {
     pub(crate) disk: Disk,
-    /// Session of the start that `disk` counts. 0 if unknown.
-    pub(crate) session: u64,
+    /// Boot ID of the start that `disk` counts. 0 if unknown.
+    pub(crate) boot_id: u64,
     pub(crate) acknowledged: Option<AcknowledgedEntry>,
 }
 
@@ -61,8 +61,8 @@ pub(crate) enum Mismatch {
     Disk,
     /// It has been started more often than it reports.
     Starts { now: u64, before: u64 },
-    /// It reports that a start had another session than the one that is remembered.
-    Session { starts: u64 },
+    /// It reports that a start had another boot ID than the one that is remembered.
+    BootId { starts: u64 },
     /// It lacks a committed entry that it had.
     Log { log_end: LogId, acknowledged: LogId },
 }
@@ -75,7 +75,7 @@ impl fmt::Display for Mismatch {
             Self::Starts { now, before } => {
                 write!(f, "had {before} starts before, and this is start {now}: this disk is an older copy")
             }
-            Self::Session { starts } => {
+            Self::BootId { starts } => {
                 write!(
                     f,
                     "had another start {starts}: this disk is an older copy, or the member was started on two copies"
@@ -92,15 +92,15 @@ impl fmt::Display for Mismatch {
 }
 
 impl StartHistory {
-    /// Session of the current start. 0 if unknown.
-    pub(crate) fn session(&self) -> u64 {
-        self.session_of(self.disk.starts)
+    /// Boot ID of the current start. 0 if unknown.
+    pub(crate) fn boot_id(&self) -> u64 {
+        self.boot_id_of(self.disk.starts)
     }
 
-    /// Session of the current or an earlier start. 0 if unknown.
-    fn session_of(&self, starts: u64) -> u64 {
+    /// Boot ID of the current or an earlier start. 0 if unknown.
+    fn boot_id_of(&self, starts: u64) -> u64 {
         let ago = self.disk.starts.checked_sub(starts).and_then(|ago| usize::try_from(ago).ok());
-        ago.and_then(|ago| self.sessions.get(ago)).copied().unwrap_or(0)
+        ago.and_then(|ago| self.boot_ids.get(ago)).copied().unwrap_or(0)
     }
 
     /// Compares this with what is remembered of the member.
@@ -113,9 +113,9 @@ impl StartHistory {
         if before > now {
             return Some(Mismatch::Starts { now, before });
         }
-        let session = self.session_of(before);
-        if session != 0 && known.session != 0 && session != known.session {
-            return Some(Mismatch::Session { starts: before });
+        let boot_id = self.boot_id_of(before);
+        if boot_id != 0 && known.boot_id != 0 && boot_id != known.boot_id {
+            return Some(Mismatch::BootId { starts: before });
         }
         match (self.log_end, known.acknowledged) {
             (Some(log_end), Some(acknowledged)) if acknowledged.starts < now && acknowledged.log_id > log_end => {
@@ -127,13 +127,13 @@ impl StartHistory {
 
     /// Whether `known` is up to date.
     pub(crate) fn is_recorded_in(&self, known: &LastSeen) -> bool {
-        let session = self.session();
-        self.disk == known.disk && (session == 0 || session == known.session)
+        let boot_id = self.boot_id();
+        self.disk == known.disk && (boot_id == 0 || boot_id == known.boot_id)
     }
 
     /// What other members should remember.
     pub(crate) fn last_seen(&self) -> LastSeen {
-        LastSeen { disk: self.disk, session: self.session(), acknowledged: None }
+        LastSeen { disk: self.disk, boot_id: self.boot_id(), acknowledged: None }
     }
 }
 
@@ -153,17 +153,17 @@ mod tests {
     use super::*;
     use crate::types::log_id;
 
-    fn history(starts: u64, sessions: &[u64], log_end: u64) -> StartHistory {
+    fn history(starts: u64, boot_ids: &[u64], log_end: u64) -> StartHistory {
         StartHistory {
             disk: Disk { incarnation: 7, starts },
-            sessions: sessions.to_vec(),
+            boot_ids: boot_ids.to_vec(),
             log_end: Some(log_id(1, log_end)),
         }
     }
 
-    fn seen(starts: u64, session: u64, acknowledged: Option<(u64, u64)>) -> LastSeen {
+    fn seen(starts: u64, boot_id: u64, acknowledged: Option<(u64, u64)>) -> LastSeen {
         let acknowledged = acknowledged.map(|(starts, index)| AcknowledgedEntry { starts, log_id: log_id(1, index) });
-        LastSeen { disk: Disk { incarnation: 7, starts }, session, acknowledged }
+        LastSeen { disk: Disk { incarnation: 7, starts }, boot_id, acknowledged }
     }
 
     #[test]
@@ -171,7 +171,7 @@ mod tests {
         let log = |log_end, acknowledged| {
             Some(Mismatch::Log { log_end: log_id(1, log_end), acknowledged: log_id(1, acknowledged) })
         };
-        let session = |starts| Some(Mismatch::Session { starts });
+        let boot_id = |starts| Some(Mismatch::BootId { starts });
         let now = history(6, &[66, 55, 44], 100);
         let cases = [
             ("the same", now.clone(), seen(6, 66, Some((6, 900))), None),
@@ -179,14 +179,14 @@ mod tests {
             ("two restarts", now.clone(), seen(4, 44, Some((3, 90))), None),
             ("more than are reported", now.clone(), seen(3, 33, None), None),
             ("two starts ago", now.clone(), seen(7, 77, None), Some(Mismatch::Starts { now: 6, before: 7 })),
-            ("one start ago", now.clone(), seen(6, 99, None), session(6)),
-            ("one start ago, started again", now.clone(), seen(5, 99, None), session(5)),
+            ("one start ago", now.clone(), seen(6, 99, None), boot_id(6)),
+            ("one start ago, started again", now.clone(), seen(5, 99, None), boot_id(5)),
             ("a copy of a running member", now.clone(), seen(5, 55, Some((5, 101))), log(100, 101)),
             ("the same, known already", now.clone(), seen(6, 66, Some((5, 101))), log(100, 101)),
             ("none was reported", now.clone(), seen(6, 0, None), None),
             (
                 "none is reported",
-                StartHistory { sessions: vec![], log_end: None, ..now.clone() },
+                StartHistory { boot_ids: vec![], log_end: None, ..now.clone() },
                 seen(6, 66, Some((5, 900))),
                 None,
             ),

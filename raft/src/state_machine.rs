@@ -56,7 +56,7 @@ pub trait StateMachine: Send + 'static {
         Err(MachineError::new("this state machine does not create checkpoints"))
     }
 
-    /// Starts or continues to receive another member's checkpoint, beside the current state. If the same checkpoint was
+    /// Starts or resumes receiving another member's checkpoint, beside the current state. If the same checkpoint was
     /// received in part before, that part is still there. Parts of other checkpoints are deleted. Called only on the
     /// apply thread.
     ///

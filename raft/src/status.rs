@@ -44,7 +44,7 @@ pub struct Progress {
     pub member: MemberId,
     /// On the leader: age of the last request that the member has responded to.
     pub last_contact: Option<Duration>,
-    /// Round trip of the last ping, about every ten seconds, if the member responded.
+    /// Round-trip time of the last ping, about every ten seconds, if the member responded.
     pub round_trip: Option<Duration>,
     /// The last entry that the member had applied at that ping.
     pub applied_index: Option<u64>,

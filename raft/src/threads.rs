@@ -62,7 +62,7 @@ impl Threads {
     }
 
     /// Waits until the threads have exited by themselves.
-    pub(crate) async fn ended(mut self) {
+    pub(crate) async fn join(mut self) {
         let handles = std::mem::take(&mut self.handles);
         drop(self.execution_mode.run_blocking(|| join(handles)).await);
         for task in std::mem::take(&mut self.tasks) {

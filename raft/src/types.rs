@@ -68,8 +68,8 @@ impl fmt::Debug for SnapshotContent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tag {
     pub(crate) member: u64,
-    /// Session of the member's start. After a restart, or on a copy of its disk, old entries therefore match no caller.
-    pub(crate) session: u64,
+    /// Boot ID of the member's start. After a restart, or on a copy of its disk, old entries therefore match no caller.
+    pub(crate) boot_id: u64,
     pub(crate) sequence: u64,
 }
 
@@ -90,8 +90,8 @@ impl Proposal {
 /// Commands may hold secrets: only their number is shown.
 impl fmt::Display for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Tag { member, session, sequence } = self.tag;
-        write!(f, "{} commands of {member:x}.{session:x}.{sequence}", self.commands.len())
+        let Tag { member, boot_id, sequence } = self.tag;
+        write!(f, "{} commands of {member:x}.{boot_id:x}.{sequence}", self.commands.len())
     }
 }
 

@@ -1,8 +1,8 @@
 //! Periodic checks of this member by itself.
 //!
-//! - A leader transfers leadership if one write keeps its disk busy for an election timeout: it cannot acknowledge
+//! - A leader transfers leadership if one disk write stalls for an election timeout: it cannot acknowledge
 //!   anything.
-//! - A member takes no more requests if one write keeps its disk busy for twice as long, so that clients fail over to
+//! - A member takes no more requests if one disk write stalls for twice as long, so that clients fail over to
 //!   others.
 //! - A leader completes a voter change that an earlier leader left unfinished.
 //! - A member that was removed stops.

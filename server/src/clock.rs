@@ -22,7 +22,7 @@ impl Clock {
     }
 }
 
-/// Wall-clock time since 1970. Only for times that are sent to others or come from them.
+/// Wall-clock time since the Unix epoch. Only for times that are sent to others or come from them.
 pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }

@@ -164,7 +164,7 @@ impl Member {
         Ok(member)
     }
 
-    /// A task that keeps no state between its rounds is restarted. Without any other, the member stops.
+    /// A stateless task is restarted. Without any other, the member stops.
     fn start_background_tasks(&self, identity: Identity, sweeper: &Sweeper) {
         let announcing = announce_member::run(Arc::clone(&self.core), identity);
         // It is the only task that completes.
@@ -322,9 +322,9 @@ impl Member {
         Routes::new(self.core.raft.service()).add_service(PeersServer::new(PeersService(Arc::clone(&self.core))))
     }
 
-    /// Whether a voter change is in progress, as far as this member knows.
-    pub fn is_changing_voters(&self) -> bool {
-        self.core.raft.is_changing_voters()
+    /// Whether the cluster is in joint consensus, as far as this member knows.
+    pub fn is_in_joint_consensus(&self) -> bool {
+        self.core.raft.is_in_joint_consensus()
     }
 
     /// Creates the CA that issues the members' certificates, unless it exists. The member uses it from its next
@@ -407,11 +407,11 @@ impl Member {
         let stopped = self.core.raft.shutdown().await;
         self.state.engine().stop_background_work();
         let calls = Arc::clone(&self.core.calls);
-        drop(self.state.engine().execution_mode().run_blocking(move || calls.end_traces()).await);
+        drop(self.state.engine().execution_mode().run_blocking(move || calls.flush_traces()).await);
         Ok(stopped?)
     }
 
-    /// Makes new members start from a copy of this member's state instead of the log.
+    /// Makes new members start from a checkpoint of this member's state instead of the log.
     pub(crate) async fn purge_log(&self) -> Result<(), ServerError> {
         Ok(self.core.raft.purge_applied().await?)
     }

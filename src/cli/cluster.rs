@@ -32,7 +32,7 @@ pub(crate) enum Cluster {
   meshstore cluster members --server 10.0.0.1,10.0.0.2
   meshstore cluster status -o yaml")]
     Members,
-    /// Checks that the cluster can commit an entry, and measures how long that takes
+    /// Checks that the cluster can commit an entry, and measures the commit latency
     #[command(args = ConnectionFlags::global(), after_help = "Example:\n  meshstore cluster probe")]
     Probe,
     Add(Box<add::AddArgs>),

@@ -48,16 +48,16 @@ pub(crate) struct ConnectionFlags {
     /// Password; other users of this machine can see it here, but not in the environment [env: `ETCDCTL_PASSWORD`]
     #[arg(long, value_name = "PASSWORD")]
     pub(crate) password: Option<Secret>,
-    /// Timeout for a connection [env: `ETCDCTL_DIAL_TIMEOUT`] [default: 2s]
+    /// Dial timeout [env: `ETCDCTL_DIAL_TIMEOUT`] [default: 2s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) dial_timeout: Option<Duration>,
     /// Timeout for a request [env: `ETCDCTL_COMMAND_TIMEOUT`] [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) command_timeout: Option<Duration>,
-    /// Interval of pings on an idle connection, at least 5s [env: `ETCDCTL_KEEPALIVE_TIME`] [default: 10s]
+    /// Interval of keepalive pings on an idle connection, at least 5s [env: `ETCDCTL_KEEPALIVE_TIME`] [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) keepalive_time: Option<Duration>,
-    /// Timeout for the response to a ping [env: `ETCDCTL_KEEPALIVE_TIMEOUT`] [default: 5s]
+    /// Timeout for the response to a keepalive ping [env: `ETCDCTL_KEEPALIVE_TIMEOUT`] [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) keepalive_timeout: Option<Duration>,
     /// Output format [env: `ETCDCTL_WRITE_OUT`] [default: simple]

@@ -58,7 +58,7 @@ impl DashboardArgs {
     }
 }
 
-/// Browsers do not send what follows `#`, so that no log has the token.
+/// Browsers do not send the URL fragment, so that no log has the token.
 fn link(response: &SignInResponse) -> Option<String> {
     let url = response.urls.first()?;
     Some(format!("{}/dashboard/#token={}", url.trim_end_matches('/'), response.token))

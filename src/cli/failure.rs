@@ -90,7 +90,7 @@ impl Failure {
 /// The failure for an error of the library crates, with all its causes.
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
-        Self::from_text(types::with_causes(error.as_ref()))
+        Self::from_text(types::error_chain(error.as_ref()))
     }
 }
 

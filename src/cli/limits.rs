@@ -108,7 +108,7 @@ as `100`, a size such as `64KiB`, or a duration such as `1m30s`.
 
     fn table(sets: &mut [&mut dyn Limits]) -> String {
         let limits = sets.iter().flat_map(|limits| limits.list());
-        let rows = limits.map(|limit| format!("| `{}` | {} | {} |\n", limit.name, limit.value, limit.about));
+        let rows = limits.map(|limit| format!("| `{}` | {} | {} |\n", limit.name, limit.value, limit.description));
         format!("| limit | default | meaning |\n|---|---|---|\n{}", rows.collect::<String>())
     }
 

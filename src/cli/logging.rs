@@ -1,7 +1,7 @@
 //! Logging of the long-running commands.
 //!
 //! - Values may come from clients. They are escaped, so that no client can forge a line or control a terminal.
-//! - Clients decide how often some lines are written, and how long these are. So each call site has a budget of bytes.
+//! - Clients decide how often some lines are written, and how long these are. So each call site has a rate limit in bytes.
 
 use super::failure::Failure;
 use std::{
@@ -125,7 +125,7 @@ impl Logging {
     pub(crate) fn start(&self) -> Result<(), Failure> {
         let filter = self.filter()?;
         let registry = tracing_subscriber::registry().with(filter);
-        let outputs = LimitedLog::new(self.open()?, CALLSITE_BYTES_MAX);
+        let outputs = RateLimitedLog::new(self.open()?, CALLSITE_BYTES_MAX);
         let lines = fmt::layer().fmt_fields(fields()).with_writer(outputs).with_ansi(self.wants_colour());
         let started = match self.format {
             LogFormat::Text => registry.with(lines).try_init(),
@@ -168,21 +168,21 @@ impl Logging {
     }
 }
 
-/// Drops the lines of a call site that has used up its budget, and says so once a minute.
-struct LimitedLog {
+/// Drops the lines of a call site that exceeds its rate limit, and says so once a minute.
+struct RateLimitedLog {
     outputs: BoxMakeWriter,
     bytes: parking_lot::Mutex<RateLimiter<Identifier>>,
     notices: parking_lot::Mutex<RateLimiter<Identifier>>,
 }
 
-impl LimitedLog {
+impl RateLimitedLog {
     fn new(outputs: BoxMakeWriter, bytes_max: u64) -> Self {
         let bytes = RateLimiter::new(bytes_max, Duration::from_hours(1), CALLSITES_MAX).into();
         Self { outputs, bytes, notices: RateLimiter::new(1, Duration::from_mins(1), CALLSITES_MAX).into() }
     }
 }
 
-impl<'a> MakeWriter<'a> for LimitedLog {
+impl<'a> MakeWriter<'a> for RateLimitedLog {
     type Writer = LogLine<'a>;
 
     fn make_writer(&'a self) -> LogLine<'a> {
@@ -197,7 +197,7 @@ impl<'a> MakeWriter<'a> for LimitedLog {
 
 /// Gets one whole line in one write.
 struct LogLine<'a> {
-    log: &'a LimitedLog,
+    log: &'a RateLimitedLog,
     /// The call site, with its file and line. `None` if it has no limit.
     callsite: Option<(Identifier, &'static str)>,
 }
@@ -226,7 +226,7 @@ impl Write for LogLine<'_> {
     }
 }
 
-/// Formats the text and the values of a line.
+/// Formats the message and the fields of a line.
 fn fields() -> impl for<'a> FormatFields<'a> + 'static {
     debug_fn(write_field).delimited(" ")
 }
@@ -281,7 +281,7 @@ mod tests {
     fn one_kind_of_line_neither_fills_the_log_nor_suppresses_others() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
-        let writer = LimitedLog::new(logging("info", path.to_str().unwrap()).open().unwrap(), 1000);
+        let writer = RateLimitedLog::new(logging("info", path.to_str().unwrap()).open().unwrap(), 1000);
         tracing::subscriber::with_default(
             tracing_subscriber::registry().with(fmt::layer().with_writer(writer)),
             || {

@@ -324,7 +324,7 @@ impl Mesh {
     }
 }
 
-/// Marks a resource that a command has created, so that `--prune` keeps it. Applying a file over it removes the mark.
+/// The annotation of a resource that a command has created, so that `--prune` keeps it. Applying a file over it removes the annotation.
 pub(crate) const CREATED_BY: &str = "meshstore.io/created-by";
 
 /// Applies a resource that a command has made. `name`: how errors call it.

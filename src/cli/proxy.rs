@@ -167,7 +167,7 @@ pub(crate) struct ProxyArgs {
     /// DNS server for endpoints with host names [default: those of resolv.conf]
     #[arg(long, value_name = "IP:PORT")]
     dns_resolver: Option<SocketAddr>,
-    /// Directory for the certificate and the last good configuration; every proxy needs its own [default:
+    /// Directory for the certificate and the last known good configuration; every proxy needs its own [default:
     /// meshstore-proxy/NAME]
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
@@ -301,7 +301,7 @@ pub(super) fn token_config(roots: &Path, token: Option<&Path>) -> Result<Config,
 fn failed(error: proxy::ProxyError) -> Failure {
     match error {
         proxy::ProxyError::Admin { .. } => Failure::error(error).hint("give another --admin"),
-        other => Failure::error(types::with_causes(&other)),
+        other => Failure::error(types::error_chain(&other)),
     }
 }
 

@@ -58,7 +58,7 @@ pub(crate) struct Args {
     /// Name of this instance, by which others call it as NAME.SERVICE [default: SERVICE-VERSION- and random letters]
     #[arg(long, value_parser = instance_name)]
     name: Option<String>,
-    /// Version of the program, for routes to some versions only
+    /// Version label of the program, for subsets
     #[arg(long, value_name = "NAME")]
     version: Option<String>,
     /// Port on which the program serves, repeatable; without one, it only calls others
@@ -73,7 +73,7 @@ pub(crate) struct Args {
     /// Let callers also reach a --port that the program binds to 127.0.0.1 only
     #[arg(long)]
     publish_loopback: bool,
-    /// Protocol of the ports; auto takes that of the Service, or else recognizes that of each connection
+    /// Protocol of the ports; auto takes that of the Service, or else uses protocol detection
     #[arg(long, default_value = "auto", value_parser = InboundPort::PROTOCOLS)]
     protocol: String,
     /// Namespace of the service
@@ -110,7 +110,7 @@ pub(crate) struct Args {
     /// Time for the sidecar to get its certificate and configuration, before the program starts; 0s for no limit
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = types::parse_duration)]
     start_timeout: Duration,
-    /// Do not offer the program its certificate and key by the SPIFFE Workload API
+    /// Do not serve the program its X.509-SVID by the SPIFFE Workload API
     #[arg(long)]
     no_workload_api: bool,
     /// Another file or directory that appears empty to the program, repeatable
@@ -137,7 +137,7 @@ enum CaptureMode {
     Auto,
     /// By a network namespace
     Namespace,
-    /// By variables that name an HTTP proxy, which the program has to follow
+    /// By the `http_proxy` environment variables, which the program has to honor
     ProxyVariables,
 }
 
@@ -199,7 +199,7 @@ impl Args {
         let start_timeout = Some(self.start_timeout).filter(|limit| !limit.is_zero());
         let launch = Launch { command: &self.command, variables: &variables, start_timeout };
         let status = Box::pin(host::renewing(host, capture::run(config, launch, network))).await;
-        match status.map_err(|error| Failure::error(types::with_causes(error.as_ref())))? {
+        match status.map_err(|error| Failure::error(types::error_chain(error.as_ref())))? {
             Some(status) if status.success() => Ok(()),
             // As in a shell.
             Some(status) => {
@@ -292,14 +292,14 @@ impl Args {
     async fn network(&self, workers: usize, servers: &[ServerAddress]) -> Result<Option<NetworkNamespace>, Failure> {
         if self.capture == CaptureMode::ProxyVariables {
             if !self.hide.is_empty() {
-                return Err(Failure::bad_args("--hide needs a namespace").hint("leave out --capture proxy-variables"));
+                return Err(Failure::bad_args("--hide needs a mount namespace").hint("leave out --capture proxy-variables"));
             }
             return Ok(None);
         }
         let hidden = self.hidden_paths()?;
         // The address that the workload registers.
         let preferred: Vec<_> =
-            self.address.into_iter().chain(address_towards(servers).await).chain(host_address::find()).collect();
+            self.address.into_iter().chain(advertise_address(servers).await).chain(host_address::find()).collect();
         let settings = NetworkSettings {
             namespace: &self.namespace,
             domain: &self.cluster_domain,
@@ -320,7 +320,7 @@ impl Args {
                 let reason = types::printable(&format!("{error:#}")).to_string();
                 writeln!(
                     io::stderr(),
-                    "The program has no network namespace, so only its HTTP requests reach the mesh, if it follows http_proxy. \
+                    "The program has no network namespace, so only its HTTP requests reach the mesh, if it honors http_proxy. \
                      It can read this user's credentials, and reach this host's loopback: {reason}"
                 )?;
                 Ok(None)
@@ -353,9 +353,9 @@ pub(super) fn helper_failed(error: anyhow::Error) -> Failure {
 }
 
 /// This host's address on the route to the first server.
-async fn address_towards(servers: &[ServerAddress]) -> Option<IpAddr> {
+async fn advertise_address(servers: &[ServerAddress]) -> Option<IpAddr> {
     let mut addresses = timeout(START_DEADLINE, lookup_host(servers.first()?.to_string())).await.ok()?.ok()?;
-    net::own_address(addresses.find(SocketAddr::is_ipv4)?).ok()
+    net::source_address(addresses.find(SocketAddr::is_ipv4)?).ok()
 }
 
 /// Parses `FIRST-LAST`, or one port.
@@ -365,7 +365,7 @@ fn port_range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
     range.filter(|range| !range.is_empty() && *range.start() > 0).ok_or("write two ports in order, such as 20000-20099")
 }
 
-/// Accepts what can be a label of a DNS name.
+/// Accepts a DNS label (RFC 1123).
 fn instance_name(text: &str) -> Result<String, &'static str> {
     let is_label = Namespace::parse(text).is_ok();
     is_label.then(|| text.to_owned()).ok_or("use at most 63 lower-case letters, digits and '-', such as db-0")

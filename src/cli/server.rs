@@ -150,7 +150,7 @@ impl Args {
         }
         let file_flags = file_flags(&settings);
         let failed = |error: anyhow::Error| {
-            let text = file_flags.add_flag(file_of(&error), types::with_causes(error.as_ref()));
+            let text = file_flags.add_flag(file_of(&error), types::error_chain(error.as_ref()));
             Failure::from_text(text)
         };
         signals::until_stopped(|stop| async { running::run(settings, stop).await.map_err(failed) }).await

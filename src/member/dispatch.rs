@@ -17,12 +17,12 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::{body::Incoming, service::Service};
-use net::{Active, Activity, BodyKind, Connection, ConnectionBudget, RequestBody, Router};
+use net::{ActiveRequestGuard, Activity, BodyKind, Connection, ConnectionBudget, RequestBody, Router};
 use server::{GrpcService, HttpService, ResponseBody, ResponseFuture};
 use tls::PeerInfo;
 use tonic::{Status, body::Body};
 
-/// gRPC methods whose callers send a stream of messages.
+/// Client-streaming and bidirectional gRPC methods.
 const STREAMS: [&str; 8] = [
     "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs",
     "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources",
@@ -133,9 +133,9 @@ impl Service<Request<Incoming>> for Dispatcher {
 
 fn body_kind(path: &str) -> BodyKind {
     if STREAMS.contains(&path) {
-        BodyKind::Messages
+        BodyKind::GrpcStream
     } else if JSON_STREAMS.contains(&path) {
-        BodyKind::Objects
+        BodyKind::JsonStream
     } else {
         BodyKind::Unary
     }
@@ -150,7 +150,7 @@ fn is_grpc<B>(request: &Request<B>) -> bool {
 pub(super) struct DispatchFuture {
     response: ServiceFuture,
     /// `None` once the response has it.
-    open: Option<Active>,
+    open: Option<ActiveRequestGuard>,
 }
 
 /// The response of either service.
@@ -186,7 +186,7 @@ impl Future for DispatchFuture {
 /// The body of a response.
 pub(super) struct DispatchBody {
     body: ServiceBody,
-    _open: Option<Active>,
+    _open: Option<ActiveRequestGuard>,
 }
 
 enum ServiceBody {

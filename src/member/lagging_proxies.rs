@@ -1,4 +1,4 @@
-//! Which proxies do not have the mesh's newest roots yet. CA rotation waits for them.
+//! Which proxies do not have the mesh's newest trust bundle yet. CA rotation waits for them.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -32,7 +32,7 @@ fn with_older_roots(all: ProxiesResponse, entries: u64) -> Result<Vec<String>, L
     for state in all.proxies.into_iter().filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state)
     {
         let version = versions.entry((state.spiffe_id, state.id)).or_default();
-        *version = (*version).max(state.roots_version);
+        *version = (*version).max(state.trust_bundle_version);
     }
     let lagging = versions.into_iter().filter(|(_, version)| version.unsigned_abs() < entries);
     // A proxy chooses its name, but not its identity.
@@ -48,11 +48,11 @@ mod tests {
 
     #[test]
     fn connected_proxies_with_older_roots_are_named() {
-        let proxy = |name: &str, roots_version, disconnected_seconds| ObservedProxy {
+        let proxy = |name: &str, trust_bundle_version, disconnected_seconds| ObservedProxy {
             state: Some(ProxyState {
                 id: format!("sidecar~10.0.0.1~{name}~x"),
                 spiffe_id: "spiffe://x/ns/b/sa/a".to_owned(),
-                roots_version,
+                trust_bundle_version,
                 ..Default::default()
             }),
             disconnected_seconds,

@@ -36,7 +36,7 @@ const TELEMETRY: &str = "telemetry";
 /// An open mesh port.
 pub(super) struct MeshPort {
     identity: ServerIdentity,
-    /// How others reach this port.
+    /// The advertised address of this port.
     own_server: OwnServer,
     listener: TcpListener,
     client: Client,
@@ -219,8 +219,8 @@ fn cipher(signer: Arc<CaSigner>) -> Cipher {
     )
 }
 
-/// The roots and revocations as proxies get them.
-fn encode_trust(trust: &ca::TrustSnapshot) -> control::TrustRoots {
+/// The roots and CRLs as proxies get them.
+fn encode_trust(trust: &ca::TrustSnapshot) -> control::TrustBundleSecret {
     let version = Revision::new(trust.version.cast_signed()).unwrap_or(Revision::FIRST);
-    control::TrustRoots::new(version, &trust.roots, &trust.revocations)
+    control::TrustBundleSecret::new(version, &trust.roots, &trust.crls)
 }

@@ -20,12 +20,12 @@ pub struct Alarm {
     pub member: u64,
 }
 
-/// Raises or clears an alarm. Source: etcd v3 `AlarmRequest`.
+/// Activates or deactivates an alarm. Source: etcd v3 `AlarmRequest`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AlarmChange {
     /// The alarm to change.
     pub alarm: Alarm,
-    /// `true` raises the alarm, `false` clears it.
+    /// `true` activates the alarm, `false` deactivates it.
     pub raised: bool,
 }
 

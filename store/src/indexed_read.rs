@@ -105,7 +105,7 @@ fn is_plain(range: &Range) -> bool {
     range.is_in_key_order() && !range.is_filtered()
 }
 
-/// Whether the index can serve a read. A paged read names the revision of its first page, which is often still the
+/// Whether the index can serve a read. A paginated read names the revision of its first page, which is often still the
 /// latest.
 fn index_can_serve(head: &Head, requested: Option<Revision>) -> bool {
     head.key_index_is_exact && requested.is_none_or(|revision| revision == head.published.revision)
@@ -178,7 +178,7 @@ impl IndexedRange {
         if !index_can_serve(&head, range.revision) || wanted > keys_max {
             return Ok(None);
         }
-        // Copied instead of reference-counted: counters that all processors update are slower.
+        // Copied instead of reference-counted: contended reference counts are slower.
         let mut prefixes = Vec::new();
         let mut keys = Vec::with_capacity(wanted);
         for Entry { prefix, newest } in head.key_index.from(&start).take(wanted) {
@@ -240,7 +240,7 @@ impl<'a> RowReader<'a> {
     }
 
     fn read(&mut self, Entry { prefix, newest }: Entry<'_>) -> Result<Bytes, StoreError> {
-        layout::version_key_at(&mut self.target, prefix, newest.modified);
+        layout::version_key_at(&mut self.target, prefix, newest.mod_revision);
         let mut steps = if self.is_positioned { 0 } else { STEPS_BEFORE_SEEK };
         self.is_positioned = true;
         while steps < STEPS_BEFORE_SEEK && self.cursor.entry().is_some_and(|(key, _)| *key < *self.target) {

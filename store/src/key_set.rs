@@ -81,7 +81,7 @@ impl KeySet {
         match keys {
             KeyRange::One(_) => true,
             KeyRange::Between(_, last) => end.reaches(last),
-            KeyRange::AtLeast(_) => *end == End::Open,
+            KeyRange::FromKey(_) => *end == End::Open,
         }
     }
 
@@ -97,7 +97,7 @@ fn interval(keys: &KeyRange) -> Interval {
     let end = match keys {
         KeyRange::One(key) => End::Before([&key[..], &[0]].concat().into()),
         KeyRange::Between(_, end) => End::Before(end.clone()),
-        KeyRange::AtLeast(_) => End::Open,
+        KeyRange::FromKey(_) => End::Open,
     };
     Interval { start: keys.start().clone(), end }
 }
@@ -163,7 +163,7 @@ mod tests {
             if !requested.is_empty() {
                 // A key beyond all generated bounds.
                 let far: &[u8] = &[9];
-                let open = !matches!(requested, KeyRange::AtLeast(_)) || within(far);
+                let open = !matches!(requested, KeyRange::FromKey(_)) || within(far);
                 let all = open && keys().iter().filter(|key| requested.contains(key)).all(|key| within(key));
                 prop_assert_eq!(set.contains(&requested), all, "{:?} in {:?}", requested, ranges);
             }

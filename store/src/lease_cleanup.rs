@@ -18,7 +18,7 @@ pub(crate) struct LeaseCleanup {
     /// The revision at which the keys are deleted.
     pub(crate) revision: Revision,
     pub(crate) lease: LeaseId,
-    /// The position of the next tombstone within the revision.
+    /// The sub-revision of the next tombstone.
     pub(crate) sub_revision: u32,
     /// All keys below this one are deleted.
     pub(crate) from: Bytes,
@@ -52,11 +52,11 @@ impl LeaseCleanups {
     }
 
     /// Whether a version is invisible at a revision because its lease was revoked.
-    pub(crate) fn hides(&self, lease: Option<LeaseId>, modified: Revision, at: Revision) -> bool {
+    pub(crate) fn hides(&self, lease: Option<LeaseId>, mod_revision: Revision, at: Revision) -> bool {
         let (Some(lease_cleanups), Some(lease)) = (&self.0, lease) else { return false };
         lease_cleanups
             .iter()
-            .any(|cleanup| cleanup.lease == lease && modified < cleanup.revision && cleanup.revision <= at)
+            .any(|cleanup| cleanup.lease == lease && mod_revision < cleanup.revision && cleanup.revision <= at)
     }
 
     pub(crate) fn add(&mut self, cleanup: LeaseCleanup) {

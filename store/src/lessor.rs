@@ -5,7 +5,7 @@
 //! In:   changes of leadership; leases granted, renewed and revoked; checkpoints; the time.
 //! Out:  expired leases to revoke and remaining TTLs to store, in batches to propose.
 //!
-//! - The caller passes the time as the span since a fixed origin. It is monotonic.
+//! - The caller passes the time as the duration since a fixed origin. It is monotonic.
 //! - A lease never expires early. A new leader starts each lease with its stored remaining TTL, or else with its full
 //!   TTL, and adds an extension.
 //! - A member that is not the leader has no deadlines, and neither renews nor expires leases.
@@ -33,7 +33,7 @@ pub enum Renewal {
     /// The lease does not exist, or is being revoked.
     NotFound,
     /// This member is not the leader. Ask the leader.
-    NotLeading,
+    NotLeader,
 }
 
 /// The deadlines of all leases while this member is the leader.
@@ -42,7 +42,7 @@ pub enum Renewal {
 /// A member that was suspended may have been replaced without knowing.
 #[derive(Debug)]
 pub struct Lessor {
-    /// Interval at which the remaining TTL of longer leases is stored.
+    /// Interval at which the remaining TTL of longer leases is checkpointed.
     checkpoint_interval: Duration,
     leading: Option<Deadlines>,
 }
@@ -51,7 +51,7 @@ pub struct Lessor {
 struct Deadlines {
     leases: HashMap<LeaseId, Deadline>,
     queue: BTreeSet<(Duration, LeaseId)>,
-    /// When to store each lease's remaining TTL.
+    /// When to checkpoint each lease.
     checkpoints: BTreeSet<(Duration, LeaseId)>,
 }
 
@@ -132,7 +132,7 @@ impl Lessor {
 
     /// Renews a lease for its full TTL. The lease must not be in [`Lessor::persisted`].
     pub fn renew(&mut self, id: LeaseId, now: Duration) -> Renewal {
-        let Some(deadlines) = &self.leading else { return Renewal::NotLeading };
+        let Some(deadlines) = &self.leading else { return Renewal::NotLeader };
         match deadlines.leases.get(&id).copied() {
             Some(Deadline { ttl, is_expired: false, persisted, .. }) => {
                 let deadline = self.timed(now, ttl, ttl, persisted);
@@ -175,7 +175,7 @@ impl Lessor {
         self.leading.as_ref()?.queue.first().map(|&(at, _)| at)
     }
 
-    /// Returns up to `max` leases whose remaining TTL must be stored, for one command. Call [`Lessor::proposed`] when
+    /// Returns up to `max` leases that need a checkpoint, for one command. Call [`Lessor::proposed`] when
     /// its proposal has completed.
     pub fn checkpoints(&mut self, now: Duration, max: usize) -> Vec<(LeaseId, Option<Duration>)> {
         let interval = self.checkpoint_interval;
@@ -316,7 +316,7 @@ mod tests {
     fn only_the_leader_tracks_deadlines_and_a_new_one_resets_them() {
         let mut lessor = Lessor::new(4 * SECOND);
         lessor.granted(lease(1), TTL, Duration::ZERO);
-        assert_eq!(lessor.renew(lease(1), SECOND), Renewal::NotLeading);
+        assert_eq!(lessor.renew(lease(1), SECOND), Renewal::NotLeader);
         assert_eq!(lessor.due(100 * SECOND, 10), []);
         lessor.promote(100 * SECOND, [granted(1)], SECOND);
         assert_eq!(lessor.remaining(lease(1), 100 * SECOND), Some(11 * SECOND));
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn the_remaining_ttl_of_a_long_lease_is_persisted_periodically() {
+    fn a_long_lease_is_checkpointed_periodically() {
         let mut lessor = leader(&[1]);
         lessor.granted(lease(2), 4 * SECOND, Duration::ZERO);
         assert_eq!(lessor.checkpoints(Duration::from_nanos(3_999_999_999), 10), []);

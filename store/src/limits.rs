@@ -21,13 +21,13 @@ pub struct Limits {
     pub request_bytes_max: usize,
     /// Minimum TTL of a lease, in whole seconds. Shorter requests are raised to it. Default 2 s.
     pub lease_ttl_min: Duration,
-    /// Interval at which the remaining TTL of longer leases is stored. Whole seconds. Source: etcd
+    /// Interval at which the remaining TTL of longer leases is checkpointed. Whole seconds. Source: etcd
     /// `lease.defaultLeaseCheckpointInterval`. Default 5 min.
     pub lease_checkpoint_interval: Duration,
     /// Queue of one watch stream. When it is full, the stream's watchers read from history.
     pub watch_queue: QueueLimits,
     /// Queue from the writer to all watch streams. When it is full, all watchers read from history.
-    pub watch_feed: QueueLimits,
+    pub dispatch_queue: QueueLimits,
     /// Space quota for keys and their history, in bytes. When it is exceeded, the alarm NOSPACE is raised. 0 means 2
     /// GiB, a negative number means no quota. Source: etcd `--quota-backend-bytes`. Default 0.
     pub quota_backend_bytes: i64,
@@ -43,7 +43,7 @@ pub struct Limits {
     pub sweep_rows: usize,
     /// Length of the pause. Default 10 ms.
     pub sweep_pause: Duration,
-    /// How long a paged read can keep its revision from being swept. Default 5 min.
+    /// How long a paginated read can keep its revision from being swept. Default 5 min.
     pub revision_pinned_max: Duration,
 }
 
@@ -76,7 +76,7 @@ impl Default for Limits {
             lease_ttl_min: Duration::from_secs(2),
             lease_checkpoint_interval: Duration::from_mins(5),
             watch_queue: QueueLimits { revisions: 1024, bytes: 8 << 20 },
-            watch_feed: QueueLimits { revisions: 65_536, bytes: 64 << 20 },
+            dispatch_queue: QueueLimits { revisions: 65_536, bytes: 64 << 20 },
             quota_backend_bytes: 0,
             auto_compaction: None,
             row_cache_bytes_max: 64 << 20,

@@ -172,6 +172,6 @@ fn from(key: Bytes, of: &KeyRange) -> KeyRange {
     match of {
         KeyRange::One(_) => KeyRange::One(key),
         KeyRange::Between(_, end) => KeyRange::Between(key, end.clone()),
-        KeyRange::AtLeast(_) => KeyRange::AtLeast(key),
+        KeyRange::FromKey(_) => KeyRange::FromKey(key),
     }
 }

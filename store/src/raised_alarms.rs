@@ -7,7 +7,7 @@
 //! - Only the alarms that the log raised before a command count. So every member decides alike.
 //! - NOSPACE blocks commands that need space: puts, transactions that may put, and lease grants. It lets users' changes of
 //!   the mesh through: see [`is_exempt_from_quota`].
-//! - CORRUPT blocks all writes until an operator clears the alarm.
+//! - CORRUPT blocks all writes until an operator disarms the alarm.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ impl Alarms {
         self.0.iter().copied()
     }
 
-    /// Raises or clears an alarm. Returns whether anything changed.
+    /// Activates or deactivates an alarm. Returns whether anything changed.
     pub(crate) fn change(&mut self, change: AlarmChange) -> bool {
         if change.raised { self.0.insert(change.alarm) } else { self.0.remove(&change.alarm) }
     }

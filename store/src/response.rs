@@ -69,7 +69,7 @@ pub enum CommandResponse {
     LeaseRevoke(LeaseRevokeResponse),
     /// To a checkpoint.
     LeaseCheckpoint(LeaseCheckpointResponse),
-    /// To an alarm raised or cleared.
+    /// To an alarm activated or deactivated.
     Alarm(AlarmResponse),
     /// To one batch of a lease cleanup.
     LeaseCleanup(LeaseCleanupResponse),
@@ -83,7 +83,7 @@ pub struct PutResponse {
     /// The revision of the write.
     pub revision: Revision,
     /// The previous key-value, if it was requested and the key existed.
-    pub previous: Option<KeyValue>,
+    pub prev_kv: Option<KeyValue>,
 }
 
 /// Keys were deleted. There may have been none.
@@ -94,7 +94,7 @@ pub struct DeleteRangeResponse {
     /// How many keys were deleted.
     pub deleted: u64,
     /// The deleted key-values in key order, if they were requested.
-    pub previous: Vec<KeyValue>,
+    pub prev_kvs: Vec<KeyValue>,
 }
 
 /// A transaction ran.
@@ -172,12 +172,12 @@ pub struct LeaseCheckpointResponse {
     pub remaining: Vec<(LeaseId, Option<Duration>)>,
 }
 
-/// An alarm was raised or cleared.
+/// An alarm was activated or deactivated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlarmResponse {
     /// The store's revision. Alarms do not change it.
     pub revision: Revision,
-    /// The alarm that was raised or cleared. `None` if an alarm to clear was not raised.
+    /// The alarm that was activated or deactivated. `None` if an alarm to deactivate was not active.
     pub alarm: Option<Alarm>,
 }
 

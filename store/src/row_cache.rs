@@ -16,7 +16,7 @@ use crate::layout::HistoryPosition;
 /// Estimated overhead of a row.
 const OVERHEAD_BYTES: u64 = 96;
 /// Initial capacity. The cache grows as needed.
-const ROWS_AT_FIRST: usize = 1024;
+const INITIAL_CAPACITY: usize = 1024;
 
 /// Rows by their position in history.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ impl Weighter<HistoryPosition, Bytes> for Size {
 
 impl RowCache {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self(Cache::with_weighter(ROWS_AT_FIRST, bytes_max as u64, Size))
+        Self(Cache::with_weighter(INITIAL_CAPACITY, bytes_max as u64, Size))
     }
 
     pub(crate) fn get(&self, position: HistoryPosition) -> Option<Bytes> {

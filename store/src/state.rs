@@ -117,7 +117,7 @@ impl StoreState {
             return Ok(Some(row));
         }
         let mut key = Vec::with_capacity(prefix.len() + layout::REVISION_BYTES);
-        layout::version_key_at(&mut key, prefix, newest.modified);
+        layout::version_key_at(&mut key, prefix, newest.mod_revision);
         let row = self.engine.get(layout::KEYS, &key)?;
         if let Some(row) = &row {
             self.row_cache.insert(newest.position(), row.clone());

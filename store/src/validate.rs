@@ -25,7 +25,7 @@ pub fn validate(command: &Command, limits: &Limits) -> Result<(), Rejection> {
         Command::DeleteRange(delete) => key(delete.keys.start()),
         Command::Txn(txn) => {
             shape(txn, limits.txn_ops_max, TXN_DEPTH_MAX)?;
-            no_double_write(txn)
+            no_duplicate_keys(txn)
         }
         Command::Compact(_)
         | Command::LeaseGrant(_)
@@ -89,7 +89,7 @@ fn shape(txn: &Txn, budget: usize, depth: usize) -> Result<(), Rejection> {
 ///
 /// # Errors
 /// [`Rejection::DuplicateKey`].
-pub(crate) fn no_double_write(txn: &Txn) -> Result<(), Rejection> {
+pub(crate) fn no_duplicate_keys(txn: &Txn) -> Result<(), Rejection> {
     branches(txn).map(drop)
 }
 

@@ -121,16 +121,16 @@ pub(crate) fn event(event: ClientEvent) -> Event {
     }
 }
 
-/// Converts an event of the protocol.
-pub(crate) fn protocol_event(event: proto::mvccpb::Event) -> Event {
+/// Converts a protobuf event.
+pub(crate) fn proto_event(event: proto::mvccpb::Event) -> Event {
     let kv = event.kv.unwrap();
     let revision = kv.mod_revision;
     let is_put = event.r#type == i32::from(proto::mvccpb::event::EventType::Put);
-    let change = if is_put { Change::Put(protocol_key_value(&kv)) } else { Change::Delete(text(&kv.key)) };
-    Event { revision, change, prev: event.prev_kv.as_ref().map(protocol_key_value) }
+    let change = if is_put { Change::Put(proto_key_value(&kv)) } else { Change::Delete(text(&kv.key)) };
+    Event { revision, change, prev: event.prev_kv.as_ref().map(proto_key_value) }
 }
 
-fn protocol_key_value(kv: &proto::mvccpb::KeyValue) -> KeyValue {
+fn proto_key_value(kv: &proto::mvccpb::KeyValue) -> KeyValue {
     KeyValue {
         key: text(&kv.key),
         value: text(&kv.value),

@@ -1,4 +1,4 @@
-//! Disks on which syncs fail or hang.
+//! Disks on which fsync fails or hangs.
 
 use std::time::Duration;
 

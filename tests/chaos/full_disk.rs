@@ -31,7 +31,7 @@ fn fill(dir: &Path, left: u64) {
 /// case.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_full_disk_rejects_writes_and_loses_nothing() {
-    let Some(volume) = Volume::small(DISK_BYTES) else { return };
+    let Some(volume) = Volume::tmpfs(DISK_BYTES) else { return };
     let mut run = Run::start_on("a_full_disk_rejects_writes_and_loses_nothing", &[volume.path()]).await;
     let filler = volume.path().join("filler");
 
@@ -54,7 +54,7 @@ async fn a_full_disk_rejects_writes_and_loses_nothing() {
     disarm(&run).await;
     run.wait_for_writes("when there is space again").await;
 
-    // Space that is allocated for the log may still hold some writes.
+    // Space that is preallocated for the WAL may still hold some writes.
     fill(&volume.path(), 0);
     for _ in 0..50 {
         run.put(1).await;
@@ -73,10 +73,10 @@ async fn a_full_disk_rejects_writes_and_loses_nothing() {
     run.finish().await;
 }
 
-/// The log is on a separate disk, and only that one is full.
+/// The WAL is on a separate disk, and only that one is full.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_log_disk_rejects_writes_too() {
-    let Some(volume) = Volume::small(DISK_BYTES) else { return };
+async fn a_full_wal_disk_rejects_writes_too() {
+    let Some(volume) = Volume::tmpfs(DISK_BYTES) else { return };
     let server = Server::start_with(&[&format!("--wal-dir={}", volume.path().display())]).await;
     let client = Client::connect(&Config::new([server.endpoint()])).unwrap();
     let put = || async { client.put(Put::new("k", "1")).await };

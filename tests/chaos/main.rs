@@ -2,7 +2,7 @@
 //!
 //! - Clients record their requests and responses, watchers their events. After the faults, the whole history is checked
 //!   against what a correct store may return (`tests/history`). All members must serve again and have equal hashes.
-//! - Members connect to each other through a TCP relay that delays, blocks and breaks connections. One test uses
+//! - Members connect to each other through a TCP relay that delays, blocks and resets connections. One test uses
 //!   network namespaces instead, where the kernel does it.
 //! - A failing test prints the command that repeats it, and where it saved the history and the members' logs. A seed
 //!   repeats the same faults, but their timing depends on the machine.

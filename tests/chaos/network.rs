@@ -20,15 +20,15 @@ pub(crate) struct Link {
     pub(crate) delay: Duration,
     /// Maximum jitter of the latency.
     pub(crate) jitter: Duration,
-    /// A connection breaks after this many bytes, in the middle of a message.
+    /// A connection is reset after this many bytes, in the middle of a message.
     pub(crate) reset_after_bytes: Option<u64>,
-    /// How often all connections of this link were broken.
+    /// How often all connections of this link were reset.
     breaks: u64,
 }
 
 impl Link {
-    /// Whether connections were broken since the link was `before`.
-    pub(crate) fn was_broken_since(&self, before: &Self) -> bool {
+    /// Whether connections were reset since the link was `before`.
+    pub(crate) fn was_reset_since(&self, before: &Self) -> bool {
         self.breaks != before.breaks
     }
 
@@ -100,8 +100,8 @@ impl Network {
     }
 }
 
-/// Breaks all connections of a link, and loses the data in them.
-pub(crate) fn break_connections(link: &mut Link) {
+/// Resets all connections of a link, and loses the data in them.
+pub(crate) fn reset_connections(link: &mut Link) {
     link.breaks += 1;
 }
 

@@ -1,4 +1,4 @@
-//! Network faults: partitions, delays and broken connections.
+//! Network faults: partitions, latency and connection resets.
 
 use std::{
     process,
@@ -9,7 +9,7 @@ use harness::{Namespaces, commands::run, quick_or_long};
 use rand::{RngExt, rngs::Xoshiro256PlusPlus};
 
 use crate::{
-    network::{block, break_connections},
+    network::{block, reset_connections},
     run::{Run, random_pause},
 };
 
@@ -31,11 +31,11 @@ enum Fault {
     InboundDropped,
     /// Two members cannot reach each other, but both reach the third.
     Pair,
-    /// All messages are delayed, by varying times.
+    /// All messages have latency and jitter.
     Slow,
-    /// Connections break again and again, after some bytes.
+    /// Connections are reset repeatedly, after some bytes.
     Resets,
-    /// All connections of a member break at once, several times.
+    /// All connections of a member are reset at once, several times.
     Flapping,
 }
 
@@ -57,8 +57,8 @@ async fn partitions_lose_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_by_the_kernel_lose_nothing() {
     let Some(namespaces) = Namespaces::build(3) else { return };
-    // The kernel drops packets, but breaks no connections.
-    let (_cut, faults) = FAULTS.split_last().unwrap();
+    // The kernel drops packets, but resets no connections.
+    let (_resets, faults) = FAULTS.split_last().unwrap();
     run_faults(Run::start_in("partitions_by_the_kernel_lose_nothing", namespaces).await, faults).await;
 }
 
@@ -124,7 +124,7 @@ async fn inject(run: &mut Run, fault: Fault, victim: usize) {
         }
         Fault::Flapping => {
             for _ in 0..5 {
-                run.net.around(victim, &members, break_connections);
+                run.net.around(victim, &members, reset_connections);
                 random_pause(&mut run.rng, FAULT_MAX / 5).await;
             }
         }

@@ -137,7 +137,7 @@ async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut link: watch:
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let now = *link.borrow_and_update();
-        if now.was_broken_since(&initial) {
+        if now.was_reset_since(&initial) {
             return CloseReason::Reset;
         }
         if in_transit.ended && in_transit.chunks.is_empty() && !now.blocked {
@@ -167,7 +167,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::network::{block, break_connections};
+    use crate::network::{block, reset_connections};
 
     /// A relay between two sockets of this process, which acts as member 0 and member 1.
     async fn connected() -> (Arc<Network>, Relay, TcpStream, TcpStream) {
@@ -205,7 +205,7 @@ mod tests {
         let (net, _relay, mut near, mut far) = connected().await;
         near.write_all(b"there").await.unwrap();
         assert_eq!(read(&mut far).await.unwrap(), b"there");
-        net.change(1, 0, break_connections);
+        net.change(1, 0, reset_connections);
         assert_eq!(read(&mut near).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
         assert_eq!(read(&mut far).await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
     }

@@ -19,7 +19,7 @@ pub(crate) struct Volume {
 
 enum Kind {
     /// A tmpfs of a fixed size.
-    Small,
+    Tmpfs,
     /// ext4 on a loop device.
     Ext4 { device: String },
 }
@@ -31,10 +31,10 @@ const EXT4_BYTES: u64 = 512 << 20;
 
 impl Volume {
     /// A tmpfs of this size. `None` if it cannot be mounted; this is reported.
-    pub(crate) fn small(bytes: u64) -> Option<Self> {
+    pub(crate) fn tmpfs(bytes: u64) -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let mounted = run("mount", &["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs", text(dir.path())]);
-        or_skip(Requirement::MOUNT, mounted).map(|_| Self { dir, kind: Kind::Small })
+        or_skip(Requirement::MOUNT, mounted).map(|_| Self { dir, kind: Kind::Tmpfs })
     }
 
     /// An ext4 whose power can be cut. `None` without loop devices; this is reported.
@@ -53,7 +53,7 @@ impl Volume {
     /// The mount point.
     pub(crate) fn path(&self) -> PathBuf {
         match self.kind {
-            Kind::Small => self.dir.path().to_owned(),
+            Kind::Tmpfs => self.dir.path().to_owned(),
             Kind::Ext4 { .. } => self.dir.path().join("mounted"),
         }
     }

@@ -29,11 +29,11 @@ use types::{KeyRange, Revision};
 use crate::conversion;
 
 /// Time before a broken watch is opened again.
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Interval of progress requests.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// A watcher opens a new stream after this time without a response.
-const SILENT_MAX: Duration = Duration::from_secs(2);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// The watchers of one run. They stop on drop.
@@ -87,11 +87,11 @@ impl Watchers {
 }
 
 async fn watch_with_our_client(client: Client, recorder: Arc<Recorder>, reached: Arc<AtomicI64>) {
-    let options = WatchOptions { start: Revision::new(1), prev_kv: true, without: None, progress: true };
+    let options = WatchOptions { start: Revision::new(1), prev_kv: true, filter: None, progress: true };
     let mut watch = loop {
         match client.watch(KeyRange::all(), options.clone()).await {
             Ok(watch) => break watch,
-            Err(_) => tokio::time::sleep(PAUSE).await,
+            Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
     };
     let opened = recorder.watch(u32::MAX, "anywhere", WatchSpec::everything());
@@ -124,7 +124,7 @@ async fn watch_with_grpc(
     spec: WatchSpec,
     reached: Arc<AtomicI64>,
 ) {
-    let dialer = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_timeout(SILENT_MAX);
+    let dialer = Endpoint::from_shared(format!("http://{address}")).unwrap().connect_timeout(IDLE_TIMEOUT);
     loop {
         let start = reached.load(Ordering::Relaxed) + 1;
         let spec = WatchSpec { start, ..spec.clone() };
@@ -132,11 +132,11 @@ async fn watch_with_grpc(
             let client = WatchClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
             record(client, &member, &recorder, spec, &reached).await;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-/// Opens one watch and records its responses, until it ends or is silent.
+/// Opens one watch and records its responses, until it ends or is idle.
 async fn record(
     mut client: WatchClient<tonic::transport::Channel>,
     member: &str,
@@ -147,15 +147,15 @@ async fn record(
     let (requests, outgoing) = mpsc::channel(4);
     requests.try_send(create(&spec)).unwrap();
     let opened = recorder.watch(u32::MAX, member, spec);
-    let Ok(Ok(responses)) = timeout(SILENT_MAX, client.watch(ReceiverStream::new(outgoing))).await else { return };
+    let Ok(Ok(responses)) = timeout(IDLE_TIMEOUT, client.watch(ReceiverStream::new(outgoing))).await else { return };
     let mut responses = responses.into_inner();
     let mut progress_timer = interval(PROGRESS_INTERVAL);
-    let mut silent_since = tokio::time::Instant::now();
-    while silent_since.elapsed() < SILENT_MAX {
+    let mut idle_since = tokio::time::Instant::now();
+    while idle_since.elapsed() < IDLE_TIMEOUT {
         tokio::select! {
             response = responses.message() => {
                 let Ok(Some(response)) = response else { return };
-                silent_since = tokio::time::Instant::now();
+                idle_since = tokio::time::Instant::now();
                 let notification = notification(response);
                 let complete = match &notification {
                     Notification::Events { events, .. } => events.last().map(|event| event.revision),
@@ -207,5 +207,5 @@ fn notification(response: WatchResponse) -> Notification {
     if response.events.is_empty() {
         return Notification::Progress { revision };
     }
-    Notification::Events { revision, events: response.events.into_iter().map(conversion::protocol_event).collect() }
+    Notification::Events { revision, events: response.events.into_iter().map(conversion::proto_event).collect() }
 }

@@ -22,7 +22,7 @@ const KEYS: usize = 12;
 /// Longest time between two calls of a client. It limits the number of operations to check.
 const PAUSE_MAX: Duration = Duration::from_millis(12);
 /// After a call that failed.
-const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Longest time that a client waits for a response, for example from a paused member.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -116,7 +116,7 @@ impl ClientTask {
 
     /// Records the outcome. Returns how long to wait before the next call.
     fn observe(&mut self, shared: &WorkloadState, outcome: &Outcome) -> Duration {
-        let Outcome::Succeeded(response) = outcome else { return PAUSE_AFTER_FAILURE };
+        let Outcome::Succeeded(response) = outcome else { return RETRY_DELAY };
         self.seen = self.seen.max(response.revision);
         if response.result.is_change() {
             shared.acknowledged.fetch_add(1, Ordering::Relaxed);

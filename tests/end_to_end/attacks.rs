@@ -43,7 +43,7 @@ async fn no_request_body_is_read_before_authentication() {
         "/envoy.service.discovery.v3.AggregatedDiscoveryService/DeltaAggregatedResources",
     ] {
         for _ in 0..20 {
-            let mut caller = Caller::tls(mesh.address(), &mesh.roots()).await;
+            let mut caller = Caller::tls(mesh.address(), &mesh.trust_bundle()).await;
             for _ in 0..8 {
                 caller.send_unfinished(path, APPLY_BYTES).await;
             }
@@ -58,15 +58,15 @@ async fn no_request_body_is_read_before_authentication() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flood_of_control_frames_ends_a_connection_to_the_mesh_port() {
+async fn a_flood_of_control_frames_closes_a_connection_to_the_mesh_port() {
     const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     const WINDOW_UPDATE: [u8; 13] = [0, 0, 4, 8, 0, 0, 0, 0, 0, 0, 0, 0, 1];
     let mesh = Mesh::start(&[]).await;
     for frame in [&SETTINGS[..], &WINDOW_UPDATE] {
-        let (mut reader, mut writer) = tokio::io::split(Caller::tls_socket(mesh.address(), &mesh.roots()).await);
+        let (mut reader, mut writer) = tokio::io::split(Caller::tls_socket(mesh.address(), &mesh.trust_bundle()).await);
         let reading = tokio::spawn(async move { tokio::io::copy(&mut reader, &mut tokio::io::sink()).await });
         writer.write_all(&[b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &SETTINGS[..]].concat()).await.unwrap();
-        // More than the sockets hold.
+        // More than the socket buffers hold.
         assert!(writer.write_all(&frame.repeat(2 << 20)).await.is_err());
         reading.abort();
     }
@@ -80,7 +80,7 @@ async fn unfinished_requests_of_clients_are_bounded() {
     let before = memory(server.id());
     let mut callers = Vec::new();
     for _ in 0..8 {
-        let mut caller = Caller::plain(server.endpoint().parse().unwrap()).await;
+        let mut caller = Caller::plaintext(server.endpoint().parse().unwrap()).await;
         for _ in 0..100 {
             caller.send_unfinished("/etcdserverpb.KV/Put", 1 << 20).await;
         }
@@ -99,7 +99,7 @@ async fn idle_unauthenticated_clients_do_not_lock_out_the_administrator() {
     let mesh = Mesh::start_with(&[], &["--limit", "unauthenticated-connections-max=50,connections-max=50"]).await;
     let mut idle = Vec::new();
     for _ in 0..100 {
-        idle.push(Caller::tls(mesh.address(), &mesh.roots()).await);
+        idle.push(Caller::tls(mesh.address(), &mesh.trust_bundle()).await);
     }
     mesh.mesh(&["status"]).await.expect("the administrator is served");
     let closed = || async { (idle.iter().filter(|caller| caller.is_closed()).count() >= 50).then_some(()) };

@@ -54,7 +54,7 @@ async fn a_third_party_can_verify_that_a_certificate_is_recorded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn certificates_are_listed_with_their_evidence() {
+async fn certificates_are_listed_with_their_attestation() {
     let mut mesh = Mesh::start(&["reviews"]).await;
     let tokens = identity(&mesh, &["tokens"]).await;
     assert!(tokens.contains("default/reviews"), "{tokens}");

@@ -16,5 +16,5 @@ mod member_tokens;
 mod restarts;
 mod revoked_tokens;
 mod sidecars;
-mod state_transfer;
+mod snapshot_transfer;
 mod upgrades;

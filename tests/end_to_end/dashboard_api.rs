@@ -48,14 +48,14 @@ async fn a_link_signs_one_browser_in() {
     assert_eq!(page, format!("http://{at}/dashboard/"));
     let sign_in = json!({ "token": token }).to_string();
     let is_json = ("content-type", "application/json");
-    let own_page = format!("http://{at}");
-    let foreign = send(at, Method::POST, "/v1/session", &[is_json, ("origin", "http://evil.example")], &sign_in).await;
-    assert_eq!(foreign.status, 403, "{}", foreign.body);
-    let signed_in = send(at, Method::POST, "/v1/session", &[is_json, ("origin", &own_page)], &sign_in).await;
+    let own_origin = format!("http://{at}");
+    let cross_origin = send(at, Method::POST, "/v1/session", &[is_json, ("origin", "http://evil.example")], &sign_in).await;
+    assert_eq!(cross_origin.status, 403, "{}", cross_origin.body);
+    let signed_in = send(at, Method::POST, "/v1/session", &[is_json, ("origin", &own_origin)], &sign_in).await;
     assert_eq!(signed_in.status, 200, "{}", signed_in.body);
     assert!(signed_in.cookie.contains("HttpOnly") && signed_in.cookie.contains("SameSite=Strict"));
     let again = send(at, Method::POST, "/v1/session", &[is_json], &sign_in).await;
-    assert_eq!(again.status, 401, "the link is valid once");
+    assert_eq!(again.status, 401, "the link is single-use");
 
     let cookie = signed_in.cookie.split(';').next().unwrap();
     assert_eq!(graph(&[("cookie", cookie)]).await.status, 200);
@@ -63,7 +63,7 @@ async fn a_link_signs_one_browser_in() {
         let headers = [&[("cookie", cookie)], more].concat();
         send(at, Method::DELETE, "/v1/session", &headers, "").await.status
     };
-    assert_eq!(sign_out(&[]).await, 403, "another site could send this");
+    assert_eq!(sign_out(&[]).await, 403, "CSRF protection");
     assert_eq!(sign_out(&[("x-requested-with", "test")]).await, 204);
     assert_eq!(graph(&[("cookie", cookie)]).await.status, 401);
 

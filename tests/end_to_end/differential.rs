@@ -188,7 +188,7 @@ impl Pair {
             if self.etcd.watches.waits_beyond(self.revision) {
                 return Ok(());
             }
-            self.compare_settled_watches().await?;
+            self.compare_synced_watches().await?;
         }
         if let Operation::AuthOp(AuthOp::Enable(_)) = operation {
             *known_differences.entry(Difference::ForbiddenWatch).or_default() += self.cancel_watches().await?;
@@ -218,8 +218,8 @@ impl Pair {
         self.follow(operation, &theirs);
         match operation {
             Operation::WatchCreate(_) => {
-                let ended = self.ours.watches.received.last().is_some_and(|received| received.ended.is_some());
-                *known_differences.entry(Difference::EndedWatch).or_default() += usize::from(ended);
+                let canceled = self.ours.watches.received.last().is_some_and(|received| received.canceled.is_some());
+                *known_differences.entry(Difference::CompactedWatch).or_default() += usize::from(canceled);
                 self.same_watches(false)?;
             }
             Operation::WatchCancel(_) => self.same_watches(false)?,
@@ -245,7 +245,7 @@ impl Pair {
         }
     }
 
-    /// Cancels all watches. They have no user, so ours would end when authentication is enabled, and etcd's continue.
+    /// Cancels all watches. They have no user, so ours would be canceled when authentication is enabled, and etcd's continue.
     /// Returns their number.
     async fn cancel_watches(&mut self) -> Result<usize, String> {
         let active = self.etcd.watches.active();
@@ -260,7 +260,7 @@ impl Pair {
     }
 
     /// Waits until all watches have received all events, and compares them.
-    async fn compare_settled_watches(&mut self) -> Result<(), String> {
+    async fn compare_synced_watches(&mut self) -> Result<(), String> {
         let revision = self.revision;
         let (theirs, ours) = tokio::join!(self.etcd.watches.progress(revision), self.ours.watches.progress(revision));
         theirs.map_err(|violation| format!("etcd: {violation}"))?;
@@ -268,16 +268,16 @@ impl Pair {
         self.same_watches(true)
     }
 
-    /// Compares the start and end of all watches. Compares their events too if they are `settled`, that is, complete.
-    fn same_watches(&mut self, settled: bool) -> Result<(), String> {
+    /// Compares the start and end of all watches. Compares their events too if they are `synced`, that is, complete.
+    fn same_watches(&mut self, synced: bool) -> Result<(), String> {
         let theirs = &mut self.etcd.watches.received;
         let ours = &mut self.ours.watches.received;
         for (theirs, ours) in theirs.iter_mut().zip(ours) {
-            let begun = theirs.created == ours.created && theirs.ended == ours.ended;
-            if !begun || (settled && theirs.events != ours.events) {
+            let begun = theirs.created == ours.created && theirs.canceled == ours.canceled;
+            if !begun || (synced && theirs.events != ours.events) {
                 return Err(different(theirs, ours));
             }
-            if settled {
+            if synced {
                 theirs.events.clear();
                 ours.events.clear();
             }

@@ -49,7 +49,7 @@ async fn start_error(data: &Path, flags: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_log_stays_in_its_directory() {
+async fn the_wal_stays_in_its_directory() {
     let dir = tempfile::tempdir().unwrap();
     let [wal, away, other] = ["wal", "away", "other"].map(|name| dir.path().join(name));
     let (wal_dir, other_dir) = (format!("--wal-dir={}", wal.display()), format!("--wal-dir={}", other.display()));

@@ -4,7 +4,7 @@
 mod authorization;
 mod bootstrap;
 mod edge_tls;
-mod external;
+mod ext_authz;
 mod forwarded;
 mod generated;
 pub(crate) mod headers;
@@ -65,7 +65,7 @@ async fn envoy_accepts_our_configuration(protocol: Protocol) {
 
     // From both to an external service that is found by DNS.
     let details = mesh.start_app("details", envoy.outbound).await;
-    mesh.apply_text("outside.yaml", &service_entry(details.port())).await;
+    mesh.apply_text("external.yaml", &service_entry(details.port())).await;
     for outbound in [envoy.outbound, ratings.outbound] {
         eventually("a request to the external service", || async {
             (get(outbound, "details.example.com", "/details/0").await?.0 == 200).then_some(())
@@ -98,7 +98,7 @@ async fn envoy_accepts_our_configuration(protocol: Protocol) {
 const SELECTED: &str = "
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
-metadata: {name: ratings-outside, namespace: default}
+metadata: {name: ratings-external, namespace: default}
 spec:
   hosts: [ratings.example.com]
   location: MESH_EXTERNAL
@@ -112,7 +112,7 @@ fn service_entry(port: u16) -> String {
     format!(
         "apiVersion: networking.istio.io/v1\n\
          kind: ServiceEntry\n\
-         metadata: {{name: details-outside, namespace: default}}\n\
+         metadata: {{name: details-external, namespace: default}}\n\
          spec:\n\
          \x20 hosts: [details.example.com]\n\
          \x20 location: MESH_EXTERNAL\n\
@@ -147,7 +147,7 @@ impl Envoy {
         let app = mesh.start_app("reviews", envoy.outbound).await;
         let token = mesh.create_token(&format!("default/{ACCOUNT}"), &["--labels=app=reviews"]).await;
         let token = std::fs::read_to_string(token).unwrap();
-        let svid = obtain(mesh.address(), &mesh.roots(), token.trim()).await;
+        let svid = obtain(mesh.address(), &mesh.trust_bundle(), token.trim()).await;
         let bootstrap = Bootstrap { protocol, server: mesh.address(), app, envoy: &envoy, svid: &svid };
         let file = mesh.path("envoy.json");
         std::fs::write(&file, bootstrap.json().to_string()).unwrap();

@@ -18,7 +18,7 @@ fn route(name: &str) -> String {
 }
 
 #[tokio::test]
-async fn an_edited_copy_does_not_overwrite_a_later_change() {
+async fn a_stale_resource_version_is_a_conflict() {
     let mesh = Mesh::start(&[]).await;
     let of_kubernetes = "name: web, uid: 6c2f1f0e, resourceVersion: '461248'";
     mesh.apply_text("web.yaml", &service(of_kubernetes, 79)).await;

@@ -238,7 +238,7 @@ async fn keep_alive_responses_arrive_in_order() {
 async fn a_long_range_is_one_json_object() {
     let server = Server::start().await;
     let http = Http::new(server.endpoint());
-    // Four letters of Base64 encode three zero bytes.
+    // Four characters of Base64 encode three zero bytes.
     let value = "AAAA".repeat(40_000);
     for key in 1000..1030 {
         http.post("/v3/kv/put", &json!({ "key": key.to_string(), "value": value }).to_string()).await;
@@ -479,7 +479,7 @@ async fn monitoring_may_use_any_host_name_on_its_own_port() {
 }
 
 #[tokio::test]
-async fn a_stopping_server_finishes_running_requests() {
+async fn graceful_shutdown_finishes_in_flight_requests() {
     let mut server = Server::start().await;
     let http = Http::new(server.endpoint());
     let create = r#"{"create_request":{"key":"Zm9v"}}"#;
@@ -525,8 +525,8 @@ async fn an_early_response_is_delivered_completely() {
         while let Some(data) = text.data().await {
             data.unwrap();
         }
-        let broken = timeout(Duration::from_millis(300), poll_fn(|cx| body.poll_reset(cx))).await;
-        assert!(broken.is_err(), "{path}: {broken:?}");
+        let reset = timeout(Duration::from_millis(300), poll_fn(|cx| body.poll_reset(cx))).await;
+        assert!(reset.is_err(), "{path}: {reset:?}");
         body.send_data(Bytes::from_static(b"{}"), true).unwrap();
     }
 }

@@ -21,7 +21,7 @@ impl Sidecar {
         let app_port = app.local_addr().unwrap().port();
         let own = [
             ("server", mesh.address().to_string()),
-            ("trust-bundle", mesh.roots().to_str().unwrap().to_owned()),
+            ("trust-bundle", mesh.trust_bundle().to_str().unwrap().to_owned()),
             ("token-file", token.to_str().unwrap().to_owned()),
             ("service-account", account.to_owned()),
             ("inbound", format!("http={inbound}:{app_port}")),
@@ -55,10 +55,10 @@ impl Sidecar {
 async fn a_workload_gets_the_identity_of_its_token() {
     let mesh = Mesh::start(&["orders"]).await;
     let token = mesh.create_token("default/stock", &[]).await;
-    let log = Sidecar::start(&mesh, "posing", "stock", &token, &["--labels", "app=orders"]).fails().await;
+    let log = Sidecar::start(&mesh, "spoofing", "stock", &token, &["--labels", "app=orders"]).fails().await;
     assert!(log.contains("meshstore cluster token create default/stock --labels app=orders"), "{log}");
     // The certificate remains, and another label is free.
-    let flags = ["--labels", "app=stock,version=v1", "--state-dir", &mesh.path("posing-state")];
+    let flags = ["--labels", "app=stock,version=v1", "--state-dir", &mesh.path("spoofing-state")];
     let honest = Sidecar::start(&mesh, "honest", "stock", &token, &flags);
     honest.wait_for_log("workload registered").await;
 
@@ -66,10 +66,10 @@ async fn a_workload_gets_the_identity_of_its_token() {
     let gold = Sidecar::start(&mesh, "gold", "stock", &token, &["--name", "gold", "--labels", "app=orders,tier=gold"]);
     gold.wait_for_log("workload registered").await;
 
-    // Another proxy cannot use the directory of a running one, nor that of another account.
+    // Another proxy cannot use the directory of a running one, nor that of another service account.
     let token = mesh.create_token("default/shop", &[]).await;
     let flags = ["--state-dir", &mesh.path("gold-state")];
-    let log = Sidecar::start(&mesh, "same-folder", "shop", &token, &flags).fails().await;
+    let log = Sidecar::start(&mesh, "same-state-dir", "shop", &token, &flags).fails().await;
     assert!(log.contains("another proxy uses") && log.contains("give this one another --name"), "{log}");
     drop(gold);
     let log = Sidecar::start(&mesh, "other-account", "shop", &token, &flags).fails().await;
@@ -112,7 +112,7 @@ async fn an_unusable_token_makes_the_proxy_exit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_name_is_free_in_every_account() {
+async fn workload_names_are_scoped_to_their_service_account() {
     let mesh = Mesh::start(&["client", "web"]).await;
     let start =
         |account: &str| Sidecar::start(&mesh, account, account, &mesh.token_file(account), &["--name", "web-v1"]);

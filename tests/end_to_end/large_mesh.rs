@@ -34,7 +34,7 @@ impl Sidecar {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sidecar_keeps_the_hosts_that_were_called_last() {
+async fn a_sidecar_evicts_the_least_recently_used_hosts() {
     let mesh = mesh_of(SERVICES).await;
     let sidecar = Sidecar::start(&mesh, &["loaded-hosts-max=2", "host-load-timeout=1m"]).await;
     sidecar.expect_services(&[]).await;
@@ -46,7 +46,7 @@ async fn a_sidecar_keeps_the_hosts_that_were_called_last() {
     sidecar.expect_response("s1", "200 v2").await;
     assert_eq!(sidecar.call("s3.default.svc.cluster.local").await, "200 v1");
     sidecar.expect_services(&[1, 3]).await;
-    assert_eq!(sidecar.call("s2.default:80").await, "200 v1", "a dropped host is loaded again");
+    assert_eq!(sidecar.call("s2.default:80").await, "200 v1", "an evicted host is loaded again");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,7 +81,7 @@ async fn without_a_control_plane_only_the_first_call_of_a_mesh_host_fails() {
     mesh.kill_server();
 
     let sidecar = sidecar.restart(&mesh, &["host-load-timeout=100ms"]).await;
-    assert_eq!(sidecar.call("s1").await, "200 v1", "a host from the disk");
+    assert_eq!(sidecar.call("s1").await, "200 v1", "a host from the on-disk cache");
     assert_eq!(sidecar.call(&backend("outside").await.to_string()).await, "200 outside");
     let rejection = sidecar.call("s2.default").await;
     assert!(rejection.starts_with("503 the proxy has no configuration for \"s2.default\""), "{rejection}");

@@ -16,7 +16,7 @@ const KEYS: usize = 16 << 10;
 const VALUE_BYTES: usize = 16 << 10;
 const TXN_KEYS: usize = 64;
 const PAGE_KEYS: i64 = 500;
-/// Size of the engine's cache. Source: `engine::Options`.
+/// Size of RocksDB's block cache. Source: `engine::Options`.
 const CACHE_BYTES: u64 = 64 << 20;
 /// The cache and half of the data: RocksDB is still compacting the earlier writes.
 const GROWTH_MAX_BYTES: u64 = CACHE_BYTES + (KEYS * VALUE_BYTES) as u64 / 2;
@@ -57,7 +57,7 @@ async fn whole(mut kv: KvClient<Channel>, request: RangeRequest) -> usize {
     kv.range(request).await.unwrap().into_inner().kvs.len()
 }
 
-async fn in_pages(mut kv: KvClient<Channel>) -> usize {
+async fn paginated(mut kv: KvClient<Channel>) -> usize {
     let mut keys = 0;
     let mut from = everything().key;
     loop {
@@ -102,7 +102,7 @@ async fn reading_the_whole_store_takes_little_memory() {
             "Range" => whole(kv.clone(), everything()).await,
             "newest first" => whole(kv.clone(), newest_first()).await,
             "RangeStream" => streamed(kv.clone()).await,
-            "pages" => in_pages(kv.clone()).await,
+            "pages" => paginated(kv.clone()).await,
             _ => saved(channel.clone()).await,
         };
         assert!(keys >= KEYS, "{way}: {keys} of {KEYS} keys arrived");

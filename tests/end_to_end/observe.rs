@@ -133,7 +133,7 @@ async fn line_with(mesh: &Mesh, text: &str) -> String {
 
 async fn start_gateway(mesh: &Mesh) -> Process {
     let token = mesh.create_token("default/ingress", &["--labels=istio=ingressgateway"]).await;
-    let roots = mesh.roots();
+    let roots = mesh.trust_bundle();
     let server = mesh.address().to_string();
     let state = mesh.path("ingress-state");
     let admin = free_port().to_string();

@@ -7,7 +7,7 @@ pub(crate) mod host;
 mod killed;
 mod languages;
 mod protocols;
-mod stopped;
+mod graceful_shutdown;
 mod transparency;
 mod zero_downtime;
 

@@ -1,6 +1,6 @@
-//! Snapshots: moves between meshstore and etcd in both directions, by etcd's programs and ours.
+//! Snapshots: migrations between meshstore and etcd in both directions, by etcd's programs and ours.
 //!
-//! A moved store must give the same responses as the original: every key at every revision, every event since the
+//! A migrated store must give the same responses as the original: every key at every revision, every event since the
 //! compaction, every lease and etcd's hash.
 
 mod programs;
@@ -22,7 +22,7 @@ use self::{
     state::{State, write_randomly},
 };
 
-/// Writes to a store before it is moved.
+/// Writes to a store before it is migrated.
 const WRITES: usize = 400;
 
 fn dir() -> TempDir {
@@ -55,7 +55,7 @@ async fn etcd_of(dir: &TempDir, file: &str, name: &str) -> Store {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn etcd_moves_to_meshstore_and_back_with_all_history() {
+async fn etcd_migrates_to_meshstore_and_back_with_all_history() {
     let dir = dir();
     let (saved, imported) = (path(&dir, "etcd.db"), path(&dir, "imported"));
     let before = {
@@ -79,7 +79,7 @@ async fn etcd_moves_to_meshstore_and_back_with_all_history() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn meshstore_moves_to_etcd() {
+async fn meshstore_migrates_to_etcd() {
     let dir = dir();
     let saved = path(&dir, "ours.db");
     let ours = Store::meshstore(dir.path(), &path(&dir, "ours"), free_port()).await;

@@ -35,10 +35,10 @@ impl TraceService for Collector {
     }
 }
 
-/// A request with a trace context. `recorded` is its sampling flag.
-fn traced<T>(message: T, recorded: bool) -> Request<T> {
+/// A request with a trace context. `sampled` is its sampling flag.
+fn traced<T>(message: T, sampled: bool) -> Request<T> {
     let mut request = Request::new(message);
-    let parent = format!("00-{TRACE:032x}-{CALLER:016x}-{:02x}", u8::from(recorded));
+    let parent = format!("00-{TRACE:032x}-{CALLER:016x}-{:02x}", u8::from(sampled));
     request.metadata_mut().insert("traceparent", parent.parse().unwrap());
     request
 }
@@ -70,7 +70,7 @@ async fn a_call_continues_the_callers_trace() {
     client.range(traced(RangeRequest::default(), true)).await.unwrap_err();
     client.put(traced(put.clone(), false)).await.unwrap();
     client.put(put).await.unwrap();
-    // The server sends waiting spans before it exits.
+    // The server flushes queued spans before it exits.
     server.terminate();
     server.exit_code().await;
     port.abort();

@@ -1,4 +1,4 @@
-"""Verifies a proof of the ledger by RFC 6962 and RFC 9162 alone: verify_proof.py CERTIFICATE PROOF."""
+"""Verifies an inclusion proof of the ledger by RFC 6962 and RFC 9162 alone: verify_proof.py CERTIFICATE PROOF."""
 
 import base64, hashlib, json, pathlib, ssl, subprocess, sys, tempfile
 
@@ -21,7 +21,7 @@ certificate = ssl.PEM_cert_to_DER_cert(pem[:pem.index("-----END") + len("-----EN
 decode = base64.b64decode
 entry, root, size = decode(proof["leaf_input"]), decode(proof["sha256_root_hash"]), proof["tree_size"]
 
-# The entry ends with the hash of the bytes that were signed.
+# The entry ends with the hash of the TBSCertificate.
 content, _ = element(certificate)
 tbs = content[:element(content)[1]]
 assert entry[-32:] == hashlib.sha256(tbs).digest(), "another certificate"

@@ -30,7 +30,7 @@ const WAIT_MAX: Duration = Duration::from_mins(1);
 /// Starts a sidecar without an app, which serves the Workload API. Returns its socket.
 async fn start_proxy(mesh: &mut Mesh, account: &str) -> String {
     let socket = mesh.path(&format!("{account}.sock"));
-    let (token, roots, state) = (mesh.token_file(account), mesh.roots(), mesh.path(&format!("{account}-state")));
+    let (token, roots, state) = (mesh.token_file(account), mesh.trust_bundle(), mesh.path(&format!("{account}-state")));
     let server = mesh.address().to_string();
     let admin = free_port().to_string();
     let flags = [
@@ -73,7 +73,7 @@ async fn envoy_fetches_and_rotates_its_certificate_by_sds() {
     for api in ["GRPC", "DELTA_GRPC"] {
         // The client's certificate is as short-lived as Envoy's, so each round needs a new one.
         let token = std::fs::read_to_string(mesh.create_token("default/client", &[]).await).unwrap();
-        let client = obtain(mesh.address(), &mesh.roots(), token.trim()).await;
+        let client = obtain(mesh.address(), &mesh.trust_bundle(), token.trim()).await;
         let svid = Svid::from_pem(client.chain.as_bytes(), client.key.as_bytes()).unwrap();
         let roots = TrustBundle::from_pem(client.roots.as_bytes()).unwrap();
         let web = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/web").unwrap();
@@ -129,7 +129,7 @@ async fn a_registration_entry_gives_workloads_an_identity_of_their_own() {
     wait_for_identity(&mut svids, "web").await;
 }
 
-/// Waits for a response with a certificate of the account alone.
+/// Waits for a response with only the service account's X.509-SVID.
 async fn wait_for_identity(svids: &mut Streaming<X509svidResponse>, account: &str) {
     let expected = format!("spiffe://cluster.local/ns/default/sa/{account}");
     loop {
@@ -147,7 +147,7 @@ async fn the_bundle_is_at_its_well_known_path() {
     let (status, text) = get_http(mesh.client_address(), "localhost", "/.well-known/spiffe/bundle").await.unwrap();
     assert_eq!(status, 200, "{text}");
     let bundle: Value = serde_json::from_str(&text).unwrap();
-    let root = std::fs::read_to_string(mesh.roots()).unwrap();
+    let root = std::fs::read_to_string(mesh.trust_bundle()).unwrap();
     let root: String = root.lines().filter(|line| !line.starts_with("-----")).collect();
     assert_eq!(bundle["keys"][0]["x5c"][0], root);
     assert_eq!(bundle["keys"][1]["use"], "jwt-svid");
@@ -164,7 +164,7 @@ async fn get(to: SocketAddr, config: &Arc<ClientConfig>) -> Option<(Vec<u8>, Str
     (!response.is_empty()).then_some((certificate, response))
 }
 
-/// An Envoy that responds with its client's identity. Its certificate and its roots come from `socket`.
+/// An Envoy that responds with its client's identity. It gets its certificate and trust bundle by SDS from `socket`.
 fn bootstrap(api: &str, socket: &str, listen: SocketAddr) -> Value {
     let secret = |name: &str| {
         let source = json!({

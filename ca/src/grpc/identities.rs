@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use proto::ca::{
-    DeleteJoinTokenRequest, DeleteJoinTokenResponse, Evidence, IssueCertificateRequest, IssueCertificateResponse,
+    DeleteJoinTokenRequest, DeleteJoinTokenResponse, Attestation, IssueCertificateRequest, IssueCertificateResponse,
     IssuedCertificate, JoinTokenInfo, ListIssuedRequest, ListIssuedResponse, ListJoinTokensRequest,
-    ListJoinTokensResponse, ProveRequest, ProveResponse, evidence::Kind,
+    ListJoinTokensResponse, ProveRequest, ProveResponse, attestation::Kind,
 };
 use tonic::Status;
 use types::{Namespace, ServiceAccount, SpiffeId};
@@ -13,8 +13,8 @@ use types::{Namespace, ServiceAccount, SpiffeId};
 use super::{invalid, requested_ttl, revocation, status};
 use crate::{
     issuer::{IssueError, Issuer, Proof},
-    ledger::{Caller, EntryNumber, Issued, IssuedQuery, TokenId, UnusedToken, is_server},
-    profile::unhex,
+    ledger::{Caller, LeafIndex, Issued, IssuedQuery, TokenId, UnusedToken, is_server},
+    profile::decode_hex,
     time::Time,
 };
 
@@ -26,14 +26,14 @@ pub(super) async fn list_issued(
     issuer: &Arc<Issuer>,
     request: ListIssuedRequest,
 ) -> Result<ListIssuedResponse, Status> {
-    let ListIssuedRequest { limit, before, namespace, service_account, serial } = request;
+    let ListIssuedRequest { limit, page_token, namespace, service_account, serial } = request;
     let limit = match usize::try_from(limit) {
         Ok(0) => LIST_DEFAULT,
         Ok(requested) => requested.min(LIST_MAX),
         Err(_) => return Err(Status::invalid_argument("limit is negative")),
     };
     let serial = parse_serial(&serial)?;
-    let before = (before > 0).then(|| EntryNumber::new(before));
+    let before = (page_token > 0).then(|| LeafIndex::new(page_token));
     let query = IssuedQuery { limit, before, namespace, service_account };
     let (certificates, next) = issuer
         .read(move |ledger| match serial {
@@ -44,7 +44,7 @@ pub(super) async fn list_issued(
         .map_err(status)?;
     Ok(ListIssuedResponse {
         certificates: certificates.iter().map(listed).collect(),
-        next: next.map_or(0, EntryNumber::get),
+        next_page_token: next.map_or(0, LeafIndex::get),
     })
 }
 
@@ -56,17 +56,17 @@ fn listed(issued: &Issued) -> IssuedCertificate {
         log_index: record.log_index,
         not_before: record.not_before.to_wire(),
         not_after: record.not_after.to_wire(),
-        entry_number: record.entry_number.get(),
-        evidence: issued.caller.as_ref().map(|caller| Evidence { kind: Some(evidence(caller, &record.spiffe_id)) }),
+        leaf_index: record.leaf_index.get(),
+        attestation: issued.caller.as_ref().map(|caller| Attestation { kind: Some(attestation(caller, &record.spiffe_id)) }),
         labels: record.labels.clone().into_iter().collect(),
         key_hash: const_hex::encode(record.spki_hash),
-        issuer_key: const_hex::encode(record.issuer_key),
+        authority_key_id: const_hex::encode(record.issuer_key_id),
         host: record.host().and_then(SpiffeId::host).unwrap_or_default().to_owned(),
         revoked: issued.revocation.as_ref().map(revocation::note).unwrap_or_default(),
     }
 }
 
-fn evidence(caller: &Caller, id: &SpiffeId) -> Kind {
+fn attestation(caller: &Caller, id: &SpiffeId) -> Kind {
     match caller {
         Caller::Token(hash) | Caller::TracedToken(hash) => Kind::JoinToken(TokenId::of(hash).to_string()),
         Caller::Svid(_) => Kind::Certificate(String::new()),
@@ -82,7 +82,7 @@ pub(super) async fn list_join_tokens(
     issuer: &Arc<Issuer>,
     request: ListJoinTokensRequest,
 ) -> Result<ListJoinTokensResponse, Status> {
-    let after = if request.after.is_empty() { None } else { Some(parse_token(&request.after)?) };
+    let after = if request.page_token.is_empty() { None } else { Some(parse_token(&request.page_token)?) };
     let found = issuer.read(move |ledger| ledger.unused_tokens(after, Time::now())).await;
     let (tokens, next) = found.map_err(status)?;
     let listed = |UnusedToken { id, spiffe_id, labels, expires }: UnusedToken| JoinTokenInfo {
@@ -91,8 +91,8 @@ pub(super) async fn list_join_tokens(
         labels: labels.into_iter().collect(),
         expires_at: expires.to_wire(),
     };
-    let next = next.map(|next| next.to_string()).unwrap_or_default();
-    Ok(ListJoinTokensResponse { tokens: tokens.into_iter().map(listed).collect(), next })
+    let next_page_token = next.map(|next| next.to_string()).unwrap_or_default();
+    Ok(ListJoinTokensResponse { tokens: tokens.into_iter().map(listed).collect(), next_page_token })
 }
 
 pub(super) async fn delete_join_token(
@@ -126,7 +126,7 @@ pub(super) async fn prove(issuer: &Arc<Issuer>, request: ProveRequest) -> Result
         issuer.prove(serial, request.first_tree_size).await.map_err(status)?;
     let hashes = |path: Vec<[u8; 32]>| path.into_iter().map(|hash| hash.to_vec().into()).collect();
     let (leaf_index, leaf_input, audit_path) = match inclusion {
-        Some(found) => (found.entry_number.get(), found.entry, hashes(found.path)),
+        Some(found) => (found.leaf_index.get(), found.entry, hashes(found.path)),
         None => Default::default(),
     };
     Ok(ProveResponse {
@@ -145,7 +145,7 @@ pub(super) async fn prove(issuer: &Arc<Issuer>, request: ProveRequest) -> Result
 /// An empty string means no serial number.
 fn parse_serial(text: &str) -> Result<Option<[u8; 16]>, Status> {
     let invalid = || IssueError::Invalid(format!("{text:?} is not a serial number: give 32 hexadecimal digits"));
-    if text.is_empty() { Ok(None) } else { unhex(text).map(Some).ok_or_else(|| status(invalid())) }
+    if text.is_empty() { Ok(None) } else { decode_hex(text).map(Some).ok_or_else(|| status(invalid())) }
 }
 
 pub(super) fn parse_token(text: &str) -> Result<TokenId, Status> {

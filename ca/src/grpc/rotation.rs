@@ -28,7 +28,7 @@ pub(super) async fn rotate(issuer: &Issuer, step: Step, administrator: &SpiffeId
         }));
     }
     for one in waiting {
-        issuer.advance_rotation(one.issuer_key, next, reason.clone()).await?;
+        issuer.advance_rotation(one.issuer_key_id, next, reason.clone()).await?;
     }
     Ok(())
 }
@@ -48,7 +48,7 @@ fn listed(status: CaStatus) -> TrustedCa {
         CaPhase::Draining => Phase::Draining,
     };
     TrustedCa {
-        key: const_hex::encode(ca.issuer_key),
+        key: const_hex::encode(ca.issuer_key_id),
         phase: phase.into(),
         since: ca.since.to_wire(),
         not_after: ca.issuer_not_after.to_wire(),

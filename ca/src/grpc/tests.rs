@@ -167,7 +167,7 @@ async fn an_unauthenticated_caller_is_rejected() {
 }
 
 #[tokio::test]
-async fn an_expired_certificate_is_not_renewed_on_an_old_connection() {
+async fn an_expired_certificate_is_not_renewed_on_an_established_connection() {
     let setup = TestCa::new();
     let service = CertificateService { issuer: setup.issuer.clone(), policy: policy() };
     let renew = async |not_after| {
@@ -199,8 +199,8 @@ async fn administration_is_for_the_administrator() {
     }
     let mut admin = server.admin().await;
     let three = ListIssuedRequest { limit: 3, ..ListIssuedRequest::default() };
-    let ListIssuedResponse { certificates: listed, next } = admin.list_issued(three).await.unwrap().into_inner();
-    assert_eq!((listed.len(), listed[2].entry_number), (3, next));
+    let ListIssuedResponse { certificates: listed, next_page_token } = admin.list_issued(three).await.unwrap().into_inner();
+    assert_eq!((listed.len(), listed[2].leaf_index), (3, next_page_token));
     let row = listed.iter().find(|row| row.spiffe_id == workload.record.spiffe_id.to_string()).unwrap();
     assert_eq!(row.serial, const_hex::encode(workload.record.serial));
     assert!(listed.windows(2).all(|pair| pair[0].log_index > pair[1].log_index), "newest first");

@@ -13,7 +13,7 @@ use crate::{ledger::AttestedWorkload, registration_policy::RegistrationPolicy};
 const IDENTITY: &str = "ImpersonatedIdentity";
 const SELECTORS: &str = "Selectors";
 const REPLACES: &str = "ReplacesSerial";
-/// Maximum number of selectors of a workload, and the longest one. Linux has no longer paths.
+/// Maximum number of selectors of a workload, and the longest one. That is Linux's `PATH_MAX`.
 const SELECTORS_MAX: usize = 16;
 const SELECTOR_BYTES_MAX: usize = 4200;
 

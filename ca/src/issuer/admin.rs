@@ -25,7 +25,7 @@ impl Issuer {
         csr: String,
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
-        let _request = self.request()?;
+        let _permit = self.acquire_permit()?;
         let is_system = namespace.as_str() == SYSTEM_NAMESPACE;
         let id = SpiffeId::new(self.trust_domain()?, namespace, account);
         if is_system {
@@ -42,7 +42,7 @@ impl Issuer {
                 longest.as_secs()
             )));
         }
-        let spki = self.compute(move || csr::public_key(&csr)).await??;
+        let spki = self.run_blocking(move || csr::public_key(&csr)).await??;
         let caller = Caller::Administrator(by);
         self.record_and_sign(IssueRequest { caller, spiffe_id: id, dns: Vec::new(), ips: Vec::new(), spki, ttl }).await
     }
@@ -53,7 +53,7 @@ impl Issuer {
     /// See [`IssueError`].
     pub async fn delete_token(&self, id: TokenId) -> Result<SpiffeId, IssueError> {
         // The token may be so new that this member has not applied it yet.
-        self.log.catch_up().await?;
+        self.log.read_barrier().await?;
         let unknown = || IssueError::NotFound(format!("no unused join token has the ID {id}"));
         let (token_hash, spiffe_id) = self.ledger.token_by_id(id)?.ok_or_else(unknown)?;
         match self.log.propose(LedgerCommand::DeleteToken(DeleteToken { time: Time::now(), token_hash })).await? {

@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 
 use crate::ledger::IssuedRecord;
 
-/// An issued certificate and the CAs above it, DER.
+/// An issued certificate and its chain, DER.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     /// The ledger's record of it.

@@ -43,14 +43,14 @@ impl Issuer {
             return Err(IssueError::Invalid(format!("an audience must have 1 to {AUDIENCE_BYTES_MAX} bytes")));
         }
         self.rate_limits.admit_request(&self.origin(proxy, serial).await?)?;
-        let _request = self.request()?;
+        let _permit = self.acquire_permit()?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let sub = identity.to_string();
         let exp = now + self.limits.jwt_svid_ttl.as_secs();
         let ca = self.ca.clone();
         let to = audience.join(" ");
         let signed = move || ca.jwt_key()?.sign(&Claims { sub, aud: &audience, exp, iat: now });
-        let token = self.compute(signed).await??;
+        let token = self.run_blocking(signed).await??;
         info!(%proxy, spiffe_id = %identity, audience = to, entry, "JWT-SVID issued");
         Ok(token)
     }

@@ -9,7 +9,7 @@ use tracing::{info, warn};
 
 use super::IssueError;
 use crate::{
-    ledger::{JUMP_MAX, LedgerCommand, LedgerResponse, LedgerView, Rejection},
+    ledger::{CLOCK_STEP_MAX, LedgerCommand, LedgerResponse, LedgerView, Rejection},
     log::Log,
     time::Time,
 };
@@ -34,7 +34,7 @@ pub async fn keep_ledger_time(log: Arc<dyn Log>, ledger: LedgerView) {
 /// Adds ticks until the ledger's time is near `now`. Does nothing without a CA.
 pub(super) async fn catch_up(log: &dyn Log, ledger: &LedgerView, now: Time) -> Result<(), IssueError> {
     let mut time = ledger.time()?;
-    if now.since(time) > JUMP_MAX && ledger.ca_init()?.is_some() {
+    if now.since(time) > CLOCK_STEP_MAX && ledger.ca_init()?.is_some() {
         info!(behind_s = now.since(time).as_secs(), "the ledger's time is behind, advancing it");
     }
     while now.since(time) > LAG_MAX && ledger.ca_init()?.is_some() {

@@ -1,4 +1,4 @@
-//! Member tokens: creating, withdrawing and using them.
+//! Member tokens: creating, revoking and using them.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -12,8 +12,8 @@ use crate::{
 };
 
 impl Issuer {
-    /// Creates a token for a member with this name, and withdraws earlier ones of the same name. `learner`: the member has no
-    /// vote until it is promoted. `ttl`: as configured for join tokens if `None`. Returns the secret and when it expires.
+    /// Creates a token for a member with this name, and revokes earlier ones of the same name. `learner`: the member joins
+    /// as a Raft learner. `ttl`: as configured for join tokens if `None`. Returns the secret and when it expires.
     ///
     /// # Errors
     /// [`IssueError::Invalid`] if `ttl` is out of bounds; others as [`IssueError`] says.
@@ -26,11 +26,11 @@ impl Issuer {
         let ttl = self.token_ttl(ttl)?;
         for (token_hash, _) in self.ledger().pending_member_tokens()?.into_iter().filter(|(_, open)| open.name == name)
         {
-            self.withdraw(token_hash).await?;
+            self.revoke_member_token(token_hash).await?;
         }
         let token = JoinToken::random()?;
         let time = Time::now();
-        let expires = time.plus(ttl);
+        let expires = time.saturating_add(ttl);
         let create = CreateMemberToken { time, token_hash: token.hash(), name: name.clone(), learner, expires };
         self.log.propose(LedgerCommand::CreateMemberToken(create)).await??;
         info!(name, learner, %expires, "member token created");
@@ -38,8 +38,8 @@ impl Issuer {
     }
 
     /// Marks a member token as used without admitting a member, unless a member has used it meanwhile.
-    async fn withdraw(&self, token_hash: [u8; 32]) -> Result<(), IssueError> {
-        // A random number that no member can repeat.
+    async fn revoke_member_token(&self, token_hash: [u8; 32]) -> Result<(), IssueError> {
+        // A nonce that no member can replay.
         let nonce = JoinToken::random()?.hash();
         let admit = Admit { time: Time::now(), token_hash, nonce, member: NO_MEMBER };
         match self.log.propose(LedgerCommand::Admit(admit)).await? {
@@ -51,7 +51,7 @@ impl Issuer {
     /// Counts a request with a member token, as for other join tokens. `from`: its sender.
     ///
     /// # Errors
-    /// [`IssueError::TooMany`] if the sender has exceeded its rate limit.
+    /// [`IssueError::RateLimited`] if the sender has exceeded its rate limit.
     pub fn admit_token_from(&self, from: IpAddr) -> Result<(), IssueError> {
         self.rate_limits.admit_token(from)
     }

@@ -3,24 +3,24 @@
 use bytes::Bytes;
 
 use super::{IssueError, Issuer};
-use crate::{ledger::EntryNumber, proof::SignedTreeHead};
+use crate::{ledger::LeafIndex, proof::SignedTreeHead};
 
 /// A tree head, and the requested proof for its tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Proof {
     /// The head of the current tree.
     pub(crate) tree_head: SignedTreeHead,
-    /// The proof of one entry.
+    /// The inclusion proof of one entry.
     pub(crate) inclusion: Option<Inclusion>,
-    /// The proof that an earlier tree is a prefix of this one.
+    /// The consistency proof that an earlier tree is a prefix of this one.
     pub(crate) consistency: Vec<[u8; 32]>,
 }
 
 /// Proves that the tree contains the entry of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Inclusion {
-    /// The number of the entry.
-    pub(crate) entry_number: EntryNumber,
+    /// The leaf index of the entry.
+    pub(crate) leaf_index: LeafIndex,
     /// Its bytes, whose hash is the leaf.
     pub(crate) entry: Bytes,
     /// The audit path from it to the root.
@@ -34,7 +34,7 @@ impl Issuer {
     /// # Errors
     /// [`IssueError::NotFound`] if the ledger does not have the certificate or the hashes for the proof.
     pub(crate) async fn prove(&self, serial: Option<[u8; 16]>, first_size: u64) -> Result<Proof, IssueError> {
-        self.log.catch_up().await?;
+        self.log.read_barrier().await?;
         let ca = self.ca.clone();
         let ledger = self.ledger.clone();
         let prove = move || {
@@ -54,18 +54,18 @@ impl Issuer {
                         const_hex::encode(serial)
                     ))
                 })?;
-                let entry_number = issued.record.entry_number;
-let entry = ledger.entry(entry_number)?;
-let path = ledger.inclusion_proof(entry_number, size)?;
+                let leaf_index = issued.record.leaf_index;
+let entry = ledger.entry(leaf_index)?;
+let path = ledger.inclusion_proof(leaf_index, size)?;
                 let (Some(entry), Some(path)) = (entry, path) else {
                     return Err(IssueError::NotFound(format!(
-                        "the ledger cannot prove entry {entry_number}: its record or its hashes were pruned"
+                        "the ledger cannot prove entry {leaf_index}: its record or its hashes were pruned"
                     )));
                 };
-                Ok(Inclusion { entry_number, entry, path })
+                Ok(Inclusion { leaf_index, entry, path })
             });
             Ok(Proof { tree_head, inclusion: inclusion.transpose()?, consistency })
         };
-        self.compute(prove).await?
+        self.run_blocking(prove).await?
     }
 }

@@ -22,7 +22,7 @@ const MINUTE: Duration = Duration::from_mins(1);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Requester {
     Identity(SpiffeId),
-    /// The network of a host that has a join token.
+    /// The IP prefix of a host that has a join token.
     Address(IpAddr),
 }
 
@@ -69,5 +69,5 @@ impl IssueRateLimits {
 }
 
 fn too_many(what: String, wait: Duration, limit: &'static str) -> IssueError {
-    IssueError::TooMany { what, seconds: wait.as_secs().saturating_add(1), limit }
+    IssueError::RateLimited { what, seconds: wait.as_secs().saturating_add(1), limit }
 }

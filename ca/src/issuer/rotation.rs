@@ -84,8 +84,8 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
             }
             let Some(latest) = trusted.last() else { return Ok(None) };
             if latest.phase == CaPhase::Published {
-                // A bundle's version is a ledger size, so the first one with this root is the entry's number plus one.
-                let lagging = proxies(latest.entry_number.get() + 1)
+                // A bundle's version is a ledger size, so the first one with this root is the entry's leaf index plus one.
+                let lagging = proxies(latest.leaf_index.get() + 1)
                     .await
                     .map_err(|unknown| IssueError::Invalid(unknown.to_string()))?;
                 // One lagging proxy restarts the settling time.
@@ -93,7 +93,7 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
                 acknowledged_since = lagging.is_empty().then_some(since);
                 if issuer.is_acknowledged(latest, acknowledged_since) {
                     let reason = "all connected proxies have acknowledged its root".to_owned();
-                    issuer.advance_rotation(latest.issuer_key, RotationStep::Activate, reason).await?;
+                    issuer.advance_rotation(latest.issuer_key_id, RotationStep::Activate, reason).await?;
                 }
                 if !lagging.is_empty() && issuer.is_overdue(latest) {
                     warn!(
@@ -101,7 +101,7 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
                         "activating the new CA, although proxies have not acknowledged its root"
                     );
                     let reason = format!("{} proxies did not acknowledge its root in time", lagging.len());
-                    issuer.advance_rotation(latest.issuer_key, RotationStep::Activate, reason).await?;
+                    issuer.advance_rotation(latest.issuer_key_id, RotationStep::Activate, reason).await?;
                     return Ok(None);
                 }
                 return Ok(Some(lagging));
@@ -114,11 +114,11 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
             let draining = trusted.iter().find(|one| one.phase == CaPhase::Draining);
             if let Some(draining) = draining.filter(|_| next_search <= Instant::now()) {
                 let started = Instant::now();
-                let in_use = issuer.in_use(draining.issuer_key).await?;
+                let in_use = issuer.in_use(draining.issuer_key_id).await?;
                 next_search = Instant::now() + started.elapsed() * SEARCH_PAUSE_FACTOR;
                 if in_use.is_empty() {
                     let reason = "none of its certificates is in use".to_owned();
-                    issuer.advance_rotation(draining.issuer_key, RotationStep::Remove, reason).await?;
+                    issuer.advance_rotation(draining.issuer_key_id, RotationStep::Remove, reason).await?;
                 }
             }
             Ok::<_, IssueError>(None)
@@ -150,8 +150,8 @@ impl Issuer {
     pub async fn publish_ca(&self, requested: bool, reason: String) -> Result<(), IssueError> {
         let ca_init = self.ca_init()?;
         let ca = Arc::clone(&self.ca);
-        let new = self.compute(move || ca.successor(&ca_init, Time::now(), requested, reason)).await??;
-        let key = const_hex::encode(new.issuer_key);
+        let new = self.run_blocking(move || ca.successor(&ca_init, Time::now(), requested, reason)).await??;
+        let key = const_hex::encode(new.issuer_key_id);
         let reason = new.reason.clone();
         self.log.propose(LedgerCommand::PublishCa(new)).await??;
         info!(ca = key, reason, "new CA published");
@@ -159,7 +159,7 @@ impl Issuer {
     }
 
     /// Continues with the CA on this member's disk if the ledger has only earlier ones, since it was restored from an
-    /// older backup: all workloads trust the later one. A call that was interrupted can be repeated.
+    /// older backup: all workloads trust the later one. The call is idempotent.
     ///
     /// # Errors
     /// See [`IssueError`].
@@ -167,22 +167,22 @@ impl Issuer {
         let find = |active| {
             let ca = Arc::clone(&self.ca);
             let keys = keys.clone();
-            self.compute(move || ca.newer_on_disk(&keys, &active, Time::now()))
+            self.run_blocking(move || ca.newer_on_disk(&keys, &active, Time::now()))
         };
         if find(self.ca_init()?).await??.is_some() {
             // This member may only be behind.
-            self.log.catch_up().await?;
+            self.log.read_barrier().await?;
             if let Some(new) = find(self.ca_init()?).await?? {
-                let later = new.issuer_key;
+                let later = new.issuer_key_id;
                 let reason = new.reason.clone();
-                if !self.ledger.trusted_cas()?.iter().any(|one| one.issuer_key == later) {
+                if !self.ledger.trusted_cas()?.iter().any(|one| one.issuer_key_id == later) {
                     self.log.propose(LedgerCommand::PublishCa(new)).await??;
                 }
                 self.advance_rotation(later, RotationStep::Activate, reason).await?;
             }
         }
         for lost in self.ledger.trusted_cas()?.into_iter().filter(TrustedCa::is_lost) {
-            self.advance_rotation(lost.issuer_key, RotationStep::Remove, "its key is lost".to_owned()).await?;
+            self.advance_rotation(lost.issuer_key_id, RotationStep::Remove, "its key is lost".to_owned()).await?;
         }
         Ok(())
     }
@@ -193,13 +193,13 @@ impl Issuer {
     /// [`Rejection::StepAlreadyDone`] if the CA is in another phase; otherwise see [`IssueError`].
     pub async fn advance_rotation(
         &self,
-        issuer_key: [u8; 20],
+        issuer_key_id: [u8; 20],
         step: RotationStep,
         reason: String,
     ) -> Result<(), IssueError> {
-        let command = AdvanceRotation { time: Time::now(), issuer_key, step, reason: reason.clone() };
+        let command = AdvanceRotation { time: Time::now(), issuer_key_id, step, reason: reason.clone() };
         self.log.propose(LedgerCommand::AdvanceRotation(command)).await??;
-        let ca = const_hex::encode(issuer_key);
+        let ca = const_hex::encode(issuer_key_id);
         match step {
             RotationStep::Activate => info!(ca, reason, "new CA activated"),
             RotationStep::Remove => info!(ca, reason, "CA removed from the trust bundle"),
@@ -217,10 +217,10 @@ impl Issuer {
             let waits_for = match ca.phase {
                 CaPhase::Active => Vec::new(),
                 CaPhase::Published => {
-                    proxies(ca.entry_number.get() + 1).await.unwrap_or_else(|unknown| vec![unknown.to_string()])
+                    proxies(ca.leaf_index.get() + 1).await.unwrap_or_else(|unknown| vec![unknown.to_string()])
                 }
                 CaPhase::Draining => {
-                    let in_use = self.in_use(ca.issuer_key).await?;
+                    let in_use = self.in_use(ca.issuer_key_id).await?;
                     in_use.iter().map(|one| format!("{} until {}", one.spiffe_id, one.not_after.rfc3339())).collect()
                 }
             };
@@ -232,7 +232,7 @@ impl Issuer {
     async fn store_keys(&self, keys: &KeyStore, trusted: Vec<TrustedCa>) -> Result<(), IssueError> {
         let ca = Arc::clone(&self.ca);
         let keys = keys.clone();
-        Ok(self.compute(move || ca.persist_active(&keys, &trusted)).await??)
+        Ok(self.run_blocking(move || ca.persist_active(&keys, &trusted)).await??)
     }
 
     /// Whether the CA may issue now. `acknowledged_since`: since when all connected proxies have acknowledged its root.
@@ -256,16 +256,16 @@ impl Issuer {
         let age = now.since(active.since);
         let left = active.issuer_not_after.since(now);
         if age >= self.limits.ca_ttl {
-            return Some("it is old".to_owned());
+            return Some("it has reached ca-ttl".to_owned());
         }
         // Rotate once half of the remaining validity is used, so that the other half is left for draining.
         (left <= age).then(|| format!("its certificate expires at {}", active.issuer_not_after.rfc3339()))
     }
 
     /// The valid certificates that this CA has signed and that were not renewed, except for those of the servers.
-    async fn in_use(&self, issuer_key: [u8; 20]) -> Result<Vec<IssuedRecord>, IssueError> {
+    async fn in_use(&self, issuer_key_id: [u8; 20]) -> Result<Vec<IssuedRecord>, IssueError> {
         let ledger = self.ledger.clone();
-        let search = move || ledger.in_use(issuer_key);
+        let search = move || ledger.in_use(issuer_key_id);
         Ok(tokio::task::spawn_blocking(search).await.map_err(|_| IssueError::Interrupted)??)
     }
 }

@@ -46,7 +46,7 @@ impl ServerIdentity {
     /// Issues the first certificate. Waits until this member knows the trust domain and the cluster has a leader.
     ///
     /// # Errors
-    /// A failure that waiting does not fix, such as missing keys.
+    /// A non-retryable failure, such as missing keys.
     pub async fn first_certificate(&self, keys: &KeyStore) -> Result<Credentials, ServerIdentityError> {
         let mut backoff = FIRST_RETRY;
         let mut waiting = false;
@@ -63,7 +63,7 @@ impl ServerIdentity {
             };
             match issued.await {
                 Ok((bundle, svid)) => return Ok(Credentials::new(bundle, Some(svid))?),
-                Err(ServerIdentityError::Issue(error)) if is_temporary(&error) => {
+                Err(ServerIdentityError::Issue(error)) if is_transient(&error) => {
                     if !std::mem::replace(&mut waiting, true) {
                         info!(%error, "mesh port waits for the cluster");
                     }
@@ -116,7 +116,7 @@ impl ServerIdentity {
 
 /// Whether a certificate can be issued later: once there is a leader, the ledger's time has caught up, and another member has
 /// finished its step of a rotation.
-fn is_temporary(error: &IssueError) -> bool {
+fn is_transient(error: &IssueError) -> bool {
     use Rejection::{ClockAhead, RotationInProgress, StepAlreadyDone};
     matches!(error, IssueError::Log(_) | IssueError::Rejected(ClockAhead { .. } | RotationInProgress | StepAlreadyDone))
 }

@@ -101,7 +101,7 @@ async fn each_identity_is_rate_limited_separately() {
     let setup = TestCa::with(limits);
     let renew = async |name, ttl| setup.issuer.renew(id("default", name), None, csr(), ttl).await.map(drop);
     let limit = |outcome| match outcome {
-        Err(IssueError::TooMany { limit, .. }) => limit,
+        Err(IssueError::RateLimited { limit, .. }) => limit,
         other => panic!("{other:?}"),
     };
     for _ in 0..2 {
@@ -143,12 +143,12 @@ impl Log for SerialCollisionLog {
         Ok(self.inner.apply_one(command))
     }
 
-    async fn catch_up(&self) -> Result<(), LogError> {
+    async fn read_barrier(&self) -> Result<(), LogError> {
         Ok(())
     }
 
     fn release(&self) -> Release {
-        Release::THIS
+        Release::CURRENT
     }
 }
 
@@ -169,10 +169,10 @@ async fn the_ledger_catches_up_with_the_clock() {
     ledger_clock::catch_up(&log, &ledger, Time::now()).await.unwrap();
     assert_eq!(log.rows(), [], "no rows before the CA is initialized");
     log.apply_one(LedgerCommand::CaInit(ca_init())).unwrap();
-    let now = ca_init().time.plus(Duration::from_hours(100));
+    let now = ca_init().time.saturating_add(Duration::from_hours(100));
     ledger_clock::catch_up(&log, &ledger, now).await.unwrap();
     assert_eq!(ledger.time().unwrap(), now);
-    let soon = now.plus(Duration::from_mins(9));
+    let soon = now.saturating_add(Duration::from_mins(9));
     ledger_clock::catch_up(&log, &ledger, soon).await.unwrap();
     assert_eq!(ledger.time().unwrap(), now, "near enough");
     ledger_clock::catch_up(&log, &ledger, time(5)).await.unwrap();
@@ -267,7 +267,7 @@ async fn the_service_accounts_of_a_host_share_its_limits() {
             .push(setup.issuer.issue_to_workload(id("default", account), evidence, csr(), None).await.unwrap().record);
     }
     let renewed = setup.issuer.renew(id("default", "a"), Some(workloads[0].serial), csr(), None).await;
-    assert!(matches!(&renewed, Err(IssueError::TooMany { what, .. }) if what.contains("/sa/vm")), "{renewed:?}");
+    assert!(matches!(&renewed, Err(IssueError::RateLimited { what, .. }) if what.contains("/sa/vm")), "{renewed:?}");
 }
 
 #[tokio::test]
@@ -290,7 +290,7 @@ async fn a_rotation_waits_for_a_proxy_only_for_a_bounded_time() {
 async fn rotate(issuer: &Issuer) {
     issuer.publish_ca(true, "a test".to_owned()).await.unwrap();
     let published = issuer.ledger().trusted_cas().unwrap().pop().unwrap();
-    issuer.advance_rotation(published.issuer_key, RotationStep::Activate, "a test".to_owned()).await.unwrap();
+    issuer.advance_rotation(published.issuer_key_id, RotationStep::Activate, "a test".to_owned()).await.unwrap();
 }
 
 #[tokio::test]
@@ -320,7 +320,7 @@ async fn certificates_are_valid_during_a_ca_rotation() {
     // A member that joined before has only the first key on disk, and finds the others in the ledger.
     let late = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
     let secret = late.encrypt("shop", b"secret").unwrap();
-    late.sign(after.record.entry_number).unwrap();
+    late.sign(after.record.leaf_index).unwrap();
     let trusted = setup.ledger.trusted_cas().unwrap();
     late.persist_active(&setup.keys, &trusted).unwrap();
     late.persist_active(&setup.keys, &trusted).expect("again");
@@ -333,10 +333,10 @@ async fn certificates_are_valid_during_a_ca_rotation() {
     let joined = CaSigner::open(&keys, setup.ledger.clone()).unwrap();
     assert_eq!(joined.decrypt("shop", &secret).unwrap()[..], b"secret"[..]);
     for one in [&before, &after] {
-        joined.sign(one.record.entry_number).unwrap();
+        joined.sign(one.record.leaf_index).unwrap();
     }
     let remove = RotationStep::Remove;
-    setup.issuer.advance_rotation(trusted[0].issuer_key, remove, "a test".to_owned()).await.unwrap();
+    setup.issuer.advance_rotation(trusted[0].issuer_key_id, remove, "a test".to_owned()).await.unwrap();
     assert_eq!(renew(&setup.issuer).await.roots, after.roots[..1]);
     assert_eq!(server(&setup.issuer).await.roots, after.roots[..1]);
     rotate(&setup.issuer).await;
@@ -358,17 +358,17 @@ async fn a_restored_ledger_continues_with_the_ca_that_all_trust() {
         log.apply_one(LedgerCommand::CaInit(first.clone())).unwrap();
         let ca = Arc::new(CaSigner::open(&setup.keys, ledger.clone()).unwrap());
         let later = ca.newer_on_disk(&setup.keys, &first, Time::now()).unwrap().expect("the key is there");
-        let step = |issuer_key, step| {
+        let step = |issuer_key_id, step| {
             LedgerCommand::AdvanceRotation(AdvanceRotation {
                 time: Time::now(),
-                issuer_key,
+                issuer_key_id,
                 step,
                 reason: String::new(),
             })
         };
         let activate = RotationStep::Activate;
         let remove = RotationStep::Remove;
-        let all = [step(later.issuer_key, activate), step(first.issuer_key, remove)];
+        let all = [step(later.issuer_key_id, activate), step(first.issuer_key_id, remove)];
         for command in [LedgerCommand::PublishCa(later)].into_iter().chain(all).take(entries) {
             log.apply_one(command).unwrap();
         }
@@ -409,7 +409,7 @@ async fn a_ca_is_rotated_automatically() {
 }
 
 #[tokio::test]
-async fn openssl_reads_our_revocation_lists() {
+async fn openssl_reads_our_crls() {
     let setup = TestCa::new();
     let admin = SpiffeId::admin(trust_domain());
     let mut issued = Vec::new();
@@ -417,13 +417,13 @@ async fn openssl_reads_our_revocation_lists() {
         let id = id("default", account);
         issued.push(setup.issuer.issue_own(id, vec![], vec![], Duration::from_hours(1)).await.unwrap());
     }
-    assert_eq!(setup.issuer.trust().unwrap().revocations, "");
+    assert_eq!(setup.issuer.trust().unwrap().crls, "");
     let target = RevocationTarget::Identity(id("default", "a"));
     let revoked = setup.issuer.revoke(target, "stolen".to_owned(), &admin).await.unwrap();
     assert_eq!(revoked, Revoked { certificates: 1, tokens: 0 });
 
     let path = |name: &str| setup.dir.path().join(name).display().to_string();
-    let lists = setup.issuer.trust().unwrap().revocations;
+    let lists = setup.issuer.trust().unwrap().crls;
     assert!(tls::Revocations::from_pem(lists.as_bytes()).unwrap().contains(&issued[0].certificate().record.serial));
     fs::write(path("lists"), lists).unwrap();
     let verified = issued.iter().map(|credential| {

@@ -8,18 +8,18 @@ use crate::{ledger::CaPhase, signer::SignError};
 /// The roots and the revocation lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrustSnapshot {
-    /// The number of ledger entries that this state contains at least. Greater for later states.
+    /// The number of ledger entries that this state contains at least. It increases monotonically.
     pub version: u64,
-    /// The roots, PEM. The first one is that of the CA that issues.
+    /// The roots, PEM. The first one is that of the active CA.
     pub roots: String,
     /// The revocation lists of the issuing keys, PEM. Empty if nothing is revoked.
-    pub revocations: String,
+    pub crls: String,
 }
 
 impl TrustSnapshot {
     /// Whether both have the same content, ignoring their versions.
     pub fn has_same_content(&self, other: &Self) -> bool {
-        (&self.roots, &self.revocations) == (&other.roots, &other.revocations)
+        (&self.roots, &self.crls) == (&other.roots, &other.crls)
     }
 }
 
@@ -33,19 +33,19 @@ impl Issuer {
         trusted_cas.sort_by_key(|one| one.phase != CaPhase::Active);
         let roots = trusted_cas.iter().map(|one| tls::certificate_pem(&one.root)).collect();
         let revoked = self.ledger.revoked()?;
-        let mut revocations = String::new();
+        let mut crls = String::new();
         // Once it has any CRL, Envoy rejects the certificates of a CA without one. So either every CA has a CRL, or
         // none.
         for ca in trusted_cas.iter().filter(|_| !revoked.is_empty()) {
             match self.ca.revocation_list(ca, version, &revoked) {
-                Ok(list) => revocations += &list,
+                Ok(list) => crls += &list,
                 Err(SignError::NotOurKey) => warn!(
-                    key = const_hex::encode(ca.issuer_key),
+                    key = const_hex::encode(ca.issuer_key_id),
                     "cannot sign the CRL of a CA whose key is lost: Envoy will reject its certificates"
                 ),
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(TrustSnapshot { version, roots, revocations })
+        Ok(TrustSnapshot { version, roots, crls })
     }
 }

@@ -16,7 +16,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_s
 /// applies later states. The receiver has each state as `encode` returns it.
 ///
 /// # Errors
-/// The ledger cannot be read, or its roots and revocations are unusable.
+/// The ledger cannot be read, or its roots and CRLs are unusable.
 pub async fn publish_trust<T: Send + Sync + 'static>(
     issuer: Arc<Issuer>,
     credentials: Credentials,
@@ -38,13 +38,13 @@ pub async fn publish_trust<T: Send + Sync + 'static>(
                 Ok(trust) => {
                     match apply(&trust, &credentials) {
                         Ok(()) => drop(sender.send_replace(encode(&trust))),
-                        Err(error) => error!(%error, "cannot use the roots and revocations in the ledger"),
+                        Err(error) => error!(%error, "cannot use the roots and CRLs in the ledger"),
                     }
                     last = trust;
                     backoff.reset();
                 }
                 Err(error) => {
-                    error!(%error, "cannot read the roots and revocations from the ledger, will try again");
+                    error!(%error, "cannot read the roots and CRLs from the ledger, will try again");
                     backoff.sleep().await;
                     changes.mark_changed();
                 }
@@ -60,7 +60,7 @@ async fn read(issuer: &Arc<Issuer>) -> Result<TrustSnapshot, IssueError> {
 }
 
 fn apply(trust: &TrustSnapshot, credentials: &Credentials) -> Result<(), ServerIdentityError> {
-    let revocations = Revocations::from_pem(trust.revocations.as_bytes())?;
+    let revocations = Revocations::from_pem(trust.crls.as_bytes())?;
     credentials.replace_bundle(&TrustBundle::from_pem(trust.roots.as_bytes())?)?;
     credentials.replace_revocations(&revocations);
     Ok(())

@@ -1,4 +1,4 @@
-//! Certificates for workloads that a proxy has identified.
+//! Certificates for workloads that a proxy has attested.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ impl Issuer {
     ) -> Result<Certificate, IssueError> {
         let origin = self.origin(&evidence.proxy, Some(evidence.serial)).await?;
         self.rate_limits.admit_renewal(&origin, self.ttl_for(&identity, ttl))?;
-        let _request = self.request()?;
+        let _permit = self.acquire_permit()?;
         self.sign_csr(Caller::AttestedWorkload(evidence), identity, csr, ttl).await
     }
 }

@@ -65,7 +65,7 @@ pub struct CreateMemberToken {
     pub token_hash: [u8; 32],
     /// The name that the new member must have.
     pub name: String,
-    /// Whether the member has no vote until it is promoted.
+    /// Whether the member joins as a learner.
     pub learner: bool,
     /// When the member token expires.
     pub expires: Time,
@@ -78,7 +78,7 @@ pub struct Admit {
     pub time: Time,
     /// SHA-256 of the token.
     pub token_hash: [u8; 32],
-    /// A random number of the bearer, by which a repeated request is recognized.
+    /// The bearer's idempotency key, by which a retry is recognized.
     pub nonce: [u8; 32],
     /// The ID of the new member.
     pub member: u64,
@@ -96,7 +96,7 @@ pub struct CaInit {
     /// The issuing certificate, DER, signed by the root.
     pub issuing: Bytes,
     /// The identifier of the issuing key.
-    pub issuer_key: [u8; 20],
+    pub issuer_key_id: [u8; 20],
     /// When the issuing certificate expires. No certificate outlives it.
     pub issuer_not_after: Time,
 }
@@ -111,7 +111,7 @@ pub struct PublishCa {
     /// The issuing certificate, DER, signed by the root.
     pub issuing: Bytes,
     /// The identifier of the issuing key.
-    pub issuer_key: [u8; 20],
+    pub issuer_key_id: [u8; 20],
     /// When the issuing certificate expires.
     pub issuer_not_after: Time,
     /// The issuing key.
@@ -130,7 +130,7 @@ pub struct AdvanceRotation {
     /// The proposer's clock.
     pub time: Time,
     /// The identifier of its issuing key.
-    pub issuer_key: [u8; 20],
+    pub issuer_key_id: [u8; 20],
     /// The step.
     pub step: RotationStep,
     /// The administrator who requested it, or why it was due.
@@ -186,10 +186,10 @@ pub struct DeleteToken {
 pub struct Issue {
     /// The proposer's clock.
     pub time: Time,
-    /// The format of the certificate.
+    /// The certificate profile.
     pub profile: Profile,
     /// The identifier of the issuing key that will sign it.
-    pub issuer_key: [u8; 20],
+    pub issuer_key_id: [u8; 20],
     /// How the caller is authenticated.
     pub caller: Caller,
     /// The identity.
@@ -198,7 +198,7 @@ pub struct Issue {
     pub dns: Vec<String>,
     /// IP addresses, for administrators and the cluster's members only.
     pub ips: Vec<IpAddr>,
-    /// The public key, a `SubjectPublicKeyInfo` in DER. The caller has proven that it has the private key.
+    /// The public key, a `SubjectPublicKeyInfo` in DER. The caller has proven possession of the private key.
     pub spki: Bytes,
     /// The random serial number; its first octet is 0x01 to 0x7f.
     pub serial: [u8; 16],
@@ -206,7 +206,7 @@ pub struct Issue {
     pub ttl_seconds: u32,
 }
 
-/// The format of a certificate. The encoder of an existing format never changes.
+/// The certificate profile. The encoder of an existing profile never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Profile {
     /// An X509-SVID for servers and clients alike, first version.
@@ -237,7 +237,7 @@ pub enum Caller {
 /// The evidence for the identity of a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttestedWorkload {
-    /// The identity of the proxy, which has identified the workload.
+    /// The identity of the proxy, which has attested the workload.
     pub proxy: SpiffeId,
     /// The serial number of the proxy's certificate.
     pub serial: [u8; 16],
@@ -307,8 +307,8 @@ impl LedgerCommand {
                 out.byte(5).time(*time).array(token_hash).array(nonce).u64(*member);
             }
             Self::PublishCa(new) => new.write(out.byte(10)),
-            Self::AdvanceRotation(AdvanceRotation { time, issuer_key, step, reason }) => {
-                out.byte(11).time(*time).array(issuer_key).byte((*step == RotationStep::Remove).into()).text(reason);
+            Self::AdvanceRotation(AdvanceRotation { time, issuer_key_id, step, reason }) => {
+                out.byte(11).time(*time).array(issuer_key_id).byte((*step == RotationStep::Remove).into()).text(reason);
             }
             Self::ClaimApp(ClaimApp { time, spiffe_id, app }) => {
                 out.byte(8).time(*time).text(spiffe_id).text(app);
@@ -359,7 +359,7 @@ impl LedgerCommand {
             10 => Self::PublishCa(PublishCa::read(&mut input)?),
             11 => Self::AdvanceRotation(AdvanceRotation {
                 time: input.time()?,
-                issuer_key: input.array()?,
+                issuer_key_id: input.array()?,
                 step: if input.flag()? { RotationStep::Remove } else { RotationStep::Activate },
                 reason: input.text()?,
             }),
@@ -374,8 +374,8 @@ impl LedgerCommand {
 
 impl CaInit {
     fn write(&self, out: &mut Writer) {
-        let Self { time, trust_domain, root, issuing, issuer_key, issuer_not_after } = self;
-        out.time(*time).text(trust_domain).bytes(root).bytes(issuing).array(issuer_key).time(*issuer_not_after);
+        let Self { time, trust_domain, root, issuing, issuer_key_id, issuer_not_after } = self;
+        out.time(*time).text(trust_domain).bytes(root).bytes(issuing).array(issuer_key_id).time(*issuer_not_after);
     }
 
     fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -384,7 +384,7 @@ impl CaInit {
             trust_domain: input.trust_domain()?,
             root: input.bytes()?,
             issuing: input.bytes()?,
-            issuer_key: input.array()?,
+            issuer_key_id: input.array()?,
             issuer_not_after: input.time()?,
         })
     }
@@ -408,14 +408,14 @@ impl PublishCa {
             time,
             root,
             issuing,
-            issuer_key,
+            issuer_key_id,
             issuer_not_after,
             sealed_key,
             sealed_active_key,
             requested,
             reason,
         } = self;
-        out.time(*time).bytes(root).bytes(issuing).array(issuer_key).time(*issuer_not_after);
+        out.time(*time).bytes(root).bytes(issuing).array(issuer_key_id).time(*issuer_not_after);
         out.bytes(sealed_key).bytes(sealed_active_key).byte((*requested).into()).text(reason);
     }
 
@@ -424,7 +424,7 @@ impl PublishCa {
             time: input.time()?,
             root: input.bytes()?,
             issuing: input.bytes()?,
-            issuer_key: input.array()?,
+            issuer_key_id: input.array()?,
             issuer_not_after: input.time()?,
             sealed_key: input.bytes()?,
             sealed_active_key: input.bytes()?,
@@ -436,9 +436,9 @@ impl PublishCa {
 
 impl Issue {
     fn write(&self, out: &mut Writer) {
-        let Self { time, profile, issuer_key, caller, spiffe_id, dns, ips, spki, serial, ttl_seconds } = self;
-        let (issuer_key, serial): (&KeyId, &Serial) = (issuer_key, serial);
-        out.time(*time).byte(profile.encode()).array(issuer_key);
+        let Self { time, profile, issuer_key_id, caller, spiffe_id, dns, ips, spki, serial, ttl_seconds } = self;
+        let (issuer_key_id, serial): (&KeyId, &Serial) = (issuer_key_id, serial);
+        out.time(*time).byte(profile.encode()).array(issuer_key_id);
         caller.encode(out);
         out.text(spiffe_id).list(dns, Writer::text).list(ips, Writer::ip);
         out.bytes(spki).array(serial).u32(*ttl_seconds);
@@ -448,7 +448,7 @@ impl Issue {
         Ok(Self {
             time: input.time()?,
             profile: Profile::decode(input)?,
-            issuer_key: input.array()?,
+            issuer_key_id: input.array()?,
             caller: Caller::decode(input)?,
             spiffe_id: input.spiffe_id()?,
             dns: input.list(Reader::text)?,

@@ -1,6 +1,6 @@
 //! The stored hashes of the Merkle tree, from which proofs are made.
 //!
-//! - Stored are the hash of each entry, and those of perfect subtrees with at least [`GROUP`] entries. The hashes between them
+//! - Stored are the leaf hashes, and those of perfect subtrees with at least [`GROUP`] entries. The hashes between them
 //!   are computed when a proof needs them.
 //! - The hashes of a group's entries are deleted [`RETENTION`] after its last one, unless one of its certificates is still valid. The
 //!   larger subtrees stay, so that later entries can always be proven.
@@ -14,13 +14,13 @@ use engine::Batch;
 use super::{
     Ledger, LedgerError,
     merkle::Subtree,
-    record::{EntryNumber, key},
+    record::{LeafIndex, key},
 };
 
 /// Entries whose hashes are deleted together.
 const GROUP: u64 = 1 << GROUP_LEVEL;
 const GROUP_LEVEL: u8 = 8;
-/// How long the hashes of single entries are kept.
+/// How long leaf hashes are kept.
 const RETENTION: Duration = Duration::from_hours(30 * 24);
 /// Groups that are deleted when one is complete, so that a backlog shrinks.
 const GROUPS_MAX: usize = 2;
@@ -35,7 +35,7 @@ impl Ledger {
         }
         let size = self.head.tree.size();
         if size.is_multiple_of(GROUP) {
-            self.rows.put(batch, key::group_expiry(self.head.time.plus(RETENTION), size / GROUP - 1), Bytes::new());
+            self.rows.put(batch, key::group_expiry(self.head.time.saturating_add(RETENTION), size / GROUP - 1), Bytes::new());
             self.prune_hashes(batch)?;
         }
         Ok(())
@@ -45,11 +45,11 @@ impl Ledger {
         let time = self.head.time;
         let (from, to) = key::expired(key::GROUP_EXPIRY, time);
         for expiry in self.rows.keys(&from, &to, GROUPS_MAX)? {
-            let first = EntryNumber::decode(key::after_time(&expiry))?.get() * GROUP;
-            let [from, to] = [first, first + GROUP].map(|number| key::issued(EntryNumber::new(number)));
+            let first = LeafIndex::decode(key::after_time(&expiry))?.get() * GROUP;
+            let [from, to] = [first, first + GROUP].map(|number| key::issued(LeafIndex::new(number)));
             self.rows.delete(batch, expiry.to_vec());
             if !self.rows.keys(&from, &to, 1)?.is_empty() {
-                self.rows.put(batch, key::group_expiry(time.plus(RETENTION), first / GROUP), Bytes::new());
+                self.rows.put(batch, key::group_expiry(time.saturating_add(RETENTION), first / GROUP), Bytes::new());
                 continue;
             }
             for index in first..first + GROUP {

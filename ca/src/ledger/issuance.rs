@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use types::SpiffeId;
 
 use super::{
-    Accepted, Caller, CheckError, EntryNumber, Issue, IssuedRecord, Labels, Ledger, LedgerError, LedgerResponse,
+    Accepted, Caller, CheckError, LeafIndex, Issue, IssuedRecord, Labels, Ledger, LedgerError, LedgerResponse,
     Position, Profile, Rejection, TokenId, is_system,
     record::{RequestId, Token, key},
     require_valid,
@@ -24,13 +24,13 @@ use crate::{
 /// The shortest and the longest lifetime of a workload's certificate.
 const TTL_MIN: Duration = Duration::from_mins(1);
 const TTL_MAX: Duration = Duration::from_hours(366 * 24);
-/// Maximum number of DNS names and IP addresses in one certificate.
+/// Maximum number of DNS and IP SANs in one certificate.
 const NAMES_MAX: usize = 64;
 /// Longest public key, bytes of DER: RSA with 8192 bits takes 1070.
 const SPKI_BYTES_MAX: usize = 1100;
 
 impl Profile {
-    /// Certificates are valid from this long before their entry, for peers whose clocks are behind.
+    /// How far `notBefore` is backdated from the entry's time, to tolerate clock skew.
     fn backdate(self) -> Duration {
         match self {
             Self::SvidV1 => Duration::from_mins(1),
@@ -43,10 +43,10 @@ impl Ledger {
     pub(super) fn check_issue(&self, issue: &Issue) -> Result<Accepted, CheckError> {
         let signer = self.signer(issue)?;
         let time = self.time_after(issue.time)?;
-        check_form(issue, signer?, time)?;
+        check_well_formed(issue, signer?, time)?;
         self.check_trust_domain(&issue.spiffe_id)?;
-        if let Some(entry_number) = self.previous_response(issue, time)? {
-            return Ok(Accepted::Repeat(LedgerResponse::Issued(entry_number)));
+        if let Some(leaf_index) = self.previous_response(issue, time)? {
+            return Ok(Accepted::Duplicate(LedgerResponse::Issued(leaf_index)));
         }
         self.check_caller(issue, time)?;
         if issue.profile != Profile::SvidV1 {
@@ -63,17 +63,17 @@ impl Ledger {
 
     /// The entry of an earlier certificate for the same request, if more than half of its lifetime is left. So a client that
     /// lost the reply can repeat the request without a second certificate or token.
-    fn previous_response(&self, issue: &Issue, time: Time) -> Result<Option<EntryNumber>, LedgerError> {
-        let Some(entry_number) = self.rows.get(&key::request(&request_id(issue)))? else { return Ok(None) };
-        let entry_number = EntryNumber::decode(&entry_number)?;
-        let Some(record) = self.rows.get(&key::issued(entry_number))? else { return Ok(None) };
+    fn previous_response(&self, issue: &Issue, time: Time) -> Result<Option<LeafIndex>, LedgerError> {
+        let Some(leaf_index) = self.rows.get(&key::request(&request_id(issue)))? else { return Ok(None) };
+        let leaf_index = LeafIndex::decode(&leaf_index)?;
+        let Some(record) = self.rows.get(&key::issued(leaf_index))? else { return Ok(None) };
         let record = IssuedRecord::decode(&record)?;
         let lifetime = match issue.profile {
             Profile::SvidV1 => record.not_after.since(record.not_before),
-            Profile::SvidV2 => record.not_after.since(record.not_before.plus(issue.profile.backdate())),
+            Profile::SvidV2 => record.not_after.since(record.not_before.saturating_add(issue.profile.backdate())),
         };
         let is_usable = record.not_after.since(time) > lifetime / 2 && !self.is_revoked(&record.serial)?;
-        Ok(is_usable.then_some(entry_number))
+        Ok(is_usable.then_some(leaf_index))
     }
 
     fn check_caller(&self, issue: &Issue, time: Time) -> Result<(), CheckError> {
@@ -99,7 +99,7 @@ impl Ledger {
         };
         let named = !issue.dns.is_empty() || !issue.ips.is_empty();
         allowed?;
-        if named { Err(Rejection::NamesNotAllowed.into()) } else { Ok(()) }
+        if named { Err(Rejection::SansNotAllowed.into()) } else { Ok(()) }
     }
 
     /// Writes the issued certificate and marks the token as used. Returns the hash of the to-be-signed bytes.
@@ -133,24 +133,24 @@ impl Ledger {
             (Profile::SvidV1, _) => {}
             (Profile::SvidV2, caller) => self.put_lineage(batch, caller, &mut record)?,
         }
-        let entry_number = position.entry_number;
+        let leaf_index = position.leaf_index;
         let tbs_hash = record.tbs_hash();
-        self.rows.put(batch, key::serial(&record.serial), entry_number.encode());
-        self.rows.put(batch, key::request(&record.request), entry_number.encode());
-        self.rows.put(batch, key::issued_expiry(record.not_after, entry_number), Bytes::new());
-        self.rows.put(batch, key::issued(entry_number), record.encode());
+        self.rows.put(batch, key::serial(&record.serial), leaf_index.encode());
+        self.rows.put(batch, key::request(&record.request), leaf_index.encode());
+        self.rows.put(batch, key::issued_expiry(record.not_after, leaf_index), Bytes::new());
+        self.rows.put(batch, key::issued(leaf_index), record.encode());
         Ok(tbs_hash)
     }
 }
 
 /// Builds the record of one certificate, with the exact to-be-signed bytes.
 fn build(signer: Signer, position: Position, issue: &Issue) -> IssuedRecord {
-    let not_before = position.time.minus(issue.profile.backdate());
-    let not_after = position.time.plus(ttl(issue)).min(signer.not_after);
+    let not_before = position.time.saturating_sub(issue.profile.backdate());
+    let not_after = position.time.saturating_add(ttl(issue)).min(signer.not_after);
     let tbs = profile::leaf_tbs(&Leaf {
         serial: &issue.serial,
         issuer: &profile::ca_name(profile::Tier::Issuing, &signer.key),
-        issuer_key: &signer.key,
+        issuer_key_id: &signer.key,
         not_before,
         not_after,
         spiffe_id: &issue.spiffe_id,
@@ -160,13 +160,13 @@ fn build(signer: Signer, position: Position, issue: &Issue) -> IssuedRecord {
         subject_key: &profile::key_id(&issue.spki).expect("checked: a public key in DER"),
     });
     IssuedRecord {
-        entry_number: position.entry_number,
+        leaf_index: position.leaf_index,
         log_index: position.log_index,
         serial: issue.serial,
         spiffe_id: issue.spiffe_id.clone(),
         spki_hash: Sha256::digest(&issue.spki).into(),
         request: request_id(issue),
-        issuer_key: issue.issuer_key,
+        issuer_key_id: issue.issuer_key_id,
         not_before,
         not_after,
         tbs: tbs.into(),
@@ -177,7 +177,7 @@ fn build(signer: Signer, position: Position, issue: &Issue) -> IssuedRecord {
 }
 
 /// The checks that need no state except the [`CaInit`](crate::CaInit).
-fn check_form(issue: &Issue, signer: Signer, time: Time) -> Result<(), Rejection> {
+fn check_well_formed(issue: &Issue, signer: Signer, time: Time) -> Result<(), Rejection> {
     require_valid("serial", (0x01..0x80).contains(&issue.serial[0]))?;
     require_valid("ttl", (TTL_MIN..=TTL_MAX).contains(&ttl(issue)))?;
     require_valid("public key", issue.spki.len() <= SPKI_BYTES_MAX && profile::key_id(&issue.spki).is_some())?;
@@ -185,7 +185,7 @@ fn check_form(issue: &Issue, signer: Signer, time: Time) -> Result<(), Rejection
     require_valid("DNS name", issue.dns.iter().all(|name| types::is_dns_name(name)))?;
     let distinct = issue.dns.iter().collect::<BTreeSet<_>>().len() == issue.dns.len();
     require_valid("DNS names", distinct)?;
-    if signer.not_after < time.plus(TTL_MIN) {
+    if signer.not_after < time.saturating_add(TTL_MIN) {
         return Err(Rejection::IssuerExpires(signer.not_after));
     }
     Ok(())
@@ -200,7 +200,7 @@ fn may_issue_for(by: &SpiffeId, id: &SpiffeId) -> bool {
     by.is_administrator() && by.trust_domain() == id.trust_domain() && (!is_system(id) || id.user().is_some())
 }
 
-/// Identifies a request by caller, identity, names and public key, to recognize repetitions.
+/// The idempotency key of a request: a hash of caller, identity, SANs and public key.
 fn request_id(issue: &Issue) -> RequestId {
     let mut writer = Writer::default();
     // A repeated request may follow the end of a cluster's upgrade, with another profile and another kind of caller.

@@ -39,7 +39,7 @@ impl Ledger {
         require_valid("label", is_app(&claim.app))?;
         let (namespace, account) = claim.spiffe_id.account().ok_or(Rejection::Malformed("identity"))?;
         let prefix = key::app(namespace.as_str(), &claim.app, "");
-        let holders = self.rows.keys(&prefix, &key::after_prefix(&prefix), 2)?;
+        let holders = self.rows.keys(&prefix, &key::prefix_end(&prefix), 2)?;
         let is_other = |holder: &Bytes| holder[prefix.len()..] != *account.as_str().as_bytes();
         match holders.iter().find(|holder| is_other(holder)) {
             Some(holder) => {

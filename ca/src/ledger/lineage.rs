@@ -14,7 +14,7 @@ use engine::Batch;
 use types::SpiffeId;
 
 use super::{
-    Caller, CheckError, EntryNumber, Issue, IssuedRecord, Ledger, LedgerError, LedgerView, RECORD_GRACE, Rejection,
+    Caller, CheckError, LeafIndex, Issue, IssuedRecord, Ledger, LedgerError, LedgerView, RECORD_GRACE, Rejection,
     RevocationTarget, is_system, record::key, rows::Rows,
 };
 use crate::{
@@ -46,7 +46,7 @@ pub struct Delegator {
     /// Its identity.
     pub spiffe_id: SpiffeId,
     serial: Serial,
-    entry_number: EntryNumber,
+    leaf_index: LeafIndex,
 }
 
 impl Lineage {
@@ -54,7 +54,7 @@ impl Lineage {
         // No serial number is zero.
         out.array(&self.parent.unwrap_or_default()).byte(self.is_renewable.into());
         out.list(&self.delegators, |out, delegator| {
-            out.text(&delegator.spiffe_id).array(&delegator.serial).u64(delegator.entry_number.get())
+            out.text(&delegator.spiffe_id).array(&delegator.serial).u64(delegator.leaf_index.get())
         });
     }
 
@@ -65,7 +65,7 @@ impl Lineage {
             Ok(Delegator {
                 spiffe_id: input.spiffe_id()?,
                 serial: input.array()?,
-                entry_number: EntryNumber::new(input.u64()?),
+                leaf_index: LeafIndex::new(input.u64()?),
             })
         })?;
         Ok(Self { parent, delegators, is_renewable })
@@ -91,14 +91,14 @@ impl IssuedRecord {
 
     /// Whether it is one of the result of [`ancestors`], or descends from one.
     pub(super) fn descends_from(&self, ancestors: &[Ancestor]) -> bool {
-        let follows = |serial: &Serial, entry: EntryNumber| {
+        let follows = |serial: &Serial, entry: LeafIndex| {
             let found = ancestors.binary_search_by(|ancestor| lineage_id(&ancestor.serial).cmp(lineage_id(serial)));
-            found.is_ok_and(|index| entry >= ancestors[index].entry_number)
+            found.is_ok_and(|index| entry >= ancestors[index].leaf_index)
         };
         // Earlier profiles have no lineage, and their entries must apply as they always did.
         self.lineage.is_some()
-            && (follows(&self.serial, self.entry_number)
-                || self.delegators().iter().any(|delegator| follows(&delegator.serial, delegator.entry_number)))
+            && (follows(&self.serial, self.leaf_index)
+                || self.delegators().iter().any(|delegator| follows(&delegator.serial, delegator.leaf_index)))
     }
 }
 
@@ -106,15 +106,15 @@ impl IssuedRecord {
 pub(super) struct Ancestor {
     serial: Serial,
     /// 0 if its record is deleted. Then its whole lineage counts.
-    entry_number: EntryNumber,
+    leaf_index: LeafIndex,
 }
 
 /// The certificates that `target` names by serial number or key: the earliest of each lineage, ordered by lineage.
 /// Descendants carry identities and tokens themselves.
 pub(super) fn ancestors(rows: &Rows, target: &RevocationTarget) -> Result<Vec<Ancestor>, LedgerError> {
     let ancestor = |serial: Serial, row: &[u8]| {
-        let entry_number = rows.get(row)?.as_deref().map(EntryNumber::decode).transpose()?;
-        Ok(Ancestor { serial, entry_number: entry_number.unwrap_or(EntryNumber::new(0)) })
+        let leaf_index = rows.get(row)?.as_deref().map(LeafIndex::decode).transpose()?;
+        Ok(Ancestor { serial, leaf_index: leaf_index.unwrap_or(LeafIndex::new(0)) })
     };
     match target {
         RevocationTarget::Serial(serial) => Ok(vec![ancestor(*serial, &key::serial(serial))?]),
@@ -123,7 +123,7 @@ pub(super) fn ancestors(rows: &Rows, target: &RevocationTarget) -> Result<Vec<An
             let uses = rows.keys(&key::parent_key(hash, &[0; 16]), &key::parent_key(hash, &[0xff; 16]), usize::MAX)?;
             let of_row = |row: &Bytes| ancestor(*row.last_chunk().ok_or(DecodeError("key of a parent"))?, row);
             let mut all = uses.iter().map(of_row).collect::<Result<Vec<Ancestor>, LedgerError>>()?;
-            all.sort_by_key(|one| one.entry_number);
+            all.sort_by_key(|one| one.leaf_index);
             all.sort_by(|one, other| lineage_id(&one.serial).cmp(lineage_id(&other.serial)));
             all.dedup_by(|later, earlier| same_lineage(&later.serial, &earlier.serial));
             Ok(all)
@@ -191,13 +191,13 @@ impl Ledger {
             record.token = parent.token;
             let retention = parent.not_after.since(parent.not_before) * KEY_LIFETIMES + RECORD_GRACE;
             let row = key::parent_key(&parent.spki_hash, &parent.serial);
-            self.rows.put(batch, key::parent_key_expiry(parent.not_after.plus(retention), &row), Bytes::new());
-            self.rows.put(batch, row, parent.entry_number.encode());
+            self.rows.put(batch, key::parent_key_expiry(parent.not_after.saturating_add(retention), &row), Bytes::new());
+            self.rows.put(batch, row, parent.leaf_index.encode());
         }
         let is_renewable = match caller {
             Caller::AttestedWorkload(workload) => {
-                let entry_number = parent.map_or(record.entry_number, |parent| parent.entry_number);
-                delegators.push(Delegator { spiffe_id: workload.proxy.clone(), serial: workload.serial, entry_number });
+                let leaf_index = parent.map_or(record.leaf_index, |parent| parent.leaf_index);
+                delegators.push(Delegator { spiffe_id: workload.proxy.clone(), serial: workload.serial, leaf_index });
                 // A proxy attests its workload again for each certificate.
                 workload.proxy.host().is_some()
             }
@@ -240,8 +240,8 @@ impl LedgerView {
 }
 
 pub(super) fn record_of(rows: &Rows, serial: &Serial) -> Result<Option<IssuedRecord>, LedgerError> {
-    let Some(entry_number) = rows.get(&key::serial(serial))? else { return Ok(None) };
-    let row = rows.get(&key::issued(EntryNumber::decode(&entry_number)?))?;
+    let Some(leaf_index) = rows.get(&key::serial(serial))? else { return Ok(None) };
+    let row = rows.get(&key::issued(LeafIndex::decode(&leaf_index)?))?;
     Ok(row.as_deref().map(IssuedRecord::decode).transpose()?)
 }
 

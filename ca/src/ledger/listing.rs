@@ -7,7 +7,7 @@ use engine::Engine;
 use super::{
     Caller, LedgerCommand, LedgerError, LedgerView, Revocation, SPACE,
     lineage::record_of,
-    record::{EntryNumber, IssuedRecord, key},
+    record::{LeafIndex, IssuedRecord, key},
     rows::Rows,
     view::head,
 };
@@ -22,7 +22,7 @@ pub struct IssuedQuery {
     /// Maximum number of certificates to return.
     pub limit: usize,
     /// Only certificates of earlier entries: [`IssuedPage::next`] of the previous page.
-    pub before: Option<EntryNumber>,
+    pub before: Option<LeafIndex>,
     /// Only this namespace, unless it is empty.
     pub namespace: String,
     /// Only this service account, unless it is empty.
@@ -40,13 +40,13 @@ pub struct Issued {
     pub revocation: Option<Revocation>,
 }
 
-/// Some of the issued certificates.
+/// One page of the issued certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IssuedPage {
     /// The certificates, newest first.
     pub certificates: Vec<Issued>,
-    /// Where the next page starts; `None` after the last one.
-    pub next: Option<EntryNumber>,
+    /// The cursor of the next page; `None` after the last one.
+    pub next: Option<LeafIndex>,
 }
 
 impl IssuedQuery {
@@ -86,18 +86,18 @@ impl LedgerView {
         let mut page = IssuedPage::default();
         let mut rows = 0;
         let mut cursor = engine.cursor(SPACE)?;
-        cursor.seek_back(&end);
+        cursor.seek_for_prev(&end);
         while let Some((found, row)) = cursor.entry().filter(|(found, _)| found[0] == key::ISSUED) {
             // The first row found may be the end itself, which belongs to the previous page.
             if found < &end[..] {
                 let record = IssuedRecord::decode(row)?;
-                let entry_number = record.entry_number;
+                let leaf_index = record.leaf_index;
                 if record.not_after >= now && query.matches(&record) {
                     page.certificates.push(with_caller(&engine, record)?);
                 }
                 rows += 1;
                 if page.certificates.len() >= query.limit || rows == ROWS_MAX {
-                    page.next = Some(entry_number);
+                    page.next = Some(leaf_index);
                     break;
                 }
             }
@@ -109,7 +109,7 @@ impl LedgerView {
 }
 
 fn with_caller(engine: &Engine, record: IssuedRecord) -> Result<Issued, LedgerError> {
-    let entry = engine.get(SPACE, &key::entry(record.entry_number))?;
+    let entry = engine.get(SPACE, &key::entry(record.leaf_index))?;
     let command = entry.as_deref().map(command_of).transpose()?;
     let caller = command.and_then(|command| match command {
         LedgerCommand::Issue(issue) => Some(issue.caller),

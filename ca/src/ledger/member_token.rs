@@ -1,6 +1,6 @@
 //! Member tokens: single-use join tokens, each for one member with a given name.
 //!
-//! - A name has at most one unused token, the latest. Earlier ones are withdrawn: used, but without a member.
+//! - A name has at most one unused token, the latest. Earlier ones are revoked: used, but without a member.
 //! - A member token admits one member. A repeated request, recognized by its nonce, gets the same member again.
 
 use bytes::Bytes;
@@ -23,7 +23,7 @@ const NAME_BYTES_MAX: usize = 253;
 pub struct MemberToken {
     /// The name that the new member must have.
     pub name: String,
-    /// Whether the member has no vote until it is promoted.
+    /// Whether the member joins as a learner.
     pub learner: bool,
     /// When the member token expires.
     pub expires: Time,
@@ -31,12 +31,12 @@ pub struct MemberToken {
     pub admitted: Option<([u8; 32], u64)>,
 }
 
-/// The member ID in a withdrawn member token. No member has it.
+/// The member ID in a revoked member token. No member has it.
 pub(crate) const NO_MEMBER: u64 = 0;
 
 impl MemberToken {
     /// Whether a later member token replaced it before it was used.
-    pub fn is_withdrawn(&self) -> bool {
+    pub fn is_revoked(&self) -> bool {
         self.admitted.is_some_and(|(_, member)| member == NO_MEMBER)
     }
 
@@ -74,7 +74,7 @@ impl Ledger {
         match self.member_token(&admit.token_hash)? {
             None => Err(Rejection::TokenUnknown.into()),
             Some(MemberToken { admitted: Some((nonce, member)), .. }) if nonce == admit.nonce => {
-                Ok(Accepted::Repeat(LedgerResponse::Admitted(member)))
+                Ok(Accepted::Duplicate(LedgerResponse::Admitted(member)))
             }
             Some(MemberToken { admitted: Some(_), .. }) => Err(Rejection::TokenUsed.into()),
             Some(token) if token.expires <= time => Err(Rejection::TokenExpired.into()),

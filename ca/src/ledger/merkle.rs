@@ -18,7 +18,7 @@ pub(super) struct Subtree {
     pub(super) index: u64,
 }
 
-/// The number of entries, and the hash over all of them.
+/// The tree size and the Merkle root hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TreeHead {
     /// The number of entries.
@@ -77,12 +77,12 @@ fn level(bits: u32) -> u8 {
     u8::try_from(bits).expect("a size has 64 bits")
 }
 
-/// The hash of an entry.
+/// The leaf hash of an entry.
 pub(crate) fn leaf(entry: &[u8]) -> Hash {
     Sha256::new().chain_update([0]).chain_update(entry).finalize().into()
 }
 
-/// The hash over two subtrees.
+/// The hash of an interior node.
 pub(crate) fn node(left: &Hash, right: &Hash) -> Hash {
     Sha256::new().chain_update([1]).chain_update(left).chain_update(right).finalize().into()
 }

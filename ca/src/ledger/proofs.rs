@@ -1,4 +1,4 @@
-//! Proofs that the ledger contains an entry, and that it was only ever appended to.
+//! Inclusion proofs of entries, and consistency proofs that the ledger is append-only.
 //!
 //! Source: RFC 6962, sections 2.1.1 and 2.1.2. [`crate::proof`] verifies them.
 
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{
     LedgerError, LedgerView, SPACE,
     merkle::{Hash, Subtree, node},
-    record::{EntryNumber, key},
+    record::{LeafIndex, key},
 };
 
 impl LedgerView {
@@ -17,19 +17,19 @@ impl LedgerView {
     ///
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
-    pub fn entry(&self, entry_number: EntryNumber) -> Result<Option<Bytes>, LedgerError> {
-        Ok(self.engine().get(SPACE, &key::entry(entry_number))?)
+    pub fn entry(&self, leaf_index: LeafIndex) -> Result<Option<Bytes>, LedgerError> {
+        Ok(self.engine().get(SPACE, &key::entry(leaf_index))?)
     }
 
     /// The audit path of an entry in the tree with `size` entries. `None` if the tree is smaller, or if the hashes were deleted.
     ///
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
-    pub fn inclusion_proof(&self, entry_number: EntryNumber, size: u64) -> Result<Option<Vec<Hash>>, LedgerError> {
-        if entry_number.get() >= size {
+    pub fn inclusion_proof(&self, leaf_index: LeafIndex, size: u64) -> Result<Option<Vec<Hash>>, LedgerError> {
+        if leaf_index.get() >= size {
             return Ok(None);
         }
-        self.hashes(inclusion_path(entry_number.get(), 0..size))
+        self.hashes(inclusion_path(leaf_index.get(), 0..size))
     }
 
     /// Proves that the tree with `first` entries is a prefix of that with `second` entries. `None` if there are no such
@@ -48,7 +48,7 @@ impl LedgerView {
         ranges.into_iter().map(|range| self.hash(range)).collect()
     }
 
-    /// The hash over the entries of a range; `None` if hashes are missing.
+    /// The Merkle tree hash of a range of entries; `None` if hashes are missing.
     fn hash(&self, range: Range<u64>) -> Result<Option<Hash>, LedgerError> {
         let size = range.end - range.start;
         if size.is_power_of_two() {

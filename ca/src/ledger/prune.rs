@@ -7,7 +7,7 @@ use engine::Batch;
 
 use super::{
     Ledger, LedgerError,
-    record::{EntryNumber, IssuedRecord, key},
+    record::{LeafIndex, IssuedRecord, key},
 };
 use crate::time::Time;
 
@@ -29,8 +29,8 @@ impl Ledger {
             self.rows.delete(batch, key::after_time(&expiry).to_vec());
             self.rows.delete(batch, expiry.to_vec());
         }
-        for expiry in self.expired(key::ISSUED_EXPIRY, time.minus(RECORD_GRACE))? {
-            self.delete_issued(batch, EntryNumber::decode(key::after_time(&expiry))?)?;
+        for expiry in self.expired(key::ISSUED_EXPIRY, time.saturating_sub(RECORD_GRACE))? {
+            self.delete_issued(batch, LeafIndex::decode(key::after_time(&expiry))?)?;
             self.rows.delete(batch, expiry.to_vec());
         }
         Ok(())
@@ -41,18 +41,18 @@ impl Ledger {
         self.rows.keys(&from, &to, ROWS_MAX)
     }
 
-    fn delete_issued(&mut self, batch: &mut Batch, entry_number: EntryNumber) -> Result<(), LedgerError> {
-        let Some(row) = self.rows.get(&key::issued(entry_number))? else { return Ok(()) };
+    fn delete_issued(&mut self, batch: &mut Batch, leaf_index: LeafIndex) -> Result<(), LedgerError> {
+        let Some(row) = self.rows.get(&key::issued(leaf_index))? else { return Ok(()) };
         let record = IssuedRecord::decode(&row)?;
         // The row may belong to a later certificate for the same request.
         let request = key::request(&record.request);
-        if self.rows.get(&request)?.as_deref() == Some(&entry_number.encode()[..]) {
+        if self.rows.get(&request)?.as_deref() == Some(&leaf_index.encode()[..]) {
             self.rows.delete(batch, request);
         }
         self.prune_revoked(batch, &record.serial)?;
         self.rows.delete(batch, key::serial(&record.serial));
-        self.rows.delete(batch, key::entry(entry_number));
-        self.rows.delete(batch, key::issued(entry_number));
+        self.rows.delete(batch, key::entry(leaf_index));
+        self.rows.delete(batch, key::issued(leaf_index));
         Ok(())
     }
 }

@@ -19,11 +19,11 @@ pub(super) type RequestId = [u8; 32];
 /// The placeholder for a missing token in a row that has further fields.
 const NO_TOKEN: [u8; 16] = [0; 16];
 
-/// The number of a ledger entry, from 0; also the index of its leaf in the Merkle tree.
+/// The index of a ledger entry's leaf in the Merkle tree, from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
-pub struct EntryNumber(u64);
+pub struct LeafIndex(u64);
 
-impl EntryNumber {
+impl LeafIndex {
     pub(crate) fn new(number: u64) -> Self {
         Self(number)
     }
@@ -38,7 +38,7 @@ impl EntryNumber {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        bytes.try_into().map(|bytes| Self(u64::from_be_bytes(bytes))).map_err(|_| DecodeError("entry number"))
+        bytes.try_into().map(|bytes| Self(u64::from_be_bytes(bytes))).map_err(|_| DecodeError("leaf index"))
     }
 }
 
@@ -46,7 +46,7 @@ impl EntryNumber {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IssuedRecord {
     /// The ledger entry that issued it.
-    pub entry_number: EntryNumber,
+    pub leaf_index: LeafIndex,
     /// The command's index in the replicated log.
     pub log_index: u64,
     /// The serial number, unique among certificates that have not expired.
@@ -57,10 +57,10 @@ pub struct IssuedRecord {
     pub spki_hash: [u8; 32],
     pub(super) request: RequestId,
     /// The identifier of the key that signs it.
-    pub issuer_key: [u8; 20],
-    /// Start of its validity.
+    pub issuer_key_id: [u8; 20],
+    /// Its `notBefore`.
     pub not_before: Time,
-    /// End of its validity.
+    /// Its `notAfter`.
     pub not_after: Time,
     /// The to-be-signed bytes, DER.
     pub tbs: Bytes,
@@ -79,10 +79,10 @@ impl IssuedRecord {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        let (serial, issuer_key): (&Serial, &KeyId) = (&self.serial, &self.issuer_key);
+        let (serial, issuer_key_id): (&Serial, &KeyId) = (&self.serial, &self.issuer_key_id);
         let mut out = Writer::default();
-        out.u64(self.entry_number.0).u64(self.log_index).array(serial).text(&self.spiffe_id);
-        out.array(&self.spki_hash).array(&self.request).array(issuer_key);
+        out.u64(self.leaf_index.0).u64(self.log_index).array(serial).text(&self.spiffe_id);
+        out.array(&self.spki_hash).array(&self.request).array(issuer_key_id);
         out.time(self.not_before).time(self.not_after).bytes(&self.tbs).array(&self.tbs_hash());
         // The trailing fields are optional in the stored format.
         if !self.labels.is_empty() || self.token.is_some() || self.lineage.is_some() {
@@ -101,13 +101,13 @@ impl IssuedRecord {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut input = Reader::new(bytes, "issued row");
         let mut record = Self {
-            entry_number: EntryNumber(input.u64()?),
+            leaf_index: LeafIndex(input.u64()?),
             log_index: input.u64()?,
             serial: input.array()?,
             spiffe_id: input.spiffe_id()?,
             spki_hash: input.array()?,
             request: input.array()?,
-            issuer_key: input.array()?,
+            issuer_key_id: input.array()?,
             not_before: input.time()?,
             not_after: input.time()?,
             tbs: input.bytes()?,
@@ -189,9 +189,9 @@ impl Head {
     }
 }
 
-/// The rows' keys: a letter for the kind of row, then its identifier.
+/// The rows' keys: a one-byte prefix for the kind of row, then its identifier.
 pub(super) mod key {
-    use super::{EntryNumber, RequestId, Serial, Subtree, Time};
+    use super::{LeafIndex, RequestId, Serial, Subtree, Time};
 
     pub(in crate::ledger) const HEAD: &[u8] = b"h";
     pub(in crate::ledger) const CA_INIT: &[u8] = b"g";
@@ -214,13 +214,13 @@ pub(super) mod key {
         [&[kind], &parts.concat()[..]].concat()
     }
 
-    pub(in crate::ledger) fn issued(entry_number: EntryNumber) -> Vec<u8> {
-        join(ISSUED, &[&entry_number.get().to_be_bytes()])
+    pub(in crate::ledger) fn issued(leaf_index: LeafIndex) -> Vec<u8> {
+        join(ISSUED, &[&leaf_index.get().to_be_bytes()])
     }
 
     /// The bytes of the entry that issued a certificate.
-    pub(in crate::ledger) fn entry(entry_number: EntryNumber) -> Vec<u8> {
-        join(b'e', &[&entry_number.get().to_be_bytes()])
+    pub(in crate::ledger) fn entry(leaf_index: LeafIndex) -> Vec<u8> {
+        join(b'e', &[&leaf_index.get().to_be_bytes()])
     }
 
     /// A hash of the Merkle tree.
@@ -256,8 +256,8 @@ pub(super) mod key {
     }
 
     /// The revocation that an entry has recorded.
-    pub(in crate::ledger) fn revocation(entry_number: EntryNumber) -> Vec<u8> {
-        join(b'v', &[&entry_number.get().to_be_bytes()])
+    pub(in crate::ledger) fn revocation(leaf_index: LeafIndex) -> Vec<u8> {
+        join(b'v', &[&leaf_index.get().to_be_bytes()])
     }
 
     pub(in crate::ledger) fn request(request: &RequestId) -> Vec<u8> {
@@ -280,7 +280,7 @@ pub(super) mod key {
     }
 
     /// The end of the range of the keys with this prefix, whose last byte is a slash.
-    pub(in crate::ledger) fn after_prefix(prefix: &[u8]) -> Vec<u8> {
+    pub(in crate::ledger) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
         [&prefix[..prefix.len() - 1], &[b'/' + 1]].concat()
     }
 
@@ -296,8 +296,8 @@ pub(super) mod key {
         join(MEMBER_TOKEN_EXPIRY, &[&expires.get().to_be_bytes(), hash])
     }
 
-    pub(in crate::ledger) fn issued_expiry(not_after: Time, entry_number: EntryNumber) -> Vec<u8> {
-        join(ISSUED_EXPIRY, &[&not_after.get().to_be_bytes(), &entry_number.get().to_be_bytes()])
+    pub(in crate::ledger) fn issued_expiry(not_after: Time, leaf_index: LeafIndex) -> Vec<u8> {
+        join(ISSUED_EXPIRY, &[&not_after.get().to_be_bytes(), &leaf_index.get().to_be_bytes()])
     }
 
     /// The range of a kind's expiry rows before `time`; its end is exclusive.

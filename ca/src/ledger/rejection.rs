@@ -37,7 +37,7 @@ pub enum Rejection {
     TokenExpired,
     /// The token was used for another certificate.
     #[error(
-        "the join token was used already, and each works once: make another with \
+        "the join token was used already, and tokens are single-use: make another with \
          'meshstore cluster token create NAMESPACE/SERVICE_ACCOUNT'"
     )]
     TokenUsed,
@@ -47,9 +47,9 @@ pub enum Rejection {
     /// The caller may not get a certificate for this identity.
     #[error("no certificate for {0}: the caller has another identity, or the mesh does not issue this one")]
     IdentityNotAllowed(SpiffeId),
-    /// Only administrators and the cluster's members get DNS names and IP addresses.
-    #[error("workloads' certificates have no DNS names or IP addresses")]
-    NamesNotAllowed,
+    /// Only administrators and the cluster's members get DNS and IP SANs.
+    #[error("workloads' certificates have no DNS or IP SANs")]
+    SansNotAllowed,
     /// The proposing member has another issuing key than the ledger names.
     #[error("this server's issuing key is not the cluster's")]
     WrongIssuer,
@@ -67,7 +67,7 @@ pub enum Rejection {
         "the certificates of several previous CAs are still in use: 'meshstore identity rotate --status' lists them"
     )]
     TooManyCas,
-    /// The CA that issues cannot be removed.
+    /// The active CA cannot be removed.
     #[error("this is the active CA: rotate it first, with 'meshstore identity rotate'")]
     CaActive,
     /// The CA is not at this step: another member has taken it, or the CA was removed.

@@ -18,7 +18,7 @@ use types::SpiffeId;
 use super::{
     CheckError, Ledger, LedgerError, LedgerResponse, LedgerView, Rejection, SPACE, TokenId, is_server,
     lineage::{self, Ancestor},
-    record::{EntryNumber, IssuedRecord, Token, key},
+    record::{LeafIndex, IssuedRecord, Token, key},
     require_valid,
     rows::Rows,
 };
@@ -47,9 +47,9 @@ pub struct Revoke {
     /// The SPIFFE ID of the administrator who requested it.
     pub administrator: String,
     /// The entries of the certificates that the proposer has found.
-    pub found: Vec<EntryNumber>,
+    pub found: Vec<LeafIndex>,
     /// The proposer has searched all entries before this one.
-    pub searched: EntryNumber,
+    pub searched: LeafIndex,
 }
 
 /// Which certificates are revoked, each with its descendants.
@@ -113,9 +113,9 @@ impl Revoke {
         let target = RevocationTarget::read(input)?;
         let reason = input.text()?;
         let administrator = input.text()?;
-        let searched = EntryNumber::new(input.u64()?);
+        let searched = LeafIndex::new(input.u64()?);
         let found = input.bytes()?;
-        let found = found.chunks(size_of::<u64>()).map(EntryNumber::decode).collect::<Result<_, _>>()?;
+        let found = found.chunks(size_of::<u64>()).map(LeafIndex::decode).collect::<Result<_, _>>()?;
         Ok(Self { time, target, reason, administrator, found, searched })
     }
 }
@@ -129,15 +129,15 @@ pub struct Revocation {
     pub reason: String,
     /// The administrator's SPIFFE ID.
     pub administrator: String,
-    /// The revoked certificates that have a record. A revoked key counts as one more, so that this never gets to 0.
-    left: u32,
+    /// A reference count of the revoked certificates that have a record. A revoked key counts as one more, so that this never gets to 0.
+    ref_count: u32,
 }
 
 impl Revocation {
     fn encode(&self) -> Bytes {
-        let Self { time, reason, administrator, left } = self;
+        let Self { time, reason, administrator, ref_count } = self;
         let mut out = Writer::default();
-        out.time(*time).text(reason).text(administrator).u32(*left);
+        out.time(*time).text(reason).text(administrator).u32(*ref_count);
         out.finish()
     }
 
@@ -146,36 +146,36 @@ impl Revocation {
         let time = input.time()?;
         let reason = input.text()?;
         let administrator = input.text()?;
-        let left = input.u32()?;
-        input.finish().map(|()| Self { time, reason, administrator, left })
+        let ref_count = input.u32()?;
+        input.finish().map(|()| Self { time, reason, administrator, ref_count })
     }
 }
 
-/// A revoked certificate, as the revocation lists name it.
+/// A revoked certificate, as a CRL entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RevokedCertificate {
     pub(crate) serial: Serial,
-    pub(crate) issuer_key: KeyId,
+    pub(crate) issuer_key_id: KeyId,
     /// When it was revoked.
     pub(crate) time: Time,
     /// The entry that revoked it.
-    pub(crate) entry_number: EntryNumber,
+    pub(crate) leaf_index: LeafIndex,
 }
 
 impl RevokedCertificate {
     fn encode(&self) -> Bytes {
         let mut out = Writer::default();
-        out.array(&self.issuer_key).time(self.time).u64(self.entry_number.get());
+        out.array(&self.issuer_key_id).time(self.time).u64(self.leaf_index.get());
         out.finish()
     }
 
     fn decode(found: &[u8], row: &[u8]) -> Result<Self, DecodeError> {
         let serial = found[1..].try_into().map_err(|_| DecodeError("key of a revoked certificate"))?;
         let mut input = Reader::new(row, "row of a revoked certificate");
-        let issuer_key = input.array()?;
+        let issuer_key_id = input.array()?;
         let time = input.time()?;
-        let entry_number = EntryNumber::new(input.u64()?);
-        input.finish().map(|()| Self { serial, issuer_key, time, entry_number })
+        let leaf_index = LeafIndex::new(input.u64()?);
+        input.finish().map(|()| Self { serial, issuer_key_id, time, leaf_index })
     }
 }
 
@@ -199,20 +199,20 @@ impl LedgerView {
     }
 
     /// The certificates that a revocation concerns, and the entry up to which they were searched. Reads the whole ledger.
-    pub(crate) fn find(&self, target: &RevocationTarget) -> Result<(Vec<EntryNumber>, EntryNumber), LedgerError> {
+    pub(crate) fn find(&self, target: &RevocationTarget) -> Result<(Vec<LeafIndex>, LeafIndex), LedgerError> {
         let engine = self.engine();
         let mut found = Vec::new();
-        let end = EntryNumber::new(super::view::head(&engine)?.tree.size());
+        let end = LeafIndex::new(super::view::head(&engine)?.tree.size());
         let ancestors = lineage::ancestors(&Rows::new(engine.clone()), target)?;
         let mut cursor = engine.cursor(SPACE)?;
         cursor.seek(&[key::ISSUED]);
         while let Some((_, row)) = cursor.entry().filter(|(found, _)| found[0] == key::ISSUED) {
             let record = IssuedRecord::decode(row)?;
             if found.len() == FOUND_MAX {
-                return Ok((found, record.entry_number));
+                return Ok((found, record.leaf_index));
             }
-            if record.entry_number < end && target.matches(&record, &ancestors) {
-                found.push(record.entry_number);
+            if record.leaf_index < end && target.matches(&record, &ancestors) {
+                found.push(record.leaf_index);
             }
             cursor.next();
         }
@@ -283,13 +283,13 @@ impl Ledger {
     pub(super) fn revoke(
         &mut self,
         batch: &mut Batch,
-        entry_number: EntryNumber,
+        leaf_index: LeafIndex,
         time: Time,
         revoke: Revoke,
     ) -> Result<LedgerResponse, LedgerError> {
         let matching = self.matching(&revoke, time)?;
-        for IssuedRecord { serial, issuer_key, .. } in &matching {
-            let revoked = RevokedCertificate { serial: *serial, issuer_key: *issuer_key, time, entry_number };
+        for IssuedRecord { serial, issuer_key_id, .. } in &matching {
+            let revoked = RevokedCertificate { serial: *serial, issuer_key_id: *issuer_key_id, time, leaf_index };
             self.rows.put(batch, key::revoked(serial), revoked.encode());
         }
         let tokens = self.tokens_to_revoke(&revoke.target)?;
@@ -300,15 +300,15 @@ impl Ledger {
         let count = |length: usize| u32::try_from(length).unwrap_or(u32::MAX);
         let certificates = count(matching.len());
         let tokens = count(tokens.len());
-        let mut left = certificates;
+        let mut ref_count = certificates;
         if let RevocationTarget::Key(hash) = &revoke.target {
-            self.rows.put(batch, key::revoked_key(hash), entry_number.encode());
-            left = left.saturating_add(1);
+            self.rows.put(batch, key::revoked_key(hash), leaf_index.encode());
+            ref_count = ref_count.saturating_add(1);
         }
-        if left > 0 {
+        if ref_count > 0 {
             let Revoke { reason, administrator, .. } = revoke;
-            let revocation = Revocation { time, reason, administrator, left };
-            self.rows.put(batch, key::revocation(entry_number), revocation.encode());
+            let revocation = Revocation { time, reason, administrator, ref_count };
+            self.rows.put(batch, key::revocation(leaf_index), revocation.encode());
         }
         Ok(LedgerResponse::Revoked { certificates, tokens })
     }
@@ -330,12 +330,12 @@ impl Ledger {
     pub(super) fn prune_revoked(&mut self, batch: &mut Batch, serial: &Serial) -> Result<(), LedgerError> {
         let found = key::revoked(serial);
         let Some(row) = self.rows.get(&found)? else { return Ok(()) };
-        let entry = key::revocation(RevokedCertificate::decode(&found, &row)?.entry_number);
+        let entry = key::revocation(RevokedCertificate::decode(&found, &row)?.leaf_index);
         self.rows.delete(batch, found);
         match self.rows.get(&entry)?.as_deref().map(Revocation::decode).transpose()? {
-            Some(revocation) if revocation.left > 1 => {
-                let left = revocation.left - 1;
-                self.rows.put(batch, entry, Revocation { left, ..revocation }.encode());
+            Some(revocation) if revocation.ref_count > 1 => {
+                let ref_count = revocation.ref_count - 1;
+                self.rows.put(batch, entry, Revocation { ref_count, ..revocation }.encode());
             }
             _ => self.rows.delete(batch, entry),
         }
@@ -348,7 +348,7 @@ pub(super) fn of(engine: &Engine, serial: &Serial) -> Result<Option<Revocation>,
     let found = key::revoked(serial);
     let Some(row) = engine.get(SPACE, &found)? else { return Ok(None) };
     let revoked = RevokedCertificate::decode(&found, &row)?;
-    let revocation = engine.get(SPACE, &key::revocation(revoked.entry_number))?;
+    let revocation = engine.get(SPACE, &key::revocation(revoked.leaf_index))?;
     Ok(revocation.as_deref().map(Revocation::decode).transpose()?)
 }
 

@@ -10,7 +10,7 @@ pub(super) const HASH: [u8; 32] = [9; 32];
 
 pub(super) fn ledger_with_ca() -> (TestLog, LedgerView) {
     let (log, view) = TestLog::new();
-    assert_eq!(log.apply_one(LedgerCommand::CaInit(ca_init())), Ok(LedgerResponse::Recorded(EntryNumber::new(0))));
+    assert_eq!(log.apply_one(LedgerCommand::CaInit(ca_init())), Ok(LedgerResponse::Recorded(LeafIndex::new(0))));
     (log, view)
 }
 
@@ -38,7 +38,7 @@ pub(super) fn issue_request(caller: Caller, number: u8, at: u64) -> Issue {
     Issue {
         time: time(at),
         profile: Profile::SvidV1,
-        issuer_key: [7; 20],
+        issuer_key_id: [7; 20],
         caller,
         spiffe_id: id("default", "reviews"),
         dns: vec![],
@@ -58,8 +58,8 @@ fn by_svid(number: u8, at: u64) -> LedgerCommand {
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "compared with outcomes, which may be rejections")]
-pub(super) fn issued(entry_number: u64) -> Outcome {
-    Ok(LedgerResponse::Issued(EntryNumber::new(entry_number)))
+pub(super) fn issued(leaf_index: u64) -> Outcome {
+    Ok(LedgerResponse::Issued(LeafIndex::new(leaf_index)))
 }
 
 /// Ticks until the ledger's time is `at`.
@@ -79,7 +79,7 @@ fn a_token_is_single_use() {
 fn a_token_is_single_use_even_within_one_batch() {
     let (log, view) = ledger_with_ca();
     let outcomes = log.apply(vec![create_token(), by_token(1, START), by_token(2, START), by_token(1, START)]);
-    let recorded = Ok(LedgerResponse::Recorded(EntryNumber::new(1)));
+    let recorded = Ok(LedgerResponse::Recorded(LeafIndex::new(1)));
     assert_eq!(outcomes, [recorded, issued(2), Err(Rejection::TokenUsed), issued(2)]);
     assert_eq!(latest(&view, 10).len(), 1);
 }
@@ -156,16 +156,16 @@ fn a_forbidden_request_is_rejected_and_changes_nothing() {
         (issue(issue_request(Caller::Token([8; 32]), 1, START)), Rejection::TokenUnknown),
         (issue(Issue { caller: Caller::Admin, spiffe_id: foreign.clone(), ..base() }), not_allowed(&foreign)),
         (issue(Issue { caller: workload(), spiffe_id: admin.clone(), ..base() }), not_allowed(&admin)),
-        (issue(Issue { dns: vec!["a.b".into()], ..base() }), Rejection::NamesNotAllowed),
-        (issue(Issue { ips: vec![IpAddr::from([127, 0, 0, 1])], ..base() }), Rejection::NamesNotAllowed),
+        (issue(Issue { dns: vec!["a.b".into()], ..base() }), Rejection::SansNotAllowed),
+        (issue(Issue { ips: vec![IpAddr::from([127, 0, 0, 1])], ..base() }), Rejection::SansNotAllowed),
         (
             issue(Issue { caller: by_admin(admin.clone()), dns: vec!["a.b".into()], ..base() }),
-            Rejection::NamesNotAllowed,
+            Rejection::SansNotAllowed,
         ),
         (issue(Issue { caller: by_admin(id("default", "admin")), ..base() }), not_allowed(&id("default", "reviews"))),
         (issue(Issue { caller: by_admin(admin), spiffe_id: server.clone(), ..base() }), not_allowed(&server)),
         (delete_token(8), Rejection::TokenUnknown),
-        (issue(Issue { issuer_key: [8; 20], ..base() }), Rejection::WrongIssuer),
+        (issue(Issue { issuer_key_id: [8; 20], ..base() }), Rejection::WrongIssuer),
         (issue(Issue { serial: [0; 16], ..base() }), Rejection::Malformed("serial")),
         (issue(Issue { serial: [0xff; 16], ..base() }), Rejection::Malformed("serial")),
         (issue(Issue { ttl_seconds: 59, ..base() }), Rejection::Malformed("ttl")),
@@ -221,7 +221,7 @@ fn an_expired_token_is_rejected() {
 }
 
 #[test]
-fn administrators_and_members_may_have_system_identities_and_names() {
+fn administrators_and_members_may_have_system_identities_and_sans() {
     let (log, view) = ledger_with_ca();
     let server = Issue {
         spiffe_id: id(SYSTEM_NAMESPACE, "server"),
@@ -230,7 +230,7 @@ fn administrators_and_members_may_have_system_identities_and_names() {
         ..issue_request(Caller::Admin, 1, START)
     };
     assert_eq!(log.apply_one(LedgerCommand::Issue(server)), issued(1));
-    let tbs = view.issued(EntryNumber::new(1)).unwrap().unwrap().tbs;
+    let tbs = view.issued(LeafIndex::new(1)).unwrap().unwrap().tbs;
     for name in [&b"node-1.example"[..], &[0x87, 4, 10, 0, 0, 1], b"/ns/meshstore-system/sa/server"] {
         assert!(tbs.windows(name.len()).any(|window| window == name));
     }
@@ -242,7 +242,7 @@ fn no_leaf_outlives_the_issuing_certificate() {
     let end = START + 30 * 86_400;
     let too_long = Issue { ttl_seconds: 60 * 86_400, ..issue_request(Caller::Admin, 1, START) };
     assert_eq!(log.apply_one(LedgerCommand::Issue(too_long)), issued(1));
-    assert_eq!(view.issued(EntryNumber::new(1)).unwrap().unwrap().not_after, time(end));
+    assert_eq!(view.issued(LeafIndex::new(1)).unwrap().unwrap().not_after, time(end));
     wait_until(&log, end - 59);
     assert_eq!(log.apply_one(by_svid(2, end - 59)), Err(Rejection::IssuerExpires(time(end))));
 }
@@ -252,7 +252,7 @@ fn time_is_monotonic_and_advances_by_bounded_steps() {
     let (log, view) = ledger_with_ca();
     assert_eq!(log.apply_one(by_svid(1, START + 3600)), issued(1));
     assert_eq!(log.apply_one(by_svid(2, 5)), issued(2));
-    let record = view.issued(EntryNumber::new(2)).unwrap().unwrap();
+    let record = view.issued(LeafIndex::new(2)).unwrap().unwrap();
     assert_eq!((record.not_before, record.not_after), (time(START + 3540), time(START + 3600 + 24 * 3600)));
     let tick = |at| log.apply_one(LedgerCommand::Tick { time: time(at) });
     assert_eq!(tick(5), Ok(LedgerResponse::Time(time(START + 3600))));
@@ -290,8 +290,8 @@ fn certificates_are_listed_newest_first() {
     for number in 0..5 {
         log.apply_one(by_svid(number, START)).unwrap();
     }
-    let entry_numbers: Vec<_> = latest(&view, 3).iter().map(|record| record.entry_number.get()).collect();
-    assert_eq!(entry_numbers, [5, 4, 3]);
+    let leaf_indexes: Vec<_> = latest(&view, 3).iter().map(|record| record.leaf_index.get()).collect();
+    assert_eq!(leaf_indexes, [5, 4, 3]);
 }
 
 #[test]
@@ -302,7 +302,7 @@ fn pages_follow_each_other_and_have_each_match_once() {
     }
     let page = |query: IssuedQuery| {
         let page = view.list_issued(&query).unwrap();
-        (page.certificates.iter().map(|one| one.record.entry_number.get()).collect::<Vec<_>>(), page.next)
+        (page.certificates.iter().map(|one| one.record.leaf_index.get()).collect::<Vec<_>>(), page.next)
     };
     let mut query = IssuedQuery::newest(2);
     for expected in [vec![5, 4], vec![3, 2], vec![1]] {
@@ -418,7 +418,7 @@ fn next(key: u8, issuer_not_after: Time) -> PublishCa {
         time: time(START),
         root: Bytes::from_static(b"next root"),
         issuing: Bytes::from_static(b"next issuing"),
-        issuer_key: [key; 20],
+        issuer_key_id: [key; 20],
         issuer_not_after,
         sealed_key: Bytes::from_static(b"sealed"),
         sealed_active_key: Bytes::from_static(b"sealed too"),
@@ -430,7 +430,7 @@ fn next(key: u8, issuer_not_after: Time) -> PublishCa {
 fn step(key: u8, step: RotationStep) -> LedgerCommand {
     LedgerCommand::AdvanceRotation(AdvanceRotation {
         time: time(START),
-        issuer_key: [key; 20],
+        issuer_key_id: [key; 20],
         step,
         reason: "a test".to_owned(),
     })
@@ -441,8 +441,8 @@ fn a_ca_is_rotated() {
     use CaPhase::{Active, Draining, Published};
     let (log, view) = ledger_with_ca();
     let publish = |key| LedgerCommand::PublishCa(next(key, time(START + 90 * 86_400)));
-    let phases = || view.trusted_cas().unwrap().iter().map(|one| (one.issuer_key[0], one.phase)).collect::<Vec<_>>();
-    let by = |key, issue_request| LedgerCommand::Issue(Issue { issuer_key: [key; 20], ..issue_request });
+    let phases = || view.trusted_cas().unwrap().iter().map(|one| (one.issuer_key_id[0], one.phase)).collect::<Vec<_>>();
+    let by = |key, issue_request| LedgerCommand::Issue(Issue { issuer_key_id: [key; 20], ..issue_request });
     let workload = |number| issue_request(Caller::Svid(id("default", "reviews")), number, START);
     let server =
         |number| Issue { spiffe_id: id(SYSTEM_NAMESPACE, "server"), ..issue_request(Caller::Admin, number, START) };
@@ -519,9 +519,9 @@ fn any_command() -> impl Strategy<Value = LedgerCommand> {
     let names = (vec("[a-z*]{1,3}(\\.[a-z]{1,3})?", 0..3), vec(any::<IpAddr>(), 0..3));
     let issue = (any_time(), any_caller(), any_id(), 0..18_u8, names, 0..200_000_u32);
     let issue = issue.prop_map(|(time, caller, spiffe_id, number, (dns, ips), ttl_seconds)| {
-        let issuer_key = [7 + number / 6; 20];
+        let issuer_key_id = [7 + number / 6; 20];
         let issue_request = issue_request(caller, number % 6, START);
-        LedgerCommand::Issue(Issue { time, issuer_key, spiffe_id, dns, ips, ttl_seconds, ..issue_request })
+        LedgerCommand::Issue(Issue { time, issuer_key_id, spiffe_id, dns, ips, ttl_seconds, ..issue_request })
     });
     prop_oneof![
         1 => Just(LedgerCommand::CaInit(ca_init())),
@@ -585,6 +585,6 @@ let mut outcomes = Vec::new();
     #[test]
     fn corrupt_rows_are_errors(bytes: Vec<u8>) {
         prop_assert!(IssuedRecord::decode(&bytes).is_err());
-        let _either = (Token::decode(&bytes), MemberToken::decode(&bytes), Head::decode(&bytes), CaInit::decode(&bytes), EntryNumber::decode(&bytes));
+        let _either = (Token::decode(&bytes), MemberToken::decode(&bytes), Head::decode(&bytes), CaInit::decode(&bytes), LeafIndex::decode(&bytes));
     }
 }

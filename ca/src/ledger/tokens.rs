@@ -38,14 +38,14 @@ impl TokenId {
 
     /// Parses what `Display` writes.
     pub fn parse(text: &str) -> Option<Self> {
-        crate::profile::unhex(text).map(Self)
+        crate::profile::decode_hex(text).map(Self)
     }
 }
 
 /// A join token that can be used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnusedToken {
-    /// Its name.
+    /// Its ID.
     pub id: TokenId,
     /// The identity that it is for.
     pub spiffe_id: SpiffeId,
@@ -56,7 +56,7 @@ pub struct UnusedToken {
 }
 
 impl LedgerView {
-    /// Some of the tokens that can be used at `now`, in the order of their IDs, and where the next page starts.
+    /// One page of the tokens that can be used at `now`, in the order of their IDs, and the cursor of the next page.
     /// `after`: the end of the previous page.
     ///
     /// # Errors

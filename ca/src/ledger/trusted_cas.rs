@@ -17,7 +17,7 @@ use super::{
     command::{AdvanceRotation, CaInit, PublishCa, RotationStep},
     is_server,
     listing::{Issued, IssuedQuery},
-    record::{EntryNumber, IssuedRecord, key},
+    record::{LeafIndex, IssuedRecord, key},
     require_valid,
 };
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
     time::Time,
 };
 
-/// Maximum number of CAs at once: one that issues, the next one, and earlier ones whose certificates are in use.
+/// Maximum number of CAs at once: the active one, the next one, and earlier ones whose certificates are in use.
 const CAS_MAX: usize = 8;
 /// Longest encrypted key, bytes.
 const SEALED_BYTES_MAX: usize = 1024;
@@ -53,7 +53,7 @@ pub struct TrustedCa {
     /// The issuing certificate, DER, signed by the root.
     pub issuing: Bytes,
     /// The identifier of the issuing key.
-    pub issuer_key: [u8; 20],
+    pub issuer_key_id: [u8; 20],
     /// When the issuing certificate expires.
     pub issuer_not_after: Time,
     /// Its rotation phase.
@@ -61,7 +61,7 @@ pub struct TrustedCa {
     /// When that began.
     pub since: Time,
     /// The ledger entry that published it.
-    pub entry_number: EntryNumber,
+    pub leaf_index: LeafIndex,
     /// Whether an administrator requested it. Otherwise it was due.
     pub requested: bool,
     /// The issuing key, encrypted. Empty for the first CA, until there is a second one: members have it on disk.
@@ -100,7 +100,7 @@ impl LedgerView {
     ///
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
-    pub fn in_use(&self, issuer_key: [u8; 20]) -> Result<Vec<IssuedRecord>, LedgerError> {
+    pub fn in_use(&self, issuer_key_id: [u8; 20]) -> Result<Vec<IssuedRecord>, LedgerError> {
         let mut found = Vec::new();
         let mut renewed = BTreeSet::new();
         let mut query = IssuedQuery::newest(usize::MAX);
@@ -112,7 +112,7 @@ impl LedgerView {
                     renewed.insert(replaced);
                 }
                 let is_valid = revocation.is_none() && !renewed.contains(&record.serial);
-                if record.issuer_key == issuer_key && is_valid && !is_server(&record.spiffe_id) {
+                if record.issuer_key_id == issuer_key_id && is_valid && !is_server(&record.spiffe_id) {
                     found.push(record);
                 }
             }
@@ -136,17 +136,17 @@ impl Ledger {
     /// come from any that is not new: clients that know only an earlier root have to accept them.
     pub(super) fn signer(&self, issue: &Issue) -> Result<Result<Signer, Rejection>, LedgerError> {
         let Some(ca_init) = &self.ca_init else { return Ok(Err(Rejection::NoCa)) };
-        if issue.issuer_key == ca_init.issuer_key {
-            return Ok(Ok(Signer { key: ca_init.issuer_key, not_after: ca_init.issuer_not_after }));
+        if issue.issuer_key_id == ca_init.issuer_key_id {
+            return Ok(Ok(Signer { key: ca_init.issuer_key_id, not_after: ca_init.issuer_not_after }));
         }
         if issue.caller != Caller::Admin || !is_server(&issue.spiffe_id) {
             return Ok(Err(Rejection::WrongIssuer));
         }
         let trusted_cas = self.trusted_cas()?;
-        let named = trusted_cas.iter().find(|one| one.issuer_key == issue.issuer_key);
+        let named = trusted_cas.iter().find(|one| one.issuer_key_id == issue.issuer_key_id);
         let signer = named.filter(|one| one.phase == CaPhase::Draining);
         Ok(signer
-            .map(|one| Signer { key: one.issuer_key, not_after: one.issuer_not_after })
+            .map(|one| Signer { key: one.issuer_key_id, not_after: one.issuer_not_after })
             .ok_or(Rejection::WrongIssuer))
     }
 
@@ -160,7 +160,7 @@ impl Ledger {
             && new.reason.len() <= REASON_BYTES_MAX;
         require_valid("CA", is_well_formed && new.issuer_not_after > time)?;
         let trusted_cas = self.trusted_cas()?;
-        if trusted_cas.iter().any(|one| one.phase == CaPhase::Published || one.issuer_key == new.issuer_key) {
+        if trusted_cas.iter().any(|one| one.phase == CaPhase::Published || one.issuer_key_id == new.issuer_key_id) {
             return Err(Rejection::RotationInProgress.into());
         }
         if trusted_cas.len() >= CAS_MAX {
@@ -182,11 +182,11 @@ impl Ledger {
         trusted_cas.push(TrustedCa {
             root: new.root,
             issuing: new.issuing,
-            issuer_key: new.issuer_key,
+            issuer_key_id: new.issuer_key_id,
             issuer_not_after: new.issuer_not_after,
             phase: CaPhase::Published,
             since: position.time,
-            entry_number: position.entry_number,
+            leaf_index: position.leaf_index,
             requested: new.requested,
             sealed_key: new.sealed_key,
         });
@@ -198,7 +198,7 @@ impl Ledger {
         let time = self.time_after(step.time)?;
         require_valid("reason", step.reason.len() <= REASON_BYTES_MAX)?;
         let trusted_cas = self.trusted_cas()?;
-        let phase = trusted_cas.iter().find(|one| one.issuer_key == step.issuer_key).map(|one| one.phase);
+        let phase = trusted_cas.iter().find(|one| one.issuer_key_id == step.issuer_key_id).map(|one| one.phase);
         match (step.step, phase) {
             (RotationStep::Activate, Some(CaPhase::Published))
             | (RotationStep::Remove, Some(CaPhase::Published | CaPhase::Draining)) => Ok(time),
@@ -215,12 +215,12 @@ impl Ledger {
     ) -> Result<(), LedgerError> {
         let mut trusted_cas = self.trusted_cas()?;
         if step.step == RotationStep::Remove {
-            trusted_cas.retain(|one| one.issuer_key != step.issuer_key);
+            trusted_cas.retain(|one| one.issuer_key_id != step.issuer_key_id);
         } else {
             for one in &mut trusted_cas {
                 let phase = match one.phase {
                     CaPhase::Active => CaPhase::Draining,
-                    CaPhase::Published if one.issuer_key == step.issuer_key => CaPhase::Active,
+                    CaPhase::Published if one.issuer_key_id == step.issuer_key_id => CaPhase::Active,
                     _ => continue,
                 };
                 (one.phase, one.since) = (phase, time);
@@ -232,7 +232,7 @@ impl Ledger {
                     trust_domain: ca_init.trust_domain.clone(),
                     root: active.root.clone(),
                     issuing: active.issuing.clone(),
-                    issuer_key: active.issuer_key,
+                    issuer_key_id: active.issuer_key_id,
                     issuer_not_after: active.issuer_not_after,
                 };
                 self.rows.put(batch, key::CA_INIT.to_vec(), ca_init.encode());
@@ -248,11 +248,11 @@ fn first(ca_init: &CaInit) -> TrustedCa {
     TrustedCa {
         root: ca_init.root.clone(),
         issuing: ca_init.issuing.clone(),
-        issuer_key: ca_init.issuer_key,
+        issuer_key_id: ca_init.issuer_key_id,
         issuer_not_after: ca_init.issuer_not_after,
         phase: CaPhase::Active,
         since: ca_init.time,
-        entry_number: EntryNumber::new(0),
+        leaf_index: LeafIndex::new(0),
         requested: true,
         sealed_key: Bytes::new(),
     }
@@ -264,11 +264,11 @@ fn encode(trusted_cas: &[TrustedCa]) -> Bytes {
         let TrustedCa {
             root,
             issuing,
-            issuer_key,
+            issuer_key_id,
             issuer_not_after,
             phase,
             since,
-            entry_number,
+            leaf_index,
             requested,
             sealed_key,
         } = one;
@@ -277,8 +277,8 @@ fn encode(trusted_cas: &[TrustedCa]) -> Bytes {
             CaPhase::Active => 1,
             CaPhase::Draining => 2,
         };
-        out.bytes(root).bytes(issuing).array(issuer_key).time(*issuer_not_after);
-        out.byte(phase).time(*since).u64(entry_number.get()).byte((*requested).into()).bytes(sealed_key)
+        out.bytes(root).bytes(issuing).array(issuer_key_id).time(*issuer_not_after);
+        out.byte(phase).time(*since).u64(leaf_index.get()).byte((*requested).into()).bytes(sealed_key)
     });
     out.finish()
 }
@@ -289,7 +289,7 @@ fn decode(bytes: &[u8]) -> Result<Vec<TrustedCa>, DecodeError> {
         Ok(TrustedCa {
             root: input.bytes()?,
             issuing: input.bytes()?,
-            issuer_key: input.array()?,
+            issuer_key_id: input.array()?,
             issuer_not_after: input.time()?,
             phase: match input.byte()? {
                 0 => CaPhase::Published,
@@ -298,7 +298,7 @@ fn decode(bytes: &[u8]) -> Result<Vec<TrustedCa>, DecodeError> {
                 _ => return Err(input.error()),
             },
             since: input.time()?,
-            entry_number: EntryNumber::new(input.u64()?),
+            leaf_index: LeafIndex::new(input.u64()?),
             requested: input.flag()?,
             sealed_key: input.bytes()?,
         })

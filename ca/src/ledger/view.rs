@@ -12,7 +12,7 @@ use super::{
     LedgerError, MemberToken, SPACE,
     command::CaInit,
     merkle::TreeHead,
-    record::{EntryNumber, Head, IssuedRecord, Token, key},
+    record::{LeafIndex, Head, IssuedRecord, Token, key},
 };
 use crate::{codec::DecodeError, time::Time};
 
@@ -80,8 +80,8 @@ impl LedgerView {
     }
 
     /// The certificate that an entry issued; `None` if it issued none, or if the record was deleted after it expired.
-    pub fn issued(&self, entry_number: EntryNumber) -> Result<Option<IssuedRecord>, LedgerError> {
-        Ok(self.engine().get(SPACE, &key::issued(entry_number))?.as_deref().map(IssuedRecord::decode).transpose()?)
+    pub fn issued(&self, leaf_index: LeafIndex) -> Result<Option<IssuedRecord>, LedgerError> {
+        Ok(self.engine().get(SPACE, &key::issued(leaf_index))?.as_deref().map(IssuedRecord::decode).transpose()?)
     }
 
     /// The identity that a join token is for; `None` if the token is unknown or has expired. Used tokens count, since a

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::{
-    EntryNumber, Labels, LedgerCommand, LedgerView,
+    LeafIndex, Labels, LedgerCommand, LedgerView,
     ledger::CreateToken,
     testing::{START, TestCa, TestLog, ca_init, csr, id, time},
 };
@@ -64,7 +64,7 @@ async fn a_certificate_is_proven_to_be_in_the_ledger() {
         let inclusion = proof.inclusion.unwrap();
         proof.tree_head.verify(&roots).unwrap();
         verify_entry(&inclusion.entry, &certificate.leaf).unwrap();
-        let index = inclusion.entry_number.get();
+        let index = inclusion.leaf_index.get();
         verify_inclusion(&head, index, &inclusion.entry, &inclusion.path).unwrap();
 
         let other = &issued[(usize::try_from(number).unwrap() + 3) % 20].leaf;
@@ -103,8 +103,8 @@ fn old_hashes_are_deleted_and_later_entries_can_be_proven() {
     // 600 entries, and the two complete groups.
     assert_eq!(hashes(&log), 600 + 2 + 1);
     let month = Duration::from_hours(31 * 24);
-    while view.time().unwrap() < time(START).plus(month) {
-        log.apply_one(LedgerCommand::Tick { time: time(START).plus(month) }).unwrap();
+    while view.time().unwrap() < time(START).saturating_add(month) {
+        log.apply_one(LedgerCommand::Tick { time: time(START).saturating_add(month) }).unwrap();
     }
     let now = view.time().unwrap().get();
     let before = view.tree_head().unwrap();
@@ -114,7 +114,7 @@ fn old_hashes_are_deleted_and_later_entries_can_be_proven() {
     assert_eq!(hashes(&log), 800 - 512 + 3 + 1);
     let proof = view.consistency_proof(600, 800).unwrap().unwrap();
     verify_consistency(&before, &view.tree_head().unwrap(), &proof).unwrap();
-    assert!(view.inclusion_proof(EntryNumber::new(700), 800).unwrap().is_some());
-    assert_eq!(view.inclusion_proof(EntryNumber::new(100), 800).unwrap(), None);
+    assert!(view.inclusion_proof(LeafIndex::new(700), 800).unwrap().is_some());
+    assert_eq!(view.inclusion_proof(LeafIndex::new(100), 800).unwrap(), None);
     assert_eq!(view.consistency_proof(100, 800).unwrap(), None);
 }

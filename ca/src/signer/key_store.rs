@@ -36,7 +36,7 @@ const DAY: Duration = Duration::from_hours(24);
 /// Lifetime of both certificates. CAs are rotated much earlier; a cluster that was shut down for years still
 /// starts.
 const LIFETIME: Duration = DAY.saturating_mul(3650);
-/// The certificates are valid from this long before their creation, for peers whose clocks are behind.
+/// How far `notBefore` is backdated, to tolerate clock skew.
 const BACKDATE: Duration = Duration::from_mins(3);
 
 const ROOT_KEY: &str = "root.key.sealed";
@@ -48,7 +48,7 @@ const ACTIVE: &str = "active";
 const ROOT_CERTIFICATE: &str = "root.der";
 const ISSUING_CERTIFICATE: &str = "issuing.der";
 
-/// The first bytes of every encrypted file; the digit is the version.
+/// The magic number of every encrypted file; the digit is the version.
 const MAGIC: &[u8] = b"meshstore-sealed-1\n";
 const NONCE_BYTES: usize = 12;
 const KEK_BYTES: usize = 32;
@@ -114,14 +114,14 @@ impl KeyStore {
         Err(CaError::TrustDomain { path: self.dir.clone(), found, requested })
     }
 
-    /// Stores the key of the CA that issues certificates now, and deletes those of all earlier ones. `pkcs8`: its
-    /// issuing key. Without effect if that has been done.
+    /// Stores the key of the active CA, and deletes those of all earlier ones. `pkcs8`: its
+    /// issuing key. Idempotent.
     ///
     /// # Errors
     /// The disk's error. The keys of the earlier CA are still there then.
     pub(crate) fn store_active(&self, active: &TrustedCa, pkcs8: &[u8]) -> Result<(), CaError> {
         let kek = self.read_kek()?;
-        let directory = self.dir.join(const_hex::encode(active.issuer_key));
+        let directory = self.dir.join(const_hex::encode(active.issuer_key_id));
         if self.current()? != directory {
             if directory.symlink_metadata().is_err() {
                 create_dir_atomically(&directory, |staging| {
@@ -131,7 +131,7 @@ impl KeyStore {
                 })?;
             }
             let path = self.dir.join(ACTIVE);
-            tls::write_private(&path, const_hex::encode(active.issuer_key).as_bytes()).map_err(io_error(&path))?;
+            tls::write_private(&path, const_hex::encode(active.issuer_key_id).as_bytes()).map_err(io_error(&path))?;
             sync_dir(&self.dir)?;
         }
         for entry in fs::read_dir(&self.dir).map_err(io_error(&self.dir))? {
@@ -147,7 +147,7 @@ impl KeyStore {
         sync_dir(&self.dir)
     }
 
-    /// The directory with the keys of the CA that issues certificates: a later one has its own.
+    /// The directory with the keys of the active CA: a later one has its own.
     fn current(&self) -> Result<PathBuf, CaError> {
         check_dir(&self.dir)?;
         let path = self.dir.join(ACTIVE);
@@ -157,7 +157,7 @@ impl KeyStore {
         let name = read_private(&path)?;
         let name = std::str::from_utf8(&name).ok().filter(|name| name.bytes().all(|byte| byte.is_ascii_hexdigit()));
         let directory = name.filter(|name| !name.is_empty()).map(|name| self.dir.join(name));
-        directory.ok_or(CaError::Content { path, expected: "the name of an issuing key" })
+        directory.ok_or(CaError::Content { path, expected: "the ID of an issuing key" })
     }
 
     /// The secret that all members share.
@@ -219,11 +219,11 @@ impl KeyStore {
         let bundle = tls::TrustBundle::from_pem(tls::certificate_pem(&root).as_bytes());
         let trust_domain = bundle.map_err(|_| malformed(ROOT_CERTIFICATE))?.trust_domain().clone();
         Ok(CaInit {
-            time: issuer.not_before.plus(BACKDATE),
+            time: issuer.not_before.saturating_add(BACKDATE),
             trust_domain,
             root,
             issuing,
-            issuer_key: issuer.key,
+            issuer_key_id: issuer.key,
             issuer_not_after: issuer.not_after,
         })
     }
@@ -310,8 +310,8 @@ pub(super) fn ca_certificate(
         tier,
         serial: &random_serial()?,
         trust_domain,
-        not_before: now.minus(BACKDATE),
-        not_after: now.plus(LIFETIME),
+        not_before: now.saturating_sub(BACKDATE),
+        not_after: now.saturating_add(LIFETIME),
         spki: &spki,
         subject_key: &subject_key,
         root_key: &root_key,
@@ -320,7 +320,7 @@ pub(super) fn ca_certificate(
     Ok(profile::certificate(&tbs, &signature))
 }
 
-/// Encrypts a key. `name` is authenticated too, so that encrypted files cannot be swapped.
+/// Encrypts a key. `name` is the associated data (AAD), so that encrypted files cannot be swapped.
 fn seal(kek: &Kek, name: &str, plain: &[u8]) -> Result<Vec<u8>, CaError> {
     let nonce: [u8; NONCE_BYTES] = random()?;
     let mut sealed = Zeroizing::new(plain.to_vec());

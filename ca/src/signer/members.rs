@@ -1,4 +1,4 @@
-//! The CA for the certificates with which the cluster's members identify each other.
+//! The CA for the certificates with which the cluster's members authenticate each other.
 //!
 //! Owns: its issuing key in memory.
 //!
@@ -22,7 +22,7 @@ use crate::{
     time::Time,
 };
 
-/// Certificates are valid from this long before their creation, for members whose clocks are behind.
+/// How far `notBefore` is backdated, to tolerate clock skew between members.
 const BACKDATE: Duration = Duration::from_mins(5);
 
 /// Lifetime of a [`recovery_credential`].
@@ -76,13 +76,13 @@ impl MemberCa {
 
     fn sign(&self, id: &SpiffeId, key: &EcdsaKeyPair, ttl: Duration, now: Time) -> Result<Bytes, CaError> {
         let (spki, subject_key) = public_key_info(key)?;
-        let CaInit { issuer_key, issuer_not_after, .. } = &self.ca_init;
+        let CaInit { issuer_key_id, issuer_not_after, .. } = &self.ca_init;
         let tbs = profile::leaf_tbs(&Leaf {
             serial: &random_serial()?,
-            issuer: &profile::ca_name(Tier::Issuing, issuer_key),
-            issuer_key,
-            not_before: now.minus(BACKDATE),
-            not_after: now.plus(ttl).min(*issuer_not_after),
+            issuer: &profile::ca_name(Tier::Issuing, issuer_key_id),
+            issuer_key_id,
+            not_before: now.saturating_sub(BACKDATE),
+            not_after: now.saturating_add(ttl).min(*issuer_not_after),
             spiffe_id: id,
             dns: &[],
             ips: &[],

@@ -1,7 +1,7 @@
 //! Encryption at rest of values that all members may read but no client of the store, such as the private keys of
 //! gateways and of CAs.
 //!
-//! - The key is derived from a secret that all members share. A ciphertext says from which one.
+//! - The key is derived from a secret that all members share. A ciphertext starts with the secret's key ID.
 
 use aws_lc_rs::{
     aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
@@ -49,7 +49,7 @@ impl SharedSecret {
 }
 
 impl CaSigner {
-    /// Encrypts a value. `name` is authenticated, so that the value cannot be decrypted under another name.
+    /// Encrypts a value. `name` is the associated data (AAD), so that the value cannot be decrypted under another name.
     pub fn encrypt(&self, name: &str, plain: &[u8]) -> Result<Vec<u8>, CaError> {
         let failed = || CaError::Crypto("encrypt a value");
         let nonce: [u8; NONCE_BYTES] = random()?;
@@ -63,7 +63,7 @@ impl CaSigner {
     /// Decrypts what [`Self::encrypt`] returned on any member, for the same name.
     ///
     /// # Errors
-    /// Another cluster encrypted the value, or it was changed.
+    /// Another cluster encrypted the value, or it was tampered with.
     pub fn decrypt(&self, name: &str, encrypted: &[u8]) -> Result<Zeroizing<Vec<u8>>, CaError> {
         let (id, rest) = encrypted.split_at_checked(ID_BYTES).ok_or(CaError::Crypto("read a value"))?;
         if *id != self.shared.id() {
@@ -77,6 +77,6 @@ impl CaSigner {
             value.truncate(plain);
             Some(value)
         };
-        open().ok_or(CaError::Crypto("decrypt a value: it was changed"))
+        open().ok_or(CaError::Crypto("decrypt a value: it is corrupt or was tampered with"))
     }
 }

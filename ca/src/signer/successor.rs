@@ -31,15 +31,15 @@ impl CaSigner {
         let root = certificate(Tier::Root)?;
         let issuing = certificate(Tier::Issuing)?;
         let info = IssuerInfo::of(&issuing).ok_or(CaError::Crypto("read a certificate of our own"))?;
-        let own = self.key(&active.issuer_key).map_err(|_| CaError::Crypto("read the issuing key"))?;
+        let own = self.key(&active.issuer_key_id).map_err(|_| CaError::Crypto("read the issuing key"))?;
         Ok(PublishCa {
             time: now,
             root: root.into(),
             issuing: issuing.into(),
-            issuer_key: info.key,
+            issuer_key_id: info.key,
             issuer_not_after: info.not_after,
             sealed_key: self.encrypt(&name(&info.key), pkcs8.as_ref())?.into(),
-            sealed_active_key: self.encrypt(&name(&active.issuer_key), &pkcs8_of(&own)?)?.into(),
+            sealed_active_key: self.encrypt(&name(&active.issuer_key_id), &pkcs8_of(&own)?)?.into(),
             requested,
             reason,
         })
@@ -55,7 +55,7 @@ impl CaSigner {
         let own = keys.ca_init()?;
         let begin = |issuing: &[u8]| IssuerInfo::of(issuing).map(|info| info.not_before);
         if own.trust_domain != active.trust_domain
-            || own.issuer_key == active.issuer_key
+            || own.issuer_key_id == active.issuer_key_id
             || begin(&own.issuing) < begin(&active.issuing)
         {
             return Ok(None);
@@ -66,11 +66,11 @@ impl CaSigner {
         };
         Ok(Some(PublishCa {
             time: now,
-            sealed_key: seal(&own.issuer_key)?,
-            sealed_active_key: seal(&active.issuer_key)?,
+            sealed_key: seal(&own.issuer_key_id)?,
+            sealed_active_key: seal(&active.issuer_key_id)?,
             root: own.root,
             issuing: own.issuing,
-            issuer_key: own.issuer_key,
+            issuer_key_id: own.issuer_key_id,
             issuer_not_after: own.issuer_not_after,
             requested: true,
             reason: "the ledger was restored from a backup that is older than this CA".to_owned(),
@@ -82,7 +82,7 @@ impl CaSigner {
         let active = trusted.iter().find(|one| one.phase == CaPhase::Active);
         // The first CA is on disk already, and never in the ledger alone.
         let Some(active) = active.filter(|one| !one.sealed_key.is_empty()) else { return Ok(()) };
-        let key = self.key(&active.issuer_key).map_err(|error| match error {
+        let key = self.key(&active.issuer_key_id).map_err(|error| match error {
             SignError::NotOurKey => CaError::Crypto("decrypt the issuing key: another cluster encrypted it"),
             _ => CaError::Crypto("read the issuing key"),
         })?;
@@ -91,13 +91,13 @@ impl CaSigner {
 
     /// The issuing key in the ledger; `None` if it cannot be decrypted here.
     pub(super) fn unseal(&self, ca: &TrustedCa) -> Option<EcdsaKeyPair> {
-        let pkcs8 = self.decrypt(&name(&ca.issuer_key), &ca.sealed_key).ok()?;
+        let pkcs8 = self.decrypt(&name(&ca.issuer_key_id), &ca.sealed_key).ok()?;
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &pkcs8).ok()?;
-        public_key_info(&key).is_ok_and(|(_, id)| id == ca.issuer_key).then_some(key)
+        public_key_info(&key).is_ok_and(|(_, id)| id == ca.issuer_key_id).then_some(key)
     }
 }
 
-/// The name under which the key is encrypted.
+/// The associated data (AAD) with which the key is encrypted.
 fn name(key: &KeyId) -> String {
     format!("issuing key {}", const_hex::encode(key))
 }

@@ -20,7 +20,7 @@ fn keys_are_generated_once() {
     assert!(!keys.exists());
     let first = keys.create(&trust_domain(), Time::now()).unwrap();
     assert!(keys.exists());
-    let again = keys.create(&trust_domain(), Time::now().plus(Duration::from_hours(1))).unwrap();
+    let again = keys.create(&trust_domain(), Time::now().saturating_add(Duration::from_hours(1))).unwrap();
     assert_eq!(first, again, "an interrupted bootstrap is resumed");
     let other = types::TrustDomain::parse("other").unwrap();
     assert!(matches!(keys.create(&other, Time::now()), Err(CaError::TrustDomain { .. })));
@@ -62,10 +62,10 @@ fn files_that_other_users_can_access_are_rejected() {
 }
 
 #[test]
-fn links_corruption_and_the_wrong_key_are_rejected() {
+fn symlinks_corruption_and_the_wrong_key_are_rejected() {
     type Corruption = fn(&Path);
     let cases: [(&str, Corruption); 6] = [
-        ("a link to a key", |dir| {
+        ("a symlink to a key", |dir| {
             fs::rename(dir.join("ca/issuing.key.sealed"), dir.join("elsewhere")).unwrap();
             symlink(dir.join("elsewhere"), dir.join("ca/issuing.key.sealed")).unwrap();
         }),
@@ -75,7 +75,7 @@ fn links_corruption_and_the_wrong_key_are_rejected() {
             *bytes.last_mut().unwrap() ^= 1;
             fs::write(path, bytes).unwrap();
         }),
-        ("a short file", |dir| fs::write(dir.join("ca/issuing.key.sealed"), "meshstore-sealed-1\n").unwrap()),
+        ("a truncated file", |dir| fs::write(dir.join("ca/issuing.key.sealed"), "meshstore-sealed-1\n").unwrap()),
         ("the root's key in its place", |dir| {
             fs::copy(dir.join("ca/root.key.sealed"), dir.join("ca/issuing.key.sealed")).map(|_| ()).unwrap();
         }),
@@ -94,9 +94,9 @@ fn links_corruption_and_the_wrong_key_are_rejected() {
 fn an_entry_without_a_certificate_is_not_signed() {
     let setup = TestCa::new();
     let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
-    for entry_number in [0, 1, u64::MAX] {
-        let entry_number = EntryNumber::new(entry_number);
-        assert!(matches!(ca.sign(entry_number), Err(SignError::NotIssued(_))), "{entry_number}");
+    for leaf_index in [0, 1, u64::MAX] {
+        let leaf_index = LeafIndex::new(leaf_index);
+        assert!(matches!(ca.sign(leaf_index), Err(SignError::NotIssued(_))), "{leaf_index}");
     }
 }
 
@@ -107,7 +107,7 @@ async fn an_entry_for_another_issuing_key_is_not_signed() {
     let admin = types::SpiffeId::admin(trust_domain());
     let issued = setup.issuer.issue_own(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let other_signer = CaSigner::open(&other.keys, setup.ledger.clone()).unwrap();
-    assert!(matches!(other_signer.sign(issued.certificate().record.entry_number), Err(SignError::NotOurKey)));
+    assert!(matches!(other_signer.sign(issued.certificate().record.leaf_index), Err(SignError::NotOurKey)));
 }
 
 #[tokio::test]

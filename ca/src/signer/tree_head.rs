@@ -14,7 +14,7 @@ impl CaSigner {
     /// See [`SignError`].
     pub fn sign_tree_head(&self) -> Result<SignedTreeHead, SignError> {
         let ca_init = self.ledger.ca_init()?.ok_or(SignError::NotOurKey)?;
-        let key = self.key(&ca_init.issuer_key)?;
+        let key = self.key(&ca_init.issuer_key_id)?;
         let head = self.ledger.tree_head()?;
         let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
         let timestamp = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);

@@ -333,7 +333,7 @@ async fn serve_watch(
         next = next.max(revision + 1);
         for response in responses(fake, &events) {
             if left == 0 {
-                return sender.send(Err(Status::unavailable("cut"))).await.ok();
+                return sender.send(Err(Status::unavailable("stream reset"))).await.ok();
             }
             left -= 1;
             sender.send(Ok(response)).await.ok()?;

@@ -27,9 +27,9 @@ impl Default for Activity {
 
 impl Activity {
     /// Counts a request until the guard is dropped.
-    pub fn begin(self: &Arc<Self>) -> Active {
+    pub fn begin(self: &Arc<Self>) -> ActiveRequestGuard {
         self.requests.fetch_add(1, Relaxed);
-        Active(self.clone())
+        ActiveRequestGuard(self.clone())
     }
 
     /// When its last request ended; `None` during a request.
@@ -52,9 +52,9 @@ impl Activity {
 
 /// Guard of one request, until its response has been sent.
 #[derive(Debug)]
-pub struct Active(Arc<Activity>);
+pub struct ActiveRequestGuard(Arc<Activity>);
 
-impl Drop for Active {
+impl Drop for ActiveRequestGuard {
     fn drop(&mut self) {
         let since = u64::try_from(self.0.epoch.elapsed().as_millis()).unwrap_or(u64::MAX);
         self.0.last_end.store(since, Relaxed);

@@ -39,7 +39,7 @@ impl AddressFilter {
             Self::Routable => is_routable,
             // The route to one of this host's own addresses begins there.
             Self::RoutableRemote => {
-                is_routable && !own_address(SocketAddr::new(ip, address.port())).is_ok_and(|own| own == ip)
+                is_routable && !source_address(SocketAddr::new(ip, address.port())).is_ok_and(|own| own == ip)
             }
         }
     }
@@ -61,11 +61,11 @@ pub fn special_address_kind(ip: IpAddr) -> Option<&'static str> {
     kinds.into_iter().find_map(|(is_kind, name)| is_kind.then_some(name))
 }
 
-/// This host's address on the route to `other`. Sends nothing.
+/// This host's source address on the route to `other`. Sends nothing.
 ///
 /// # Errors
 /// There is no route.
-pub fn own_address(other: SocketAddr) -> io::Result<IpAddr> {
+pub fn source_address(other: SocketAddr) -> io::Result<IpAddr> {
     let any = if other.is_ipv4() { IpAddr::V4(Ipv4Addr::UNSPECIFIED) } else { IpAddr::V6(Ipv6Addr::UNSPECIFIED) };
     // Connecting a UDP socket only chooses the route.
     let socket = UdpSocket::bind((any, 0))?;
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn a_server_on_this_host_is_reached_by_loopback() {
         let loopback = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        assert_eq!(own_address((loopback, 15012).into()).expect("a route"), loopback);
+        assert_eq!(source_address((loopback, 15012).into()).expect("a route"), loopback);
     }
 
     #[test]

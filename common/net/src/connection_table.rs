@@ -36,7 +36,7 @@ pub struct ConnectionTable {
 /// What connections are counted by.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum ClientKey {
-    /// The network of a host. Make it from the host's address.
+    /// The IP prefix of a host. Make it from the host's address.
     Network(IpAddr),
     /// A SPIFFE ID, or the common name of a certificate.
     Identity(Arc<str>),
@@ -93,7 +93,7 @@ impl ConnectionTable {
     }
 
     /// A slot for a new connection. `None` if the table is full, and no connection may be evicted.
-    pub fn enter(self: &Arc<Self>, client: impl Into<ClientKey>) -> Option<(Slot, Evicted)> {
+    pub fn admit(self: &Arc<Self>, client: impl Into<ClientKey>) -> Option<(Slot, Evicted)> {
         let client = client.into();
         let mut table = self.table.lock();
         if table.open.len() >= self.max {
@@ -198,13 +198,13 @@ mod tests {
     #[test]
     fn the_longest_idle_connection_is_evicted() {
         let all = ConnectionTable::new("test", 3);
-        let mut slots: Vec<_> = (0..3).map(|_| all.enter(ONE).expect("free")).collect();
+        let mut slots: Vec<_> = (0..3).map(|_| all.admit(ONE).expect("free")).collect();
         let _busy = slots[0].0.activity().begin();
         slots[1].0.mark_authenticated();
-        let newest = all.enter(ONE).expect("instead of an idle one without an identity");
+        let newest = all.admit(ONE).expect("instead of an idle one without an identity");
         assert_eq!(open(&mut slots), [true, true, false]);
         let _also_busy = newest.0.activity().begin();
-        let _last = all.enter(OTHER).expect("instead of the idle one");
+        let _last = all.admit(OTHER).expect("instead of the idle one");
         assert_eq!(open(&mut slots), [true, false, false]);
         drop(slots);
         assert_eq!(all.table.lock().open.len(), 2);
@@ -214,7 +214,7 @@ mod tests {
     fn a_client_with_many_connections_cannot_starve_others() {
         let all = ConnectionTable::new("test", 8);
         let request = |address| {
-            let slot = all.enter(address)?;
+            let slot = all.admit(address)?;
             let active = slot.0.activity().begin();
             Some((slot, active))
         };
@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn the_network_with_most_idle_connections_loses_its_oldest() {
         let all = ConnectionTable::new("test", 3);
-        let enter = |address: &str| all.enter(address.parse::<IpAddr>().unwrap()).unwrap();
+        let admit = |address: &str| all.admit(address.parse::<IpAddr>().unwrap()).unwrap();
         let mut slots = ["10.0.0.9", "2001:db8::1", "2001:db8::2", "10.0.0.2"].map(enter);
         assert_eq!(open(&mut slots), [true, false, true, true]);
     }
@@ -240,9 +240,9 @@ mod tests {
     fn the_sample_of_a_large_table_finds_the_client_with_most() {
         let all = ConnectionTable::new("test", 10_000);
         let client = |number: usize| ClientKey::Identity(number.min(9000).to_string().into());
-        let mut slots: Vec<_> = (0..10_000).map(|number| all.enter(client(number)).unwrap()).collect();
+        let mut slots: Vec<_> = (0..10_000).map(|number| all.admit(client(number)).unwrap()).collect();
         let _requests: Vec<_> = slots.iter().map(|(slot, _)| slot.activity().begin()).collect();
-        let _new = all.enter(ONE).unwrap();
+        let _new = all.admit(ONE).unwrap();
         assert!(open(&mut slots).iter().position(|is_open| !is_open) >= Some(9000));
     }
 
@@ -255,7 +255,7 @@ mod tests {
                 if closes && !slots.is_empty() {
                     slots.remove(usize::from(client) % slots.len());
                 } else {
-                    slots.extend(all.enter(IpAddr::from([10, 0, 0, client])));
+                    slots.extend(all.admit(IpAddr::from([10, 0, 0, client])));
                 }
                 let count = open(&mut slots).into_iter().filter(|is_open| *is_open).count();
                 let table = all.table.lock();

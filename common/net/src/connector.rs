@@ -32,7 +32,7 @@ use tower::Service;
 use crate::{address::AddressFilter, forward_write, revocable::Revocable, stream::Stream};
 
 /// Timeout of the TCP connection, with the DNS lookup, and again of the TLS handshake.
-const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why there is no connection. No request was sent; it is safe to try again.
 #[derive(Debug, thiserror::Error)]
@@ -60,7 +60,7 @@ pub enum ConnectorError {
         source: io::Error,
     },
     /// The server did not respond in time.
-    #[error("{endpoint} did not respond within {STEP_TIMEOUT:?}")]
+    #[error("{endpoint} did not respond within {CONNECT_TIMEOUT:?}")]
     Timeout {
         /// HOST:PORT.
         endpoint: String,
@@ -123,7 +123,7 @@ impl Connector {
         Self { tls: None, credentials: None, filter: AddressFilter::Any }
     }
 
-    /// With TLS. `config` decides which servers are accepted. The URI's host is sent as server name.
+    /// With TLS. `config` decides which servers are accepted. The URI's host is sent as SNI.
     pub fn tls(config: Arc<ClientConfig>) -> Self {
         Self { tls: Some(TlsConnector::from(config)), ..Self::plain() }
     }
@@ -150,7 +150,7 @@ impl Connector {
         Self { filter, ..self }
     }
 
-    /// The name is resolved once, so it cannot change its address between the check and the connection.
+    /// The name is resolved once, which prevents DNS rebinding between the check and the connection.
     async fn connect_tcp(&self, host: &str, port: u16, endpoint: &str) -> Result<TcpStream, ConnectorError> {
         let failed = |source| ConnectorError::Connect { endpoint: endpoint.to_owned(), source };
         let found = lookup_host((host, port)).await.map_err(failed)?;
@@ -169,14 +169,14 @@ impl Connector {
         let endpoint = uri.authority().map_or_else(String::new, |authority| authority.as_str().to_owned());
 
         let timed_out = || ConnectorError::Timeout { endpoint: endpoint.clone() };
-        let tcp = timeout(STEP_TIMEOUT, self.connect_tcp(&host, port, &endpoint)).await.map_err(|_| timed_out())??;
+        let tcp = timeout(CONNECT_TIMEOUT, self.connect_tcp(&host, port, &endpoint)).await.map_err(|_| timed_out())??;
         let Some(tls) = self.tls else {
             return Ok(TokioIo::new(ClientStream { stream: Revocable::new(Stream::Left(tcp), None), own: None }));
         };
         let own = self.credentials.as_ref().and_then(Credentials::svid);
         let name = ServerName::try_from(host).map_err(|_| ConnectorError::Address(uri.clone()))?;
         let handshake = tls.connect(name, tcp);
-        let stream = timeout(STEP_TIMEOUT, handshake).await.map_err(|_| timed_out())?;
+        let stream = timeout(CONNECT_TIMEOUT, handshake).await.map_err(|_| timed_out())?;
         let stream = stream.map_err(|source| ConnectorError::Handshake { endpoint: endpoint.clone(), source })?;
         let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let peer = self.credentials.as_ref().and_then(|credentials| credentials.watch_revocation(presented));

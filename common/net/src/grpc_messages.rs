@@ -15,7 +15,7 @@ use http_body::{Body, Frame};
 use prost::Message;
 use tonic::Status;
 
-/// Length of what precedes each message in gRPC: whether it is compressed, and its length in four bytes.
+/// Size of the gRPC message prefix: the compressed flag, and its length in four bytes.
 const PREFIX_BYTES: usize = 5;
 /// A field has at least two bytes, and takes as many reads: its tag, and its value or length.
 const FIELD_READS_MIN: usize = 2;

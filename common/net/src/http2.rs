@@ -1,4 +1,4 @@
-//! HTTP/2 streams on top of `h2`, for the proxy's connections to clients and endpoints.
+//! HTTP/2 streams on top of `h2`, for the proxy's downstream and upstream connections.
 //!
 //! Owns: the bodies of streams, their flow control, and the count of each connection's frames.
 //! In:   the streams of `h2`.
@@ -27,7 +27,7 @@ pub use self::{
     window::{WINDOW_BYTES_MAX, WindowBudget, Windows},
 };
 
-/// Removes the headers that HTTP/2 forbids (RFC 9113, section 8.2.2). A route may have added them.
+/// Removes the connection-specific (hop-by-hop) headers that HTTP/2 forbids (RFC 9113, section 8.2.2). A route may have added them.
 pub fn strip_connection_headers(headers: &mut HeaderMap) {
     for name in [CONNECTION, TRANSFER_ENCODING, UPGRADE] {
         headers.remove(name);

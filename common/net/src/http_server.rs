@@ -50,7 +50,7 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// HTTP/2 flow control window of a connection without a certificate, and of its streams.
 const UNAUTHENTICATED_WINDOW_BYTES: u32 = 64 << 10;
-/// Frames without data a second on a port for the mesh, after a burst of five seconds' worth. That includes the headers of requests,
+/// Control frames a second on a port for the mesh, after a burst of five seconds' worth. That includes the headers of requests,
 /// but each message of a response allows for more.
 const CONTROL_FRAMES_MAX: u32 = 1_000;
 /// How long the open requests may take after the client's certificate has expired.
@@ -61,7 +61,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Http2Config {
     /// Maximum number of concurrent streams on one connection.
     pub streams_max: u32,
-    /// Interval of pings on an idle connection. `None`: no pings.
+    /// Interval of keepalive pings on an idle connection. `None`: no pings.
     pub keepalive_interval: Option<Duration>,
     /// A connection is closed if a ping is not acknowledged for this long.
     pub keepalive_timeout: Duration,
@@ -130,7 +130,7 @@ impl HttpServer {
         }
     }
 
-    /// Serves on all cores until `stop`, then finishes the open connections.
+    /// Serves on all cores until `stop`, then drains the open connections.
     ///
     /// # Errors
     /// If a thread cannot be started or panics, or the listener fails.
@@ -257,13 +257,13 @@ fn unauthenticated_protocols(budget: &Budget) -> auto::Builder<TokioExecutor> {
 
 /// When a connection is closed.
 struct ConnectionExpiry {
-    /// How long it may last; `None`: until the client's certificate expires.
+    /// Its max connection duration; `None`: until the client's certificate expires.
     age_max: Option<Duration>,
     /// Beyond this many HTTP/2 control frames a second.
     control_frames_max: Option<u32>,
     /// The client, whose certificate may be revoked.
     revocation: Option<RevocationWatch>,
-    /// The server stops. Open requests are finished.
+    /// The server shuts down gracefully: open requests are drained.
     stop: CancellationToken,
 }
 

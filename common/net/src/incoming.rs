@@ -179,7 +179,7 @@ impl AsyncStream for Incoming {
                 Security::Web(config) => (config, false),
             };
             // The slot is taken here, so that a flood cannot queue more handshakes than the limit.
-            if let Some(slot) = this.connections.unauthenticated.enter(accepted.addr.ip()) {
+            if let Some(slot) = this.connections.unauthenticated.admit(accepted.addr.ip()) {
                 let clients = this.connections.clients.clone();
                 this.handshakes.spawn(accepted.handshake(
                     config.clone(),
@@ -208,7 +208,7 @@ struct Accepted {
 impl Accepted {
     /// `None` if the port is full.
     fn plain(self, connections: &PortConnections) -> Option<Connection> {
-        let slot = connections.clients.enter(self.addr.ip())?;
+        let slot = connections.clients.admit(self.addr.ip())?;
         let peer = PeerInfo::without_certificate(self.addr);
         Some(Connection::new(Stream::Left(self.socket), peer, true, slot, self.counted))
     }
@@ -234,7 +234,7 @@ impl Accepted {
         let identity = peer.spiffe_id.as_ref().map(|id| id.to_string().into()).or_else(|| peer.common_name.clone());
         let is_authenticated = identity.is_some() || !in_mesh;
         if is_authenticated {
-            slot = clients.enter(identity.map_or_else(|| addr.ip().into(), ClientKey::Identity))?;
+            slot = clients.admit(identity.map_or_else(|| addr.ip().into(), ClientKey::Identity))?;
         }
         Some(Connection::new(Stream::Right(Box::new(tls)), peer, is_authenticated, slot, counted))
     }

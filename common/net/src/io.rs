@@ -1,4 +1,4 @@
-//! The byte streams to clients and endpoints.
+//! Downstream and upstream byte streams.
 
 use std::{
     io,
@@ -35,7 +35,7 @@ impl ByteStream for Box<dyn ByteStream> {
     }
 }
 
-/// A byte stream to a client or an endpoint.
+/// A downstream or upstream byte stream.
 pub enum Io {
     /// Without TLS.
     Plain(TcpStream),
@@ -65,7 +65,7 @@ impl Io {
         tls::peer_id(self.peer_certificates()).is_ok()
     }
 
-    /// Whether ALPN chose HTTP/2.
+    /// Whether ALPN negotiated HTTP/2.
     pub fn negotiated_h2(&self) -> bool {
         match self {
             Self::Plain(_) => false,

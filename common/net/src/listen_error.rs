@@ -2,7 +2,7 @@
 
 use std::io::{Error, ErrorKind};
 
-/// Why a port cannot be opened: `in use by another process`.
+/// Why a port cannot be bound: `in use by another process`.
 pub fn listen_error(error: &Error) -> String {
     match error.kind() {
         ErrorKind::AddrInUse => "in use by another process".to_owned(),

@@ -24,7 +24,7 @@ pub struct Revocable<S> {
     expiry: Expiry,
 }
 
-/// Whether a connection ends with its peer's certificate.
+/// Whether a connection closes when its peer's certificate expires.
 enum Expiry {
     Never,
     Pending(Pin<Box<dyn Future<Output = ()> + Send + Sync>>),

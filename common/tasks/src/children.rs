@@ -3,7 +3,7 @@
 use futures_util::future::select_all;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Waits until one of these endless tasks exits, and continues its panic in the calling task. So the [`Supervisor`] sees the
+/// Waits until one of these endless tasks exits, and propagates its panic in the calling task. So the [`Supervisor`] sees the
 /// failure of a child as that of its parent. Cancel-safe.
 ///
 /// [`Supervisor`]: crate::Supervisor

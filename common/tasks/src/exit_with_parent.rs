@@ -1,7 +1,7 @@
 //! Stops a child process when its parent exits, even by SIGKILL.
 //!
 //! The parent holds a pipe to the child's standard input and never writes to it. When the parent exits, the kernel
-//! closes the pipe. The child reads the end of the file, and sends itself SIGTERM for a graceful shutdown.
+//! closes the pipe. The child reads EOF, and sends itself SIGTERM for a graceful shutdown.
 //!
 //! - Without [`VARIABLE`] in its environment, a process leaves standard input alone.
 
@@ -13,7 +13,7 @@ use rustix::process::{Signal, getpid, kill_process};
 pub const VARIABLE: &str = "MESHSTORE_EXIT_WITH_PARENT";
 /// Its only value: the pipe is standard input.
 pub const STDIN: &str = "stdin";
-/// Deadline of the graceful shutdown after the parent has exited. Then the process exits at once.
+/// The grace period of the shutdown after the parent has exited. Then the process exits at once.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Watches the parent from a thread, if the environment asks for it. `main` calls this first.
@@ -25,7 +25,7 @@ pub fn watch() {
 
 fn wait_for_parent_exit() {
     let mut ignored = [0; 64];
-    // An error means the same as the end of the file.
+    // An error means the same as EOF.
     while std::io::stdin().read(&mut ignored).is_ok_and(|read| read > 0) {}
     if kill_process(getpid(), Signal::TERM).is_ok() {
         thread::sleep(STOP_DEADLINE);

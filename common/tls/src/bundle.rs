@@ -17,9 +17,9 @@ use crate::{CredentialsError, Revocations, peer, pem, provider};
 pub struct TrustBundle {
     trust_domain: TrustDomain,
     roots: Vec<CertificateDer<'static>>,
-    /// The roots as webpki needs them, and its verifier of clients by them.
+    /// The trust anchors for webpki, and its client certificate verifier for them.
     pub(crate) anchors: Arc<RootCertStore>,
-    pub(crate) clients: Arc<dyn ClientCertVerifier>,
+    pub(crate) client_verifier: Arc<dyn ClientCertVerifier>,
     /// What another trust domain has revoked. Those of our own are in the credentials, since they change apart from the roots.
     pub(crate) revocations: Revocations,
 }
@@ -32,13 +32,13 @@ impl TrustBundle {
             anchors.add(root.clone()).map_err(|error| CredentialsError::Root(error.to_string()))?;
         }
         let anchors = Arc::new(anchors);
-        let clients = WebPkiClientVerifier::builder_with_provider(anchors.clone(), provider())
+        let client_verifier = WebPkiClientVerifier::builder_with_provider(anchors.clone(), provider())
             .build()
             .map_err(|error| CredentialsError::Root(error.to_string()))?;
-        Ok(Self { trust_domain, roots, anchors, clients, revocations: Revocations::default() })
+        Ok(Self { trust_domain, roots, anchors, client_verifier, revocations: Revocations::default() })
     }
 
-    /// Parses PEM roots. Each root states its trust domain as URI, `spiffe://TRUST_DOMAIN`; it must be the same for all.
+    /// Parses PEM roots. Each root states its trust domain as a URI SAN, `spiffe://TRUST_DOMAIN`; it must be the same for all.
     pub fn from_pem(text: &[u8]) -> Result<Self, CredentialsError> {
         Self::of_roots(pem::certificates(text, "trust bundle")?)
     }
@@ -47,12 +47,12 @@ impl TrustBundle {
     ///
     /// # Errors
     /// [`CredentialsError::TrustDomain`] if a root states another trust domain.
-    pub fn federated(trust_domain: &TrustDomain, roots: &[u8], revocations: &[u8]) -> Result<Self, CredentialsError> {
+    pub fn federated(trust_domain: &TrustDomain, roots: &[u8], crls: &[u8]) -> Result<Self, CredentialsError> {
         let bundle = Self::from_pem(roots)?;
         if bundle.trust_domain != *trust_domain {
             return Err(CredentialsError::TrustDomain { found: bundle.trust_domain, expected: trust_domain.clone() });
         }
-        Ok(Self { revocations: Revocations::from_pem(revocations)?, ..bundle })
+        Ok(Self { revocations: Revocations::from_pem(crls)?, ..bundle })
     }
 
     /// Reads a file of PEM roots; see [`TrustBundle::from_pem`].
@@ -96,7 +96,7 @@ impl TrustBundle {
 #[derive(Clone, Debug)]
 pub struct TrustBundles {
     own: TrustBundle,
-    others: BTreeMap<TrustDomain, TrustBundle>,
+    federated: BTreeMap<TrustDomain, TrustBundle>,
 }
 
 impl TrustBundles {
@@ -105,22 +105,22 @@ impl TrustBundles {
         if bundle.trust_domain == self.own.trust_domain {
             self.own = bundle;
         } else {
-            self.others.insert(bundle.trust_domain.clone(), bundle);
+            self.federated.insert(bundle.trust_domain.clone(), bundle);
         }
     }
 
     /// Whether the other trust domains have clones of exactly these bundles.
-    pub(crate) fn has_others(&self, others: &[TrustBundle]) -> bool {
+    pub(crate) fn has_federated(&self, federated: &[TrustBundle]) -> bool {
         let is_known = |other: &TrustBundle| {
-            self.others.get(&other.trust_domain).is_some_and(|known| Arc::ptr_eq(&known.anchors, &other.anchors))
+            self.federated.get(&other.trust_domain).is_some_and(|known| Arc::ptr_eq(&known.anchors, &other.anchors))
         };
-        self.others.len() == others.len() && others.iter().all(is_known)
+        self.federated.len() == federated.len() && federated.iter().all(is_known)
     }
 
     /// Replaces the roots of all other trust domains. Those for our own are ignored.
-    pub(crate) fn with_others(&self, others: impl Iterator<Item = TrustBundle>) -> Self {
-        let others = others.filter(|other| other.trust_domain != self.own.trust_domain);
-        Self { own: self.own.clone(), others: others.map(|other| (other.trust_domain.clone(), other)).collect() }
+    pub(crate) fn with_federated(&self, federated: impl Iterator<Item = TrustBundle>) -> Self {
+        let federated = federated.filter(|other| other.trust_domain != self.own.trust_domain);
+        Self { own: self.own.clone(), federated: federated.map(|other| (other.trust_domain.clone(), other)).collect() }
     }
 
     /// The roots of our own trust domain.
@@ -130,13 +130,13 @@ impl TrustBundles {
 
     /// The roots of a trust domain; `None` if we do not trust it.
     pub fn get(&self, trust_domain: &TrustDomain) -> Option<&TrustBundle> {
-        if *trust_domain == self.own.trust_domain { Some(&self.own) } else { self.others.get(trust_domain) }
+        if *trust_domain == self.own.trust_domain { Some(&self.own) } else { self.federated.get(trust_domain) }
     }
 }
 
 impl From<TrustBundle> for TrustBundles {
     /// Our own trust domain alone.
     fn from(own: TrustBundle) -> Self {
-        Self { own, others: BTreeMap::new() }
+        Self { own, federated: BTreeMap::new() }
     }
 }

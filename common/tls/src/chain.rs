@@ -1,4 +1,4 @@
-//! Checks certificates outside handshakes.
+//! Verifies certificate chains outside handshakes.
 
 use std::time::{Duration, SystemTime};
 
@@ -11,12 +11,12 @@ use types::SpiffeId;
 use crate::{CredentialsError, TrustBundle, peer};
 
 impl TrustBundle {
-    /// Checks a certificate by these roots, as that of a peer. `chain`: the leaf first, then the
+    /// Verifies a certificate chain against these roots, as that of a peer. `chain`: the leaf first, then the
     /// intermediates. Returns its identity.
     ///
     /// # Errors
     /// [`CredentialsError`] says why a peer would not accept it at the time `now`.
-    pub fn check(&self, chain: &[CertificateDer<'_>], now: SystemTime) -> Result<SpiffeId, CredentialsError> {
+    pub fn verify_chain(&self, chain: &[CertificateDer<'_>], now: SystemTime) -> Result<SpiffeId, CredentialsError> {
         let (leaf, others) = chain.split_first().ok_or(peer::PeerError::Missing)?;
         let id = peer::leaf_id(&peer::parse(leaf)?)?;
         if id.trust_domain() != self.trust_domain() {
@@ -25,7 +25,7 @@ impl TrustBundle {
             return Err(CredentialsError::TrustDomain { found, expected });
         }
         let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
-        match self.clients.verify_client_cert(leaf, others, UnixTime::since_unix_epoch(now)) {
+        match self.client_verifier.verify_client_cert(leaf, others, UnixTime::since_unix_epoch(now)) {
             Ok(_) if peer::serial(chain).is_some_and(|serial| self.revocations.contains(&serial)) => {
                 Err(CredentialsError::Untrusted("it was revoked".to_owned()))
             }
@@ -58,8 +58,8 @@ mod tests {
         let others = TestCa::new("cluster.local");
         let (chain, _) = ours.issue("a", |_| ()).der();
         let now = SystemTime::now();
-        assert!(ours.bundle().check(&chain, now).is_ok_and(|id| id.to_string().ends_with("/sa/a")));
-        let error_of = |bundle: TrustBundle, at| bundle.check(&chain, at).unwrap_err().to_string();
+        assert!(ours.bundle().verify_chain(&chain, now).is_ok_and(|id| id.to_string().ends_with("/sa/a")));
+        let error_of = |bundle: TrustBundle, at| bundle.verify_chain(&chain, at).unwrap_err().to_string();
         assert!(error_of(others.bundle(), now).contains("none of the roots has signed it"));
         assert!(error_of(TestCa::new("other").bundle(), now).contains("trust domain cluster.local"));
         assert!(error_of(ours.bundle(), SystemTime::UNIX_EPOCH).contains("not valid yet"));

@@ -26,7 +26,7 @@ pub fn client_config(credentials: &Credentials, expect: ExpectedPeer, alpn: &[&[
         .expect("the provider has TLS 1.3 suites")
         .dangerous()
         .with_custom_certificate_verifier(Verifier::new(credentials, expect, ClientAuth::None));
-    finish_client(builder.with_client_cert_resolver(Arc::new(OwnCertificate(credentials.clone()))), alpn)
+    finish_client(builder.with_client_cert_resolver(Arc::new(SvidResolver(credentials.clone()))), alpn)
 }
 
 /// For servers inside the mesh. `client_auth`: whether clients need a certificate; `expect`: which clients with a
@@ -41,7 +41,7 @@ pub fn server_config(
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3 suites")
         .with_client_cert_verifier(Verifier::new(credentials, expect, client_auth));
-    finish_server(builder.with_cert_resolver(Arc::new(OwnCertificate(credentials.clone()))), alpn)
+    finish_server(builder.with_cert_resolver(Arc::new(SvidResolver(credentials.clone()))), alpn)
 }
 
 pub(crate) fn finish_client(mut config: ClientConfig, alpn: &[&[u8]]) -> Arc<ClientConfig> {
@@ -59,21 +59,21 @@ pub(crate) fn finish_server(mut config: ServerConfig, alpn: &[&[u8]]) -> Arc<Ser
 
 /// Sends the certificate that the credentials hold at the time of the handshake.
 #[derive(Debug)]
-struct OwnCertificate(Credentials);
+struct SvidResolver(Credentials);
 
-impl OwnCertificate {
+impl SvidResolver {
     fn certified(&self) -> Option<Arc<CertifiedKey>> {
         self.0.state().svid.as_ref().map(|svid| svid.certified.clone())
     }
 }
 
-impl ResolvesServerCert for OwnCertificate {
+impl ResolvesServerCert for SvidResolver {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         self.certified()
     }
 }
 
-impl ResolvesClientCert for OwnCertificate {
+impl ResolvesClientCert for SvidResolver {
     fn resolve(&self, _root_hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         self.certified()
     }

@@ -27,7 +27,7 @@ struct CredentialsInner {
     watches: RevocationWatches,
 }
 
-/// A subscription to the rotations of [`Credentials`]. Several that happen between two waits count as one.
+/// A subscription to the rotations of [`Credentials`]. Several that happen between two waits are coalesced.
 #[derive(Debug)]
 pub struct Rotations(mpsc::Receiver<()>);
 
@@ -147,15 +147,15 @@ impl Credentials {
         self.close_revoked_peers();
     }
 
-    /// Trusts these other trust domains, and no more. Open connections are closed if their peers are revoked or not
+    /// Trusts these federated trust domains, and no more. Open connections are closed if their peers are revoked or not
     /// trusted any more. A bundle for our own trust domain is ignored. To pass clones of the same bundles again costs
     /// nothing.
     pub fn replace_federated(&self, bundles: &[TrustBundle]) {
-        if self.0.state.load().bundles.has_others(bundles) {
+        if self.0.state.load().bundles.has_federated(bundles) {
             return;
         }
         let replace = |state: &State| {
-            let bundles = state.bundles.with_others(bundles.iter().cloned());
+            let bundles = state.bundles.with_federated(bundles.iter().cloned());
             State::new(bundles, state.svid.clone(), state.revocations.clone())
         };
         self.change(replace).expect("our own bundle and certificate are the same");

@@ -68,7 +68,7 @@ fn certificate(error: &CertificateError) -> String {
         CertificateError::Other(reason) if reason.to_string().contains("CaUsedAsEndEntity") => UNKNOWN_CA.to_owned(),
         CertificateError::Other(reason) => format!("the server's certificate is not accepted: {reason}"),
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
-            format!("the server's certificate has another name: {error}")
+            format!("the server's certificate has no matching SAN: {error}")
         }
         _ => "the server's certificate is not valid".to_owned(),
     }

@@ -26,16 +26,16 @@ pub enum PeerError {
     /// Invalid DER or X.509, or a repeated extension.
     #[error("malformed certificate")]
     Malformed,
-    /// The certificate must have exactly one URI, the SPIFFE ID.
+    /// The certificate must have exactly one URI SAN, the SPIFFE ID.
     #[error("the certificate has {0} URI SANs, but needs exactly one, a SPIFFE ID")]
-    UriNames(usize),
+    UriSans(usize),
     /// The URI is not a SPIFFE ID.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The certificate is that of a CA, not of a workload.
     #[error("the certificate is a CA certificate")]
     CaCertificate,
-    /// The key usage does not allow handshakes, or allows signing certificates.
+    /// The key usage lacks `digitalSignature`, or has `keyCertSign` or `cRLSign`.
     #[error("the certificate's key usage must allow digital signatures, and must not allow signing certificates")]
     KeyUsage,
     /// A trust domain that is not accepted here, or whose roots we do not have.
@@ -116,12 +116,12 @@ pub(crate) fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'
 pub(crate) fn leaf_id(leaf: &X509Certificate<'_>) -> Result<SpiffeId, PeerError> {
     check_constraints(leaf)?;
     check_key_usage(leaf)?;
-    Ok(SpiffeId::parse(one_uri(leaf)?)?)
+    Ok(SpiffeId::parse(single_uri_san(leaf)?)?)
 }
 
-/// The trust domain of a CA's certificate. Its only URI is `spiffe://TRUST_DOMAIN`.
+/// The trust domain of a CA's certificate. Its only URI SAN is `spiffe://TRUST_DOMAIN`.
 pub(crate) fn ca_trust_domain(ca: &X509Certificate<'_>) -> Result<TrustDomain, PeerError> {
-    let uri = one_uri(ca)?;
+    let uri = single_uri_san(ca)?;
     let name = uri.strip_prefix("spiffe://").ok_or_else(|| IdentityError::SpiffeId(uri.to_owned()))?;
     Ok(TrustDomain::parse(name)?)
 }
@@ -140,7 +140,7 @@ fn check_key_usage(leaf: &X509Certificate<'_>) -> Result<(), PeerError> {
     }
 }
 
-fn one_uri<'a>(certificate: &'a X509Certificate<'_>) -> Result<&'a str, PeerError> {
+fn single_uri_san<'a>(certificate: &'a X509Certificate<'_>) -> Result<&'a str, PeerError> {
     // x509-parser keeps unparsable extensions as errors. They must not count as absent.
     let unparsable = |extension: &ParsedExtension<'_>| matches!(extension, ParsedExtension::ParseError { .. });
     if certificate.iter_extensions().any(|extension| unparsable(extension.parsed_extension())) {
@@ -151,12 +151,12 @@ fn one_uri<'a>(certificate: &'a X509Certificate<'_>) -> Result<&'a str, PeerErro
     let uris: Vec<_> = names.iter().filter_map(uri).collect();
     match uris[..] {
         [uri] => Ok(uri),
-        _ => Err(PeerError::UriNames(uris.len())),
+        _ => Err(PeerError::UriSans(uris.len())),
     }
 }
 
-/// Whether `wanted` is among the URIs of a certificate.
-pub(crate) fn has_uri(certificate: &CertificateDer<'_>, wanted: &str) -> bool {
+/// Whether `wanted` is among the URI SANs of a certificate.
+pub(crate) fn has_uri_san(certificate: &CertificateDer<'_>, wanted: &str) -> bool {
     let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
     let names = parsed.subject_alternative_name().ok().flatten();
     names.is_some_and(|names| names.value.general_names.iter().any(|name| uri(name) == Some(wanted)))

@@ -45,7 +45,7 @@ pub(crate) fn private_key_file(path: &Path) -> Result<PrivateKeyDer<'static>, Cr
 }
 
 /// The certificate revocation lists of a file: any number in PEM, or one in DER.
-pub(crate) fn revocation_file(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, CredentialsError> {
+pub(crate) fn crls_in_file(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, CredentialsError> {
     let content = read_pem_file(path)?;
     if !content.starts_with(b"-----") {
         return Ok(vec![content.into()]);
@@ -64,7 +64,7 @@ pub(crate) fn check_key_mode(path: &Path) -> Result<(), CredentialsError> {
 
 /// The SHA-256 hash of the public key in a PEM file, which holds the key or a certificate for it. The hash is that of the
 /// `SubjectPublicKeyInfo`.
-pub fn public_key_hash(path: &Path) -> Result<[u8; 32], CredentialsError> {
+pub fn spki_hash(path: &Path) -> Result<[u8; 32], CredentialsError> {
     let text = read_pem_file(path)?;
     let key = SubjectPublicKeyInfoDer::from_pem_slice(&text).ok().map(|key| key.to_vec());
     let of_certificate = || {
@@ -100,7 +100,7 @@ pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     write(path, content, 0o600)
 }
 
-/// Writes a file that is world-readable. It replaces an older one atomically, after its content is on the disk.
+/// Writes a file that is world-readable. It replaces an older one atomically, after an fsync.
 ///
 /// # Errors
 /// The system's error.

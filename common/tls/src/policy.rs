@@ -23,9 +23,9 @@ pub enum Version {
 /// secrecy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// The oldest allowed version.
+    /// The minimum TLS version.
     pub min: Version,
-    /// The newest allowed version.
+    /// The maximum TLS version.
     pub max: Version,
     /// IANA names of the allowed cipher suites, like `TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256`; empty: all. As in Go, all
     /// suites of TLS 1.3 are allowed unless one of them is in the list.

@@ -19,9 +19,9 @@ use crate::{CredentialsError, peer, pem, provider};
 /// When a certificate is valid; both times are inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
-    /// Start.
+    /// Its `notBefore`.
     pub not_before: SystemTime,
-    /// End.
+    /// Its `notAfter`.
     pub not_after: SystemTime,
 }
 

@@ -147,7 +147,7 @@ impl ClientCertVerifier for Verifier {
     ) -> Result<ClientCertVerified, Error> {
         let state = self.credentials.state();
         let bundle = self.roots(leaf, &state.bundles)?;
-        let verified = bundle.clients.verify_client_cert(leaf, intermediates, now)?;
+        let verified = bundle.client_verifier.verify_client_cert(leaf, intermediates, now)?;
         check_revocation(leaf, bundle, &state)?;
         Ok(verified)
     }

@@ -1,8 +1,8 @@
-//! Ordinary TLS, for clients and servers outside the mesh: certificates for host names, from files.
+//! Web PKI TLS, for clients and servers outside the mesh: certificates for host names, from files.
 //!
 //! It serves etcd's client and peer ports, and a gateway's HTTPS.
 //!
-//! - A server reads its files again when they change, at the next handshake. It keeps the last good certificates while
+//! - A server reloads its files when they change, at the next handshake. It keeps the last good certificates while
 //!   the files are unusable.
 //! - A server may have several certificates; the client's SNI chooses one.
 //! - Clients check host names. A server may demand client certificates of a given CA; they carry no trusted SPIFFE ID.

@@ -26,7 +26,7 @@ pub enum Bug {
     SnapshotTruncated,
     /// A watch stream that is too slow loses events.
     EventLost,
-    /// A watcher that is behind a compaction skips the compacted events without an error.
+    /// An unsynced watcher that is behind a compaction skips the compacted events without an error.
     CompactedEventsSkipped,
     /// The removal of compacted versions deletes versions that must stay.
     CompactedTooMuch,

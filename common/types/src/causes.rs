@@ -1,7 +1,7 @@
 //! The text of an error with its causes.
 
 /// An error and its causes, without those that its text repeats.
-pub fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
+pub fn error_chain(error: &(dyn std::error::Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
@@ -28,7 +28,7 @@ mod tests {
         }
         let link = |text, source: Option<Link>| Link { text, source: source.map(Box::new) };
         let inner = link("cannot read a: no such file", Some(link("no such file", None)));
-        assert_eq!(with_causes(&inner), "cannot read a: no such file");
-        assert_eq!(with_causes(&link("no mesh", Some(inner))), "no mesh: cannot read a: no such file");
+        assert_eq!(error_chain(&inner), "cannot read a: no such file");
+        assert_eq!(error_chain(&link("no mesh", Some(inner))), "no mesh: cannot read a: no such file");
     }
 }

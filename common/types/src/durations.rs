@@ -8,7 +8,7 @@ use std::{
 /// A histogram of durations. It uses no lock; any thread can record and read.
 #[derive(Debug)]
 pub struct DurationHistogram {
-    /// Upper bounds of the buckets, ascending. One more bucket has no bound.
+    /// Upper bounds of the buckets, ascending. One more bucket is `+Inf`.
     bounds: &'static [Duration],
     counts: Box<[AtomicU64]>,
     sum_nanos: AtomicU64,
@@ -16,7 +16,7 @@ pub struct DurationHistogram {
 
 /// The counts of a [`DurationHistogram`] at one time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HistogramCounts {
+pub struct HistogramSnapshot {
     /// For each bound, ascending, the number of durations up to it.
     pub cumulative: Vec<(Duration, u64)>,
     /// The number of durations.
@@ -27,7 +27,7 @@ pub struct HistogramCounts {
 
 impl DurationHistogram {
     /// Bounds for disk operations: from 1 ms to 8.192 s, doubling. Source: etcd's `wal_fsync_duration_seconds`.
-    pub const DISK: &'static [Duration] = &doubling::<14>(Duration::from_millis(1));
+    pub const DISK: &'static [Duration] = &exponential_buckets::<14>(Duration::from_millis(1));
     /// Bounds for requests: from 5 ms to 10 s. Source: Prometheus' default buckets.
     pub const REQUEST: &'static [Duration] = &[
         Duration::from_millis(5),
@@ -69,7 +69,7 @@ impl DurationHistogram {
 
     /// Bounds for round trips between members: from 0.1 ms to 3.2768 s, doubling. Source: etcd's
     /// `peer_round_trip_time_seconds`.
-    pub const NETWORK: &'static [Duration] = &doubling::<16>(Duration::from_micros(100));
+    pub const NETWORK: &'static [Duration] = &exponential_buckets::<16>(Duration::from_micros(100));
 
     /// An empty histogram. `bounds`: ascending upper bounds, inclusive.
     pub fn new(bounds: &'static [Duration]) -> Self {
@@ -94,7 +94,7 @@ impl DurationHistogram {
     }
 
     /// The current counts.
-    pub fn counted(&self) -> HistogramCounts {
+    pub fn snapshot(&self) -> HistogramSnapshot {
         let mut count = 0;
         let mut add = |bucket: &AtomicU64| {
             count += bucket.load(Ordering::Relaxed);
@@ -103,7 +103,7 @@ impl DurationHistogram {
         let cumulative = self.bounds.iter().zip(&self.counts).map(|(bound, bucket)| (*bound, add(bucket))).collect();
         let unbounded = self.counts.last().map_or(0, &mut add);
         let sum = Duration::from_nanos(self.sum_nanos.load(Ordering::Relaxed));
-        HistogramCounts { cumulative, count: unbounded, sum }
+        HistogramSnapshot { cumulative, count: unbounded, sum }
     }
 }
 
@@ -115,7 +115,7 @@ impl Default for DurationHistogram {
 }
 
 /// `N` bounds, each twice the one before.
-const fn doubling<const N: usize>(first: Duration) -> [Duration; N] {
+const fn exponential_buckets<const N: usize>(first: Duration) -> [Duration; N] {
     let mut bounds = [first; N];
     let mut at = 1;
     while at < N {
@@ -136,11 +136,11 @@ mod tests {
         for micros in [0, 1_000, 1_001, 10_000, 10_001] {
             durations.record(Duration::from_micros(micros));
         }
-        let counted = durations.counted();
-        assert_eq!(counted.cumulative, [(BOUNDS[0], 2), (BOUNDS[1], 4)]);
-        assert_eq!((counted.count, counted.sum), (5, Duration::from_micros(22_002)));
+        let snapshot = durations.snapshot();
+        assert_eq!(snapshot.cumulative, [(BOUNDS[0], 2), (BOUNDS[1], 4)]);
+        assert_eq!((snapshot.count, snapshot.sum), (5, Duration::from_micros(22_002)));
         durations.add(&durations);
-        assert_eq!(durations.counted().count, 10);
+        assert_eq!(durations.snapshot().count, 10);
     }
 
     #[test]

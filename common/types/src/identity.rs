@@ -109,8 +109,8 @@ impl Default for ClusterDomain {
 }
 
 impl ClusterDomain {
-    /// The full name of a host. In `namespace`, a name without a dot means a Service of that namespace.
-    pub fn full_name(&self, host: &str, namespace: &str) -> String {
+    /// The FQDN of a host. In `namespace`, a short name (without a dot) means a Service of that namespace.
+    pub fn fqdn(&self, host: &str, namespace: &str) -> String {
         if host.contains('.') || host.starts_with('*') {
             host.to_owned()
         } else {
@@ -250,7 +250,7 @@ impl UserRole {
         if self == Self::Administrator { "administrator" } else { self.account_prefix() }
     }
 
-    /// How the service accounts of its users begin.
+    /// The prefix of its users' service accounts.
     pub fn account_prefix(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",

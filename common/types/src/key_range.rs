@@ -10,7 +10,7 @@ pub enum KeyRange {
     /// From the first key to the second (exclusive). Empty if they are not in order.
     Between(Bytes, Bytes),
     /// The key and all greater ones.
-    AtLeast(Bytes),
+    FromKey(Bytes),
 }
 
 impl KeyRange {
@@ -18,7 +18,7 @@ impl KeyRange {
     pub fn from_wire(key: Bytes, range_end: Bytes) -> Self {
         match &range_end[..] {
             [] => Self::One(key),
-            [0] => Self::AtLeast(key),
+            [0] => Self::FromKey(key),
             _ => Self::Between(key, range_end),
         }
     }
@@ -28,20 +28,20 @@ impl KeyRange {
         match self {
             Self::One(key) => (key.clone(), Bytes::new()),
             Self::Between(key, end) => (key.clone(), end.clone()),
-            Self::AtLeast(key) => (key.clone(), Bytes::from_static(b"\0")),
+            Self::FromKey(key) => (key.clone(), Bytes::from_static(b"\0")),
         }
     }
 
     /// Every key.
     pub fn all() -> Self {
-        Self::AtLeast(Bytes::new())
+        Self::FromKey(Bytes::new())
     }
 
     /// All keys that start with `prefix`.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let prefix = prefix.into();
         match prefix.iter().rposition(|&byte| byte != u8::MAX) {
-            None => Self::AtLeast(prefix),
+            None => Self::FromKey(prefix),
             Some(last) => {
                 let mut end = prefix[..=last].to_vec();
                 end[last] += 1;
@@ -55,7 +55,7 @@ impl KeyRange {
         match self {
             Self::One(one) => one == key,
             Self::Between(start, end) => &start[..] <= key && key < &end[..],
-            Self::AtLeast(start) => &start[..] <= key,
+            Self::FromKey(start) => &start[..] <= key,
         }
     }
 
@@ -69,14 +69,14 @@ impl KeyRange {
         let reaches = |range: &Self, key: &[u8]| match range {
             Self::One(one) => key <= &one[..],
             Self::Between(_, end) => key < &end[..],
-            Self::AtLeast(_) => true,
+            Self::FromKey(_) => true,
         };
         !self.is_empty() && !other.is_empty() && reaches(self, other.start()) && reaches(other, self.start())
     }
 
     /// The smallest key that it can contain.
     pub fn start(&self) -> &Bytes {
-        let (Self::One(start) | Self::Between(start, _) | Self::AtLeast(start)) = self;
+        let (Self::One(start) | Self::Between(start, _) | Self::FromKey(start)) = self;
         start
     }
 }
@@ -92,7 +92,7 @@ mod tests {
         let cases = [
             ("a", "", KeyRange::One(key("a"))),
             ("a", "c", KeyRange::Between(key("a"), key("c"))),
-            ("a", "\0", KeyRange::AtLeast(key("a"))),
+            ("a", "\0", KeyRange::FromKey(key("a"))),
         ];
         for (start, end, expected) in cases {
             assert_eq!(KeyRange::from_wire(key(start), key(end)), expected, "key={start:?} end={end:?}");

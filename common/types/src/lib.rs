@@ -25,10 +25,10 @@ mod release;
 mod revision;
 
 pub use bug::Bug;
-pub use causes::with_causes;
+pub use causes::error_chain;
 pub use date::rfc3339;
 pub use duration::{DurationError, format_duration, parse_duration, rounded_duration};
-pub use durations::{DurationHistogram, HistogramCounts};
+pub use durations::{DurationHistogram, HistogramSnapshot};
 pub use identity::{
     ClusterDomain, HOSTS_NAMESPACE, IdentityError, Namespace, RESERVED_NAMESPACES, SYSTEM_NAMESPACE, ServiceAccount,
     SpiffeId, TrustDomain, UserRole, is_dns_name,

@@ -13,9 +13,9 @@ pub enum LimitError {
     /// The limit is a number or a size, and the text is malformed or out of range.
     #[error("{0:?} is not a number such as 100, or a size in KiB, MiB or GiB")]
     Number(String),
-    /// The limit is a flag.
+    /// The limit is a boolean.
     #[error("{0:?} is neither true nor false")]
-    Flag(String),
+    Bool(String),
     /// The limit is a duration.
     #[error(transparent)]
     Duration(#[from] DurationError),
@@ -29,7 +29,7 @@ pub struct Limit {
     /// Its value, such as `10s` or `64KiB`.
     pub value: String,
     /// What it limits.
-    pub about: &'static str,
+    pub description: &'static str,
 }
 
 /// A struct that [`limits!`](crate::limits!) declared.
@@ -44,7 +44,7 @@ pub trait Limits {
     fn set(&mut self, name: &str, value: &str) -> Option<Result<(), LimitError>>;
 }
 
-/// The type of a limit: a number, a number of bytes, a duration, or a flag.
+/// The type of a limit: a number, a number of bytes, a duration, or a boolean.
 pub trait LimitValue: Sized {
     /// Parses `10000`, `64KiB` or `1m30s`.
     ///
@@ -83,7 +83,7 @@ number!(usize u32 u64);
 
 impl LimitValue for bool {
     fn parse(text: &str) -> Result<Self, LimitError> {
-        text.parse().map_err(|_| LimitError::Flag(text.to_owned()))
+        text.parse().map_err(|_| LimitError::Bool(text.to_owned()))
     }
 
     fn format(&self, _is_bytes: bool) -> String {
@@ -131,7 +131,7 @@ macro_rules! limits {
                 vec![$($crate::Limit {
                     name: $crate::limit_name(stringify!($field)),
                     value: $crate::LimitValue::format(&self.$field, stringify!($field).contains("bytes")),
-                    about: concat!($($doc),+).trim_ascii_start(),
+                    description: concat!($($doc),+).trim_ascii_start(),
                 }),+]
             }
 
@@ -167,14 +167,14 @@ mod tests {
 
     #[test]
     fn a_declared_limit_has_a_name_a_default_and_a_description() {
-        let found: Vec<_> = Example::default().list().into_iter().map(|one| (one.name, one.value, one.about)).collect();
+        let found: Vec<_> = Example::default().list().into_iter().map(|one| (one.name, one.value, one.description)).collect();
         let expected = [
             ("connections-max", "100", "Open connections, of all clients together."),
             ("message-bytes-max", "64KiB", "Bytes of a message."),
             ("message-timeout", "1m", "Time for a message."),
             ("open", "false", "Whether clients may write."),
         ];
-        assert_eq!(found, expected.map(|(name, value, about)| (name.to_owned(), value.to_owned(), about)));
+        assert_eq!(found, expected.map(|(name, value, description)| (name.to_owned(), value.to_owned(), description)));
     }
 
     #[test]

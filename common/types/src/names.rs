@@ -7,15 +7,15 @@ use std::net::Ipv4Addr;
 pub const INBOUND_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
 /// In an application's network namespace, the DNS server that stands for all those of the system.
 pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 53);
-/// The route table of the outbound HTTP proxy.
+/// The route configuration of the outbound HTTP proxy.
 pub const HTTP_PROXY_ROUTES: &str = "http_proxy";
 /// The route for unknown hosts, under `ALLOW_ANY`.
 pub const ALLOW_ANY_ROUTE: &str = "allow_any";
 /// The route of a host that no routing resource names. Source: Istio.
 pub const DEFAULT_ROUTE: &str = "default";
-/// The route for hosts that the mesh does not know, under `REGISTRY_ONLY`.
+/// The route for hosts outside the service registry, under `REGISTRY_ONLY`.
 pub const BLOCK_ALL_ROUTE: &str = "block_all";
-/// The xDS cluster of hosts that the mesh does not know.
+/// The xDS cluster of hosts outside the service registry.
 pub const PASSTHROUGH_CLUSTER: &str = "PassthroughCluster";
 /// The xDS cluster that reports name for requests that `REGISTRY_ONLY` blocks.
 pub const BLACK_HOLE_CLUSTER: &str = "BlackHoleCluster";
@@ -28,7 +28,7 @@ pub const TLS_MODE_KEY: &str = "tlsMode";
 /// In the transport socket match of an endpoint: the other cluster whose gateway it is.
 pub const PEER_KEY: &str = "peer";
 /// The field of an endpoint's [`DISCOVERY_METADATA`] with the SNI that selects one instance behind an east-west gateway.
-pub const SERVER_NAME_KEY: &str = "server_name";
+pub const SNI_KEY: &str = "server_name";
 /// The field of an inbound listener's [`DISCOVERY_METADATA`] with the SPIFFE IDs of the mesh's gateways, separated by commas.
 pub const GATEWAYS_KEY: &str = "gateways";
 /// The prefix of the dynamic metadata by which shadow rules select requests for external authorization.
@@ -75,7 +75,7 @@ pub enum ClusterName<'a> {
         port: u16,
         /// Empty for all endpoints.
         subset: &'a str,
-        /// The full host name.
+        /// The FQDN.
         host: &'a str,
     },
     /// `inbound|9080||`, with the port of the workload.

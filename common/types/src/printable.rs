@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-/// `text` on one line: line breaks, terminal sequences and invisible characters are escaped. So untrusted text can
+/// `text` on one line: line breaks, ANSI escape sequences and invisible characters are escaped. So untrusted text can
 /// neither forge a line of a log or table, nor control a terminal.
 pub fn printable(text: &str) -> Cow<'_, str> {
     if text.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic()) {

@@ -4,14 +4,14 @@ use std::fmt::{Display, Write};
 
 use crate::DurationHistogram;
 
-/// A page of metrics, by default in Prometheus' own format.
+/// A metrics exposition, by default in the Prometheus text format.
 #[derive(Debug, Default)]
 pub struct Page {
     text: String,
     is_open_metrics: bool,
 }
 
-/// Metrics with the same name.
+/// A metric family.
 pub struct Family<'a> {
     page: &'a mut String,
     name: &'a str,
@@ -56,12 +56,12 @@ impl Page {
 }
 
 impl Family<'_> {
-    /// Writes the only value.
+    /// Writes the only sample, without labels.
     pub fn is(mut self, value: impl Display) {
         self.with(&[], value);
     }
 
-    /// Writes one value.
+    /// Writes one sample.
     pub fn with(&mut self, labels: Labels<'_>, value: impl Display) -> &mut Self {
         self.sample("", labels, None, value);
         self
@@ -69,12 +69,12 @@ impl Family<'_> {
 
     /// Writes one histogram, in seconds.
     pub fn durations(&mut self, labels: Labels<'_>, durations: &DurationHistogram) -> &mut Self {
-        let counted = durations.counted();
-        let buckets = counted.cumulative.iter().map(|(bound, count)| (bound.as_secs_f64(), *count));
-        self.distribution(labels, buckets, counted.sum.as_secs_f64(), counted.count)
+        let snapshot = durations.snapshot();
+        let buckets = snapshot.cumulative.iter().map(|(bound, count)| (bound.as_secs_f64(), *count));
+        self.distribution(labels, buckets, snapshot.sum.as_secs_f64(), snapshot.count)
     }
 
-    /// Writes one histogram. `buckets`: upper bounds, ascending, each with the number of values up to it. `count`: the number of
+    /// Writes one histogram. `buckets`: upper bounds, ascending, each with its cumulative count. `count`: the number of
     /// all values.
     pub fn distribution(
         &mut self,

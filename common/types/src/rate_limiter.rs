@@ -20,7 +20,7 @@ pub struct RateLimiter<K> {
 }
 
 impl<K: Clone + Eq + Hash> RateLimiter<K> {
-    /// Each key may use `max` at once, and the same amount again within `per`. At most `keys_max` buckets are kept;
+    /// Each key has a burst of `max` tokens, refilled at `max` tokens per `per`. At most `keys_max` buckets are kept;
     /// then the one that is full first is evicted.
     pub fn new(max: u64, per: Duration, keys_max: usize) -> Self {
         Self { max: max.max(1), per, keys_max: keys_max.max(1), full_at: HashMap::new() }

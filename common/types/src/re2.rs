@@ -24,7 +24,7 @@ const TEXT_BYTES_MAX: usize = 2_048;
 const PROGRAM_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of repetitions of one part, with those of the groups around it. Source: RE2's `kMaxRepeat`.
 const REPEATS_MAX: u32 = 1_000;
-/// A replacement can name the groups up to this one. Later ones do not capture, since each takes memory in every NFA state.
+/// A replacement can reference the capture groups up to this one. Later ones do not capture, since each takes memory in every NFA state.
 const GROUPS_MAX: u32 = 9;
 /// The lazy DFA of a substitution, bytes.
 const SUBSTITUTION_DFA_BYTES: usize = 32 << 10;
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn replacements_name_groups_with_a_backslash() {
+    fn replacements_reference_capture_groups_with_a_backslash() {
         for (text, expected) in [
             (r"/\2/\1", Some("/a/v1")),
             (r"/$1\\", Some(r"/$1\")),

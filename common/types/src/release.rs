@@ -1,7 +1,7 @@
 //! Releases of meshstore, for rolling upgrades.
 //!
 //! - Patch releases are compatible: only the major and minor numbers count.
-//! - The members of a cluster may run two consecutive releases; see [`Release::before`].
+//! - The members of a cluster may run two consecutive releases; see [`Release::previous`].
 
 use std::str::FromStr;
 
@@ -19,13 +19,13 @@ impl Release {
     /// The first release with a cluster version.
     pub const WITH_CLUSTER_VERSION: Self = Self { major: 0, minor: 2 };
     /// This binary's release. Formats that the previous release cannot read are used once the cluster version is this one.
-    pub const THIS: Self = Self::WITH_CLUSTER_VERSION;
+    pub const CURRENT: Self = Self::WITH_CLUSTER_VERSION;
     /// All releases up to this one, ascending. Add a new release at the end.
-    const ALL: [Self; 2] = [Self::FIRST, Self::THIS];
+    const ALL: [Self; 2] = [Self::FIRST, Self::CURRENT];
 
     /// The previous release, with which this one can run in a cluster; for the first release, itself.
     #[must_use]
-    pub fn before(self) -> Self {
+    pub fn previous(self) -> Self {
         Self::ALL.into_iter().rev().find(|earlier| *earlier < self).unwrap_or(Self::FIRST)
     }
 
@@ -61,14 +61,14 @@ mod tests {
 
     #[test]
     fn this_release_matches_the_package_version() {
-        assert!(env!("CARGO_PKG_VERSION").starts_with(&format!("{}.", Release::THIS)), "{}", Release::THIS);
-        assert!(Release::ALL.is_sorted() && Release::ALL.last() == Some(&Release::THIS));
+        assert!(env!("CARGO_PKG_VERSION").starts_with(&format!("{}.", Release::CURRENT)), "{}", Release::CURRENT);
+        assert!(Release::ALL.is_sorted() && Release::ALL.last() == Some(&Release::CURRENT));
     }
 
     #[test]
     fn a_release_is_compatible_with_the_previous_one() {
-        assert_eq!(Release::THIS.before(), Release::FIRST);
-        assert_eq!(Release::FIRST.before(), Release::FIRST);
+        assert_eq!(Release::CURRENT.previous(), Release::FIRST);
+        assert_eq!(Release::FIRST.previous(), Release::FIRST);
     }
 
     #[test]
@@ -78,8 +78,8 @@ mod tests {
             assert_eq!(release.to_string().parse(), Ok(release));
         }
         assert_eq!(Release::from_number(0), Release::FIRST);
-        assert!(Release::from_number(u32::MAX) > Release::THIS);
-        assert!(Release::FIRST.number() < Release::THIS.number());
+        assert!(Release::from_number(u32::MAX) > Release::CURRENT);
+        assert!(Release::FIRST.number() < Release::CURRENT.number());
         for unknown in ["", "0", "0.0", "0.2.0", "9.9"] {
             assert_eq!(unknown.parse::<Release>(), Err(UnknownRelease), "{unknown}");
         }

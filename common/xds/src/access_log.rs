@@ -27,7 +27,7 @@ use super::{
     wire::{Within, XdsError, unpack},
 };
 
-/// Envoy's format of lines.
+/// Envoy's default access log format.
 const DEFAULT_FORMAT: &str = "[%START_TIME%] \"%REQ(:METHOD)% %REQ(X-ENVOY-ORIGINAL-PATH?:PATH)% %PROTOCOL%\" \
     %RESPONSE_CODE% %RESPONSE_FLAGS% %BYTES_RECEIVED% %BYTES_SENT% %DURATION% %RESP(X-ENVOY-UPSTREAM-SERVICE-TIME)% \
     \"%REQ(X-FORWARDED-FOR)%\" \"%REQ(USER-AGENT)%\" \"%REQ(X-REQUEST-ID)%\" \"%REQ(:AUTHORITY)%\" \"%UPSTREAM_HOST%\"\n";
@@ -39,12 +39,12 @@ const OWN_LOG: &str = "meshstore";
 pub struct LogConfig {
     filter: Option<Filter>,
     /// Its sink.
-    pub target: LogTarget,
+    pub target: LogSink,
 }
 
 /// The sink of an access log.
 #[derive(Clone, Debug)]
-pub enum LogTarget {
+pub enum LogSink {
     /// A file by its path, and the format of its lines.
     File(Arc<str>, LineFormat),
     /// The member that the proxy is connected to passes them on to this backend.
@@ -57,7 +57,7 @@ enum Filter {
     Status(Comparison),
     /// Milliseconds.
     Duration(Comparison),
-    /// Envoy's codes. Empty: any.
+    /// Envoy's response flags. Empty: any.
     ResponseFlags(Vec<String>),
     GrpcStatus(Vec<u32>, bool),
     Header(HeaderMatch),
@@ -94,7 +94,7 @@ impl LogConfig {
 }
 
 /// `None` if the log only duplicates the proxy's own telemetry reports.
-fn target(config: &Any) -> Result<Option<LogTarget>, XdsError> {
+fn target(config: &Any) -> Result<Option<LogSink>, XdsError> {
     let common = if config.type_url == FileAccessLog::type_url() {
         return file(unpack(config)?).map(Some);
     } else if config.type_url == HttpGrpcAccessLogConfig::type_url() {
@@ -107,11 +107,11 @@ fn target(config: &Any) -> Result<Option<LogTarget>, XdsError> {
     };
     let CommonGrpcAccessLogConfig { log_name, grpc_service, .. } = common.ok_or(XdsError::Missing("common_config"))?;
     member_service(grpc_service.ok_or(XdsError::Missing("grpc_service"))?)?;
-    Ok((log_name != OWN_LOG).then(|| LogTarget::Backend(log_name.into())))
+    Ok((log_name != OWN_LOG).then(|| LogSink::Backend(log_name.into())))
 }
 
-#[expect(deprecated, reason = "control planes still send the old forms")]
-fn file(wire: FileAccessLog) -> Result<LogTarget, XdsError> {
+#[expect(deprecated, reason = "control planes still send the deprecated fields")]
+fn file(wire: FileAccessLog) -> Result<LogSink, XdsError> {
     let format = match wire.access_log_format {
         None => LineFormat::text(DEFAULT_FORMAT)?,
         Some(AccessLogFormat::Format(text)) => LineFormat::text(&text)?,
@@ -123,7 +123,7 @@ fn file(wire: FileAccessLog) -> Result<LogTarget, XdsError> {
     if wire.path.is_empty() {
         return Err(XdsError::Missing("path"));
     }
-    Ok(LogTarget::File(wire.path.into(), format))
+    Ok(LogSink::File(wire.path.into(), format))
 }
 
 impl Filter {

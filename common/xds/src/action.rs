@@ -44,7 +44,7 @@ pub enum Action {
 #[derive(Debug)]
 pub struct Forward {
     targets: Targets,
-    /// Limits the time of all attempts together, including the whole response.
+    /// The route timeout: it covers all retries, and the whole response.
     pub timeout: Option<Duration>,
     /// `None` if requests are not retried.
     pub retry: Option<Arc<RetryPolicy>>,
@@ -57,19 +57,19 @@ pub struct Forward {
     /// The request mirror policies.
     pub mirrors: Vec<Mirror>,
     /// The response's status if the cluster does not exist.
-    pub no_cluster: StatusCode,
-    /// Whether the endpoint gets a CONNECT request. Otherwise the proxy terminates it.
+    pub cluster_not_found_status: StatusCode,
+    /// Whether the CONNECT request is forwarded upstream. Otherwise the proxy terminates it.
     pub forwards_connect: bool,
 }
 
-/// A cluster, and the changes to requests that go there.
+/// A weighted cluster, with its header mutations.
 #[derive(Debug, Default)]
 pub struct Target {
     /// The name of the xDS cluster.
     pub cluster: Arc<str>,
-    /// Changes to the request's headers.
+    /// Request header mutations.
     pub request: Mutations,
-    /// Changes to the response's headers.
+    /// Response header mutations.
     pub response: Mutations,
     /// The new `host` header.
     pub host: Option<HeaderValue>,
@@ -85,7 +85,7 @@ enum Targets {
     },
 }
 
-/// A change of the path. The query string stays.
+/// A path rewrite. The query string stays.
 #[derive(Clone, Debug)]
 pub enum PathRewrite {
     /// Replaces the part of the path that the route matched.
@@ -211,11 +211,11 @@ impl Redirect {
     }
 }
 
-/// Parses a forwarding action. `outer_retry` is the virtual host's retry policy.
+/// Parses a forwarding action. `virtual_host_retry` is the virtual host's retry policy.
 pub(crate) fn forward(
     mut wire: RouteAction,
     matched: &PathMatch,
-    outer_retry: Option<&WireRetry>,
+    virtual_host_retry: Option<&WireRetry>,
 ) -> Result<Action, XdsError> {
     let targets = match wire.cluster_specifier.take().ok_or(XdsError::Missing("cluster_specifier"))? {
         ClusterSpecifier::Cluster(name) => Targets::One(Target { cluster: name.into(), ..Target::default() }),
@@ -227,14 +227,14 @@ pub(crate) fn forward(
         Some(HostRewriteSpecifier::HostRewriteLiteral(host)) => Some(host_value(&host)?),
         Some(_) => return Err(XdsError::Unsupported("a host rewrite other than host_rewrite_literal".to_owned())),
     };
-    let retry = wire.retry_policy.take().or_else(|| outer_retry.cloned());
-    let no_cluster = match mem::take(&mut wire.cluster_not_found_response_code) {
+    let retry = wire.retry_policy.take().or_else(|| virtual_host_retry.cloned());
+    let cluster_not_found_status = match mem::take(&mut wire.cluster_not_found_response_code) {
         0 => StatusCode::SERVICE_UNAVAILABLE,
         1 => StatusCode::NOT_FOUND,
         2 => StatusCode::INTERNAL_SERVER_ERROR,
         other => return Err(XdsError::bad("cluster_not_found_response_code", other)),
     };
-    no_stream_limit(wire.max_stream_duration.take())?;
+    reject_max_stream_duration(wire.max_stream_duration.take())?;
     let forwards_connect =
         matches!(matched, PathMatch::Connect) && forwards_connect(mem::take(&mut wire.upgrade_configs))?;
     let forward = Forward {
@@ -245,7 +245,7 @@ pub(crate) fn forward(
         host,
         sets_forwarded_host: mem::take(&mut wire.append_x_forwarded_host),
         mirrors: take_all(&mut wire.request_mirror_policies, Mirror::compile)?,
-        no_cluster,
+        cluster_not_found_status,
         forwards_connect,
     };
     reject_unread_fields(&wire)?;
@@ -297,7 +297,7 @@ fn host_value(host: &str) -> Result<HeaderValue, XdsError> {
 }
 
 /// Accepts only zeros, which Istio writes and which mean no limit.
-fn no_stream_limit(wire: Option<MaxStreamDuration>) -> Result<(), XdsError> {
+fn reject_max_stream_duration(wire: Option<MaxStreamDuration>) -> Result<(), XdsError> {
     let wire = wire.unwrap_or_default();
     for limit in [wire.max_stream_duration, wire.grpc_timeout_header_max, wire.grpc_timeout_header_offset] {
         if limit.map(|limit| duration("max_stream_duration", limit)).transpose()?.is_some_and(|limit| !limit.is_zero())

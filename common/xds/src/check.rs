@@ -67,7 +67,7 @@ impl From<XdsError> for CheckError {
     }
 }
 
-/// Checks a string in Envoy's format language, such as `%RESPONSE_CODE% %REQ(USER-AGENT)%`.
+/// Checks one of Envoy's access log format strings, such as `%RESPONSE_CODE% %REQ(USER-AGENT)%`.
 pub fn check_log_format(text: &str) -> Result<(), CheckError> {
     let mut rest = text;
     while let Some((_, after)) = rest.split_once('%') {

@@ -28,7 +28,7 @@ impl ClientCertificate {
     /// Lets policies match the names of this certificate, which a gateway has verified by its own CAs: the URI SANs, else the DNS
     /// SANs, else the subject, as in Envoy. `is_trusted` drops names that those CAs cannot assert.
     pub fn set_verified(&mut self, is_trusted: impl Fn(&str) -> bool) {
-        let names = [self.uris(), self.dns_names(), vec![self.subject()]].into_iter().find(|names| !names.is_empty());
+        let names = [self.uri_sans(), self.dns_sans(), vec![self.subject()]].into_iter().find(|names| !names.is_empty());
         self.principals = names.into_iter().flatten().filter(|name| is_trusted(name)).collect();
     }
 
@@ -46,8 +46,8 @@ impl ClientCertificate {
         const_hex::encode(Sha256::digest(&self.chain[0]))
     }
 
-    /// SHA-256 of the public key, in Base64.
-    pub(super) fn key_hash(&self) -> String {
+    /// SHA-256 of the SPKI, in Base64.
+    pub(super) fn spki_hash(&self) -> String {
         self.read(|parsed| STANDARD.encode(Sha256::digest(parsed.public_key().raw)))
     }
 
@@ -63,16 +63,16 @@ impl ClientCertificate {
         self.read(|parsed| distinguished_name(parsed.issuer()))
     }
 
-    pub(crate) fn uris(&self) -> Vec<String> {
-        self.names(SanType::Uri)
+    pub(crate) fn uri_sans(&self) -> Vec<String> {
+        self.sans(SanType::Uri)
     }
 
-    pub(crate) fn dns_names(&self) -> Vec<String> {
-        self.names(SanType::Dns)
+    pub(crate) fn dns_sans(&self) -> Vec<String> {
+        self.sans(SanType::Dns)
     }
 
     /// The subject alternative names of one type.
-    pub(super) fn names(&self, kind: SanType) -> Vec<String> {
+    pub(super) fn sans(&self, kind: SanType) -> Vec<String> {
         let text = |name: &GeneralName<'_>| match (kind, name) {
             (SanType::Uri, GeneralName::URI(text))
             | (SanType::Dns, GeneralName::DNSName(text))
@@ -106,7 +106,7 @@ fn url_encoded_pem(certificate: &CertificateDer<'_>) -> String {
     escapes.iter().fold(tls::certificate_pem(certificate), |text, (sign, escape)| text.replace(*sign, escape))
 }
 
-/// The form of RFC 2253, which has the most specific part first: `CN=alice,O=shop`.
+/// The form of RFC 2253, which has the most specific RDN first: `CN=alice,O=shop`.
 fn distinguished_name(name: &X509Name<'_>) -> String {
     let part = |part: &RelativeDistinguishedName<'_>| part.iter().map(attribute).collect::<Vec<_>>().join("+");
     let mut parts: Vec<_> = name.iter().map(part).collect();

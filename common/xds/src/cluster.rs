@@ -26,7 +26,7 @@ use proto::{
     },
     google::protobuf::{UInt32Value, Value, value::Kind},
 };
-use types::names::{ClusterName, DISCOVERY_METADATA, INBOUND_SOURCE, PEER_KEY, SERVER_NAME_KEY, TLS_MODE_KEY};
+use types::names::{ClusterName, DISCOVERY_METADATA, INBOUND_SOURCE, PEER_KEY, SNI_KEY, TLS_MODE_KEY};
 
 use self::{
     limits::{outlier, thresholds},
@@ -42,7 +42,7 @@ use super::{
 };
 
 pub use self::{
-    balancing::{Algorithm, Balancing, HashTable},
+    balancing::{Algorithm, LoadBalancerConfig, ConsistentHash},
     dns::{Dns, DnsType, Family, HostPort, Refresh},
     hash_key::{hash_of_ip, xxhash},
     health_check::{CheckMethod, HealthCheckConfig, HttpCheck},
@@ -61,19 +61,19 @@ const KEEPALIVE_SECONDS_MAX: u32 = 32_767;
 pub struct ClusterConfig {
     /// The name by which routes refer to it.
     pub name: Arc<str>,
-    /// Where its endpoints come from.
+    /// Its service discovery type.
     pub discovery: Discovery,
-    /// How an endpoint is chosen.
-    pub balancing: Balancing,
+    /// Its load balancing policy.
+    pub balancing: LoadBalancerConfig,
     /// Includes the TLS handshake.
     pub connect_timeout: Duration,
     /// `None`: the proxy's default.
     pub keepalive: Option<Keepalive>,
-    /// The settings for requests.
+    /// The HTTP protocol options.
     pub http: HttpOptions,
-    /// The settings for other connections.
+    /// The options for TCP proxying.
     pub tcp: TcpOptions,
-    /// The first entry whose labels an endpoint has decides its transport.
+    /// Transport socket matches: the first that matches an endpoint's metadata selects its transport socket.
     pub transport_matches: Vec<TransportMatch>,
     /// For endpoints without a transport socket match.
     pub transport: Transport,
@@ -91,14 +91,14 @@ pub struct ClusterConfig {
     pub hosts: Vec<String>,
     /// The name of the Service's port, for SRV records. It may be empty.
     pub port_name: String,
-    /// Whether the name of the Service stands for the addresses of its instances.
+    /// Whether the Service is headless: its name resolves to the addresses of its instances.
     pub is_headless: bool,
 }
 
-/// Labels, and the transport of endpoints that have them.
+/// A transport socket match: its criteria, and its transport socket.
 type TransportMatch = (BTreeMap<String, String>, Transport);
 
-/// Where the endpoints come from.
+/// A service discovery type.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Discovery {
     /// By EDS, under this name.
@@ -125,7 +125,7 @@ pub struct Keepalive {
 /// The service of a cluster, as telemetry labels it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Service {
-    /// The full host name.
+    /// The FQDN.
     pub host: String,
     /// The name of the Service.
     pub name: String,
@@ -140,18 +140,18 @@ pub struct EndpointConfig<A = SocketAddr> {
     pub address: A,
     /// At least 1.
     pub weight: u32,
-    /// Its group in the load assignment.
+    /// Its locality in the load assignment.
     pub locality: Locality,
     /// Its health status from EDS.
     pub healthy: bool,
-    /// The labels that choose the transport.
+    /// Its transport socket match metadata.
     pub transport_labels: BTreeMap<String, String>,
     /// The workload behind it.
     pub workload: Workload,
     /// The port of the workload itself, if its sidecar listens on another.
     pub app_port: Option<u16>,
     /// The SNI that selects it behind an east-west gateway, whose address it shares with other instances.
-    pub server_name: Option<String>,
+    pub sni: Option<String>,
 }
 
 /// The identity of an endpoint within its cluster.
@@ -159,7 +159,7 @@ pub struct EndpointConfig<A = SocketAddr> {
 pub struct EndpointId {
     /// Where the proxy connects.
     pub address: SocketAddr,
-    /// The hash of its [server name](EndpointConfig::server_name).
+    /// The hash of its [SNI](EndpointConfig::sni).
     pub instance: Option<u64>,
 }
 
@@ -176,7 +176,7 @@ impl From<SocketAddr> for EndpointId {
     }
 }
 
-/// The group of an endpoint in its load assignment.
+/// The locality of an endpoint in its load assignment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Locality {
     /// 0 is the highest.
@@ -213,7 +213,7 @@ impl ClusterConfig {
             hosts: services.iter().map(|service| service.host.clone()).collect(),
             port_name: records.remove("port_name").unwrap_or_default(),
             is_headless: records.contains_key("headless"),
-            balancing: Balancing::compile(&mut wire)?,
+            balancing: LoadBalancerConfig::compile(&mut wire)?,
             connect_timeout: optional_duration("connect_timeout", wire.connect_timeout.take())?
                 .unwrap_or(CONNECT_TIMEOUT),
             keepalive: keepalive(wire.upstream_connection_options.take())?,
@@ -242,7 +242,7 @@ impl ClusterConfig {
         Ok(config)
     }
 
-    /// Whether it is the proxy's own workload.
+    /// Whether it is an inbound cluster.
     pub fn is_inbound(&self) -> bool {
         matches!(ClusterName::parse(&self.name), Some(ClusterName::Inbound(_)))
     }
@@ -256,14 +256,14 @@ impl ClusterConfig {
     /// The secret with the certificate that the proxy presents to the endpoints, and those with the roots of other
     /// clusters.
     pub fn secret_names(&self) -> impl Iterator<Item = &Arc<str>> {
-        let certificate = if let Transport::Web(web) = &self.transport { web.secret.as_ref() } else { None };
+        let certificate = if let Transport::Origination(tls) = &self.transport { tls.secret.as_ref() } else { None };
         let transports = self.transport_matches.iter().map(|(_, transport)| transport).chain([&self.transport]);
-        transports.filter_map(Transport::federated_roots).chain(certificate)
+        transports.filter_map(Transport::federated_bundle).chain(certificate)
     }
 
     /// The transport to the host that a request names.
     pub fn transport_to(&self, host: &str) -> Transport {
-        let Transport::Web(mut tls) = self.transport.clone() else { return self.transport.clone() };
+        let Transport::Origination(mut tls) = self.transport.clone() else { return self.transport.clone() };
         let host = host.trim_matches(['[', ']']);
         if self.http.auto_sni {
             tls.sni = Some(host.to_owned());
@@ -271,11 +271,11 @@ impl ClusterConfig {
         if self.http.auto_san_validation {
             tls.names = vec![host.to_owned()];
         }
-        Transport::Web(tls)
+        Transport::Origination(tls)
     }
 
-    /// The address family to look up, if the endpoints are the hosts that requests name.
-    pub fn requested(&self) -> Option<Family> {
+    /// The DNS lookup family, if this is a dynamic forward proxy cluster.
+    pub fn dynamic_forward_proxy_family(&self) -> Option<Family> {
         match self.discovery {
             Discovery::DynamicForwardProxy(family) => Some(family),
             Discovery::Eds(_) | Discovery::Static(_) | Discovery::Dns(_) => None,
@@ -431,14 +431,14 @@ fn endpoint_config<A>(
         transport_labels: metadata_strings(metadata, "envoy.transport_socket_match"),
         workload: Workload::parse(metadata_strings(metadata, "istio").remove("workload").as_deref()),
         app_port: discovery.get("app_port").and_then(|port| port.parse().ok()),
-        server_name: discovery.remove(SERVER_NAME_KEY),
+        sni: discovery.remove(SNI_KEY),
     })
 }
 
 impl EndpointConfig {
     /// Its identity within its cluster.
     pub fn id(&self) -> EndpointId {
-        EndpointId { address: self.address, instance: self.server_name.as_ref().map(|name| xxhash(0, name.as_bytes())) }
+        EndpointId { address: self.address, instance: self.sni.as_ref().map(|name| xxhash(0, name.as_bytes())) }
     }
 
     /// Whether a sidecar of the mesh accepts mutual TLS there.
@@ -472,7 +472,7 @@ impl<A> EndpointConfig<A> {
             transport_labels: self.transport_labels.clone(),
             workload: self.workload.clone(),
             app_port: self.app_port,
-            server_name: self.server_name.clone(),
+            sni: self.sni.clone(),
         }
     }
 }

@@ -27,7 +27,7 @@ pub struct EdgeTls {
     pub clients: Option<ClientValidation>,
     /// The allowed versions and algorithms.
     pub parameters: TlsParameters,
-    /// The protocols that the proxy accepts.
+    /// The ALPN protocols that the proxy accepts.
     pub alpn: Vec<Vec<u8>>,
 }
 
@@ -55,7 +55,7 @@ pub enum SecretFiles {
         /// Their certificates.
         roots: PathBuf,
         /// Their revocation lists.
-        revocations: Option<PathBuf>,
+        crls: Option<PathBuf>,
     },
 }
 
@@ -71,8 +71,8 @@ pub struct ClientValidation {
     names: Vec<(SanType, String)>,
     /// SHA-256 of certificates, in hexadecimal digits in lower case.
     fingerprints: Vec<String>,
-    /// SHA-256 of public keys, in Base64.
-    key_hashes: Vec<String>,
+    /// SPKI hashes: SHA-256, in Base64.
+    spki_hashes: Vec<String>,
 }
 
 impl EdgeTls {
@@ -113,31 +113,31 @@ impl ClientValidation {
         let names: Vec<_> = wire.match_typed_subject_alt_names.drain(..).map(exact_name).collect::<Result<_, _>>()?;
         let fingerprints = wire.verify_certificate_hash.drain(..);
         let fingerprints: Vec<_> = fingerprints.map(|hash| hash.replace(':', "").to_ascii_lowercase()).collect();
-        let key_hashes = mem::take(&mut wire.verify_certificate_spki);
+        let spki_hashes = mem::take(&mut wire.verify_certificate_spki);
         let accepts_untrusted =
             mem::take(&mut wire.trust_chain_verification) == i32::from(TrustChainVerification::AcceptUntrusted);
         reject_unread_fields(&wire)?;
         // As in Envoy, a client without a certificate is on no list.
-        let has_lists = !(names.is_empty() && fingerprints.is_empty() && key_hashes.is_empty());
+        let has_lists = !(names.is_empty() && fingerprints.is_empty() && spki_hashes.is_empty());
         let is_required = requires_certificate || (has_lists && !accepts_untrusted);
-        Ok(Self { ca_certificates, is_required, accepts_untrusted, names, fingerprints, key_hashes })
+        Ok(Self { ca_certificates, is_required, accepts_untrusted, names, fingerprints, spki_hashes })
     }
 
-    /// Whether a certificate has one of the names, and one of the hashes. Without a list, any will do.
+    /// Whether a certificate has one of the SANs, and one of the hashes. Without a list, any will do.
     pub fn matches(&self, certificate: &ClientCertificate) -> bool {
         let has_name = |(kind, name): &(SanType, String)| {
             let fits =
                 |presented: &String| if *kind == SanType::Dns { covers(presented, name) } else { presented == name };
-            certificate.names(*kind).iter().any(fits)
+            certificate.sans(*kind).iter().any(fits)
         };
-        let has_hash = (self.fingerprints.is_empty() && self.key_hashes.is_empty())
+        let has_hash = (self.fingerprints.is_empty() && self.spki_hashes.is_empty())
             || self.fingerprints.contains(&certificate.fingerprint())
-            || self.key_hashes.contains(&certificate.key_hash());
+            || self.spki_hashes.contains(&certificate.spki_hash());
         has_hash && (self.names.is_empty() || self.names.iter().any(has_name))
     }
 }
 
-/// Whether a DNS name of a certificate is valid for `name`. Its wildcard stands for one label.
+/// Whether a DNS SAN is valid for `name`. Its wildcard stands for one label.
 fn covers(presented: &str, name: &str) -> bool {
     match presented.strip_prefix("*.").zip(name.split_once('.')) {
         Some((parent, (_, rest))) => parent.eq_ignore_ascii_case(rest),
@@ -159,8 +159,8 @@ fn ca_certificates(wire: ValidationContextType) -> Result<(SecretSource, Certifi
         }
         ValidationContextType::ValidationContext(mut checks) => {
             let roots = file("trusted_ca", checks.trusted_ca.take())?;
-            let revocations = checks.crl.take().map(|lists| file("crl", Some(lists))).transpose()?;
-            Ok((SecretSource::Files(SecretFiles::CaCertificates { roots, revocations }), checks))
+            let crls = checks.crl.take().map(|lists| file("crl", Some(lists))).transpose()?;
+            Ok((SecretSource::Files(SecretFiles::CaCertificates { roots, crls }), checks))
         }
         _ => Err(XdsError::Unsupported("CA certificates from a certificate provider".to_owned())),
     }

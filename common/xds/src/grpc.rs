@@ -5,7 +5,7 @@ pub mod timeout;
 use bytes::Bytes;
 use prost::Message;
 
-/// Before each message: whether it is compressed, and its length.
+/// The prefix of each message: its compressed flag and its length.
 const PREFIX_BYTES: usize = 5;
 
 /// The body of a request or response with one message.

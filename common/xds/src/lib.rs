@@ -49,13 +49,13 @@ mod tracing;
 mod verdict;
 mod wire;
 
-pub use access_log::{LogConfig, LogTarget};
+pub use access_log::{LogConfig, LogSink};
 pub use action::{Action, DirectResponse, Forward, Redirect, Target};
 pub use check::{CheckError, UnknownName, check_expression, check_log_format};
 pub use client_certificate::ClientCertificate;
 pub use cluster::{
-    Algorithm, Balancing, CheckMethod, ClusterConfig, Discovery, Dns, DnsType, EndpointConfig, EndpointId, Family,
-    HashTable, HealthCheckConfig, HostPort, HttpCheck, Keepalive, Locality, OutlierDetection, Protocol, Refresh,
+    Algorithm, LoadBalancerConfig, CheckMethod, ClusterConfig, Discovery, Dns, DnsType, EndpointConfig, EndpointId, Family,
+    ConsistentHash, HealthCheckConfig, HostPort, HttpCheck, Keepalive, Locality, OutlierDetection, Protocol, Refresh,
     RetryBudget, Service, TcpTimeouts, Thresholds, Workload, endpoints, hash_of_ip, xxhash,
 };
 pub use connection::{ConnectionInfo, Direction};
@@ -81,7 +81,7 @@ pub use request::{DryRun, FilterRequest, LocalReply};
 pub use retry::RetryPolicy;
 pub use route::{Route, RouteTable, is_grpc};
 pub use secret::{MeshRoots, Secret, SecretContent};
-pub use tls_context::{DownstreamTls, Transport, WebTls};
+pub use tls_context::{DownstreamTls, Transport, TlsOrigination};
 pub use tracing::{SpanTarget, Tracing};
 pub use verdict::{Verdict, VerdictError, connection_verdict, request_verdict};
 pub use wire::{XdsError, unpack};

@@ -84,7 +84,7 @@ struct ChainMatch {
     protocol: Option<TransportProtocol>,
     /// Server names (SNI) in lower case: `shop.example` or `*.example`. Empty matches all connections.
     server_names: Vec<String>,
-    /// The client has to offer one of them. Empty: all connections.
+    /// ALPN protocols, of which the client has to offer one. Empty: all connections.
     application_protocols: Vec<String>,
 }
 
@@ -135,7 +135,7 @@ pub struct HttpConfig {
     /// `x-forwarded-for`.
     pub edge: bool,
     /// The number of proxies in front of this one whose `x-forwarded-for` entries are trusted.
-    pub trusted_proxies: u32,
+    pub xff_num_trusted_hops: u32,
     /// How paths are normalized.
     pub paths: PathRules,
     /// Envoy's empty `forwarding_transformation`: normalization is for routes and filters, not for endpoints.
@@ -148,7 +148,7 @@ pub struct HttpConfig {
     pub tracing: Option<Tracing>,
     /// Its access logs.
     pub logs: Arc<[LogConfig]>,
-    /// The listener's changes to metrics.
+    /// The listener's metric overrides.
     pub metrics: Option<Arc<MetricOverrides>>,
 }
 
@@ -183,7 +183,7 @@ pub struct TcpConfig {
     pub direction: Direction,
     /// Its access logs.
     pub logs: Arc<[LogConfig]>,
-    /// The listener's changes to metrics.
+    /// The listener's metric overrides.
     pub metrics: Option<Arc<MetricOverrides>>,
 }
 
@@ -290,7 +290,7 @@ impl ListenerConfig {
     /// The names of the secrets that its TLS contexts refer to.
     pub fn secret_names(&self) -> HashSet<Arc<str>> {
         let named = self.tls_contexts().flat_map(|context| match context {
-            DownstreamTls::Mesh { peers, .. } => Vec::from_iter(peers.federated_roots()),
+            DownstreamTls::Mesh { peers, .. } => Vec::from_iter(peers.federated_bundle()),
             DownstreamTls::Edge(edge) => edge.secret_names().collect(),
         });
         named.cloned().collect()
@@ -446,7 +446,7 @@ impl HttpConfig {
             upgrades: upgrades(&mut wire)?,
             headers: ProxyHeaders::compile(&mut wire)?,
             edge: flag(wire.use_remote_address.take()),
-            trusted_proxies: mem::take(&mut wire.xff_num_trusted_hops),
+            xff_num_trusted_hops: mem::take(&mut wire.xff_num_trusted_hops),
             paths: PathRules {
                 // Without a setting, Envoy would route dot segments unchanged. Endpoints resolve them.
                 normalize: enabled(wire.normalize_path.take()),

@@ -142,7 +142,7 @@ pub(crate) fn full_match_regex(matcher: &RegexMatcher) -> Result<Regex, XdsError
     types::full_match_regex(&matcher.regex).map_err(|error| XdsError::bad("regex", error))
 }
 
-/// Matches a header, or a part of the request line that Envoy treats as a header.
+/// Matches a header or pseudo-header.
 #[derive(Clone, Debug)]
 pub(crate) struct HeaderMatch {
     of: Source,
@@ -164,12 +164,12 @@ enum Source {
 enum ValueMatcher {
     Present(bool),
     String(StringMatcher),
-    /// A number in this range, without its end.
+    /// A number in this half-open range.
     Range(i64, i64),
 }
 
 impl HeaderMatch {
-    #[expect(deprecated, reason = "control planes still send the old forms")]
+    #[expect(deprecated, reason = "control planes still send the deprecated fields")]
     pub(crate) fn compile(mut matcher: HeaderMatcher) -> Result<Self, XdsError> {
         let specifier = matcher.header_match_specifier.take();
         let plain = |pattern| ValueMatcher::String(StringMatcher { pattern, ignore_case: false });
@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    #[expect(deprecated, reason = "control planes still send the old forms")]
+    #[expect(deprecated, reason = "control planes still send the deprecated fields")]
     fn headers_match_as_envoy_matches_them() {
         use HeaderMatchSpecifier as M;
         let mut headers = HeaderMap::new();

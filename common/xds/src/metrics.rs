@@ -59,7 +59,7 @@ const NAMES: [(&str, Metric); 10] = [
     ("TCP_SENT_BYTES", Metric::TcpSentBytes),
 ];
 
-/// The changes of one listener.
+/// The metric overrides of one listener.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub struct MetricOverrides {
     /// Each is computed once for a request, whatever the number of metrics with its label.
@@ -76,7 +76,7 @@ struct MetricOverride {
 }
 
 impl MetricOverrides {
-    /// `None` without changes.
+    /// `None` without overrides.
     pub(super) fn compile(metadata: Option<&Metadata>) -> Result<Option<Arc<Self>>, XdsError> {
         let own = metadata.and_then(|metadata| metadata.filter_metadata.get("meshstore")?.fields.get("metrics"));
         let Some(Kind::ListValue(list)) = own.and_then(|value| value.kind.as_ref()) else { return Ok(None) };

@@ -1,9 +1,9 @@
-//! Header changes that routes make to requests and responses.
+//! Header mutations that routes apply to requests and responses.
 //!
-//! - A value may have variables in the format language of access logs. They see the headers after the removals, and before the
+//! - A value may have command operators, as in access log formats. They see the headers after the removals, and before the
 //!   additions.
 //! - An empty value changes nothing, unless the configuration says to keep it.
-//! - If the variables copy too much, their remaining headers are removed, so that none keeps what the client has sent.
+//! - If the command operators copy too much, their remaining headers are removed, so that none keeps what the client has sent.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header::HOST};
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
@@ -99,21 +99,21 @@ impl Mutations {
         self.host.as_ref()
     }
 
-    pub(crate) fn has_variables(&self) -> bool {
+    pub(crate) fn has_operators(&self) -> bool {
         self.add.iter().any(|(_, value, _)| matches!(value, Value::Variable { .. }))
     }
 
-    /// Makes changes that have no variables.
+    /// Applies mutations that have no command operators.
     pub fn apply(&self, headers: &mut HeaderMap) {
         self.apply_with(headers, |_| None);
     }
 
-    /// Makes the changes. Only variables call `record`, with the headers that they are to see.
+    /// Applies the mutations. Only command operators call `record`, with the headers that they are to see.
     pub fn apply_with<'a>(&self, headers: &mut HeaderMap, record: impl FnOnce(&HeaderMap) -> Option<&'a Record>) {
         for name in &self.remove {
             headers.remove(name);
         }
-        let record = if self.has_variables() { record(headers) } else { None };
+        let record = if self.has_operators() { record(headers) } else { None };
         let mut budget = EXPANDED_BYTES_MAX;
         for (name, value, action) in &self.add {
             let value = match (value, record) {
@@ -193,10 +193,10 @@ mod tests {
     }
 
     #[test]
-    fn only_known_variables_are_accepted() {
+    fn only_known_command_operators_are_accepted() {
         for (value, expected) in [("100%%", Some(false)), ("%REQ(x)%", Some(true)), ("%NONE%", None), ("1%", None)] {
             let mutations = Mutations::compile(vec![option("x", value, HeaderAppendAction::AddIfAbsent)], vec![]);
-            assert_eq!(mutations.ok().as_ref().map(Mutations::has_variables), expected, "{value}");
+            assert_eq!(mutations.ok().as_ref().map(Mutations::has_operators), expected, "{value}");
         }
     }
 

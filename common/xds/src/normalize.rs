@@ -3,7 +3,7 @@
 //! - Paths are normalized as Envoy does it with `normalize_path`: dot segments are resolved, and letters, digits and
 //!   `-._~` are not escaped. `%2F` and `//` stay, because they can be a part of a name, unless the mesh config says
 //!   otherwise.
-//! - Normalizing a normalized request changes nothing. So each proxy on the way routes the same path.
+//! - Normalization is idempotent. So each proxy on the way routes the same path.
 
 use std::borrow::Cow;
 
@@ -210,7 +210,7 @@ fn is_plain(path: &[u8], rules: PathRules) -> bool {
     path.iter().all(plain) && !dots && !(rules.merge_slashes && path.windows(2).any(|pair| pair == b"//"))
 }
 
-/// Decodes escapes that are not necessary, and escapes what a URL cannot have.
+/// Decodes percent-encoded unreserved characters, and percent-encodes what a URL cannot have.
 fn decode(path: &[u8], rules: PathRules) -> Result<String, Malformed> {
     let PathRules { normalize, escaped_slashes: slashes, .. } = rules;
     let mut text = String::with_capacity(path.len());
@@ -435,7 +435,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn normalizing_twice_changes_nothing(path in "/([a-zA-Z0-9/.;%_~-]|%25|%3[0-9]|%2e|%[0-9a-fA-F]{2}){0,40}", host in "[A-Za-z0-9.-]{1,20}(:[0-9]{1,5})?") {
+        fn normalization_is_idempotent(path in "/([a-zA-Z0-9/.;%_~-]|%25|%3[0-9]|%2e|%[0-9a-fA-F]{2}){0,40}", host in "[A-Za-z0-9.-]{1,20}(:[0-9]{1,5})?") {
             let Ok(request) = Request::get(&path).header(HOST, host).body(()) else { return Ok(()) };
             let (mut parts, ()) = request.into_parts();
             if normalize(&mut parts, RULES).is_ok() {

@@ -31,12 +31,12 @@ impl PeerLabels {
 }
 
 impl Workload {
-    /// Istio's name of the service that a workload belongs to. It is that of the workload if it has no label for it.
+    /// Istio's canonical service of a workload. It is that of the workload if it has no label for it.
     pub fn canonical_service(&self) -> &str {
         if self.app.is_empty() { &self.name } else { &self.app }
     }
 
-    /// Istio's name of the workload's version.
+    /// Istio's canonical revision: the workload's version.
     pub fn canonical_revision(&self) -> &str {
         match (self.version.as_str(), self.name.as_str()) {
             ("", "") => "",

@@ -80,12 +80,12 @@ impl ClientCertHeader {
         fields.extend(details.chain.then(|| format!("Chain=\"{}\"", certificate.encoded_chain())));
         fields.extend(flag(details.subject).then(|| format!("Subject=\"{}\"", certificate.subject())));
         if details.uri {
-            let uris = certificate.uris();
+            let uris = certificate.uri_sans();
             fields.extend(uris.is_empty().then(|| field("URI", "")));
             fields.extend(uris.iter().map(|uri| field("URI", uri)));
         }
         if details.dns {
-            fields.extend(certificate.dns_names().iter().map(|name| field("DNS", name)));
+            fields.extend(certificate.dns_sans().iter().map(|name| field("DNS", name)));
         }
         fields
     }

@@ -1,4 +1,4 @@
-//! The PROXY protocol towards endpoints. In xDS it is a transport socket around the real one.
+//! The upstream PROXY protocol. In xDS it is a transport socket around the real one.
 
 use std::mem;
 

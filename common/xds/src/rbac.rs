@@ -65,7 +65,7 @@ enum Condition {
     LocalPort(u16),
     /// The SNI.
     ServerName(StringMatcher),
-    /// The peer's SPIFFE ID, or a name in the certificate of a gateway's client. Without a matcher, any authenticated peer.
+    /// The peer's SPIFFE ID, or a principal (SAN or subject) in the certificate of a gateway's client. Without a matcher, any authenticated peer.
     Identity(Option<StringMatcher>),
     /// A JWT claim.
     Claim(ClaimMatch),
@@ -75,7 +75,7 @@ enum Condition {
 #[derive(Debug)]
 pub(crate) struct ShadowRules {
     rules: Rules,
-    /// The name under which others find the rule that matched.
+    /// The dynamic metadata key of the rule that matched.
     name: String,
     is_dry_run: bool,
 }

@@ -78,7 +78,7 @@ pub struct HttpRecord {
     pub details: Option<String>,
     /// The dry-run policy that would have denied the request.
     pub dry_run: Option<String>,
-    /// The rules by which policies audit the request.
+    /// The matching rules of `AUDIT` policies.
     pub audit: Option<String>,
     /// The name of the route.
     pub route: String,

@@ -36,7 +36,7 @@ pub struct RetryPolicy {
     pub(crate) statuses: Vec<StatusCode>,
     /// A response that one of them matches is retried.
     headers: Vec<HeaderMatch>,
-    /// The time for each attempt.
+    /// The per-try timeout.
     pub per_try_timeout: Option<Duration>,
     pub(crate) base_interval: Duration,
     pub(crate) max_interval: Duration,

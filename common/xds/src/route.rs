@@ -80,9 +80,9 @@ pub struct Route {
     pub name: Arc<str>,
     /// What the proxy does with a request.
     pub action: Action,
-    /// Changes to the request's headers.
+    /// Request header mutations.
     pub request: Mutations,
-    /// Changes to the response's headers.
+    /// Response header mutations.
     pub response: Mutations,
     /// Replace the listener's configuration of these filters.
     pub filters: RouteFilters,
@@ -167,7 +167,7 @@ impl RouteTable {
     /// The route of a request whose virtual host is that of `destination`, whatever its own authority is.
     pub fn route_to(&self, destination: &str, request: &RequestView<'_>) -> Option<&Arc<Route>> {
         let host = self.virtual_host(destination)?;
-        // The routes of `*` select ranges of addresses, wildcards and unknown hosts by the authority.
+        // The routes of `*` select CIDR ranges, wildcards and unknown hosts by the authority.
         let is_any = self.hosts.any().is_some_and(|any| Arc::ptr_eq(host, &self.virtual_hosts[any]));
         let request = &RequestView { authority: if is_any { destination } else { request.authority }, ..*request };
         if let Some(redirect) = host.https_redirect.as_ref().filter(|_| request.scheme != "https") {
@@ -304,10 +304,10 @@ struct Inherited {
 }
 
 impl Route {
-    /// Whether a header that it sets has a variable, which needs the request's record.
-    pub fn has_variables(&self) -> bool {
+    /// Whether a header that it sets has a command operator, which needs the request's record.
+    pub fn has_operators(&self) -> bool {
         let of_targets = self.action.targets().flat_map(|target| [&target.request, &target.response]);
-        of_targets.chain([&self.request, &self.response]).any(Mutations::has_variables)
+        of_targets.chain([&self.request, &self.response]).any(Mutations::has_operators)
     }
 
     fn direct_response(status: StatusCode, body: &'static str) -> Arc<Self> {

@@ -15,7 +15,7 @@ use types::TrustDomain;
 
 use super::wire::{XdsError, inline, reject_unread_fields};
 
-/// The trust domain whose roots a secret of this name holds.
+/// The trust domain whose trust bundle a secret of this name holds.
 pub(super) fn federated_domain(secret: &str) -> Option<&str> {
     secret.strip_prefix("spiffe://")
 }
@@ -26,7 +26,7 @@ pub struct MeshRoots {
     /// The trusted root certificates.
     pub roots: Vec<u8>,
     /// The revocation lists. Empty if nothing is revoked.
-    pub revocations: Vec<u8>,
+    pub crls: Vec<u8>,
 }
 
 impl MeshRoots {
@@ -36,11 +36,11 @@ impl MeshRoots {
             return Err(XdsError::Unsupported("roots without a validation context".to_owned()));
         };
         let roots = inline("trusted_ca", context.trusted_ca.take())?;
-        let revocations = context.crl.take().map(|lists| inline("crl", Some(lists))).transpose()?.unwrap_or_default();
+        let crls = context.crl.take().map(|lists| inline("crl", Some(lists))).transpose()?.unwrap_or_default();
         // The proxy checks only leaf certificates against the CRLs.
         context.only_verify_leaf_cert_crl = false;
         reject_unread_fields(&context)?;
-        Ok(Self { roots: roots.to_vec(), revocations: revocations.to_vec() })
+        Ok(Self { roots: roots.to_vec(), crls: crls.to_vec() })
     }
 }
 
@@ -60,7 +60,7 @@ pub enum SecretContent {
     Certificate(Arc<CertifiedKey>),
     /// Verifies client certificates against some CA certificates.
     CaCertificates(Arc<dyn ClientCertVerifier>),
-    /// The roots and revocations of another trust domain.
+    /// The roots and CRLs of another trust domain.
     Federated(TrustBundle),
 }
 
@@ -70,8 +70,8 @@ impl Secret {
         if let Some(domain) = federated_domain(&wire.name) {
             let domain = TrustDomain::parse(domain).map_err(|error| XdsError::bad("name", error))?;
             let name = wire.name.as_str().into();
-            let MeshRoots { roots, revocations } = MeshRoots::compile(wire)?;
-            let bundle = TrustBundle::federated(&domain, &roots, &revocations)
+            let MeshRoots { roots, crls } = MeshRoots::compile(wire)?;
+            let bundle = TrustBundle::federated(&domain, &roots, &crls)
                 .map_err(|error| XdsError::bad("trusted_ca", error))?;
             return Ok(Self { name, content: SecretContent::Federated(bundle) });
         }
@@ -96,16 +96,16 @@ impl SecretContent {
 
     fn ca_certificates(mut wire: CertificateValidationContext) -> Result<Self, XdsError> {
         let roots = inline("trusted_ca", wire.trusted_ca.take())?;
-        let revocations = wire.crl.take().map(|lists| inline("crl", Some(lists))).transpose()?;
+        let crls = wire.crl.take().map(|lists| inline("crl", Some(lists))).transpose()?;
         reject_unread_fields(&wire)?;
-        Self::ca_certificates_of_pem(&roots, revocations.as_deref())
+        Self::ca_certificates_of_pem(&roots, crls.as_deref())
     }
 
     /// As in Envoy, CRLs must be current, and there must be one for each CA in a chain, or none at all.
-    pub fn ca_certificates_of_pem(roots: &[u8], revocations: Option<&[u8]>) -> Result<Self, XdsError> {
-        let lists = CertificateRevocationListDer::pem_slice_iter(revocations.unwrap_or_default());
+    pub fn ca_certificates_of_pem(roots: &[u8], crls: Option<&[u8]>) -> Result<Self, XdsError> {
+        let lists = CertificateRevocationListDer::pem_slice_iter(crls.unwrap_or_default());
         let lists = lists.collect::<Result<Vec<_>, _>>().unwrap_or_default();
-        if revocations.is_some() && lists.is_empty() {
+        if crls.is_some() && lists.is_empty() {
             return Err(XdsError::bad("crl", "is not a PEM revocation list"));
         }
         let roots = tls::web::ca_certificates(roots).map_err(|error| XdsError::bad("trusted_ca", error))?;

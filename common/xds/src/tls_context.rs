@@ -37,55 +37,55 @@ const OWN_CERTIFICATE: &str = "default";
 /// The file in which Envoy finds the CA certificates that its host trusts.
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-/// How the proxy connects to an endpoint below HTTP.
+/// The upstream transport socket.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Transport {
     /// Without TLS.
     Plain,
     /// Mutual TLS within the mesh.
     Tls(UpstreamTls),
-    /// TLS towards a server outside the mesh.
-    Web(WebTls),
+    /// TLS origination to a server outside the mesh.
+    Origination(TlsOrigination),
 }
 
 impl Transport {
-    /// The secret with the roots of the endpoint's trust domain, if it is in another cluster.
-    pub fn federated_roots(&self) -> Option<&Arc<str>> {
-        if let Self::Tls(context) = self { context.peers.federated_roots() } else { None }
+    /// The secret with the trust bundle of the endpoint's trust domain, if it is in another cluster.
+    pub fn federated_bundle(&self) -> Option<&Arc<str>> {
+        if let Self::Tls(context) = self { context.peers.federated_bundle() } else { None }
     }
 }
 
-/// TLS towards a server outside the mesh.
+/// TLS origination to a server outside the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct WebTls {
-    /// The server name to send.
+pub struct TlsOrigination {
+    /// The SNI.
     pub sni: Option<String>,
     /// The CAs that may have issued the server's certificate.
     pub trust: ServerVerification,
-    /// The server's certificate must be valid for one of these DNS names and URIs. Empty: for the one in `sni`.
+    /// The server's certificate must have one of these DNS or URI SANs. Empty: for the one in `sni`.
     pub names: Vec<String>,
     /// The files of the proxy's certificate and key.
     pub identity: Option<(PathBuf, PathBuf)>,
     /// The secret with the proxy's certificate and key, instead of files.
     pub secret: Option<Arc<str>>,
     /// The file with revocation lists, if `trust` is a file.
-    pub revocations: Option<PathBuf>,
-    /// The protocols that the proxy offers.
+    pub crls: Option<PathBuf>,
+    /// The ALPN protocols that the proxy offers.
     pub alpn: Vec<Vec<u8>>,
 }
 
-/// Mutual TLS towards an endpoint.
+/// Upstream mutual TLS.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct UpstreamTls {
-    /// The server name to send.
+    /// The SNI.
     pub sni: Option<String>,
     /// The identities that an endpoint may have.
     pub peers: Peers,
-    /// The protocols that the proxy offers.
+    /// The ALPN protocols that the proxy offers.
     pub alpn: Vec<Vec<u8>>,
 }
 
-/// TLS towards a client.
+/// Downstream TLS.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum DownstreamTls {
     /// With the proxy's own certificate. A client with a certificate must be one of `peers`.
@@ -94,7 +94,7 @@ pub enum DownstreamTls {
         require_client_certificate: bool,
         /// The identities that clients may have.
         peers: Peers,
-        /// The protocols that the proxy accepts.
+        /// The ALPN protocols that the proxy accepts.
         alpn: Vec<Vec<u8>>,
     },
     /// With a certificate that carries no mesh identity.
@@ -128,7 +128,7 @@ pub enum Peers {
     Prefix(String),
     /// Identities of another trust domain.
     Federated {
-        /// The secret with its roots, `spiffe://TRUST_DOMAIN`.
+        /// The secret with its trust bundle, `spiffe://TRUST_DOMAIN`.
         roots: Arc<str>,
         /// Which identities of that trust domain.
         among: Box<Self>,
@@ -157,8 +157,8 @@ impl Peers {
         }
     }
 
-    /// The secret with their roots, if they are of another trust domain.
-    pub fn federated_roots(&self) -> Option<&Arc<str>> {
+    /// The secret with their trust bundle, if they are of another trust domain.
+    pub fn federated_bundle(&self) -> Option<&Arc<str>> {
         if let Self::Federated { roots, .. } = self { Some(roots) } else { None }
     }
 }
@@ -176,20 +176,20 @@ fn tls_context<M: Message + Default + Name>(socket: TransportSocket) -> Result<O
 /// Parses an upstream transport socket.
 pub(crate) fn upstream(socket: TransportSocket) -> Result<Transport, XdsError> {
     let Some(mut context) = tls_context::<UpstreamTlsContext>(socket)? else { return Ok(Transport::Plain) };
-    if context.common_tls_context.as_ref().is_some_and(is_web) {
-        return web(context).map(Transport::Web);
+    if context.common_tls_context.as_ref().is_some_and(is_origination) {
+        return origination(context).map(Transport::Origination);
     }
     // This proxy resumes no session within the mesh.
     context.max_session_keys = None;
     let common = common(context.common_tls_context.take().ok_or(XdsError::Missing("common_tls_context"))?)?;
     if let Certificate::Secret(name) = common.certificate {
-        return Err(XdsError::Unsupported(format!("certificate {name:?} towards endpoints, other than \"default\",")));
+        return Err(XdsError::Unsupported(format!("upstream certificate {name:?}, other than \"default\",")));
     }
     let peers = match common.validation {
         None => Peers::Any,
         Some(Validation::Mesh(peers)) => peers,
         Some(Validation::Secret(name)) => {
-            return Err(XdsError::Unsupported(format!("validation context {name:?} towards endpoints")));
+            return Err(XdsError::Unsupported(format!("upstream validation context {name:?}")));
         }
     };
     let sni = Some(mem::take(&mut context.sni)).filter(|sni| !sni.is_empty());
@@ -198,12 +198,12 @@ pub(crate) fn upstream(socket: TransportSocket) -> Result<Transport, XdsError> {
 }
 
 /// Whether a context is for servers outside the mesh: it does not refer to the certificates of the mesh.
-fn is_web(common: &CommonTlsContext) -> bool {
+fn is_origination(common: &CommonTlsContext) -> bool {
     let by_file = matches!(common.validation_context_type, None | Some(ValidationContextType::ValidationContext(_)));
     by_file && common.tls_certificate_sds_secret_configs.iter().all(|secret| secret.sds_config.is_some())
 }
 
-fn web(mut context: UpstreamTlsContext) -> Result<WebTls, XdsError> {
+fn origination(mut context: UpstreamTlsContext) -> Result<TlsOrigination, XdsError> {
     let mut common = context.common_tls_context.take().unwrap_or_default();
     let mut certificates = mem::take(&mut common.tls_certificates);
     let identity = certificates.pop().map(|mut certificate| {
@@ -221,7 +221,7 @@ fn web(mut context: UpstreamTlsContext) -> Result<WebTls, XdsError> {
         Some(Certificate::Secret(name)) => Some(name),
         Some(Certificate::Own) | None => None,
     };
-    let ((trust, revocations), names) = match common.validation_context_type.take() {
+    let ((trust, crls), names) = match common.validation_context_type.take() {
         Some(ValidationContextType::ValidationContext(mut validation)) => {
             let trust = trust(&mut validation)?;
             let names = mem::take(&mut validation.match_typed_subject_alt_names);
@@ -231,18 +231,18 @@ fn web(mut context: UpstreamTlsContext) -> Result<WebTls, XdsError> {
         _ => ((ServerVerification::Insecure, None), Vec::new()),
     };
     check_versions(common.tls_params.take())?;
-    let web = WebTls {
+    let origination = TlsOrigination {
         sni: Some(mem::take(&mut context.sni)).filter(|sni| !sni.is_empty()),
         trust,
         names,
         secret,
-        revocations,
+        crls,
         identity: identity.transpose()?,
         alpn: mem::take(&mut common.alpn_protocols).into_iter().map(String::into_bytes).collect(),
     };
     reject_unread_fields(&common)?;
     reject_unread_fields(&context)?;
-    Ok(web)
+    Ok(origination)
 }
 
 /// The CA certificates that verify servers, and the file with their revocation lists.
@@ -253,8 +253,8 @@ fn trust(wire: &mut CertificateValidationContext) -> Result<(ServerVerification,
     wire.only_verify_leaf_cert_crl = false;
     let Ok(path) = file("trusted_ca", roots.clone()) else {
         let ca_certificates = inline("trusted_ca", roots)?.into();
-        let revocations = inline("crl", lists)?.into();
-        return Ok((ServerVerification::Pem { ca_certificates, revocations }, None));
+        let crls = inline("crl", lists)?.into();
+        return Ok((ServerVerification::Pem { ca_certificates, crls }, None));
     };
     let lists = lists.map(|lists| file("crl", Some(lists))).transpose()?;
     Ok((

@@ -34,7 +34,7 @@ const CURVES: [(&str, NamedGroup); 4] = [
 pub struct TlsParameters {
     tls12: bool,
     tls13: bool,
-    /// By their numbers on the wire. Empty: all.
+    /// By their IANA code points. Empty: all.
     suites: Vec<u16>,
     curves: Vec<u16>,
 }

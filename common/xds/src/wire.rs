@@ -206,7 +206,7 @@ pub(crate) fn optional_header_value(field: &'static str, text: &mut String) -> R
     Ok(Some(value).filter(|value| !value.is_empty()))
 }
 
-/// Parses name, value, action and `keep_empty_value` of a header change.
+/// Parses name, value, action and `keep_empty_value` of a header mutation.
 pub(crate) fn header_option(mut option: HeaderValueOption) -> Result<(String, String, i32, bool), XdsError> {
     let mut header = option.header.take().ok_or(XdsError::Missing("header"))?;
     let name = std::mem::take(&mut header.key);

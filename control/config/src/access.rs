@@ -62,7 +62,7 @@ pub enum CheckError {
 pub fn check_access(compiled: &Compiled, call: &Call) -> Result<Vec<CheckVerdict>, CheckError> {
     let missing = || CheckError::NoService(call.service.clone());
     let stored = compiled.snapshot.get(&call.service).ok_or_else(missing)?;
-    let declared = compiled.catalog.named(&stored.full_name(&call.service.name));
+    let declared = compiled.registry.named(&stored.fqdn(&call.service.name));
     let host = declared.iter().find(|host| *host.stored.id() == call.service).ok_or_else(missing)?;
     let port = called_port(host, call)?;
     let mut verdicts = Vec::new();

@@ -58,7 +58,7 @@ pub struct Proxy {
     pub agent_cluster: Option<String>,
 }
 
-/// A listener in front of a port of the workload.
+/// An inbound listener for a port of the workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Inbound {
     pub(crate) name: String,
@@ -68,7 +68,7 @@ pub(crate) struct Inbound {
     pub(crate) app_port: u16,
 }
 
-/// A listener whose connections go to one service.
+/// An outbound TCP listener for one service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TcpOutbound {
     pub(crate) bind: IpAddr,

@@ -5,13 +5,13 @@ import { usePolled } from "./client";
 import { duration, plural, short, size } from "./format";
 import { Command } from "./parts/command";
 import { type Column, Table } from "./parts/table";
-import { Waiting } from "./parts/waiting";
+import { LoadingState } from "./parts/loading_state";
 import { Peers } from "./peers";
-import { Objectives } from "./service/objectives";
+import { Slos } from "./service/objectives";
 
 export function MeshPage() {
   const { value: status, error } = usePolled<MeshStatus>("/v1/mesh/status");
-  if (!status) return <Waiting error={error} />;
+  if (!status) return <LoadingState error={error} />;
   return (
     <div class="page">
       <header class="title">
@@ -33,7 +33,7 @@ export function MeshPage() {
           empty="None. A TelemetryBackend sends metrics, traces and logs to one."
         />
       </section>
-      {status.objectives.length > 0 && <Objectives objectives={status.objectives} withService />}
+      {status.objectives.length > 0 && <Slos objectives={status.objectives} withService />}
       <section>
         <h2>In a terminal</h2>
         <Command text="meshstore mesh status" />

@@ -1,4 +1,4 @@
-// The other clusters of a federation, and the link to each.
+// The peer clusters of a federation, and the link to each.
 import type { Peer } from "./api.generated";
 import { duration } from "./format";
 import { type Column, Table } from "./parts/table";
@@ -40,8 +40,8 @@ const columns: Column<Peer>[] = [
 export function Peers({ peers }: { peers: Peer[] }) {
   return (
     <section>
-      <h2>Other clusters</h2>
-      <Table label="Other clusters" columns={columns} rows={peers} rowKey={(one) => one.name} empty="None." />
+      <h2>Peer clusters</h2>
+      <Table label="Peer clusters" columns={columns} rows={peers} rowKey={(one) => one.name} empty="None." />
     </section>
   );
 }

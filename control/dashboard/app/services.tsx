@@ -5,7 +5,7 @@ import { usePolled } from "./client";
 import { milliseconds, percent, plural, rate } from "./format";
 import { HealthMark } from "./parts/health";
 import { type Column, Table } from "./parts/table";
-import { Waiting } from "./parts/waiting";
+import { LoadingState } from "./parts/loading_state";
 import { serviceLink } from "./route";
 
 /** What needs attention comes first. */
@@ -56,7 +56,7 @@ export function ServicesPage() {
     () => (value?.services ?? []).filter((one) => `${one.namespace}/${one.name}`.includes(filter.trim())),
     [value, filter],
   );
-  if (!value) return <Waiting error={error} />;
+  if (!value) return <LoadingState error={error} />;
   const empty = filter
     ? `No service matches “${filter}”.`
     : "There is no service yet. “meshstore mesh apply -f FILE” adds some.";

@@ -98,7 +98,7 @@ function Header() {
       <Search />
       <ThemeSwitch />
       <button type="button" class="quiet" onClick={signOut} title="Sign out" aria-label="Sign out">
-        <Icon name="leave" />
+        <Icon name="signOut" />
       </button>
     </header>
   );
@@ -116,9 +116,9 @@ async function signOut() {
 }
 
 const themes: Record<Theme, { next: Theme; icon: IconName; text: string }> = {
-  system: { next: "light", icon: "system", text: "Colours: as the system" },
-  light: { next: "dark", icon: "sun", text: "Colours: light" },
-  dark: { next: "system", icon: "moon", text: "Colours: dark" },
+  system: { next: "light", icon: "system", text: "Theme: system" },
+  light: { next: "dark", icon: "sun", text: "Theme: light" },
+  dark: { next: "system", icon: "moon", text: "Theme: dark" },
 };
 
 function ThemeSwitch() {
@@ -142,14 +142,14 @@ function ConnectionBanner() {
   if (since === null && memberFailure.value !== null) {
     return (
       <div class="connection-banner" role="alert">
-        <b>The member reports an error: {memberFailure.value}.</b> The numbers may be old. This page keeps trying.
+        <b>The member reports an error: {memberFailure.value}.</b> The metrics may be stale. This page keeps trying.
       </div>
     );
   }
   if (since === null || !isLong) return null;
   return (
     <div class="connection-banner" role="alert">
-      <b>The member has not responded since {time(since / 1000)}.</b> The numbers are from then. This page keeps trying.
+      <b>The member has not responded since {time(since / 1000)}.</b> The metrics are from then. This page keeps trying.
     </div>
   );
 }

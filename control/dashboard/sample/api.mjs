@@ -1,4 +1,4 @@
-// Serves the API of app/api.generated.ts from a sample mesh. The numbers change with time, and are the same for each
+// Serves the API of app/api.generated.ts from a sample mesh. The metrics change with time, and are the same for each
 // time.
 import { appliedResources, certificates, splits, tappedRequest } from "./details.mjs";
 

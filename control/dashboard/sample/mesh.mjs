@@ -1,6 +1,6 @@
 // Two meshes with mock traffic, for work on the dashboard without a running mesh.
 //
-// A mesh is { services, calls }. A call's source and destination are `NAMESPACE/NAME@VERSION`; its numbers are those of
+// A mesh is { services, calls }. A call's source and destination are `NAMESPACE/NAME@VERSION`; its metrics are those of
 // a quiet moment.
 
 const service = (namespace, name, versions, more) => ({ namespace, name, versions, kind: "service", ...more });

@@ -6,7 +6,7 @@ use ca::proof;
 use control::require_role;
 use proto::ca::{ProveRequest, proofs_client::ProofsClient};
 use proto::federation::{
-    InviteRequest, InviteResponse, JoinRequest, JoinResponse, ListLaggingRequest, ListLaggingResponse,
+    GeneratePeeringTokenRequest, GeneratePeeringTokenResponse, JoinRequest, JoinResponse, ListLaggingRequest, ListLaggingResponse,
     ListPeersRequest, ListPeersResponse, VerifyRequest, VerifyResponse, federation_server::Federation,
 };
 use tonic::{Request, Response, Status};
@@ -20,9 +20,9 @@ pub(crate) struct AdminService(pub(crate) Arc<Config>);
 
 #[tonic::async_trait]
 impl Federation for AdminService {
-    async fn invite(&self, request: Request<InviteRequest>) -> Result<Response<InviteResponse>, Status> {
+    async fn generate_peering_token(&self, request: Request<GeneratePeeringTokenRequest>) -> Result<Response<GeneratePeeringTokenResponse>, Status> {
         require_role(&request, UserRole::Administrator)?;
-        Ok(Response::new(InviteResponse { token: peering_token::generate(&self.0, request.into_inner()).await? }))
+        Ok(Response::new(GeneratePeeringTokenResponse { token: peering_token::generate(&self.0, request.into_inner()).await? }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
@@ -61,7 +61,7 @@ async fn verify(config: &Config, request: &VerifyRequest) -> Result<VerifyRespon
     let peer = config.configuration.clone().current().await.peer_of(id.trust_domain().as_str());
     let peer = peer.ok_or_else(|| VerifyError::UnknownPeer(Box::new(id.clone())))?;
     let roots = peer.bundle()?;
-    roots.check(&chain, SystemTime::now())?;
+    roots.verify_chain(&chain, SystemTime::now())?;
     let known = LinkStatus::read(&config.store, &peer).await?.ledger;
     let serial = proof::serial(&chain[0])?;
     let mut client = ProofsClient::new(dial::peer(config, &peer, peer.learned().servers).await?);
@@ -69,5 +69,5 @@ async fn verify(config: &Config, request: &VerifyRequest) -> Result<VerifyRespon
     ledger::check_included(&chain[0], &proofs, &roots, &known)?;
     let peer = peer.name().to_owned();
     let spiffe_id = id.to_string();
-    Ok(VerifyResponse { peer, spiffe_id, entry_number: proofs.leaf_index, ledger_size: proofs.tree_size })
+    Ok(VerifyResponse { peer, spiffe_id, leaf_index: proofs.leaf_index, ledger_size: proofs.tree_size })
 }

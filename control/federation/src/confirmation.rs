@@ -1,4 +1,4 @@
-//! Checks whether the proxies of all peers have this cluster's roots and revocations.
+//! Checks whether the proxies of all peers have this cluster's roots and CRLs.
 //!
 //! - The peers are queried each time. So no acknowledgement is stored that a restored backup could make wrong.
 
@@ -20,7 +20,7 @@ pub(crate) async fn lagging(config: &Config) -> Result<ListLaggingResponse, Stat
     if peers.is_empty() {
         return Ok(ListLaggingResponse::default());
     }
-    config.catch_up().await?;
+    config.read_barrier().await?;
     let digest = config.own_trust().await?.digest;
     let responses =
         join_all(peers.iter().map(|peer| timeout(dial::COMMAND_TIMEOUT, confirm(config, peer, &digest)))).await;

@@ -59,7 +59,7 @@ async fn any(mut servers: Vec<String>, connector: &Connector) -> Result<Channel,
     servers.dedup();
     // A member without a leader accepts connections, too. It must not always be tried first.
     servers.shuffle(&mut rand::rng());
-    let connected = net::first_to_connect(servers, |server| connect(server, connector.clone())).await;
+    let connected = net::happy_eyeballs(servers, |server| connect(server, connector.clone())).await;
     connected.map_err(|mut failures| failures.pop().unwrap_or(PeerCallError::NoServer))
 }
 

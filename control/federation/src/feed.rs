@@ -2,7 +2,7 @@
 //!
 //! - The peer sends the digests of its state, and receives a delta. That holds for any member, and after a restored
 //!   backup.
-//! - A change of one instance resends its service with all instances. So frequent changes are coalesced, or they would use up the peer's
+//! - A change of one endpoint resends its service with all endpoints. So frequent changes are coalesced, or they would exhaust the peer's
 //!   write budget, and revocations would wait for it.
 //! - A member without a leader sends nothing, so that a peer never loses a revocation to a stale state.
 
@@ -22,8 +22,8 @@ use types::{RateLimiter, SpiffeId};
 
 use crate::{Config, HEARTBEAT, digest, unavailable};
 
-/// Comparisons of the exports start at least this many times their duration apart, which bounds their CPU use.
-const COMPARISON_SPACING: u32 = 5;
+/// Diffs of the exports start at least this many times their duration apart, which bounds their CPU use.
+const DIFF_SPACING: u32 = 5;
 /// The encoded services in one update. It is well within the peer's limits for a message.
 const UPDATE_BYTES_MAX: usize = 256 << 10;
 /// Changed instances that are sent without delay in [`PACING_WINDOW`], bytes. It is a fifth of a peer's default budget.
@@ -32,7 +32,7 @@ const PACING_WINDOW: Duration = Duration::from_mins(5);
 /// Beyond that, later changes wait for as long as the bytes take at that rate, but at most this long.
 const PACING_DELAY_MAX: Duration = Duration::from_mins(1);
 
-pub(crate) struct Feed {
+pub(crate) struct UpdateStream {
     config: Arc<Config>,
     caller: SpiffeId,
     configuration: FederationWatch,
@@ -41,7 +41,7 @@ pub(crate) struct Feed {
     known: WatchUpdatesRequest,
     /// `None` before the first update.
     topology: Option<Topology>,
-    next_comparison: Instant,
+    next_diff: Instant,
     pacing: RateLimiter<()>,
     /// Changed services that did not fit into the last update.
     unsent: Vec<ExportedService>,
@@ -56,7 +56,7 @@ enum Trigger {
     Heartbeat,
 }
 
-impl Feed {
+impl UpdateStream {
     pub(crate) fn new(config: Arc<Config>, caller: SpiffeId, known: WatchUpdatesRequest) -> Self {
         let configuration = config.configuration.clone();
         let trust_changes = config.issuer.ledger().trust_changes();
@@ -67,7 +67,7 @@ impl Feed {
             trust_changes,
             known,
             topology: None,
-            next_comparison: Instant::now(),
+            next_diff: Instant::now(),
             pacing: RateLimiter::new(INSTANCES_BYTES_MAX, PACING_WINDOW, 1),
             unsent: Vec::new(),
         }
@@ -96,7 +96,7 @@ impl Feed {
             return Trigger::Start;
         }
         let configuration_changed = async {
-            sleep_until(self.next_comparison).await;
+            sleep_until(self.next_diff).await;
             self.configuration.changed().await;
         };
         tokio::select! {
@@ -107,7 +107,7 @@ impl Feed {
     }
 
     async fn delta(&mut self, trigger: Trigger) -> Result<Update, Status> {
-        self.config.catch_up().await?;
+        self.config.read_barrier().await?;
         let mut update = Update::default();
         let mut topology = Topology { servers: self.config.own_servers(), ..self.topology.clone().unwrap_or_default() };
         if matches!(trigger, Trigger::Start | Trigger::Configuration) {
@@ -118,10 +118,10 @@ impl Feed {
             let known = mem::take(&mut self.known.services);
             let compared = spawn_blocking(move || compare(view.exports(&peer), known));
             (update, self.known.services) = compared.await.map_err(unavailable)?;
-            self.next_comparison = started + started.elapsed() * COMPARISON_SPACING;
+            self.next_diff = started + started.elapsed() * DIFF_SPACING;
             if trigger == Trigger::Configuration {
                 let delay = pace(&mut self.pacing, &update.services, started.into_std());
-                self.next_comparison = self.next_comparison.max(started + delay);
+                self.next_diff = self.next_diff.max(started + delay);
             }
         }
         if matches!(trigger, Trigger::Start | Trigger::PeerTrust) {

@@ -17,7 +17,7 @@ use crate::{dial, error::PeerCallError};
 /// The last verified tree of a peer's ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct KnownLedger {
+pub(crate) struct VerifiedTreeHead {
     /// 0 before the first one.
     pub(crate) size: u64,
     root: [u8; 32],
@@ -25,7 +25,7 @@ pub(crate) struct KnownLedger {
     pub(crate) problem: String,
 }
 
-impl KnownLedger {
+impl VerifiedTreeHead {
     /// Requests the peer's current tree head, and a consistency proof from this one.
     pub(crate) async fn advance(&self, peer: Channel, roots: &TrustBundle) -> Result<Self, PeerCallError> {
         let mut client = ProofsClient::new(peer);
@@ -58,7 +58,7 @@ pub(crate) fn check_included(
     certificate: &[u8],
     proofs: &ProveResponse,
     roots: &TrustBundle,
-    known: &KnownLedger,
+    known: &VerifiedTreeHead,
 ) -> Result<(), ProofError> {
     let head = signed_head(proofs, roots)?;
     known.check_consistent(&head, proofs)?;
@@ -66,7 +66,7 @@ pub(crate) fn check_included(
     proof::verify_inclusion(&head, proofs.leaf_index, &proofs.leaf_input, &hashes(&proofs.audit_path)?)
 }
 
-/// The tree head of a response, if a CA below `roots` has signed it.
+/// The tree head of a response, if a CA that chains to `roots` has signed it.
 fn signed_head(proofs: &ProveResponse, roots: &TrustBundle) -> Result<TreeHead, ProofError> {
     let signed = SignedTreeHead {
         head: TreeHead { size: proofs.tree_size, root: hash(&proofs.sha256_root_hash)? },

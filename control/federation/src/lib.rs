@@ -32,7 +32,7 @@ use proto::{
     federation::{
         PeerTrust,
         federation_server::{self, FederationServer},
-        invitations_server::{Invitations, InvitationsServer},
+        peering_tokens_server::{PeeringTokens, PeeringTokensServer},
     },
     mesh::ProxiesResponse,
 };
@@ -132,8 +132,8 @@ impl Federation {
     }
 
     /// The peering handshake, for clusters that present a peering token. Their certificates cannot be verified yet.
-    pub fn handshake(&self) -> InvitationsServer<impl Invitations + use<>> {
-        InvitationsServer::new(peering_token::HandshakeService(self.0.clone()))
+    pub fn handshake(&self) -> PeeringTokensServer<impl PeeringTokens + use<>> {
+        PeeringTokensServer::new(peering_token::HandshakeService(self.0.clone()))
             .max_decoding_message_size(peering_token::BYTES_MAX)
     }
 
@@ -162,19 +162,19 @@ impl Federation {
 }
 
 impl Config {
-    /// Waits until this member has applied all that the cluster has committed. Fails without a leader.
-    async fn catch_up(&self) -> Result<(), Status> {
+    /// A linearizable read: waits until this member has applied all that the cluster has committed. Fails without a leader.
+    async fn read_barrier(&self) -> Result<(), Status> {
         self.store.get(Get::key(KEY_PREFIX)).await.map(drop).map_err(unavailable)
     }
 
-    /// This cluster's roots and revocations.
+    /// This cluster's roots and CRLs.
     async fn own_trust(&self) -> Result<PeerTrust, Status> {
         let issuer = self.issuer.clone();
         let read = tokio::task::spawn_blocking(move || issuer.trust()).await.map_err(unavailable)?;
-        let ca::TrustSnapshot { roots, revocations, .. } = read.map_err(unavailable)?;
+        let ca::TrustSnapshot { roots, crls, .. } = read.map_err(unavailable)?;
         // Each member signs its own CRLs, so their bytes differ.
-        let serials = Revocations::from_pem(revocations.as_bytes()).map_err(unavailable)?.serials();
-        Ok(PeerTrust { digest: digest(&[roots.as_bytes(), serials.as_flattened()].concat()), roots, revocations })
+        let serials = Revocations::from_pem(crls.as_bytes()).map_err(unavailable)?.serials();
+        Ok(PeerTrust { digest: digest(&[roots.as_bytes(), serials.as_flattened()].concat()), roots, crls })
     }
 
     fn own_servers(&self) -> Vec<String> {

@@ -21,7 +21,7 @@ use types::{RateLimiter, SpiffeId};
 
 use crate::{
     Config, confirmation,
-    feed::{Feed, peer_of},
+    feed::{UpdateStream, peer_of},
 };
 
 /// The peers that the rate limiter tracks.
@@ -56,7 +56,7 @@ impl Peering for PeeringService {
         request: Request<WatchUpdatesRequest>,
     ) -> Result<Response<Self::WatchUpdatesStream>, Status> {
         let open = self.0.streams.open(&request)?;
-        let feed = Feed::new(self.0.clone(), open.spiffe_id().clone(), request.into_inner());
+        let feed = UpdateStream::new(self.0.clone(), open.spiffe_id().clone(), request.into_inner());
         let updates = stream::try_unfold((feed, open), |(mut feed, open)| async {
             let update = tokio::select! {
                 update = feed.next() => update?,

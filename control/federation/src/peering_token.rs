@@ -1,7 +1,7 @@
 //! Peering tokens, by which two clusters exchange their initial trust bundles.
 //!
-//! - The joining cluster sends the secret only to a server of the CA that the peering token names.
-//! - The store has a hash of the secret, with a lease. The caller that deletes the key has used the peering token.
+//! - The joining cluster sends the secret only to a server whose CA the peering token pins.
+//! - The store has a hash of the secret, with a lease. The caller that deletes the key has redeemed the peering token.
 //! - A joining cluster names its own trust domain. It is rejected if this cluster's policies already use that name for
 //!   other identities.
 
@@ -12,11 +12,11 @@ use client::{Delete, Get, Put};
 use control::{Change, Mode};
 use prost::Message;
 use proto::federation::{
-    AcceptRequest, Addresses, Invitation as PeeringToken, InviteRequest, JoinRequest, JoinResponse, PeerClusterInfo,
-    invitations_client::InvitationsClient, invitations_server::Invitations,
+    AcceptRequest, Addresses, PeeringToken, GeneratePeeringTokenRequest, JoinRequest, JoinResponse, PeerClusterInfo,
+    peering_tokens_client::PeeringTokensClient, peering_tokens_server::PeeringTokens,
 };
 use resources::{
-    Author, Id, Kind, Resource, Spec, is_label,
+    Author, Id, Kind, Resource, Spec, is_dns_label,
     kinds::cluster_peer::{ClusterPeer, PEERS_NAMESPACE, is_host_port},
 };
 use tls::CaCertHash;
@@ -32,7 +32,7 @@ const TOKEN_PREFIX: &str = "meshstore-peer-";
 const TTL_MAX: Duration = Duration::from_hours(7 * 24);
 
 /// Generates a peering token.
-pub(crate) async fn generate(config: &Config, request: InviteRequest) -> Result<String, Status> {
+pub(crate) async fn generate(config: &Config, request: GeneratePeeringTokenRequest) -> Result<String, Status> {
     check_name(&request.name)?;
     let ttl = Duration::from_secs(request.ttl_seconds.into());
     if ttl.is_zero() || ttl > TTL_MAX {
@@ -55,7 +55,7 @@ pub(crate) async fn generate(config: &Config, request: InviteRequest) -> Result<
     Ok(format!("{TOKEN_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(token.encode_to_vec())))
 }
 
-/// Uses the peering token of another cluster.
+/// Redeems the peering token of another cluster.
 pub(crate) async fn join(
     config: &Config,
     JoinRequest { token, name, own }: JoinRequest,
@@ -70,7 +70,7 @@ pub(crate) async fn join(
     let request = AcceptRequest { secret, cluster_info: Some(cluster_info(config, own).await?) };
     let failed = |reason: &dyn std::fmt::Display| Status::failed_precondition(format!("cannot join {name}: {reason}"));
     let channel = dial::by_ca_hash(servers, ca_cert_hash).await.map_err(|error| failed(&error))?;
-    let mut client = InvitationsClient::new(channel).max_decoding_message_size(BYTES_MAX);
+    let mut client = PeeringTokensClient::new(channel).max_decoding_message_size(BYTES_MAX);
     let remote = dial::response_of(client.accept(request)).await.map_err(|error| failed(&error))?;
     if remote.trust_domain != trust_domain {
         return Err(failed(&"it has another trust domain than its peering token says"));
@@ -82,7 +82,7 @@ pub(crate) async fn join(
 pub(crate) struct HandshakeService(pub(crate) Arc<Config>);
 
 #[tonic::async_trait]
-impl Invitations for HandshakeService {
+impl PeeringTokens for HandshakeService {
     async fn accept(&self, request: Request<AcceptRequest>) -> Result<Response<PeerClusterInfo>, Status> {
         let config = &*self.0;
         let request = request.into_inner();
@@ -108,9 +108,9 @@ fn key(secret: &[u8]) -> String {
 }
 
 /// Decodes a stored peering token: its expiry in Unix seconds, and the administrator's request.
-fn unexpired(value: &[u8]) -> Option<InviteRequest> {
+fn unexpired(value: &[u8]) -> Option<GeneratePeeringTokenRequest> {
     let (expires_at, request) = value.split_first_chunk()?;
-    InviteRequest::decode(request).ok().filter(|_| now() <= u64::from_be_bytes(*expires_at))
+    GeneratePeeringTokenRequest::decode(request).ok().filter(|_| now() <= u64::from_be_bytes(*expires_at))
 }
 
 fn parse(token: &str) -> Option<(PeeringToken, CaCertHash)> {
@@ -141,7 +141,7 @@ async fn cluster_info(config: &Config, given: Option<Addresses>) -> Result<PeerC
 
 fn check_name(name: &str) -> Result<(), Status> {
     let invalid = || Status::invalid_argument(format!("{name:?} cannot be the name of a peer: use a-z, 0-9 and '-'"));
-    is_label(name).then_some(()).ok_or_else(invalid)
+    is_dns_label(name).then_some(()).ok_or_else(invalid)
 }
 
 /// Checks that neither name nor trust domain is taken. An existing peer may join again, with other roots.

@@ -1,6 +1,6 @@
 //! The status of the links, as administrators see it.
 //!
-//! - A link writes its record when something changes, never for a heartbeat. So an idle federation adds nothing to the log.
+//! - A link writes its status when something changes, never for a heartbeat. So an idle federation adds nothing to the log.
 
 use std::time::SystemTime;
 
@@ -10,20 +10,20 @@ use control::federation::FederationWatch;
 use proto::federation::{ListPeersResponse, PeerStatus};
 use serde::{Deserialize, Serialize};
 
-use crate::{KEY_PREFIX, ledger::KnownLedger};
+use crate::{KEY_PREFIX, ledger::VerifiedTreeHead};
 
 /// The status of the link to a peer, stored for all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct LinkStatus {
-    /// Distinguishes the record from that of an earlier peer with the same name.
+    /// Distinguishes the status from that of an earlier peer with the same name.
     trust_domain: String,
     pub(crate) connected: bool,
     pub(crate) problem: String,
-    /// When the last update before this record arrived, in Unix seconds.
+    /// When the last update before this status arrived, in Unix seconds.
     #[serde(rename = "heard_at")]
     pub(crate) last_update_at: Option<u64>,
-    pub(crate) ledger: KnownLedger,
+    pub(crate) ledger: VerifiedTreeHead,
 }
 
 impl LinkStatus {

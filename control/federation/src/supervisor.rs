@@ -1,4 +1,4 @@
-//! Watches the list of peers: every member trusts their roots, and one member runs the links to them.
+//! Watches the list of peers: every member trusts their roots, and one member runs the peering streams to them.
 //!
 //! - That member holds a lock in the store. The lock fences each write of a link, so a former holder changes nothing.
 
@@ -19,7 +19,7 @@ use crate::{Config, KEY_PREFIX, link, status::LinkStatus};
 /// Another member takes over this long after the holder of the lock has failed.
 const LOCK_TTL: Duration = Duration::from_secs(3);
 
-/// Keeps the roots and revocations of the peers in the server's credentials.
+/// Keeps the roots and CRLs of the peers in the server's credentials.
 pub(crate) async fn trust_peers(config: Arc<Config>) {
     let mut configuration = config.configuration.clone();
     let mut trusted = Vec::new();
@@ -55,7 +55,7 @@ fn has_work(view: &FederationView) -> bool {
 
 /// Runs one link for each peer, until there are no peers and no orphaned peer resources.
 async fn run_links(config: &Arc<Config>, fence: Comparison) -> Result<(), ClientError> {
-    info!("this member runs the links to peer clusters");
+    info!("this member runs the peering streams to peer clusters");
     let mut configuration = config.configuration.clone();
     let mut links = BTreeMap::new();
     loop {

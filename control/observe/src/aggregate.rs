@@ -112,7 +112,7 @@ impl ObserveState {
             if let Some(response) = response {
                 all.edges.extend(response.edges);
                 all.reporting.extend(response.reporting);
-                all.uncounted += response.uncounted;
+                all.dropped_edges += response.dropped_edges;
                 all.seconds = all.seconds.max(response.seconds);
             }
         }

@@ -56,7 +56,7 @@ impl MemberClients {
         self.channels.lock().retain(|address, _| members.iter().any(|member| member.address == *address));
         join_all(members.into_iter().map(async |member| {
             let query = async {
-                let call = send(self.client(&member.address)?, ObserveRequest { this_member: true, ..request.clone() });
+                let call = send(self.client(&member.address)?, ObserveRequest { local_only: true, ..request.clone() });
                 let limit = self.member_query_timeout;
                 let response = timeout(limit, call).await.map_err(|_| MemberQueryError::Timeout(limit))?;
                 response.map(Response::into_inner).map_err(|status| MemberQueryError::Status(Box::new(status)))

@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// The edges of all members, each once, ordered by source and destination. A callee's report is left out if the
-/// caller's proxy reports the same calls. `reporting`: the accounts whose proxies report.
+/// caller's proxy reports the same calls. `reporting`: the service accounts whose proxies report.
 pub(crate) fn deduplicate(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<Edge> {
     let reported = reported_calls(&all);
     let mut edges: Vec<_> =
@@ -40,7 +40,7 @@ fn sort_key(edge: &Edge) -> impl Ord + use<> {
     (traffic_peer(&edge.source), traffic_peer(&edge.destination), edge.mutual_tls, edge.inbound)
 }
 
-/// The caller's account, which is empty for plaintext traffic, and the called service.
+/// The caller's service account, which is empty for plaintext traffic, and the called service.
 type AccountAndService = (String, String);
 
 /// The calls that callers' proxies report.

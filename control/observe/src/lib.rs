@@ -44,7 +44,7 @@ use types::TrustDomain;
 pub use api::{Dashboard, PeerDescription, is_dashboard_path};
 pub use counts::{error_percent, merge, quantile, requests, was_connected};
 pub use objectives::Clients;
-pub use proxies::{ConfigState, ProxyNode, proxy_problems};
+pub use proxies::{SyncStatus, ProxyNode, proxy_problems};
 pub use service::ObserveService;
 
 use self::{
@@ -52,7 +52,7 @@ use self::{
     backends::Backends,
     cluster::MemberClients,
     history::{Capacity, History},
-    objectives::Objectives,
+    objectives::SloStates,
     proxies::Reports,
     requests::Requests,
     sessions::Sessions,
@@ -161,7 +161,7 @@ struct ObserveState {
     reports: Mutex<Reports>,
     requests: Requests,
     backends: Backends,
-    objectives: Objectives,
+    objectives: SloStates,
     clients: Clients,
     history: Mutex<History>,
     sessions: Sessions,
@@ -183,7 +183,7 @@ pub fn service(config: Config) -> ObserveService {
     ObserveService(Arc::new(ObserveState {
         requests: Requests::new(log_streams, envoy_streams, &limits),
         backends: Backends::new(backends),
-        objectives: Objectives::default(),
+        objectives: SloStates::default(),
         clients,
         others: MemberClients::new(&credentials, limits.member_query_timeout),
         trust_domain: credentials.trust_domain(),

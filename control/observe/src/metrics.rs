@@ -170,7 +170,7 @@ pub(crate) fn page(all: &[Series]) -> String {
 
 /// A group of targets in the format of Prometheus' HTTP service discovery.
 #[derive(Debug, PartialEq, Eq, serde::Serialize)]
-pub(crate) struct Targets {
+pub(crate) struct TargetGroup {
     targets: [String; 1],
     labels: std::collections::BTreeMap<&'static str, String>,
 }
@@ -179,7 +179,7 @@ pub(crate) struct Targets {
 pub(crate) const OBJECTIVES: &str = "/v1/prometheus/objectives";
 
 /// The metrics of all proxies, members and SLOs.
-pub(crate) fn targets(proxies: &ProxiesResponse) -> Vec<Targets> {
+pub(crate) fn targets(proxies: &ProxiesResponse) -> Vec<TargetGroup> {
     let member = |member: &ObservedMember, path: &str, job: &str| {
         let url: http::Uri = member.urls.first()?.parse().ok()?;
         let labels = [
@@ -188,7 +188,7 @@ pub(crate) fn targets(proxies: &ProxiesResponse) -> Vec<Targets> {
             ("__scheme__", url.scheme_str()?.to_owned()),
             ("__metrics_path__", path.to_owned()),
         ];
-        Some(Targets { targets: [url.authority()?.to_string()], labels: labels.into() })
+        Some(TargetGroup { targets: [url.authority()?.to_string()], labels: labels.into() })
     };
     let members = proxies.members.iter().filter_map(|one| member(one, "/metrics", "meshstore-server"));
     let working = proxies.members.iter().find(|member| member.problem.is_empty());
@@ -205,7 +205,7 @@ pub(crate) fn targets(proxies: &ProxiesResponse) -> Vec<Targets> {
             ("workload", node.name.to_owned()),
             ("principal", state.spiffe_id.clone()),
         ];
-        Some(Targets { targets: [proxy.metrics_address.clone()], labels: labels.into() })
+        Some(TargetGroup { targets: [proxy.metrics_address.clone()], labels: labels.into() })
     });
     members.chain(objectives).chain(proxies).collect()
 }

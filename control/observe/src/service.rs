@@ -51,7 +51,7 @@ impl Observe for ObserveService {
     }
 
     async fn objectives(&self, request: Request<ObjectivesRequest>) -> Result<Response<ObjectivesResponse>, Status> {
-        let objectives = if request.into_inner().this_member {
+        let objectives = if request.into_inner().local_only {
             self.0.objectives.own().map(|own| own.to_vec()).unwrap_or_default()
         } else {
             self.0.objectives().await
@@ -77,14 +77,14 @@ impl Observe for ObserveService {
     }
 
     async fn proxies(&self, request: Request<ObserveRequest>) -> Result<Response<ProxiesResponse>, Status> {
-        let this_member = request.into_inner().this_member;
-        Ok(Response::new(if this_member { self.0.own_proxies() } else { self.all_proxies().await }))
+        let local_only = request.into_inner().local_only;
+        Ok(Response::new(if local_only { self.0.own_proxies() } else { self.all_proxies().await }))
     }
 
     async fn traffic(&self, request: Request<ObserveRequest>) -> Result<Response<TrafficResponse>, Status> {
         let request = request.into_inner();
         let response =
-            if request.this_member { self.0.own_traffic(request).await } else { self.0.all_traffic(request).await };
+            if request.local_only { self.0.own_traffic(request).await } else { self.0.all_traffic(request).await };
         Ok(Response::new(response?))
     }
 

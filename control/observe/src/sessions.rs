@@ -40,14 +40,14 @@ pub(crate) struct Sessions {
     /// Knows the revoked certificates.
     credentials: Credentials,
     /// The session of each link.
-    links: Mutex<Expiring<String>>,
-    signed_out: Mutex<Expiring<()>>,
+    links: Mutex<TtlMap<String>>,
+    signed_out: Mutex<TtlMap<()>>,
 }
 
 impl Sessions {
     /// `max`: the most unused links, and the most signed-out sessions, that are remembered.
     pub(crate) fn new(cipher: Cipher, credentials: Credentials, max: usize) -> Self {
-        Self { cipher, credentials, links: Mutex::new(Expiring::new(max)), signed_out: Mutex::new(Expiring::new(max)) }
+        Self { cipher, credentials, links: Mutex::new(TtlMap::new(max)), signed_out: Mutex::new(TtlMap::new(max)) }
     }
 
     /// Starts a session for the user with this certificate. Returns its token.
@@ -62,7 +62,7 @@ impl Sessions {
         Ok(BASE64_URL_SAFE_NO_PAD.encode(token))
     }
 
-    /// A token that [`accept`](Self::accept) exchanges for this session.
+    /// A token that [`redeem`](Self::redeem) exchanges for this session.
     pub(crate) fn link(&self, session: String) -> String {
         let token = BASE64_URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>());
         self.links.lock().insert(token.clone(), session, (unix_time() + LINK_TTL).as_secs());
@@ -70,12 +70,12 @@ impl Sessions {
     }
 
     /// The session of a link, once.
-    pub(crate) fn accept(&self, link: &str) -> Option<String> {
+    pub(crate) fn redeem(&self, link: &str) -> Option<String> {
         let (session, expires) = self.links.lock().entries.remove(link)?;
         (unix_time().as_secs() < expires && self.user(&session).is_some()).then_some(session)
     }
 
-    /// The user of a session; `None` if there is no such session, or it has ended.
+    /// The user of a session; `None` if there is no such session, or it has expired, or was revoked or signed out.
     pub(crate) fn user(&self, session: &str) -> Option<SpiffeId> {
         let claims = self.claims(session)?;
         let user = SpiffeId::parse(&claims.user).ok()?;
@@ -99,12 +99,12 @@ impl Sessions {
 }
 
 /// Values by token, each with its expiry in Unix seconds. When it is full, the one that expires first is evicted.
-struct Expiring<T> {
+struct TtlMap<T> {
     max: usize,
     entries: HashMap<String, (T, u64)>,
 }
 
-impl<T> Expiring<T> {
+impl<T> TtlMap<T> {
     fn new(max: usize) -> Self {
         Self { max, entries: HashMap::new() }
     }

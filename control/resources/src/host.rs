@@ -21,7 +21,7 @@ pub fn covers(pattern: &str, host: &str) -> bool {
 }
 
 /// The more specific of two host patterns, if one covers the other.
-pub fn narrower<'a>(left: &'a str, right: &'a str) -> Option<&'a str> {
+pub fn intersection<'a>(left: &'a str, right: &'a str) -> Option<&'a str> {
     if covers(left, right) { Some(right) } else { covers(right, left).then_some(left) }
 }
 
@@ -90,7 +90,7 @@ impl Protocol {
     }
 }
 
-/// How the addresses of a host are found.
+/// The service discovery mode of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resolution {
     /// They are part of the configuration and sent by EDS.
@@ -109,7 +109,7 @@ mod tests {
     use crate::kinds::gateway::gateway_id;
 
     #[test]
-    fn short_names_belong_to_the_namespace_of_the_rule() {
+    fn short_names_resolve_in_the_namespace_of_the_rule() {
         for (host, expected) in [
             ("reviews", "reviews.ns.svc.cluster.local"),
             ("reviews.other", "reviews.other"),
@@ -117,12 +117,12 @@ mod tests {
             ("*.com", "*.com"),
             ("10.0.0.1", "10.0.0.1"),
         ] {
-            assert_eq!(types::ClusterDomain::default().full_name(host, "ns"), expected);
+            assert_eq!(types::ClusterDomain::default().fqdn(host, "ns"), expected);
         }
     }
 
     #[test]
-    fn gateways_have_short_and_full_names() {
+    fn gateways_have_short_and_fully_qualified_names() {
         for (name, expected) in [
             ("edge", ("ns", "edge")),
             ("./edge", ("ns", "edge")),

@@ -21,11 +21,11 @@ pub use document::{
     Code, Problem, closest, did_you_mean,
     field::{GoDuration, Percent, StringMatch},
 };
-pub use host::{MESH, Protocol, ROOT_NAMESPACE, Resolution, Subnet, covers, more_specific, narrower, selects, visible};
+pub use host::{MESH, Protocol, ROOT_NAMESPACE, Resolution, Subnet, covers, more_specific, intersection, selects, visible};
 pub use kinds::{
     Check, CipherError, Id, Issue, KEY_PREFIX, Kind, KindFilter, Metadata, Resource, Spec, Stored, Typed,
-    UnreadableResource, is_label,
+    UnreadableResource, is_dns_label,
 };
 pub use parse::{Documents, Origin, Parsed, SourceText, parse};
 pub use record::{Author, Key, Owner, Record, Status, Version};
-pub use schema::{SCHEMA, SchemaGap};
+pub use schema::{SCHEMA, SchemaSkew};

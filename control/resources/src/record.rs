@@ -20,7 +20,7 @@ pub struct Key {
     pub group: String,
     /// The `kind` of its document.
     pub kind: String,
-    /// Empty for a kind without namespaces.
+    /// Empty for a cluster-scoped kind.
     pub namespace: String,
     /// `metadata.name`.
     pub name: String,
@@ -182,7 +182,7 @@ impl Record {
                 return Err(UnreadableResource::NeverValid(status.rejected.join("; ")));
             }
             let resource = Resource::from_json(&id, json)?;
-            config_map::check_settings(&resource)?;
+            config_map::check_mesh_config(&resource)?;
             if key.group == fail_closed::SECURITY
                 && let [errors, _] = resource.validate()
                 && let Some(error) = errors.first()

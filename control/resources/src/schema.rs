@@ -14,9 +14,9 @@ pub const SCHEMA: &str = include_str!("../schema.txt");
 
 /// The version skew: the lines of this release's schema that another member's lacks. Empty between members of the same release.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SchemaGap(Vec<&'static str>);
+pub struct SchemaSkew(Vec<&'static str>);
 
-impl SchemaGap {
+impl SchemaSkew {
     /// Compares with the schema that the other member has published.
     pub fn to(other: &str) -> Self {
         let known: HashSet<_> = other.lines().collect();
@@ -33,7 +33,7 @@ impl SchemaGap {
         let mut paths = paths.map(|(_, path)| path).peekable();
         paths.peek()?;
         let mut document: Value = serde_json::from_str(&resource.to_json()).ok()?;
-        if let Some(settings) = config_map::settings(resource) {
+        if let Some(settings) = config_map::mesh_config(resource) {
             document["data"] = json!({config_map::MESH: settings});
         }
         paths.find(|path| {
@@ -75,8 +75,8 @@ mod tests {
             let older: Vec<_> = SCHEMA.lines().filter(|line| !line.ends_with(lacking)).collect();
             assert!(older.len() < SCHEMA.lines().count(), "the schema has {lacking}");
             let (parsed, _) = parse(&[SourceText { name: String::new(), text: text.to_owned() }], "default");
-            assert_eq!(SchemaGap::to(&older.join("\n")).first_used(&parsed[0].resource), expected, "{lacking}");
+            assert_eq!(SchemaSkew::to(&older.join("\n")).first_used(&parsed[0].resource), expected, "{lacking}");
         }
-        assert_eq!(SchemaGap::to(SCHEMA), SchemaGap::default());
+        assert_eq!(SchemaSkew::to(SCHEMA), SchemaSkew::default());
     }
 }

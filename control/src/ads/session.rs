@@ -41,21 +41,21 @@ const WILDCARD: &str = "*";
 pub(super) struct Request {
     /// The nonce of the response that this request ACKs or NACKs.
     pub(super) nonce: String,
-    /// Why the client rejected that response.
+    /// The `error_detail` of a NACK.
     pub(super) error: Option<String>,
-    pub(super) names: Names,
+    pub(super) names: ResourceNames,
 }
 
 /// The names of the resources in a request.
 #[derive(Clone, Debug)]
-pub(super) enum Names {
+pub(super) enum ResourceNames {
     /// Replaces the subscription.
     All(Vec<String>),
     /// Changes the subscription. `client_resources`: names and versions that the client has from an earlier stream.
     Change { subscribe: Vec<String>, unsubscribe: Vec<String>, client_resources: Vec<(String, String)> },
 }
 
-impl Default for Names {
+impl Default for ResourceNames {
     fn default() -> Self {
         Self::Change { subscribe: Vec::new(), unsubscribe: Vec::new(), client_resources: Vec::new() }
     }
@@ -96,13 +96,13 @@ struct Subscription {
     unacked: VecDeque<(String, Revision)>,
     progress: Progress,
     /// `None` if all resources have to be compared.
-    compared: Option<Compared>,
+    compared: Option<DiffBase>,
 }
 
 /// The client has, or will have, what it should have of `resources`. Only the resources with the names `dirty` may
 /// differ.
 #[derive(Debug)]
-struct Compared {
+struct DiffBase {
     resources: Resources,
     dirty: BTreeSet<String>,
 }
@@ -157,8 +157,8 @@ impl Session {
         subscription.handle_ack(&request);
         let first = !std::mem::replace(&mut subscription.is_open, true);
         match request.names {
-            Names::All(names) => subscription.replace(first, resource_type, names),
-            Names::Change { subscribe, unsubscribe, client_resources } => {
+            ResourceNames::All(names) => subscription.replace(first, resource_type, names),
+            ResourceNames::Change { subscribe, unsubscribe, client_resources } => {
                 subscription.change(first, resource_type, subscribe, &unsubscribe);
                 if first {
                     subscription.resume(client_resources, resources);
@@ -251,7 +251,7 @@ impl Session {
         let config = self.config.clone();
         let protocol = self.protocol;
         let resources = config.resources(resource_type);
-        if resource_type.stage() == Stage::Referenced && !self.references_are_acknowledged() {
+        if resource_type.stage() == Stage::Referenced && !self.referrers_are_acked() {
             return None;
         }
         let subscription = self.subscription(resource_type);
@@ -279,7 +279,7 @@ impl Session {
     }
 
     /// Whether the client has accepted all listeners and routes that were sent.
-    fn references_are_acknowledged(&self) -> bool {
+    fn referrers_are_acked(&self) -> bool {
         ResourceType::of_stage(Stage::Referring).all(|resource_type| {
             let subscription = &self.subscriptions[&resource_type];
             subscription.unacked.is_empty() && subscription.progress.rejected.is_none()
@@ -314,7 +314,7 @@ impl Session {
             if !subscription.is_open || !subscription.may_send() || has_stale {
                 continue;
             }
-            subscription.compared = Some(Compared { resources: resources.clone(), dirty: BTreeSet::new() });
+            subscription.compared = Some(DiffBase { resources: resources.clone(), dirty: BTreeSet::new() });
             if subscription.unacked.is_empty() && subscription.progress.rejected.is_none() {
                 subscription.progress.sent = Some(config.revision);
                 subscription.progress.acknowledged = Some(config.revision);
@@ -371,7 +371,7 @@ impl Subscription {
         dirty.chain(all).filter(|name| resources.get(name).is_none())
     }
 
-    /// Handles the acknowledgement or rejection in a request. An unknown or stale nonce is ignored.
+    /// Handles the ACK or NACK in a request. An unknown or stale nonce is ignored.
     fn handle_ack(&mut self, request: &Request) {
         let Some(at) = self.unacked.iter().position(|(nonce, _)| *nonce == request.nonce) else { return };
         // An ACK or NACK also covers earlier responses, which clients may leave unacknowledged.
@@ -382,7 +382,7 @@ impl Subscription {
         }
     }
 
-    /// Handles the names of a state-of-the-world request, which replace the subscription. An empty list means all
+    /// Handles the names of a state-of-the-world request, which replace the subscription. An empty list is a legacy wildcard subscription to all
     /// resources, unless the client has named some before.
     fn replace(&mut self, first: bool, resource_type: ResourceType, names: Vec<String>) {
         let was_named = !self.names.is_empty();

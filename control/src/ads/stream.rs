@@ -16,7 +16,7 @@ use types::{RateLimiter, SpiffeId, names::service_of_host};
 
 use super::{
     Config,
-    session::{Names, Session},
+    session::{ResourceNames, Session},
     wire::XdsVariant,
 };
 use crate::{
@@ -25,7 +25,7 @@ use crate::{
     directory::NO_LEADER,
     registry::Entry,
     stream_limiter::{OpenStream, stopping},
-    trust::TrustRoots,
+    trust::TrustBundleSecret,
 };
 
 /// Maximum number of unsent responses to requests for unsupported types. After that, the stream ends.
@@ -84,7 +84,7 @@ struct Connection<F: XdsVariant> {
     entry: Entry,
     config: Arc<Config>,
     compiled: watch::Receiver<Option<Arc<Compiled>>>,
-    trust: watch::Receiver<TrustRoots>,
+    trust: watch::Receiver<TrustBundleSecret>,
     leader_lost: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Set by the first request, which has the node.
     state: Option<(Proxy, Session)>,
@@ -185,9 +185,9 @@ impl<F: XdsVariant> Connection<F> {
         Ok(())
     }
 
-    /// Compiles the hosts whose route tables a sidecar subscribes to, before the session looks for these tables.
-    fn update_on_demand(&mut self, tables: &Names) -> Result<(), Status> {
-        let Names::Change { subscribe, unsubscribe, .. } = tables else { return Ok(()) };
+    /// Compiles the hosts whose route configurations a sidecar subscribes to, before the session looks them up.
+    fn update_on_demand(&mut self, tables: &ResourceNames) -> Result<(), Status> {
+        let ResourceNames::Change { subscribe, unsubscribe, .. } = tables else { return Ok(()) };
         let Some((Proxy { role: Role::Sidecar, on_demand: Some(on_demand), .. }, _)) = &mut self.state else {
             return Ok(());
         };

@@ -58,7 +58,7 @@ impl Fixture {
         let directory =
             directory::follow(Store::new().client(), None, &tasks::Supervisor::default().group(stop.clone()));
         let log = LogLimiter::new(&limits);
-        let trust = watch::channel(TrustRoots::default()).1;
+        let trust = watch::channel(TrustBundleSecret::default()).1;
         let registry = metrics.registry.clone();
         let shutdown = stop.clone();
         let ads = Ads::new(Config { limits, compiled, trust, ledger: None, directory, metrics, log, stop: shutdown });
@@ -111,7 +111,7 @@ impl Fixture {
 
 const RATINGS: &str = "spiffe://cluster.local/ns/default/sa/bookinfo-ratings";
 const FLIP: &str = "apiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {name: reviews}\nspec: {hosts: [reviews], http: [{route: [{destination: {host: reviews, subset: v3}}]}]}\n";
-const LIMITS: &str = "apiVersion: networking.istio.io/v1\nkind: DestinationRule\nmetadata: {name: details}\nspec: {host: details, trafficPolicy: {connectionPool: {tcp: {maxConnections: 3}}}}\n";
+const CIRCUIT_BREAKER: &str = "apiVersion: networking.istio.io/v1\nkind: DestinationRule\nmetadata: {name: details}\nspec: {host: details, trafficPolicy: {connectionPool: {tcp: {maxConnections: 3}}}}\n";
 
 fn text(text: &str) -> Value {
     Value { kind: Some(Kind::StringValue(text.to_owned())) }
@@ -346,7 +346,7 @@ async fn drive(api_type: &str, role: &str) {
     fixture.wait_until_up_to_date().await;
     fixture.publish(with(&fixture.snapshot, FLIP));
     fixture.wait_until_up_to_date().await;
-    fixture.publish(with(&fixture.snapshot, LIMITS));
+    fixture.publish(with(&fixture.snapshot, CIRCUIT_BREAKER));
     let sent = std::time::Instant::now();
     fixture.wait_until_up_to_date().await;
     assert!(sent.elapsed() < Duration::from_secs(5), "a changed cluster waited for its endpoints");

@@ -7,7 +7,7 @@ use proto::envoy::{
     },
 };
 
-use super::session::{Names, Request, Response};
+use super::session::{ResourceNames, Request, Response};
 use crate::registry::Protocol;
 
 /// The name of the control plane in responses.
@@ -51,7 +51,7 @@ impl XdsVariant for Delta {
         Request {
             nonce: request.response_nonce,
             error: request.error_detail.map(|error| error.message),
-            names: Names::Change {
+            names: ResourceNames::Change {
                 subscribe: request.resource_names_subscribe,
                 unsubscribe: request.resource_names_unsubscribe,
                 client_resources: request.initial_resource_versions.into_iter().collect(),
@@ -105,7 +105,7 @@ impl XdsVariant for StateOfTheWorld {
         Request {
             nonce: request.response_nonce,
             error: request.error_detail.map(|error| error.message),
-            names: Names::All(request.resource_names),
+            names: ResourceNames::All(request.resource_names),
         }
     }
 

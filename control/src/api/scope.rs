@@ -104,7 +104,7 @@ impl MeshApi {
         }
         let namespaces: Vec<_> = grants.iter().map(|(namespace, _)| (*namespace).to_owned()).collect();
         let changes = changes.to_vec();
-        let counted = spawn_blocking(move || beyond_quota(&compiled.snapshot, &namespaces, &changes)).await;
+        let counted = spawn_blocking(move || exceeded_quotas(&compiled.snapshot, &namespaces, &changes)).await;
         counted.map_err(|error| Status::internal(error.to_string()))
     }
 }
@@ -116,7 +116,7 @@ fn has_cost(change: &Change) -> bool {
 
 /// One problem for each of the editor's namespaces that the changes would take beyond its quota. A rule in one may name a host of
 /// another.
-fn beyond_quota(snapshot: &Snapshot, namespaces: &[String], changes: &[Change]) -> Vec<Problem> {
+fn exceeded_quotas(snapshot: &Snapshot, namespaces: &[String], changes: &[Change]) -> Vec<Problem> {
     let Some(last) = changes.iter().rfind(|change| has_cost(change)) else { return Vec::new() };
     let before: Vec<_> = snapshot.iter().map(|stored| &stored.resource).collect();
     let replaced: BTreeSet<_> = changes.iter().filter_map(Change::id).collect();

@@ -127,7 +127,7 @@ async fn two_kinds_have_the_name_gateway() {
 }
 
 #[tokio::test]
-async fn a_class_is_in_every_namespace_and_its_status_can_be_applied() {
+async fn a_gateway_class_is_cluster_scoped_and_its_status_can_be_applied() {
     let fixture = Fixture::new();
     let class = "{apiVersion: gateway.networking.k8s.io/v1, kind: GatewayClass, metadata: {name: x}, spec: {controllerName: a/b}}";
     assert_eq!(fixture.apply(class, false).await.warnings.len(), 1);

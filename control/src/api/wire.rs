@@ -24,7 +24,7 @@ pub(super) fn proxy(status: ProxyStatus) -> ProxyState {
         client_version: status.client_version,
         protocol: protocol.to_owned(),
         types: status.types.into_iter().map(type_status).collect(),
-        roots_version: status.roots.map_or(0, Revision::get),
+        trust_bundle_version: status.roots.map_or(0, Revision::get),
     }
 }
 

@@ -42,7 +42,7 @@ impl Change {
         Self { expected: Some(revision.map_or(0, Revision::get)), ..self }
     }
 
-    /// Lets the resource expire with a lease.
+    /// Attaches the resource to a lease.
     #[must_use]
     pub fn with_lease(self, lease: LeaseId) -> Self {
         Self { lease: Some(lease), ..self }

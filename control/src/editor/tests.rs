@@ -23,7 +23,7 @@ fn administrator() -> Author {
     Author::Administrator("spiffe://cluster.local/ns/meshstore-system/sa/admin".to_owned())
 }
 
-/// It is valid if `status` is one of HTTP.
+/// It is valid if `status` is an HTTP status code.
 fn route(name: &str, status: u32) -> Resource {
     read(&istio("VirtualService", name, &format!("hosts: [{name}], http: [{{directResponse: {{status: {status}}}}}]")))
         .remove(0)

@@ -83,7 +83,7 @@ impl FederationView {
 
     /// Whether policies treat this trust domain as an alias of ours.
     pub fn is_alias(&self, trust_domain: &str) -> bool {
-        let aliases = &self.0.snapshot.settings.trust_domain_aliases;
+        let aliases = &self.0.snapshot.mesh_config.trust_domain_aliases;
         trust_domain == DEFAULT_TRUST_DOMAIN || aliases.iter().any(|alias| alias == trust_domain)
     }
 

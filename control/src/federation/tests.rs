@@ -59,7 +59,7 @@ fn a_peer_declares_only_hosts_below_its_own_name() {
 }
 
 #[test]
-fn only_workloads_that_check_their_callers_are_exported() {
+fn only_workloads_with_mtls_are_exported() {
     let service = "
 {apiVersion: v1, kind: Service, metadata: {name: cart}, spec: {selector: {app: cart}, ports: [{port: 80}]}}
 ---

@@ -22,7 +22,7 @@ use super::Hosts;
 use crate::{
     certificates::Revoke,
     status::status,
-    trust::TrustRoots,
+    trust::TrustBundleSecret,
     workloads::{HOST, serial_of},
 };
 
@@ -34,7 +34,7 @@ impl Hosts {
     pub(crate) async fn follow(
         self,
         mut compiled: watch::Receiver<Option<Arc<Compiled>>>,
-        mut trust: watch::Receiver<TrustRoots>,
+        mut trust: watch::Receiver<TrustBundleSecret>,
     ) {
         let mut known = None::<Arc<Compiled>>;
         // The hosts with a changed grant.

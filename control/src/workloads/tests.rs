@@ -70,7 +70,7 @@ fn keep_alive() -> RegisterRequest {
     RegisterRequest { request: Some(register_request::Request::KeepAlive(KeepAlive {})) }
 }
 
-fn leave() -> RegisterRequest {
+fn deregister() -> RegisterRequest {
     RegisterRequest { request: Some(register_request::Request::Deregister(Deregister {})) }
 }
 
@@ -126,7 +126,7 @@ async fn a_workload_stays_while_its_proxy_keeps_it_alive() {
     assert_eq!(peer.response().await.expect("put back"), Some(10));
     assert_eq!(store.get(KEY).expect("again").1, 2);
 
-    peer.requests.send(leave()).await.expect("open");
+    peer.requests.send(deregister()).await.expect("open");
     assert_eq!(peer.response().await.expect("left"), Some(0));
     assert_eq!(store.get(KEY), None);
 }

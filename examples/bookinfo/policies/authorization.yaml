@@ -1,5 +1,5 @@
-# Authorization between the services. The first policy has no rules, so it allows nothing in this namespace. Each of the others opens one
-# workload to those that need it, by the service account in their certificates.
+# Authorization between the services. The first policy has no rules, so it allows nothing in this namespace. Each of the others allows calls to one
+# workload from the callers that need it, by the service account in their certificates.
 apiVersion: security.istio.io/v1
 kind: AuthorizationPolicy
 metadata:

@@ -10,7 +10,7 @@ use super::http::{Call, Client};
 /// Time between two requests.
 const INTERVAL: Duration = Duration::from_millis(300);
 /// Timeout of a request.
-const DEADLINE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One request in this many is from jason, whom some of the example routes treat in another way.
 const JASON: usize = 3;
@@ -25,7 +25,7 @@ pub(super) async fn run(page: SocketAddr) -> anyhow::Result<()> {
         next.tick().await;
         let cookie = (user == 0).then(|| (COOKIE, HeaderValue::from_static("session=jason")));
         let headers = HeaderMap::from_iter(cookie);
-        drop(client.get(Call { to: page, host: &host, path: "/productpage", headers, deadline: DEADLINE }).await);
+        drop(client.get(Call { to: page, host: &host, path: "/productpage", headers, timeout: TIMEOUT }).await);
     }
     Ok(())
 }

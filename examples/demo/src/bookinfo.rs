@@ -27,11 +27,11 @@ use super::{
 };
 
 /// Timeout for one process or service to become ready.
-const READY_DEADLINE: Duration = Duration::from_mins(1);
+const READY_TIMEOUT: Duration = Duration::from_mins(1);
 /// Interval of readiness checks.
 const READY_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout of one readiness check.
-const RESPONSE_DEADLINE: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The demo mesh.
 #[derive(Debug)]
@@ -133,23 +133,23 @@ impl Bookinfo {
         admin_client(self.admin.as_ref())?.apply(name, text).await
     }
 
-    /// Why the policies deny a request or allow it, as `mesh check` prints it. `words`: its arguments.
-    pub(crate) async fn reason(&self, words: &[&str]) -> anyhow::Result<String> {
-        let words = [&["mesh", "check", "-o", "json"], words].concat();
+    /// Why the policies deny a request or allow it, as `mesh check` prints it. `args`: its arguments.
+    pub(crate) async fn reason(&self, args: &[&str]) -> anyhow::Result<String> {
+        let args = [&["mesh", "check", "-o", "json"], args].concat();
         // It fails if the request is denied.
-        let output = command_lines::administration(&self.dir, &self.topology, &words).output().await?;
+        let output = command_lines::administration(&self.dir, &self.topology, &args).output().await?;
         let verdicts: Value = serde_json::from_slice(&output.stdout).context("mesh check printed nothing")?;
         Ok(verdicts[0]["rules"][0].as_str().unwrap_or_default().to_owned())
     }
 
     /// Runs a command of the administrator, which may renew the certificate for that. Returns its output.
-    pub(crate) async fn command(&mut self, words: &[&str]) -> anyhow::Result<String> {
-        let output = command_lines::administration(&self.dir, &self.topology, words).run().await?;
+    pub(crate) async fn command(&mut self, args: &[&str]) -> anyhow::Result<String> {
+        let output = command_lines::administration(&self.dir, &self.topology, args).run().await?;
         self.admin = Some(AdminClient::new(&self.dir.credentials(), self.topology.mesh)?);
         Ok(output)
     }
 
-    /// Starts the gateway for the callers of another cluster.
+    /// Starts the east-west gateway.
     pub(crate) async fn start_east_west_gateway(&mut self) -> anyhow::Result<()> {
         let token =
             self.command(&["cluster", "token", "create", &format!("{GATEWAY_NAMESPACE}/{GATEWAY_ACCOUNT}")]).await?;
@@ -243,14 +243,14 @@ async fn page_complete(topology: &Topology, client: &Client) -> anyhow::Result<(
 
 pub(crate) async fn get(client: &Client, to: SocketAddr, path: &str) -> Result<HttpResponse, HttpError> {
     let host = to.to_string();
-    client.get(Call { to, host: &host, path, headers: HeaderMap::new(), deadline: RESPONSE_DEADLINE }).await
+    client.get(Call { to, host: &host, path, headers: HeaderMap::new(), timeout: RESPONSE_TIMEOUT }).await
 }
 
 fn is_ok(response: &Result<HttpResponse, HttpError>) -> bool {
     response.as_ref().is_ok_and(|response| response.status == StatusCode::OK)
 }
 
-/// Waits until `condition` is true, or fails after [`READY_DEADLINE`].
+/// Waits until `condition` is true, or fails after [`READY_TIMEOUT`].
 pub(crate) async fn eventually(what: &str, condition: impl AsyncFn() -> anyhow::Result<bool>) -> anyhow::Result<()> {
     let waiting = async {
         while !condition().await? {
@@ -258,8 +258,8 @@ pub(crate) async fn eventually(what: &str, condition: impl AsyncFn() -> anyhow::
         }
         Ok(())
     };
-    match tokio::time::timeout(READY_DEADLINE, waiting).await {
+    match tokio::time::timeout(READY_TIMEOUT, waiting).await {
         Ok(result) => result,
-        Err(_) => bail!("{what} was not ready within {} s", READY_DEADLINE.as_secs()),
+        Err(_) => bail!("{what} was not ready within {} s", READY_TIMEOUT.as_secs()),
     }
 }

@@ -71,8 +71,8 @@ pub(crate) fn bootstrap(dir: &DemoDir, topology: &Topology) -> CommandLine {
 /// For each proxy, the file of its join token, and the command that prints a token which binds its labels.
 pub(crate) fn tokens(dir: &DemoDir, topology: &Topology) -> Vec<(PathBuf, CommandLine)> {
     let create = |name: &str, account: &str, labels: &str| {
-        let words = ["cluster", "token", "create", &format!("{NAMESPACE}/{account}"), "--labels", labels];
-        (dir.token(name), administration(dir, topology, &words))
+        let args = ["cluster", "token", "create", &format!("{NAMESPACE}/{account}"), "--labels", labels];
+        (dir.token(name), administration(dir, topology, &args))
     };
     let of_pod = |pod: &Pod| create(&pod.workload.name(), &pod.workload.service_account(), &labels(pod));
     topology.pods.iter().map(of_pod).chain([create(GATEWAY, GATEWAY, GATEWAY_LABELS)]).collect()
@@ -92,8 +92,8 @@ pub(crate) fn server(dir: &DemoDir, topology: &Topology) -> CommandLine {
 }
 
 /// A command of the administrator, such as `identity rotate`.
-pub(crate) fn administration(dir: &DemoDir, topology: &Topology, words: &[&str]) -> CommandLine {
-    CommandLine::new(words.iter().take(2).copied().collect::<Vec<_>>().join(" "), words)
+pub(crate) fn administration(dir: &DemoDir, topology: &Topology, args: &[&str]) -> CommandLine {
+    CommandLine::new(args.iter().take(2).copied().collect::<Vec<_>>().join(" "), args)
         .flag("credentials", dir.credentials())
         .flag("server", topology.mesh.to_string())
 }
@@ -131,7 +131,7 @@ pub(crate) fn gateway(dir: &DemoDir, topology: &Topology) -> CommandLine {
         .flag("admin", topology.gateway_admin.to_string())
 }
 
-/// The gateway for the callers of the other cluster.
+/// The east-west gateway.
 pub(crate) fn east_west_gateway(
     dir: &DemoDir,
     topology: &Topology,

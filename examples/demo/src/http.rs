@@ -1,7 +1,7 @@
 //! The HTTP client of the apps and the tour.
 //!
 //! - A request goes to an address, such as a sidecar's, and names its service by `Host`.
-//! - A deadline covers the connection and the whole body. A body has at most [`BODY_BYTES_MAX`].
+//! - A timeout covers the connection and the whole body. A body has at most [`BODY_BYTES_MAX`].
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -19,7 +19,7 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 /// Why there was no response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HttpError {
-    /// The response was not complete within the deadline.
+    /// The response was not complete within the timeout.
     #[error("no response within {0:?}")]
     Timeout(Duration),
     /// The connection was refused or closed.
@@ -63,7 +63,7 @@ pub(crate) struct Call<'a> {
     /// All other headers.
     pub(crate) headers: HeaderMap,
     /// Covers the connection and the whole body.
-    pub(crate) deadline: Duration,
+    pub(crate) timeout: Duration,
 }
 
 /// An HTTP/1.1 client. Clones share its connections.
@@ -102,6 +102,6 @@ impl Client {
             let body = Limited::new(body, BODY_BYTES_MAX).collect().await.map_err(HttpError::Body)?.to_bytes();
             Ok(HttpResponse { status: head.status, headers: head.headers, body })
         };
-        tokio::time::timeout(call.deadline, whole).await.unwrap_or(Err(HttpError::Timeout(call.deadline)))
+        tokio::time::timeout(call.timeout, whole).await.unwrap_or(Err(HttpError::Timeout(call.timeout)))
     }
 }

@@ -44,7 +44,7 @@ use self::{bookinfo::Bookinfo, terminal::Terminal};
 )]
 pub struct Args {
     #[command(subcommand)]
-    part: Option<Part>,
+    command: Option<DemoCommand>,
     /// Port of the web page on 127.0.0.1; 0 for any free port
     #[arg(long, default_value_t = 8080)]
     port: u16,
@@ -70,7 +70,7 @@ pub struct Args {
 
 /// Processes that the demo starts.
 #[derive(Debug, clap::Subcommand)]
-enum Part {
+enum DemoCommand {
     /// Runs one of the Bookinfo apps
     #[command(hide = true)]
     App(apps::Args),
@@ -81,8 +81,8 @@ enum Part {
 /// # Errors
 /// If a process did not start or exited unexpectedly, or a step of the tour failed.
 pub async fn run(args: Args, open: fn(&str)) -> anyhow::Result<()> {
-    match args.part {
-        Some(Part::App(app)) => apps::run(app).await,
+    match args.command {
+        Some(DemoCommand::App(app)) => apps::run(app).await,
         None => demo(Args { open: Some(open).filter(|_| !args.no_open), ..args }).await,
     }
 }
@@ -137,7 +137,7 @@ async fn show(bookinfo: &mut Bookinfo, terminal: Terminal, args: &Args) -> anyho
 async fn report_exits(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::Result<()> {
     loop {
         let name = bookinfo.next_exit().await?;
-        terminal.line(&format!("  {name} was stopped: look at the map"));
+        terminal.line(&format!("  {name} was stopped: look at the service graph"));
     }
 }
 

@@ -20,7 +20,7 @@ use tasks::exit_with_parent;
 use tokio::process::{Child, ChildStdin, Command};
 
 /// Timeout of a graceful shutdown.
-const STOP_DEADLINE: Duration = Duration::from_secs(10);
+const STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// How much of the log of a failed process is printed.
 const TAIL_BYTES: u64 = 2_000;
 
@@ -34,8 +34,8 @@ pub(crate) struct CommandLine {
 }
 
 impl CommandLine {
-    pub(crate) fn new(name: impl Into<String>, words: &[&str]) -> Self {
-        Self { name: name.into(), arguments: words.iter().map(OsString::from).collect() }
+    pub(crate) fn new(name: impl Into<String>, args: &[&str]) -> Self {
+        Self { name: name.into(), arguments: args.iter().map(OsString::from).collect() }
     }
 
     pub(crate) fn flag(mut self, name: &str, value: impl Into<OsString>) -> Self {
@@ -102,14 +102,14 @@ impl Process {
         self.child.wait().await.with_context(|| format!("cannot wait for {}", self.name))
     }
 
-    /// Sends SIGTERM and waits. Kills the process after [`STOP_DEADLINE`].
+    /// Sends SIGTERM and waits. Kills the process after [`STOP_GRACE_PERIOD`].
     pub(crate) async fn stop(&mut self) -> anyhow::Result<()> {
         let id = self.child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
         if let Some(id) = id {
             // An error means that it has exited already.
             let _ = kill_process(id, Signal::TERM);
         }
-        match tokio::time::timeout(STOP_DEADLINE, self.child.wait()).await {
+        match tokio::time::timeout(STOP_GRACE_PERIOD, self.child.wait()).await {
             Ok(_) => Ok(()),
             Err(_) => self.kill().await,
         }

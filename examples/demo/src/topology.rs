@@ -61,9 +61,9 @@ pub(crate) struct Pod {
     pub(crate) workload: Workload,
     /// The app, which speaks plain HTTP.
     pub(crate) app: SocketAddr,
-    /// The sidecar's port for other proxies.
+    /// The sidecar's inbound port.
     pub(crate) inbound: SocketAddr,
-    /// The sidecar's port for the app's outgoing calls.
+    /// The sidecar's outbound port.
     pub(crate) outbound: SocketAddr,
     /// The sidecar's admin port: readiness and metrics.
     pub(crate) admin: SocketAddr,
@@ -77,7 +77,7 @@ pub(crate) struct Topology {
     /// The gateway's port for the web page.
     pub(crate) page: SocketAddr,
     /// The gateway's port for HTTPS, which the tour opens.
-    pub(crate) secure_page: SocketAddr,
+    pub(crate) https_page: SocketAddr,
     /// The gateway's admin port.
     pub(crate) gateway_admin: SocketAddr,
     /// The server's client port.
@@ -103,7 +103,7 @@ impl Topology {
         }
         let etcd = ports.pick()?;
         let mesh = ports.pick()?;
-        Ok(Self { cluster, page, secure_page: ports.pick()?, gateway_admin: ports.pick()?, etcd, mesh, pods })
+        Ok(Self { cluster, page, https_page: ports.pick()?, gateway_admin: ports.pick()?, etcd, mesh, pods })
     }
 
     pub(crate) fn trust_domain(&self) -> String {

@@ -40,7 +40,7 @@ pub(crate) async fn run(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::
     report.add(mutual_tls::identities(bookinfo).await?);
     report.add(mutual_tls::plaintext_rejected(bookinfo).await?);
     report.add(authorization::unauthorized_denied(bookinfo).await?);
-    report.add(edge::token_required(bookinfo).await?);
+    report.add(edge::jwt_required(bookinfo).await?);
     report.add(edge::https(bookinfo).await?);
     report.add(rotation::under_traffic(bookinfo, &load).await?);
     report.add(revocation::under_traffic(bookinfo, &load).await?);
@@ -58,7 +58,7 @@ pub(crate) async fn fail_over(east: &mut Bookinfo, terminal: Terminal) -> anyhow
     let mut report = Report::new(terminal);
     report.add(failover::local_first(&load).await);
     report.add(failover::killed(east, &load).await?);
-    report.add(failover::back(east, &load).await?);
+    report.add(failover::fail_back(east, &load).await?);
     conclude(&report)
 }
 

@@ -36,7 +36,7 @@ pub struct Agent {
     pub servers: Servers,
     /// The current connection to one of them.
     pub connections: ServerConnections,
-    /// The tasks that bring traffic to the workload. They stop first.
+    /// The health check and registration tasks. They stop first.
     serving: TaskGroup,
     /// Yields the revision since when the workload has no entry, or 0.
     registration: Option<JoinHandle<Option<i64>>>,

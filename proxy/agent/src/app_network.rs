@@ -1,6 +1,6 @@
 //! Connections to the workload's own ports.
 //!
-//! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace, an application sees the real address
+//! - No connection comes from 127.0.0.1, which many databases trust. In its own network namespace, an application sees the original source address
 //!   of its caller.
 //! - With an [`AppRoute`], a port that the application has bound to loopback is refused, unless it is published.
 

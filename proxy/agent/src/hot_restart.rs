@@ -9,19 +9,19 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 /// File descriptors by their purpose. Releases must agree on these names.
-pub type NamedFiles = BTreeMap<String, Vec<OwnedFd>>;
+pub type NamedFds = BTreeMap<String, Vec<OwnedFd>>;
 
 /// The file descriptors that a proxy would hand over. Clones share them. By default it keeps none, and cannot be replaced.
 #[derive(Clone, Debug, Default)]
 pub struct HotRestart {
-    files: Option<Arc<Mutex<NamedFiles>>>,
+    files: Option<Arc<Mutex<NamedFds>>>,
     /// The proxy's caller cancels it when a child process is ready. The proxy then drains and exits.
     pub replaced: CancellationToken,
 }
 
 impl HotRestart {
     /// For a proxy that can be replaced. `inherited`: the file descriptors of its parent process, if it has one.
-    pub fn new(inherited: NamedFiles) -> Self {
+    pub fn new(inherited: NamedFds) -> Self {
         Self { files: Some(Arc::new(Mutex::new(inherited))), replaced: CancellationToken::new() }
     }
 
@@ -53,8 +53,8 @@ impl HotRestart {
     ///
     /// # Errors
     /// The process is out of file descriptors.
-    pub fn files(&self) -> io::Result<NamedFiles> {
-        let Some(files) = &self.files else { return Ok(NamedFiles::new()) };
+    pub fn files(&self) -> io::Result<NamedFds> {
+        let Some(files) = &self.files else { return Ok(NamedFds::new()) };
         files.lock().iter().map(|(name, files)| Ok((name.clone(), duplicate(files)?))).collect()
     }
 
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn a_child_accepts_the_backlog_of_its_parent() {
-        let first = HotRestart::new(NamedFiles::new());
+        let first = HotRestart::new(NamedFds::new());
         let bind = || TcpListener::bind("127.0.0.1:0");
         let address = first.open("port", bind).expect("a port").local_addr().expect("bound");
         let client = TcpStream::connect(address).expect("queued");

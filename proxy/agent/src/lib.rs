@@ -1,7 +1,7 @@
 //! What a proxy does for its workload besides carrying traffic. Istio's `pilot-agent` has the same role.
 //!
 //! Owns: the proxy's settings, its state directory, its certificate, and its connection to the control plane.
-//! In:   certificates and roots from the mesh's CA, results of health checks, calls of the Workload API.
+//! In:   SVIDs and the trust bundle from the mesh's CA, results of health checks, calls of the Workload API.
 //! Out:  credentials for the data plane, the workload's registration, SVIDs for applications.
 //!
 //! - It does not know the data plane, so it serves both ours and an Envoy.
@@ -28,9 +28,9 @@ pub use agent::Agent;
 pub use app_network::AppNetwork;
 pub use counters::IssuanceCounters;
 pub use error::{ProxyError, cannot};
-pub use hot_restart::{HotRestart, NamedFiles};
+pub use hot_restart::{HotRestart, NamedFds};
 pub use identity::{
-    IDENTITY_FILE, Identity, IdentityError, REVOCATIONS_FILE, ROOTS_FILE, TrustStore, host_credentials,
+    IDENTITY_FILE, Identity, IdentityError, CRL_FILE, ROOTS_FILE, TrustStore, host_credentials,
 };
 pub use node::{metadata, node};
 pub use problems::{ProblemSource, Problems};

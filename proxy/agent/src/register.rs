@@ -5,7 +5,7 @@
 //! Out:  the workload's entry in the mesh.
 //!
 //! - The workload is registered while it is ready: its inbound listeners are open, it is healthy, and its group's probe passes.
-//! - The registration belongs to the workload. It moves to another member without a gap.
+//! - The registration belongs to the workload. It fails over to another member without a gap.
 //! - A workload that stops being ready is deregistered at once. Its entry does not have to expire.
 //! - A gateway registers too, so that a Service can select it. If the control plane rejects that, the gateway serves traffic
 //!   anyway.
@@ -61,7 +61,7 @@ enum StreamOutcome {
     /// The workload has no entry any more, since this revision of the store; 0 if unknown.
     Deregistered(i64),
     /// Another member continues the registration.
-    Moved,
+    FailedOver,
 }
 
 impl Registration {
@@ -102,7 +102,7 @@ impl Registration {
             may_be_registered = true;
             match self.keep_alive(&connection, ready, &mut was_registered, &stop).await {
                 Ok(StreamOutcome::Deregistered(revision)) => (may_be_registered, deregistered_at) = (false, revision),
-                Ok(StreamOutcome::Moved) => backoff.reset(),
+                Ok(StreamOutcome::FailedOver) => backoff.reset(),
                 Err(_) if connection.lost.is_cancelled() => {}
                 Err(status)
                     if !was_registered && matches!(status.code(), Code::PermissionDenied | Code::InvalidArgument) =>
@@ -185,7 +185,7 @@ impl Registration {
             tokio::select! {
                 response = next(&mut responses) => drop(response?),
                 () = sleep(ttl / KEEP_ALIVES) => send(Request::KeepAlive(KeepAlive {})).await?,
-                () = connection.lost.cancelled() => return Ok(StreamOutcome::Moved),
+                () = connection.lost.cancelled() => return Ok(StreamOutcome::FailedOver),
                 () = self.until_ready(ready, false) => break,
                 () = stop.cancelled() => break,
             }
@@ -236,7 +236,7 @@ async fn next(responses: &mut Streaming<RegisterResponse>) -> Result<RegisterRes
 
 /// The workload's entry. `server`: the control plane address, which decides how others reach this host.
 fn workload(config: &Config, server: SocketAddr) -> Workload {
-    let address = config.address_towards(server);
+    let address = config.advertise_address(server);
     for port in &config.inbound {
         if port.bind.ip().is_loopback() && !address.is_loopback() {
             let name = &port.name;

@@ -15,15 +15,15 @@ use rustix::{
 };
 
 /// Maximum number of file descriptors in a message. Linux allows 253.
-pub(crate) const FILES_MAX: usize = 128;
+pub(crate) const FDS_MAX: usize = 128;
 /// Bytes of a message; longer ones are truncated.
 const MESSAGE_BYTES_MAX: usize = 4_096;
 
 /// Sends a non-empty message and file descriptors.
-pub(crate) fn send(socket: impl AsFd, text: &str, files: &[BorrowedFd<'_>]) -> std::io::Result<()> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FILES_MAX))];
+pub(crate) fn send(socket: impl AsFd, text: &str, fds: &[BorrowedFd<'_>]) -> std::io::Result<()> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
-    if !files.is_empty() && !control.push(SendAncillaryMessage::ScmRights(files)) {
+    if !fds.is_empty() && !control.push(SendAncillaryMessage::ScmRights(fds)) {
         return Err(std::io::ErrorKind::InvalidInput.into());
     }
     let text = [IoSlice::new(&text.as_bytes()[..text.len().min(MESSAGE_BYTES_MAX)])];
@@ -33,16 +33,16 @@ pub(crate) fn send(socket: impl AsFd, text: &str, files: &[BorrowedFd<'_>]) -> s
 
 /// Receives a message and file descriptors. The message is empty when the other process has exited.
 pub(crate) fn receive(socket: impl AsFd) -> std::io::Result<(String, Vec<OwnedFd>)> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FILES_MAX))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_MAX))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut text = vec![0; MESSAGE_BYTES_MAX];
     let received = retry_on_intr(|| {
         recvmsg(socket.as_fd(), &mut [IoSliceMut::new(&mut text)], &mut control, RecvFlags::CMSG_CLOEXEC)
     })?;
     text.truncate(received.bytes);
-    let files = control.drain().filter_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(files) => Some(files),
+    let fds = control.drain().filter_map(|message| match message {
+        RecvAncillaryMessage::ScmRights(fds) => Some(fds),
         _ => None,
     });
-    Ok((String::from_utf8_lossy(&text).into_owned(), files.flatten().collect()))
+    Ok((String::from_utf8_lossy(&text).into_owned(), fds.flatten().collect()))
 }

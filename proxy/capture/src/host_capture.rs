@@ -30,7 +30,7 @@ use crate::{
 const PORT_OFFSET: u16 = 10_000;
 /// The port for the service's own connections, unless `--http-outbound` names another.
 const OUTBOUND_PORT: u16 = 15_001;
-/// The mark of packets that pass the rules: those from the proxy to the service, and the service's datagrams while its proxy runs.
+/// The fwmark of packets that bypass the rules: those from the proxy to the service, and the service's datagrams while its proxy runs.
 /// It is Istio's. Only a process with `CAP_NET_ADMIN` or `CAP_NET_RAW` can set a mark.
 const MARK: u32 = 1337;
 const REQUIREMENTS: &str = "cannot capture connections, which needs Linux 5.12 and root or CAP_NET_ADMIN";
@@ -63,7 +63,7 @@ impl Rules {
         mut route: AppRoute,
     ) -> anyhow::Result<Self> {
         let uid = user.map(captured_uid).transpose()?;
-        // First, so that a sidecar that cannot start does not leave its service open.
+        // First, so that a sidecar that cannot start does not let its service fail open.
         Guard::of(&config.namespace, &config.name)?.install(ports, uid).context(REQUIREMENTS)?;
         route.mark = Some(MARK);
         route.explicit_ports =
@@ -184,9 +184,9 @@ fn chains(inbound: &[(u16, u16)], outbound: Option<&Outbound>) -> String {
     // Of several tables, the caller's has to come first: see the priorities.
     let except_loopback = "ip daddr 127.0.0.0/8 return; ip6 daddr ::1 return;";
     format!(
-        "chain from_other_hosts {{ type nat hook prerouting priority -100; {inbound_rules} }}; \
-         chain from_the_service {{ type nat hook output priority -101; {dns} {except_loopback} {outbound_rules} }}; \
-         chain from_this_host {{ type nat hook output priority -100; meta mark {MARK} return; {except_loopback} {inbound_rules} }}; \
+        "chain inbound_prerouting {{ type nat hook prerouting priority -100; {inbound_rules} }}; \
+         chain outbound {{ type nat hook output priority -101; {dns} {except_loopback} {outbound_rules} }}; \
+         chain inbound_local {{ type nat hook output priority -100; meta mark {MARK} return; {except_loopback} {inbound_rules} }}; \
          chain datagrams {{ type filter hook output priority -1; {datagrams} }};"
     )
 }

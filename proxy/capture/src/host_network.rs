@@ -15,7 +15,7 @@ pub fn host_route(candidates: impl IntoIterator<Item = IpAddr>, publishes_loopba
         IpAddr::V4(ip) if !ip.is_loopback() && !ip.is_unspecified() => UdpSocket::bind((ip, 0)).ok().map(|_| ip),
         _ => None,
     };
-    // On a host without a network, this address still distinguishes a port on 127.0.0.1 from one on all addresses.
+    // On a host without a network, this address still distinguishes a port on 127.0.0.1 from one on the wildcard address.
     let address: Ipv4Addr = candidates.into_iter().find_map(own).unwrap_or(INBOUND_SOURCE);
     AppRoute {
         source: address,
@@ -28,7 +28,7 @@ pub fn host_route(candidates: impl IntoIterator<Item = IpAddr>, publishes_loopba
     }
 }
 
-/// The UID of a user, given by name or number. `id` also knows the users of directory services.
+/// The UID of a user, given by name or number. `id` also resolves users through NSS.
 pub fn uid_of(user: &str) -> Option<u32> {
     let named = || String::from_utf8(Command::new("id").args(["-u", "--", user]).output().ok()?.stdout).ok();
     user.parse().ok().or_else(|| named()?.trim().parse().ok())

@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use proxy::{HotRestart, NamedFiles};
+use proxy::{HotRestart, NamedFds};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use tasks::{
     exit_with_parent,
@@ -25,7 +25,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::fd_passing::{FILES_MAX, receive, send};
+use crate::fd_passing::{FDS_MAX, receive, send};
 
 /// With this variable, standard input is a socket to the parent process.
 const VARIABLE: &str = "MESHSTORE_UPGRADE";
@@ -33,7 +33,7 @@ const VARIABLE: &str = "MESHSTORE_UPGRADE";
 const END: &str = "end";
 const READY: &str = "ready";
 /// How long a child process may take to become ready.
-const READY_DEADLINE: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// This process between its parent process and its child process.
 pub struct HotRestarter {
@@ -49,8 +49,8 @@ impl HotRestarter {
     /// Inherits the file descriptors of the parent process, if there is one.
     pub fn open() -> anyhow::Result<Self> {
         let has_parent = env::var_os(VARIABLE).is_some();
-        let inherited = if has_parent { inherit()? } else { NamedFiles::new() };
-        // The command's own path may be a symlink that points to the next release later.
+        let inherited = if has_parent { inherit()? } else { NamedFds::new() };
+        // `argv[0]` may be a symlink that points to the next release later.
         let invoked = env::args_os().next().map(PathBuf::from).filter(|path| path.is_absolute());
         let binary = invoked.map_or_else(env::current_exe, Ok).context("cannot find the path of this binary")?;
         let requests = signal(SignalKind::user_defined2())?;
@@ -74,7 +74,7 @@ impl HotRestarter {
         while self.requests.recv().await.is_some() {
             match start_child(&self.binary, &self.hot_restart).await {
                 Ok(pid) => {
-                    tracing::info!(pid, "replaced by a new process, finishing open connections");
+                    tracing::info!(pid, "replaced by a new process, draining open connections");
                     systemd::notify(NotifyState::MainPid(pid));
                     return self.hot_restart.replaced.cancel();
                 }
@@ -86,8 +86,8 @@ impl HotRestarter {
     }
 }
 
-fn inherit() -> anyhow::Result<NamedFiles> {
-    let mut all = NamedFiles::new();
+fn inherit() -> anyhow::Result<NamedFds> {
+    let mut all = NamedFds::new();
     loop {
         match receive(io::stdin()).context("cannot take the sockets of the running proxy")? {
             (name, _) if name.is_empty() => bail!("the running proxy exited during the hot restart"),
@@ -107,7 +107,7 @@ impl Drop for KillOnDrop {
     }
 }
 
-/// Starts the new process, and returns its ID when it is ready.
+/// Starts the new process, and returns its PID when it is ready.
 async fn start_child(binary: &Path, hot_restart: &HotRestart) -> anyhow::Result<u32> {
     let (socket, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
     let files = hot_restart.files()?;
@@ -118,7 +118,7 @@ async fn start_child(binary: &Path, hot_restart: &HotRestart) -> anyhow::Result<
         .stdin(theirs)
         .spawn();
     let mut child = KillOnDrop(Some(started.with_context(|| format!("cannot run {}", binary.display()))?));
-    let response = timeout(READY_DEADLINE, tokio::task::spawn_blocking(move || hand_over(&socket, &files))).await;
+    let response = timeout(READY_TIMEOUT, tokio::task::spawn_blocking(move || hand_over(&socket, &files))).await;
     if !response.context("the new process did not become ready in time")??.is_ok_and(|response| response == READY) {
         bail!("the new process has exited: see its log");
     }
@@ -126,9 +126,9 @@ async fn start_child(binary: &Path, hot_restart: &HotRestart) -> anyhow::Result<
 }
 
 /// Sends the file descriptors, and waits for the response.
-fn hand_over(socket: &OwnedFd, all: &NamedFiles) -> io::Result<String> {
+fn hand_over(socket: &OwnedFd, all: &NamedFds) -> io::Result<String> {
     for (name, files) in all {
-        for some in files.chunks(FILES_MAX) {
+        for some in files.chunks(FDS_MAX) {
             send(socket, name, &some.iter().map(AsFd::as_fd).collect::<Vec<_>>())?;
         }
     }

@@ -78,7 +78,7 @@ impl BufferedSocket {
         !self.input.is_empty() || poll_fn(|cx| self.poll_fill(cx)).await.is_ok_and(|read| read > 0)
     }
 
-    /// Whether ALPN chose HTTP/2.
+    /// Whether ALPN negotiated HTTP/2.
     pub fn negotiated_h2(&self) -> bool {
         self.io.negotiated_h2()
     }

@@ -11,7 +11,7 @@ use http::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// Not the grammar of RFC 9112.
-    #[error("the first line or a header is malformed")]
+    #[error("the start line or a header is malformed")]
     Syntax,
     /// A bare LF in a request.
     #[error("a line does not end with CR LF")]
@@ -33,7 +33,7 @@ pub enum Malformed {
     ContentLength,
     /// A request smuggling vector.
     #[error("it has both Content-Length and Transfer-Encoding")]
-    TwoLengths,
+    AmbiguousFraming,
     /// The end of the body cannot be found.
     #[error("the last transfer coding must be chunked, once, in HTTP/1.1")]
     NotChunked,
@@ -56,7 +56,7 @@ impl Malformed {
             | Self::LineEnd
             | Self::Target
             | Self::ContentLength
-            | Self::TwoLengths
+            | Self::AmbiguousFraming
             | Self::NotChunked
             | Self::Chunk => StatusCode::BAD_REQUEST,
         }
@@ -79,7 +79,7 @@ impl BodyLength {
         if headers.contains_key(TRANSFER_ENCODING) {
             chunked_only(headers)?;
             if headers.contains_key(CONTENT_LENGTH) {
-                return Err(Malformed::TwoLengths);
+                return Err(Malformed::AmbiguousFraming);
             }
             return if version == Version::HTTP_11 { Ok(Self::Chunked) } else { Err(Malformed::NotChunked) };
         }
@@ -170,7 +170,7 @@ mod tests {
             (vec![(CL, "7"), (CL, "7")], Err(Malformed::ContentLength)),
             (vec![(CL, "18446744073709551616")], Err(Malformed::ContentLength)),
             (vec![(TE, "Chunked")], Ok(BodyLength::Chunked)),
-            (vec![(TE, "chunked"), (CL, "7")], Err(Malformed::TwoLengths)),
+            (vec![(TE, "chunked"), (CL, "7")], Err(Malformed::AmbiguousFraming)),
             (vec![(TE, "chunked, chunked")], Err(Malformed::NotChunked)),
             (vec![(TE, "chunked"), (TE, "chunked")], Err(Malformed::NotChunked)),
             (vec![(TE, "gzip, chunked")], Err(Malformed::Coding)),

@@ -285,7 +285,7 @@ fn keeps_alive(version: Version, headers: &HeaderMap) -> bool {
 }
 
 /// What can be parsed of a malformed request, for the access log: its method and target.
-pub fn first_line(input: &[u8]) -> (String, String) {
+pub fn request_line(input: &[u8]) -> (String, String) {
     const SHOWN_MAX: usize = 1 << 10;
     let line = input.split(|byte| matches!(byte, b'\r' | b'\n')).next().unwrap_or_default();
     let mut words = line.split(|byte| *byte == b' ').map(|word| {
@@ -377,7 +377,7 @@ mod tests {
 
     #[test]
     fn the_log_shows_what_could_be_parsed() {
-        assert_eq!(first_line(b"GET /a\x01b HTTP/1.1\r\nx"), ("GET".to_owned(), "/ab".to_owned()));
-        assert_eq!(first_line(b"\xff"), ("\u{fffd}".to_owned(), String::new()));
+        assert_eq!(request_line(b"GET /a\x01b HTTP/1.1\r\nx"), ("GET".to_owned(), "/ab".to_owned()));
+        assert_eq!(request_line(b"\xff"), ("\u{fffd}".to_owned(), String::new()));
     }
 }

@@ -223,7 +223,7 @@ impl Outgoing {
     }
 
     /// Whether the body is close-delimited.
-    pub fn ends_with_connection(&self) -> bool {
+    pub fn is_close_delimited(&self) -> bool {
         self.until_close
     }
 

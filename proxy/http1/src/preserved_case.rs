@@ -50,20 +50,20 @@ impl PreservedCase {
         if !query.contains(&b'%') {
             return query;
         }
-        let target = self.first_line().nth(1).unwrap_or_default();
+        let target = self.start_line().nth(1).unwrap_or_default();
         let original = memchr::memchr(b'?', target).map(|at| &target[at + 1..]);
         original.filter(|original| escape(original) == query).unwrap_or(query)
     }
 
     /// The original reason phrase, unless the proxy has changed the status.
     pub(crate) fn reason(&self, status: StatusCode) -> &[u8] {
-        let mut words = self.first_line().skip(1);
+        let mut words = self.start_line().skip(1);
         let original = (words.next() == Some(status.as_str().as_bytes())).then(|| words.next()).flatten();
         original.unwrap_or_else(|| status.canonical_reason().unwrap_or_default().as_bytes())
     }
 
     /// The three parts of the start line.
-    fn first_line(&self) -> impl Iterator<Item = &[u8]> {
+    fn start_line(&self) -> impl Iterator<Item = &[u8]> {
         let end = memchr::memchr2(b'\r', b'\n', &self.head).unwrap_or_default();
         self.head[..end].splitn(3, |byte| *byte == b' ')
     }

@@ -1,6 +1,6 @@
 //! Detects cross-origin browser requests. A page in a browser on this host or in its network can send them to the admin server.
 //!
-//! - For a request to another site, a browser names the page's own site in `Origin`.
+//! - In a cross-origin request, a browser sends the page's origin in `Origin`.
 //! - A page can let its own name point to this server (DNS rebinding). Then `Host` has a name of the public DNS. No
 //!   legitimate client uses such a name on loopback. Other hosts may use the proxy's name, but not in a browser, which
 //!   sends `Accept-Language`.
@@ -16,8 +16,8 @@ use xds::without_port;
 /// Whether a web page may have sent a request with these headers to the address `own`.
 pub(super) fn is_from_web_page(headers: &HeaderMap, own: IpAddr) -> bool {
     let host = headers.get(HOST).map(HeaderValue::as_bytes).unwrap_or_default();
-    let is_foreign = |origin: &HeaderValue| origin.as_bytes().strip_prefix(b"http://") != Some(host);
-    if headers.get(ORIGIN).is_some_and(is_foreign) {
+    let is_cross_origin = |origin: &HeaderValue| origin.as_bytes().strip_prefix(b"http://") != Some(host);
+    if headers.get(ORIGIN).is_some_and(is_cross_origin) {
         return true;
     }
     let is_browser = own.to_canonical().is_loopback() || headers.contains_key(ACCEPT_LANGUAGE);

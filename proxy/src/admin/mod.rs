@@ -71,7 +71,7 @@ impl Admin {
                     continue;
                 }
             };
-            let Some((slot, evicted)) = open.enter(peer.ip()) else { continue };
+            let Some((slot, evicted)) = open.admit(peer.ip()) else { continue };
             let state = state.clone();
             let stop = stop.clone();
             tasks.spawn(async move {

@@ -1,6 +1,6 @@
 //! The ADS client: receives the configuration from the control plane and applies it.
 //!
-//! Owns: the delta ADS stream, the accepted resources, the current snapshot, and the copy on disk.
+//! Owns: the delta ADS stream, the accepted resources, the current snapshot, and the on-disk cache.
 //! In:   resources from the control plane, or from disk at start.
 //! Out:  a snapshot for `http` and `tcp`, listeners for `listener`, and an ACK or NACK for each response.
 //!
@@ -198,6 +198,6 @@ impl Client {
 
 /// Applies the secret [`ROOTS_SECRET`], and saves it.
 pub(crate) fn accept_roots(trust: &TrustStore, any: &Any) -> Result<(), XdsError> {
-    let MeshRoots { roots, revocations } = MeshRoots::compile(unpack(any)?)?;
-    trust.replace(&roots, &revocations).map_err(|error| XdsError::bad(ROOTS_SECRET, error))
+    let MeshRoots { roots, crls } = MeshRoots::compile(unpack(any)?)?;
+    trust.replace(&roots, &crls).map_err(|error| XdsError::bad(ROOTS_SECRET, error))
 }

@@ -35,7 +35,7 @@ pub(crate) struct NamedResource {
 }
 
 impl NamedResource {
-    /// Whether it holds the roots of the mesh, which belong to the proxy's identity.
+    /// Whether it holds the mesh's trust bundle, which belongs to the proxy's identity.
     pub(crate) fn is_roots(&self) -> bool {
         self.name == ROOTS_SECRET && self.any.type_url == Secret::type_url()
     }

@@ -53,7 +53,7 @@ pub(super) async fn run(
 ) -> Result<(), SessionEnd> {
     let mut api = AggregatedDiscoveryServiceClient::new(connection.channel.clone())
         .max_decoding_message_size(client.shared.limits.xds_message_bytes_max);
-    let node = node(&client.config, client.config.address_towards(connection.address));
+    let node = node(&client.config, client.config.advertise_address(connection.address));
     let (requests, mut queue) = mpsc::channel(REQUESTS_QUEUE);
     let mut session = Session { requests, node: Some(node), subscribed: HashMap::new(), awaits_hosts: false };
     session.open(client)?;
@@ -170,7 +170,7 @@ impl Session {
     /// the resources of those others.
     fn subscribe(&mut self, client: &mut Client, remove: bool) -> Result<(), SessionEnd> {
         if remove {
-            client.builder.hosts.limit(client.shared.limits.loaded_hosts_max, &client.shared.snapshot.load());
+            client.builder.hosts.evict(client.shared.limits.loaded_hosts_max, &client.shared.snapshot.load());
         }
         RESOURCE_TYPES.iter().try_for_each(|resource_type| self.subscribe_to(resource_type, client, remove))
     }
@@ -215,7 +215,7 @@ fn accept(client: &mut Client, resource_type: &'static ResourceType, response: D
     for wire in response.resources {
         // A resource without content is a heartbeat.
         let Some(any) = wire.resource else { continue };
-        // The table of a dropped host may have been in flight.
+        // The route table of an evicted host may have been in flight.
         if host_of_table(&wire.name).is_some_and(|host| !client.builder.hosts.contains(host)) {
             continue;
         }

@@ -1,6 +1,6 @@
 //! Counts the messages of a gRPC stream while its bytes pass.
 
-/// Before each message: whether it is compressed, and its length.
+/// The prefix of each message: its compressed flag and its length.
 const PREFIX_BYTES: usize = 5;
 
 /// The position in a stream of messages.

@@ -1,4 +1,4 @@
-//! Virtual IP addresses for mesh hosts, allocated for a captured application. Istio calls this address auto-allocation.
+//! Virtual IPs for mesh hosts, allocated for a captured application. Istio calls this address auto-allocation.
 //!
 //! - An address is derived from the host's name. So it stays valid when another proxy process takes over.
 

@@ -61,7 +61,7 @@ impl CapturedRoutes<'_> {
         destination.clone()
     }
 
-    /// A Service has only its virtual address, whatever the upstream DNS returns for its short name.
+    /// A Service has only its virtual IP, whatever the upstream DNS returns for its short name.
     fn is_service(self, name: &str) -> bool {
         self.state.names.find(self.shared.snapshot.load().directory(), name).is_some_and(|name| name.is_service)
     }
@@ -113,7 +113,7 @@ impl CapturedRoutes<'_> {
         }
         // With an egress proxy, unknown hosts have another cluster.
         let cluster = self.routed_cluster(destination).await;
-        cluster.is_ok_and(|cluster| cluster.config.requested().is_some())
+        cluster.is_ok_and(|cluster| cluster.config.dynamic_forward_proxy_family().is_some())
             && !self.is_known(&destination.authority).await
     }
 
@@ -148,7 +148,7 @@ impl CapturedRoutes<'_> {
 
     /// The cluster of such a connection.
     pub(super) async fn cluster(self, destination: &Destination) -> Result<Arc<Cluster>, tcp::Failure> {
-        Ok(original_cluster(self.shared, self.routed_cluster(destination).await?, destination).await?)
+        Ok(original_dst_cluster(self.shared, self.routed_cluster(destination).await?, destination).await?)
     }
 
     /// It has the route that `CONNECT` would have.
@@ -171,7 +171,7 @@ impl CapturedRoutes<'_> {
 }
 
 fn has_no_endpoints(cluster: &Cluster) -> bool {
-    cluster.config.requested().is_none() && cluster.endpoints.is_empty()
+    cluster.config.dynamic_forward_proxy_family().is_none() && cluster.endpoints.is_empty()
 }
 
 /// The requested name, else those that the application has looked up for the address. The latest prevails over a `Host` that is none of them.
@@ -185,17 +185,17 @@ fn possible_names<'a>(looked_up: &'a [Arc<str>], requested: Option<RequestedName
     }
 }
 
-/// The cluster itself, or if it has no endpoints of its own, one for the original destination.
+/// The cluster itself, or for a dynamic forward proxy cluster, one for the original destination.
 ///
 /// # Errors
 /// The destination's address cannot be found, or is on the host's loopback.
-pub(crate) async fn original_cluster(
+pub(crate) async fn original_dst_cluster(
     shared: &ProxyShared,
     cluster: Arc<Cluster>,
     destination: &Destination,
 ) -> Result<Arc<Cluster>, HostFailure> {
-    let Some(family) = cluster.config.requested() else { return Ok(cluster) };
-    // TLS needs the host's name, and has its own default port.
+    let Some(family) = cluster.config.dynamic_forward_proxy_family() else { return Ok(cluster) };
+    // TLS needs the hostname, and has its own default port.
     let originates_tls = cluster.config.http.auto_sni || cluster.config.http.auto_san_validation;
     let authority = match destination.address {
         _ if originates_tls && destination.port == HTTP_PORT => destination.host().to_owned(),
@@ -203,7 +203,7 @@ pub(crate) async fn original_cluster(
         _ => destination.authority.to_string(),
     };
     // The application's own listener is on loopback, which it cannot reach this way.
-    shared.requested_hosts.cluster(&cluster.config, family, &authority, (Ipv4Addr::UNSPECIFIED, 0).into()).await
+    shared.dynamic_forward_proxy.cluster(&cluster.config, family, &authority, (Ipv4Addr::UNSPECIFIED, 0).into()).await
 }
 
 #[cfg(test)]

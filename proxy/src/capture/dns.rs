@@ -77,7 +77,7 @@ pub(crate) async fn serve_dns(egress: Egress) -> io::Result<()> {
 }
 
 async fn serve_datagram(egress: Egress, socket: Arc<UdpSocket>, query: Vec<u8>, client: SocketAddr) {
-    // The redirect has lost the server's address.
+    // The redirect has lost the original destination.
     if let Some(response) = respond(&egress, &query, None, DnsTransport::Udp).await {
         // If it is lost, the application retries.
         let _lost = socket.send_to(&response, client).await;
@@ -85,7 +85,7 @@ async fn serve_datagram(egress: Egress, socket: Arc<UdpSocket>, query: Vec<u8>, 
 }
 
 async fn serve_connection(egress: Egress, mut stream: TcpStream) {
-    let server = egress.state.original_address(&stream);
+    let server = egress.state.original_dst(&stream);
     while let Ok(Ok(query)) = timeout(IDLE_TIMEOUT, read(&mut stream)).await {
         let Some(response) = respond(&egress, &query, server, DnsTransport::Tcp).await else { return };
         if let Err(error) = write(&mut stream, &response).await {

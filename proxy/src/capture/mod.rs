@@ -45,7 +45,7 @@ use crate::{
 
 pub use self::egress::{Egress, Handshake, Unreachable};
 pub(crate) use self::{
-    destination::{CapturedRoutes, RequestedName, original_cluster},
+    destination::{CapturedRoutes, RequestedName, original_dst_cluster},
     dns::serve_dns,
 };
 
@@ -110,7 +110,7 @@ impl CaptureState {
     }
 
     /// The address that the application has connected to. `None` if that is the proxy's own port on the host.
-    pub(crate) fn original_address(&self, stream: &TcpStream) -> Option<SocketAddr> {
+    pub(crate) fn original_dst(&self, stream: &TcpStream) -> Option<SocketAddr> {
         let local = stream.local_addr().ok()?;
         // There the kernel redirects connections by TPROXY, which keeps their address.
         if self.has_network_namespace() {
@@ -142,18 +142,18 @@ impl CaptureState {
         }
     }
 
-    /// The real address of an instance behind the virtual address of a Service, or of one instance. A port of the Service becomes
-    /// the workload's. `current` is preferred.
+    /// The real address of an instance behind the virtual IP of a Service, or of one instance. A Service port becomes
+    /// its target port. `current` is preferred.
     fn instance_address(
         &self,
         shared: &ProxyShared,
-        virtual_address: SocketAddr,
+        virtual_ip: SocketAddr,
         current: Option<SocketAddr>,
     ) -> Option<SocketAddr> {
-        let IpAddr::V4(ip) = virtual_address.ip() else { return None };
+        let IpAddr::V4(ip) = virtual_ip.ip() else { return None };
         let snapshot = shared.snapshot.load();
         let name = self.names.at(snapshot.directory(), ip)?;
-        let declared = snapshot.directory().port(&name.host, virtual_address.port());
+        let declared = snapshot.directory().port(&name.host, virtual_ip.port());
         let port = declared.or_else(|| snapshot.directory().ports(&name.host).first())?;
         let is_called = |endpoint: &&EndpointConfig| {
             let has_name = name.instance.as_ref().is_none_or(|instance| endpoint.instance_name() == *instance);
@@ -164,7 +164,7 @@ impl CaptureState {
             let target_port = declared.map(|_| endpoint.app_port.unwrap_or(endpoint.address.port()));
             SocketAddr::new(
                 self.host_address.filter(|_| ip.is_loopback()).unwrap_or(ip),
-                target_port.unwrap_or(virtual_address.port()),
+                target_port.unwrap_or(virtual_ip.port()),
             )
         };
         let addresses: Vec<_> = port.cluster.endpoints.iter().filter(is_called).map(address).collect();

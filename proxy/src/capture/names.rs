@@ -1,8 +1,8 @@
 //! The mesh's DNS names, as a captured application resolves them.
 //!
-//! - A host has one virtual address. A headless Service has those of its instances.
+//! - A host has one virtual IP. A headless Service has those of its instances.
 //! - `INSTANCE.SERVICE` is one instance of a Service. The application's own name has its real address, on which it can listen.
-//! - A name that matches a wildcard has a virtual address only if the mesh has endpoints for it.
+//! - A name that matches a wildcard has a virtual IP only if the mesh has endpoints for it.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
 
@@ -21,7 +21,7 @@ const SEPARATOR: char = '/';
 /// What a DNS name means in the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MeshName {
-    /// The full name of the host.
+    /// The FQDN of the host.
     pub(super) host: String,
     pub(super) instance: Option<String>,
     /// Only the mesh has records of a Service. A host of a `ServiceEntry` may have more in the upstream DNS.
@@ -29,7 +29,7 @@ pub(super) struct MeshName {
 }
 
 impl MeshName {
-    pub(super) fn full_name(&self) -> String {
+    pub(super) fn fqdn(&self) -> String {
         self.instance.as_ref().map_or_else(|| self.host.clone(), |instance| format!("{instance}.{}", self.host))
     }
 
@@ -45,7 +45,7 @@ impl MeshName {
     }
 }
 
-/// The names and virtual addresses of one application.
+/// The names and virtual IPs of one application.
 pub(super) struct MeshNames {
     /// The application's namespace, whose Services have names without a dot.
     pub(super) namespace: Namespace,
@@ -83,13 +83,13 @@ impl MeshNames {
 
     fn host(&self, directory: &Directory, name: &str) -> Option<MeshName> {
         let Self { namespace, domain, .. } = self;
-        let full_names = [
+        let fqdns = [
             name.to_owned(),
             format!("{name}.{namespace}.svc.{domain}"),
             format!("{name}.svc.{domain}"),
             format!("{name}.{domain}"),
         ];
-        let host = full_names.into_iter().find(|host| !directory.ports(host).is_empty())?;
+        let host = fqdns.into_iter().find(|host| !directory.ports(host).is_empty())?;
         Some(self.of_host(&host))
     }
 
@@ -116,7 +116,7 @@ impl MeshNames {
         self.own_address.filter(|_| self.is_own(directory, name)).unwrap_or_else(|| self.addresses.of(&name.key()))
     }
 
-    /// The name with this virtual address. The application may have it from a proxy before this one.
+    /// The name with this virtual IP. The application may have it from a proxy before this one.
     pub(super) fn at(&self, directory: &Directory, address: Ipv4Addr) -> Option<MeshName> {
         let known = directory.hosts().flat_map(|host| {
             let instances = instance_names(directory.ports(host)).into_iter();

@@ -36,19 +36,19 @@ pub(super) fn port_and_host(name: &str) -> Option<(&str, &str)> {
 pub(super) fn find(names: &MeshNames, directory: &Directory, query: &Query) -> MeshRecords {
     let text = name_of(query);
     let data = match (query.query_type(), names.find(directory, &text)) {
-        (RecordType::PTR, None) => pointer(names, directory, query.name()).map(|data| vec![data]),
+        (RecordType::PTR, None) => ptr_record(names, directory, query.name()).map(|data| vec![data]),
         (RecordType::SRV, found) if found.as_ref().is_none_or(|name| !name.is_service) => {
             let (port, name) = port_and_host(&text).map(|(port, host)| (port, names.find(directory, host))).unzip();
-            let records = name.flatten().map(|name| services(directory, &name, port));
+            let records = name.flatten().map(|name| srv_records(directory, &name, port));
             records.filter(|records| !records.is_empty())
         }
         (_, None) => None,
-        (RecordType::SRV, Some(name)) => Some(services(directory, &name, None)),
+        (RecordType::SRV, Some(name)) => Some(srv_records(directory, &name, None)),
         (RecordType::A, Some(name)) => {
             let targets = MeshNames::targets(&name, directory.ports(&name.host));
             Some(targets.iter().map(|target| RData::A(names.address(directory, target).into())).collect())
         }
-        // A real IPv6 address, or an alias, would bypass the virtual address.
+        // A real AAAA or CNAME record would bypass the virtual IP.
         (RecordType::AAAA | RecordType::CNAME, Some(_)) => Some(Vec::new()),
         (_, Some(name)) if name.is_service => Some(Vec::new()),
         (_, Some(_)) => return MeshRecords::NameOnly,
@@ -58,7 +58,7 @@ pub(super) fn find(names: &MeshNames, directory: &Directory, query: &Query) -> M
 }
 
 /// The SRV records of a Service's port with this name, or of all its ports.
-fn services(directory: &Directory, name: &MeshName, port_name: Option<&str>) -> Vec<RData> {
+fn srv_records(directory: &Directory, name: &MeshName, port_name: Option<&str>) -> Vec<RData> {
     let ports = directory.ports(&name.host).iter().filter(|_| name.is_service);
     let ports = ports.filter(|port| port_name.is_none_or(|wanted| port.cluster.config.port_name == wanted));
     let records = ports.flat_map(|port| {
@@ -68,12 +68,12 @@ fn services(directory: &Directory, name: &MeshName, port_name: Option<&str>) -> 
     records.collect()
 }
 
-/// The PTR record of a virtual address.
-fn pointer(names: &MeshNames, directory: &Directory, name: &Name) -> Option<RData> {
+/// The PTR record of a virtual IP.
+fn ptr_record(names: &MeshNames, directory: &Directory, name: &Name) -> Option<RData> {
     let std::net::IpAddr::V4(address) = name.parse_arpa_name().ok()?.addr() else { return None };
     Some(RData::PTR(PTR(dns_name(&names.at(directory, address)?)?)))
 }
 
 fn dns_name(name: &MeshName) -> Option<Name> {
-    Name::from_ascii(format!("{}.", name.full_name())).ok()
+    Name::from_ascii(format!("{}.", name.fqdn())).ok()
 }

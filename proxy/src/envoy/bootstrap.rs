@@ -5,7 +5,7 @@
 
 use std::{net::SocketAddr, path::Path};
 
-use agent::{IDENTITY_FILE, REVOCATIONS_FILE, ROOTS_FILE};
+use agent::{IDENTITY_FILE, CRL_FILE, ROOTS_FILE};
 use proto::envoy::config::core::v3::Node;
 use serde_json::{Value, json};
 use types::{SpiffeId, names::ROOTS_SECRET};
@@ -56,7 +56,7 @@ impl Bootstrap<'_> {
             json!({ "certificate_chain": identity, "private_key": identity, "watched_directory": watched });
         let trust = json!({
             "trusted_ca": roots,
-            "crl": file(REVOCATIONS_FILE),
+            "crl": file(CRL_FILE),
             // Otherwise Envoy also needs a CRL for each root.
             "only_verify_leaf_cert_crl": true,
             "watched_directory": watched,

@@ -53,7 +53,7 @@ const QUEUE_MAX: usize = 1_024;
 /// Envoy does not report the end of a connection. Most are short, so they are soon forgotten.
 const LIVENESS_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
 const RESET_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
-/// The wait after an accept that failed, for example for lack of file descriptors.
+/// Backoff after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// Serves the checks until `tasks` stop, on [`SOCKET_FILE`] in the state directory `dir`.

@@ -32,7 +32,7 @@ use self::bootstrap::{Bootstrap, MEMBER_FILE, member};
 
 /// How often the proxy checks whether Envoy's inbound listeners are open.
 const LISTENERS_CHECK: Duration = Duration::from_millis(250);
-/// The wait after a failed write of the member's address.
+/// Backoff after a failed write of the member's address.
 const WRITE_RETRY: Duration = Duration::from_secs(5);
 
 /// Runs Envoy until `stop`.
@@ -50,7 +50,7 @@ pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) 
         () = stop.cancelled() => return Ok(()),
         error = agent.failure() => return Err(error),
     };
-    let address = config.address_towards(connection.address);
+    let address = config.advertise_address(connection.address);
     let node = node(&config, address);
     let path = dir.path().canonicalize().map_err(cannot("open the state directory"))?;
     let server_id = SpiffeId::server(credentials.trust_domain());

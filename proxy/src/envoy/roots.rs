@@ -1,4 +1,4 @@
-//! Gets the roots of the mesh for Envoy, which reads them from files.
+//! Gets the mesh's trust bundle for Envoy, which reads it from files.
 //!
 //! - This needs a separate ADS stream. The control plane counts it as a part of Envoy: an ACK here confirms that Envoy has the
 //!   roots.
@@ -27,7 +27,7 @@ use crate::ads;
 /// Requests that wait to be sent. There is one for each response.
 const REQUESTS_QUEUE: usize = 4;
 
-/// Keeps the roots up to date forever.
+/// Keeps the trust bundle up to date forever.
 pub(super) async fn watch(node: Node, trust: TrustStore, mut connections: ServerConnections) {
     loop {
         let connection = connections.next().await;

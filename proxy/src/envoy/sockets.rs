@@ -23,7 +23,7 @@ pub(super) struct ProcessSocket {
 /// Resets the connections of these sockets, unless they are closed already.
 ///
 /// # Errors
-/// This process may not trace the owner of a socket: see `pidfd_getfd(2)`.
+/// This process may not ptrace the owner of a socket: see `pidfd_getfd(2)`.
 pub(super) async fn reset(sockets: &[ProcessSocket]) -> io::Result<()> {
     let mut by_process = HashMap::<_, HashSet<_>>::new();
     for socket in sockets {

@@ -3,8 +3,8 @@
 use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 use proto::envoy::service::discovery::v3::Resource;
 
-/// Bytes of one edit: one for the resource, two for the field, one for the kind of change, one for its argument.
-pub(super) const EDIT_BYTES: usize = 5;
+/// Bytes of one mutation: one for the resource, two for the field, one for the kind of change, one for its argument.
+pub(super) const MUTATION_BYTES: usize = 5;
 
 /// Magic numbers and boundary values.
 const NUMBERS: [u64; 12] = [0, 1, 2, 3, 80, 100, 65_535, 65_536, u32::MAX as u64, i64::MAX as u64, 1 << 63, u64::MAX];
@@ -51,7 +51,7 @@ struct Field {
 
 /// Mutates resources as `edits` say.
 pub(super) fn apply(resources: &mut [Resource], edits: &[u8]) {
-    for edit in edits.chunks_exact(EDIT_BYTES) {
+    for edit in edits.chunks_exact(MUTATION_BYTES) {
         let index = usize::from(edit[0]) % resources.len().max(1);
         let Some(any) = resources.get_mut(index).and_then(|resource| resource.resource.as_mut()) else { continue };
         let Some(mut message) = decode(&any.value) else { continue };
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changed_message_is_a_valid_message() {
+    fn a_mutated_message_is_a_valid_message() {
         let bytes = [&[8, 1, 18, 4, 10, 2][..], b"ab", &[26, 1, 255]].concat();
         let message = decode(&bytes).expect("a message");
         assert_eq!((encode(&message), count(&message)), (bytes, 4));

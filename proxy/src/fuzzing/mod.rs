@@ -22,7 +22,7 @@ use crate::{
     resolve::{DnsClusters, Resolver},
     snapshot::{RESOURCE_TYPES, ResourceType, Snapshot, SnapshotBuilder},
     telemetry::{OwnWorkload, Telemetry},
-    upstream::{ClusterBuilder, Preference},
+    upstream::{ClusterBuilder, LoadBalancerContext},
 };
 
 pub use request::request;
@@ -43,7 +43,7 @@ static TELEMETRY: LazyLock<Arc<Telemetry>> = LazyLock::new(|| {
     Arc::new(Telemetry::new(own, &Config::default()).expect("there is no log to open"))
 });
 
-/// Changes `resources` as `edits` say, and accepts them as the proxy accepts what the control plane sends. Then builds
+/// Mutates `resources` as `edits` say, and accepts them as the proxy accepts what the control plane sends. Then builds
 /// snapshots, and sends requests to each route table, for paths that its routes name and for others.
 pub fn configuration(resources: &[Resource], edits: &[u8]) {
     // DNS lookups never run, because nothing drives this runtime.
@@ -64,9 +64,9 @@ pub fn configuration(resources: &[Resource], edits: &[u8]) {
     }
     let snapshot = builder.build(start + Duration::from_mins(1)).snapshot;
     for cluster in snapshot.clusters.values() {
-        cluster.balancer.pick(start, Preference::default());
+        cluster.balancer.pick(start, LoadBalancerContext::default());
         let tried: Vec<_> = cluster.balancer.endpoints().map(|endpoint| endpoint.id()).collect();
-        cluster.balancer.pick(start, Preference { hash: Some(u64::MAX), tried: &tried, priorities_tried: 1 });
+        cluster.balancer.pick(start, LoadBalancerContext { hash: Some(u64::MAX), tried: &tried, priorities_tried: 1 });
     }
     for any in resources.iter().filter_map(|resource| resource.resource.as_ref()) {
         if any.type_url == RouteConfiguration::type_url()
@@ -102,7 +102,7 @@ fn request_routes(snapshot: &Snapshot, wire: &RouteConfiguration) {
     let Some(table) = snapshot.routes.get(&*wire.name) else { return };
     let hosts = wire.virtual_hosts.iter();
     let routes = hosts.clone().flat_map(|host| &host.routes).filter_map(|route| route.r#match.as_ref());
-    // The prefix, path or regular expression is the first quoted text of its printed form.
+    // The prefix, path or regular expression is the first quoted string of its `Debug` output.
     let matched = routes.filter_map(|matched| matched.path_specifier.as_ref()).map(|path| format!("{path:?}"));
     let mut paths: Vec<String> = matched.filter_map(|path| Some(path.split('"').nth(1)?.to_owned())).collect();
     // Normalized paths are of this form.

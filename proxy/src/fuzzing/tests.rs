@@ -1,4 +1,4 @@
-//! Some resources of each type, unchanged and changed.
+//! Some resources of each type, unchanged and mutated.
 
 #[expect(dead_code, reason = "the traffic tests use the rest")]
 #[path = "../../tests/traffic/resources.rs"]
@@ -63,7 +63,7 @@ fn the_samples_are_accepted() {
 
 proptest! {
     #[test]
-    fn changed_resources_are_accepted_or_rejected(edits in vec(any::<[u8; edit::EDIT_BYTES]>(), 0..20)) {
+    fn mutated_resources_are_accepted_or_rejected(edits in vec(any::<[u8; edit::MUTATION_BYTES]>(), 0..20)) {
         configuration(&samples(), &edits.concat());
     }
 }

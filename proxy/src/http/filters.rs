@@ -44,7 +44,7 @@ pub(super) async fn run(
                 // Even without a route, unlike in Envoy: a later filter may find one, such as a route for JWT claims.
                 Decision::ExtAuthz(authz_check) => {
                     if authz_check.authorizer.body.is_some() {
-                        interim.request_body();
+                        interim.send_continue();
                     }
                     decide(connection, &authz_check, &mut request, body, checks).await?
                 }

@@ -113,7 +113,7 @@ fn finish_response(response: Response<ResponseBody>, mut report: Report) -> Resp
 fn reply(failure: &Failure, grpc: bool, report: &mut Report) -> Response<ResponseBody> {
     tracing::debug!(?failure, "request not forwarded");
     report.flag(failure.flags());
-    report.explain(failure.details());
+    report.set_response_code_details(failure.details());
     failure.reply(grpc)
 }
 
@@ -261,13 +261,13 @@ fn choose_cluster<'a>(
     snapshot: &Snapshot,
     report: &mut Report,
 ) -> Option<Destination<'a>> {
-    if route.has_variables() {
+    if route.has_operators() {
         report.keep_record(head);
     }
     let Action::Forward(forward) = &route.action else { return None };
     let target = forward.target();
     let name = connection.downstream.destination.as_ref().map_or(&target.cluster, |to| to.cluster(&target.cluster));
-    let cluster = snapshot.clusters.get(name).cloned().ok_or(forward.no_cluster);
+    let cluster = snapshot.clusters.get(name).cloned().ok_or(forward.cluster_not_found_status);
     let service = cluster.as_ref().map(|cluster| cluster.labels).unwrap_or_default();
     report.routed(&route.name, name, service);
     Some(Destination { forward, target, cluster })
@@ -293,7 +293,7 @@ async fn run_action(
     }
 }
 
-/// The body of a direct response. Istio's route for hosts that may not be reached has none: it gets a message.
+/// The body of a direct response. Istio's `block_all` route has none: it gets a message.
 fn text_response(route: &Route, direct: &DirectResponse, head: &Parts) -> bytes::Bytes {
     if !direct.body.is_empty() || &*route.name != BLOCK_ALL_ROUTE {
         return direct.body.clone();
@@ -325,12 +325,12 @@ async fn forward(
         request.extensions_mut().insert(http1::AbsoluteForm(scheme));
     }
     if let Some(hops) = hops {
-        // After the route's changes, which must not reset it.
+        // After the route's header mutations, which must not reset it.
         request.headers_mut().insert(&HOPS, u16::from(hops).into());
     }
     xds::grpc::timeout::subtract(request.headers_mut(), report.started().elapsed());
     let cluster = match cluster {
-        Ok(cluster) => Ok(requested_host(connection, cluster, &request).await?),
+        Ok(cluster) => Ok(dynamic_forward_proxy_cluster(connection, cluster, &request).await?),
         missing => missing,
     };
     // HTTP/2 has an upgrade only for GET without a body. Other requests continue as ordinary ones, as a server may treat them.
@@ -404,21 +404,21 @@ fn hash(
 }
 
 /// The cluster itself, or that of the host that the request names. A captured request goes to its original destination.
-async fn requested_host(
+async fn dynamic_forward_proxy_cluster(
     connection: &HttpConnection,
     cluster: Arc<Cluster>,
     request: &Request<RequestBody>,
 ) -> Result<Arc<Cluster>, Failure> {
-    let Some(family) = cluster.config.requested() else { return Ok(cluster) };
+    let Some(family) = cluster.config.dynamic_forward_proxy_family() else { return Ok(cluster) };
     if let Some(destination) = &connection.downstream.destination {
-        return capture::original_cluster(&connection.shared, cluster, destination).await.map_err(Failure::Host);
+        return capture::original_dst_cluster(&connection.shared, cluster, destination).await.map_err(Failure::Host);
     }
     let authority = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let own = connection.downstream.info.local_address;
-    connection.shared.requested_hosts.cluster(&cluster.config, family, authority, own).await.map_err(Failure::Host)
+    connection.shared.dynamic_forward_proxy.cluster(&cluster.config, family, authority, own).await.map_err(Failure::Host)
 }
 
-/// Lets an upgrade pass, where the listener allows a WebSocket. Envoy's configuration cannot name all protocols.
+/// Accepts an upgrade, where the listener allows a WebSocket. Envoy's configuration cannot name all protocols.
 fn accept_upgrade(
     connection: &HttpConnection,
     request: &mut Request<RequestBody>,

@@ -12,7 +12,7 @@ use crate::downstream::Downstream;
 
 pub(crate) static X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub(crate) static X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-/// The number of gateways that a request has passed.
+/// The hop count: the number of gateways that a request has passed.
 pub(crate) static HOPS: HeaderName = HeaderName::from_static("x-meshstore-hops");
 /// A request may pass this many gateways. Without a limit, a route back to its gateway would exhaust that gateway's connections.
 pub(crate) const HOPS_MAX: u8 = 5;
@@ -106,7 +106,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// Removes the headers that only proxies may set. `edge`: the request comes from outside the mesh.
+/// Sanitizes Envoy's internal headers. `edge`: the request comes from outside the mesh.
 pub(crate) fn strip_internal(headers: &mut HeaderMap, edge: bool) {
     let is_internal = |name: &&HeaderName| {
         let name = name.as_str().strip_prefix("x-envoy-");
@@ -130,7 +130,7 @@ pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downst
     if config.edge {
         let peer = downstream.info.peer_address.ip().to_canonical();
         let forwarded = forwarded_for(headers);
-        let client = trusted_client(&forwarded, config.trusted_proxies).unwrap_or(peer);
+        let client = trusted_client(&forwarded, config.xff_num_trusted_hops).unwrap_or(peer);
         let all = if forwarded.is_empty() { peer.to_string() } else { format!("{forwarded},{peer}") };
         for (name, value) in [(&X_FORWARDED_FOR, all), (&X_ENVOY_EXTERNAL_ADDRESS, client.to_string())] {
             if let Ok(value) = HeaderValue::try_from(value) {
@@ -138,7 +138,7 @@ pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downst
             }
         }
     }
-    let is_first_proxy = config.edge && config.trusted_proxies == 0;
+    let is_first_proxy = config.edge && config.xff_num_trusted_hops == 0;
     if config.headers.forwarded_port && (is_first_proxy || !headers.contains_key(&X_FORWARDED_PORT)) {
         headers.insert(&X_FORWARDED_PORT, downstream.info.local_address.port().into());
     }
@@ -159,8 +159,8 @@ fn forwarded_for(headers: &HeaderMap) -> String {
     values.filter(|value| !value.trim().is_empty()).collect::<Vec<_>>().join(",")
 }
 
-/// The client's address, as the first of `trusted` proxies in front of this one saw it: the entry at that position from
-/// the end. `None` without such a proxy or entry.
+/// The client's address, as the first of `trusted` hops saw it: the entry at that position from
+/// the end. `None` without such a hop or entry.
 fn trusted_client(forwarded: &str, trusted: u32) -> Option<IpAddr> {
     let index = usize::try_from(trusted).ok()?.checked_sub(1)?;
     forwarded.rsplit(',').nth(index)?.trim().parse().ok()
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn clients_cannot_send_the_headers_of_proxies() {
+    fn internal_headers_of_clients_are_sanitized() {
         for (edge, expected) in [(false, vec!["x-envoy-original-path", "x-other"]), (true, vec!["x-other"])] {
             let names = ["x-envoy-retry-on", "x-envoy-upstream-rq-timeout-ms", "x-envoy-original-path", "x-other"];
             let mut headers: HeaderMap =

@@ -21,7 +21,7 @@ use http::{Method, Request, Response, StatusCode, Version};
 use http_body::{Body, Frame};
 use http1::{
     BodyLength, BufferedSocket, DeadlineTimer, HeadLimits, Malformed, MalformedHead, Outgoing, RequestHead,
-    ResponseContext, first_line, take_request,
+    ResponseContext, request_line, take_request,
 };
 use net::ByteStream;
 use tokio::time::Instant;
@@ -145,7 +145,7 @@ impl Drop for Server {
     /// Closes the connection, although a body may still share it.
     fn drop(&mut self) {
         let socket = self.shared.0.lock().socket.take();
-        if let Some(socket) = socket.filter(|_| self.outgoing.ends_with_connection()) {
+        if let Some(socket) = socket.filter(|_| self.outgoing.is_close_delimited()) {
             // Otherwise the client could mistake a partial body for the whole.
             socket.reset_on_close(true);
         }
@@ -225,7 +225,7 @@ impl Server {
                     Poll::Pending if matches!(self.shared.0.lock().poll_interim(cx), Poll::Ready(Err(_))) => {
                         Poll::Ready(None)
                     }
-                    Poll::Pending => self.poll_gone(cx, false).map(|()| None),
+                    Poll::Pending => self.poll_disconnected(cx, false).map(|()| None),
                 }
             });
             response.await
@@ -240,7 +240,7 @@ impl Server {
     }
 
     /// Waits until the client no longer wants the response.
-    fn poll_gone(&mut self, cx: &mut Context<'_>, has_responded: bool) -> Poll<()> {
+    fn poll_disconnected(&mut self, cx: &mut Context<'_>, has_responded: bool) -> Poll<()> {
         if let ClientFin::Undecided { request_read: read @ None } = &mut self.fin {
             *read = self.shared.is_request_read().then(Instant::now);
         }
@@ -276,13 +276,13 @@ impl Server {
         malformed: &MalformedHead,
         access: &mut RequestAuthorization,
     ) -> io::Result<AfterResponse> {
-        self.reject(first_line(&malformed.head), malformed.why.status(), &malformed.why.to_string(), access).await
+        self.reject(request_line(&malformed.head), malformed.why.status(), &malformed.why.to_string(), access).await
     }
 
     /// Sends a local reply to a request whose head did not arrive in time.
     async fn time_out(&mut self, access: &mut RequestAuthorization) -> io::Result<AfterResponse> {
         let seen = self.shared.0.lock().socket()?.input.split();
-        self.reject(first_line(&seen), StatusCode::REQUEST_TIMEOUT, "the request's headers took too long", access).await
+        self.reject(request_line(&seen), StatusCode::REQUEST_TIMEOUT, "request header timeout", access).await
     }
 
     async fn reject(
@@ -354,7 +354,7 @@ impl Server {
         }
         drop(body);
         if keep_alive && !self.shared.is_request_read() {
-            // The client was promised the connection, and may send its next request without noticing a close.
+            // The response has announced keep-alive, so the client may send its next request without noticing a close.
             self.timer.set(self.connection.shared.limits.lingering_close_timeout);
             poll_fn(|cx| if self.shared.poll_discard(cx).is_ready() { Poll::Ready(()) } else { self.timer.poll(cx) })
                 .await;
@@ -376,7 +376,7 @@ impl Server {
                         }
                     }
                     Poll::Pending if self.outgoing.is_flushed() => {
-                        return self.poll_gone(cx, true).map(|()| Err(io::ErrorKind::ConnectionAborted.into()));
+                        return self.poll_disconnected(cx, true).map(|()| Err(io::ErrorKind::ConnectionAborted.into()));
                     }
                     Poll::Pending => {}
                 }

@@ -73,7 +73,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let streams_max = if is_own_workload { limits.outbound_h2_streams_max } else { limits.h2_streams_max };
     // A connection may carry the requests of many clients, which must not wait for each other's uploads.
     let windows = limits.h2_windows(streams_max);
-    let meter = FrameMeter::of_client(limits.h2_control_frames_max, windows, client.shared.window_budget.clone());
+    let meter = FrameMeter::downstream(limits.h2_control_frames_max, windows, client.shared.window_budget.clone());
     let handshake = builder(&client, streams_max, windows).handshake(meter.wrap(LingeringSocket { socket, end: None }));
     let mut connection = timeout(idle, handshake).await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
     let mut is_dead =
@@ -93,7 +93,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     if meter.is_flooded() {
         streams.abort_all();
         connection.abrupt_shutdown(Reason::ENHANCE_YOUR_CALM);
-        // A client that does not read gets no reason.
+        // A client that does not read gets no GOAWAY.
         let _closed = timeout(2 * LINGER, poll_fn(|cx| connection.poll_closed(cx))).await;
     }
     drop(connection);
@@ -171,8 +171,8 @@ async fn serve_stream(
         head.headers.entry(CONTENT_LENGTH).or_insert_with(|| length.into());
     }
     let grpc = is_grpc(&head.headers);
-    let is_whole = tunnel.is_none() && body.is_end_stream();
-    let Ok(stream) = respond.send_response(Response::from_parts(head, ()), is_whole) else {
+    let end_of_stream = tunnel.is_none() && body.is_end_stream();
+    let Ok(stream) = respond.send_response(Response::from_parts(head, ()), end_of_stream) else {
         return respond.send_reset(Reason::INTERNAL_ERROR);
     };
     match tunnel.zip(tunnel_input) {
@@ -259,7 +259,7 @@ fn builder(connection: &HttpConnection, streams_max: u32, windows: Windows) -> B
 /// The byte stream of a connection.
 ///
 /// It discards what still arrives before it closes. Otherwise the kernel would reset the connection, and the client could
-/// lose the last frame, which says why it ends.
+/// lose the GOAWAY frame.
 struct LingeringSocket {
     socket: BufferedSocket,
 

@@ -26,7 +26,7 @@ pub(crate) enum Failure {
     /// The request has passed too many gateways.
     Loop,
     NoCluster(StatusCode),
-    NoHealthy,
+    NoHealthyUpstream,
     Overflow,
     Connect(Arc<ConnectFailure>),
     /// The connection closed before the request was sent.
@@ -38,7 +38,7 @@ pub(crate) enum Failure {
     /// The route's timeout has expired.
     Timeout,
     /// The per-try timeout has expired.
-    TryTimeout,
+    PerTryTimeout,
     /// The deadline of a gRPC client is exceeded.
     DeadlineExceeded,
     /// A filter sent a local reply.
@@ -69,17 +69,17 @@ impl Failure {
             Self::NoRoute | Self::Loop => ResponseFlags::NO_ROUTE,
             Self::NoCluster(_) | Self::Host(HostFailure::NotLoaded(_)) => ResponseFlags::NO_CLUSTER,
             Self::Host(_) => ResponseFlags::DNS,
-            Self::NoHealthy => ResponseFlags::NO_HEALTHY,
+            Self::NoHealthyUpstream => ResponseFlags::NO_HEALTHY,
             Self::Overflow => ResponseFlags::OVERFLOW,
             Self::Connect(_) => ResponseFlags::CONNECT,
             Self::Unsent | Self::Reset | Self::BrokenResponse => ResponseFlags::TERMINATED,
             Self::RefusedStream => ResponseFlags::REFUSED_STREAM,
-            Self::Timeout | Self::TryTimeout | Self::DeadlineExceeded => ResponseFlags::TIMEOUT,
+            Self::Timeout | Self::PerTryTimeout | Self::DeadlineExceeded => ResponseFlags::TIMEOUT,
             Self::Filter(local_reply) => local_reply.flags,
         }
     }
 
-    /// What the access log says besides the flags.
+    /// The response code details, for the access log.
     pub(crate) fn details(&self) -> Option<&str> {
         match self {
             Self::Filter(local_reply) => local_reply.details.as_deref(),
@@ -102,10 +102,10 @@ impl Failure {
             Self::Malformed(why) => (StatusCode::BAD_REQUEST, Bytes::from(format!("bad request: {why}"))),
             Self::NoRoute => (StatusCode::NOT_FOUND, Bytes::new()),
             Self::Loop => {
-                (StatusCode::LOOP_DETECTED, Bytes::from_static(b"routing loop: a route leads back to a gateway"))
+                (StatusCode::LOOP_DETECTED, Bytes::from_static(b"routing loop: a route points back to a gateway"))
             }
             Self::NoCluster(status) => (*status, Bytes::new()),
-            Self::NoHealthy => unavailable("no healthy upstream".to_owned()),
+            Self::NoHealthyUpstream => unavailable("no healthy upstream".to_owned()),
             Self::Overflow => unavailable(format!("{RESET}overflow")),
             Self::Connect(failure) if matches!(**failure, ConnectFailure::Timeout) => {
                 unavailable(format!("{RESET}connection timeout"))
@@ -114,7 +114,7 @@ impl Failure {
             Self::Unsent | Self::Reset => unavailable(format!("{RESET}connection termination")),
             Self::BrokenResponse => unavailable("upstream connection termination".to_owned()),
             Self::RefusedStream => unavailable(format!("{RESET}remote refused stream reset")),
-            Self::Timeout | Self::TryTimeout | Self::DeadlineExceeded => {
+            Self::Timeout | Self::PerTryTimeout | Self::DeadlineExceeded => {
                 (StatusCode::GATEWAY_TIMEOUT, Bytes::from_static(b"upstream request timeout"))
             }
             Self::Filter(local_reply) => (local_reply.status, local_reply.body.clone()),
@@ -160,7 +160,7 @@ impl Failure {
     }
 }
 
-/// Sets the headers of a filter's local reply. They may occur several times. A gRPC response keeps its type.
+/// Sets the headers of a filter's local reply. They may occur several times. A gRPC response keeps its content type.
 fn replace(headers: &mut HeaderMap, with: &HeaderMap, grpc: bool) {
     let names = with.keys().filter(|name| !grpc || **name != header::CONTENT_TYPE);
     for name in names {
@@ -225,8 +225,8 @@ mod tests {
 
     #[test]
     fn a_grpc_client_gets_a_grpc_status() {
-        assert_eq!(Failure::NoHealthy.reply(false).status(), 503);
-        let reply = Failure::NoHealthy.reply(true);
+        assert_eq!(Failure::NoHealthyUpstream.reply(false).status(), 503);
+        let reply = Failure::NoHealthyUpstream.reply(true);
         assert_eq!((reply.status().as_u16(), &reply.headers()["grpc-status"]), (200, &HeaderValue::from(14)));
         assert_eq!(reply.headers()["grpc-message"], "no healthy upstream");
     }

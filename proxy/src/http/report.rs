@@ -35,7 +35,7 @@ pub(crate) struct Report {
     bytes_tunnelled: u64,
     body_stats: Option<Arc<BodyStats>>,
     complete: bool,
-    _active: net::Active,
+    _active: net::ActiveRequestGuard,
     /// Only if a log, a trace or a tap needs it.
     record: Option<Box<Record>>,
     trace: Option<Box<Trace>>,
@@ -43,7 +43,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn begin<B>(connection: &Arc<HttpConnection>, request: &Request<B>, active: net::Active) -> Self {
+    pub(crate) fn begin<B>(connection: &Arc<HttpConnection>, request: &Request<B>, active: net::ActiveRequestGuard) -> Self {
         let mut report = Self {
             connection: connection.clone(),
             started: Instant::now(),
@@ -147,7 +147,7 @@ impl Report {
 
     fn record_head(&mut self, head: &Parts) {
         let edge = self.connection.config.edge;
-        let own = self.trace.as_ref().map(|trace| (trace.id, trace.received));
+        let own = self.trace.as_ref().map(|trace| (trace.id, trace.server_span_id));
         let Some(http) = self.http() else { return };
         http.headers = head.headers.clone();
         http.client = if edge { client_at_edge(&head.headers) } else { client_behind_proxies(&head.headers) };
@@ -162,7 +162,7 @@ impl Report {
 
     /// The client spans of this request, if it is traced.
     pub(crate) fn client_spans(&self) -> Option<ClientSpans> {
-        self.trace.as_ref()?.sent()
+        self.trace.as_ref()?.client_spans()
     }
 
     /// Records what could be parsed of a malformed request: its method and target.
@@ -197,7 +197,7 @@ impl Report {
     }
 
     /// Records why the request was rejected.
-    pub(crate) fn explain(&mut self, details: Option<&str>) {
+    pub(crate) fn set_response_code_details(&mut self, details: Option<&str>) {
         if let Some(http) = self.http() {
             http.details = details.map(str::to_owned);
         }
@@ -262,7 +262,7 @@ impl Report {
     /// Records that a new policy has ended the request after its response began.
     pub(super) fn revoked(&mut self, denial: &Failure) {
         self.flags.add(denial.flags());
-        self.explain(denial.details());
+        self.set_response_code_details(denial.details());
         self.trailers(&denial.grpc_trailers());
         self.complete = true;
     }

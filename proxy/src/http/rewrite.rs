@@ -21,7 +21,7 @@ pub(super) struct Rewrite<'a> {
 }
 
 impl Rewrite<'_> {
-    /// Headers are changed first, so that their command operators see the host and path which the client sent.
+    /// Header mutations come first, so that their command operators see the host and path which the client sent.
     pub(super) fn apply(&self, request: &mut Request<RequestBody>, report: &mut Report) -> Result<(), Failure> {
         self.set_expected_timeout(request.headers_mut());
         for mutations in [&self.target.request, &self.route.request] {
@@ -69,7 +69,7 @@ impl Rewrite<'_> {
     }
 }
 
-/// Changes the headers of a response, whether it is from an endpoint or a local reply.
+/// Applies the header mutations to a response, whether it is from an endpoint or a local reply.
 pub(super) fn rewrite_response(
     response: &mut Response<ResponseBody>,
     route: &Route,

@@ -25,7 +25,7 @@ use xds::{
 };
 
 use super::{
-    Generation, RejectionReporter,
+    ListenerGeneration, RejectionReporter,
     detect::{detect, transport_protocol},
     local_users::{LocalUsers, UserRejected},
     proxy_protocol,
@@ -41,7 +41,7 @@ pub(crate) struct AcceptLoop {
     pub(crate) shared: Arc<ProxyShared>,
     pub(crate) worker: usize,
 
-    pub(crate) current: Arc<ArcSwap<Generation>>,
+    pub(crate) current: Arc<ArcSwap<ListenerGeneration>>,
     pub(crate) connections: TaskTracker,
     /// Cancelled when the listener accepts no more connections.
     pub(crate) closed: CancellationToken,
@@ -72,7 +72,7 @@ pub(super) enum CloseReason {
     Changed,
     #[error("the connection did not finish within the drain timeout")]
     Drained,
-    #[error("the TLS handshake took too long")]
+    #[error("the TLS handshake timed out")]
     TlsTimeout,
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -96,7 +96,7 @@ impl AcceptLoop {
                 }
                 continue;
             }
-            let Some((slot, evicted)) = this.shared.connections.enter(address.ip()) else {
+            let Some((slot, evicted)) = this.shared.connections.admit(address.ip()) else {
                 tracing::debug!(peer = %address, "connection refused: the connection limit is reached and none is idle");
                 continue;
             };
@@ -117,7 +117,7 @@ impl AcceptLoop {
     fn check_user(&self, stream: &TcpStream, client: SocketAddr) -> Result<(), UserRejected> {
         let Some(users) = &self.users else { return Ok(()) };
         // The kernel redirects only the connections of the captured user.
-        if self.captured.as_ref().is_some_and(|captured| captured.original_address(stream).is_some()) {
+        if self.captured.as_ref().is_some_and(|captured| captured.original_dst(stream).is_some()) {
             return Ok(());
         }
         users.check(client, stream.local_addr()?)
@@ -146,12 +146,12 @@ impl AcceptLoop {
         let destination = self
             .captured
             .as_ref()
-            .and_then(|captured| Some(captured.destination(&self.shared, captured.original_address(&stream)?)));
+            .and_then(|captured| Some(captured.destination(&self.shared, captured.original_dst(&stream)?)));
         let SecuredConnection { io, identity, revocation, server_name } =
             self.secure(&generation, &chain, stream).await?;
         // For TLS passthrough, the ClientHello has supplied the SNI.
         let server_name = server_name.or(start.server_name.as_deref().map(Into::into));
-        // A later version of the listener may match by what this one has not inspected.
+        // A later version of the listener may match on what this one has not inspected.
         start.server_name = server_name.as_deref().map(str::to_ascii_lowercase);
         if identity.is_some() {
             slot.mark_authenticated();
@@ -210,7 +210,7 @@ impl AcceptLoop {
 
     async fn secure(
         &self,
-        generation: &Generation,
+        generation: &ListenerGeneration,
         chain: &FilterChain,
         stream: TcpStream,
     ) -> Result<SecuredConnection, CloseReason> {
@@ -250,7 +250,7 @@ impl AcceptLoop {
         let Some(certificate) = connection.certificate.as_mut().filter(|_| is_verified) else { return };
         let bundle = self.shared.credentials.bundle();
         let own = format!("spiffe://{}/", bundle.trust_domain());
-        let is_in_mesh = || bundle.check(io.peer_certificates(), SystemTime::now()).is_ok();
+        let is_in_mesh = || bundle.verify_chain(io.peer_certificates(), SystemTime::now()).is_ok();
         certificate.set_verified(|name| !name.starts_with(&own) || is_in_mesh());
     }
 

@@ -3,7 +3,7 @@
 //! - The side that speaks first decides. While the client is silent, the proxy connects to the server and listens to both.
 //!   So a slow HTTP client is never mistaken for the client of a server-first protocol.
 //! - On a port that is declared as TCP, the proxy skips detection.
-//! - A connection that only passes through is never parsed as HTTP.
+//! - A passthrough connection is never parsed as HTTP.
 
 use std::{io, task::Poll};
 
@@ -30,7 +30,7 @@ pub(super) enum DetectedProtocol {
     Tcp(Box<Attempt>),
 }
 
-/// Detects the protocol of a connection, and by which name the mesh knows the address that it is `called` by.
+/// Detects the protocol of a connection, and the mesh's name for its original destination, `called`.
 ///
 /// # Errors
 /// The client's connection failed.

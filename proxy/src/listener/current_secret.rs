@@ -1,6 +1,6 @@
 //! The content of a listener's secret at the time of a handshake.
 //!
-//! - Files are read again by a handshake, at most once a second. While they are unusable, their last valid content is used.
+//! - Files are reloaded by a handshake, at most once a second. While they are unusable, their last valid content is used.
 
 use std::{
     fmt, fs, io,
@@ -88,7 +88,7 @@ impl LoadedFiles {
 fn versions(files: &SecretFiles) -> Vec<Option<(SystemTime, u64)>> {
     let paths = match files {
         SecretFiles::Certificate { chain, key } => [Some(chain), Some(key)],
-        SecretFiles::CaCertificates { roots, revocations } => [Some(roots), revocations.as_ref()],
+        SecretFiles::CaCertificates { roots, crls } => [Some(roots), crls.as_ref()],
     };
     let version = |path| fs::metadata(path).and_then(|file| Ok((file.modified()?, file.len()))).ok();
     paths.into_iter().flatten().map(version).collect()
@@ -108,9 +108,9 @@ enum SecretFileError {
 fn load(files: &SecretFiles) -> Result<SecretContent, SecretFileError> {
     let content = match files {
         SecretFiles::Certificate { chain, key } => SecretContent::certificate_of_pem(&read(chain)?, &read(key)?),
-        SecretFiles::CaCertificates { roots, revocations } => {
-            let revocations = revocations.as_deref().map(read).transpose()?;
-            SecretContent::ca_certificates_of_pem(&read(roots)?, revocations.as_deref())
+        SecretFiles::CaCertificates { roots, crls } => {
+            let crls = crls.as_deref().map(read).transpose()?;
+            SecretContent::ca_certificates_of_pem(&read(roots)?, crls.as_deref())
         }
     };
     content.map_err(|error| SecretFileError::Content(error.into()))

@@ -18,7 +18,7 @@ const PEEK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::f
 /// Detects the properties that the listener's filter chains match on. `limit`: the timeout, unless the listener sets one.
 ///
 /// A client that sends nothing may wait for the server to speak first, which a TLS client never does. If the listener
-/// allows it, it counts as plaintext after the limit.
+/// allows it, it counts as plaintext after the timeout.
 ///
 /// # Errors
 /// The connection failed, ended, or timed out too early.

@@ -51,7 +51,7 @@ const HOT_RESTART_PREFIX: &str = "listener ";
 const BIND_RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 
 /// One version of a listener's configuration, ready for use.
-pub(crate) struct Generation {
+pub(crate) struct ListenerGeneration {
     pub(crate) config: Arc<ListenerConfig>,
     /// Cancelled when the next version replaces this one.
     replaced: CancellationToken,
@@ -59,7 +59,7 @@ pub(crate) struct Generation {
     client_cas: ClientCas,
 }
 
-impl Generation {
+impl ListenerGeneration {
     fn new(config: Arc<ListenerConfig>, shared: &Arc<ProxyShared>) -> Self {
         let contexts = config.tls_contexts().map(|context| (context.clone(), TlsServer::new(context, shared)));
         let client_cas = client_cas(&config, shared);
@@ -90,7 +90,7 @@ fn client_cas(config: &ListenerConfig, shared: &ProxyShared) -> ClientCas {
 /// A listener with open sockets.
 struct OpenListener {
     address: SocketAddr,
-    current: Arc<ArcSwap<Generation>>,
+    current: Arc<ArcSwap<ListenerGeneration>>,
     stop: CancellationToken,
     /// It stays open when the proxy stops accepting.
     outlives_drain: bool,
@@ -159,7 +159,7 @@ impl Listeners {
             match self.open.get(&config.name) {
                 Some(listener) if listener.current.load().is_current(config, &self.shared) => {}
                 Some(listener) => {
-                    let old = listener.current.swap(Arc::new(Generation::new(config.clone(), &self.shared)));
+                    let old = listener.current.swap(Arc::new(ListenerGeneration::new(config.clone(), &self.shared)));
                     old.replaced.cancel();
                 }
                 None if self.failed.get(&config.name).is_some_and(|failed| now < failed.next) => {}
@@ -213,7 +213,7 @@ impl Listeners {
         let sockets: Vec<_> = sockets.collect::<io::Result<_>>()?;
         let listener = OpenListener {
             address: config.address,
-            current: Arc::new(ArcSwap::from_pointee(Generation::new(config.clone(), &self.shared))),
+            current: Arc::new(ArcSwap::from_pointee(ListenerGeneration::new(config.clone(), &self.shared))),
             stop: CancellationToken::new(),
             outlives_drain,
         };

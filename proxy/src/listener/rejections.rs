@@ -16,7 +16,7 @@ const SHOWN_MAX: u64 = 5;
 const PERIOD: Duration = Duration::from_secs(5);
 const ADDRESSES_MAX: usize = 256;
 
-/// Limits how many rejections are shown, so that a caller that retries in a loop does not displace other traffic.
+/// Rate-limits the rejections that are shown, so that a caller that retries in a loop does not displace other traffic.
 pub(super) struct RejectionReporter(Mutex<RateLimiter<IpAddr>>);
 
 impl Default for RejectionReporter {

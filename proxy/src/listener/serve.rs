@@ -22,7 +22,7 @@ use xds::{
 };
 
 use super::{
-    Generation,
+    ListenerGeneration,
     accept::{AcceptLoop, CloseReason},
     captured::{self, DetectedProtocol},
 };
@@ -46,7 +46,7 @@ pub(super) struct ActiveConnection<'a> {
     pub(super) identity: Option<SpiffeId>,
     pub(super) handshake: UnixTime,
     /// The last one that has admitted the connection.
-    pub(super) generation: Arc<Generation>,
+    pub(super) generation: Arc<ListenerGeneration>,
     /// The chain by which the connection is served.
     pub(super) chain: Arc<FilterChain>,
     /// The external authorization services that have admitted it.

@@ -1,4 +1,4 @@
-//! TLS towards clients, as a listener's TLS contexts configure it.
+//! Downstream TLS, as a listener's TLS contexts configure it.
 
 use std::sync::Arc;
 
@@ -66,7 +66,7 @@ fn acceptor(
 fn edge_config(context: &EdgeTls, clients: Option<Arc<EdgeClientVerifier>>, shared: &Arc<ProxyShared>) -> ServerConfig {
     let builder = ServerConfig::builder_with_provider(context.parameters.provider())
         .with_protocol_versions(&context.parameters.versions())
-        .expect("the parameters leave a curve, and a suite of each version");
+        .expect("the parameters leave a curve, and a cipher suite of each version");
     let builder = match clients {
         None => builder.with_no_client_auth(),
         Some(verifier) => builder.with_client_cert_verifier(verifier),

@@ -6,13 +6,13 @@ use tasks::Backoff;
 use xds::Refresh;
 
 /// The refresh interval of one name.
-pub(super) struct LookupInterval {
+pub(super) struct RefreshInterval {
     refresh: Refresh,
     /// After failures. `None`: the refresh rate.
     backoff: Option<Backoff>,
 }
 
-impl LookupInterval {
+impl RefreshInterval {
     pub(super) fn new(refresh: Refresh) -> Self {
         Self { refresh, backoff: refresh.failure.map(|(base, max)| Backoff::new(base, max)) }
     }
@@ -47,16 +47,16 @@ mod tests {
 
     #[test]
     fn the_ttl_is_respected_only_where_configured() {
-        let mut by_ttl = LookupInterval::new(refresh());
+        let mut by_ttl = RefreshInterval::new(refresh());
         assert_eq!(by_ttl.responded(300 * SECOND), 300 * SECOND);
         assert_eq!(by_ttl.responded(Duration::ZERO), 5 * SECOND);
-        let mut regular = LookupInterval::new(Refresh { respect_ttl: false, ..refresh() });
+        let mut regular = RefreshInterval::new(Refresh { respect_ttl: false, ..refresh() });
         assert_eq!(regular.responded(300 * SECOND), 5 * SECOND);
     }
 
     #[test]
     fn the_backoff_grows_with_each_failure_and_resets_after_a_success() {
-        let mut interval = LookupInterval::new(refresh());
+        let mut interval = RefreshInterval::new(refresh());
         for ceiling in [1, 2, 4, 6, 6] {
             let wait = interval.failed();
             assert!((ceiling * SECOND / 2..=ceiling * SECOND).contains(&wait), "{wait:?} is not near {ceiling} s");
@@ -67,13 +67,13 @@ mod tests {
 
     #[test]
     fn without_a_failure_rate_the_refresh_rate_applies() {
-        let mut interval = LookupInterval::new(Refresh { failure: None, ..refresh() });
+        let mut interval = RefreshInterval::new(Refresh { failure: None, ..refresh() });
         assert_eq!([interval.failed(), interval.failed()], [5 * SECOND; 2]);
     }
 
     #[test]
     fn jitter_only_adds() {
-        let mut interval = LookupInterval::new(Refresh { jitter: SECOND, ..refresh() });
+        let mut interval = RefreshInterval::new(Refresh { jitter: SECOND, ..refresh() });
         let wait = interval.responded(2 * SECOND);
         assert!((2 * SECOND..=3 * SECOND).contains(&wait), "{wait:?}");
     }

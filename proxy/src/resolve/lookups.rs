@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tokio_util::sync::DropGuard;
 use xds::{Dns, DnsType, EndpointConfig};
 
-use super::{LookupContext, is_on_loopback, lookup_interval::LookupInterval, resolver::DnsResponse};
+use super::{LookupContext, is_on_loopback, lookup_interval::RefreshInterval, resolver::DnsResponse};
 use crate::telemetry::DnsFailure;
 
 /// The lookups of one cluster. Dropping the value stops them.
@@ -46,7 +46,7 @@ impl Lookups {
             shared
                 .telemetry
                 .supervisor
-                .spawn_guarded("dns-lookup", move || look_up(name.clone(), results.clone(), state.clone()))
+                .spawn_guarded("dns-lookup", move || refresh_loop(name.clone(), results.clone(), state.clone()))
         };
         let tasks = names.into_iter().map(spawn).collect();
         Self { dns: dns.clone(), results, _tasks: tasks }
@@ -127,9 +127,9 @@ impl Results {
 }
 
 /// Looks up one name periodically.
-async fn look_up(host: Arc<str>, results: Arc<Results>, shared: Arc<LookupContext>) {
+async fn refresh_loop(host: Arc<str>, results: Arc<Results>, shared: Arc<LookupContext>) {
     let dns = results.dns.clone();
-    let mut interval = LookupInterval::new(dns.refresh);
+    let mut interval = RefreshInterval::new(dns.refresh);
     let mut failure = shared.telemetry.dns_failure(&results.cluster, &host);
     let allows_loopback = shared.allows_loopback || &*host == "localhost";
     loop {
@@ -160,7 +160,7 @@ async fn look_up(host: Arc<str>, results: Arc<Results>, shared: Arc<LookupContex
     }
 }
 
-fn failed(failure: &mut DnsFailure, interval: &mut LookupInterval, reason: &str) -> std::time::Duration {
+fn failed(failure: &mut DnsFailure, interval: &mut RefreshInterval, reason: &str) -> std::time::Duration {
     failure.failed(reason);
     interval.failed()
 }
@@ -194,7 +194,7 @@ mod tests {
             transport_labels: Map::new(),
             workload: Workload::default(),
             app_port: None,
-            server_name: None,
+            sni: None,
         }
     }
 

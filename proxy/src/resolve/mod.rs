@@ -1,4 +1,4 @@
-//! Finds endpoints with host names by DNS.
+//! DNS service discovery for `STRICT_DNS` and `LOGICAL_DNS` clusters.
 //!
 //! Owns: the resolver, and a task for each host name of each DNS cluster.
 //! In:   DNS clusters, DNS responses.
@@ -10,7 +10,7 @@
 
 mod lookup_interval;
 mod lookups;
-mod requested;
+mod dynamic_forward_proxy;
 mod resolver;
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
@@ -22,7 +22,7 @@ use self::lookups::Lookups;
 use crate::telemetry::Telemetry;
 
 pub(crate) use self::{
-    requested::{HostFailure, RequestedHosts, is_own},
+    dynamic_forward_proxy::{HostFailure, DynamicForwardProxy, is_own},
     resolver::Resolver,
 };
 
@@ -69,7 +69,7 @@ impl DnsClusters {
     }
 
     /// Starts the lookups of a cluster. If only its settings have changed, known addresses stay.
-    pub(crate) fn find(&mut self, cluster: &Arc<str>, dns: &Arc<Dns>) {
+    pub(crate) fn resolve(&mut self, cluster: &Arc<str>, dns: &Arc<Dns>) {
         let old = self.clusters.get(cluster);
         if old.is_some_and(|old| old.is_for(dns)) {
             return;

@@ -181,7 +181,7 @@ fn dns_error(error: &NetError) -> String {
     }
 }
 
-/// The absolute names to look up, in order.
+/// The FQDNs to look up, in order.
 fn candidates(host: &str, search: &[Name], ndots: usize) -> Result<Vec<Name>, ProtoError> {
     let name = Name::from_utf8(host)?;
     if name.is_fqdn() {

@@ -1,6 +1,6 @@
 //! The accepted resources, and the configuration that they make up.
 //!
-//! - A snapshot is never changed, only replaced. A request uses one snapshot from start to end.
+//! - A snapshot is immutable. A request uses one snapshot from start to end.
 //! - Make before break: a new route table waits for the endpoints of the clusters that it names, and the old table stays active
 //!   meanwhile, with its clusters even if they were removed. So does a listener for its route tables and secrets.
 //! - As xDS demands, the control plane sends clusters before the routes that name them, and removes them after these. So a
@@ -74,7 +74,7 @@ pub(crate) enum ResourceError {
 pub(crate) struct SnapshotBuilder {
     cluster_builder: ClusterBuilder,
     names: DnsClusters,
-    /// How long one resource waits for another.
+    /// The warming timeout.
     warming: Duration,
     clusters: Accepted<ClusterConfig>,
     endpoints: BTreeMap<Arc<str>, Arc<Vec<EndpointConfig>>>,
@@ -93,7 +93,7 @@ pub(crate) struct SnapshotBuilder {
 pub(crate) struct BuiltSnapshot {
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) listeners: Vec<Arc<ListenerConfig>>,
-    /// When a resource that waits for another stops waiting. Build again then.
+    /// When the next warming timeout expires. Build again then.
     pub(crate) rebuild_at: Option<Instant>,
 }
 
@@ -195,14 +195,14 @@ impl SnapshotBuilder {
         self.hosts.retain(|table| self.routes.contains_key(table));
     }
 
-    /// The roots of the mesh, and the secrets that accepted listeners and clusters refer to.
+    /// The mesh's trust bundle, and the secrets that accepted listeners and clusters refer to.
     fn secret_names(&self) -> HashSet<Arc<str>> {
         let referred = self.listeners.values().flat_map(|(config, _)| config.secret_names());
         let of_clusters = self.clusters.values().flat_map(|(config, _)| config.secret_names().cloned());
         referred.chain(of_clusters).chain([ROOTS_SECRET.into()]).collect()
     }
 
-    /// Notified when DNS has found other endpoints. Build again then.
+    /// Notified when DNS has resolved other endpoints. Build again then.
     pub(crate) fn endpoints_changed(&self) -> Arc<Notify> {
         self.names.changed()
     }
@@ -219,7 +219,7 @@ impl SnapshotBuilder {
         };
         for (name, (config, _)) in &self.clusters {
             if let Discovery::Dns(dns) = &config.discovery {
-                self.names.find(name, dns);
+                self.names.resolve(name, dns);
             }
         }
         self.cluster_builder.certificates.replace(&self.secrets);
@@ -317,7 +317,7 @@ fn build_clusters(
     clusters
 }
 
-/// For each name the accepted resource, or the `current` one while the accepted one waits to be ready.
+/// For each name the accepted resource, or the `current` one while the accepted one is warming.
 fn choose<'a, T: 'a, Chosen: FromIterator<(Arc<str>, Arc<T>)>>(
     accepted: &'a Accepted<T>,
     is_ready: impl Fn(&T) -> bool,

@@ -24,7 +24,7 @@ use xds::{RouteTable, Routes, without_port};
 
 use super::Snapshot;
 
-/// Names that are kept although the mesh has no such host. An application may request any number of them.
+/// The size of the negative cache: names for which the mesh has no host. An application may request any number of them.
 const UNKNOWN_NAMES_MAX: usize = 32;
 
 /// The host whose routes a table has, if it is loaded on demand.
@@ -86,7 +86,7 @@ impl AwaitedHosts {
     }
 }
 
-/// When a host was used last, counted in snapshots. So requests read no clock, and rarely write.
+/// When a host was used last, by a logical clock that counts snapshots. So requests read no clock, and rarely write.
 type LastUse = Arc<AtomicU64>;
 
 /// The loaded hosts of a snapshot.
@@ -135,7 +135,7 @@ impl SubscribedHosts {
     }
 
     /// Evicts the least recently used hosts beyond the limit. `snapshot` shows which names the mesh does not know.
-    pub(crate) fn limit(&mut self, hosts_max: usize, snapshot: &Snapshot) {
+    pub(crate) fn evict(&mut self, hosts_max: usize, snapshot: &Snapshot) {
         let table = |host: &str| snapshot.loaded.as_ref()?.hosts.get(host);
         self.truncate(UNKNOWN_NAMES_MAX, |host| table(host).is_some_and(|(table, _)| table.is_empty()));
         self.truncate(hosts_max, |_| true);

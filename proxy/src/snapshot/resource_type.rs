@@ -15,7 +15,7 @@ type Names = fn(&SnapshotBuilder) -> HashSet<Arc<str>>;
 /// One resource type.
 pub(crate) struct ResourceType {
     pub(crate) type_url: &'static str,
-    /// The names to subscribe to. `None` subscribes to all resources of the type.
+    /// The names to subscribe to. `None` is a wildcard subscription.
     pub(crate) names: Option<Names>,
     pub(super) accept: fn(&mut SnapshotBuilder, &str, &Any, Instant) -> Result<(), ResourceError>,
     pub(super) remove: fn(&mut SnapshotBuilder, &str),

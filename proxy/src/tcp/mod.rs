@@ -43,7 +43,7 @@ pub(crate) enum Failure {
     #[error("routing loop: the cluster contains the address that the client has connected to")]
     Loop,
     #[error("no healthy upstream")]
-    NoHealthy,
+    NoHealthyUpstream,
     #[error("too many connections")]
     Overflow,
     #[error(transparent)]
@@ -55,7 +55,7 @@ impl Failure {
         match self {
             Self::NoRoute | Self::Loop => ResponseFlags::NO_ROUTE,
             Self::NoCluster(_) => ResponseFlags::NO_CLUSTER,
-            Self::Host(_) | Self::NoHealthy => ResponseFlags::NO_HEALTHY,
+            Self::Host(_) | Self::NoHealthyUpstream => ResponseFlags::NO_HEALTHY,
             Self::Overflow => ResponseFlags::OVERFLOW,
             Self::Connect(_) => ResponseFlags::CONNECT,
         }
@@ -111,8 +111,8 @@ impl Upstream {
                 Some(instance) => cluster.instance(instance),
                 None => cluster.choose_for(client.peer_address.ip(), tried).await,
             };
-            let endpoint = endpoint.ok_or(Failure::NoHealthy)?;
-            let busy = endpoint.busy();
+            let endpoint = endpoint.ok_or(Failure::NoHealthyUpstream)?;
+            let busy = endpoint.track_in_flight();
             tried.push(endpoint.id());
             let connected = match cluster.open_stream(endpoint, Some(client.into())).await {
                 Err(_) if tried.len() < attempts_max => continue,
@@ -217,7 +217,7 @@ pub(crate) async fn relay(
         tokio::select! {
             copied = tokio::io::copy_bidirectional(&mut client, &mut endpoint) => copied.map(drop),
             Some(()) = OptionFuture::from(idle.map(|limit| counters.idle(limit))) => Ok(()),
-            Some(()) = OptionFuture::from(timeouts.lifetime.map(tokio::time::sleep)) => Ok(()),
+            Some(()) = OptionFuture::from(timeouts.max_connection_duration.map(tokio::time::sleep)) => Ok(()),
         }
     };
     match copied {

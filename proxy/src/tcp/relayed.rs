@@ -23,7 +23,7 @@ const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Relayed<'a, S> {
     pub(super) stream: S,
     write_error: Option<(io::Error, Pin<Box<Sleep>>)>,
-    has_ended: bool,
+    has_eof: bool,
     backlogs: Option<&'a TaskTracker>,
     backlog: Option<TaskTrackerToken>,
 }
@@ -32,7 +32,7 @@ impl<'a, S: ByteStream> Relayed<'a, S> {
     /// `backlogs` counts the stream from when its peer is slower than the other side, until all is written.
     pub(super) fn new(stream: S, backlogs: Option<&'a TaskTracker>) -> Self {
         stream.reset_on_close(true);
-        Self { stream, write_error: None, has_ended: false, backlogs, backlog: None }
+        Self { stream, write_error: None, has_eof: false, backlogs, backlog: None }
     }
 
     fn write<T>(
@@ -44,7 +44,7 @@ impl<'a, S: ByteStream> Relayed<'a, S> {
             return timeout.as_mut().poll(cx).map(|()| Err(error.kind().into()));
         }
         match write(Pin::new(&mut self.stream), cx) {
-            Poll::Ready(Err(error)) if !self.has_ended => {
+            Poll::Ready(Err(error)) if !self.has_eof => {
                 self.write_error = Some((error, Box::pin(sleep(LAST_BYTES_TIMEOUT))));
                 cx.waker().wake_by_ref();
                 Poll::Pending
@@ -74,7 +74,7 @@ impl<S: ByteStream> AsyncRead for Relayed<'_, S> {
                     && !self.stream.connection().is_some_and(Io::has_mesh_peer) => {}
             Err(error) => return Poll::Ready(Err(error)),
         }
-        self.has_ended = true;
+        self.has_eof = true;
         Poll::Ready(self.write_error.take().map_or(Ok(()), |(error, _)| Err(error)))
     }
 }

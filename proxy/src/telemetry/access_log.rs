@@ -41,7 +41,7 @@ struct AccessLine<'a> {
     /// The dry-run policy that would have denied the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     authorization_dry_run: Option<&'a str>,
-    /// The rules by which policies audit the request.
+    /// The matching rules of `AUDIT` policies.
     #[serde(skip_serializing_if = "Option::is_none")]
     authorization_audit: Option<&'a str>,
     bytes_received: u64,

@@ -114,14 +114,14 @@ impl Totals {
             client_errors: now.client_errors - old.client_errors,
             server_errors: now.server_errors - old.server_errors,
             no_response: now.no_response - old.no_response,
-            durations: difference(&now.durations, &old.durations),
+            durations: delta(&now.durations, &old.durations),
             duration_micros: now.duration_micros - old.duration_micros,
             request_bytes: now.request_bytes - old.request_bytes,
             response_bytes: now.response_bytes - old.response_bytes,
             connections: now.connections - old.connections,
             closed_connections: now.closed_connections - old.closed_connections,
-            request_sizes: difference(&now.request_sizes, &old.request_sizes),
-            response_sizes: difference(&now.response_sizes, &old.response_sizes),
+            request_sizes: delta(&now.request_sizes, &old.request_sizes),
+            response_sizes: delta(&now.response_sizes, &old.response_sizes),
         };
         let more = |(key, count): (&ResponseKey, &u64)| {
             let more = count - before.responses.get(key).copied().unwrap_or_default();
@@ -131,12 +131,12 @@ impl Totals {
     }
 }
 
-fn difference(now: &[u64], before: &[u64]) -> Vec<u64> {
+fn delta(now: &[u64], before: &[u64]) -> Vec<u64> {
     let before = before.iter().copied().chain(std::iter::repeat(0));
     now.iter().zip(before).map(|(now, before)| now - before).collect()
 }
 
-/// The names of a workload. The account is that of its certificate.
+/// The names of a workload. The service account is that of its certificate.
 pub(super) fn traffic_peer(labels: &PeerLabels) -> TrafficPeer {
     let workload = &labels.workload;
     let account = types::SpiffeId::parse(&labels.principal).ok();

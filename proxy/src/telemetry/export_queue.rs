@@ -72,7 +72,7 @@ impl<T> ExportQueue<T> {
 
     /// Counts items that could not be sent.
     pub(super) fn lost(&self, items: usize) {
-        self.dropped.add_many(items as u64);
+        self.dropped.inc_by(items as u64);
     }
 }
 

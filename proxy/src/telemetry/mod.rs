@@ -6,7 +6,7 @@
 //! requests that are logged or tapped.
 //!
 //! - Each worker counts in a shard of its own. A scrape merges the shards. Only the worker and the scrape lock a shard.
-//! - The number of label sets is bounded. Beyond the bound, the labels are `unknown`.
+//! - Label cardinality is bounded. Beyond the bound, the labels are `unknown`.
 //! - Logging a request or sending a span never waits. If a queue is full, the line or span is dropped and counted.
 //! - A request that is neither logged nor tapped nor traced is only counted.
 
@@ -38,7 +38,7 @@ use prost::Message;
 use proto::{mesh::LoggedRequest, opentelemetry::trace::v1::Span};
 use tasks::Supervisor;
 use tokio::sync::Notify;
-use xds::{LogConfig, LogTarget, PeerLabels, Record, SpanTarget, Workload};
+use xds::{LogConfig, LogSink, PeerLabels, Record, SpanTarget, Workload};
 
 use self::{
     access_log::LogFiles, dns_failures::DnsFailures, edges::LastReported, export_queue::ExportQueue,
@@ -146,8 +146,8 @@ impl Telemetry {
         let mut backends = Vec::new();
         for log in logs.iter().filter(|log| log.accepts(record)) {
             match &log.target {
-                LogTarget::File(path, format) => self.logs.write(path, format.line(record)),
-                LogTarget::Backend(name) => backends.push(name.to_string()),
+                LogSink::File(path, format) => self.logs.write(path, format.line(record)),
+                LogSink::Backend(name) => backends.push(name.to_string()),
             }
         }
         if self.taps.is_active() || !backends.is_empty() {
@@ -165,7 +165,7 @@ impl Counter {
         self.0.fetch_add(1, Relaxed);
     }
 
-    pub(crate) fn add_many(&self, count: u64) {
+    pub(crate) fn inc_by(&self, count: u64) {
         self.0.fetch_add(count, Relaxed);
     }
 

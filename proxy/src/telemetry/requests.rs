@@ -21,7 +21,7 @@ impl Telemetry {
     pub(crate) async fn send_requests(self: &Arc<Self>, config: &Config, mut connections: ServerConnections) {
         loop {
             let connection = connections.next().await;
-            let node = node(config, config.address_towards(connection.address)).id;
+            let node = node(config, config.advertise_address(connection.address)).id;
             let lost = connection.lost.clone();
             lost.run_until_cancelled(self.send_to(&connection, &node)).await;
             // Without the stream, no tap is open.

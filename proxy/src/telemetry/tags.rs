@@ -6,7 +6,7 @@ use xds::{MetricOverrides, Record};
 
 use super::Telemetry;
 
-/// The changes that a listener makes to metrics, with the values that a request has for its labels.
+/// A listener's metric overrides, with the values that a request has for its labels.
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Tags {
     pub(super) overrides: Arc<MetricOverrides>,
@@ -23,7 +23,7 @@ impl Telemetry {
         let values = record.map_or_else(|| overrides.unknown_values(), |record| overrides.values(record));
         let mut tags = self.tags.lock();
         let number = tags.intern(Tags { overrides: overrides.clone(), values });
-        // Beyond the limit, new values are not distinguished.
+        // Beyond the cardinality limit, new values are not distinguished.
         let unknown = || Tags { overrides: overrides.clone(), values: overrides.unknown_values() };
         TagsId(number.unwrap_or_else(|| tags.intern_unbounded(unknown())))
     }

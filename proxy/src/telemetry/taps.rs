@@ -19,7 +19,7 @@ pub(super) struct Taps {
 struct ActiveTaps {
     filters: Vec<TapFilter>,
     rate_max: u32,
-    /// The second that is counted now, and the requests that were sent in it.
+    /// The start of the current rate limit window, and the requests that were sent in it.
     second: Option<Instant>,
     sent: u32,
 }
@@ -36,7 +36,7 @@ impl Taps {
         self.is_active.store(is_active, Relaxed);
     }
 
-    /// Whether a request is sent: `None` if no filter matches, `Some(false)` if there were too many in this second.
+    /// Whether a request is sent: `None` if no filter matches, `Some(false)` if it is rate-limited.
     pub(super) fn admits(&self, request: &LoggedRequest) -> Option<bool> {
         let mut config = self.config.lock();
         if !config.filters.iter().any(|filter| filter.matches(request)) {

@@ -20,7 +20,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use tokio::sync::Notify;
-use xds::{Balancing, EndpointId, Locality};
+use xds::{LoadBalancerConfig, EndpointId, Locality};
 
 use self::picker::Picker;
 use super::{
@@ -30,8 +30,8 @@ use super::{
 
 /// The endpoints of one cluster, and how one is chosen.
 #[derive(Debug)]
-pub(crate) struct Balancer {
-    settings: Balancing,
+pub(crate) struct LoadBalancer {
+    settings: LoadBalancerConfig,
     /// Ordered by priority and locality.
     pub(super) slots: Vec<Slot>,
     pub(super) changes: Arc<HealthChanges>,
@@ -60,7 +60,7 @@ pub(super) struct HealthChanges {
 
 /// What a request or connection prefers in its endpoint.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Preference<'a> {
+pub(crate) struct LoadBalancerContext<'a> {
     /// The hash of its key. Without one, consistent hashing chooses at random.
     pub(crate) hash: Option<u64>,
     /// The endpoints of earlier attempts. They are chosen only as a last resort.
@@ -96,8 +96,8 @@ impl Slot {
     }
 }
 
-impl Balancer {
-    pub(super) fn new(settings: Balancing, mut slots: Vec<Slot>, changes: Arc<HealthChanges>) -> Self {
+impl LoadBalancer {
+    pub(super) fn new(settings: LoadBalancerConfig, mut slots: Vec<Slot>, changes: Arc<HealthChanges>) -> Self {
         slots.sort_by_key(|slot| slot.locality);
         Self { settings, slots, changes, picker: ArcSwapOption::empty() }
     }
@@ -107,7 +107,7 @@ impl Balancer {
     }
 
     /// Chooses an endpoint. If none is healthy yet, waits for the first health checks, which have a timeout.
-    pub(crate) async fn choose(&self, preference: Preference<'_>) -> Option<&Arc<Endpoint>> {
+    pub(crate) async fn choose(&self, preference: LoadBalancerContext<'_>) -> Option<&Arc<Endpoint>> {
         if let Some(endpoint) = self.pick(Instant::now(), preference) {
             return Some(endpoint);
         }
@@ -129,7 +129,7 @@ impl Balancer {
     }
 
     /// Chooses an endpoint. `None` if none is healthy.
-    pub(crate) fn pick(&self, now: Instant, preference: Preference<'_>) -> Option<&Arc<Endpoint>> {
+    pub(crate) fn pick(&self, now: Instant, preference: LoadBalancerContext<'_>) -> Option<&Arc<Endpoint>> {
         let picker = self.picker.load();
         let changes = self.changes.count.load(Ordering::Acquire);
         if let Some(picker) = picker.as_ref().filter(|picker| picker.is_current(changes, now)) {

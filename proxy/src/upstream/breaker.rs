@@ -23,7 +23,7 @@ pub(crate) enum Resource {
 
 /// The counts of one cluster, over all workers.
 #[derive(Debug, Default)]
-pub(crate) struct Breakers {
+pub(crate) struct CircuitBreakers {
     active: [AtomicU32; 4],
     /// Only for a retry budget with an interval.
     recent: Mutex<RecentRequests>,
@@ -46,11 +46,11 @@ impl RecentRequests {
 /// One unit of a resource. Dropping it releases the unit.
 #[derive(Debug)]
 pub(crate) struct Permit {
-    breakers: Arc<Breakers>,
+    breakers: Arc<CircuitBreakers>,
     resource: Resource,
 }
 
-impl Breakers {
+impl CircuitBreakers {
     /// Acquires one unit, unless `limit` units are taken already.
     pub(crate) fn acquire(self: &Arc<Self>, resource: Resource, limit: u32) -> Option<Permit> {
         let permit = self.acquire_unchecked(resource);
@@ -101,13 +101,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_budget_allows_retries_for_a_share_of_the_requests() {
+    fn a_retry_budget_allows_a_percentage_of_the_requests() {
         for (interval, active, finished, expected) in
             [(None, 0, 50, 3), (None, 25, 50, 5), (Some(Duration::from_hours(24)), 0, 50, 10)]
         {
             let retry_budget = Some(RetryBudget { percent: 20.0, min_concurrency: 3, interval });
             let thresholds = Thresholds { connections: 1, pending: 1, requests: 1, retries: 1, retry_budget };
-            let breakers = Arc::new(Breakers::default());
+            let breakers = Arc::new(CircuitBreakers::default());
             (0..finished).for_each(|_| breakers.record_request(&thresholds));
             let _active: Vec<_> = (0..active).map(|_| breakers.acquire_unchecked(Resource::Requests)).collect();
             let retries: Vec<_> = std::iter::from_fn(|| breakers.acquire_retry(&thresholds)).collect();
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_limit_holds_and_dropped_permits_are_released() {
-        let breakers = Arc::new(Breakers::default());
+        let breakers = Arc::new(CircuitBreakers::default());
         let first = breakers.acquire(Resource::Requests, 1).expect("free");
         assert!(breakers.acquire(Resource::Requests, 1).is_none());
         assert!(breakers.acquire(Resource::Retries, 1).is_some());

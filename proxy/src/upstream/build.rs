@@ -16,8 +16,8 @@ use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use xds::{ClusterConfig, Discovery, DnsType, EndpointConfig, EndpointId, PeerLabels, Transport, Workload, hash_of_ip};
 
 use super::{
-    Balancer, Breakers, ClientAddresses, ConnectFailure, Endpoint,
-    balancer::{HealthChanges, Preference, Slot},
+    LoadBalancer, CircuitBreakers, ClientAddresses, ConnectFailure, Endpoint,
+    balancer::{HealthChanges, LoadBalancerContext, Slot},
     connect::Connected,
     endpoint::{ConnectionSettings, Connector},
     health_check::EndpointHealthChecker,
@@ -34,8 +34,8 @@ use crate::{
 pub(crate) struct Cluster {
     pub(crate) config: Arc<ClusterConfig>,
     pub(crate) endpoints: Arc<Vec<EndpointConfig>>,
-    pub(crate) balancer: Balancer,
-    pub(crate) breakers: Arc<Breakers>,
+    pub(crate) balancer: LoadBalancer,
+    pub(crate) breakers: Arc<CircuitBreakers>,
     /// The service, as telemetry labels it until an endpoint is chosen.
     pub(crate) labels: PeerLabelsId,
 }
@@ -90,10 +90,10 @@ impl Cluster {
     /// Chooses the endpoint of a connection that is not HTTP, for the client at `source`. Those in `tried` come last.
     pub(crate) async fn choose_for(&self, source: IpAddr, tried: &[EndpointId]) -> Option<&Arc<Endpoint>> {
         let hash = self.config.tcp.hashes_source.then(|| hash_of_ip(source));
-        self.balancer.choose(Preference { hash, tried, ..Preference::default() }).await
+        self.balancer.choose(LoadBalancerContext { hash, tried, ..LoadBalancerContext::default() }).await
     }
 
-    /// Opens a connection for bytes that are forwarded as they are, and records the result.
+    /// Opens a connection for opaque TCP, and records the result.
     pub(crate) async fn open_stream(
         &self,
         endpoint: &Endpoint,
@@ -190,7 +190,7 @@ impl ClusterBuilder {
         let slots = self.slots(config, endpoints, old.map(Arc::as_ref), &changes);
         let labels = PeerLabels { service: config.service.clone(), ..PeerLabels::default() };
         Arc::new(Cluster {
-            balancer: Balancer::new(config.balancing, slots, changes),
+            balancer: LoadBalancer::new(config.balancing, slots, changes),
             breakers: old.map(|old| old.breakers.clone()).unwrap_or_default(),
             labels: self.telemetry.peer_labels(labels),
             config: config.clone(),
@@ -253,7 +253,7 @@ impl ClusterBuilder {
 
     fn connection_settings(&self, config: &ClusterConfig, endpoint: &EndpointConfig) -> ConnectionSettings {
         let mut transport = config.transport_of(&endpoint.transport_labels).clone();
-        if let (Transport::Tls(context), Some(name)) = (&mut transport, &endpoint.server_name) {
+        if let (Transport::Tls(context), Some(name)) = (&mut transport, &endpoint.sni) {
             context.sni = Some(name.clone());
         }
         ConnectionSettings {
@@ -266,9 +266,9 @@ impl ClusterBuilder {
             proxy_protocol: config.proxy_protocol.filter(|_| transport == config.transport),
             transport,
             requests_per_connection: config.http.requests_per_connection,
-            lifetime: config.http.lifetime,
-            h2_pings: config.http.http2.pings,
-            h2_streams_max: config.http.http2.streams_max.unwrap_or(u32::MAX).min(self.limits.upstream_h2_streams_max),
+            max_connection_duration: config.http.max_connection_duration,
+            h2_keepalive: config.http.http2.pings,
+            h2_streams_max: config.http.http2.max_concurrent_streams.unwrap_or(u32::MAX).min(self.limits.upstream_h2_streams_max),
             h2_windows: self.limits.h2_windows(self.limits.upstream_h2_streams_max),
             head_bytes_max: self.limits.head_bytes_max,
         }
@@ -277,7 +277,7 @@ impl ClusterBuilder {
     fn connector(&self, settings: ConnectionSettings, is_inbound: bool) -> Connector {
         let tls = match &settings.transport {
             Transport::Plain => Ok(None),
-            Transport::Web(context) => tls_origination::connector(context, &self.certificates)
+            Transport::Origination(context) => tls_origination::connector(context, &self.certificates)
                 .map(Some)
                 .map_err(Arc::new)
                 .inspect_err(|error| {

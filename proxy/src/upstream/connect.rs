@@ -135,7 +135,7 @@ impl Endpoint {
             return Ok(Connected { io: Io::Plain(tcp), peer: None, certificates: None });
         };
         let own_not_after = self.connector.credentials.not_after();
-        // The settings of a cluster that speaks several protocols name none.
+        // A cluster that speaks several protocols has no ALPN in its settings.
         let handshake = if http.is_some() && connector.config().alpn_protocols.is_empty() {
             let offered = if http == Some(HttpVersion::H2) { "h2" } else { "http/1.1" };
             connector.with_alpn(vec![offered.into()]).connect(name.clone(), tcp)
@@ -143,7 +143,7 @@ impl Endpoint {
             connector.connect(name.clone(), tcp)
         };
         let tls = handshake.await.map_err(ConnectFailure::Tls)?;
-        if let Transport::Web(_) = self.connector.settings.transport {
+        if let Transport::Origination(_) = self.connector.settings.transport {
             return Ok(Connected {
                 io: Io::Tls(Box::new(Revocable::new(tls.into(), None))),
                 peer: None,

@@ -17,7 +17,7 @@ use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use xds::{EndpointId, Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
 use super::{
-    ClientAddresses, connect::CertificateExpiry, outlier::Health, pool::Pool, tls_origination::TlsOriginationError,
+    ClientAddresses, connect::CertificateExpiry, outlier::OutlierState, pool::Pool, tls_origination::TlsOriginationError,
 };
 use crate::telemetry::{PeerLabelsId, Telemetry};
 
@@ -48,9 +48,9 @@ pub(crate) struct ConnectionSettings {
     pub(crate) proxy_protocol: Option<ProxyProtocol>,
     pub(crate) requests_per_connection: Option<u32>,
     /// An older connection gets no more requests.
-    pub(crate) lifetime: Option<Duration>,
+    pub(crate) max_connection_duration: Option<Duration>,
     /// The interval between pings, and their timeout.
-    pub(crate) h2_pings: Option<(Duration, Duration)>,
+    pub(crate) h2_keepalive: Option<(Duration, Duration)>,
     pub(crate) h2_streams_max: u32,
     pub(crate) h2_windows: Windows,
     pub(crate) head_bytes_max: usize,
@@ -62,13 +62,13 @@ impl Connector {
         self.network.source_for(client?.source.ip())
     }
 
-    /// Whether a connection has reached its maximum number of requests or its maximum age, or has old certificates.
+    /// Whether a connection has reached its maximum number of requests or its max connection duration, or has expiring or rotated certificates.
     pub(super) fn is_retired(&self, served: u32, opened: Instant, certificates: Option<&CertificateExpiry>) -> bool {
         let settings = &self.settings;
         // With the PROXY protocol, a connection belongs to the client of its first request.
         settings.proxy_protocol.is_some()
             || settings.requests_per_connection.is_some_and(|max| served >= max)
-            || settings.lifetime.is_some_and(|max| opened.elapsed() >= max)
+            || settings.max_connection_duration.is_some_and(|max| opened.elapsed() >= max)
             || certificates.is_some_and(|expiry| expiry.should_retire(&self.credentials))
     }
 }
@@ -83,7 +83,7 @@ pub(crate) struct Endpoint {
     pub(crate) workload: Workload,
     /// Requests and connections from this proxy that it serves now.
     pub(crate) active: AtomicU32,
-    pub(crate) health: Health,
+    pub(crate) health: OutlierState,
     /// One for each worker.
     pub(crate) pools: Arc<[Pool]>,
     pub(crate) telemetry: Arc<Telemetry>,
@@ -112,7 +112,7 @@ impl Endpoint {
             service,
             workload,
             active: AtomicU32::new(0),
-            health: Health::new(epoch),
+            health: OutlierState::new(epoch),
             pools,
             telemetry,
         }
@@ -146,7 +146,7 @@ impl Endpoint {
     }
 
     /// Counts one more request or connection, until the guard is dropped.
-    pub(crate) fn busy(self: &Arc<Self>) -> InFlightGuard {
+    pub(crate) fn track_in_flight(self: &Arc<Self>) -> InFlightGuard {
         self.active.fetch_add(1, Relaxed);
         InFlightGuard(self.clone())
     }

@@ -104,6 +104,6 @@ async fn check(method: &CheckMethod, endpoint: &Endpoint) -> Result<(), Failure>
         .await
         .map_err(io::Error::other)?;
     let scheme =
-        if let Transport::Web(_) = endpoint.connector.settings.transport { Scheme::HTTPS } else { Scheme::HTTP };
+        if let Transport::Origination(_) = endpoint.connector.settings.transport { Scheme::HTTPS } else { Scheme::HTTP };
     probe::run(method, connected.io, scheme).await
 }

@@ -249,7 +249,7 @@ impl Client {
         self.upload.is_some() || !self.outgoing.is_flushed()
     }
 
-    /// Whether the endpoint keeps the connection after this exchange.
+    /// Whether the endpoint keeps the connection alive after this exchange.
     pub(crate) fn keeps_alive(&self) -> bool {
         self.keep_alive
     }

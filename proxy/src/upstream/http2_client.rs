@@ -63,14 +63,14 @@ pub(crate) struct H2Upload {
 }
 
 impl Client {
-    /// Returns the client, and the future that runs its connection. It waits for the endpoint's limit of streams, beyond which
+    /// Returns the client, and the future that runs its connection. It waits for the endpoint's `SETTINGS_MAX_CONCURRENT_STREAMS`, beyond which
     /// requests would be refused.
     pub(super) async fn handshake(
         io: Io,
         connector: &Connector,
     ) -> Result<(Self, impl Future<Output = Result<(), h2::Error>> + Send + use<>), h2::Error> {
         let settings = &connector.settings;
-        let meter = FrameMeter::of_endpoint(settings.h2_windows, connector.window_budget.clone());
+        let meter = FrameMeter::upstream(settings.h2_windows, connector.window_budget.clone());
         let (sender, mut connection) = builder(settings).handshake(meter.wrap(io)).await?;
         poll_fn(|cx| {
             meter.begin_poll(|_| false);
@@ -84,9 +84,9 @@ impl Client {
         let client =
             Self { sender, meter: meter.clone(), streams: Arc::default(), without_response: AtomicU32::new(0) };
         let streams = client.streams.clone();
-        let pings_while_idle = settings.h2_pings.is_some();
+        let pings_while_idle = settings.h2_keepalive.is_some();
         // Its streams must not wait for a dead host. Applications may reject pings, the mesh's proxies do not.
-        let times = settings.h2_pings.or(settings.is_proxy.then_some((PING_INTERVAL, PING_TIMEOUT)));
+        let times = settings.h2_keepalive.or(settings.is_proxy.then_some((PING_INTERVAL, PING_TIMEOUT)));
         let run = async move {
             let is_wanted = || pings_while_idle || streams.load(Relaxed) > 0;
             let is_dead =
@@ -203,7 +203,7 @@ fn failure(error: h2::Error) -> SendFailure {
     if is_unprocessed { SendFailure::Refused } else { SendFailure::Reset(error.into()) }
 }
 
-/// Converts to the HTTP/2 form, which has the host in the URI.
+/// Converts to the HTTP/2 form, which has the host in `:authority`.
 fn to_h2(request: Request<RequestBody>) -> (Request<()>, RequestBody) {
     let (mut head, body) = request.into_parts();
     head.version = Version::HTTP_2;

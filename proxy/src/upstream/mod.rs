@@ -25,8 +25,8 @@ mod send;
 mod tls_origination;
 mod tunnel;
 
-pub(crate) use balancer::{Balancer, Preference};
-pub(crate) use breaker::{Breakers, Permit, Resource};
+pub(crate) use balancer::{LoadBalancer, LoadBalancerContext};
+pub(crate) use breaker::{CircuitBreakers, Permit, Resource};
 pub(crate) use build::{Cluster, ClusterBuilder};
 pub(crate) use connect::{ConnectFailure, SLOW_KEEPALIVE, keep_alive};
 pub(crate) use endpoint::{Endpoint, InFlightGuard};

@@ -13,7 +13,7 @@ use xds::OutlierDetection;
 
 /// The failures and ejections of one endpoint. Times are milliseconds since `epoch`.
 #[derive(Debug)]
-pub(crate) struct Health {
+pub(crate) struct OutlierState {
     epoch: Instant,
     failures_5xx: AtomicU32,
     failures_gateway: AtomicU32,
@@ -62,7 +62,7 @@ impl RequestResult {
     }
 }
 
-impl Health {
+impl OutlierState {
     pub(crate) fn new(epoch: Instant) -> Self {
         Self {
             epoch,
@@ -148,7 +148,7 @@ impl Health {
         over(gateway, &self.failures_gateway, outlier.consecutive_gateway) || by_5xx
     }
 
-    /// Ejects the endpoint for the base time multiplied by its ejections so far. Each interval without an ejection
+    /// Ejects the endpoint for the base ejection time multiplied by its ejections so far. Each interval without an ejection
     /// reduces that number by one. Source: Envoy's ejection algorithm.
     pub(crate) fn eject(&self, outlier: &OutlierDetection, now: Instant) {
         let now = self.millis(now);
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn only_consecutive_failures_count() {
-        let health = Health::new(Instant::now());
+        let health = OutlierState::new(Instant::now());
         let outlier = outlier();
         let status = |code| {
             RequestResult::of_response(
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn local_origin_failures_can_be_counted_separately() {
         use RequestResult::{NoResponse, ServerError};
-        let health = Health::new(Instant::now());
+        let health = OutlierState::new(Instant::now());
         let outlier = OutlierDetection { splits_local_origin: true, ..outlier() };
         let over = [ServerError, NoResponse, ServerError, NoResponse, NoResponse]
             .map(|result| health.record_result(&outlier, result));
@@ -237,7 +237,7 @@ mod tests {
     fn ejections_get_longer_and_shorter_again() {
         let start = Instant::now();
         let outlier = outlier();
-        let health = Health::new(start);
+        let health = OutlierState::new(start);
         let at = |seconds| start + Duration::from_secs(seconds);
         health.eject(&outlier, at(1));
         assert!(health.is_ejected(at(30)) && !health.is_ejected(at(31)));
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn an_endpoint_is_unreachable_until_it_responds() {
-        let health = Health::new(Instant::now());
+        let health = OutlierState::new(Instant::now());
         health.mark_unreachable(TIMEOUT_BACKOFF);
         health.mark_unreachable(REFUSED_BACKOFF);
         let later = Instant::now() + REFUSED_BACKOFF * 2;
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn the_share_of_ejected_endpoints_is_bounded() {
+    fn ejections_are_bounded_by_max_ejection_percent() {
         let mut outlier = outlier();
         assert!(may_eject(&outlier, 0, 2) && !may_eject(&outlier, 1, 2) && !may_eject(&outlier, 0, 1));
         outlier.always_eject_one = true;

@@ -25,7 +25,7 @@ use tokio::{
 use xds::{TcpTimeouts, Thresholds};
 
 use super::{
-    Breakers, ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, PinnedConnections, Resource,
+    CircuitBreakers, ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, PinnedConnections, Resource,
     connect::CertificateExpiry,
     endpoint::{Connector, InFlightGuard},
     http1_client::Client,
@@ -163,7 +163,7 @@ impl Pool {
         }
     }
 
-    /// Takes the connection that was used last. It is the least likely to be closed soon.
+    /// Takes the most recently used connection (LIFO). It is the least likely to be closed soon.
     fn take_idle(&self, source: Option<Ipv4Addr>, connector: &Connector) -> Option<Box<H1>> {
         let idle = &mut self.state.lock().idle;
         loop {
@@ -193,7 +193,7 @@ impl Endpoint {
         self: &Arc<Self>,
         worker: usize,
         version: HttpVersion,
-        breakers: &Arc<Breakers>,
+        breakers: &Arc<CircuitBreakers>,
         thresholds: &Thresholds,
         client: Option<ClientAddresses>,
     ) -> Result<Checkout, CheckoutFailure> {
@@ -260,7 +260,7 @@ impl Endpoint {
     ) -> Result<(BufferedSocket, PooledConnection, PeerLabelsId), CheckoutFailure> {
         let permit = cluster.breakers.acquire(Resource::Connections, cluster.config.thresholds.connections);
         let open = OpenConnectionGuard::new(self, worker, permit.ok_or(CheckoutFailure::Overflow)?);
-        let busy = self.busy();
+        let busy = self.track_in_flight();
         let connected =
             cluster.open_stream(self, client).await.map_err(|failure| CheckoutFailure::Connect(failure.into()))?;
         let labels = self.labels(connected.peer.map(|peer| peer.to_string()));

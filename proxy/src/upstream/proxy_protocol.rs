@@ -22,7 +22,7 @@ impl From<&ConnectionInfo> for ClientAddresses {
     }
 }
 
-/// Writes the header at the start of a connection. Without a `client`, the connection is the proxy's own.
+/// Writes the header at the start of a connection. Without a `client`, it has the `LOCAL` command.
 pub(super) async fn write(
     stream: &mut TcpStream,
     version: ProxyProtocol,

@@ -44,7 +44,7 @@ impl InterimResponses {
     }
 
     /// Sends `100 Continue` in the endpoint's place, since the proxy itself needs the body.
-    pub(crate) fn request_body(&self) {
+    pub(crate) fn send_continue(&self) {
         let (mut head, ()) = Response::new(()).into_parts();
         head.status = StatusCode::CONTINUE;
         self.add(head);

@@ -59,7 +59,7 @@ pub(crate) async fn send(
     if is_connect && !requester.forwards_connect {
         return connect(cluster, endpoint, worker, request, permit, client).await;
     }
-    let busy = endpoint.busy();
+    let busy = endpoint.track_in_flight();
     let version = match endpoint.connector.settings.protocol {
         _ if is_connect => HttpVersion::H1,
         Protocol::Http2 => HttpVersion::H2,

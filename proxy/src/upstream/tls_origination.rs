@@ -13,7 +13,7 @@ use tokio_rustls::{
         sign::CertifiedKey,
     },
 };
-use xds::{SecretContent, WebTls};
+use xds::{SecretContent, TlsOrigination};
 
 /// The certificates of the accepted secrets. Each handshake reads them, so a renewed one needs no new cluster. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -53,13 +53,13 @@ impl ResolvesClientCert for SecretCertResolver {
 pub(crate) enum TlsOriginationError {
     #[error(transparent)]
     Credentials(#[from] tls::CredentialsError),
-    #[error("the server's name: {0}")]
+    #[error("invalid SNI: {0}")]
     ServerName(#[from] InvalidDnsNameError),
 }
 
 /// The client and its SNI, or why there is none. Files are read now.
 pub(super) fn connector(
-    context: &WebTls,
+    context: &TlsOrigination,
     certificates: &ClientCertificates,
 ) -> Result<(TlsConnector, ServerName<'static>), TlsOriginationError> {
     let identity = context.identity.as_ref().map(|(certificate, key)| (certificate.as_path(), key.as_path()));
@@ -75,11 +75,11 @@ pub(super) fn connector(
     Ok((TlsConnector::from(config), name))
 }
 
-fn trust(context: &WebTls) -> Result<ServerVerification, TlsOriginationError> {
-    Ok(match (&context.trust, &context.revocations) {
+fn trust(context: &TlsOrigination) -> Result<ServerVerification, TlsOriginationError> {
+    Ok(match (&context.trust, &context.crls) {
         (ServerVerification::File(roots), Some(lists)) => ServerVerification::Pem {
             ca_certificates: tls::read_pem_file(roots)?,
-            revocations: tls::read_pem_file(lists)?,
+            crls: tls::read_pem_file(lists)?,
         },
         (trust, _) => trust.clone(),
     })

@@ -72,7 +72,7 @@ async fn serve_requests(mut stream: BufReader<TcpStream>, sent: Arc<AtomicU64>) 
 }
 
 /// The resident memory of this process.
-fn memory() -> u64 {
+fn rss() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
@@ -123,13 +123,13 @@ async fn clients_that_do_not_read_cost_little() {
     let proxy = Proxy::ready(mesh.config("client", &dir)).await;
     eventually("the route is active", async || get(local(port), "/", &[]).await.is_ok_and(|reply| reply.status == 200))
         .await;
-    let before = memory();
+    let before = rss();
 
     // One connection that requests 40 responses.
     let mut pipeline = TcpStream::connect(local(port)).await.unwrap();
     pipeline.write_all("GET / HTTP/1.1\r\nhost: a\r\n\r\n".repeat(40).as_bytes()).await.unwrap();
     stopped(&sent).await;
-    let pipelined = memory().saturating_sub(before);
+    let pipelined = rss().saturating_sub(before);
 
     // 200 that request one each, and read a little.
     let mut slow = Vec::new();
@@ -141,18 +141,18 @@ async fn clients_that_do_not_read_cost_little() {
         slow.push(stream);
     }
     stopped(&sent).await;
-    let many = memory().saturating_sub(before);
+    let many = rss().saturating_sub(before);
     assert!(pipelined < MEMORY_MAX && many < MEMORY_MAX, "pipelined: {pipelined}, 200 connections: {many}");
     drop((pipeline, slow));
 
     // Ten HTTP/2 connections with 20 streams each, and windows for everything.
-    let before = memory();
+    let before = rss();
     let mut streams = Vec::new();
     for _ in 0..10 {
         streams.push(http2(port, 20).await);
     }
     stopped(&sent).await;
-    let http2 = memory().saturating_sub(before);
+    let http2 = rss().saturating_sub(before);
     println!("pipelined: {pipelined}, 200 connections: {many}, HTTP/2: {http2} bytes");
     assert!(http2 < MEMORY_MAX, "HTTP/2: {http2}");
     drop(streams);

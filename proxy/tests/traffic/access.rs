@@ -145,7 +145,7 @@ async fn a_denied_request_ends_before_its_response_and_without_being_read() {
     let hits = workload.app.hits();
     let (waiting, _upload) = client.begin("POST", "/hang");
     eventually("the workload has the request", async || workload.app.hits() > hits).await;
-    eventually("the window is used up", {
+    eventually("the flow-control window is exhausted", {
         let window = std::sync::Mutex::new(unread.response.flow_control().clone());
         async move || window.lock().unwrap().available_capacity() == 0
     })
@@ -219,7 +219,7 @@ async fn a_connection_ends_when_the_callers_certificate_expires() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_draining_connection_ends_by_a_deadline() {
+async fn a_draining_connection_ends_at_the_drain_timeout() {
     let fixture = Fixture::with(vec![route_to("a")], streaming_app().await, App::echo("b").await).await;
     let client = H2Client::new(Box::new(TcpStream::connect(local(fixture.port)).await.unwrap())).await;
     let mut call = client.call("/a").await;

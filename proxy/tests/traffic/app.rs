@@ -26,7 +26,7 @@ use tokio::{
 
 pub(crate) type Body = BoxBody<Bytes, Infallible>;
 
-/// A free port below 32768, where the kernel's ports for outgoing connections begin. Each call returns another one.
+/// A free port below 32768, where the kernel's ephemeral ports begin. Each call returns another one.
 pub(crate) fn free_port() -> u16 {
     static TAKEN: AtomicU16 = AtomicU16::new(0);
     loop {

@@ -32,8 +32,8 @@ async fn a_bad_resource_is_rejected_by_name_and_the_rest_applies() {
     fixture.mesh.state.put("good", &cluster("good"));
     fixture.mesh.state.put("good", &assignment("good", &[fixture.b.address]));
     fixture.mesh.state.put("routes", &table("routes", vec![route_to("good")]));
-    eventually("the NACK arrives", async || !fixture.mesh.state.rejections.lock().unwrap().is_empty()).await;
-    let reason = fixture.mesh.state.rejections.lock().unwrap()[0].clone();
+    eventually("the NACK arrives", async || !fixture.mesh.state.nacks.lock().unwrap().is_empty()).await;
+    let reason = fixture.mesh.state.nacks.lock().unwrap()[0].clone();
     assert!(reason.starts_with("custom: ") && reason.contains("lb_policy"), "{reason}");
     eventually("the good cluster is active", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "b")
         .await;
@@ -41,7 +41,7 @@ async fn a_bad_resource_is_rejected_by_name_and_the_rest_applies() {
     // After a bad update, the good version is still active.
     let bad = Route { r#match: None, ..route_to("a") };
     fixture.mesh.state.put("routes", &table("routes", vec![bad]));
-    eventually("the second NACK", async || fixture.mesh.state.rejections.lock().unwrap().len() >= 2).await;
+    eventually("the second NACK", async || fixture.mesh.state.nacks.lock().unwrap().len() >= 2).await;
     assert_eq!(get(local(fixture.port), "/", &[]).await.unwrap().app(), "b");
     fixture.proxy.stop().await;
 }

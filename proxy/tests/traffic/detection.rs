@@ -15,7 +15,7 @@ const FORGED: &str = "host: a\r\nconnection: close\r\nx-forwarded-client-cert: f
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_passes_as_tcp() {
     let workload = ProtectedWorkload::start(Mesh::start()).await;
-    // The parts of a first line, between which the caller pauses for longer than any detection waits.
+    // The parts of a request line, between which the caller pauses for longer than any detection waits.
     let cases: [(&[&str], _); 12] = [
         (&["GET http://a/ HTTP/1.1\r\n"], Some(200)),
         (&["\r\nGET / HTTP/1.1\r\n"], Some(200)),

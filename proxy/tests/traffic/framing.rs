@@ -27,7 +27,7 @@ use crate::{
 /// An endpoint that records each request and gives the same response to all.
 struct Endpoint {
     address: SocketAddr,
-    /// First line, framing headers and body of each request.
+    /// Request line, framing headers and body of each request.
     seen: Arc<Mutex<Vec<String>>>,
     task: JoinHandle<()>,
 }
@@ -54,7 +54,7 @@ impl Endpoint {
                     while let Some(request) = read_request(&mut stream).await {
                         record.lock().unwrap().push(request);
                         stream.get_mut().write_all(response.as_bytes()).await.unwrap();
-                        // Without a length, only the end of the connection ends the response.
+                        // Without a length, the response is close-delimited.
                         if !response.contains("content-length")
                             && !response.contains("chunked")
                             && !response.contains(" 204 ")
@@ -133,7 +133,7 @@ async fn point_to(fixture: &Fixture, endpoint: &Endpoint) {
     .await;
 }
 
-/// Requests after the first line and `host: a`, and what the endpoint receives. The others get their status, and the connection closes.
+/// Requests after the request line and `host: a`, and what the endpoint receives. The others get their status, and the connection closes.
 const REQUESTS: &[(&str, &str, Result<&str, u16>)] = &[
     ("GET /", "\r\n", Ok("GET / HTTP/1.1|host: a|")),
     ("GET /", "content-length: 4\r\n\r\nbody", Ok("GET / HTTP/1.1|host: a|content-length: 4|body")),
@@ -259,7 +259,7 @@ async fn each_request_gets_a_complete_response() {
         round_trip(fixture.port, &format!("POST / HTTP/1.1\r\ncontent-length: {}\r\n\r\n{long}", long.len())).await;
     assert_eq!(statuses(&responses), [400], "the host is missing");
 
-    // Persistent connections, and an old client.
+    // Persistent connections, and an HTTP/1.0 client.
     endpoint.seen.lock().unwrap().clear();
     let get = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     let last = "GET /last HTTP/1.0\r\nhost: a\r\n\r\n";

@@ -38,7 +38,7 @@ async fn in_front_of(address: std::net::SocketAddr) -> Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sidecar_has_no_limit_of_a_hundred_streams() {
+async fn a_sidecar_allows_more_than_a_hundred_concurrent_streams() {
     let app = streaming_app().await;
     let fixture = in_front_of(app.address).await;
     let client = client_of(&fixture).await;
@@ -67,7 +67,7 @@ async fn a_call_ends_at_its_deadline() {
     assert_eq!(response.unwrap().headers["grpc-status"], "4");
 }
 
-/// Serves HTTP/2 with a limit of streams. Each response has `parts` parts of 16 KiB, and begins after a moment.
+/// Serves HTTP/2 with `SETTINGS_MAX_CONCURRENT_STREAMS`. Each response has `parts` parts of 16 KiB, and begins after a moment.
 async fn server(streams_max: u32, parts: usize) -> (std::net::SocketAddr, AbortOnDropHandle<()>) {
     static PART: [u8; 16_384] = [0; 16_384];
     let listener = TcpListener::bind(local(0)).await.unwrap();
@@ -96,7 +96,7 @@ async fn server(streams_max: u32, parts: usize) -> (std::net::SocketAddr, AbortO
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_limit_of_a_server_fails_no_call() {
+async fn a_servers_max_concurrent_streams_fails_no_call() {
     let (address, _server) = server(4, 0).await;
     let fixture = in_front_of(address).await;
     let client = client_of(&fixture).await;
@@ -140,7 +140,7 @@ async fn slow_link(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_window_grows_with_the_link() {
+async fn the_window_grows_with_the_bandwidth_delay_product() {
     let (address, _server) = server(100, 1_024).await;
     let rounds = Arc::<AtomicU32>::default();
     let (address, _link) = slow_link(address, rounds.clone()).await;

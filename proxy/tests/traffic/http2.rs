@@ -34,13 +34,13 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// A request's head with one more header.
+/// A request's header block with one more header.
 fn with(name: &str, value: &str) -> Vec<u8> {
     let text = |text: &str| [&[u8::try_from(text.len()).unwrap()], text.as_bytes()].concat();
     [GET, &[0], &text(name), &text(value)].concat()
 }
 
-/// Sends frames, and returns the kind and code of the first frame that ends a stream or the connection.
+/// Sends frames, and returns the type and error code of the first frame that ends a stream or the connection.
 async fn error_of(port: u16, frames: &[Vec<u8>]) -> Option<(u8, u8)> {
     let mut stream = TcpStream::connect(local(port)).await.unwrap();
     let preface = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(SETTINGS, 0, 0, &[])[..]].concat();
@@ -72,7 +72,7 @@ async fn a_protocol_violation_ends_the_stream_or_the_connection() {
         ("data on an idle stream", vec![frame(DATA, 0, 1, b"x")], (GOAWAY, PROTOCOL_ERROR)),
         ("an even stream ID", vec![frame(HEADERS, 5, 2, GET)], (GOAWAY, PROTOCOL_ERROR)),
         ("CONTINUATION without HEADERS", vec![frame(CONTINUATION, 4, 1, GET)], (GOAWAY, PROTOCOL_ERROR)),
-        ("a frame that is too long", vec![frame(DATA, 0, 1, &[0; 20_000])], (GOAWAY, FRAME_SIZE_ERROR)),
+        ("a frame above SETTINGS_MAX_FRAME_SIZE", vec![frame(DATA, 0, 1, &[0; 20_000])], (GOAWAY, FRAME_SIZE_ERROR)),
         ("settings of 5 bytes", vec![frame(SETTINGS, 0, 0, &[0; 5])], (GOAWAY, FRAME_SIZE_ERROR)),
         ("a ping of 7 bytes", vec![frame(PING, 0, 0, &[0; 7])], (GOAWAY, FRAME_SIZE_ERROR)),
         ("a window above the limit", vec![frame(SETTINGS, 0, 0, &[0, 4, 0x80, 0, 0, 0])], (GOAWAY, FLOW_CONTROL_ERROR)),

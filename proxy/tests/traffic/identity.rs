@@ -54,7 +54,7 @@ async fn the_mesh_rotates_the_roots() {
     mesh.state.put("ROOTCA", &roots(&both));
     eventually("the roots", async || saved() == both).await;
     mesh.state.put("ROOTCA", &roots("no PEM"));
-    eventually("a NACK", async || mesh.state.rejections.lock().unwrap().iter().any(|text| text.contains("ROOTCA")))
+    eventually("a NACK", async || mesh.state.nacks.lock().unwrap().iter().any(|text| text.contains("ROOTCA")))
         .await;
     assert_eq!(saved(), both);
     proxy.stop().await;
@@ -125,7 +125,7 @@ async fn a_workload_is_registered_only_while_it_is_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_workload_is_registered_only_while_the_probe_of_its_group_passes() {
+async fn a_workload_is_registered_only_while_its_readiness_probe_passes() {
     use proto::mesh::{HttpProbe, Probe, probe::Request};
     let mesh = Mesh::start();
     let dir = tempdir().unwrap();

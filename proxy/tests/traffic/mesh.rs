@@ -74,7 +74,7 @@ pub(crate) struct State {
     tokens: Mutex<HashMap<String, SpiffeId>>,
     resources: Mutex<Stored>,
     revision: watch::Sender<u64>,
-    pub(crate) rejections: Mutex<Vec<String>>,
+    pub(crate) nacks: Mutex<Vec<String>>,
     pub(crate) registered: Mutex<Vec<Workload>>,
     /// How often a workload has deregistered.
     pub(crate) deregistered: AtomicUsize,
@@ -114,7 +114,7 @@ impl State {
             tokens: Mutex::default(),
             resources: Mutex::default(),
             revision: watch::Sender::new(1),
-            rejections: Mutex::default(),
+            nacks: Mutex::default(),
             registered: Mutex::default(),
             deregistered: AtomicUsize::new(0),
             probe: watch::Sender::default(),
@@ -386,7 +386,7 @@ async fn serve_stream(
 
 fn take(state: &State, subscriptions: &mut BTreeMap<String, Subscription>, request: DeltaDiscoveryRequest) {
     if let Some(error) = request.error_detail {
-        state.rejections.lock().unwrap().push(error.message);
+        state.nacks.lock().unwrap().push(error.message);
     }
     let first = !subscriptions.contains_key(&request.type_url);
     let subscription = subscriptions.entry(request.type_url.clone()).or_default();

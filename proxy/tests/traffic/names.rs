@@ -1,4 +1,4 @@
-//! Endpoints with host names.
+//! DNS clusters.
 
 use std::{
     collections::BTreeSet,
@@ -124,7 +124,7 @@ fn forward_proxy(base: Cluster) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_goes_to_the_host_that_it_names() {
+async fn a_dynamic_forward_proxy_resolves_the_authority() {
     let fixture = DnsFixture::start(DiscoveryType::StrictDns, forward_proxy, addresses(&[ONE])).await;
     let app_port = fixture.one.address.port();
     let own = local(fixture.port);
@@ -154,7 +154,7 @@ async fn all_addresses_of_a_name_get_requests_and_follow_dns() {
     fixture.names.set_addresses(NAME, &[TWO, ONE]);
     fixture.responses_come_from(&["one", "two"]).await;
     assert!(fixture.one.hits() > 0 && fixture.two.hits() > 0);
-    assert_eq!(*fixture.mesh.state.rejections.lock().unwrap(), Vec::<String>::new());
+    assert_eq!(*fixture.mesh.state.nacks.lock().unwrap(), Vec::<String>::new());
     fixture.proxy.stop().await;
 }
 
@@ -195,7 +195,7 @@ async fn a_name_that_fails_at_first_gets_requests_after_it_resolves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_response_is_cached_for_its_ttl() {
-    #[expect(deprecated, reason = "control planes still send the old forms")]
+    #[expect(deprecated, reason = "control planes still send the deprecated fields")]
     let with_ttl = |cluster| Cluster {
         respect_dns_ttl: true,
         dns_refresh_rate: Some(proto::google::protobuf::Duration { seconds: 3_600, nanos: 0 }),
@@ -281,7 +281,7 @@ async fn new_tcp_connections_of_a_logical_endpoint_use_the_current_address() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn routes_wait_for_an_unresolved_name_only_for_a_while() {
+async fn routes_wait_for_an_unresolved_name_only_until_the_warming_timeout() {
     let fixture = DnsFixture::strict(addresses(&[ONE])).await;
     fixture.names.set_entry("silent.example.com", ZoneEntry::NoResponse);
     fixture.mesh.state.put("silent", &dns_cluster("silent", DiscoveryType::StrictDns, "silent.example.com", 80));
@@ -340,7 +340,7 @@ async fn clusters_as_the_control_plane_compiles_them_are_accepted() {
         .all(|(name, count)| clusters.iter().any(|one| one["name"] == *name && one["endpoints"] == *count))
     })
     .await;
-    assert_eq!(*fixture.mesh.state.rejections.lock().unwrap(), Vec::<String>::new());
+    assert_eq!(*fixture.mesh.state.nacks.lock().unwrap(), Vec::<String>::new());
     fixture.proxy.stop().await;
 }
 

@@ -1,4 +1,4 @@
-//! What the fake control plane receives from proxies: reports, single requests and spans.
+//! What the fake control plane receives from proxies: reports, access log entries and spans.
 
 use std::{pin::Pin, sync::Mutex};
 

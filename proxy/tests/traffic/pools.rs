@@ -1,4 +1,4 @@
-//! The limits of connections to endpoints.
+//! Connection pool settings and circuit breaking.
 
 use std::sync::{
     Arc,
@@ -44,7 +44,7 @@ use crate::{
 const WORKERS: usize = 2;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_old_connection_gets_no_more_requests() {
+async fn a_connection_drains_at_its_max_connection_duration() {
     let app = App::echo("c").await;
     let common = CommonOptions { max_connection_duration: millis(50), ..Default::default() };
     let options = HttpProtocolOptions { common_http_protocol_options: Some(common), ..Default::default() };
@@ -86,7 +86,7 @@ async fn requests_wait_for_a_free_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_ends_tcp_connections_that_are_idle_or_old() {
+async fn tcp_connections_end_at_the_idle_timeout_or_max_connection_duration() {
     for settings in [
         TcpProxy { idle_timeout: millis(50), ..Default::default() },
         TcpProxy { idle_timeout: millis(0), max_downstream_connection_duration: millis(50), ..Default::default() },

@@ -37,7 +37,7 @@ use crate::{
     app::{App, free_port, full, local},
     mesh::{Mesh, Proxy, eventually},
     resources::{
-        Mode, any, assignment, cluster, inbound_manager, inbound_with, millis, network, route_to, table, tcp_listener,
+        Mode, any, assignment, cluster, inbound_manager, inbound_with, millis, network_filter, route_to, table, tcp_listener,
     },
 };
 
@@ -111,10 +111,10 @@ impl ProtectedWorkload {
         manager.http_filters.splice(..0, configs.map(filter));
         let rules = Some(denying(policies.denied_tcp.iter().map(|caller| (*caller, None))));
         let mut tcp = tcp_listener("tcp", self.port, &[("tcp", 1)]).filter_chains.remove(0).filters;
-        tcp.insert(0, network("rbac", any(&NetworkRbac { rules, ..Default::default() })));
+        tcp.insert(0, network_filter("rbac", any(&NetworkRbac { rules, ..Default::default() })));
 
         let mode = if policies.is_strict { Mode::Strict } else { Mode::Permissive };
-        let mut listener = inbound_with("inbound", self.port, vec![network("http", any(&manager))], mode);
+        let mut listener = inbound_with("inbound", self.port, vec![network_filter("http", any(&manager))], mode);
         for chain in &mut listener.filter_chains {
             let names = ["h2", "h2c", "http/1.1", "http/1.0"].map(str::to_owned);
             chain.filter_chain_match.get_or_insert_default().application_protocols = names.into();
@@ -228,7 +228,7 @@ pub(crate) struct H2Client {
     pub(crate) task: AbortOnDropHandle<()>,
 }
 
-/// A gRPC call that streams in both directions.
+/// A bidirectional streaming gRPC call.
 pub(crate) struct Call {
     pub(crate) request: SendStream<Bytes>,
     pub(crate) response: RecvStream,

@@ -104,7 +104,7 @@ async fn slow(wait: Duration) -> App {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn timeouts_cover_each_attempt_and_the_whole_request() {
+async fn per_try_and_route_timeouts_apply() {
     let whole = RouteAction { timeout: millis(200), ..forward("a") };
     let each = RouteAction {
         timeout: millis(10_000),

@@ -123,14 +123,14 @@ pub(crate) fn h2_cluster(name: &str) -> Cluster {
     http_cluster(name, &options)
 }
 
-/// An EDS cluster with these settings for HTTP.
+/// An EDS cluster with these HTTP protocol options.
 pub(crate) fn http_cluster(name: &str, options: &HttpProtocolOptions) -> Cluster {
     let key = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions".to_owned();
     Cluster { typed_extension_protocol_options: [(key, any(options))].into(), ..cluster(name) }
 }
 
-/// A cluster whose endpoint has a host name. The name is looked up every 50 ms.
-#[expect(deprecated, reason = "control planes still send the old forms")]
+/// A DNS cluster with a refresh rate of 50 ms.
+#[expect(deprecated, reason = "control planes still send the deprecated fields")]
 pub(crate) fn dns_cluster(name: &str, kind: DiscoveryType, host: &str, port: u16) -> Cluster {
     let mut load = assignment(name, &[]);
     load.endpoints[0].lb_endpoints = vec![endpoint_at(host_address(host, port), None)];
@@ -251,7 +251,7 @@ pub(crate) fn normalizing_internally(mut manager: HttpConnectionManager) -> Http
     manager
 }
 
-pub(crate) fn network(name: &str, config: Any) -> Filter {
+pub(crate) fn network_filter(name: &str, config: Any) -> Filter {
     Filter { name: name.to_owned(), config_type: Some(filter::ConfigType::TypedConfig(config)) }
 }
 
@@ -266,7 +266,7 @@ fn listener(name: &str, port: u16, chains: Vec<FilterChain>, direction: TrafficD
 }
 
 pub(crate) fn http_listener(name: &str, port: u16, manager: &HttpConnectionManager) -> Listener {
-    let chain = FilterChain { filters: vec![network("http", any(manager))], ..Default::default() };
+    let chain = FilterChain { filters: vec![network_filter("http", any(manager))], ..Default::default() };
     listener(name, port, vec![chain], TrafficDirection::Outbound)
 }
 
@@ -282,7 +282,7 @@ pub(crate) fn tcp_listener(name: &str, port: u16, clusters: &[(&str, u32)]) -> L
         cluster_specifier: Some(tcp_proxy::ClusterSpecifier::WeightedClusters(weighted)),
         ..Default::default()
     };
-    let chain = FilterChain { filters: vec![network("tcp", any(&proxy))], ..Default::default() };
+    let chain = FilterChain { filters: vec![network_filter("tcp", any(&proxy))], ..Default::default() };
     listener(name, port, vec![chain], TrafficDirection::Outbound)
 }
 
@@ -299,14 +299,14 @@ pub(crate) fn https_listener(name: &str, port: u16, routes: &str, secret: &str, 
     let context =
         DownstreamTlsContext { common_tls_context: Some(common), require_client_certificate, ..Default::default() };
     let chain = FilterChain {
-        filters: vec![network("http", any(&manager(routes)))],
+        filters: vec![network_filter("http", any(&manager(routes)))],
         transport_socket: Some(transport("envoy.transport_sockets.tls", any(&context))),
         ..Default::default()
     };
     listener(name, port, vec![chain], TrafficDirection::Outbound)
 }
 
-/// The secret with the roots of the mesh, PEM.
+/// The secret with the mesh's trust bundle, PEM.
 pub(crate) fn roots(roots: &str) -> Secret {
     let roots = DataSource { specifier: Some(Specifier::InlineString(roots.to_owned())), ..Default::default() };
     let context = CertificateValidationContext { trusted_ca: Some(roots), ..Default::default() };
@@ -332,7 +332,7 @@ pub(crate) enum Mode {
 
 /// An inbound listener in front of an application.
 pub(crate) fn inbound_listener(name: &str, port: u16, routes: &str, mode: Mode) -> Listener {
-    inbound_with(name, port, vec![network("http", any(&inbound_manager(routes)))], mode)
+    inbound_with(name, port, vec![network_filter("http", any(&inbound_manager(routes)))], mode)
 }
 
 pub(crate) fn inbound_manager(routes: &str) -> HttpConnectionManager {

@@ -138,7 +138,7 @@ async fn weights_split_traffic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn routes_rewrite_redirect_respond_and_change_headers() {
+async fn routes_apply_rewrites_redirects_direct_responses_and_header_mutations() {
     let rewrite = RouteAction {
         prefix_rewrite: "/new/".to_owned(),
         host_rewrite_specifier: Some(HostRewriteSpecifier::HostRewriteLiteral("inner".to_owned())),
@@ -234,7 +234,7 @@ async fn a_routing_loop_ends() {
         fixture.mesh.state.put(name, &cluster(name));
         fixture.mesh.state.put(name, &assignment(name, &[local(port)]));
     }
-    // The route tries to hide the counter, and to multiply the request.
+    // The route tries to strip the hop count, and to amplify the request.
     let retry_policy = Some(RetryPolicy { retry_on: "5xx".to_owned(), num_retries: number(3), ..Default::default() });
     let header = Some(HeaderValue { key: "connection".into(), value: "x-meshstore-hops".into(), ..Default::default() });
     let hiding = Route {

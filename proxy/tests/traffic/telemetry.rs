@@ -45,7 +45,7 @@ use crate::{
     routing::Fixture,
 };
 
-fn members() -> GrpcService {
+fn control_plane_grpc_service() -> GrpcService {
     let grpc = EnvoyGrpc { cluster_name: "mesh".to_owned(), ..Default::default() };
     let metadata = HeaderValue { key: "x-to".to_owned(), value: "tempo".to_owned(), ..Default::default() };
     let initial_metadata = vec![metadata];
@@ -54,7 +54,7 @@ fn members() -> GrpcService {
 
 /// A connection manager that samples this percentage of new traces.
 fn traced(routes: &str, percent: f64) -> HttpConnectionManager {
-    let config = OpenTelemetryConfig { grpc_service: Some(members()), ..Default::default() };
+    let config = OpenTelemetryConfig { grpc_service: Some(control_plane_grpc_service()), ..Default::default() };
     let provider = Http { name: "otel".to_owned(), config_type: Some(ConfigType::TypedConfig(any(&config))) };
     let random_sampling = Some(Percent { value: percent });
     let tracing = Tracing { provider: Some(provider), random_sampling, ..Default::default() };
@@ -93,7 +93,7 @@ async fn a_request_through_several_services_is_one_trace() {
             state.put_for(proxy, name, &table(name, vec![route_to(name)]));
         }
         state.put_for("client", "out", &http_listener("out", first, &traced("middle", 100.0)));
-        // Only the first proxy decides.
+        // Only the first proxy makes the sampling decision.
         let received = http_listener("in", inbound, &traced("local", 0.0));
         let received = Listener { traffic_direction: TrafficDirection::Inbound.into(), ..received };
         state.put_for("server", "in", &received);
@@ -190,7 +190,7 @@ async fn requests_are_logged_to_the_configured_sinks() {
     };
     let filter = access_log_filter::FilterSpecifier::ExtensionFilter(filter);
     let common =
-        CommonGrpcAccessLogConfig { log_name: "loki".to_owned(), grpc_service: Some(members()), ..Default::default() };
+        CommonGrpcAccessLogConfig { log_name: "loki".to_owned(), grpc_service: Some(control_plane_grpc_service()), ..Default::default() };
     let backend = HttpGrpcAccessLogConfig { common_config: Some(common), ..Default::default() };
     let log =
         |config| AccessLog { config_type: Some(access_log::ConfigType::TypedConfig(config)), ..Default::default() };
@@ -244,7 +244,7 @@ async fn only_tapped_requests_are_sent() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_listener_chooses_metrics_and_their_labels() {
+async fn a_listener_applies_metric_and_tag_overrides() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let operation = "request.url_path.startsWith('/v1/') ? 'v1' : 'other'";
     let mut count = strings(&[("metric", "REQUEST_COUNT")]);

@@ -37,8 +37,8 @@ fn any_membership() -> impl Strategy<Value = Membership> {
 
 fn any_proposal() -> impl Strategy<Value = Proposal> {
     let commands = vec(vec(any::<u8>(), 0..40).prop_map(Bytes::from), 0..10);
-    (any::<[u64; 3]>(), commands).prop_map(|([member, session, sequence], commands)| Proposal {
-        tag: Tag { member, session, sequence },
+    (any::<[u64; 3]>(), commands).prop_map(|([member, boot_id, sequence], commands)| Proposal {
+        tag: Tag { member, boot_id, sequence },
         commands: commands.into(),
     })
 }
@@ -72,8 +72,8 @@ proptest! {
         let vote = if flag { Vote::new_committed(term, ids[1]) } else { Vote::new(term, ids[1]) };
         let disk = Disk { incarnation: ids[0], starts: at.index };
         let acknowledged = flag.then_some(AcknowledgedEntry { starts: term, log_id: at });
-        let known = LastSeen { disk, session: ids[1], acknowledged };
-        let sessions = Sessions { starts: at.index, sessions: ids.to_vec() };
+        let known = LastSeen { disk, boot_id: ids[1], acknowledged };
+        let boot_ids = BootIds { starts: at.index, boot_ids: ids.to_vec() };
         let identity = Identity { cluster: ids[0], member: ids[1], disk };
         if let EntryPayload::Normal(proposal) = &entry.payload {
             prop_assert_eq!(&decode_proposal(encode_proposal(proposal)).unwrap(), proposal);
@@ -81,7 +81,7 @@ proptest! {
         prop_assert_eq!(decode_entry(encode_entry(&entry)), Ok(entry));
         prop_assert_eq!(decode_disk(encode_disk(&disk)), Ok(disk));
         prop_assert_eq!(decode_last_seen(encode_last_seen(&known)), Ok(known));
-        prop_assert_eq!(decode_sessions(encode_sessions(&sessions)), Ok(sessions));
+        prop_assert_eq!(decode_boot_ids(encode_boot_ids(&boot_ids)), Ok(boot_ids));
         prop_assert_eq!(decode_record(encode_record(&record)), Ok(record));
         prop_assert_eq!(decode_vote(encode_vote(&vote)), Ok(vote));
         prop_assert_eq!(decode_identity(encode_identity(&identity)), Ok(identity));
@@ -89,7 +89,7 @@ proptest! {
     }
 
     #[test]
-    fn one_changed_bit_is_detected(entry in any_entry(), at: proptest::sample::Index, bit in 0..8u8) {
+    fn a_bit_flip_is_detected(entry in any_entry(), at: proptest::sample::Index, bit in 0..8u8) {
         let mut bytes = encode_entry(&entry).to_vec();
         let at = at.index(bytes.len());
         bytes[at] ^= 1u8 << bit;
@@ -120,8 +120,8 @@ proptest! {
         if let Ok(identity) = decode_identity(bytes.clone()) {
             prop_assert_eq!(encode_identity(&identity), bytes.clone());
         }
-        if let Ok(sessions) = decode_sessions(bytes.clone()) {
-            prop_assert_eq!(encode_sessions(&sessions), bytes.clone());
+        if let Ok(boot_ids) = decode_boot_ids(bytes.clone()) {
+            prop_assert_eq!(encode_boot_ids(&boot_ids), bytes.clone());
         }
         if let Ok(disk) = decode_disk(bytes.clone()) {
             prop_assert_eq!(encode_disk(&disk), bytes.clone());
@@ -202,7 +202,7 @@ fn the_first_format_is_still_decoded() {
 
 #[test]
 fn debug_output_of_a_proposal_hides_its_commands() {
-    let tag = Tag { member: 10, session: 2, sequence: 3 };
+    let tag = Tag { member: 10, boot_id: 2, sequence: 3 };
     let proposal = Proposal { tag, commands: [Bytes::from_static(b"secret")].into() };
     assert_eq!(format!("{proposal} {proposal:?}"), "1 commands of a.2.3 1 commands of a.2.3");
 }

@@ -16,12 +16,12 @@ const COMMAND_BYTES: usize = 96;
 
 /// Indexes from `start` up to `end`, exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Span {
+pub(super) struct IndexRange {
     pub(super) start: u64,
     pub(super) end: u64,
 }
 
-impl Span {
+impl IndexRange {
     pub(super) fn of(range: &impl RangeBounds<u64>) -> Self {
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
@@ -85,7 +85,7 @@ impl LogCache {
         Ok(())
     }
 
-    /// All entries before `end` are on disk: drops the oldest ones if the cache is too large.
+    /// All entries before `end` are on disk: evicts the oldest ones if the cache is too large.
     pub(super) fn written(&mut self, end: u64) {
         self.written = end.min(self.end).max(self.written);
         while self.bytes > self.bytes_max && self.cached() < self.written {
@@ -120,10 +120,10 @@ impl LogCache {
     }
 
     /// The cached entries of `span`, and the part of `span` before them that must be read from disk.
-    pub(super) fn read(&self, span: Span) -> (Vec<Entry>, Span) {
+    pub(super) fn read(&self, span: IndexRange) -> (Vec<Entry>, IndexRange) {
         let cached = self.cached();
         let (start, end) = (span.start.max(self.first), span.end.min(self.end));
-        let missing = Span { start, end: end.min(cached) };
+        let missing = IndexRange { start, end: end.min(cached) };
         let offset = |index: u64| usize::try_from(index - cached).unwrap_or(usize::MAX);
         if start.max(cached) >= end {
             return (Vec::new(), missing);
@@ -166,13 +166,13 @@ mod tests {
     }
 
     fn read(cache: &LogCache, range: impl RangeBounds<u64>) -> (Vec<u64>, (u64, u64)) {
-        let (entries, missing) = cache.read(Span::of(&range));
+        let (entries, missing) = cache.read(IndexRange::of(&range));
         let missing = if missing.is_empty() { (0, 0) } else { (missing.start, missing.end) };
         (entries.iter().map(|entry| entry.log_id.index).collect(), missing)
     }
 
     #[test]
-    fn only_written_entries_leave_memory() {
+    fn only_written_entries_are_evicted() {
         let mut cache = cache(0..10, 3);
         assert_eq!(read(&cache, ..), ((0..10).collect(), (0, 0)));
         cache.written(5);
@@ -186,11 +186,11 @@ mod tests {
         let mut cache = cache(0..10, 4);
         cache.written(10);
         let cases = [
-            (Span { start: 0, end: 3 }, (vec![], (0, 3))),
-            (Span { start: 4, end: 8 }, (vec![6, 7], (4, 6))),
-            (Span { start: 8, end: 20 }, (vec![8, 9], (0, 0))),
-            (Span { start: 12, end: 20 }, (vec![], (0, 0))),
-            (Span { start: 5, end: 5 }, (vec![], (0, 0))),
+            (IndexRange { start: 0, end: 3 }, (vec![], (0, 3))),
+            (IndexRange { start: 4, end: 8 }, (vec![6, 7], (4, 6))),
+            (IndexRange { start: 8, end: 20 }, (vec![8, 9], (0, 0))),
+            (IndexRange { start: 12, end: 20 }, (vec![], (0, 0))),
+            (IndexRange { start: 5, end: 5 }, (vec![], (0, 0))),
         ];
         for (span, expected) in cases {
             assert_eq!(read(&cache, span.start..span.end), expected, "{span:?}");

@@ -11,11 +11,11 @@ use openraft::{AsyncRuntime, EntryPayload, log_id::LogIdOptionExt, type_config::
 use rand::RngExt;
 use tracing::warn;
 
-use super::cache::{LogCache, Span};
+use super::cache::{LogCache, IndexRange};
 use crate::{
     ClusterId, Config, MemberId, RaftError,
-    codec::{self, DecodeError, Identity, Sessions, payload_bytes},
-    start_history::{Disk, LastSeen, SESSIONS_MAX, StartHistory},
+    codec::{self, DecodeError, Identity, BootIds, payload_bytes},
+    start_history::{Disk, LastSeen, BOOT_IDS_MAX, StartHistory},
     types::{COUNT_MAX, Entry, LogId, StoredMembership, Types, Vote, log_id},
 };
 
@@ -26,7 +26,7 @@ const ENTRIES: Space = Space::new("raft_log");
 const META: Space = Space::new("raft_meta");
 
 const IDENTITY: &str = "identity";
-const SESSIONS: &str = "sessions";
+const BOOT_IDS: &str = "sessions";
 /// Why this disk must not be used any more, as text.
 const LOST_DATA: &str = "forgetful";
 /// Present if the last start had `--force-new-cluster`.
@@ -92,14 +92,14 @@ pub(crate) fn recover(engine: &Engine, config: &Config, applied: Option<&LogId>)
         return Err(corrupt("vote", "it is missing, although this member has applied entries"));
     }
     let known = known_peers(engine)?;
-    let (disk, sessions) = count_start(engine, config, vote.is_none() && last.is_none())?;
+    let (disk, boot_ids) = count_start(engine, config, vote.is_none() && last.is_none())?;
     // After a crash a checkpoint may be installed while the log still ends before it.
     let log_end = last.max(applied.copied()).unwrap_or(log_id(0, 0));
-    let own = StartHistory { disk, sessions, log_end: Some(log_end) };
+    let own = StartHistory { disk, boot_ids, log_end: Some(log_end) };
     Ok(Recovered { own, known, vote, committed, purged, last, membership, cache })
 }
 
-/// Checks that the log belongs to this member, or claims a new one. Counts the start, and returns the sessions of the
+/// Checks that the log belongs to this member, or claims a new one. Counts the start, and returns the boot IDs of the
 /// last starts.
 fn count_start(engine: &Engine, config: &Config, is_new: bool) -> Result<(Disk, Vec<u64>), RaftError> {
     let Config { cluster, member, .. } = *config;
@@ -113,27 +113,27 @@ fn count_start(engine: &Engine, config: &Config, is_new: bool) -> Result<(Disk, 
         None if is_new => Disk { incarnation: 0, starts: 0 },
         None => return Err(corrupt(IDENTITY, "it is missing, but the log is not empty")),
     };
-    let earlier = meta(engine, SESSIONS, codec::decode_sessions)?;
+    let earlier = meta(engine, BOOT_IDS, codec::decode_boot_ids)?;
     let incarnation = if before.incarnation == 0 { random_id() } else { before.incarnation };
     let disk = Disk { incarnation, starts: before.starts + 1 };
-    let sessions = Sessions { starts: disk.starts, sessions: sessions(earlier, before.starts) };
+    let boot_ids = BootIds { starts: disk.starts, boot_ids: boot_ids(earlier, before.starts) };
     let mut batch = Batch::new();
     let identity = Identity { cluster: cluster.0, member: member.0, disk };
     batch.put(META, IDENTITY.as_bytes(), codec::encode_identity(&identity));
-    batch.put(META, SESSIONS.as_bytes(), codec::encode_sessions(&sessions));
+    batch.put(META, BOOT_IDS.as_bytes(), codec::encode_boot_ids(&boot_ids));
     engine.write(batch, Durability::Synced)?;
-    Ok((disk, sessions.sessions))
+    Ok((disk, boot_ids.boot_ids))
 }
 
-/// The new session, followed by those of earlier starts. Starts that release 0.1 counted have session 0.
-fn sessions(earlier: Option<Sessions>, starts: u64) -> Vec<u64> {
-    let earlier = earlier.unwrap_or(Sessions { starts, sessions: Vec::new() });
-    let unknown = usize::try_from(starts.saturating_sub(earlier.starts)).unwrap_or(SESSIONS_MAX).min(SESSIONS_MAX);
-    let before = std::iter::repeat_n(0, unknown).chain(earlier.sessions);
-    std::iter::once(random_id()).chain(before).take(SESSIONS_MAX).collect()
+/// The new boot ID, followed by those of earlier starts. Starts that release 0.1 counted have boot ID 0.
+fn boot_ids(earlier: Option<BootIds>, starts: u64) -> Vec<u64> {
+    let earlier = earlier.unwrap_or(BootIds { starts, boot_ids: Vec::new() });
+    let unknown = usize::try_from(starts.saturating_sub(earlier.starts)).unwrap_or(BOOT_IDS_MAX).min(BOOT_IDS_MAX);
+    let before = std::iter::repeat_n(0, unknown).chain(earlier.boot_ids);
+    std::iter::once(random_id()).chain(before).take(BOOT_IDS_MAX).collect()
 }
 
-/// A random number other than 0. It comes from openraft's runtime, so that a simulation can repeat it.
+/// A random number other than 0. It comes from openraft's runtime, so that a simulation is deterministic.
 fn random_id() -> u64 {
     AsyncRuntimeOf::<Types>::thread_rng().random_range(1..=u64::MAX)
 }
@@ -150,10 +150,10 @@ fn known_peers(engine: &Engine) -> Result<BTreeMap<u64, LastSeen>, RaftError> {
         let disk = codec::decode_disk(Bytes::copy_from_slice(value)).map_err(named)?;
         let record = engine.get(META, &[KNOWN_STARTS, &member.to_be_bytes()].concat())?;
         let record = record.map(codec::decode_last_seen).transpose().map_err(named)?;
-        let session = record.filter(|record| record.disk == disk).map_or(0, |record| record.session);
+        let boot_id = record.filter(|record| record.disk == disk).map_or(0, |record| record.boot_id);
         let acknowledged =
             record.filter(|record| record.disk.incarnation == disk.incarnation).and_then(|record| record.acknowledged);
-        known.insert(member, LastSeen { disk, session, acknowledged });
+        known.insert(member, LastSeen { disk, boot_id, acknowledged });
         cursor.next();
     }
     cursor.status()?;
@@ -166,7 +166,7 @@ fn scan(engine: &Engine, purged: Option<LogId>, bytes_max: usize) -> Result<Scan
     let mut last = purged;
     let mut membership = None;
     let mut cache = LogCache::new(first, bytes_max);
-    let whole = Span { start: 0, end: u64::MAX };
+    let whole = IndexRange { start: 0, end: u64::MAX };
     for_each(engine, whole, |entry| {
         let LogId { leader_id, index } = entry.log_id;
         let expected = last.next_index();
@@ -188,7 +188,7 @@ fn scan(engine: &Engine, purged: Option<LogId>, bytes_max: usize) -> Result<Scan
 }
 
 /// The entries of `span` on disk, until they exceed `bytes_max`.
-pub(super) fn read(engine: &Engine, span: Span, bytes_max: usize) -> Result<Vec<Entry>, RaftError> {
+pub(super) fn read(engine: &Engine, span: IndexRange, bytes_max: usize) -> Result<Vec<Entry>, RaftError> {
     let mut entries = Vec::new();
     let mut bytes = 0_usize;
     for_each(engine, span, |entry| {
@@ -202,7 +202,7 @@ pub(super) fn read(engine: &Engine, span: Span, bytes_max: usize) -> Result<Vec<
 /// Calls `visit` for each entry of `span`, until it returns `false`.
 fn for_each(
     engine: &Engine,
-    span: Span,
+    span: IndexRange,
     mut visit: impl FnMut(Entry) -> Result<bool, RaftError>,
 ) -> Result<(), RaftError> {
     let mut cursor = engine.cursor(ENTRIES)?;
@@ -263,7 +263,7 @@ pub(crate) fn put_record(batch: &mut Batch, what: u8, record: Bytes) {
         3 => batch.put(META, PURGED.as_bytes(), record),
         4 => batch.put(META, [KNOWN_DISKS, &index.to_be_bytes()].concat(), record),
         6 => batch.put(META, [KNOWN_STARTS, &index.to_be_bytes()].concat(), record),
-        7 => batch.put(META, SESSIONS.as_bytes(), record),
+        7 => batch.put(META, BOOT_IDS.as_bytes(), record),
         5 | 8..=250 => batch.put(ENTRIES, key(index), record),
         off => batch.put(ENTRIES, key(u64::from(off)), record),
     }

@@ -191,7 +191,7 @@ mod tests {
         let again = recover(engine, config, record.applied.as_ref())?;
         let ends = |recovered: &Recovered| (recovered.purged, recovered.last, recovered.vote);
         assert_eq!(ends(&recovered), ends(&again), "memory and disk agree");
-        let entries = disk::read(engine, super::super::cache::Span { start: 0, end: u64::MAX }, usize::MAX)?;
+        let entries = disk::read(engine, super::super::cache::IndexRange { start: 0, end: u64::MAX }, usize::MAX)?;
         Ok((entries, latest(&again, record).membership().clone(), recovered.vote.unwrap()))
     }
 
@@ -308,7 +308,7 @@ mod tests {
 
     /// A crash leaves some of the written sectors, each of them whole.
     #[test]
-    fn a_crash_leaves_the_change_undone_or_complete() {
+    fn the_change_is_crash_atomic() {
         let dir = tempfile::tempdir().unwrap();
         let [before, after] = ["before", "after"].map(|name| dir.path().join(name));
         let open = |at: &Path| Engine::journal(at, SPACES).unwrap();

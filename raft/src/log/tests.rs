@@ -32,7 +32,7 @@ fn open(engine: Engine, fatal: Fatal) -> (LogStore, Closed) {
 }
 
 pub(super) fn entry(term: u64, index: u64) -> Entry {
-    let proposal = Proposal { tag: Tag { member: 1, session: 1, sequence: index }, commands: [].into() };
+    let proposal = Proposal { tag: Tag { member: 1, boot_id: 1, sequence: index }, commands: [].into() };
     Entry { log_id: log_id(term, index), payload: EntryPayload::Normal(proposal) }
 }
 

@@ -1,6 +1,6 @@
 //! The thread that writes the log.
 //!
-//! - All queued operations are written as one batch with one sync. Entries that are appended during a write share the
+//! - Group commit: all queued operations are written as one batch with one fsync. Entries that are appended during a write share the
 //!   next one.
 //! - After a failed write nothing more is written: the state of the disk is unknown until a restart reads it again.
 
@@ -96,7 +96,7 @@ impl Writer {
             self.shared.engine.ready().await;
             let written = self.shared.engine.write(group.batch, Durability::Synced);
             *self.shared.writing_since.lock() = None;
-            self.shared.syncs.record(started.elapsed());
+            self.shared.fsync_durations.record(started.elapsed());
             match written {
                 Ok(()) => self.complete(group.end, group.completions),
                 Err(error) => return self.fail(error, group.completions),

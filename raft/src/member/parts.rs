@@ -29,7 +29,7 @@ pub(super) struct Parts<A> {
     pub(super) peers: Arc<Peers>,
     pub(super) stall: DiskStall,
     pub(super) last_vote: LastVote,
-    pub(super) log_syncs: Arc<DurationHistogram>,
+    pub(super) log_fsync_durations: Arc<DurationHistogram>,
     pub(super) threads: Threads,
     pub(super) log: Closed,
 }
@@ -51,7 +51,7 @@ pub(super) async fn prepare<M: StateMachine>(
         check_not_too_old(config.release, version)?;
     }
     let (machine, record, recovered) = recover(&config, log.clone(), machine).await?;
-    let pending = Arc::new(PendingProposals::new(config.member.0, recovered.own.session()));
+    let pending = Arc::new(PendingProposals::new(config.member.0, recovered.own.boot_id()));
     let starts = (recovered.own.clone(), recovered.known.clone());
     let (apply_handle, apply_thread, progress) =
         apply::new_apply_thread(machine, record, Arc::clone(&pending), &config, fatal.clone());
@@ -64,7 +64,7 @@ pub(super) async fn prepare<M: StateMachine>(
     };
     let transport = (dialer, execution_mode);
     let peers = Arc::new(Peers::new(known_peers, config.clone(), transport, progress.member_set.clone()));
-    let (stall, last_vote, log_syncs) = (store.stall(), store.last_vote(), store.syncs());
+    let (stall, last_vote, log_fsync_durations) = (store.stall(), store.last_vote(), store.fsync_durations());
     let mut threads = Threads::new(execution_mode);
     threads.start("raft-log", fatal.clone(), |work| writer.run(work))?;
     threads.start("raft-apply", fatal.clone(), |work| apply_thread.run(work))?;
@@ -77,7 +77,7 @@ pub(super) async fn prepare<M: StateMachine>(
         peers,
         stall,
         last_vote,
-        log_syncs,
+        log_fsync_durations,
         threads,
         log: closed,
     };
@@ -119,12 +119,12 @@ pub(super) fn openraft_config(config: &Config) -> Result<Arc<openraft::Config>, 
         // at once.
         election_timeout_min: millis((config.election_timeout / 8).max(config.heartbeat * 5 / 4)),
         election_timeout_max: millis(config.election_timeout / 2),
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_every_entries),
-        max_in_snapshot_log_to_keep: config.catch_up_entries,
-        replication_lag_threshold: config.snapshot_every_entries.saturating_add(config.catch_up_entries),
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(config.snapshot_count),
+        max_in_snapshot_log_to_keep: config.snapshot_catchup_entries,
+        replication_lag_threshold: config.snapshot_count.saturating_add(config.snapshot_catchup_entries),
         max_payload_entries: 64,
         removed_leader_step_down: StepDownPolicy::After(millis(config.heartbeat)),
-        // Until the member has formed its cluster.
+        // Until the member has bootstrapped its cluster.
         enable_elect: false,
         enable_pre_vote: Some(true),
         // A voter that lost its log must not get a new one under the same id.

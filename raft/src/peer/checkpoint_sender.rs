@@ -1,6 +1,6 @@
 //! Sends checkpoints of the state to other members.
 //!
-//! - The sender keeps a checkpoint until it is delivered, so that an interrupted transfer continues where it stopped.
+//! - The sender keeps a checkpoint until it is delivered, so that an interrupted transfer resumes where it stopped.
 //!   Concurrent transfers share one checkpoint.
 //! - The checkpoint is read in chunks, without blocking the async threads, and no faster than
 //!   [`crate::Config::checkpoint_bytes_per_second`].
@@ -112,7 +112,7 @@ async fn transfer(
     };
     if let Some(early) = early {
         let reason =
-            early.err().map_or_else(|| "the receiver ended the transfer".to_owned(), |status| status.to_string());
+            early.err().map_or_else(|| "the receiver aborted the transfer".to_owned(), |status| status.to_string());
         return Err(CheckpointError::Interrupted(reason));
     }
     // Syncing and installing a checkpoint can take long.
@@ -162,7 +162,7 @@ impl Chunks<'_> {
             while offset < described.bytes {
                 let data = self.read(part, offset, chunk_bytes).await?;
                 if data.is_empty() {
-                    return Err(MachineError::new(format!("part {} of the checkpoint is short", described.name)).into());
+                    return Err(MachineError::new(format!("part {} of the checkpoint is truncated", described.name)).into());
                 }
                 let bytes = data.len() as u64;
                 let checksum = crc32fast::hash(&data);
@@ -183,7 +183,7 @@ impl Chunks<'_> {
     }
 
     async fn push(&self, step: Step) -> Result<(), CheckpointError> {
-        let ended = |_| CheckpointError::Interrupted("the connection ended".to_owned());
+        let ended = |_| CheckpointError::Interrupted("the connection was closed".to_owned());
         self.requests.send(step).await.map_err(ended)
     }
 }

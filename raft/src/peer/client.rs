@@ -164,15 +164,15 @@ impl Peers {
         &self,
         (member, node): (u64, &Node),
         request: &VoteRequest<Types>,
-        is_binding: bool,
+        is_pre_vote: bool,
         deadline: Duration,
     ) -> Result<VoteResponse<Types>, CallError> {
         let mut client = self.client(member, Some(node), ConnectionClass::Heartbeat)?;
         let request = wire::vote_request_to_wire(self.header(member), request);
-        let response = if is_binding {
-            self.await_response(member, deadline, client.vote(request)).await?
-        } else {
+        let response = if is_pre_vote {
             self.await_response(member, deadline, client.pre_vote(request)).await?
+        } else {
+            self.await_response(member, deadline, client.vote(request)).await?
         };
         wire::vote_response_from_wire(response).map_err(|error| invalid(member, &error))
     }
@@ -185,7 +185,7 @@ impl Peers {
     ) -> Result<(), CallError> {
         let mut client = self.client(member, Some(node), ConnectionClass::Heartbeat)?;
         let request = wire::transfer_to_wire(self.header(member), request);
-        let response = self.await_response(member, deadline, client.transfer(request)).await?;
+        let response = self.await_response(member, deadline, client.transfer_leader(request)).await?;
         if response.refused.is_empty() {
             Ok(())
         } else {
@@ -209,7 +209,7 @@ impl Peers {
         let known = response.known.iter().map(|known| Ok((known.member, wire::last_seen_from_wire(known)?)));
         let known: BTreeMap<_, _> = known.collect::<Result<_, _>>().map_err(to_call_error)?;
         let own = known.get(&member).ok_or(wire::InvalidMessage::Missing("disk")).map_err(to_call_error)?;
-        let history = wire::start_history_from_wire(own.disk, &response.sessions, response.log_end_at_start)
+        let history = wire::start_history_from_wire(own.disk, &response.boot_ids, response.log_end_at_start)
             .map_err(to_call_error)?;
         let checked = self.known.check_and_remember(member, &history).await;
         checked
@@ -219,13 +219,13 @@ impl Peers {
         Ok(PingReply { round_trip, applied_index: response.applied_index })
     }
 
-    /// Whether an earlier start of a member, identified by its session, is still running at the member's address. The
+    /// Whether an earlier start of a member, identified by its boot ID, is still running at the member's address. The
     /// response is known before the later start, which must wait for it, times out its ping.
-    pub(crate) async fn is_running(&self, member: u64, session: u64) -> bool {
+    pub(crate) async fn is_running(&self, member: u64, boot_id: u64) -> bool {
         let Ok(mut client) = self.client(member, None, ConnectionClass::Heartbeat) else { return false };
         let response = timeout(self.config.election_timeout * 3 / 4, client.identify(pb::IdentifyRequest {})).await;
         let is_same_start = |there: pb::IdentifyResponse| {
-            (there.cluster, there.member, there.session) == (self.config.cluster.0, member, session)
+            (there.cluster, there.member, there.boot_id) == (self.config.cluster.0, member, boot_id)
         };
         response.is_ok_and(|response| response.is_ok_and(|response| is_same_start(response.into_inner())))
     }

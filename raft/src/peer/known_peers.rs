@@ -104,7 +104,7 @@ impl KnownPeers {
             recipient,
             recipient_incarnation: known.map_or(0, |known| known.disk.incarnation),
             sender_release: wire::release_to_wire(self.releases.own()),
-            sender_sessions: self.own.sessions.clone(),
+            sender_boot_ids: self.own.boot_ids.clone(),
             sender_log_end_at_start: self.own.log_end.as_ref().map(wire::log_id_to_wire),
             recipient_known: known.map(|known| wire::last_seen_to_wire(recipient, &known)),
             recipient_lost: record.is_some_and(|record| record.has_lost),
@@ -130,11 +130,11 @@ impl KnownPeers {
         }
     }
 
-    /// If the caller shows a later start than the one known: the session of the known one.
-    pub(crate) fn previous_session(&self, header: &pb::Header) -> Option<u64> {
+    /// If the caller shows a later start than the one known: the boot ID of the known one.
+    pub(crate) fn previous_boot_id(&self, header: &pb::Header) -> Option<u64> {
         let known = self.known.lock().get(&header.sender)?.known;
-        let is_later = known.session != 0 && header.sender_starts > known.disk.starts;
-        is_later.then_some(known.session)
+        let is_later = known.boot_id != 0 && header.sender_starts > known.disk.starts;
+        is_later.then_some(known.boot_id)
     }
 
     fn check_recipient(&self, header: &pb::Header) -> Result<(), Rejection> {
@@ -325,7 +325,7 @@ impl KnownPeers {
     /// Stops this member if the leader sent data in a newer format.
     pub(crate) fn stop_if_newer_format(&self, error: InvalidMessage) {
         if let InvalidMessage::Corrupt(what, error) = error
-            && error.later().is_some()
+            && error.newer_format().is_some()
         {
             self.fatal.report(error.of(format!("the leader's {what}")));
         }

@@ -239,7 +239,7 @@ impl Link {
     }
 }
 
-/// openraft waits a little after both kinds of errors before it tries again.
+/// openraft backs off after both kinds of errors before it retries.
 fn rpc_error(error: &CallError) -> RPCError<Types> {
     match error {
         CallError::Unreachable { .. } => Unreachable::new(error).into(),
@@ -273,7 +273,7 @@ impl RaftNetworkV2<Types> for Link {
         async move { Ok(outcomes.boxed()) }.boxed()
     }
 
-    /// Entries are retried after a heartbeat interval. Checkpoints are retried less and less often: a member that
+    /// Entries are retried after a heartbeat interval. Checkpoints are retried with exponential backoff: a member that
     /// cannot take a checkpoint can rarely do so a moment later.
     fn backoff(&self) -> Option<Backoff> {
         let heartbeat = self.peers.config.heartbeat;
@@ -287,7 +287,7 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let to = (self.target, &self.node);
-        self.peers.vote(to, &request, true, option.soft_ttl()).await.map_err(|error| rpc_error(&error))
+        self.peers.vote(to, &request, false, option.soft_ttl()).await.map_err(|error| rpc_error(&error))
     }
 
     async fn pre_vote(
@@ -296,7 +296,7 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let to = (self.target, &self.node);
-        self.peers.vote(to, &request, false, option.soft_ttl()).await.map_err(|error| rpc_error(&error))
+        self.peers.vote(to, &request, true, option.soft_ttl()).await.map_err(|error| rpc_error(&error))
     }
 
     async fn full_snapshot(

@@ -23,7 +23,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct PingResults {
     /// Responses to the last ping. Members that did not respond are missing.
     last: Mutex<BTreeMap<u64, PingReply>>,
-    /// Round trips to each member, since this one started.
+    /// Round-trip times to each member, since this one started.
     round_trips: Mutex<BTreeMap<u64, Arc<DurationHistogram>>>,
 }
 
@@ -127,7 +127,7 @@ mod tests {
         ping_results.record(&[2, 3], BTreeMap::from([(2, replies(1)), (3, replies(2))]));
         ping_results.record(&[2, 3], BTreeMap::from([(2, replies(3))]));
         assert!(ping_results.last().keys().eq(&[2]), "only the last ping counts");
-        let measured = |member| ping_results.round_trips().get(&member).map(|taken| taken.counted());
+        let measured = |member| ping_results.round_trips().get(&member).map(|taken| taken.snapshot());
         let [second, third] = [2, 3].map(|member| measured(member).unwrap());
         assert_eq!((second.count, second.sum, third.count), (2, Duration::from_millis(4), 1));
         ping_results.record(&[3], BTreeMap::new());

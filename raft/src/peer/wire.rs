@@ -13,7 +13,7 @@ use types::Release;
 use crate::{
     ChangeError, MemberId, Node,
     codec::{self, DecodeError},
-    start_history::{AcknowledgedEntry, Disk, LastSeen, SESSIONS_MAX, StartHistory},
+    start_history::{AcknowledgedEntry, Disk, LastSeen, BOOT_IDS_MAX, StartHistory},
     types::{COUNT_MAX, Entry, LogId, Types, Vote, log_id},
 };
 
@@ -69,23 +69,23 @@ fn bounded_count(number: u64, what: &'static str) -> Result<u64, InvalidMessage>
     if number > COUNT_MAX { Err(InvalidMessage::OutOfRange(what)) } else { Ok(number) }
 }
 
-pub(crate) fn last_seen_to_wire(member: u64, known: &LastSeen) -> pb::Known {
-    let LastSeen { disk: Disk { incarnation, starts }, session, acknowledged } = *known;
+pub(crate) fn last_seen_to_wire(member: u64, known: &LastSeen) -> pb::KnownMember {
+    let LastSeen { disk: Disk { incarnation, starts }, boot_id, acknowledged } = *known;
     let acknowledged_starts = acknowledged.map_or(0, |entry| entry.starts);
-    pb::Known {
+    pb::KnownMember {
         member,
         incarnation,
         starts,
-        session,
+        boot_id,
         acknowledged: acknowledged.map(|entry| log_id_to_wire(&entry.log_id)),
         acknowledged_starts,
     }
 }
 
-pub(crate) fn last_seen_from_wire(known: &pb::Known) -> Result<LastSeen, InvalidMessage> {
+pub(crate) fn last_seen_from_wire(known: &pb::KnownMember) -> Result<LastSeen, InvalidMessage> {
     let at = known.acknowledged.map(log_id_from_wire).transpose()?;
     let acknowledged = at.map(|log_id| AcknowledgedEntry { starts: known.acknowledged_starts, log_id });
-    Ok(LastSeen { disk: disk_from_wire(known.incarnation, known.starts)?, session: known.session, acknowledged })
+    Ok(LastSeen { disk: disk_from_wire(known.incarnation, known.starts)?, boot_id: known.boot_id, acknowledged })
 }
 
 fn disk_from_wire(incarnation: u64, starts: u64) -> Result<Disk, InvalidMessage> {
@@ -95,16 +95,16 @@ fn disk_from_wire(incarnation: u64, starts: u64) -> Result<Disk, InvalidMessage>
 /// The start history of a header's sender.
 pub(crate) fn sender_from_wire(header: &pb::Header) -> Result<StartHistory, InvalidMessage> {
     let disk = disk_from_wire(header.sender_incarnation, header.sender_starts)?;
-    start_history_from_wire(disk, &header.sender_sessions, header.sender_log_end_at_start)
+    start_history_from_wire(disk, &header.sender_boot_ids, header.sender_log_end_at_start)
 }
 
 pub(crate) fn start_history_from_wire(
     disk: Disk,
-    sessions: &[u64],
+    boot_ids: &[u64],
     log_end: Option<pb::LogId>,
 ) -> Result<StartHistory, InvalidMessage> {
-    let sessions = sessions.iter().take(SESSIONS_MAX).copied().collect();
-    Ok(StartHistory { disk, sessions, log_end: log_end.map(log_id_from_wire).transpose()? })
+    let boot_ids = boot_ids.iter().take(BOOT_IDS_MAX).copied().collect();
+    Ok(StartHistory { disk, boot_ids, log_end: log_end.map(log_id_from_wire).transpose()? })
 }
 
 pub(crate) fn vote_request_to_wire(header: pb::Header, request: &VoteRequest<Types>) -> pb::VoteRequest {
@@ -140,17 +140,17 @@ pub(crate) fn append_to_wire(header: Option<pb::Header>, request: &AppendEntries
     pb::AppendRequest {
         header,
         vote: Some(vote_to_wire(&request.vote)),
-        previous: request.prev_log_id.as_ref().map(log_id_to_wire),
-        committed: request.leader_commit.as_ref().map(log_id_to_wire),
+        prev_log_id: request.prev_log_id.as_ref().map(log_id_to_wire),
+        leader_commit: request.leader_commit.as_ref().map(log_id_to_wire),
         entries: request.entries.iter().map(codec::encode_entry).collect(),
         skip_duplicates: false,
     }
 }
 
-/// Checks that the entries are consecutive and follow `previous`, which openraft relies on.
+/// Checks that the entries are consecutive and follow `prev_log_id`, which openraft relies on.
 pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendEntriesRequest<Types>, InvalidMessage> {
     let vote = vote_from_wire(request.vote)?;
-    let prev_log_id = request.previous.map(log_id_from_wire).transpose()?;
+    let prev_log_id = request.prev_log_id.map(log_id_from_wire).transpose()?;
     let mut entries = Vec::with_capacity(request.entries.len());
     let mut last = prev_log_id;
     for entry in request.entries {
@@ -165,7 +165,7 @@ pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendEntri
         last = Some(entry.log_id);
         entries.push(entry);
     }
-    let leader_commit = request.committed.map(log_id_from_wire).transpose()?;
+    let leader_commit = request.leader_commit.map(log_id_from_wire).transpose()?;
     if !vote.committed || last.max(leader_commit).is_some_and(|last| last.leader_id.term > vote.leader_id.term) {
         return Err(InvalidMessage::Inconsistent("vote"));
     }
@@ -194,8 +194,8 @@ pub(crate) fn append_result_from_wire(
     })
 }
 
-pub(crate) fn transfer_to_wire(header: pb::Header, request: &TransferLeaderRequest<Types>) -> pb::TransferRequest {
-    pb::TransferRequest {
+pub(crate) fn transfer_to_wire(header: pb::Header, request: &TransferLeaderRequest<Types>) -> pb::TransferLeaderRequest {
+    pb::TransferLeaderRequest {
         header: Some(header),
         vote: Some(vote_to_wire(request.from_leader())),
         to: *request.to_node_id(),
@@ -204,7 +204,7 @@ pub(crate) fn transfer_to_wire(header: pb::Header, request: &TransferLeaderReque
 }
 
 pub(crate) fn transfer_from_wire(
-    request: &pb::TransferRequest,
+    request: &pb::TransferLeaderRequest,
 ) -> Result<TransferLeaderRequest<Types>, InvalidMessage> {
     let vote = vote_from_wire(request.vote)?;
     Ok(TransferLeaderRequest::new(vote, request.to, request.last_log_id.map(log_id_from_wire).transpose()?))

@@ -19,8 +19,8 @@ pub(super) struct LeaderLink {
     peers: Arc<Peers>,
     /// Capacity of the stream, in entries.
     entries_max: usize,
-    /// Pause before the stream is opened again.
-    retry_pause: Duration,
+    /// Backoff before the stream is reopened.
+    retry_backoff: Duration,
     state: LinkState,
 }
 
@@ -46,8 +46,8 @@ pub(super) enum SendOutcome {
 }
 
 impl LeaderLink {
-    pub(super) fn new(peers: Arc<Peers>, entries_max: usize, retry_pause: Duration) -> Self {
-        Self { peers, entries_max, retry_pause, state: LinkState::NoLeader }
+    pub(super) fn new(peers: Arc<Peers>, entries_max: usize, retry_backoff: Duration) -> Self {
+        Self { peers, entries_max, retry_backoff, state: LinkState::NoLeader }
     }
 
     /// Connects to the current leader if it has changed, and returns whether it has.
@@ -115,7 +115,7 @@ impl LeaderLink {
                 let term = *term;
                 self.state = match connecting.await {
                     Some(proposal_stream) => LinkState::Connected { leader, proposal_stream },
-                    None => self.connect(leader, term, self.retry_pause),
+                    None => self.connect(leader, term, self.retry_backoff),
                 };
                 None
             }
@@ -125,7 +125,7 @@ impl LeaderLink {
                 let outcome = proposal_stream.next().await;
                 if outcome.is_none() {
                     // The leader may have appended what was sent: the apply thread will find out.
-                    self.state = self.connect(leader, term, self.retry_pause);
+                    self.state = self.connect(leader, term, self.retry_backoff);
                 }
                 outcome
             }

@@ -21,7 +21,7 @@ struct LeaderClaim {
     vote: Vote,
     /// The last committed entry.
     index: u64,
-    /// The sets of voters. A quorum is more than half of each set.
+    /// The sets of voters. A quorum is a majority of each set.
     voters: Vec<BTreeSet<u64>>,
 }
 
@@ -115,7 +115,7 @@ impl LeaderCheck {
     }
 }
 
-/// Whether `members` are more than half of each set of voters. There are two sets while the voters change.
+/// Whether `members` are a majority of each set of voters. There are two sets during joint consensus.
 fn is_quorum(voters: &[BTreeSet<u64>], members: &[u64]) -> bool {
     let is_majority =
         |voters: &BTreeSet<u64>| members.iter().filter(|member| voters.contains(member)).count() > voters.len() / 2;
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quorum_is_more_than_half_of_each_set_of_voters() {
+    fn a_quorum_is_a_majority_of_each_set_of_voters() {
         let sets = |sets: &[&[u64]]| sets.iter().map(|set| set.iter().copied().collect()).collect::<Vec<_>>();
         for (voters, members, is_one) in [
             (sets(&[&[1, 2, 3]]), [1, 2], true),

@@ -1,6 +1,6 @@
 //! Receives checkpoints of the state from other members.
 //!
-//! - One checkpoint is received at a time. A new offer ends the transfer before it, whose sender may be gone. An
+//! - One checkpoint is received at a time. A new offer cancels the previous transfer, whose sender may be gone. An
 //!   invalid chunk ends the transfer too. What was received before stays for the next attempt.
 //! - Checkpoints are written without blocking the async threads.
 //! - openraft decides whether a complete checkpoint is still needed. An older one changes nothing.
@@ -34,7 +34,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Ensures that only one checkpoint is received at a time.
 pub(crate) struct CheckpointSlot {
     semaphore: Arc<Semaphore>,
-    /// Ends the current transfer.
+    /// Cancels the current transfer.
     end: Mutex<CancellationToken>,
     /// Where checkpoints are written.
     pub(super) execution_mode: ExecutionMode,
@@ -45,7 +45,7 @@ impl CheckpointSlot {
         Self { semaphore: Arc::new(Semaphore::new(1)), end: Mutex::default(), execution_mode }
     }
 
-    /// Ends the current transfer, and waits until the slot is free. Fails if the other checkpoint is being installed.
+    /// Cancels the current transfer, and waits until the slot is free. Fails if the other checkpoint is being installed.
     /// The new transfer must end when the token is cancelled.
     pub(super) async fn acquire(
         &self,
@@ -110,7 +110,7 @@ pub(super) async fn receive_chunks(
         let request = end.run_until_cancelled(timeout(IDLE_TIMEOUT, requests.message())).await;
         let request = request.ok_or_else(|| Status::aborted("another checkpoint transfer has started"))?;
         let request = request.map_err(|_| Status::deadline_exceeded("the transfer of the checkpoint stalled"))??;
-        let request = request.ok_or_else(|| Status::aborted("the transfer of the checkpoint was cut short"))?;
+        let request = request.ok_or_else(|| Status::aborted("the transfer of the checkpoint ended prematurely"))?;
         match request.step {
             Some(Step::Chunk(chunk)) => received = write_chunk(parts, received, chunk).await?,
             Some(Step::End(pb::SnapshotEnd {})) => return finish(parts.to_vec(), received).await,

@@ -14,8 +14,8 @@ use crate::{Config, MemberId};
 /// Purges nearly everything, and sends checkpoints in small chunks.
 fn purging_often(config: Config) -> Config {
     Config {
-        snapshot_every_entries: 20,
-        catch_up_entries: 5,
+        snapshot_count: 20,
+        snapshot_catchup_entries: 5,
         entry_commands_max: 1,
         checkpoint_chunk_bytes: 1_000,
         ..config
@@ -103,7 +103,7 @@ async fn a_member_that_was_down_for_long_gets_a_checkpoint() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_interrupted_checkpoint_transfer_continues_where_it_stopped() {
+async fn an_interrupted_checkpoint_transfer_resumes() {
     let mut cluster = Cluster::with_config(3, purging_often).await;
     fill(&cluster, 0..200).await;
     // The checkpoint has 100 kB, and each connection carries a third of it. Meanwhile the log grows.

@@ -18,7 +18,7 @@ async fn force(cluster: &mut Cluster, member: u64) {
     let members = cluster.raft(member).members();
     let listed: Vec<_> = members.iter().map(|one| (one.id.0, one.role, one.node.name.clone())).collect();
     assert_eq!(listed, [(member, Role::Voter, node(member).name)]);
-    assert_eq!(cluster.raft(member).voter_sets(), [BTreeSet::from([member])]);
+    assert_eq!(cluster.raft(member).joint_config(), [BTreeSet::from([member])]);
 }
 
 async fn stop_all(cluster: &mut Cluster) {
@@ -37,7 +37,7 @@ async fn add_voter(cluster: &mut Cluster, by: u64, member: u64) {
             tokio::task::yield_now().await;
         }
     };
-    with_timeout("vote", promoted).await;
+    with_timeout("promotion", promoted).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,10 +104,10 @@ async fn uncommitted_entries_are_kept_and_an_unfinished_change_ends() {
         .await;
     let voters = BTreeSet::from([1, 2, 3]);
     let without = voters.iter().copied().filter(|voter| *voter != leader).collect();
-    let is_joint = || (raft.voter_sets().len() == 2).then_some(());
+    let is_joint = || (raft.joint_config().len() == 2).then_some(());
     tokio::select! {
         () = begin_voter_change(&cluster, leader, [&voters, &without]) => panic!("no peer can have agreed"),
-        () = cluster.until("an entry with two sets of voters", is_joint) => {}
+        () = cluster.until("a joint configuration", is_joint) => {}
     }
     drop(raft);
     stop_all(&mut cluster).await;

@@ -150,7 +150,7 @@ async fn a_voter_that_is_needed_for_a_quorum_is_not_removed() {
     cluster.shutdown().await;
 }
 
-/// Appends the first half of a voter change, and leaves it unfinished.
+/// Appends the joint configuration of a voter change, and leaves the change unfinished.
 pub(super) async fn begin_voter_change(cluster: &Cluster, leader: u64, sets: [&BTreeSet<u64>; 2]) {
     let members: BTreeSet<u64> = sets[0].union(sets[1]).copied().collect();
     let nodes: BTreeMap<u64, crate::Node> = members.iter().map(|member| (*member, node(*member))).collect();
@@ -158,9 +158,9 @@ pub(super) async fn begin_voter_change(cluster: &Cluster, leader: u64, sets: [&B
     cluster.raft(leader).openraft().append_membership(joint, openraft::EntryPayload::Blank, []).await.unwrap();
 }
 
-async fn one_set_of_voters(cluster: &Cluster, among: &BTreeSet<u64>, voters: &BTreeSet<u64>) {
-    let one = || among.iter().all(|member| cluster.raft(*member).voter_sets() == [voters.clone()]);
-    cluster.until("one set of voters", || one().then_some(())).await;
+async fn wait_for_uniform_config(cluster: &Cluster, among: &BTreeSet<u64>, voters: &BTreeSet<u64>) {
+    let one = || among.iter().all(|member| cluster.raft(*member).joint_config() == [voters.clone()]);
+    cluster.until("a uniform configuration", || one().then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -171,7 +171,7 @@ async fn an_unfinished_change_of_voters_is_completed() {
     let leader = cluster.leader().await;
     let (before, after) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 3, 4]));
     begin_voter_change(&cluster, leader, [&before, &after]).await;
-    one_set_of_voters(&cluster, &after, &after).await;
+    wait_for_uniform_config(&cluster, &after, &after).await;
     cluster.raft(4).propose(command(0)).await.unwrap();
     cluster.shutdown().await;
 }
@@ -194,15 +194,15 @@ async fn crash_during_voter_change(
     let left: BTreeSet<u64> = after.iter().copied().filter(|member| *member != leader).collect();
     begin_voter_change(cluster, leader, [before, &after]).await;
     cluster.net.isolate(leader, all);
-    assert!(left.iter().any(|member| cluster.raft(*member).is_changing_voters()), "a quorum has the joint set");
+    assert!(left.iter().any(|member| cluster.raft(*member).is_in_joint_consensus()), "a quorum has the joint configuration");
     drop(cluster.stop(leader).await);
 
-    one_set_of_voters(cluster, &left, &after).await;
+    wait_for_uniform_config(cluster, &left, &after).await;
     let next = cluster.leader_among(&left.iter().copied().collect::<Vec<_>>()).await;
     with_timeout("response", cluster.raft(next).propose(command(0))).await.unwrap();
     cluster.net.heal();
     cluster.start(leader).await;
-    one_set_of_voters(cluster, &after, &after).await;
+    wait_for_uniform_config(cluster, &after, &after).await;
     let listed = || after.iter().all(|member| roles(cluster, *member) == roles(cluster, leader));
     cluster.until("the same members everywhere", || listed().then_some(())).await;
     with_timeout("read", cluster.raft(leader).read_barrier()).await.unwrap();

@@ -28,7 +28,7 @@ use crate::{Config, ConnectionClass, DialError, Dialer, MemberId, Node, Raft};
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// What the network does to its traffic.
+/// The faults that the network injects.
 #[derive(Clone, Debug, Default)]
 struct Rules {
     /// Directions, from member to member, in which nothing gets through.

@@ -205,7 +205,7 @@ async fn a_confirmed_read_waits_for_committed_entries_to_be_applied() {
     // A single voter need not wait: no other member can have acknowledged the entry in flight. Otherwise the read must
     // wait.
     raft.read_barrier().await.unwrap();
-    let barrier = raft.confirmed_by_quorum();
+    let barrier = raft.wait_for_read_index();
     tokio::pin!(barrier);
     assert!(tokio::time::timeout(Duration::from_millis(50), &mut barrier).await.is_err());
     assert!(journal::read(&disk.state).is_empty());
@@ -244,7 +244,7 @@ async fn shutdown_finishes_entries_in_flight_and_rejects_the_rest() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_is_purged_up_to_the_durable_state() {
     let disk = Disk::in_memory();
-    let config = Config { snapshot_every_entries: 50, catch_up_entries: 20, entry_commands_max: 1, ..config() };
+    let config = Config { snapshot_count: 50, snapshot_catchup_entries: 20, entry_commands_max: 1, ..config() };
     let machine = Journal::new(disk.state.clone());
     let syncs = machine.syncs.clone();
     let raft = Raft::start(config.clone(), disk.log.clone(), machine, Arc::new(NoPeers)).await.unwrap();
@@ -266,7 +266,7 @@ async fn the_log_is_purged_up_to_the_durable_state() {
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_are_applied_while_the_state_is_made_durable() {
     let disk = Disk::in_memory();
-    let config = Config { snapshot_every_entries: 10, catch_up_entries: 0, entry_commands_max: 1, ..config() };
+    let config = Config { snapshot_count: 10, snapshot_catchup_entries: 0, entry_commands_max: 1, ..config() };
     let machine = Journal::new(disk.state.clone());
     let (syncs, stall) = (machine.syncs.clone(), machine.stall.clone());
     let stalled = stall.lock().await;

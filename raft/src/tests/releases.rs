@@ -12,11 +12,11 @@ use super::{
 use crate::{Config, InitialClusterState, MemberId, Raft, RaftError, SPACES, codec};
 
 const FIRST: Release = Release::FIRST;
-const THIS: Release = Release::THIS;
+const CURRENT: Release = Release::CURRENT;
 
 /// The release after this one.
 fn later() -> Release {
-    Release::from_number(THIS.number() + 1)
+    Release::from_number(CURRENT.number() + 1)
 }
 
 /// Starts one member for each of `releases`.
@@ -38,8 +38,8 @@ async fn fatal(raft: &Raft<Journal>) -> RaftError {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_know_which_release_each_other_runs() {
-    let cluster = cluster_of(&[FIRST, THIS, THIS]).await;
-    for (member, others) in [(1, [(2, THIS), (3, THIS)]), (2, [(1, FIRST), (3, THIS)]), (3, [(1, FIRST), (2, THIS)])] {
+    let cluster = cluster_of(&[FIRST, CURRENT, CURRENT]).await;
+    for (member, others) in [(1, [(2, CURRENT), (3, CURRENT)]), (2, [(1, FIRST), (3, CURRENT)]), (3, [(1, FIRST), (2, CURRENT)])] {
         let known = cluster.raft(member).progress().into_iter().map(|other| (other.member.0, other.release));
         assert!(known.eq(others.map(|(other, release)| (other, Some(release)))), "member {member}");
     }
@@ -48,7 +48,7 @@ async fn members_know_which_release_each_other_runs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_reads_work_whichever_release_leads() {
-    for release in [FIRST, THIS] {
+    for release in [FIRST, CURRENT] {
         let cluster = cluster_of(&[release; 3]).await;
         let follower = cluster.raft(cluster.follower().await);
         for _ in 0..3 {
@@ -60,12 +60,12 @@ async fn follower_reads_work_whichever_release_leads() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_older_than_the_clusters_version_is_rejected() {
-    let mut cluster = cluster_of(&[THIS, THIS, THIS]).await;
+    let mut cluster = cluster_of(&[CURRENT, CURRENT, CURRENT]).await;
     let follower = cluster.follower().await;
-    cluster.raft(follower).propose(version(THIS)).await.unwrap();
+    cluster.raft(follower).propose(version(CURRENT)).await.unwrap();
     cluster
         .until("the version everywhere", || {
-            cluster.members.values().all(|member| member.raft.version() == Some(THIS)).then_some(())
+            cluster.members.values().all(|member| member.raft.version() == Some(CURRENT)).then_some(())
         })
         .await;
 
@@ -74,14 +74,14 @@ async fn a_member_older_than_the_clusters_version_is_rejected() {
     // The member's own state has the version.
     let rejected = cluster.try_start(follower, InitialClusterState::Join).await.unwrap_err();
     assert!(
-        matches!(rejected, RaftError::TooOld { release, version } if (release, version) == (FIRST, THIS)),
+        matches!(rejected, RaftError::TooOld { release, version } if (release, version) == (FIRST, CURRENT)),
         "{rejected}"
     );
     // A new member learns the version from the others.
     cluster.raft(cluster.leader().await).add_learner(MemberId(4), node(4)).await.unwrap();
     cluster.start(4).await;
     let error = fatal(&cluster.raft(4)).await;
-    assert!(matches!(error, RaftError::TooOld { release: FIRST, version: THIS }), "{error}");
+    assert!(matches!(error, RaftError::TooOld { release: FIRST, version: CURRENT }), "{error}");
     cluster.shutdown().await;
 }
 
@@ -98,7 +98,7 @@ async fn a_member_too_new_for_the_clusters_version_stops() {
         Err(rejected) => rejected,
     };
     assert!(matches!(error, RaftError::TooNew { version: FIRST, .. }), "{error}");
-    assert!(error.to_string().contains(&format!("upgrade all members to {THIS} first")), "{error}");
+    assert!(error.to_string().contains(&format!("upgrade all members to {CURRENT} first")), "{error}");
     cluster.shutdown().await;
 }
 
@@ -136,7 +136,7 @@ async fn a_record_in_a_newer_format_is_not_reported_as_corruption() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_entry_in_a_newer_format_stops_the_follower() {
     use proto::peer::{AppendRequest, Header, LogId, Vote, peer_client::PeerClient};
-    let cluster = cluster_of(&[THIS, THIS]).await;
+    let cluster = cluster_of(&[CURRENT, CURRENT]).await;
     let leader = cluster.leader().await;
     let follower = if leader == 1 { 2 } else { 1 };
     let status = cluster.raft(leader).status();
@@ -158,7 +158,7 @@ async fn an_entry_in_a_newer_format_stops_the_follower() {
             sender_starts: starts,
             recipient: follower,
             recipient_incarnation: 0,
-            sender_release: THIS.number(),
+            sender_release: CURRENT.number(),
             ..Header::default()
         }),
         vote: Some(Vote { term: status.term, member: leader, committed: true }),

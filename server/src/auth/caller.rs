@@ -51,7 +51,7 @@ impl Caller {
         }
     }
 
-    /// When the call is dropped.
+    /// The call's deadline.
     pub(crate) fn deadline(&self) -> Option<Deadline> {
         match self {
             Self::ControlPlane => None,

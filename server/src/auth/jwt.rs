@@ -1,7 +1,7 @@
 //! JWTs.
 //!
 //! - A token holds the user's name, the auth revision at the login, and an expiry time.
-//! - Only the configured signature method is accepted, and the token's header must name the same one.
+//! - Only the configured signing algorithm is accepted, and the token's header must name the same one.
 //! - The signature is verified before anything else is read.
 
 use std::{
@@ -47,14 +47,14 @@ pub enum KeyError {
         path: PathBuf,
         /// `private key` or `public key`.
         what: &'static str,
-        /// The configured signature method.
+        /// The configured signing algorithm.
         method: SignMethod,
     },
-    /// The configured signature method needs a key.
+    /// The configured signing algorithm needs a key.
     #[error("{0} needs priv-key, or pub-key to only verify tokens")]
     Missing(SignMethod),
-    /// The public key does not belong to the private key.
-    #[error("pub-key does not belong to priv-key")]
+    /// The public key does not match the private key.
+    #[error("pub-key does not match priv-key")]
     Mismatch,
 }
 
@@ -226,7 +226,7 @@ impl Verifier {
         }
     }
 
-    /// Whether the signer's key belongs to this one.
+    /// Whether the signer's private key matches this public key.
     fn accepts(&self, signer: &Signer) -> bool {
         let message = b"of one pair";
         signer.sign(message).is_some_and(|signature| self.verify(message, &signature))

@@ -2,7 +2,7 @@
 //!
 //! Owns: passwords, simple tokens, JWTs, and the table of access rules for all gRPC methods.
 //! In:   the metadata and the client certificate of a request.
-//! Out:  a [`Caller`](caller::Caller) beside every request. Its handler reads and proposes on that caller's behalf.
+//! Out:  a [`Caller`](caller::Caller) attached to every request. Its handler reads and proposes on that caller's behalf.
 //!
 //! - Every method has a [`Rule`](method_rules::Rule). A method without one needs the role `root`.
 //! - The rule says which callers may use a method at all. Permissions on keys are checked later: for writes when the

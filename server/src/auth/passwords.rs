@@ -1,6 +1,6 @@
 //! Hashing and checking passwords.
 //!
-//! - bcrypt is slow on purpose. A few passwords are checked at a time, on threads that may block.
+//! - bcrypt is slow on purpose. A few passwords are checked at a time, on the blocking pool.
 //! - A check takes the same time for an unknown user as for a wrong password.
 
 use std::{
@@ -22,7 +22,7 @@ const WAITING_MAX: usize = 256;
 /// Longest password, bytes. bcrypt ignores the rest.
 const PASSWORD_BYTES_MAX: usize = 72;
 
-/// A password, erased from memory after use.
+/// A password, zeroized on drop.
 pub(crate) type Password = Zeroizing<String>;
 
 /// Hashes and checks passwords.

@@ -55,7 +55,7 @@ struct Entry {
 /// The result of looking up a token.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Lookup {
-    /// The token is valid, and its TTL starts again.
+    /// The token is valid, and its TTL is reset.
     Valid(Arc<str>),
     /// This member does not know the token. Another member may have issued it at this index.
     Unknown {

@@ -17,7 +17,7 @@ use crate::{auth::caller::Caller, core::Core};
 
 /// Interval between two compactions that keep a number of revisions.
 const BY_REVISIONS: Duration = Duration::from_mins(5);
-/// Longest pause between two compactions that keep a period.
+/// Longest interval between two periodic compactions.
 const PERIOD_MAX: Duration = Duration::from_hours(1);
 /// Revisions recorded between two such compactions.
 const SAMPLES: u32 = 10;
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_period_is_kept_from_its_end_on() {
+    fn compaction_starts_after_one_retention_period() {
         let ten_minutes = compactions(AutoCompaction::Periodic(10 * MINUTE), 32);
         assert_eq!(ten_minutes, [(11 * MINUTE, 2), (21 * MINUTE, 12), (31 * MINUTE, 22)]);
     }

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     const FIRST: Release = Release::FIRST;
-    const THIS: Release = Release::THIS;
+    const CURRENT: Release = Release::CURRENT;
 
     fn member(name: &str, release: Option<Release>, is_connected: bool) -> MemberRelease {
         MemberRelease { id: MemberId(0xa), name: name.to_owned(), release, is_connected }
@@ -83,15 +83,15 @@ mod tests {
                 &releases.iter().map(|(release, is_connected)| member("", *release, *is_connected)).collect::<Vec<_>>(),
             )
         };
-        let [old, new] = [FIRST, THIS].map(|release| (Some(release), true));
-        assert_eq!(all(&[new]), Some(THIS));
-        assert_eq!(all(&[new, new, new]), Some(THIS));
+        let [old, new] = [FIRST, CURRENT].map(|release| (Some(release), true));
+        assert_eq!(all(&[new]), Some(CURRENT));
+        assert_eq!(all(&[new, new, new]), Some(CURRENT));
         assert_eq!(all(&[new, old, new]), None);
         assert_eq!(all(&[new, (None, false), new]), None, "it has not reported");
-        assert_eq!(all(&[new, (Some(THIS), false), new]), None, "it may restart with another release");
+        assert_eq!(all(&[new, (Some(CURRENT), false), new]), None, "it may restart with another release");
         assert_eq!(all(&[]), None);
-        assert_eq!(due(THIS, &[member("", Some(THIS), true)]), None, "it is there already");
-        assert_eq!(due(THIS, &[member("", Some(FIRST), true)]), None, "it never decreases");
+        assert_eq!(due(CURRENT, &[member("", Some(CURRENT), true)]), None, "it is there already");
+        assert_eq!(due(CURRENT, &[member("", Some(FIRST), true)]), None, "it never decreases");
     }
 
     proptest! {

@@ -9,7 +9,7 @@ pub struct AuthConfig {
     pub tokens: TokenConfig,
     /// How long a simple token is valid after its last use. Default 300 s.
     pub token_ttl: Duration,
-    /// The cost of hashing a password: 2 to the power of this, 4 to 31. Default 10.
+    /// The bcrypt cost: the number of rounds is 2 to the power of this, 4 to 31. Default 10.
     pub bcrypt_cost: u32,
     /// Take the common name of a verified client certificate as the user name. Default off.
     pub client_cert_auth: bool,

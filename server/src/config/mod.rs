@@ -94,19 +94,19 @@ pub struct Config {
     pub election_timeout: Duration,
     /// Log entries between two purges of the log. Default 10 000.
     pub snapshot_count: u64,
-    /// Applied entries that the log keeps for members that were down. Default 5 000.
-    pub catch_up_entries: u64,
+    /// Applied entries that the log keeps for slow followers to catch up. Default 5 000.
+    pub snapshot_catchup_entries: u64,
     /// The release that this member reports to the others. Default this one; an older one to rehearse an upgrade.
     pub release: Release,
     /// How users authenticate.
     pub auth: AuthConfig,
     /// Limits on clients' requests.
     pub store: store::Limits,
-    /// How often an idle watch that requested it gets a progress notification, up to a tenth later. Default 10 min.
+    /// How often an idle watch that requested it gets a progress notification, with up to 10% jitter. Default 10 min.
     pub watch_progress_interval: Duration,
     /// How often the leader compares the data of all members. Default never, since that reads all keys.
     pub corrupt_check_interval: Option<Duration>,
-    /// Measure how long gRPC calls take. Default off.
+    /// Measure the latency of gRPC calls. Default off.
     pub extensive_metrics: bool,
     /// Traces of gRPC calls. Default none.
     pub traces: Option<TraceConfig>,
@@ -137,8 +137,8 @@ impl Default for Config {
             heartbeat: Duration::from_millis(100),
             election_timeout: Duration::from_secs(1),
             snapshot_count: 10_000,
-            catch_up_entries: 5_000,
-            release: Release::THIS,
+            snapshot_catchup_entries: 5_000,
+            release: Release::CURRENT,
             auth: AuthConfig::default(),
             store: store::Limits::default(),
             watch_progress_interval: Duration::from_mins(10),

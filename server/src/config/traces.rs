@@ -1,6 +1,6 @@
 //! Settings of traces.
 
-/// Where traces are sent, and how many.
+/// The collector and the sampling rate of traces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceConfig {
     /// `HOST:PORT` of a collector that accepts OTLP over plaintext gRPC. Default `localhost:4317`.
@@ -9,7 +9,7 @@ pub struct TraceConfig {
     pub service_name: String,
     /// The id of this member in traces, unique in the cluster. Default none.
     pub instance_id: Option<String>,
-    /// How many of a million calls are traced, if the caller sends no trace context. Default 0.
+    /// The sampling rate, per million calls, if the caller sends no trace context. Default 0.
     pub samples_per_million: u32,
 }
 

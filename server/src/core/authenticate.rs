@@ -1,4 +1,4 @@
-//! Which user a caller is, and whether that user may call a method.
+//! Authentication and authorization of callers.
 
 use std::sync::Arc;
 

@@ -27,7 +27,7 @@ impl Log for LedgerLog {
         }
     }
 
-    async fn catch_up(&self) -> Result<(), LogError> {
+    async fn read_barrier(&self) -> Result<(), LogError> {
         self.0.wait_for_read_index().await.map_err(|status| LogError::Unavailable(status.message().to_owned()))
     }
 

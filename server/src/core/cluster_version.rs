@@ -61,7 +61,7 @@ impl Core {
     }
 
     /// Proposes a command, and returns its response once it is applied. Rejects a command that some member cannot decode
-    /// yet. `deadline`: when the call that it belongs to is dropped.
+    /// yet. `deadline`: that of the call that it belongs to.
     pub(crate) async fn replicate(
         &self,
         proposal: Proposal,
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     const FIRST: Release = Release::FIRST;
-    const THIS: Release = Release::THIS;
+    const CURRENT: Release = Release::CURRENT;
 
     fn member(name: &str, release: Option<Release>, is_connected: bool) -> MemberRelease {
         MemberRelease { id: MemberId(0xa), name: name.to_owned(), release, is_connected }
@@ -103,18 +103,18 @@ mod tests {
     #[test]
     fn the_error_names_the_members_to_upgrade() {
         let members = vec![
-            member("a", Some(THIS), true),
+            member("a", Some(CURRENT), true),
             member("b", Some(FIRST), true),
             member("", Some(FIRST), false),
             member("d", None, false),
-            member("e", Some(THIS), false),
+            member("e", Some(CURRENT), false),
         ];
-        let text = VersionTooLow { needed: THIS, version: FIRST, members }.to_string();
+        let text = VersionTooLow { needed: CURRENT, version: FIRST, members }.to_string();
         let expected = "all members must run release 0.2 for this, but the cluster is at 0.1: \
             b runs 0.1, a runs 0.1, d is not connected, e is not connected";
         assert_eq!(text, expected);
         let text =
-            VersionTooLow { needed: THIS, version: FIRST, members: vec![member("a", Some(THIS), true)] }.to_string();
+            VersionTooLow { needed: CURRENT, version: FIRST, members: vec![member("a", Some(CURRENT), true)] }.to_string();
         assert!(text.ends_with("all of them do now, try again"), "{text}");
     }
 }

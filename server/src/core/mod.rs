@@ -33,7 +33,7 @@ use crate::{
     telemetry::{Metrics, calls::Calls},
 };
 
-/// Maximum number of reads of many keys at once, each on a thread that may block. More wait.
+/// Maximum number of concurrent range scans on the blocking pool. More wait.
 const LONG_READS_MAX: usize = 64;
 
 /// The parts of a running member.

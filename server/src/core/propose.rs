@@ -92,7 +92,7 @@ impl Core {
         }
     }
 
-    /// Raises or clears an alarm.
+    /// Raises or disarms an alarm.
     pub(crate) async fn change_alarm(&self, change: AlarmChange, caller: &Caller) -> Result<AlarmResponse, Status> {
         match self.propose(&Command::Alarm(change), caller, &self.config.store).await? {
             CommandResponse::Alarm(response) => Ok(response),
@@ -121,12 +121,12 @@ impl Core {
         if self.view.alarms().contains(&alarm) {
             return Ok(());
         }
-        let why = if self.space.is_disk_full() { "the disk is full" } else { "the space quota is used up" };
+        let why = if self.space.is_disk_full() { "the disk is full" } else { "the space quota is exceeded" };
         warn!(quota_bytes = self.space.quota_bytes(), "{why}");
         Box::pin(self.change_alarm(AlarmChange { alarm, raised: true }, &Caller::ControlPlane)).await.map(drop)
     }
 
-    /// Waits for `response`, at most as long as the server lets any request wait. A call that is dropped before that
+    /// Waits for `response`, at most as long as the server lets any request wait. A call with an earlier deadline
     /// needs no timer of its own.
     pub(crate) async fn with_request_timeout<T>(
         &self,

@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// Maximum number of keys of a range that is read on a serving thread. It reads only what is in memory, which takes less time than
+/// Maximum number of keys of a range that is read on a worker thread. It reads only what is in memory, which takes less time than
 /// sending the response.
 const KEYS_FROM_MEMORY_MAX: usize = 2_000;
 
@@ -23,12 +23,12 @@ impl Core {
         self.wait_for_read_index_with_deadline(None).await
     }
 
-    /// The same for a call that is dropped at its deadline, if it has one.
+    /// The same for a call that is cancelled at its deadline, if it has one.
     pub(crate) async fn wait_for_read_index_with_deadline(&self, deadline: Option<Deadline>) -> Result<(), Status> {
         self.with_request_timeout(deadline, self.raft.read_barrier()).await?.map_err(|error| not_confirmed(&error))
     }
 
-    /// Reads the applied state. `is_scan`: the read visits many keys, and runs on a thread that may block.
+    /// Reads the applied state. `is_scan`: the read visits many keys, and runs on the blocking pool.
     pub(crate) async fn read<T, F>(&self, is_scan: bool, read: F) -> Result<T, Status>
     where
         T: Send + 'static,
@@ -51,7 +51,7 @@ impl Core {
 
     /// Reads a range as `principal`. Returns `None` if the response would need more than `bytes_max` bytes of new memory.
     ///
-    /// Reads in place if all of it is in memory, else on a thread that may block.
+    /// Reads inline if all of it is in memory, else on the blocking pool.
     pub(crate) async fn read_range(
         &self,
         principal: &Principal,

@@ -43,7 +43,7 @@ pub enum DiscoveryError {
         /// The record that was looked up.
         record: String,
     },
-    /// Only members without TLS are published.
+    /// Only plaintext members are published.
     #[error("--discovery-srv: found SRV {plain} but not {secure}. Members need TLS: publish them as {secure}")]
     Plain {
         /// The record that exists.

@@ -28,7 +28,7 @@ use crate::{
     },
 };
 
-/// The gRPC services of one port. Clones share their counters: make one for each serving thread with
+/// The gRPC services of one port. Clones share their counters: make one for each worker thread with
 /// [`GrpcService::for_thread`].
 #[derive(Clone, Debug)]
 pub struct GrpcService {

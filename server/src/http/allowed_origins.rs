@@ -1,4 +1,4 @@
-//! Protects the client port from web pages.
+//! Protects the client port from cross-origin requests and DNS rebinding.
 //!
 //! - A web page can make a user's browser send requests to a server that only this user reaches. The browser
 //!   names the page in the header `Origin`. A request with an origin that is not allowed is rejected. Other clients,
@@ -40,7 +40,7 @@ impl HttpAccess {
             return Some(response::text(StatusCode::MISDIRECTED_REQUEST, text));
         }
         let origin = self.rejected_origin(request.headers())?;
-        if is_web_ui && is_own_origin(origin, request, secure) {
+        if is_web_ui && is_same_origin(origin, request, secure) {
             return None;
         }
         let text = format!(
@@ -77,20 +77,20 @@ impl HttpAccess {
 }
 
 /// The requested host with its port.
-fn host_and_port<B>(request: &Request<B>) -> &str {
+fn request_authority<B>(request: &Request<B>) -> &str {
     let header = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
     request.uri().authority().map(http::uri::Authority::as_str).or(header).unwrap_or_default()
 }
 
 /// Whether the request is same-origin.
-fn is_own_origin<B>(origin: &HeaderValue, request: &Request<B>, secure: bool) -> bool {
+fn is_same_origin<B>(origin: &HeaderValue, request: &Request<B>, secure: bool) -> bool {
     let scheme = if secure { "https" } else { "http" };
-    origin.as_bytes().eq_ignore_ascii_case(format!("{scheme}://{}", host_and_port(request)).as_bytes())
+    origin.as_bytes().eq_ignore_ascii_case(format!("{scheme}://{}", request_authority(request)).as_bytes())
 }
 
 /// The requested host without its port.
 fn host<B>(request: &Request<B>) -> String {
-    let requested = host_and_port(request);
+    let requested = request_authority(request);
     match requested.parse::<http::uri::Authority>() {
         Ok(authority) => authority.host().trim_start_matches('[').trim_end_matches(']').to_owned(),
         Err(_) => requested.to_owned(),

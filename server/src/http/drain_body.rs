@@ -1,4 +1,4 @@
-//! Reads request bodies to their end, even if their handler does not.
+//! Drains request bodies that their handler does not read completely.
 //!
 //! - A response may be sent before the whole request has arrived. HTTP/2 then resets the stream, and clients report the
 //!   reset instead of the response. So the rest of the body is read and dropped, within limits.

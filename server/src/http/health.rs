@@ -1,6 +1,6 @@
 //! Health checks: `/health`, `/livez` and `/readyz`.
 //!
-//! - Checks need no user, and return no data.
+//! - Checks need no authentication, and return no data.
 //! - A check of reads reads a single key that need not exist.
 //!
 //! Source: etcd `server/etcdserver/api/etcdhttp/health.go`.

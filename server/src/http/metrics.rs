@@ -27,7 +27,7 @@ use crate::{
 /// The content type of the page.
 pub(crate) const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 
-/// The page. Reads the size of the disk, so call it on a thread that may block.
+/// The page. Reads the size of the disk, so call it on the blocking pool.
 pub(crate) fn page(core: &Core) -> Page {
     let mut page = Page::default();
     write_member(core, &mut page);
@@ -98,10 +98,10 @@ fn write_traffic(traffic: &Traffic, page: &mut Page) {
 
 fn write_disk(core: &Core, page: &mut Page) {
     page.histogram("etcd_disk_wal_fsync_duration_seconds", "Duration of writing and syncing the log.")
-        .durations(&[], core.raft.log_syncs());
+        .durations(&[], core.raft.log_fsync_durations());
     page.histogram("etcd_disk_backend_commit_duration_seconds", "Duration of writing applied entries.")
         .durations(&[], &core.metrics.commits);
-    page.histogram("etcd_snap_db_save_total_duration_seconds", "Duration of installing another member's state.")
+    page.histogram("etcd_snap_db_save_total_duration_seconds", "Duration of installing a Raft snapshot.")
         .durations(&[], &core.metrics.installed);
     // -1 without a quota, as in etcd: alerts divide by this value.
     let quota = core.space.quota_bytes().map_or(-1, u64::cast_signed);

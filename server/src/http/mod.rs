@@ -2,7 +2,7 @@
 //!
 //! In:   requests of HTTP/1.1 and HTTP/2 that are not gRPC.
 //!
-//! - The JSON gateway only translates. The gRPC services of this process handle its requests.
+//! - The JSON gateway only transcodes. The gRPC services of this process handle its requests.
 
 pub(crate) mod allowed_origins;
 mod drain_body;
@@ -56,7 +56,7 @@ pub trait WebUi: fmt::Debug + Send + Sync {
     fn handle(&self, request: Request<Body>, secure: bool) -> BoxFuture<'static, Response<Body>>;
 }
 
-/// The HTTP API of a member, for one serving thread.
+/// The HTTP API of a member, for one worker thread.
 #[derive(Clone, Debug)]
 pub struct HttpService {
     core: Arc<Core>,
@@ -127,7 +127,7 @@ impl HttpService {
         response
     }
 
-    /// Whether the request comes from a web page that may not use this server.
+    /// Whether the request comes from an origin that is not allowed.
     pub fn rejects_origin(&self, request: &HeaderMap) -> bool {
         self.access.rejected_origin(request).is_some()
     }
@@ -148,7 +148,7 @@ impl HttpService {
         }
         // hyper removes the body for HEAD.
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
-            return response::only_get();
+            return response::method_not_allowed();
         }
         let query = request.uri().query().unwrap_or_default();
         match path.as_str() {

@@ -15,7 +15,7 @@ pub(crate) fn json(status: StatusCode, text: impl Into<Bytes>) -> Response<Body>
     full(status, JSON, text)
 }
 
-/// Plain text that browsers must not interpret as anything else.
+/// Plain text, with MIME sniffing disabled.
 pub(crate) fn text(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
     let mut response = full(status, TEXT, text);
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -35,7 +35,7 @@ pub(crate) fn not_found() -> Response<Body> {
 }
 
 /// The path only allows GET and HEAD.
-pub(crate) fn only_get() -> Response<Body> {
+pub(crate) fn method_not_allowed() -> Response<Body> {
     let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
     response

@@ -92,7 +92,7 @@ pub(crate) fn check_is_free(data_dir: &Path) -> Result<(), JoinError> {
 }
 
 /// The nonce of an attempt to join. The cluster returns the same response to the same join token and nonce, so an
-/// interrupted attempt can be repeated. The nonce is kept in the data directory until the member exists, also after a
+/// interrupted attempt can be retried. The nonce is kept in the data directory until the member exists, also after a
 /// crash.
 ///
 /// # Errors
@@ -221,7 +221,7 @@ mod tests {
         assert_ne!(join_nonce(&dir.path().join("c")).expect("another"), nonce);
         let file = data.join(NONCE_FILE);
         assert_eq!(fs::metadata(&file).expect("kept").permissions().mode() & 0o777, 0o600);
-        fs::write(&file, &nonce[1..]).expect("cut short");
+        fs::write(&file, &nonce[1..]).expect("truncated");
         assert_ne!(join_nonce(&data).expect("a new attempt"), nonce);
         create_joined_member(&data, "b", &[], &response).expect("prepared");
         assert!(!file.exists());

@@ -1,7 +1,7 @@
 //! The service with which members join.
 //!
 //! - Only an administrator can create join tokens. Only the holder of one can join.
-//! - The cluster adds the member before it responds. A lost response does no harm: the same request gets the same
+//! - The cluster adds the member before it responds. Joining is idempotent: the same request gets the same
 //!   response again.
 
 use std::{sync::Arc, time::Duration};
@@ -76,9 +76,9 @@ impl JoinService {
 
 #[tonic::async_trait]
 impl Membership for JoinService {
-    async fn invite(&self, request: Request<pb::InviteRequest>) -> Result<Response<pb::InviteResponse>, Status> {
+    async fn create_member_token(&self, request: Request<pb::CreateMemberTokenRequest>) -> Result<Response<pb::CreateMemberTokenResponse>, Status> {
         self.require_admin(&request)?;
-        let pb::InviteRequest { name, ttl_seconds, learner, replaces } = request.into_inner();
+        let pb::CreateMemberTokenRequest { name, ttl_seconds, learner, replaces } = request.into_inner();
         let ttl = match u64::try_from(ttl_seconds) {
             Ok(0) => None,
             Ok(seconds) => Some(Duration::from_secs(seconds)),
@@ -106,7 +106,7 @@ impl Membership for JoinService {
             self.issuer.create_member_token(name, learner, ttl).await.map_err(|error| token_error(&error))?;
         let token = token.reveal().to_owned();
         let expires_at = expires.to_wire();
-        Ok(Response::new(pb::InviteResponse { token, expires_at, ca_cert_hash }))
+        Ok(Response::new(pb::CreateMemberTokenResponse { token, expires_at, ca_cert_hash }))
     }
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Result<Response<pb::JoinResponse>, Status> {
@@ -127,8 +127,8 @@ impl Membership for JoinService {
             let text = format!("this join token is for a member named {}, not {name}", record.name);
             return Err(Status::permission_denied(text));
         }
-        if record.is_withdrawn() {
-            let text = format!("this join token was withdrawn: there is a newer one for a member named {name}");
+        if record.is_revoked() {
+            let text = format!("this join token was revoked: there is a newer one for a member named {name}");
             return Err(Status::permission_denied(text));
         }
         let members = self.core.raft.members();
@@ -195,7 +195,7 @@ fn token_error(error: &IssueError) -> Status {
         }
         IssueError::Rejected(Rejection::TokenUnknown) => unknown_token(),
         IssueError::Invalid(reason) => Status::invalid_argument(reason),
-        IssueError::Busy | IssueError::TooMany { .. } => Status::resource_exhausted(error.to_string()),
+        IssueError::Busy | IssueError::RateLimited { .. } => Status::resource_exhausted(error.to_string()),
         IssueError::Log(_) => Status::unavailable(error.to_string()),
         _ => Status::failed_precondition(error.to_string()),
     }

@@ -10,7 +10,7 @@ use tracing::warn;
 
 use crate::{auth::caller::Caller, core::Core};
 
-/// Pause after a failure, and while another member leads.
+/// Retry interval after a failure, and while another member leads.
 const RETRY: Duration = Duration::from_millis(200);
 
 /// Deletes what is left while this member leads.

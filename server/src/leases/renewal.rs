@@ -2,11 +2,11 @@
 //!
 //! - Any member accepts these requests and forwards them to the leader. It retries with a new leader until the request
 //!   times out.
-//! - Retrying is safe: a lease that is renewed twice just has its granted TTL again.
+//! - Renewal is idempotent: a lease that is renewed twice just has its granted TTL again.
 
 use std::time::Duration;
 
-use proto::member::{RemainingRequest, RenewRequest, RenewResponse, peers_client::PeersClient};
+use proto::member::{LeaseTimeToLiveRequest, RenewRequest, RenewResponse, peers_client::PeersClient};
 use store::{Lessor, Renewal};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Request, Status, transport::Channel};
@@ -57,10 +57,10 @@ impl RetryDeadline {
         request
     }
 
-    /// Returns the response, or `None` after the retry interval if it is worth trying again.
+    /// Returns the response, or `None` after the retry interval if the error is retryable.
     async fn or_retry<T>(&self, response: Result<T, Status>) -> Option<Result<T, Status>> {
-        let may_change = |status: &Status| matches!(status.code(), Code::Unavailable | Code::FailedPrecondition);
-        if !response.as_ref().is_err_and(may_change) || Instant::now() + RETRY_INTERVAL >= self.0 {
+        let is_retryable = |status: &Status| matches!(status.code(), Code::Unavailable | Code::FailedPrecondition);
+        if !response.as_ref().is_err_and(is_retryable) || Instant::now() + RETRY_INTERVAL >= self.0 {
             return Some(response);
         }
         sleep(RETRY_INTERVAL).await;
@@ -93,7 +93,7 @@ pub(crate) async fn remaining(core: &Core, one: Option<LeaseId>) -> Result<Vec<R
         let response = match core.leader() {
             Ok(Leader::Local) => remaining_local(core, one).await,
             Ok(Leader::Remote(mut peers)) => {
-                let response = peers.remaining(deadline.request(RemainingRequest { id })).await;
+                let response = peers.lease_time_to_live(deadline.request(LeaseTimeToLiveRequest { id })).await;
                 response.map(|response| {
                     let lease = |lease: &proto::member::Lease| {
                         Some((LeaseId::new(lease.id)?, Duration::from_millis(lease.remaining_ms)))
@@ -118,7 +118,7 @@ pub(crate) async fn renew_local(core: &Core, ids: &[i64]) -> Result<RenewRespons
         let renew = |&id: &i64| match LeaseId::new(id).map(|lease| lessor.renew(lease, now)) {
             Some(Renewal::Renewed(ttl)) => Ok(i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX)),
             Some(Renewal::NotFound) | None => Ok(0),
-            Some(Renewal::NotLeading) => Err(not_leader()),
+            Some(Renewal::NotLeader) => Err(not_leader()),
         };
         ids.iter().map(renew).collect::<Result<_, Status>>()
     };

@@ -1,6 +1,6 @@
 //! Restores a snapshot to a new data directory.
 //!
-//! - Everything is created in a directory beside the data directory, and renamed once a member has started from it. An
+//! - Everything is created in a staging directory next to the data directory, and renamed once a member has started from it. An
 //!   interrupted restore leaves that directory, and the next one removes it.
 //! - The restored member is a new one, with its own log, in a cluster of its own.
 //! - Join tokens that are unused in the snapshot may have been used since. So they are revoked.
@@ -79,7 +79,7 @@ pub async fn restore_snapshot(
     let config = restore.config.clone();
     let blocking = tokio::task::spawn_blocking(move || {
         restore.config.wal_dir.as_deref().map_or(Ok(()), log_dir::check_empty).map_err(member_error)?;
-        let staging = NewDataDir::start(&restore.config.data_dir)?;
+        let staging = StagingDir::start(&restore.config.data_dir)?;
         let loaded = load(&restore, &staging.dir, progress)?;
         Ok::<_, SnapshotError>((staging, loaded))
     });
@@ -138,7 +138,7 @@ fn check_release(source: &SnapshotFile, release: Release) -> Result<(), Snapshot
 }
 
 /// The directory in which the data directory is created.
-struct NewDataDir {
+struct StagingDir {
     data_dir: PathBuf,
     dir: PathBuf,
     finished: bool,
@@ -146,7 +146,7 @@ struct NewDataDir {
     _lock: File,
 }
 
-impl NewDataDir {
+impl StagingDir {
     fn start(data_dir: &Path) -> Result<Self, SnapshotError> {
         if !is_free(data_dir).map_err(io_error(data_dir))? {
             return Err(SnapshotError::NotEmpty(data_dir.to_owned()));
@@ -180,7 +180,7 @@ impl NewDataDir {
 }
 
 /// Removes the directory after an error.
-impl Drop for NewDataDir {
+impl Drop for StagingDir {
     fn drop(&mut self) {
         if !self.finished {
             // The next restore removes what is left.

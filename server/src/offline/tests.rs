@@ -134,7 +134,7 @@ async fn a_snapshot_needs_at_least_the_release_that_saved_it() {
         loop {
             member.save_snapshot(path.clone()).await.expect("saved");
             let saved = SnapshotFile::open(&path, true, |_| {}).expect("whole").meta().expect("readable");
-            if saved.release == Some(Release::THIS) {
+            if saved.release == Some(Release::CURRENT) {
                 return;
             }
         }
@@ -144,8 +144,8 @@ async fn a_snapshot_needs_at_least_the_release_that_saved_it() {
     let mut requested = restore_of(dir.path());
     requested.config.release = Release::FIRST;
     let error = restore_snapshot(requested.clone(), |_| {}).await.expect_err("rejected");
-    assert!(matches!(error, SnapshotError::LaterRelease { of: Release::THIS, release: Release::FIRST }), "{error}");
-    requested.config.release = Release::THIS;
+    assert!(matches!(error, SnapshotError::LaterRelease { of: Release::CURRENT, release: Release::FIRST }), "{error}");
+    requested.config.release = Release::CURRENT;
     restore_snapshot(requested, |_| {}).await.expect("restored");
 }
 

@@ -2,7 +2,7 @@
 //!
 //! - The cluster's own CA issues certificates that name one member of one cluster.
 //! - With an operator's certificates, any certificate of the configured CA counts as a member's. A server's
-//!   certificate must have the address at which it is reached. The listener reloads changed files; a client reads them
+//!   certificate must have a SAN for the address at which it is reached. The listener reloads changed files; a client reads them
 //!   for each connection.
 
 use std::{sync::Arc, time::Duration};
@@ -21,7 +21,7 @@ use crate::{config::PeerFiles, error::ServerError, peers::spiffe_id};
 
 /// Validity of a member's certificate. It is rotated after half of this time.
 const TTL: Duration = Duration::from_hours(24);
-/// Pause after a failed rotation.
+/// Retry interval after a failed rotation.
 const RETRY: Duration = Duration::from_secs(30);
 
 /// How members authenticate to each other.
@@ -67,8 +67,8 @@ impl PeerSecurity {
                 let files = ServerFiles {
                     client_ca: Some(files.trusted_ca.clone()),
                     client_crl: files.crl.clone(),
-                    client_hosts: files.allowed_hosts.clone(),
-                    client_names: files.allowed_names.clone(),
+                    allowed_hostnames: files.allowed_hosts.clone(),
+                    allowed_common_names: files.allowed_names.clone(),
                     ..ServerFiles::new(files.cert.clone(), files.key.clone())
                 };
                 web::server_config(files, &Policy::default(), tls::H2)

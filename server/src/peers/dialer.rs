@@ -40,7 +40,7 @@ impl PeerDialer {
         let addresses: Vec<Uri> = addresses.iter().filter_map(|address| address.parse().ok()).collect();
         let traffic = Arc::clone(&self.traffic);
         let connector = PeerConnector { security: self.security.clone(), to, addresses, traffic };
-        // The connector has the addresses. This one appears only in HTTP headers.
+        // The connector has the addresses. This one appears only as `:authority`.
         raft::tune_endpoint(Endpoint::from_static("https://member"), &self.config)
             .connect_with_connector_lazy(tower::service_fn(move |_: Uri| connector.clone().connect()))
     }

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// How long one member may take to respond.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Asks one member after another until one responds. `own_urls`: the peer URLs of this member.
 ///
@@ -32,7 +32,7 @@ pub(crate) async fn find_own_id(
     for addresses in others {
         let mut peers = PeersClient::new(dialer.channel(None, addresses));
         let responding = peers.list_members(ListMembersRequest { peer_urls: own_urls.to_vec() });
-        let response = match timeout(WAIT_MAX, responding).await {
+        let response = match timeout(RESPONSE_TIMEOUT, responding).await {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => {
                 warn!(peers = ?addresses, error = status.message(), "a member did not report this member's id");

@@ -139,11 +139,11 @@ impl Candidate {
         };
         let waited = tokio::select! {
             waited = self.session.wait_for_earlier_keys(&self.prefix, created - 1) => waited,
-            () = won.closed() => return self.withdraw(created).await,
+            () = won.closed() => return self.dequeue(created).await,
         };
         let leads = waited.is_ok();
         if won.send(waited.map(|()| (header, created))).is_err() && leads {
-            self.withdraw(created).await;
+            self.dequeue(created).await;
         }
     }
 
@@ -163,7 +163,7 @@ impl Candidate {
                 if existing.value != *value
                     && let Err(status) = proclaim(session, key.clone(), created, *lease, value.clone()).await
                 {
-                    self.withdraw(created).await;
+                    self.dequeue(created).await;
                     return Err(status);
                 }
                 Ok((outcome.header, created))
@@ -171,7 +171,7 @@ impl Candidate {
         }
     }
 
-    async fn withdraw(&self, created: i64) {
+    async fn dequeue(&self, created: i64) {
         if let Err(error) = resign(&self.session.as_member(), self.key.clone(), created).await {
             warn!(error = error.message(), "cannot delete the key of a candidate, its lease will expire");
         }

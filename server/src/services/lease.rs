@@ -16,7 +16,7 @@ use crate::{
     wire::status::{auth_rejected, unexpected_response},
 };
 
-/// Maximum number of renewals of one stream that are handled together.
+/// Maximum number of keep-alives of one stream in a batch.
 const KEEP_ALIVE_BATCH_MAX: usize = 1024;
 /// Responses in the queue of a slow client. Further requests wait.
 const KEEP_ALIVE_QUEUE_MAX: usize = 64;

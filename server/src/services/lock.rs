@@ -66,13 +66,13 @@ impl LockWaiter {
             Ok(QueuePosition::First(header)) => Ok(header),
             Ok(QueuePosition::Behind { created }) => tokio::select! {
                 outcome = self.wait(created) => outcome,
-                () = held.closed() => return self.withdraw().await,
+                () = held.closed() => return self.dequeue().await,
             },
             Err(status) => Err(status),
         };
         let acquired = outcome.is_ok();
         if held.send(outcome).is_err() && acquired {
-            self.withdraw().await;
+            self.dequeue().await;
         }
     }
 
@@ -108,13 +108,13 @@ impl LockWaiter {
             }
             Ok(_) => Err(session_expired()),
             Err(status) => {
-                self.withdraw().await;
+                self.dequeue().await;
                 Err(status)
             }
         }
     }
 
-    async fn withdraw(&self) {
+    async fn dequeue(&self) {
         if let Err(error) = self.session.as_member().delete(self.key.clone()).await {
             warn!(error = error.message(), "cannot delete a key from the queue of a lock, its lease will expire");
         }

@@ -1,4 +1,4 @@
-//! etcd's `Maintenance` service: status, alarms, hashes, snapshots, and changing the leader.
+//! etcd's `Maintenance` service: status, alarms, hashes, snapshots, and leadership transfer.
 
 use std::{sync::Arc, time::Duration};
 

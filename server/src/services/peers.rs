@@ -56,16 +56,16 @@ impl Peers for PeersService {
         renewal::renew_local(&self.0, &ids).await.map(Response::new)
     }
 
-    async fn remaining(
+    async fn lease_time_to_live(
         &self,
-        request: Request<pb::RemainingRequest>,
-    ) -> Result<Response<pb::RemainingResponse>, Status> {
+        request: Request<pb::LeaseTimeToLiveRequest>,
+    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let one = LeaseId::new(request.into_inner().id);
         let leases = renewal::remaining_local(&self.0, one).await?.into_iter();
         let lease = |(id, left): renewal::Remaining| pb::Lease {
             id: id.get(),
             remaining_ms: u64::try_from(left.as_millis()).unwrap_or(u64::MAX),
         };
-        Ok(Response::new(pb::RemainingResponse { leases: leases.map(lease).collect() }))
+        Ok(Response::new(pb::LeaseTimeToLiveResponse { leases: leases.map(lease).collect() }))
     }
 }

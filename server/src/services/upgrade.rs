@@ -1,4 +1,4 @@
-//! The service `Upgrade`: the releases of the members, and a test whether the log makes progress.
+//! The service `Upgrade`: the releases of the members, and a probe of whether the log makes progress.
 
 use std::sync::Arc;
 

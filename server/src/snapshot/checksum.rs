@@ -30,7 +30,7 @@ pub(crate) fn verify(file: &File, mut on_progress: impl FnMut(u64)) -> Result<()
         return Err(SnapshotError::NoDigest);
     }
     let same = compare(file, bytes - DIGEST_BYTES as u64, &mut on_progress).map_err(bbolt::Error::Io)?;
-    if same { Ok(()) } else { Err(SnapshotError::DigestDiffers) }
+    if same { Ok(()) } else { Err(SnapshotError::ChecksumMismatch) }
 }
 
 fn compare(mut file: &File, bytes: u64, on_progress: &mut impl FnMut(u64)) -> io::Result<bool> {

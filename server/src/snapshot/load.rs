@@ -42,10 +42,10 @@ pub(crate) fn load_snapshot(
     source.visit_values(ALARM, |key, _| {
         Ok(load.alarm(read_alarm(key).ok_or_else(|| invalid_entry(ALARM, "an entry is not an alarm"))?)?)
     })?;
-    let mut unchecked = UncheckedKeys { saved_at: meta.saved_at.filter(|_| has_mesh), keys: BTreeSet::new() };
+    let mut unchecked = UnvalidatedKeys { saved_at: meta.saved_at.filter(|_| has_mesh), keys: BTreeSet::new() };
     let last = load_keys(source, &mut load, &mut unchecked, progress)?;
     if !unchecked.keys.is_empty() {
-        return Err(SnapshotError::UncheckedKeys(unchecked.named()));
+        return Err(SnapshotError::UnvalidatedKeys(unchecked.named()));
     }
     let Meta { finished, .. } = meta;
     let compacted = match bump_revision {
@@ -56,13 +56,13 @@ pub(crate) fn load_snapshot(
 }
 
 /// Keys under `/mesh/` that an etcd has written since meshstore saved the snapshot.
-struct UncheckedKeys {
+struct UnvalidatedKeys {
     /// The revision at which meshstore saved a mesh; `None` for other files.
     saved_at: Option<i64>,
     keys: BTreeSet<Bytes>,
 }
 
-impl UncheckedKeys {
+impl UnvalidatedKeys {
     fn record(&mut self, key_write: &KeyWrite) {
         let key = key_write.change.key();
         if self.saved_at.is_none_or(|saved_at| key_write.revision().get() <= saved_at) || !key.starts_with(b"/mesh/") {
@@ -104,7 +104,7 @@ fn load_leases(source: &SnapshotFile, load: &mut Load<'_>) -> Result<(), Snapsho
 fn load_keys(
     source: &SnapshotFile,
     load: &mut Load<'_>,
-    unchecked: &mut UncheckedKeys,
+    unchecked: &mut UnvalidatedKeys,
     mut progress: impl FnMut(RestoreProgress),
 ) -> Result<i64, SnapshotError> {
     /// Bytes between two reports of progress.

@@ -42,7 +42,7 @@ pub enum SnapshotError {
     NoDigest,
     /// The checksum does not match.
     #[error("the snapshot is corrupt: its checksum does not match")]
-    DigestDiffers,
+    ChecksumMismatch,
     /// The file has an entry that etcd would not write.
     #[error("bucket {bucket}: {what}")]
     Entry {
@@ -66,11 +66,11 @@ pub enum SnapshotError {
     },
     /// An etcd has written keys that only the mesh API may write.
     #[error(
-        "the snapshot belongs to a mesh, and an etcd has written keys under /mesh/ since, which nothing has checked: {0}. \
+        "the snapshot belongs to a mesh, and an etcd has written keys under /mesh/ since, which were not validated: {0}. \
          Delete them in that etcd by 'etcdctl del', save the snapshot again, and write the configuration by 'meshstore mesh \
          apply'"
     )]
-    UncheckedKeys(String),
+    UnvalidatedKeys(String),
     /// The data directory is not empty.
     #[error("data directory {} is not empty", .0.display())]
     NotEmpty(PathBuf),

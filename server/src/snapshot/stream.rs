@@ -110,7 +110,7 @@ async fn send(
     Ok(())
 }
 
-/// Reads the next part, and adds it to the checksum.
+/// Reads the next chunk, and adds it to the checksum.
 fn chunk(file: &File, at: u64, total: u64, mut sha: Sha256) -> Result<(Bytes, Sha256), SnapshotError> {
     let length = usize::try_from(total - at).map_or(CHUNK_BYTES, |rest| rest.min(CHUNK_BYTES));
     let mut chunk = vec![0; length];

@@ -31,7 +31,7 @@ use crate::{
 
 /// How long to wait until the keys of a large lease are deleted.
 const LEASE_CLEANUP_WAIT: Duration = Duration::from_secs(30);
-/// Interval between two checks.
+/// Polling interval.
 const LEASE_CLEANUP_POLL: Duration = Duration::from_millis(10);
 
 /// The member, its position in the log, and the other members. etcd expects these in the file. A restored member gets
@@ -185,7 +185,7 @@ fn write_own_buckets(pinned: &Snapshot<'_>, writer: &mut Writer<File>) -> Result
     Ok(())
 }
 
-/// Writes a snapshot with its checksum. The file appears only when it is complete. Returns its length.
+/// Writes a snapshot with its checksum. The file is renamed into place atomically. Returns its length.
 pub(crate) fn save(
     state: &EngineDir,
     info: &SnapshotInfo,
@@ -210,7 +210,7 @@ fn append_checksum(file: &mut File, bytes: u64) -> io::Result<u64> {
     Ok(bytes + digest.len() as u64)
 }
 
-/// A temporary file without a name, which disappears when it is closed.
+/// An unlinked temporary file, which is freed when it is closed.
 pub(crate) fn temporary_file(dir: &Path) -> Result<File, SnapshotError> {
     fs::create_dir_all(dir).and_then(|()| tempfile::tempfile_in(dir)).map_err(io_error(dir))
 }

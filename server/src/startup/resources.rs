@@ -85,8 +85,8 @@ pub(crate) fn raft_config(
         request_timeout: config.request_timeout(),
         heartbeat: config.heartbeat,
         election_timeout: config.election_timeout,
-        snapshot_every_entries: config.snapshot_count,
-        catch_up_entries: config.catch_up_entries,
+        snapshot_count: config.snapshot_count,
+        snapshot_catchup_entries: config.snapshot_catchup_entries,
         ..raft::Config::new(cluster, member)
     }
 }

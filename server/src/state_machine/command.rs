@@ -245,7 +245,7 @@ mod tests {
         fn any_bytes_are_a_command_or_rejected(prefix: u8, mut bytes in vec(any::<u8>(), 0..40)) {
             bytes.insert(0, prefix);
             let bytes = Bytes::from(bytes);
-            if let Ok(Command::Cluster(command)) = Command::decode(&bytes, Release::THIS) {
+            if let Ok(Command::Cluster(command)) = Command::decode(&bytes, Release::CURRENT) {
                 prop_assert_eq!(Proposal::cluster(command).into_bytes(), bytes);
             }
         }
@@ -255,10 +255,10 @@ mod tests {
     fn commands_of_the_first_release_are_still_decoded() {
         let written = Bytes::from_static(b"S\x01\x22");
         let cleanup = Command::Store(anonymous(store::Command::CleanUpLeases));
-        for release in [Release::FIRST, Release::THIS] {
+        for release in [Release::FIRST, Release::CURRENT] {
             assert_eq!(Command::decode(&written, release).expect("readable"), cleanup);
         }
-        let version = ClusterCommand::Version(Release::THIS);
+        let version = ClusterCommand::Version(Release::CURRENT);
         assert_eq!(Proposal::cluster(version).into_bytes(), Bytes::from_static(b"C\x01\0\0\0\x02"));
         assert_eq!(Proposal::cluster(ClusterCommand::Probe).into_bytes(), Bytes::from_static(b"C\x02"));
     }
@@ -266,7 +266,7 @@ mod tests {
     #[test]
     fn an_unknown_command_is_rejected_with_advice() {
         for written in [&b"X\x01"[..], b"C\x7f", b"C\x02\x01", b"S\x01\x7f", b"S\x09\x01", b"L\x63", b"T\x01", b""] {
-            let error = Command::decode(&Bytes::from_static(written), Release::THIS).expect_err("unknown").to_string();
+            let error = Command::decode(&Bytes::from_static(written), Release::CURRENT).expect_err("unknown").to_string();
             assert!(error.contains("start this member with the release that the others run"), "{error}");
         }
     }

@@ -254,11 +254,11 @@ impl raft::StateMachine for StateMachine {
 
     fn checkpoint(&mut self) -> Result<Arc<dyn Checkpoint>, MachineError> {
         let started = Instant::now();
-        let checkpoint = state_transfer::copy(&self.engine_dir)?;
+        let checkpoint = state_transfer::create_checkpoint(&self.engine_dir)?;
         info!(
             checkpoint = checkpoint.id(),
             elapsed_ms = started.elapsed().as_millis(),
-            "copied the state for another member"
+            "created a checkpoint for another member"
         );
         Ok(checkpoint)
     }
@@ -281,7 +281,7 @@ impl raft::StateMachine for StateMachine {
         self.ledger.reopen(self.state.clone()).map_err(MachineError::new)?;
         self.has_trust_domain.store(self.ledger.has_ca(), Ordering::Relaxed);
         self.metrics.installed.record(started.elapsed());
-        info!(elapsed_ms = started.elapsed().as_millis(), "installed another member's state");
+        info!(elapsed_ms = started.elapsed().as_millis(), "installed a checkpoint from another member");
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! Raft's `InstallSnapshot`: sends the state to a member that is too far behind the log, and receives it there. The snapshot is a
 //! RocksDB checkpoint, and has that name here to distinguish it from the snapshot files of `meshstore snapshot`.
 //!
-//! - Store, ledger and raft's record are in one database, so the copy is consistent.
+//! - Store, ledger and raft's record are in one database, so the checkpoint is consistent.
 
 use std::{any::Any, sync::Arc};
 
@@ -19,7 +19,7 @@ struct OutgoingState {
 struct IncomingState(IncomingCheckpoint);
 
 /// Creates a checkpoint of the applied state.
-pub(crate) fn copy(engine_dir: &EngineDir) -> Result<Arc<dyn raft::Checkpoint>, MachineError> {
+pub(crate) fn create_checkpoint(engine_dir: &EngineDir) -> Result<Arc<dyn raft::Checkpoint>, MachineError> {
     let checkpoint = engine_dir.create_checkpoint().map_err(MachineError::new)?;
     let parts =
         checkpoint.parts().iter().map(|part| CheckpointPart { name: part.name.clone(), bytes: part.bytes }).collect();

@@ -47,7 +47,7 @@ impl Fixture {
             engine_dir,
             (store, ledger),
             shared,
-            Release::THIS,
+            Release::CURRENT,
             (clock, Arc::new(Metrics::new(Arc::default()))),
         );
         let machine = machine.expect("it opens");
@@ -168,7 +168,7 @@ fn replacing_the_state_stops_lease_timers_and_invalidates_tokens() {
     from.store(&Command::LeaseGrant(LeaseGrant { id, ttl }));
     let checkpoint = from.machine.checkpoint().expect("made");
     to.install(&*checkpoint);
-    assert_eq!(to.lessor.lock().renew(id, Duration::ZERO), Renewal::NotLeading);
+    assert_eq!(to.lessor.lock().renew(id, Duration::ZERO), Renewal::NotLeader);
     assert_eq!(to.tokens.find(&format!("{prefix}.3")), Lookup::Unknown { index: 3 });
     assert_eq!(to.view.lease(id).expect("it is in the state").ttl, ttl);
 }
@@ -198,16 +198,16 @@ fn the_version_survives_restarts_and_never_decreases() {
     let version = |version| Proposal::cluster(ClusterCommand::Version(version)).into_bytes();
     let mut fixture = Fixture::new();
     assert_eq!(fixture.machine.version(), None);
-    fixture.apply(vec![version(Release::THIS), Proposal::cluster(ClusterCommand::Probe).into_bytes()]);
-    assert_eq!(fixture.machine.version(), Some(Release::THIS));
+    fixture.apply(vec![version(Release::CURRENT), Proposal::cluster(ClusterCommand::Probe).into_bytes()]);
+    assert_eq!(fixture.machine.version(), Some(Release::CURRENT));
     fixture.apply(vec![version(Release::FIRST)]);
     let mut fixture = fixture.reopen();
-    assert_eq!(fixture.machine.version(), Some(Release::THIS));
+    assert_eq!(fixture.machine.version(), Some(Release::CURRENT));
 
     let checkpoint = fixture.machine.checkpoint().expect("made");
     let mut other = Fixture::new();
     other.install(&*checkpoint);
-    assert_eq!(other.machine.version(), Some(Release::THIS));
+    assert_eq!(other.machine.version(), Some(Release::CURRENT));
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn an_old_member_stops_before_a_command_that_it_cannot_decode() {
     fixture.machine.release = Release::FIRST;
     fixture.put("a", "1");
     let put = Proposal::store(&put("a", "2"), &Principal::Anonymous).into_bytes();
-    let commands = vec![put, Proposal::cluster(ClusterCommand::Version(Release::THIS)).into_bytes()];
+    let commands = vec![put, Proposal::cluster(ClusterCommand::Version(Release::CURRENT)).into_bytes()];
     let outcome = fixture.machine.apply(vec![CommittedEntry { index: 2, term: 1, commands }], record(2));
     let error = outcome.map(drop).expect_err("it cannot be decoded");
     let reported = std::error::Error::source(&error).expect("why").to_string();

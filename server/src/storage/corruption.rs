@@ -11,7 +11,7 @@ use raft::RaftError;
 use store::{Failure, StoreError};
 use tokio::sync::watch;
 use tracing::error;
-use types::with_causes;
+use types::error_chain;
 
 use crate::error::ServerError;
 
@@ -34,7 +34,7 @@ impl CorruptionMonitor {
         if let Failure::Storage(cause) = failure
             && is_corruption(cause)
         {
-            let text = with_causes(cause);
+            let text = error_chain(cause);
             self.0.send_if_modified(|first| {
                 if first.is_some() {
                     return false;
@@ -56,7 +56,7 @@ impl CorruptionMonitor {
 
 /// Adds advice to an error, if corruption on the disk is the reason.
 pub(crate) fn with_advice(error: ServerError) -> ServerError {
-    if is_corruption(&error) { ServerError::Corrupt(advise(&with_causes(&error))) } else { error }
+    if is_corruption(&error) { ServerError::Corrupt(advise(&error_chain(&error))) } else { error }
 }
 
 /// A description of the corruption, with advice.

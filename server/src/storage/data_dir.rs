@@ -31,7 +31,7 @@ pub(crate) fn open_log(path: PathBuf) -> Result<Engine, ServerError> {
     Engine::journal(&path, raft::SPACES).map_err(|source| ServerError::Engine { path, source })
 }
 
-/// Creates a directory that only its owner may open. An existing directory stays as it is.
+/// Creates a directory with mode 0700. An existing directory stays as it is.
 pub(crate) fn make_private(path: &Path) -> Result<(), ServerError> {
     let dir = fs::DirBuilder::new().recursive(true).mode(0o700).create(path).and_then(|()| fs::metadata(path));
     let mode = dir.map_err(|source| ServerError::DataDir { path: path.to_owned(), source })?.permissions().mode();

@@ -7,8 +7,8 @@ use std::{io, path::Path};
 
 /// Maximum number of bytes in reserve.
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
-/// The reserve is at most this part of the disk: a tenth.
-const RESERVE_PART: u64 = 10;
+/// The reserve is at most this fraction of the disk: a tenth.
+const RESERVE_DIVISOR: u64 = 10;
 
 /// Bytes that may be written to the disk of `dir` before only the reserve is left.
 pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
@@ -18,7 +18,7 @@ pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
 }
 
 fn reserve(size: u64) -> u64 {
-    (size / RESERVE_PART).min(RESERVE_BYTES_MAX)
+    (size / RESERVE_DIVISOR).min(RESERVE_BYTES_MAX)
 }
 
 #[cfg(test)]

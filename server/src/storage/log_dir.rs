@@ -19,7 +19,7 @@ use tracing::info;
 use crate::{error::ServerError, storage::data_dir::make_private};
 
 const LOG: &str = "log";
-/// The name of the link before it is renamed to its place.
+/// The temporary name of the symlink before it is renamed into place.
 const LINKING: &str = "log.linking";
 /// Files that an empty directory may contain: the lock of a database that was opened and never written, and a new file
 /// system's own directory.
@@ -32,14 +32,14 @@ const IGNORED: [&str; 2] = ["lock", "lost+found"];
 /// [`ServerError::LogMissing`], [`ServerError::LogElsewhere`] or [`ServerError::LogTaken`]. Nothing was changed.
 pub(crate) fn locate(data_dir: &Path, wal_dir: Option<&Path>, is_new: bool) -> Result<PathBuf, ServerError> {
     let own = data_dir.join(LOG);
-    let is_link = is_link(&own).map_err(data_dir_error(&own))?;
-    let now = if is_link { fs::read_link(&own).map_err(data_dir_error(&own))? } else { own.clone() };
+    let is_symlink = is_symlink(&own).map_err(data_dir_error(&own))?;
+    let now = if is_symlink { fs::read_link(&own).map_err(data_dir_error(&own))? } else { own.clone() };
     let Some(wanted) = wal_dir else { return require_log(now, is_new) };
     if is_new {
         make_private(wanted)?;
     }
     let wanted = fs::canonicalize(wanted).or_else(|_| std::path::absolute(wanted)).map_err(data_dir_error(wanted))?;
-    if is_link && now == wanted {
+    if is_symlink && now == wanted {
         return require_log(wanted, is_new);
     }
     if !is_empty(&now)? {
@@ -89,7 +89,7 @@ fn require_log(dir: PathBuf, is_new: bool) -> Result<PathBuf, ServerError> {
     if is_new || !is_empty(&dir)? { Ok(dir) } else { Err(ServerError::LogMissing { path: dir }) }
 }
 
-fn is_link(path: &Path) -> io::Result<bool> {
+fn is_symlink(path: &Path) -> io::Result<bool> {
     match path.symlink_metadata() {
         Ok(found) => Ok(found.is_symlink()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -113,7 +113,7 @@ fn is_empty(dir: &Path) -> Result<bool, ServerError> {
 fn link(data_dir: &Path, dir: &Path) -> Result<(), ServerError> {
     let (own, linking) = (data_dir.join(LOG), data_dir.join(LINKING));
     let make = || {
-        if own.is_dir() && !is_link(&own)? {
+        if own.is_dir() && !is_symlink(&own)? {
             ignore_missing(fs::remove_file(own.join(IGNORED[0])))?;
             fs::remove_dir(&own)?;
         }

@@ -30,8 +30,8 @@ const KEY_OVERHEAD_BYTES: u64 = 256;
 const LEASE_OVERHEAD_BYTES: u64 = 64;
 /// How long a request waits for space to be reclaimed. The compaction continues after that.
 const RECLAIM_WAIT: Duration = Duration::from_secs(1);
-/// How many times written bytes need space: in the log and in the state, each first unsorted and then sorted.
-const COPIES: u64 = 4;
+/// Write amplification: bytes are written to the log and to the state, each first unsorted and then sorted.
+const WRITE_AMPLIFICATION: u64 = 4;
 /// Fewer deleted rows than this are not worth a compaction of the database.
 const SWEPT_ROWS_MIN: u64 = 20_000;
 
@@ -87,7 +87,7 @@ impl SpaceQuota {
         }
         let fits = |measured: u64, admitted: u64| {
             self.quota_bytes.is_none_or(|quota| measured + admitted < quota)
-                && COPIES * admitted < self.disk_free_bytes.load(Ordering::Relaxed)
+                && WRITE_AMPLIFICATION * admitted < self.disk_free_bytes.load(Ordering::Relaxed)
         };
         let admitted = self.admitted_bytes.fetch_add(cost, Ordering::Relaxed) + cost;
         Ok(fits(self.measured_bytes.load(Ordering::Relaxed), admitted) || fits(self.measure()?, cost))
@@ -115,7 +115,7 @@ impl SpaceQuota {
         Ok(bytes)
     }
 
-    /// Threads for work that may block.
+    /// Where blocking work runs.
     pub(crate) fn execution_mode(&self) -> ExecutionMode {
         self.engine_dir.engine().execution_mode()
     }
@@ -161,7 +161,7 @@ impl SpaceQuota {
 
     fn compact_database(&self, view: &View) {
         let rows = view.swept_rows();
-        match self.engine_dir.engine().reclaim(Store::SPACES).and_then(|()| self.measure()) {
+        match self.engine_dir.engine().compact_range(Store::SPACES).and_then(|()| self.measure()) {
             Ok(bytes) => info!(bytes, "reclaimed the space of compacted history"),
             Err(error) => warn!(%error, "cannot reclaim the space of compacted history"),
         }

@@ -1,8 +1,8 @@
 //! gRPC calls, counted and traced.
 //!
-//! Owns: one set of counters for each serving thread.
+//! Owns: one set of counters for each worker thread.
 //!
-//! - Counting touches only memory of the serving thread. A scrape adds up the counters of all threads.
+//! - Counting touches only memory of the worker thread. A scrape adds up the counters of all threads.
 //! - A call counts as started when its headers have arrived. It counts as handled once: with the status that was sent,
 //!   or as `Canceled` if the client disconnected first.
 //!
@@ -59,7 +59,7 @@ impl Methods {
     }
 }
 
-/// The counters of one serving thread.
+/// The counters of one worker thread.
 #[derive(Debug)]
 pub(crate) struct Counters {
     /// By method.
@@ -99,7 +99,7 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    /// `timed`: whether to measure how long calls take.
+    /// `timed`: whether to measure the latency of calls.
     pub(crate) fn new(timed: bool, traces: Option<Traces>) -> Self {
         Self { threads: Mutex::default(), timed, traces }
     }
@@ -127,8 +127,8 @@ impl Calls {
         self.traces.as_ref()?.begin(headers, service, method)
     }
 
-    /// Sends the last traces. Blocks until they are sent, or it has taken too long.
-    pub(crate) fn end_traces(&self) {
+    /// Flushes the remaining spans. Blocks until they are exported, or until a timeout.
+    pub(crate) fn flush_traces(&self) {
         self.traces.iter().for_each(Traces::end);
     }
 

@@ -26,7 +26,7 @@ use crate::peers::traffic::Traffic;
 pub(crate) struct Metrics {
     /// Duration of writes of applied log entries.
     pub(crate) commits: DurationHistogram,
-    /// Duration of replacing the state with another member's.
+    /// Duration of installing a Raft snapshot.
     pub(crate) installed: DurationHistogram,
     pub(crate) proposals_failed: AtomicU64,
     pub(crate) proposals_pending: AtomicU64,

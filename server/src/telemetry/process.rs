@@ -1,4 +1,4 @@
-//! CPU time, memory and files of this process, under Prometheus' usual names.
+//! CPU time, memory and file descriptors of this process, under Prometheus' usual names.
 //!
 //! Source: proc(5), `stat` and `limits`.
 
@@ -20,7 +20,7 @@ pub(crate) fn write(page: &mut Page) {
         page.gauge("process_resident_memory_bytes", "Resident memory of the process.").is(stat.resident_bytes);
         page.gauge("process_virtual_memory_bytes", "Virtual memory of the process.").is(stat.virtual_bytes);
         if let Some(boot) = fs::read_to_string("/proc/stat").ok().as_deref().and_then(boot_time) {
-            page.gauge("process_start_time_seconds", "Start time of the process, seconds since 1970.")
+            page.gauge("process_start_time_seconds", "Start time of the process, seconds since the Unix epoch.")
                 .is(boot + stat.start_seconds);
         }
     }
@@ -28,7 +28,7 @@ pub(crate) fn write(page: &mut Page) {
         // Listing the directory opens one more.
         page.gauge("process_open_fds", "Open file descriptors.").is(open.count().saturating_sub(1));
     }
-    if let Some(max) = fs::read_to_string("/proc/self/limits").ok().as_deref().and_then(max_files) {
+    if let Some(max) = fs::read_to_string("/proc/self/limits").ok().as_deref().and_then(max_fds) {
         page.gauge("process_max_fds", "Limit of open file descriptors.").is(max);
     }
 }
@@ -62,7 +62,7 @@ fn boot_time(text: &str) -> Option<f64> {
     text.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
 }
 
-fn max_files(text: &str) -> Option<u64> {
+fn max_fds(text: &str) -> Option<u64> {
     let limits = text.lines().find_map(|line| line.strip_prefix("Max open files"))?;
     limits.split_ascii_whitespace().next()?.parse().ok()
 }
@@ -80,7 +80,7 @@ mod tests {
         assert_eq!((stat.virtual_bytes, stat.resident_bytes), (4096, 2 * rustix::param::page_size() as u64));
         assert_eq!(boot_time("cpu 1 2\nbtime 1700000000\n"), Some(1_700_000_000.0));
         assert_eq!(
-            max_files("Max processes 1 2 x\nMax open files            1024                 4096 files\n"),
+            max_fds("Max processes 1 2 x\nMax open files            1024                 4096 files\n"),
             Some(1024)
         );
         for torn in ["", "42 (a", "42 (a) S 1"] {

@@ -1,6 +1,6 @@
 //! Traces of gRPC calls, sent to a collector by OTLP.
 //!
-//! - If a call carries a trace context, its sender decides whether the call is traced. Of the other calls, a configured
+//! - If a call carries a trace context, the parent's sampling decision applies. Of the other calls, a configured
 //!   fraction is sampled at random.
 //! - Calls do not wait for the collector. If the queue is full, spans are dropped, and a log message says so.
 //!
@@ -32,7 +32,7 @@ const SERVER_ERRORS: [usize; 6] = [
     Code::DataLoss as usize,
 ];
 
-/// Creates spans and sends them.
+/// Creates and exports spans.
 #[derive(Debug)]
 pub(crate) struct Traces {
     provider: SdkTracerProvider,
@@ -76,7 +76,7 @@ impl Traces {
         Some(Box::new(Span(span)))
     }
 
-    /// Sends the remaining spans. Blocks for a few seconds at most.
+    /// Flushes the remaining spans. Blocks for a few seconds at most.
     pub(crate) fn end(&self) {
         // The exporter logs its own errors.
         drop(self.provider.shutdown());

@@ -1,6 +1,6 @@
 //! Converts etcd's protobuf messages to the store's types and back.
 //!
-//! - Special values such as 0, an empty field or a flag become variants here, and nowhere else.
+//! - Sentinel values such as 0, an empty field or a flag become variants here, and nowhere else.
 //! - Unknown enum values and empty operations are rejected with etcd's errors. Some of them crash etcd.
 
 use std::num::NonZeroU64;
@@ -140,7 +140,7 @@ pub(crate) fn range_response(response: RangeResponse, header: pb::ResponseHeader
 }
 
 pub(crate) fn put_response(response: PutResponse, header: pb::ResponseHeader) -> pb::PutResponse {
-    pb::PutResponse { header: Some(header), prev_kv: response.previous.map(key_value) }
+    pb::PutResponse { header: Some(header), prev_kv: response.prev_kv.map(key_value) }
 }
 
 pub(crate) fn delete_range_response(
@@ -150,7 +150,7 @@ pub(crate) fn delete_range_response(
     pb::DeleteRangeResponse {
         header: Some(header),
         deleted: response.deleted.cast_signed(),
-        prev_kvs: response.previous.into_iter().map(key_value).collect(),
+        prev_kvs: response.prev_kvs.into_iter().map(key_value).collect(),
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! - [`GrpcService`](crate::GrpcService) reads the header once for every call, and ends the call at its deadline. That
 //!   includes streams.
-//! - A call that ends is dropped, as if its client had disconnected. A command that is not in the log by then is never
+//! - A call that exceeds its deadline is cancelled, as if its client had disconnected. A command that is not in the log by then is never
 //!   written. One that is in the log may be applied, so `DeadlineExceeded` means that the write may have happened.
 //! - A call with a deadline has one timer, started when the call first waits. Other waits in the server need no timer
 //!   of their own if they would end later.
@@ -25,7 +25,7 @@ use crate::wire::status::malformed_timeout;
 pub(crate) const HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
 const DIGITS_MAX: usize = 8;
 
-/// The deadline of a call. If it is among a request's extensions, the call is dropped then.
+/// The deadline of a call. If it is among a request's extensions, the call is cancelled then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Deadline(pub(crate) Instant);
 

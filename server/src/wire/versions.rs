@@ -24,7 +24,7 @@ pub(crate) fn etcd_minor(release: Release) -> &'static str {
 
 /// This binary's version, or `RELEASE.0` if the member is configured to act as another release.
 pub(crate) fn binary_version(release: Release) -> String {
-    if release == Release::THIS { env!("CARGO_PKG_VERSION").to_owned() } else { format!("{release}.0") }
+    if release == Release::CURRENT { env!("CARGO_PKG_VERSION").to_owned() } else { format!("{release}.0") }
 }
 
 #[cfg(test)]
@@ -32,18 +32,18 @@ mod tests {
     use super::*;
 
     const FIRST: Release = Release::FIRST;
-    const THIS: Release = Release::THIS;
+    const CURRENT: Release = Release::CURRENT;
 
     #[test]
     fn clients_get_the_version_of_etcds_api() {
-        assert_eq!(etcd_api(THIS), ETCD_API_VERSION);
+        assert_eq!(etcd_api(CURRENT), ETCD_API_VERSION);
         assert_eq!((etcd_api(FIRST), etcd_minor(FIRST)), ("3.6.0", "3.6"));
         assert!(ETCD_API.is_sorted_by_key(|(since, _)| *since));
     }
 
     #[test]
     fn the_binary_version_follows_the_configured_release() {
-        assert_eq!(binary_version(THIS), env!("CARGO_PKG_VERSION"));
+        assert_eq!(binary_version(CURRENT), env!("CARGO_PKG_VERSION"));
         assert_eq!(binary_version(FIRST), "0.1.0");
     }
 }

@@ -99,7 +99,7 @@ fn error_of<T: std::fmt::Debug>(outcome: Result<T, Status>) -> (Code, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_is_granted_in_the_order_of_requests() {
+async fn a_lock_is_granted_in_fifo_order() {
     let server = Server::start().await;
     for lease in [0x10, 0x20, 0x30] {
         server.grant(lease).await;
@@ -205,7 +205,7 @@ async fn candidates_lead_in_turn_and_a_former_leader_cannot_proclaim() {
         async move { client.resign(ResignRequest { leader }).await.map(drop) }
     };
     resign(Some(leader.clone())).await.expect("resigned");
-    resign(Some(leader.clone())).await.expect("it does no harm");
+    resign(Some(leader.clone())).await.expect("resigning is idempotent");
     let (_, next) = finish(second).await.expect("its turn");
     assert_eq!(next.key, "name/2");
     assert_eq!(error_of(proclaim(Some(leader), "late").await), (Code::Unknown, "election: not leader".to_owned()));

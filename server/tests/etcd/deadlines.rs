@@ -18,7 +18,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Status, Streaming};
 
-const TIME: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longer than any response takes.
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
@@ -65,7 +65,7 @@ impl Server {
 
 fn with_deadline<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.set_timeout(TIME);
+    request.set_timeout(CALL_TIMEOUT);
     request
 }
 
@@ -87,7 +87,7 @@ async fn end(mut responses: Streaming<pb::WatchResponse>) -> (usize, Status) {
 
 fn assert_deadline_exceeded(status: &Status, since: Instant) {
     assert_eq!((status.code(), status.message()), (Code::DeadlineExceeded, "context deadline exceeded"));
-    assert!(since.elapsed() >= TIME, "{:?}", since.elapsed());
+    assert!(since.elapsed() >= CALL_TIMEOUT, "{:?}", since.elapsed());
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ use proto::etcdserverpb::{
 use tempfile::TempDir;
 use tonic::{Code, Status, service::Routes};
 
-/// A small file system in memory, unmounted when dropped.
+/// A small tmpfs, unmounted when dropped.
 struct SmallDisk(TempDir);
 
 impl SmallDisk {
@@ -187,9 +187,9 @@ async fn filled() -> TempDir {
 }
 
 /// The largest file with this extension.
-fn largest(dir: &Path, ending: &str) -> PathBuf {
+fn largest(dir: &Path, extension: &str) -> PathBuf {
     let files = fs::read_dir(dir).expect("there").map(|entry| entry.expect("readable").path());
-    let files = files.filter(|path| path.extension().is_some_and(|extension| extension == ending));
+    let files = files.filter(|path| path.extension().is_some_and(|found| found == extension));
     files.max_by_key(|path| fs::metadata(path).expect("there").len()).expect("a file")
 }
 
@@ -210,17 +210,17 @@ fn expect_advice(error: &ServerError, file: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_a_corrupt_disk_does_not_start_and_gives_advice() {
-    for (part, ending) in [("log", "journal"), ("state/db-1", "log")] {
+    for (part, extension) in [("log", "journal"), ("state/db-1", "log")] {
         let dir = filled().await;
-        let file = largest(&dir.path().join("data").join(part), ending);
+        let file = largest(&dir.path().join("data").join(part), extension);
         flip(&file, 5000);
         let error = start(dir.path().join("data")).await.expect_err("it is corrupt");
         expect_advice(&error, &file);
-        let again = start(dir.path().join("data")).await.expect_err("nothing was cut or skipped");
+        let again = start(dir.path().join("data")).await.expect_err("nothing was truncated or skipped");
         expect_advice(&again, &file);
     }
     let dir = filled().await;
-    // At the start RocksDB writes its log to table files.
+    // At the start RocksDB replays its WAL and flushes it to SST files.
     start(dir.path().join("data")).await.expect("it starts").shutdown().await.expect("it stops");
     let file = largest(&dir.path().join("data/state/db-1"), "sst");
     flip(&file, 200);
@@ -246,7 +246,7 @@ async fn a_read_of_corrupt_data_stops_the_member() {
         files.filter(|path| path.extension().is_some_and(|extension| extension == "sst")).collect::<Vec<_>>()
     };
     let bytes_of = |table: &PathBuf| fs::metadata(table).map_or(0, |table| table.len());
-    with_timeout("the first ones are in a table", async {
+    with_timeout("the first keys are flushed to an SST file", async {
         while !tables().iter().any(|table| bytes_of(table) > 16 << 20) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

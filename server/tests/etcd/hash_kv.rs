@@ -64,7 +64,7 @@ impl Etcd {
 
 impl Drop for Etcd {
     fn drop(&mut self) {
-        let _ended_already = self.process.kill().is_err();
+        let _exited_already = self.process.kill().is_err();
         let _reaped_already = self.process.wait().is_err();
     }
 }

@@ -162,26 +162,26 @@ async fn a_long_lease_continues_from_its_checkpoint_after_a_restart() {
         let mut lease = LeaseClient::new(member.routes());
         lease.lease_grant(pb::LeaseGrantRequest { ttl: LONG, id }).await.expect("granted");
     }
-    let before = left(&member, CHECKPOINTED, |left| left < LONG - 3).await;
+    let before = remaining_ttl(&member, CHECKPOINTED, |left| left < LONG - 3).await;
     renew(&member, RENEWED).await;
     member.shutdown().await.expect("stopped");
 
     let member = start_on(&dir, limits()).await;
     assert!(
-        left(&member, CHECKPOINTED, |_| true).await < before + 3,
+        remaining_ttl(&member, CHECKPOINTED, |_| true).await < before + 3,
         "more than was persisted, and than a new leader adds"
     );
     let leases = LeaseClient::new(member.routes()).lease_leases(pb::LeaseLeasesRequest {}).await.expect("listed");
     let in_order: Vec<_> = leases.into_inner().leases.into_iter().map(|lease| lease.id).collect();
     assert_eq!(in_order, [CHECKPOINTED, RENEWED]);
     renew(&member, CHECKPOINTED).await;
-    let again = left(&member, CHECKPOINTED, |_| true).await;
-    assert!(again + 3 > left(&member, RENEWED, |_| true).await, "it is renewed for all of its time");
+    let again = remaining_ttl(&member, CHECKPOINTED, |_| true).await;
+    assert!(again + 3 > remaining_ttl(&member, RENEWED, |_| true).await, "it is renewed for its full TTL");
     member.shutdown().await.expect("stopped");
 }
 
 /// The remaining TTL of a lease in seconds, once it is as expected.
-async fn left(member: &Member, id: i64, expected: impl Fn(i64) -> bool) -> i64 {
+async fn remaining_ttl(member: &Member, id: i64, expected: impl Fn(i64) -> bool) -> i64 {
     let requested = async {
         loop {
             let request = pb::LeaseTimeToLiveRequest { id, keys: false };

@@ -130,7 +130,7 @@ fn op(request: request_op::Request) -> pb::RequestOp {
 }
 
 #[tokio::test]
-async fn alarms_are_raised_listed_and_cleared_as_in_etcd() {
+async fn alarms_are_raised_listed_and_disarmed_as_in_etcd() {
     use AlarmAction::{Activate, Deactivate, Get};
     use AlarmType::{Corrupt, None, Nospace};
     let server = Server::start(0).await;

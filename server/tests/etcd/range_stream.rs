@@ -84,9 +84,9 @@ async fn the_pages_add_up_to_the_range() {
             assert!(bytes <= (3 << 19) + VALUE_BYTES + 16, "{bytes}");
         }
         assert!(pages[0].kvs.len() <= 10, "the first page comes at once");
-        let put_together =
+        let merged =
             pb::RangeResponse { kvs: pages.iter().flat_map(|page| page.kvs.clone()).collect(), ..last.clone() };
-        assert_eq!(put_together, whole, "{request:?}");
+        assert_eq!(merged, whole, "{request:?}");
     }
     server.stop().await;
 }

@@ -95,7 +95,7 @@ impl Credential {
             });
             apply_one(&client, &format!("EditorGrant {name}"), &grant).await?;
         }
-        let chain = client.create_credential(role, &name, &request(&key)?).await?;
+        let chain = client.create_credential(role, &name, &csr(&key)?).await?;
         let (chain_pem, root) = split(&chain)?;
         fs::DirBuilder::new()
             .recursive(true)
@@ -114,7 +114,7 @@ impl Credential {
     }
 }
 
-/// Credentials from the keys of a member, for some minutes.
+/// Short-lived credentials, issued with a member's CA keys.
 fn recovery(data_dir: &Path) -> Result<Credentials, Failure> {
     let issued = ca::recovery_credential(&server::workload_ca_keys(data_dir), Time::now());
     let (roots, svid) = issued.map_err(|error| Failure::bad_args(format!("--data-dir: {error}")))?;
@@ -165,7 +165,7 @@ pub(crate) async fn renew(client: &Client, current: &Svid, directory: &Path) -> 
     let [certificate, key_file, roots_file] = ["admin.crt", "admin.key", "ca.crt"].map(|name| directory.join(name));
     let key = fs::read_to_string(&key_file)?;
     let pair = KeyPair::from_pem(&key).map_err(unusable_key)?;
-    let chain = client.renew_credential(&request(&pair)?).await?;
+    let chain = client.renew_credential(&csr(&pair)?).await?;
     let (chain_pem, roots) = split(&chain)?;
     let renewed = Svid::from_pem(chain_pem.as_bytes(), key.as_bytes()).map_err(Failure::bad_args)?;
     // A server of the previous release issues certificates for a day only.
@@ -177,8 +177,8 @@ pub(crate) async fn renew(client: &Client, current: &Svid, directory: &Path) -> 
     tls::write_private(&certificate, chain_pem.as_bytes()).map_err(|error| unwritable(&certificate, &error))
 }
 
-/// A certificate signing request without names, PEM.
-pub(crate) fn request(key: &KeyPair) -> Result<String, Failure> {
+/// A CSR without SANs, PEM.
+pub(crate) fn csr(key: &KeyPair) -> Result<String, Failure> {
     let request = CertificateParams::default().serialize_request(key).and_then(|request| request.pem());
     request.map_err(unusable_key)
 }

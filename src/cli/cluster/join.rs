@@ -97,11 +97,11 @@ impl JoinArgs {
     fn own_url(&self) -> Result<String, Failure> {
         let unknown = |error: io::Error| {
             let failure =
-                Failure::bad_args(format!("cannot find this host's address towards {}: {error}", self.endpoint));
+                Failure::bad_args(format!("cannot find this host's source address for the route to {}: {error}", self.endpoint));
             failure.hint("give --initial-advertise-peer-urls https://HOST:2380")
         };
         let other = || self.endpoint.to_socket_addrs()?.next().ok_or(io::ErrorKind::AddrNotAvailable.into());
-        let own = other().and_then(net::own_address).map_err(unknown)?;
+        let own = other().and_then(net::source_address).map_err(unknown)?;
         Ok(format!("https://{}", SocketAddr::new(own, PEER_PORT)))
     }
 }

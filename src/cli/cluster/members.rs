@@ -1,7 +1,7 @@
 //! `cluster members`, also called `cluster status`: the members and their health.
 //!
 //! - All members are queried at the same time, so that an unreachable one delays no other.
-//! - The member list is confirmed by a quorum. Without a quorum, it is that of any member.
+//! - The member list is a linearizable read. Without a quorum, it is a serializable read from any member.
 
 use std::{
     io,
@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::{display_name, render};
 use crate::cli::{document::Output, etcd::Context, failure::Failure, output::Format};
 
-/// Timeout for a list that a quorum confirms. It is long enough for several elections.
+/// Timeout for a linearizable member list. It is long enough for several elections.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A member and its status.
@@ -52,7 +52,7 @@ pub(super) struct MemberStatus {
 #[derive(Debug)]
 pub(super) struct ClusterStatus {
     pub(super) id: u64,
-    /// The member list comes from a single member, because there is no quorum.
+    /// The member list is a serializable read, because there is no quorum.
     pub(super) unconfirmed: bool,
     pub(super) members: Vec<MemberReport>,
 }

@@ -15,8 +15,8 @@ use crate::cli::{
     output::{size, table},
 };
 
-/// A member with a larger lag is reported as far behind.
-const FAR_BEHIND: u64 = 10_000;
+/// A member with a larger lag is reported as lagging.
+const LAG_MAX: u64 = 10_000;
 
 pub(super) fn print(cluster: &ClusterStatus, output: Output, out: &mut dyn Write) -> Result<(), Failure> {
     output.print(&document(cluster), out, |out| {
@@ -100,7 +100,7 @@ fn health(cluster: &ClusterStatus, report: &MemberReport) -> String {
             status.errors.iter().map(|error| member_error(cluster, error)).collect::<Vec<_>>().join(", ")
         }
         Ok(_) if cluster.is_diverged(report) => "does not follow the leader".to_owned(),
-        Ok(_) if lag(cluster, report).is_some_and(|lag| lag > FAR_BEHIND) => "far behind".to_owned(),
+        Ok(_) if lag(cluster, report).is_some_and(|lag| lag > LAG_MAX) => "lagging".to_owned(),
         Ok(_) => "healthy".to_owned(),
     }
 }

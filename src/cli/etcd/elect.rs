@@ -1,4 +1,4 @@
-//! `elect`: takes part in a leader election, or observes it.
+//! `elect`: campaigns in a leader election, or observes it.
 
 use super::{Context, key_range};
 use crate::cli::{
@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use std::{io::Write, pin::pin, time::Duration};
 use tokio_util::sync::CancellationToken;
 
-/// Time until a dead leader is replaced.
+/// TTL of the session's lease: the time until a dead leader is replaced.
 const TTL: Duration = Duration::from_mins(1);
 
 /// Campaigns in an election and leads until Ctrl-C; with --listen, prints each leader's proposal

@@ -52,7 +52,7 @@ pub(crate) fn parse(key: &Bytes, end: Option<&Bytes>, prefix: bool, from_key: bo
             Err(Failure::bad_args("a range end cannot be used with `--prefix` or `--from-key`"))
         }
         (None, true, false) => Ok(KeyRange::prefix(key.clone())),
-        (None, false, true) => Ok(KeyRange::AtLeast(key.clone())),
+        (None, false, true) => Ok(KeyRange::FromKey(key.clone())),
         (Some(end), false, false) => Ok(KeyRange::from_wire(key.clone(), end.clone())),
         (None, false, false) if key.is_empty() => {
             // The server's error, without a request.
@@ -72,9 +72,9 @@ mod tests {
         let cases = [
             (("a", None, false, false), Some(KeyRange::One("a".into()))),
             (("a", Some("c"), false, false), Some(KeyRange::Between("a".into(), "c".into()))),
-            (("a", Some("\0"), false, false), Some(KeyRange::AtLeast("a".into()))),
+            (("a", Some("\0"), false, false), Some(KeyRange::FromKey("a".into()))),
             (("a", None, true, false), Some(KeyRange::Between("a".into(), "b".into()))),
-            (("a", None, false, true), Some(KeyRange::AtLeast("a".into()))),
+            (("a", None, false, true), Some(KeyRange::FromKey("a".into()))),
             (("", None, true, false), Some(KeyRange::all())),
             (("", None, false, false), None),
             (("a", None, true, true), None),

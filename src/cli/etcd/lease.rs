@@ -25,7 +25,7 @@ pub(crate) enum Lease {
         #[arg(value_parser = lease_id)]
         id: LeaseId,
     },
-    /// Prints the remaining time of a lease
+    /// Prints the remaining TTL of a lease
     #[command(name = "timetolive", after_help = "Example:\n  meshstore store lease timetolive --keys 32695410dcc0ca06")]
     TimeToLive {
         /// Lease ID in hexadecimal
@@ -86,7 +86,7 @@ async fn keep_alive(context: &Context, id: LeaseId) -> Result<(), Failure> {
     loop {
         match keep_alive.renewed().await {
             Ok(renewed) => context.print(&Response::KeepAlive(&renewed))?,
-            Err(LeaseLost::Gone) => return print_expired(),
+            Err(LeaseLost::NotFound) => return print_expired(),
             Err(lost) => return Err(Failure::new(Exit::BadConnection, lost)),
         }
     }

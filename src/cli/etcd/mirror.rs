@@ -29,7 +29,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_s
 /// Mirrors keys to another cluster until Ctrl-C
 ///
 /// It first copies the existing keys, then all changes. Every 30 seconds it prints the number of written and deleted keys.
-/// When it exits, it prints the --rev to continue from.
+/// When it exits, it prints the --rev to resume from.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore store make-mirror backup.example:2379
@@ -169,7 +169,7 @@ impl Progress {
     }
 }
 
-/// Copies the existing keys if there is no start revision, then follows the changes. Continues after lost connections.
+/// Copies the existing keys if there is no start revision, then follows the changes. Reconnects and resumes after lost connections.
 async fn follow(mirror: &Mirror, from: Option<Revision>, progress: &Progress) -> Failure {
     let mut backoff = RETRY;
     loop {
@@ -182,7 +182,7 @@ async fn follow(mirror: &Mirror, from: Option<Revision>, progress: &Progress) ->
         match outcome {
             Ok(()) => {}
             Err(error) if error.is_retryable() || matches!(error, ClientError::Uncertain { .. }) => {
-                if let Err(error) = writeln!(io::stderr(), "{error}; trying again") {
+                if let Err(error) = writeln!(io::stderr(), "{error}; retrying") {
                     return error.into();
                 }
                 backoff.sleep().await;

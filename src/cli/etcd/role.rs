@@ -99,6 +99,6 @@ fn describe(range: &KeyRange) -> String {
     match range {
         KeyRange::One(_) => format!("key {key}"),
         KeyRange::Between(..) => format!("range [{key}, {end})"),
-        KeyRange::AtLeast(_) => format!("range [{key}, <open ended>"),
+        KeyRange::FromKey(_) => format!("range [{key}, <open ended>"),
     }
 }

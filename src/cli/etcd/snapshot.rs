@@ -38,11 +38,11 @@ impl Snapshot {
 /// The failure for an error of a snapshot in `file`, with a hint.
 fn snapshot_failure(file: &Path, error: SnapshotError) -> Failure {
     use SnapshotError::{
-        Busy, DigestDiffers, Entry, File, LaterRelease, Load, MountPoint, Newer, NoDigest, NotEmpty, UncheckedKeys,
+        Busy, ChecksumMismatch, Entry, File, LaterRelease, Load, MountPoint, Newer, NoDigest, NotEmpty, UnvalidatedKeys,
     };
     let hint = match &error {
         NoDigest => Some("if the file was copied from a data directory, use --skip-hash-check"),
-        DigestDiffers => Some("save it again, or use --skip-hash-check to restore what can be read"),
+        ChecksumMismatch => Some("save it again, or use --skip-hash-check to restore what can be read"),
         NotEmpty(_) => Some("give another --data-dir, or move it away"),
         MountPoint(_) => Some("give a directory inside it"),
         Busy(_) => Some("wait until it has finished"),
@@ -50,7 +50,7 @@ fn snapshot_failure(file: &Path, error: SnapshotError) -> Failure {
     };
     let is_about_file = matches!(
         error,
-        File(_) | NoDigest | DigestDiffers | Entry { .. } | Newer(_) | LaterRelease { .. } | Load(_) | UncheckedKeys(_)
+        File(_) | NoDigest | ChecksumMismatch | Entry { .. } | Newer(_) | LaterRelease { .. } | Load(_) | UnvalidatedKeys(_)
     );
     let failure = Failure::from(anyhow::Error::from(error));
     let text = if is_about_file { format!("{}: {}", file.display(), failure.text) } else { failure.text };

@@ -162,8 +162,8 @@ mod tests {
             .otherwise(Op::put("k1", "f"));
         assert_eq!(parsed(text).unwrap(), expected);
         assert_eq!(parsed("\n\n\n").unwrap(), Txn::new());
-        for cut in ["", "mod(a) > 0\n\n", "\n\n", "\n\nget a", "\n\nget a\n", "\n\n\t"] {
-            assert_eq!(parsed(cut).unwrap_err().exit, Exit::InvalidInput, "{cut:?}");
+        for truncated in ["", "mod(a) > 0\n\n", "\n\n", "\n\nget a", "\n\nget a\n", "\n\n\t"] {
+            assert_eq!(parsed(truncated).unwrap_err().exit, Exit::InvalidInput, "{truncated:?}");
         }
     }
 

@@ -8,7 +8,7 @@ use std::{
 
 use client::{
     Client,
-    federation::{Addresses, InviteRequest, JoinRequest, JoinResponse, VerifyRequest, VerifyResponse},
+    federation::{Addresses, GeneratePeeringTokenRequest, JoinRequest, JoinResponse, VerifyRequest, VerifyResponse},
 };
 use proxy::ServerAddress;
 use resources::kinds::cluster_peer::PEERS_NAMESPACE;
@@ -25,7 +25,7 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 const INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
-struct OwnAddresses {
+struct AdvertisedAddresses {
     /// Where the other cluster reaches this one's mesh ports [default: those of --server, else what the members advertise]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     advertise: Vec<ServerAddress>,
@@ -34,7 +34,7 @@ struct OwnAddresses {
     gateways: Vec<String>,
 }
 
-impl OwnAddresses {
+impl AdvertisedAddresses {
     fn resolve(self, admin: &mut AdminFlags) -> Result<Addresses, Failure> {
         let servers = admin.advertised(self.advertise)?.iter().map(ToString::to_string).collect();
         Ok(Addresses { servers, gateways: self.gateways })
@@ -51,7 +51,7 @@ pub(crate) struct GenerateTokenArgs {
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration::parse)]
     ttl: Duration,
     #[command(flatten)]
-    own: OwnAddresses,
+    own: AdvertisedAddresses,
     #[command(flatten)]
     admin: AdminFlags,
 }
@@ -60,7 +60,7 @@ impl GenerateTokenArgs {
     pub(super) async fn run(mut self) -> Result<(), Failure> {
         let own = Some(self.own.resolve(&mut self.admin)?);
         let ttl_seconds = u32::try_from(self.ttl.as_secs()).unwrap_or(u32::MAX);
-        let request = InviteRequest { name: self.name.clone(), ttl_seconds, own };
+        let request = GeneratePeeringTokenRequest { name: self.name.clone(), ttl_seconds, own };
         let token = self.admin.client().await?.generate_peering_token(request).await.map_err(failed)?;
         writeln!(
             io::stderr(),
@@ -71,7 +71,7 @@ impl GenerateTokenArgs {
     }
 }
 
-/// Uses the peering token of another cluster: afterwards, each knows the other's roots, servers and gateways
+/// Uses the peering token of another cluster: afterwards, each knows the other's trust bundle, servers and gateways
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  meshstore federation join meshstore-peer-… --name east")]
 pub(crate) struct JoinArgs {
@@ -81,7 +81,7 @@ pub(crate) struct JoinArgs {
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
-    own: OwnAddresses,
+    own: AdvertisedAddresses,
     #[command(flatten)]
     admin: AdminFlags,
 }
@@ -126,7 +126,7 @@ pub(crate) fn fail_if_lagging(lagging: &[String]) -> Result<(), Failure> {
     Err(Failure::error(text).hint(hint))
 }
 
-/// Waits until all peers, or `only` one, have this cluster's roots and revocations. Returns those that have not confirmed it in
+/// Waits until all peers, or `only` one, have this cluster's roots and CRLs. Returns those that have not confirmed it in
 /// time, each with the reason.
 pub(crate) async fn await_confirmations(client: &Client, only: Option<&str>) -> Result<Vec<String>, Failure> {
     let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
@@ -171,8 +171,8 @@ impl VerifyArgs {
         let chain = tls::certificates_in_file(&self.certificate).map_err(|error| Failure::new(Exit::Io, error))?;
         let request = VerifyRequest { chain: chain.iter().map(|der| der.to_vec().into()).collect() };
         let verified = self.admin.client().await?.federation_verify(request).await.map_err(failed)?;
-        let VerifyResponse { peer, spiffe_id, entry_number, ledger_size } = verified;
+        let VerifyResponse { peer, spiffe_id, leaf_index, ledger_size } = verified;
         writeln!(io::stdout(), "valid      {spiffe_id}")?;
-        Ok(writeln!(io::stdout(), "recorded   entry {entry_number} of the ledger of {peer}, which has {ledger_size}")?)
+        Ok(writeln!(io::stdout(), "recorded   entry {leaf_index} of the ledger of {peer}, which has {ledger_size}")?)
     }
 }

@@ -27,7 +27,7 @@ pub(crate) struct ListArgs {
     admin: AdminFlags,
 }
 
-/// Takes the workloads of a host out of all endpoints, and lets no new one register
+/// Deregisters the workloads of a host, and lets no new one register
 ///
 /// Its workloads keep running, and can still call others.
 #[derive(Debug, clap::Args)]

@@ -96,8 +96,8 @@ pub(super) async fn fetch(
     loop {
         let page = client.list_issued(request.clone()).await.map_err(failed)?;
         found.extend(page.certificates.into_iter().filter(|one| all || seen.insert(one.spiffe_id.clone())));
-        request.before = page.next;
-        if page.next == 0 {
+        request.page_token = page.next_page_token;
+        if page.next_page_token == 0 {
             return Ok(found);
         }
     }
@@ -126,13 +126,13 @@ fn print(
                 one.serial.clone(),
                 text::timestamp(one.not_before),
                 text::until(one, now),
-                text::evidence(one.evidence.as_ref()),
+                text::attestation(one.attestation.as_ref()),
                 text::joined(users.of(one).iter().cloned()),
             ];
             if wide {
                 row.push(if one.host.is_empty() { "-".to_owned() } else { one.host.clone() });
                 row.push(text::labels(&one.labels));
-                row.extend([one.entry_number.to_string(), one.log_index.to_string(), one.spiffe_id.clone()]);
+                row.extend([one.leaf_index.to_string(), one.log_index.to_string(), one.spiffe_id.clone()]);
             }
             row
         };
@@ -142,7 +142,7 @@ fn print(
 
 #[cfg(test)]
 mod tests {
-    use client::identity::{Evidence, Kind};
+    use client::identity::{Attestation, Kind};
     use serde_json::Value;
 
     use super::*;
@@ -154,8 +154,8 @@ mod tests {
             log_index: 30,
             not_before: 1_000_000,
             not_after: 1_000_000 + 86_400,
-            entry_number: 7,
-            evidence: Some(Evidence { kind: Some(kind) }),
+            leaf_index: 7,
+            attestation: Some(Attestation { kind: Some(kind) }),
             ..IssuedCertificate::default()
         }
     }

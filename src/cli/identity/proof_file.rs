@@ -1,4 +1,4 @@
-//! Files with proofs of the ledger: a signed tree head, and the proof of one certificate.
+//! Files with proofs of the ledger: a signed tree head, and the inclusion proof of one certificate.
 //!
 //! - The names and encodings are those of RFC 6962, sections 4.3 and 4.6: binary values are in base64.
 
@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
 use crate::cli::failure::Failure;
 
-/// A signed tree head, and maybe the proof that its tree contains a certificate.
+/// A signed tree head, and maybe the inclusion proof of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ProofFile {
     tree_size: u64,
@@ -93,7 +93,7 @@ impl ProofFile {
 }
 
 impl InclusionProof {
-    /// The hashes from the entry to the root.
+    /// The audit path, from the leaf to the root.
     pub(super) fn path(&self) -> Result<Vec<[u8; 32]>, Failure> {
         self.audit_path.iter().map(|one| hash(&one.0)).collect()
     }

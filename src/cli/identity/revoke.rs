@@ -45,7 +45,7 @@ pub(crate) struct RevokeArgs {
     /// 'identity list' prints
     #[arg(long, value_name = "FILE|ID", group = "target", value_parser = token)]
     token: Option<TokenId>,
-    /// Why. The log records it, with your name
+    /// The reason. The ledger records it, with your name
     #[arg(long, value_name = "TEXT")]
     reason: String,
     #[command(flatten)]
@@ -103,7 +103,7 @@ fn key(text: &str) -> Result<[u8; 32], String> {
     if let Some(hash) = hex(text) {
         return Ok(hash);
     }
-    tls::public_key_hash(Path::new(text)).map_err(|error| error.to_string())
+    tls::spki_hash(Path::new(text)).map_err(|error| error.to_string())
 }
 
 fn token(text: &str) -> Result<TokenId, String> {

@@ -1,11 +1,11 @@
-//! `identity show`: everything that the ledger knows about one certificate, and the proof that it is there.
+//! `identity show`: everything that the ledger knows about one certificate, and its inclusion proof.
 
 use std::io::{self, Write};
 
 use ca::{Time, proof::verify_inclusion};
 use client::{
     Client, ClientError,
-    identity::{Evidence, IssuedCertificate, Kind, ListIssuedRequest, ProveRequest},
+    identity::{Attestation, IssuedCertificate, Kind, ListIssuedRequest, ProveRequest},
 };
 use serde_json::{Value, json};
 use tls::TrustBundle;
@@ -28,7 +28,7 @@ const RENEWALS_MAX: usize = 100;
 /// Length of a serial number in hexadecimal.
 const SERIAL_DIGITS: usize = 32;
 
-/// Shows a certificate: its attestation, renewals, and the proof that the ledger contains it
+/// Shows a certificate: its attestation, renewals, and its inclusion proof in the ledger
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: the newest certificate of an identity; any by its serial number
   meshstore identity show default/reviews
@@ -126,8 +126,8 @@ async fn earlier(client: &Client, newest: &IssuedCertificate) -> Result<Vec<Issu
 
 /// The serial number of the certificate that this one renewed.
 fn renews(one: &IssuedCertificate) -> Option<String> {
-    match &one.evidence {
-        Some(Evidence { kind: Some(Kind::Certificate(serial)) }) if !serial.is_empty() => Some(serial.clone()),
+    match &one.attestation {
+        Some(Attestation { kind: Some(Kind::Certificate(serial)) }) if !serial.is_empty() => Some(serial.clone()),
         _ => None,
     }
 }
@@ -170,11 +170,11 @@ fn document(details: &CertificateDetails, users: &CertificateUsers) -> Result<Va
 
 fn lines(details: &CertificateDetails, users: &CertificateUsers, now: Time) -> Vec<(&'static str, String)> {
     let one = &details.certificate;
-    let evidence = match one.evidence.as_ref().and_then(|evidence| evidence.kind.as_ref()) {
+    let attestation = match one.attestation.as_ref().and_then(|attestation| attestation.kind.as_ref()) {
         Some(Kind::JoinToken(id)) => format!("join token {id}"),
         Some(Kind::Certificate(serial)) if !serial.is_empty() => format!("renewal of {serial}"),
         Some(Kind::Administrator(by)) if !by.is_empty() => format!("administrator {by}"),
-        _ => text::evidence(one.evidence.as_ref()),
+        _ => text::attestation(one.attestation.as_ref()),
     };
     let proof = match &details.proof {
         Ok(proof) => proof.summary(),
@@ -183,19 +183,19 @@ fn lines(details: &CertificateDetails, users: &CertificateUsers, now: Time) -> V
     let mut lines = vec![
         ("Identity", one.spiffe_id.clone()),
         ("Serial", one.serial.clone()),
-        ("Since", text::timestamp(one.not_before)),
-        ("Until", text::until(one, now)),
-        ("Attestation", evidence),
+        ("Not before", text::timestamp(one.not_before)),
+        ("Not after", text::until(one, now)),
+        ("Attestation", attestation),
         ("Labels", text::labels(&one.labels)),
         ("Used by", text::joined(users.of(one).iter().cloned())),
         ("Key", format!("SHA-256 {}", one.key_hash)),
-        ("Signed by", format!("issuing key {}", one.issuer_key)),
-        ("Ledger", format!("entry {}, at index {} of the replicated log", one.entry_number, one.log_index)),
+        ("Signed by", format!("issuing key {}", one.authority_key_id)),
+        ("Ledger", format!("entry {}, at index {} of the Raft log", one.leaf_index, one.log_index)),
         ("Proof", proof),
     ];
     let renewed = |one: &IssuedCertificate| {
-        let evidence = text::evidence(one.evidence.as_ref());
-        ("Replaced", format!("{} of {} ({evidence})", one.serial, text::timestamp(one.not_before)))
+        let attestation = text::attestation(one.attestation.as_ref());
+        ("Replaced", format!("{} of {} ({attestation})", one.serial, text::timestamp(one.not_before)))
     };
     lines.extend(details.renewed.iter().map(renewed));
     lines
@@ -223,7 +223,7 @@ mod tests {
         let one = |serial: &str, kind| IssuedCertificate {
             serial: serial.into(),
             not_before: 1_000_000,
-            evidence: Some(Evidence { kind: Some(kind) }),
+            attestation: Some(Attestation { kind: Some(kind) }),
             ..IssuedCertificate::default()
         };
         let details = CertificateDetails {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ca::Time;
 use client::{
     Client,
-    identity::{Evidence, IssuedCertificate, Kind},
+    identity::{Attestation, IssuedCertificate, Kind},
 };
 use serde_json::{Value, json};
 use types::SpiffeId;
@@ -77,8 +77,8 @@ pub(super) fn labels<'a>(labels: impl IntoIterator<Item = (&'a String, &'a Strin
 }
 
 /// The attestation method of the certificate, in few words.
-pub(super) fn evidence(evidence: Option<&Evidence>) -> String {
-    match evidence.and_then(|evidence| evidence.kind.as_ref()) {
+pub(super) fn attestation(attestation: Option<&Attestation>) -> String {
+    match attestation.and_then(|attestation| attestation.kind.as_ref()) {
         None => "-".to_owned(),
         Some(Kind::JoinToken(_)) => "join token".to_owned(),
         Some(Kind::Certificate(_)) => "renewal".to_owned(),
@@ -96,7 +96,7 @@ fn name(administrator: &str) -> String {
 }
 
 pub(super) fn document(one: &IssuedCertificate, users: &CertificateUsers) -> Value {
-    let evidence = one.evidence.as_ref().and_then(|evidence| evidence.kind.as_ref()).map(|kind| match kind {
+    let attestation = one.attestation.as_ref().and_then(|attestation| attestation.kind.as_ref()).map(|kind| match kind {
         Kind::JoinToken(id) => json!({"joinToken": id}),
         Kind::Certificate(serial) => json!({"certificate": serial}),
         Kind::Administrator(by) => json!({"administrator": by}),
@@ -108,12 +108,12 @@ pub(super) fn document(one: &IssuedCertificate, users: &CertificateUsers) -> Val
         "serial": one.serial,
         "notBefore": timestamp(one.not_before),
         "notAfter": timestamp(one.not_after),
-        "evidence": evidence,
+        "evidence": attestation,
         "host": Some(&one.host).filter(|host| !host.is_empty()),
         "labels": one.labels.iter().collect::<BTreeMap<_, _>>(),
         "keyHash": one.key_hash,
-        "issuerKey": one.issuer_key,
-        "entryNumber": one.entry_number,
+        "issuerKey": one.authority_key_id,
+        "entryNumber": one.leaf_index,
         "logIndex": one.log_index,
         "usedBy": users.of(one),
     })

@@ -45,12 +45,12 @@ impl TokensArgs {
 }
 
 async fn fetch(client: &Client) -> Result<Vec<JoinTokenInfo>, Failure> {
-    let (mut found, mut after) = (Vec::new(), String::new());
+    let (mut found, mut page_token) = (Vec::new(), String::new());
     loop {
-        let page = client.list_join_tokens(&after).await.map_err(failed)?;
+        let page = client.list_join_tokens(&page_token).await.map_err(failed)?;
         found.extend(page.tokens);
-        after = page.next;
-        if after.is_empty() {
+        page_token = page.next_page_token;
+        if page_token.is_empty() {
             found.sort_by(|one, other| (&one.spiffe_id, one.expires_at).cmp(&(&other.spiffe_id, other.expires_at)));
             return Ok(found);
         }

@@ -58,7 +58,7 @@ pub(crate) struct VerifyArgs {
 struct Proofs {
     roots: TrustBundle,
     proof: ProofFile,
-    /// The proof that the tree begins with the earlier one.
+    /// The consistency proof from the earlier tree head.
     consistency: Vec<[u8; 32]>,
 }
 
@@ -72,7 +72,7 @@ impl VerifyArgs {
             Some(path) => self.read_proof(path)?,
             None => self.fetch_proof(&chain, earlier.as_ref()).await?,
         };
-        let id = roots.check(&chain, SystemTime::now()).map_err(Failure::error)?;
+        let id = roots.verify_chain(&chain, SystemTime::now()).map_err(Failure::error)?;
         writeln!(io::stdout(), "valid      {id}")?;
         let head = verify_proof(&proof, &chain[0], &roots)?;
         if let Some(path) = &self.save_proof {
@@ -81,7 +81,7 @@ impl VerifyArgs {
         let Some(earlier) = earlier else { return Ok(()) };
         if self.proof.is_some() && earlier.head.size != head.head.size {
             let failure = Failure::bad_args("--proof and --tree-head are of different times");
-            return Err(failure.hint("leave --proof out: the server can prove that one follows the other"));
+            return Err(failure.hint("leave --proof out: the server can supply a consistency proof"));
         }
         verify_consistency(&earlier.head, &head.head, &consistency).map_err(Failure::error)?;
         let (size, time) = (earlier.head.size, timestamp(&earlier));
@@ -108,7 +108,7 @@ impl VerifyArgs {
         if let Some(one) = show::with_serial(&client, serial.clone()).await?.filter(|one| !one.revoked.is_empty()) {
             return Err(Failure::error(format!("the certificate of {} was revoked {}", one.spiffe_id, one.revoked)));
         }
-        roots.check(chain, SystemTime::now()).map_err(Failure::error)?;
+        roots.verify_chain(chain, SystemTime::now()).map_err(Failure::error)?;
         let first_tree_size = earlier.map_or(0, |earlier| earlier.head.size);
         let response = client.prove(ProveRequest { serial, first_tree_size }).await.map_err(failed)?;
         let consistency = response.consistency.iter().map(|one| hash(one)).collect::<Result<_, _>>()?;

@@ -73,7 +73,7 @@ fn level(text: &str) -> Result<Level, &'static str> {
     }
 }
 
-/// Whether `CODE[=RESOURCE]` means the message. One `*` in the resource stands for any text.
+/// Whether `CODE[=RESOURCE]` means the message. One `*` in the resource is a wildcard.
 fn suppresses(rule: &str, message: &Message) -> bool {
     let ((code, pattern), resource) = (rule.split_once('=').unwrap_or((rule, "*")), &message.problem.resource);
     let fits = |(start, end)| resource.strip_prefix(start).is_some_and(|rest| rest.ends_with(end));

@@ -89,7 +89,7 @@ impl CheckArgs {
     }
 }
 
-/// Parses `METHOD /PATH`. Policies compare methods with their case, so `get` would match none of them.
+/// Parses `METHOD /PATH`. Policies match methods case-sensitively, so `get` would match none of them.
 fn request_line(text: &str) -> Result<(String, String), &'static str> {
     match text.split_once(' ') {
         Some((method, path)) if !method.is_empty() && method == method.to_uppercase() && path.starts_with('/') => {

@@ -1,7 +1,7 @@
 //! Reads the files of `-f`.
 //!
 //! - Of a directory, it reads the `*.yaml`, `*.yml` and `*.json` files, sorted by name.
-//! - With `-R` it reads subdirectories, too, but neither hidden ones nor links to directories.
+//! - With `-R` it reads subdirectories, too, but neither hidden ones nor symlinks to directories.
 
 use crate::cli::failure::{Exit, Failure, unreadable};
 use client::mesh::Source;

@@ -158,7 +158,7 @@ fn print_table(
     for member in response.members.iter().filter(|member| !member.problem.is_empty()) {
         writeln!(out, "{}, so calls of its proxies are missing", member_problem(member))?;
     }
-    if response.uncounted > 0 {
+    if response.dropped_edges > 0 {
         writeln!(out, "There are more edges than a member counts: some are missing")?;
     }
     Ok(())
@@ -171,7 +171,7 @@ fn cells((from, to, tls): &EdgeKey, row: &Row, columns: usize) -> Vec<String> {
         0 => (format!("{:.1} TCP", row.rate(traffic.connections)), "-".to_owned()),
         requests => (format!("{:.1}", row.rate(requests)), format!("{:.1} %", row.errors())),
     };
-    #[expect(clippy::cast_possible_truncation, reason = "bytes a second are far below the limit")]
+    #[expect(clippy::cast_possible_truncation, reason = "bytes per second are far below the limit")]
     let bytes = |count| crate::cli::output::size(row.rate(count) as i64);
     let cells = [
         from.clone(),
@@ -216,7 +216,7 @@ fn document(rows: &BTreeMap<EdgeKey, Row>, response: &TrafficResponse) -> Value 
         "seconds": response.seconds,
         "edges": rows.iter().map(edge).collect::<Vec<_>>(),
         "members": members.collect::<Vec<_>>(),
-        "edgesOmitted": response.uncounted > 0,
+        "edgesOmitted": response.dropped_edges > 0,
     })
 }
 

@@ -13,7 +13,7 @@ use crate::cli::{
 
 /// The result of a change of the configuration.
 pub(super) struct ChangeResult {
-    /// The verb and its past: `apply`, `applied`.
+    /// The verb and its past participle: `apply`, `applied`.
     pub(super) verb: [&'static str; 2],
     pub(super) changes: Vec<Change>,
     pub(super) problems: Vec<Problem>,

@@ -1,7 +1,7 @@
 //! `mesh apply --prune`: deletes the resources that are no longer in the files.
 //!
 //! - The deletions are documents of the same call, so the control plane validates and stores the whole change at once.
-//! - Each names the version that was listed. If the resource changes meanwhile, nothing is applied.
+//! - Each has the listed `resourceVersion` as a precondition. If the resource changes meanwhile, nothing is applied.
 
 use std::{
     collections::BTreeSet,
@@ -52,7 +52,7 @@ impl PruneArgs {
         let declared = config::declared_resources(sources.to_vec(), namespace);
         let kept: BTreeSet<_> = declared.iter().map(name).collect();
         let mut documents = Vec::new();
-        // The other resources without a namespace have other owners.
+        // Other cluster-scoped resources have other owners.
         let namespaced = declared.iter().filter(|resource| is_namespaced(resource));
         for namespace in namespaced.map(|resource| &resource.namespace).collect::<BTreeSet<_>>() {
             let request = GetRequest { namespace: namespace.clone(), ..GetRequest::default() };

@@ -6,7 +6,7 @@ use client::{
     Client,
     mesh::{Change, ObservedProxy, Problem},
 };
-use observe::ConfigState;
+use observe::SyncStatus;
 use tokio::time::{sleep, timeout};
 
 use super::status::proxy_name;
@@ -33,7 +33,7 @@ pub(super) async fn of(client: &Client, changes: &[Change], revision: i64) -> Ve
 async fn query_until_responded(client: &Client, revision: i64, proxies: &mut Vec<ObservedProxy>) {
     let is_pending = |proxy: &ObservedProxy| {
         let mut types = proxy.state.iter().flat_map(|state| &state.types);
-        ConfigState::of(proxy, &[]) != ConfigState::Starting
+        SyncStatus::of(proxy, &[]) != SyncStatus::Starting
             && types.any(|one| one.acknowledged.max(one.rejected) < revision)
     };
     let mut backoff = BACKOFF_MIN;

@@ -4,13 +4,13 @@ use std::io::{self, Write};
 
 use ca::Time;
 use client::mesh::{ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, TypeStatus};
-use observe::{ConfigState, ProxyNode, proxy_problems as problems};
+use observe::{SyncStatus, ProxyNode, proxy_problems as problems};
 use serde_json::{Value, json};
 
 use super::{AdminFlags, failed};
 use crate::cli::{document::Output, failure::Failure, output::table};
 
-/// How long the list of unreadable resources is awaited.
+/// Timeout for the list of unreadable resources.
 const OVERVIEW_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Shows the proxies of all members: their configuration, certificates and problems
@@ -97,7 +97,7 @@ fn row(proxy: &ObservedProxy, status: &ProxiesResponse, wide: bool, now: Time) -
         state.spiffe_id.rsplit_once("/sa/").map_or("-", |(_, account)| account).to_owned(),
         node.kind.to_owned(),
         proxy.member.clone(),
-        ConfigState::of(proxy, &status.revisions).to_string(),
+        SyncStatus::of(proxy, &status.revisions).to_string(),
         certificate(proxy.certificate_not_after, now),
     ];
     if wide {
@@ -137,8 +137,8 @@ fn document(status: &ProxiesResponse) -> Value {
 fn proxy_document(proxy: &ObservedProxy, revisions: &[i64]) -> Value {
     let state = proxy.state.clone().unwrap_or_default();
     let node = ProxyNode::parse(&state.id);
-    let sync = ConfigState::of(proxy, revisions);
-    let behind = if let ConfigState::Behind(count) = sync { count } else { 0 };
+    let sync = SyncStatus::of(proxy, revisions);
+    let behind = if let SyncStatus::Behind(count) = sync { count } else { 0 };
     let expiry = u64::try_from(proxy.certificate_not_after).ok().filter(|expiry| *expiry > 0).and_then(Time::new);
     let one = |one: &TypeStatus| {
         json!({

@@ -58,7 +58,7 @@ impl TapArgs {
             path_prefix: self.path_prefix.unwrap_or_default(),
             failed: self.failed,
         };
-        let request = TapRequest { filter: Some(filter), rate_max: self.rate, this_member: false };
+        let request = TapRequest { filter: Some(filter), rate_max: self.rate, local_only: false };
         let mut requests = client.mesh_tap(request).await.map_err(failed)?;
         loop {
             let message = requests

@@ -80,7 +80,7 @@ fn permitted(permission: &Permission) -> Vec<u8> {
     let (key, end) = permission.range.to_wire();
     match &permission.range {
         KeyRange::One(key) => [b"\t", &key[..]].concat(),
-        KeyRange::AtLeast(key) => [b"\t[", &key[..], b", <open ended>"].concat(),
+        KeyRange::FromKey(key) => [b"\t[", &key[..], b", <open ended>"].concat(),
         KeyRange::Between(..) => {
             let range = [b"\t[", &key[..], b", ", &end[..], b")"].concat();
             let is_prefix = KeyRange::prefix(key.clone()) == permission.range;

@@ -197,7 +197,7 @@ fn users_and_roles_are_printed_as_etcdctl_prints_them() {
             permission(PermissionKind::Read, KeyRange::Between("a".into(), "b".into())),
             permission(PermissionKind::Readwrite, KeyRange::One("foo".into())),
             permission(PermissionKind::Write, KeyRange::Between("k".into(), "z".into())),
-            permission(PermissionKind::Read, KeyRange::AtLeast("zz".into())),
+            permission(PermissionKind::Read, KeyRange::FromKey("zz".into())),
         ],
     };
     let role = Response::Role(&role, "r1");

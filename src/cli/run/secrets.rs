@@ -1,4 +1,4 @@
-//! The files with which a program could take another identity, or administer the mesh.
+//! The files with which a program could impersonate another identity, or administer the mesh.
 //!
 //! Directories are hidden as a whole, because a renewed key is a new file, which a mount over the old one would not cover.
 

@@ -40,13 +40,13 @@ struct ServicePort {
     #[serde(default)]
     name: String,
     port: u16,
-    target_port: Option<Target>,
+    target_port: Option<TargetPort>,
 }
 
 /// A port's number, or its name.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-enum Target {
+enum TargetPort {
     Number(u16),
     Name(String),
 }
@@ -125,14 +125,14 @@ impl ServicePort {
     fn targets(&self, number: u16) -> bool {
         match &self.target_port {
             None => self.port == number,
-            Some(Target::Number(target)) => *target == number,
-            Some(Target::Name(_)) => true,
+            Some(TargetPort::Number(target)) => *target == number,
+            Some(TargetPort::Name(_)) => true,
         }
     }
 
     fn as_port(&self, number: u16, protocol: &str) -> Port {
         let name = match &self.target_port {
-            Some(Target::Name(name)) => name.clone(),
+            Some(TargetPort::Name(name)) => name.clone(),
             _ => self.name.clone(),
         };
         let name = if name.is_empty() { format!("{protocol}-{number}") } else { name };

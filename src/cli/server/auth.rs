@@ -17,7 +17,7 @@ pub(super) struct AuthFlags {
     /// Seconds until an unused simple token expires [default: 300]
     #[arg(long, value_name = "SECONDS", env = "ETCD_AUTH_TOKEN_TTL", value_parser = clap::value_parser!(u32).range(1..))]
     auth_token_ttl: Option<u32>,
-    /// Cost of hashing passwords; each step doubles the time [default: 10]
+    /// bcrypt cost of hashing passwords; each step doubles the time [default: 10]
     #[arg(long, value_name = "4-31", env = "ETCD_BCRYPT_COST", value_parser = clap::value_parser!(u32).range(4..=31))]
     bcrypt_cost: Option<u32>,
 }

@@ -38,7 +38,7 @@ pub(super) struct ClientTlsFlags {
     /// File with revoked client certificates (CRL), PEM or DER
     #[arg(long, value_name = "FILE", env = variable("client-crl-file"), requires = "trusted_ca_file")]
     client_crl_file: Option<PathBuf>,
-    /// Allowed host names or addresses in client certificates
+    /// Allowed DNS or IP SANs in client certificates
     #[arg(long, value_name = "HOST,…", value_delimiter = ',', env = variable("client-cert-allowed-hostname"),
         requires = "trusted_ca_file")]
     client_cert_allowed_hostname: Option<Vec<String>>,
@@ -86,7 +86,7 @@ impl ClientTlsFlags {
         let files = self.cert_file.zip(self.key_file).map(|(cert, key)| ServerFiles {
             client_ca: self.trusted_ca_file,
             client_crl: self.client_crl_file,
-            client_hosts: self.client_cert_allowed_hostname.unwrap_or_default(),
+            allowed_hostnames: self.client_cert_allowed_hostname.unwrap_or_default(),
             ..ServerFiles::new(cert, key)
         });
         let validity = YEAR * self.self_signed_cert_validity.unwrap_or(1);

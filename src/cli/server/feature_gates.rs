@@ -6,7 +6,7 @@
 use clap::{Arg, ArgAction, ArgMatches, Command, error::Error};
 use tracing::warn;
 
-use super::{unsupported_flags::NO_COMPARISON, variable};
+use super::{unsupported_flags::NO_HASH_CHECK, variable};
 use crate::cli::bool_flags;
 
 /// A feature gate.
@@ -34,12 +34,12 @@ const fn gate(name: &'static str, old_flag: &'static str, enabled: Enabled) -> G
     Gate { name, old_flag, enabled }
 }
 
-const NO_INITIAL_CHECK: &str = "InitialCorruptCheck: members are not compared at startup. Instead, all reads from disk are verified \
+const NO_INITIAL_CHECK: &str = "InitialCorruptCheck: there is no corruption check at startup. Instead, all reads from disk are verified \
      by checksums, and 'meshstore store endpoint hashkv --cluster' compares members";
 
 const GATES: &[Gate] = &[
     gate("InitialCorruptCheck", "experimental-initial-corrupt-check", Warning(NO_INITIAL_CHECK)),
-    gate("CompactHashCheck", "experimental-compact-hash-check-enabled", Rejected(NO_COMPARISON)),
+    gate("CompactHashCheck", "experimental-compact-hash-check-enabled", Rejected(NO_HASH_CHECK)),
     gate("LeaseCheckpoint", "experimental-enable-lease-checkpoint", Accepted),
     gate("LeaseCheckpointPersist", "experimental-enable-lease-checkpoint-persist", Accepted),
     gate("StopGRPCServiceOnDefrag", "experimental-stop-grpc-service-on-defrag", Accepted),

@@ -17,7 +17,7 @@ pub(crate) struct MemberFlags {
     /// Data directory [default: default.meshstore]
     #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR")]
     data_dir: Option<PathBuf>,
-    /// Directory of the log, for example on another disk; only for a new member [default: in the data directory]
+    /// WAL directory, for example on another disk; only for a new member [default: in the data directory]
     #[arg(long, value_name = "DIR", env = "ETCD_WAL_DIR")]
     wal_dir: Option<PathBuf>,
     /// URLs where clients reach this member [default: --listen-client-urls]
@@ -38,7 +38,7 @@ pub(crate) struct MemberFlags {
     /// Log entries between two compactions of the Raft log; 0 for the default [default: 10000]
     #[arg(long, value_name = "COUNT", env = "ETCD_SNAPSHOT_COUNT")]
     snapshot_count: Option<u64>,
-    /// Log entries that a log compaction keeps for members that are behind [default: 5000]
+    /// Log entries that a log compaction keeps for slow followers [default: 5000]
     #[arg(long, value_name = "COUNT", alias = "experimental-snapshot-catchup-entries", env = renamed_variable("snapshot-catchup-entries"))]
     snapshot_catchup_entries: Option<u64>,
     /// Maximum number of operations in a transaction [default: 128]
@@ -47,7 +47,7 @@ pub(crate) struct MemberFlags {
     /// Largest request in bytes [default: 1572864]
     #[arg(long, value_name = "BYTES", env = "ETCD_MAX_REQUEST_BYTES")]
     max_request_bytes: Option<usize>,
-    /// Bytes of keys and history until writes are rejected; 0 for 2 GiB, negative for no limit [default: 0]
+    /// Backend quota in bytes, above which writes are rejected; 0 for 2 GiB, negative for no limit [default: 0]
     #[arg(long, value_name = "BYTES", env = "ETCD_QUOTA_BACKEND_BYTES", allow_negative_numbers = true)]
     quota_backend_bytes: Option<i64>,
     /// Unit of --auto-compaction-retention: time or revisions [default: periodic]
@@ -63,7 +63,7 @@ pub(crate) struct MemberFlags {
     #[arg(long, value_name = "TIME", alias = "experimental-watch-progress-notify-interval",
         env = renamed_variable("watch-progress-notify-interval"), value_parser = duration::parse)]
     watch_progress_notify_interval: Option<Duration>,
-    /// How often the leader compares the keys of all members; 0 for never [default: 0]
+    /// Interval of the corruption check, in which the leader compares the hashes of all members; 0 for never [default: 0]
     #[arg(long, value_name = "TIME", alias = "experimental-corrupt-check-time",
         env = renamed_variable("corrupt-check-time"), value_parser = duration::parse)]
     corrupt_check_time: Option<Duration>,
@@ -121,7 +121,7 @@ impl MemberFlags {
             heartbeat: self.heartbeat_interval.unwrap_or(default.heartbeat),
             election_timeout: self.election_timeout.unwrap_or(default.election_timeout),
             snapshot_count: self.snapshot_count.filter(|count| *count > 0).unwrap_or(default.snapshot_count),
-            catch_up_entries: self.snapshot_catchup_entries.unwrap_or(default.catch_up_entries),
+            snapshot_catchup_entries: self.snapshot_catchup_entries.unwrap_or(default.snapshot_catchup_entries),
             release: self.as_release.unwrap_or(default.release),
             store,
             watch_progress_interval: self.progress_interval().unwrap_or(default.watch_progress_interval),
@@ -160,7 +160,7 @@ mod tests {
             ("heartbeat_interval", config.heartbeat.as_millis().to_string()),
             ("election_timeout", config.election_timeout.as_millis().to_string()),
             ("snapshot_count", config.snapshot_count.to_string()),
-            ("snapshot_catchup_entries", config.catch_up_entries.to_string()),
+            ("snapshot_catchup_entries", config.snapshot_catchup_entries.to_string()),
             ("max_txn_ops", config.store.txn_ops_max.to_string()),
             ("quota_backend_bytes", config.store.quota_backend_bytes.to_string()),
             ("max_request_bytes", config.store.request_bytes_max.to_string()),

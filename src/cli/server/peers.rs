@@ -10,7 +10,7 @@ use crate::cli::failure::Failure;
 
 /// Flags of the peer port.
 #[derive(Debug, Default, clap::Args)]
-#[command(next_help_heading = "Other members")]
+#[command(next_help_heading = "Peer port")]
 pub(super) struct PeerFlags {
     /// URLs for other members, always with mTLS [default: the https URLs of --initial-advertise-peer-urls]
     #[arg(long, value_name = "URL,…", value_delimiter = ',', env = variable("listen-peer-urls"))]
@@ -28,7 +28,7 @@ pub(super) struct PeerFlags {
     #[arg(long, value_name = "BOOL", env = variable("peer-client-cert-auth"), value_parser = BoolishValueParser::new(),
         num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     peer_client_cert_auth: Option<bool>,
-    /// Allowed host names or addresses in the certificates of other members
+    /// Allowed DNS or IP SANs in the certificates of other members
     #[arg(long, value_name = "HOST,…", value_delimiter = ',', env = variable("peer-cert-allowed-hostname"),
         requires = "peer_trusted_ca_file")]
     peer_cert_allowed_hostname: Option<Vec<String>>,

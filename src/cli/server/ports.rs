@@ -46,7 +46,7 @@ pub(super) struct PortFlags {
     #[arg(long, value_name = "BOOL", env = variable("enable-grpc-gateway"), value_parser = BoolishValueParser::new(),
         num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     enable_grpc_gateway: Option<bool>,
-    /// Origins of web pages that may use the client port; * for all [default: none]
+    /// Allowed CORS origins of the client port; * for all [default: none]
     #[arg(long, value_name = "ORIGIN,…", value_delimiter = ',', env = variable("cors"))]
     cors: Option<Vec<String>>,
     /// Host names in plain HTTP requests, besides localhost and IP addresses, against DNS rebinding; * for all [default:
@@ -60,13 +60,13 @@ pub(super) struct PortFlags {
     /// Detail of /metrics; extensive adds the latency of RPCs [default: basic]
     #[arg(long, value_enum, env = variable("metrics"))]
     metrics: Option<Detail>,
-    /// Maximum number of concurrent requests on a connection; 0 for the default [default: 10000]
+    /// Maximum number of concurrent HTTP/2 streams on a connection; 0 for the default [default: 10000]
     #[arg(long, value_name = "COUNT", env = variable("max-concurrent-streams"))]
     max_concurrent_streams: Option<u32>,
-    /// Interval of pings on idle client connections; 0s for none [default: 30s]
+    /// Interval of keepalive pings on idle client connections; 0s for none [default: 30s]
     #[arg(long, value_name = "TIME", env = variable("grpc-keepalive-interval"), value_parser = duration::parse)]
     grpc_keepalive_interval: Option<Duration>,
-    /// Timeout for the response to a ping, before the connection is closed [default: 20s]
+    /// Timeout for the response to a keepalive ping, before the connection is closed [default: 20s]
     #[arg(long, value_name = "TIME", env = variable("grpc-keepalive-timeout"), value_parser = duration::parse)]
     grpc_keepalive_timeout: Option<Duration>,
 }
@@ -177,7 +177,7 @@ fn is_loopback(host: &str) -> bool {
 fn default_route_address() -> IpAddr {
     // An address that is reserved for documentation.
     let outside = SocketAddr::from(([192, 0, 2, 1], 1));
-    net::own_address(outside).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
+    net::source_address(outside).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
 }
 
 fn given(urls: Option<&Vec<String>>) -> &[String] {
@@ -189,7 +189,7 @@ pub(super) fn check_peer_url(url: &str) -> Result<(), Failure> {
     if url.starts_with("https://") { peer_address(url).map(drop) } else { listener(Purpose::Grpc, url, true).map(drop) }
 }
 
-/// The address to listen on for a peer URL. For a host name, it is every address of this machine. That is safe, because
+/// The address to listen on for a peer URL. For a host name, it is the wildcard address. That is safe, because
 /// the peer port requires certificates.
 pub(super) fn peer_address(url: &str) -> Result<SocketAddr, Failure> {
     let wildcard = || {

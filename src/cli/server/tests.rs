@@ -141,7 +141,7 @@ fn a_file_error_has_the_name_of_the_flag() {
         [("c", "--cert-file: "), ("ca", "--trusted-ca-file: "), ("p", "--auth-token pub-key: "), ("x", "")]
     {
         for error in [anyhow::Error::from(unread(path)), anyhow::Error::from(ServerError::from(unread(path)))] {
-            let text = files.add_flag(file_of(&error), types::with_causes(error.as_ref()));
+            let text = files.add_flag(file_of(&error), types::error_chain(error.as_ref()));
             assert_eq!(text, format!("{expected}cannot read {path}: entity not found"));
         }
     }

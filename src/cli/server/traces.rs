@@ -27,7 +27,7 @@ pub(super) struct TraceFlags {
     #[arg(long, value_name = "ID", alias = "experimental-distributed-tracing-instance-id",
         env = renamed_variable("distributed-tracing-instance-id"))]
     distributed_tracing_instance_id: Option<String>,
-    /// Traces per million requests, for requests without a trace of their own [default: 0]
+    /// Sampling rate per million, for requests without a trace context [default: 0]
     #[arg(long, value_name = "COUNT", alias = "experimental-distributed-tracing-sampling-rate",
         env = renamed_variable("distributed-tracing-sampling-rate"),
         value_parser = RangedU64ValueParser::<u32>::new().range(0..=1_000_000))]

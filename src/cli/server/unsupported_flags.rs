@@ -42,7 +42,7 @@ impl UnsupportedFlag {
     }
 }
 
-pub(super) const NO_COMPARISON: &str = "use --corrupt-check-time to compare members";
+pub(super) const NO_HASH_CHECK: &str = "use --corrupt-check-time to compare members";
 const ONE_CERTIFICATE: &str = "members use --peer-cert-file as client certificate, too";
 const NO_DISCOVERY: &str = "use --discovery-srv or --initial-cluster";
 const NO_TUNING: &str = "there is nothing to tune here";
@@ -54,7 +54,7 @@ const NO_V2: &str = "API v2 and its proxy are not supported";
 const ROTATION: &str = r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
 
 pub(super) const FLAGS: &[UnsupportedFlag] = &[
-    unsupported("max-wals", &["5"], "the log frees its space automatically"),
+    unsupported("max-wals", &["5"], "the WAL frees its space automatically"),
     unsupported("max-snapshots", &["5"], "there are no snapshot files to count"),
     unsupported("backend-bbolt-freelist-type", &["map", "array"], "the backend is not bbolt"),
     unsupported("backend-batch-interval", &["0s", "100ms"], NO_TUNING),
@@ -99,7 +99,7 @@ pub(super) const FLAGS: &[UnsupportedFlag] = &[
     unsupported("enable-log-rotation", &["false"], NO_ROTATION),
     unsupported("log-rotation-config-json", &[ROTATION], NO_ROTATION),
     unsupported("enable-pprof", &["false", "true"], NO_PPROF),
-    unsupported("compact-hash-check-time", &["1m"], NO_COMPARISON).experimental(),
+    unsupported("compact-hash-check-time", &["1m"], NO_HASH_CHECK).experimental(),
     unsupported("downgrade-check-time", &["5s"], "downgrades are not supported").experimental(),
     unsupported("warning-apply-duration", &["100ms"], "slow requests are in the metrics").experimental(),
     unsupported("warning-unary-request-duration", &["300ms"], "slow requests are in the metrics").experimental(),

@@ -34,7 +34,7 @@ pub fn check(source: impl Source) -> Result<Summary, Error> {
                 check_unique(&bucket, &mut pages)?;
                 let entries = bucket.entries()?;
                 if open.len() == NESTING_MAX {
-                    return Err(corrupt(bucket.first_page().unwrap_or(0), "buckets are nested too deeply"));
+                    return Err(corrupt(bucket.root_page().unwrap_or(0), "buckets are nested too deeply"));
                 }
                 open.push(entries);
             }
@@ -43,10 +43,10 @@ pub fn check(source: impl Source) -> Result<Summary, Error> {
     Ok(summary)
 }
 
-/// Two buckets that start at the same page could contain themselves.
+/// Two buckets with the same root page could contain themselves.
 fn check_unique<S: Source>(bucket: &Bucket<'_, S>, pages: &mut BTreeSet<u64>) -> Result<(), Error> {
-    match bucket.first_page() {
-        Some(page) if !pages.insert(page) => Err(corrupt(page, "two buckets start at this page")),
+    match bucket.root_page() {
+        Some(page) if !pages.insert(page) => Err(corrupt(page, "two buckets have this root page")),
         _ => Ok(()),
     }
 }

@@ -6,7 +6,7 @@
 pub(crate) const HEADER_BYTES: usize = 16;
 /// A table of elements follows the header. Each element has this size, whatever its kind.
 pub(crate) const ELEMENT_BYTES: usize = 16;
-/// A bucket is stored as its root page and a counter. If the root page is 0, an inline page follows.
+/// A bucket is stored as its root page and its sequence. If the root page is 0, an inline page follows.
 pub(crate) const BUCKET_BYTES: usize = 16;
 /// The page size of files that this crate writes.
 pub(crate) const PAGE_BYTES: usize = WRITTEN_PAGE_BYTES as usize;
@@ -65,17 +65,17 @@ impl Header {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Meta {
     pub(crate) page_bytes: u32,
-    /// The root page of the bucket that holds all buckets.
+    /// The root page of the root bucket.
     pub(crate) root: u64,
     pub(crate) freelist: u64,
     /// The number of pages.
     pub(crate) pages: u64,
-    /// The number of the transaction that wrote the meta page. The page with the higher number is newer.
+    /// The ID of the transaction that wrote the meta page (txid). The page with the higher ID is newer.
     pub(crate) transaction: u64,
 }
 
 impl Meta {
-    /// Encodes the meta page, without the zeros that fill it up.
+    /// Encodes the meta page, without its zero padding.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let header = Header { page: self.transaction % 2, kind: META, count: 0, overflow: 0 };
         let mut meta = Vec::with_capacity(META_BYTES);

@@ -23,7 +23,7 @@ static SAMPLE: LazyLock<Vec<u8>> = LazyLock::new(|| {
 });
 
 /// Bytes of one change of [`corrupt`].
-const CHANGE_BYTES: usize = 4;
+const MUTATION_BYTES: usize = 4;
 
 /// The smallest page size.
 const SMALL_PAGE_BYTES: u32 = 512;
@@ -48,12 +48,12 @@ pub fn file(bytes: &[u8]) {
     let _summary = check(&file[..]);
 }
 
-/// Reads a valid file after changing it as `bytes` says. Each change is four bytes: a page, a position in it, and the
+/// Reads a valid file after changing it as `bytes` says. Each mutation is four bytes: a page, a position in it, and the
 /// new value. The checksums of the meta pages are corrected, so that the parser continues.
 pub fn corrupt(bytes: &[u8]) {
     let mut corrupted = SAMPLE.clone();
     let pages = corrupted.len() / PAGE_BYTES;
-    for change in bytes.chunks_exact(CHANGE_BYTES) {
+    for change in bytes.chunks_exact(MUTATION_BYTES) {
         let page = usize::from(change[0]) % pages;
         let field = usize::from(u16::from_be_bytes([change[1], change[2]])) % PAGE_BYTES;
         corrupted[page * PAGE_BYTES + field] = change[3];
@@ -80,7 +80,7 @@ mod tests {
     }
 
     /// Changes of headers and element tables are more likely than changes of data.
-    fn change() -> impl Strategy<Value = [u8; CHANGE_BYTES]> {
+    fn change() -> impl Strategy<Value = [u8; MUTATION_BYTES]> {
         let field = prop_oneof![3 => 0_u16..96, 1 => any::<u16>()];
         (any::<u8>(), field, any::<u8>()).prop_map(|(page, field, byte)| {
             let [high, low] = field.to_be_bytes();

@@ -92,7 +92,7 @@ impl<S: Source> Database<S> {
         self.pages * self.page_bytes
     }
 
-    /// The bucket that holds all buckets.
+    /// The root bucket, which holds all others.
     pub fn root(&self) -> Bucket<'_, S> {
         Bucket { database: self, location: Location::Page(self.root) }
     }
@@ -178,7 +178,7 @@ impl<'db, S: Source> Bucket<'db, S> {
     /// Iterates over all entries.
     ///
     /// # Errors
-    /// [`Error::Corrupt`] if the first page is invalid.
+    /// [`Error::Corrupt`] if the root page is invalid.
     pub fn entries(&self) -> Result<Entries<'db, S>, Error> {
         let page = match &self.location {
             Location::Page(number) => self.database.page(*number)?,
@@ -188,7 +188,7 @@ impl<'db, S: Source> Bucket<'db, S> {
     }
 
     /// The bucket's root page; `None` if the bucket is inline.
-    pub(crate) fn first_page(&self) -> Option<u64> {
+    pub(crate) fn root_page(&self) -> Option<u64> {
         match self.location {
             Location::Page(number) => Some(number),
             Location::Inline(..) => None,
@@ -246,7 +246,7 @@ impl<'db, S: Source> Entries<'db, S> {
     ///
     /// # Errors
     /// [`Error::Corrupt`]. The iterator then ends.
-    #[expect(clippy::should_implement_trait, reason = "an entry borrows from the walk, which no iterator allows")]
+    #[expect(clippy::should_implement_trait, reason = "an entry borrows from the cursor, which no iterator allows")]
     pub fn next(&mut self) -> Result<Option<Entry<'_, 'db, S>>, Error> {
         let at = self.advance().inspect_err(|_| self.path.clear())?;
         let Some((step, index)) = self.path.last().zip(at) else { return Ok(None) };

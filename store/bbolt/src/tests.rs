@@ -66,15 +66,15 @@ proptest! {
 
     #[test]
     fn corruption_gives_an_error_or_other_values_and_no_panic(
-        buckets in any_buckets(), corruption in vec((any::<Index>(), any::<u8>()), 1..8), cut in proptest::option::of(any::<Index>()),
+        buckets in any_buckets(), corruption in vec((any::<Index>(), any::<u8>()), 1..8), truncate_at in proptest::option::of(any::<Index>()),
     ) {
         let mut file = write(&buckets);
         for (at, byte) in corruption {
             let at = at.index(file.len());
             file[at] = byte;
         }
-        if let Some(cut) = cut {
-            file.truncate(cut.index(file.len()));
+        if let Some(truncate_at) = truncate_at {
+            file.truncate(truncate_at.index(file.len()));
         }
         let _ = check(&file[..]);
     }
@@ -124,7 +124,7 @@ fn a_cycle_in_the_tree_is_corruption() {
     let mut file = write(&Buckets::from([(b"many".to_vec(), entries)]));
     let database = Database::open(&file[..]).expect("whole");
     let bucket = database.bucket(b"many").expect("whole").expect("there");
-    let root = usize::try_from(bucket.first_page().expect("not inline")).expect("few pages");
+    let root = usize::try_from(bucket.root_page().expect("not inline")).expect("few pages");
     let first_child = root * format::PAGE_BYTES + format::HEADER_BYTES + 8;
     file[first_child..][..8].copy_from_slice(&(root as u64).to_le_bytes());
     assert!(matches!(check(&file[..]), Err(Error::Corrupt { .. })));

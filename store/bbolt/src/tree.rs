@@ -1,4 +1,4 @@
-//! Builds the page tree of one bucket from sorted keys.
+//! Builds the B+ tree of one bucket from sorted keys.
 //!
 //! Owns: the page that is being filled on each tree level.
 //!

@@ -33,11 +33,11 @@ impl Cursor<'_> {
     }
 
     /// Moves to the last key that is less than or equal to `key`.
-    pub fn seek_back(&mut self, key: &[u8]) {
+    pub fn seek_for_prev(&mut self, key: &[u8]) {
         match &mut self.0 {
             CursorKind::Rocks(cursor) => cursor.seek_for_prev(key),
-            CursorKind::Journal(cursor) => cursor.seek_back(key),
-            CursorKind::Memory(cursor) => cursor.seek_back(key),
+            CursorKind::Journal(cursor) => cursor.seek_for_prev(key),
+            CursorKind::Memory(cursor) => cursor.seek_for_prev(key),
         }
     }
 

@@ -30,7 +30,7 @@ pub(crate) fn create_dir(dir: &Path) -> Result<(), EngineError> {
     dir.parent().map_or(Ok(()), sync_dir)
 }
 
-/// Syncs a directory, so that its file names survive power loss.
+/// Syncs a directory, so that its entries survive power loss.
 pub(crate) fn sync_dir(dir: &Path) -> Result<(), EngineError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_error(dir))
 }

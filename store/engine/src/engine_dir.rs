@@ -65,7 +65,7 @@ enum Location {
 
 type Parts = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
-/// Numbers the checkpoints of in-memory engines. Random ids would make simulations unrepeatable.
+/// Numbers the checkpoints of in-memory engines. Random ids would make simulations nondeterministic.
 static MEMORY_CHECKPOINTS: AtomicU64 = AtomicU64::new(0);
 
 impl EngineDir {

@@ -8,7 +8,7 @@ pub enum ExecutionMode {
     /// On their own threads, so that they do not block async tasks.
     #[default]
     Threads,
-    /// On the caller's thread. A simulation runs whole clusters on one thread to be repeatable, and its engine never
+    /// On the caller's thread. A simulation runs whole clusters on one thread to be deterministic, and its engine never
     /// blocks.
     SingleThread,
 }

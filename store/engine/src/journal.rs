@@ -40,7 +40,7 @@ use crate::{
 
 /// A new segment is started once the current one has this many bytes.
 const SEGMENT_BYTES: u64 = 64 << 20;
-/// Zeros that are preallocated behind a frame.
+/// Zeros that are preallocated after a frame.
 const PREALLOCATED_BYTES: usize = 1 << 20;
 /// The oldest segment is deleted once it has at most this many live bytes.
 const LIVE_BYTES_MIN: u64 = 64 << 10;
@@ -181,7 +181,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// Reads all segments, fills the index `spaces`, and truncates an incomplete last write.
+    /// Reads all segments, fills the index `spaces`, and truncates a torn last write.
     fn recover(dir: &Path, segment_bytes: u64, spaces: &mut Spaces) -> Result<Self, EngineError> {
         let mut writer = Self {
             dir: dir.to_owned(),
@@ -223,12 +223,12 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Truncates an incomplete write at the end of the last segment. Returns the file's length.
+    /// Truncates a torn write at the end of the last segment. Returns the file's length.
     fn truncate(&self, segment: &Segment, frames: &FrameReader, is_last: bool) -> Result<u64, EngineError> {
         if !is_last {
             return Ok(frames.len());
         }
-        frames.check_incomplete_write(self.sequence)?;
+        frames.check_torn_write(self.sequence)?;
         segment.truncate(frames.at())?;
         Ok(frames.at())
     }
@@ -392,7 +392,7 @@ impl JournalSnapshot {
     }
 }
 
-/// A cursor over the index. The first write after its creation copies the index.
+/// A cursor over the index. The index is copy-on-write.
 pub(crate) struct JournalCursor {
     index: Arc<Index>,
     current: Option<(Bytes, Bytes)>,
@@ -404,7 +404,7 @@ impl JournalCursor {
         self.move_to(self.index.range::<[u8], _>((Included(key), Unbounded)).next().map(owned));
     }
 
-    pub(crate) fn seek_back(&mut self, key: &[u8]) {
+    pub(crate) fn seek_for_prev(&mut self, key: &[u8]) {
         self.move_to(self.index.range::<[u8], _>((Unbounded, Included(key))).next_back().map(owned));
     }
 

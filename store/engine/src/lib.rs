@@ -7,7 +7,7 @@
 //! - A [`Durability::Synced`] batch survives power loss once `write` returns. A [`Durability::Buffered`] batch survives
 //!   a crash of the process, and survives power loss after the next synced write or [`Engine::sync`].
 //! - Batches survive in write order: a later batch is never there without the earlier ones.
-//! - Corrupt data is an error that names the file, at opening or at reading. Only an incomplete last write, which was
+//! - Corrupt data is an error that names the file, at opening or at reading. Only a torn last write, which was
 //!   never acknowledged, is truncated.
 //! - A [`Checkpoint`] is the content at one point in time. A received checkpoint replaces the engine of its
 //!   [`EngineDir`] atomically. Readers of the old engine can continue.
@@ -48,7 +48,7 @@ pub use snapshot::{Read, Row, Snapshot};
 
 use crate::{cursor::CursorKind, journal::Journal, memory::Memory, rocks::Rocks};
 
-/// A named, ordered key space of an engine.
+/// A named, ordered key space of an engine; in RocksDB, a column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Space(&'static str);
 
@@ -80,13 +80,13 @@ pub struct Options {
     pub cache_bytes: usize,
     /// Size of each key space's write buffers, in bytes. Default 32 MiB.
     pub write_buffer_bytes: usize,
-    /// Whether files have a bloom filter for lookups of single keys. Default true.
-    pub point_filter: bool,
+    /// Whether files have a bloom filter for point lookups. Default true.
+    pub bloom_filter: bool,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { cache_bytes: 64 << 20, write_buffer_bytes: 32 << 20, point_filter: true }
+        Self { cache_bytes: 64 << 20, write_buffer_bytes: 32 << 20, bloom_filter: true }
     }
 }
 
@@ -237,9 +237,9 @@ impl Engine {
 
     /// Compacts these key spaces, which frees the space of overwritten and deleted rows. Blocks until it is done; reads
     /// and writes continue.
-    pub fn reclaim(&self, spaces: &[Space]) -> Result<(), EngineError> {
+    pub fn compact_range(&self, spaces: &[Space]) -> Result<(), EngineError> {
         match &self.0 {
-            Kind::Rocks(rocks) => rocks.reclaim(spaces),
+            Kind::Rocks(rocks) => rocks.compact_range(spaces),
             Kind::Journal(_) | Kind::Memory(_) => Ok(()),
         }
     }

@@ -18,7 +18,7 @@ use crate::{Batch, Durability, EngineError, Space, batch::Write};
 
 pub(crate) type Keys = BTreeMap<Bytes, Bytes>;
 
-/// Cursors and snapshots keep the maps of their creation. The first write afterwards copies the map.
+/// The maps are copy-on-write: cursors and snapshots keep those of their creation.
 #[derive(Clone, Debug)]
 pub(crate) struct Memory {
     spaces: Arc<RwLock<BTreeMap<Space, Arc<Keys>>>>,
@@ -169,7 +169,7 @@ impl MemoryCursor {
         self.current = owned(self.keys.range::<[u8], _>((Included(key), Unbounded)).next());
     }
 
-    pub(crate) fn seek_back(&mut self, key: &[u8]) {
+    pub(crate) fn seek_for_prev(&mut self, key: &[u8]) {
         self.current = owned(self.keys.range::<[u8], _>((Unbounded, Included(key))).next_back());
     }
 

@@ -24,9 +24,9 @@ use crate::{Batch, Durability, EngineError, Options, Space, batch::Write, error:
 const BACKGROUND_JOBS: i32 = 2;
 /// Bloom filter bits for each key. About 1 % of lookups of absent keys then read a block needlessly (false positives).
 const FILTER_BITS_PER_KEY: f64 = 10.0;
-/// Size of data blocks: small enough for single reads, large enough to compress.
+/// Size of data blocks: small enough for point lookups, large enough to compress.
 const BLOCK_BYTES: usize = 16 << 10;
-/// Memtables that are merged into one file. Each memtable is then small enough to stay in the processor's cache, which
+/// Memtables that are merged into one file. Each memtable is then small enough to stay in the CPU cache, which
 /// makes inserts fast.
 const MEMTABLES_PER_FILE: i32 = 8;
 /// Size limit of the write-ahead log, in write buffers. Without it, a rarely written key space would keep the whole
@@ -34,7 +34,7 @@ const MEMTABLES_PER_FILE: i32 = 8;
 const WAL_BUFFERS_MAX: usize = 2;
 /// Files are written to disk in steps of this size. Otherwise a sync has to write much at once, and other syncs wait
 /// for it.
-const SYNC_STEP_BYTES: u64 = 1 << 20;
+const BYTES_PER_SYNC: u64 = 1 << 20;
 /// A file that exists in every RocksDB database.
 pub(crate) const ROCKSDB_FILE: &str = "CURRENT";
 /// Approximate overhead of one write in a batch, beside key and value.
@@ -90,7 +90,7 @@ impl Rocks {
     pub(crate) fn verify(dir: &Path, spaces: &[Space], options: &Options) -> Result<(), EngineError> {
         let database_options = database_options(options);
         let names = DB::list_cf(&database_options, dir).map_err(rocksdb_error)?;
-        let is_known = |name: &&String| **name == DEFAULT_COLUMN || spaces.iter().any(|space| space.name() == **name);
+        let is_known = |name: &&String| **name == DEFAULT_COLUMN_FAMILY || spaces.iter().any(|space| space.name() == **name);
         if let Some(unknown) = names.iter().find(|name| !is_known(name)) {
             return Err(EngineError::checkpoint(
                 "",
@@ -174,7 +174,7 @@ impl Rocks {
         Ok(bytes)
     }
 
-    pub(crate) fn reclaim(&self, spaces: &[Space]) -> Result<(), EngineError> {
+    pub(crate) fn compact_range(&self, spaces: &[Space]) -> Result<(), EngineError> {
         let mut options = CompactOptions::default();
         // Allow other compactions to run at the same time.
         options.set_exclusive_manual_compaction(false);
@@ -243,14 +243,14 @@ fn with_wal_files(error: EngineError, dir: &Path) -> EngineError {
 }
 
 /// The column family that every RocksDB database has. It stays empty.
-const DEFAULT_COLUMN: &str = "default";
+const DEFAULT_COLUMN_FAMILY: &str = "default";
 
 fn columns<'a>(
     names: impl Iterator<Item = &'a str>,
     options: &Options,
 ) -> impl Iterator<Item = ColumnFamilyDescriptor> {
     let cache = Cache::new_lru_cache(options.cache_bytes);
-    names.map(move |name| ColumnFamilyDescriptor::new(name, column_options(options, &cache)))
+    names.map(move |name| ColumnFamilyDescriptor::new(name, column_family_options(options, &cache)))
 }
 
 fn database_options(engine: &Options) -> rocksdb::Options {
@@ -262,16 +262,16 @@ fn database_options(engine: &Options) -> rocksdb::Options {
     options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     options.set_max_total_wal_size((WAL_BUFFERS_MAX * engine.write_buffer_bytes) as u64);
     options.set_keep_log_file_num(4);
-    options.set_bytes_per_sync(SYNC_STEP_BYTES);
-    options.set_wal_bytes_per_sync(SYNC_STEP_BYTES);
+    options.set_bytes_per_sync(BYTES_PER_SYNC);
+    options.set_wal_bytes_per_sync(BYTES_PER_SYNC);
     options
 }
 
-fn column_options(options: &Options, cache: &Cache) -> rocksdb::Options {
+fn column_family_options(options: &Options, cache: &Cache) -> rocksdb::Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     blocks.set_block_size(BLOCK_BYTES);
-    if options.point_filter {
+    if options.bloom_filter {
         blocks.set_bloom_filter(FILTER_BITS_PER_KEY, false);
     }
     let mut column = rocksdb::Options::default();

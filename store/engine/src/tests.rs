@@ -65,7 +65,7 @@ fn forward(engine: &Engine, space: Space, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)
 fn backward(engine: &Engine, space: Space, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut cursor = engine.cursor(space).expect("the space exists");
     let mut entries = Vec::new();
-    cursor.seek_back(from);
+    cursor.seek_for_prev(from);
     while let Some((key, value)) = cursor.entry() {
         entries.push((key.to_vec(), value.to_vec()));
         cursor.previous();
@@ -126,7 +126,7 @@ fn a_batch_of_an_unknown_space_changes_nothing() {
 }
 
 #[test]
-fn a_pinned_view_is_consistent_across_spaces() {
+fn a_snapshot_is_consistent_across_spaces() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     for engine in [open(dir.path()), journal(&dir.path().join("journal")), Engine::in_memory(&[A, B])] {
         let set = |value: u8| {
@@ -150,7 +150,7 @@ fn a_pinned_view_is_consistent_across_spaces() {
 }
 
 #[test]
-fn overwritten_and_deleted_rows_are_not_counted_once_reclaimed() {
+fn overwritten_and_deleted_rows_are_not_counted_after_a_compaction() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     for engine in [open(dir.path()), journal(&dir.path().join("journal")), Engine::in_memory(&[A, B])] {
         let write = |value: u8| {
@@ -166,7 +166,7 @@ fn overwritten_and_deleted_rows_are_not_counted_once_reclaimed() {
         let mut batch = Batch::new();
         batch.delete_range(A, vec![0], vec![255]);
         engine.write(batch, Durability::Buffered).expect("written");
-        engine.reclaim(&[A]).expect("reclaimed");
+        engine.compact_range(&[A]).expect("reclaimed");
         let rest = engine.live_bytes(&[A]).expect("counted");
         assert!(rest < 64 << 10, "{rest}");
     }

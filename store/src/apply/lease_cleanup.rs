@@ -66,7 +66,7 @@ impl Store {
             let version_key = EncodedWrite::version_key(&key, revision, 0);
             // The key may have been written again since the lease was revoked.
             let newest = self.newest(layout::prefix_of(&version_key));
-            let newest = newest.filter(|newest| newest.modified > revision);
+            let newest = newest.filter(|newest| newest.mod_revision > revision);
             self.write(
                 batch,
                 (&key, version_key, position),

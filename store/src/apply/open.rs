@@ -115,8 +115,8 @@ fn build_key_index(
     let mut index = KeyIndex::default();
     let cursor = engine.cursor(layout::KEYS)?;
     let mut reader = RevisionReader::published(cursor, published.revision, published.compacted, lease_cleanups);
-    reader.scan(&KeyRange::AtLeast(Bytes::new()), published.revision, |found| {
-        index.insert(found.prefix, LatestVersion { modified: found.modified, meta: found.meta });
+    reader.scan(&KeyRange::FromKey(Bytes::new()), published.revision, |found| {
+        index.insert(found.prefix, LatestVersion { mod_revision: found.mod_revision, meta: found.meta });
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(index)

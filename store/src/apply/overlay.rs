@@ -102,7 +102,7 @@ impl Overlay {
         for Version { revision, row, newest, superseded, .. } in &self.written {
             let Some(superseded) = superseded.filter(|position| cache.has(*position)) else { continue };
             stale.push(superseded);
-            if let Some(newest) = newest.filter(|newest| newest.modified == *revision) {
+            if let Some(newest) = newest.filter(|newest| newest.mod_revision == *revision) {
                 cache.insert(newest.position(), Bytes::copy_from_slice(&row.1));
             }
         }

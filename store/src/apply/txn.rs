@@ -30,7 +30,7 @@ impl Before<'_> {
         for compare in compares {
             let holds = match &compare.keys {
                 KeyRange::One(key) => self.holds_for(compare, key)?,
-                KeyRange::Between(..) | KeyRange::AtLeast(_) => {
+                KeyRange::Between(..) | KeyRange::FromKey(_) => {
                     let reader = match &mut self.reader {
                         Some(reader) => reader,
                         None => self.reader.insert(self.store.reader(self.store.revision)?),
@@ -48,7 +48,7 @@ impl Before<'_> {
     fn holds_for(&self, compare: &Compare, key: &Bytes) -> Result<bool, StoreError> {
         let with_value = matches!(compare.target, CompareTarget::Value(_));
         Ok(match self.store.current(key, with_value)? {
-            Some(current) => compare.holds_for(current.modified, current.meta, current.value.as_deref().unwrap_or(&[])),
+            Some(current) => compare.holds_for(current.mod_revision, current.meta, current.value.as_deref().unwrap_or(&[])),
             None => compare.holds_for_none(),
         })
     }
@@ -69,7 +69,7 @@ enum Step<'a> {
 
 impl Store {
     pub(super) fn txn(&mut self, batch: &mut Batch, txn: &Txn) -> Result<TxnResponse, Failure> {
-        validate::no_double_write(txn)?;
+        validate::no_duplicate_keys(txn)?;
         let plan = TxnPlan::new(txn, &mut Before { store: self, reader: None })?;
         plan.check(self)?;
         let mut writer = RevisionWriter::new(self, batch);

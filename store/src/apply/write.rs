@@ -33,7 +33,7 @@ pub(super) struct RevisionWriter<'a> {
 #[derive(Clone)]
 pub(super) struct CurrentVersion {
     pub(super) meta: Meta,
-    pub(super) modified: Revision,
+    pub(super) mod_revision: Revision,
     /// `None` if it was not requested.
     pub(super) value: Option<Bytes>,
 }
@@ -41,15 +41,15 @@ pub(super) struct CurrentVersion {
 impl CurrentVersion {
     pub(super) fn of(found: &Found<'_>, with_value: bool) -> Self {
         let value = with_value.then(|| Bytes::copy_from_slice(found.value));
-        Self { meta: found.meta, modified: found.modified, value }
+        Self { meta: found.meta, mod_revision: found.mod_revision, value }
     }
 
     pub(super) fn position(&self) -> HistoryPosition {
-        HistoryPosition { revision: self.modified, sub_revision: self.meta.sub_revision }
+        HistoryPosition { revision: self.mod_revision, sub_revision: self.meta.sub_revision }
     }
 
     fn key_value(&self, key: &Bytes) -> Option<KeyValue> {
-        Some(self.meta.key_value(key.clone(), self.value.clone()?, self.modified))
+        Some(self.meta.key_value(key.clone(), self.value.clone()?, self.mod_revision))
     }
 }
 
@@ -93,12 +93,12 @@ impl Store {
 
     /// Like [`Store::current`], by the prefix of the key's rows.
     fn current_of(&self, prefix: &[u8], with_value: bool) -> Result<Option<CurrentVersion>, StoreError> {
-        let Some(newest @ LatestVersion { modified, meta }) = self.newest(prefix) else { return Ok(None) };
-        if self.lease_cleanups.hides(meta.lease, modified, self.revision) {
+        let Some(newest @ LatestVersion { mod_revision, meta }) = self.newest(prefix) else { return Ok(None) };
+        if self.lease_cleanups.hides(meta.lease, mod_revision, self.revision) {
             return Ok(None);
         }
         let value = with_value.then(|| self.value(prefix, newest)).transpose()?;
-        Ok(Some(CurrentVersion { meta, modified, value }))
+        Ok(Some(CurrentVersion { meta, mod_revision, value }))
     }
 
     /// The latest version of a key in the rows, even if a revoked lease hides it.
@@ -124,7 +124,7 @@ impl Store {
 
     /// Reads the value of an existing version.
     fn value(&self, prefix: &[u8], newest: LatestVersion) -> Result<Bytes, StoreError> {
-        let row = match self.overlay.row(prefix, newest.modified) {
+        let row = match self.overlay.row(prefix, newest.mod_revision) {
             Some(row) => Some(row.clone()),
             None => self.shared.version(prefix, newest)?,
         };
@@ -145,10 +145,10 @@ impl<'a> RevisionWriter<'a> {
     }
 
     pub(super) fn put(&mut self, put: &Put) -> Result<PutResponse, StoreError> {
-        let wants_previous = put.prev_kv || put.value == PutValue::Keep || self.store.hub.wants_previous();
+        let wants_prev_kv = put.prev_kv || put.value == PutValue::Keep || self.store.hub.wants_prev_kv();
         let value_bytes = if let PutValue::Set(value) = &put.value { value.len() } else { 0 };
         let version_key = EncodedWrite::version_key(&put.key, self.main, value_bytes);
-        let current = self.store.current_of(layout::prefix_of(&version_key), wants_previous)?;
+        let current = self.store.current_of(layout::prefix_of(&version_key), wants_prev_kv)?;
         let value = match (&put.value, &current) {
             (PutValue::Set(value), _) => value.clone(),
             (PutValue::Keep, current) => current.as_ref().and_then(|current| current.value.clone()).unwrap_or_default(),
@@ -157,13 +157,13 @@ impl<'a> RevisionWriter<'a> {
             PutLease::Set(lease) => lease,
             PutLease::Keep => current.as_ref().and_then(|current| current.meta.lease),
         };
-        let (created, version) = current.as_ref().map_or((self.main, 1), |c| (c.meta.created, c.meta.version + 1));
-        let meta = Meta { sub_revision: self.sub_revision(), created, version, lease };
+        let (create_revision, version) = current.as_ref().map_or((self.main, 1), |c| (c.meta.create_revision, c.meta.version + 1));
+        let meta = Meta { sub_revision: self.sub_revision(), create_revision, version, lease };
         self.attach(&put.key, current.as_ref().and_then(|current| current.meta.lease), lease);
         self.write((&put.key, version_key), Row::Put(meta, &value), current.as_ref().map(CurrentVersion::position));
         let change = Change::Put(meta.key_value(put.key.clone(), value, self.main));
         let previous = self.event(change, current);
-        Ok(PutResponse { revision: self.main, previous: previous.filter(|_| put.prev_kv) })
+        Ok(PutResponse { revision: self.main, prev_kv: previous.filter(|_| put.prev_kv) })
     }
 
     /// Deletes the keys of ranges that do not overlap.
@@ -172,12 +172,12 @@ impl<'a> RevisionWriter<'a> {
         ranges: impl IntoIterator<Item = KeyRange>,
         prev_kv: bool,
     ) -> Result<DeleteRangeResponse, StoreError> {
-        let deleted_keys = self.live_keys(ranges, prev_kv || self.store.hub.wants_previous())?;
+        let deleted_keys = self.live_keys(ranges, prev_kv || self.store.hub.wants_prev_kv())?;
         let deleted = deleted_keys.len() as u64;
         let previous: Vec<_> =
             deleted_keys.into_iter().filter_map(|(key, current)| self.delete_one(&key, current)).collect();
-        let previous = if prev_kv { previous } else { Vec::new() };
-        Ok(DeleteRangeResponse { revision: self.revision(), deleted, previous })
+        let prev_kvs = if prev_kv { previous } else { Vec::new() };
+        Ok(DeleteRangeResponse { revision: self.revision(), deleted, prev_kvs })
     }
 
     fn live_keys(
@@ -220,7 +220,7 @@ impl<'a> RevisionWriter<'a> {
         }
     }
 
-    /// The position of the next write within the revision.
+    /// The sub-revision of the next write.
     fn sub_revision(&self) -> u32 {
         u32::try_from(self.events.len()).expect("a command has fewer than 2^32 writes")
     }
@@ -228,7 +228,7 @@ impl<'a> RevisionWriter<'a> {
     fn write(&mut self, (key, version_key): (&Bytes, Vec<u8>), row: Row<'_>, superseded: Option<HistoryPosition>) {
         let position = HistoryPosition { revision: self.main, sub_revision: self.sub_revision() };
         let newest = match row {
-            Row::Put(meta, _) => Some(LatestVersion { modified: self.main, meta }),
+            Row::Put(meta, _) => Some(LatestVersion { mod_revision: self.main, meta }),
             Row::Tombstone => None,
         };
         self.store.write(self.batch, (key, version_key, position), (row, newest), superseded);
@@ -254,7 +254,7 @@ impl<'a> RevisionWriter<'a> {
         let previous = previous_version.as_ref().and_then(|current| current.key_value(change.key()));
         self.events.push(match &previous {
             Some(previous) => Event::with_previous(change, previous.clone()),
-            None => Event::new(change, previous_version.map(|current| current.modified)),
+            None => Event::new(change, previous_version.map(|current| current.mod_revision)),
         });
         previous
     }

@@ -7,7 +7,7 @@ use crate::{AuthCommand, DecodeError, PasswordHash, Permission, PermissionKind, 
 
 type Result<T> = std::result::Result<T, DecodeError>;
 
-/// The number of each variant. Numbers are never reused.
+/// The tag of each variant. Tags are never reused.
 mod auth_tag {
     pub(super) const ENABLE: u8 = 1;
     pub(super) const DISABLE: u8 = 2;
@@ -33,7 +33,7 @@ pub(super) fn put_principal(out: &mut Vec<u8>, principal: &Principal) {
         Principal::Trusted => out.push(auth_tag::TRUSTED),
         Principal::User { name, revision } => {
             out.tagged(auth_tag::USER).bytes(name.as_bytes());
-            out.number(*revision);
+            out.varint(*revision);
         }
     }
 }
@@ -76,7 +76,7 @@ pub(super) fn put_command(out: &mut Vec<u8>, command: &AuthCommand) {
         }
         AuthCommand::Authenticate { user, checked_at, token } => {
             out.tagged(auth_tag::AUTHENTICATE).bytes(user.as_bytes());
-            out.number(*checked_at);
+            out.varint(*checked_at);
             match token {
                 None => out.push(tag::ABSENT),
                 Some(digest) => out.tagged(tag::PRESENT).extend_from_slice(digest),
@@ -94,7 +94,7 @@ impl Reader<'_> {
     pub(super) fn principal(&mut self) -> Result<Principal> {
         match self.byte()? {
             auth_tag::TRUSTED => Ok(Principal::Trusted),
-            auth_tag::USER => Ok(Principal::User { name: self.text()?.into(), revision: self.number()? }),
+            auth_tag::USER => Ok(Principal::User { name: self.text()?.into(), revision: self.varint()? }),
             _ => Err(DecodeError::Malformed("unknown principal")),
         }
     }
@@ -122,7 +122,7 @@ impl Reader<'_> {
             }
             auth_tag::AUTHENTICATE => AuthCommand::Authenticate {
                 user: self.text()?,
-                checked_at: self.number()?,
+                checked_at: self.varint()?,
                 token: self.present(Reader::digest)?,
             },
             _ => return Err(DecodeError::Malformed("unknown auth command")),

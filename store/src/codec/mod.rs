@@ -4,7 +4,7 @@
 //!
 //! - The first byte is the format. Every listed format stays decodable.
 //! - Each entry has exactly one encoding, and trailing bytes are an error.
-//! - Decoded keys and values share the input's memory. Decoding never panics, and its recursion is limited.
+//! - Keys and values are decoded zero-copy. Decoding never panics, and its recursion is limited.
 
 mod auth;
 mod reader;
@@ -24,7 +24,7 @@ const FORMAT: u8 = 1;
 /// A principal, followed by a command as in [`FORMAT`].
 const FORMAT_WITH_PRINCIPAL: u8 = 2;
 
-/// The number of each variant, one byte. Numbers are never reused.
+/// The tag of each variant, one byte. Tags are never reused.
 mod tag {
     pub(super) const PUT: u8 = 1;
     pub(super) const DELETE_RANGE: u8 = 2;
@@ -40,7 +40,7 @@ mod tag {
 
     pub(super) const ONE: u8 = 1;
     pub(super) const BETWEEN: u8 = 2;
-    pub(super) const AT_LEAST: u8 = 3;
+    pub(super) const FROM_KEY: u8 = 3;
 
     pub(super) const ABSENT: u8 = 0;
     pub(super) const PRESENT: u8 = 1;
@@ -104,7 +104,7 @@ impl Command {
             Self::Compact(Compact { revision }) => out.tagged(tag::COMPACT).signed(*revision),
             Self::LeaseGrant(LeaseGrant { id, ttl }) => {
                 out.tagged(tag::LEASE_GRANT).fixed(id.get());
-                out.number(ttl.as_secs());
+                out.varint(ttl.as_secs());
             }
             Self::LeaseRevoke(LeaseRevoke { ids }) => {
                 out.tagged(tag::LEASE_REVOKE).list(ids, |out, id| out.fixed(id.get()));
@@ -114,7 +114,7 @@ impl Command {
                     out.fixed(id.get());
                     match remaining {
                         None => out.push(tag::ABSENT),
-                        Some(remaining) => out.tagged(tag::PRESENT).number(remaining.as_secs()),
+                        Some(remaining) => out.tagged(tag::PRESENT).varint(remaining.as_secs()),
                     }
                 });
             }
@@ -151,7 +151,7 @@ impl Reader<'_> {
 /// Appends the parts of a command.
 trait Write {
     fn tagged(&mut self, tag: u8) -> &mut Self;
-    fn number(&mut self, value: u64);
+    fn varint(&mut self, value: u64);
     fn signed(&mut self, value: i64);
     fn fixed(&mut self, value: i64);
     fn flag(&mut self, value: bool);
@@ -173,13 +173,13 @@ impl Write for Vec<u8> {
         self
     }
 
-    fn number(&mut self, value: u64) {
+    fn varint(&mut self, value: u64) {
         varint::put(self, value);
     }
 
-    /// For signed numbers that are usually small.
+    /// A zigzag varint, for signed numbers that are usually small.
     fn signed(&mut self, value: i64) {
-        self.number(((value << 1) ^ (value >> 63)).cast_unsigned());
+        self.varint(((value << 1) ^ (value >> 63)).cast_unsigned());
     }
 
     /// For numbers that are usually large.
@@ -192,12 +192,12 @@ impl Write for Vec<u8> {
     }
 
     fn bytes(&mut self, bytes: &[u8]) {
-        self.number(bytes.len() as u64);
+        self.varint(bytes.len() as u64);
         self.extend_from_slice(bytes);
     }
 
     fn list<T>(&mut self, items: &[T], write: impl Fn(&mut Self, &T)) {
-        self.number(items.len() as u64);
+        self.varint(items.len() as u64);
         for item in items {
             write(self, item);
         }
@@ -217,7 +217,7 @@ impl Write for Vec<u8> {
                 self.tagged(tag::BETWEEN).bytes(start);
                 self.bytes(end);
             }
-            KeyRange::AtLeast(start) => self.tagged(tag::AT_LEAST).bytes(start),
+            KeyRange::FromKey(start) => self.tagged(tag::FROM_KEY).bytes(start),
         }
     }
 
@@ -275,7 +275,7 @@ impl Write for Vec<u8> {
     fn range(&mut self, range: &Range) {
         self.keys(&range.keys);
         self.optional(range.revision.map(types::Revision::get));
-        self.number(range.limit.map_or(0, std::num::NonZeroU64::get));
+        self.varint(range.limit.map_or(0, std::num::NonZeroU64::get));
         let Order { by, descending } = range.order;
         self.push(match by {
             OrderBy::Key => 1,

@@ -40,12 +40,12 @@ impl<'a> Reader<'a> {
         Ok(byte)
     }
 
-    pub(super) fn number(&mut self) -> Result<u64> {
-        varint::take(&mut self.rest).ok_or(DecodeError::Malformed("invalid number"))
+    pub(super) fn varint(&mut self) -> Result<u64> {
+        varint::take(&mut self.rest).ok_or(DecodeError::Malformed("invalid varint"))
     }
 
     pub(super) fn signed(&mut self) -> Result<i64> {
-        let number = self.number()?;
+        let number = self.varint()?;
         Ok((number >> 1).cast_signed() ^ -((number & 1).cast_signed()))
     }
 
@@ -72,7 +72,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn bytes(&mut self) -> Result<Bytes> {
-        let len = self.number()?;
+        let len = self.varint()?;
         let Some((bytes, rest)) = usize::try_from(len).ok().and_then(|len| self.rest.split_at_checked(len)) else {
             return malformed("truncated");
         };
@@ -82,7 +82,7 @@ impl<'a> Reader<'a> {
 
     /// Each item takes at least one byte, so an invalid length does not allocate memory.
     pub(super) fn list<T>(&mut self, mut item: impl FnMut(&mut Self) -> Result<T>) -> Result<Vec<T>> {
-        let len = self.number()?;
+        let len = self.varint()?;
         if len > self.rest.len() as u64 {
             return malformed("truncated");
         }
@@ -98,7 +98,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn seconds(&mut self) -> Result<Duration> {
-        self.number().map(Duration::from_secs)
+        self.varint().map(Duration::from_secs)
     }
 
     pub(super) fn alarm_change(&mut self) -> Result<AlarmChange> {
@@ -128,7 +128,7 @@ impl<'a> Reader<'a> {
         match self.byte()? {
             tag::ONE => self.bytes().map(KeyRange::One),
             tag::BETWEEN => Ok(KeyRange::Between(self.bytes()?, self.bytes()?)),
-            tag::AT_LEAST => self.bytes().map(KeyRange::AtLeast),
+            tag::FROM_KEY => self.bytes().map(KeyRange::FromKey),
             _ => malformed("unknown range"),
         }
     }
@@ -196,7 +196,7 @@ impl<'a> Reader<'a> {
         Ok(Range {
             keys: self.keys()?,
             revision: self.revision()?,
-            limit: NonZeroU64::new(self.number()?),
+            limit: NonZeroU64::new(self.varint()?),
             order: self.order()?,
             projection: match self.byte()? {
                 1 => Projection::Whole,

@@ -16,7 +16,7 @@ fn keys() -> impl Strategy<Value = KeyRange> {
     prop_oneof![
         bytes().prop_map(KeyRange::One),
         (bytes(), bytes()).prop_map(|(start, end)| KeyRange::Between(start, end)),
-        bytes().prop_map(KeyRange::AtLeast),
+        bytes().prop_map(KeyRange::FromKey),
     ]
 }
 

@@ -77,7 +77,7 @@ pub enum AuthCommand {
         /// The auth revision at which the password was checked. The login fails with
         /// [`OldRevision`](crate::AuthRejection) if it is outdated.
         checked_at: u64,
-        /// Identifies the token that the user gets; `None` for tokens that are verified by their signature.
+        /// Identifies the token that the user gets; `None` for JWTs.
         token: Option<TokenDigest>,
     },
 }

@@ -33,7 +33,7 @@ pub enum Command {
     LeaseRevoke(LeaseRevoke),
     /// Stores the remaining TTLs of leases for the next leader.
     LeaseCheckpoint(LeaseCheckpoint),
-    /// Raises or clears an alarm.
+    /// Activates or deactivates an alarm.
     Alarm(AlarmChange),
     /// Deletes more keys of revoked leases. Readers see no difference.
     CleanUpLeases,
@@ -224,7 +224,7 @@ pub struct Range {
     pub order: Order,
     /// Which parts of each key to return.
     pub projection: Projection,
-    /// Returns only keys that were last written within these revisions.
+    /// Returns only keys whose mod revision is within these bounds.
     pub mod_revisions: Bounds,
     /// Returns only keys that were created within these revisions.
     pub create_revisions: Bounds,
@@ -341,7 +341,7 @@ pub struct ReadOnlyTxn {
 }
 
 impl Txn {
-    /// Converts a transaction that only reads. `None` if a branch writes or contains a transaction.
+    /// Converts a read-only transaction. `None` if a branch writes or contains a transaction.
     pub fn read_only(&self) -> Option<ReadOnlyTxn> {
         let ranges = |ops: &[Op]| -> Option<Vec<Range>> {
             ops.iter().map(|op| if let Op::Range(range) = op { Some(range.clone()) } else { None }).collect()

@@ -63,10 +63,10 @@ pub enum Rejection {
     /// A TTL above [`LEASE_TTL_MAX`](crate::LEASE_TTL_MAX).
     #[error("too large lease TTL")]
     LeaseTtlTooLarge,
-    /// A member's space quota is exceeded. Delete keys, compact, and clear the alarm.
+    /// A member's space quota is exceeded. Delete keys, compact, and disarm the alarm.
     #[error("database space exceeded")]
     NoSpace,
-    /// A member's keys differ from those of the others. Writes are rejected until an operator clears the alarm.
+    /// A member's keys differ from those of the others. Writes are rejected until an operator disarms the alarm.
     #[error("corrupt cluster")]
     Corrupt,
     /// The user lacks permission, or a change of users and roles is invalid.

@@ -37,7 +37,7 @@ pub(super) fn put(position: HistoryPosition, key: &[u8], meta: Meta, value: &[u8
     let mut out = Vec::with_capacity(key.len() + value.len() + 64);
     bucket_key(&mut out, position);
     bytes(&mut out, field::KEY, key);
-    number(&mut out, field::CREATE_REVISION, meta.created.get());
+    number(&mut out, field::CREATE_REVISION, meta.create_revision.get());
     number(&mut out, field::MOD_REVISION, position.revision.get());
     number(&mut out, field::VERSION, meta.version);
     bytes(&mut out, field::VALUE, value);
@@ -46,7 +46,7 @@ pub(super) fn put(position: HistoryPosition, key: &[u8], meta: Meta, value: &[u8
 }
 
 /// The bucket key of a tombstone, followed by its value.
-pub(super) fn deleted(position: HistoryPosition, key: &[u8]) -> Vec<u8> {
+pub(super) fn tombstone(position: HistoryPosition, key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(key.len() + 32);
     bucket_key(&mut out, position);
     out.push(TOMBSTONE);

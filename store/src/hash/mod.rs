@@ -188,7 +188,7 @@ impl<'a> HistoryHasher<'a> {
     fn entry(&mut self, write: &Write) -> Result<Entry, StoreError> {
         let Write { key, position, deleted, .. } = write;
         if *deleted {
-            return Ok(Entry::Bytes(etcd::deleted(*position, key)));
+            return Ok(Entry::Bytes(etcd::tombstone(*position, key)));
         }
         let is_compacted = position.revision.get() <= self.compacted.0;
         let newest_at = if is_compacted { self.newest_at } else { position.revision };

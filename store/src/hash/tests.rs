@@ -21,7 +21,7 @@ fn log(fixture: &mut Fixture) -> Log {
         let HistoryRow { key, deleted, .. } = HistoryRow::decode(&row).expect("well formed");
         let bucket = match Row::decode(&versions[&layout::version_key(key, position.revision)]).expect("well formed") {
             Row::Put(meta, value) => etcd::put(position, key, meta, value),
-            Row::Tombstone => etcd::deleted(position, key),
+            Row::Tombstone => etcd::tombstone(position, key),
         };
         (position, (key.to_vec(), deleted, bucket))
     };

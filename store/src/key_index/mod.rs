@@ -27,20 +27,20 @@ const BLOCK_KEYS_MAX: usize = 256;
 /// The latest version of a key, without its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LatestVersion {
-    pub(crate) modified: Revision,
+    pub(crate) mod_revision: Revision,
     pub(crate) meta: Meta,
 }
 
 impl LatestVersion {
     /// Its position in history.
     pub(crate) fn position(self) -> HistoryPosition {
-        HistoryPosition { revision: self.modified, sub_revision: self.meta.sub_revision }
+        HistoryPosition { revision: self.mod_revision, sub_revision: self.meta.sub_revision }
     }
 
     /// Combines it with its row. Without a row, the value is empty.
     pub(crate) fn key_value(self, key: Bytes, row: Option<Bytes>) -> Result<KeyValue, StoreError> {
         let value = row.map_or_else(|| Ok(Bytes::new()), |row| self.meta.value_in(row))?;
-        Ok(self.meta.key_value(key, value, self.modified))
+        Ok(self.meta.key_value(key, value, self.mod_revision))
     }
 }
 
@@ -184,8 +184,8 @@ mod tests {
     use super::*;
 
     fn newest(number: i64) -> LatestVersion {
-        let modified = Revision::new(number + 2).expect("positive");
-        LatestVersion { modified, meta: Meta { sub_revision: 0, created: modified, version: 1, lease: None } }
+        let mod_revision = Revision::new(number + 2).expect("positive");
+        LatestVersion { mod_revision, meta: Meta { sub_revision: 0, create_revision: mod_revision, version: 1, lease: None } }
     }
 
     /// Short and long keys, with and without common prefixes and trailing zeros.

@@ -75,7 +75,7 @@ pub(crate) fn bounds(keys: &KeyRange) -> (Vec<u8>, Option<Vec<u8>>) {
             Some(end)
         }
         KeyRange::Between(_, end) => Some(key_prefix(end)),
-        KeyRange::AtLeast(_) => None,
+        KeyRange::FromKey(_) => None,
     };
     (key_prefix(keys.start()), end)
 }
@@ -147,7 +147,7 @@ mod tests {
             let keys = match kind {
                 0 => KeyRange::One(start),
                 1 => KeyRange::Between(start, end),
-                _ => KeyRange::AtLeast(start),
+                _ => KeyRange::FromKey(start),
             };
             let (from, below) = bounds(&keys);
             let row = version_key(&key, revision);

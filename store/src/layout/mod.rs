@@ -5,7 +5,7 @@
 //! | space | key | value |
 //! |---|---|---|
 //! | keys | escaped user key; revision, descending | metadata and value: see [`Row`] |
-//! | history | revision; position within it | the written key and the superseded version: see [`HistoryRow`] |
+//! | history | revision; sub-revision | the written key and the superseded version: see [`HistoryRow`] |
 //! | leases | lease id | TTL in seconds; remaining TTL at the last checkpoint, if it is less |
 //! | attached | lease id; user key | – |
 //! | alarms | kind; member | – |
@@ -78,7 +78,7 @@ pub(crate) fn corrupt(space: Space, what: &'static str) -> StoreError {
 pub(crate) fn revision(engine: &impl Read) -> Result<Revision, StoreError> {
     let compacted = Revision::new(compacted(engine)?.0);
     let mut cursor = engine.cursor(HISTORY)?;
-    cursor.seek_back(&[u8::MAX; row::HISTORY_KEY_BYTES]);
+    cursor.seek_for_prev(&[u8::MAX; row::HISTORY_KEY_BYTES]);
     let last = cursor.entry().map(|(key, _)| decode_history_key(key)).transpose()?;
     cursor.status()?;
     let last_cleanup = lease_cleanups(engine)?.pop().map(|cleanup| cleanup.revision);
@@ -200,9 +200,9 @@ pub(crate) fn version_before(engine: &Engine, key: &Bytes, before: Revision) -> 
     cursor.seek(&version_key(key, at));
     let newest = cursor.entry().filter(|(row_key, _)| row_key.starts_with(&versions));
     let Some((row_key, row)) = newest else { return Ok(cursor.status().map(|()| None)?) };
-    let (_, modified) = split_version(row_key)?;
+    let (_, mod_revision) = split_version(row_key)?;
     let Row::Put(meta, value) = Row::decode(row)? else { return Ok(None) };
-    Ok(Some(meta.key_value(key.clone(), Bytes::copy_from_slice(value), modified)))
+    Ok(Some(meta.key_value(key.clone(), Bytes::copy_from_slice(value), mod_revision)))
 }
 
 /// Whether a set contains all keys attached to a lease, except those for which `detached` returns `true`.

@@ -31,15 +31,15 @@ pub(crate) struct HistoryPosition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Meta {
     pub(crate) sub_revision: u32,
-    pub(crate) created: Revision,
+    pub(crate) create_revision: Revision,
     pub(crate) version: i64,
     pub(crate) lease: Option<LeaseId>,
 }
 
 impl Meta {
-    pub(crate) fn key_value(self, key: Bytes, value: Bytes, modified: Revision) -> KeyValue {
-        let Self { created, version, lease, .. } = self;
-        KeyValue { key, value, create_revision: created, mod_revision: modified, version, lease }
+    pub(crate) fn key_value(self, key: Bytes, value: Bytes, mod_revision: Revision) -> KeyValue {
+        let Self { create_revision, version, lease, .. } = self;
+        KeyValue { key, value, create_revision, mod_revision, version, lease }
     }
 
     /// Extracts the value from the row that starts with this metadata.
@@ -54,7 +54,7 @@ impl Meta {
 
     /// Encoded length, which is where the value starts.
     fn length(&self) -> usize {
-        let numbers = [u64::from(self.sub_revision), self.created.get().cast_unsigned(), self.version.cast_unsigned()];
+        let numbers = [u64::from(self.sub_revision), self.create_revision.get().cast_unsigned(), self.version.cast_unsigned()];
         1 + numbers.map(varint::length).iter().sum::<usize>() + self.lease.map_or(0, |_| size_of::<i64>())
     }
 }
@@ -71,7 +71,7 @@ impl<'a> Row<'a> {
         let Self::Put(meta, value) = self else { return out.push(TOMBSTONE) };
         out.push(if meta.lease.is_some() { PUT_WITH_LEASE } else { PUT });
         varint::put(out, u64::from(meta.sub_revision));
-        varint::put(out, meta.created.get().cast_unsigned());
+        varint::put(out, meta.create_revision.get().cast_unsigned());
         varint::put(out, meta.version.cast_unsigned());
         if let Some(lease) = meta.lease {
             out.extend(lease.get().to_be_bytes());
@@ -89,7 +89,7 @@ impl<'a> Row<'a> {
             return rest.is_empty().then_some(Self::Tombstone);
         }
         let sub_revision = varint::take(&mut rest)?.try_into().ok()?;
-        let created = Revision::new(varint::take(&mut rest)?.cast_signed())?;
+        let create_revision = Revision::new(varint::take(&mut rest)?.cast_signed())?;
         let version = varint::take(&mut rest)?.cast_signed();
         let lease = match kind {
             PUT => None,
@@ -100,7 +100,7 @@ impl<'a> Row<'a> {
             }
             _ => return None,
         };
-        Some(Self::Put(Meta { sub_revision, created, version, lease }, rest))
+        Some(Self::Put(Meta { sub_revision, create_revision, version, lease }, rest))
     }
 }
 
@@ -209,9 +209,9 @@ mod tests {
     proptest! {
         #[test]
         fn a_version_key_round_trips(
-            sub_revision: u32, created in revision(), version in 1..=i64::MAX, lease: i64, value: Vec<u8>,
+            sub_revision: u32, create_revision in revision(), version in 1..=i64::MAX, lease: i64, value: Vec<u8>,
         ) {
-            let meta = Meta { sub_revision, created, version, lease: LeaseId::new(lease) };
+            let meta = Meta { sub_revision, create_revision, version, lease: LeaseId::new(lease) };
             let row = Row::Put(meta, &value);
             let mut bytes = Vec::new();
             row.encode(&mut bytes);

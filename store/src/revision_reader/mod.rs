@@ -40,7 +40,7 @@ pub(crate) struct RevisionReader<'a> {
 pub(crate) struct Found<'a> {
     /// The prefix of the key's rows: see [`key_prefix`](layout::key_prefix).
     pub(crate) prefix: &'a [u8],
-    pub(crate) modified: Revision,
+    pub(crate) mod_revision: Revision,
     pub(crate) meta: Meta,
     pub(crate) value: &'a [u8],
 }
@@ -55,11 +55,11 @@ impl Found<'_> {
     }
 
     pub(crate) fn whole(&self) -> Result<KeyValue, StoreError> {
-        Ok(self.meta.key_value(self.key()?, self.value(), self.modified))
+        Ok(self.meta.key_value(self.key()?, self.value(), self.mod_revision))
     }
 
     pub(crate) fn without_value(&self) -> Result<KeyValue, StoreError> {
-        Ok(self.meta.key_value(self.key()?, Bytes::new(), self.modified))
+        Ok(self.meta.key_value(self.key()?, Bytes::new(), self.mod_revision))
     }
 }
 
@@ -134,7 +134,7 @@ impl<'a> RevisionReader<'a> {
         let (mut empty, mut holds) = (true, true);
         self.scan(&compare.keys, self.revision, |found| {
             empty = false;
-            holds = compare.holds_for(found.modified, found.meta, found.value);
+            holds = compare.holds_for(found.mod_revision, found.meta, found.value);
             Ok(if holds { Continue(()) } else { Break(()) })
         })?;
         Ok(if empty { compare.holds_for_none() } else { holds })
@@ -158,13 +158,13 @@ impl<'a> RevisionReader<'a> {
             if end.as_ref().is_some_and(|end| key >= &end[..]) {
                 break;
             }
-            let (prefix, modified) = layout::split_version(key)?;
+            let (prefix, mod_revision) = layout::split_version(key)?;
             let older = prefix == decided;
-            if !older && modified <= at {
+            if !older && mod_revision <= at {
                 steps = 0;
                 if let Row::Put(meta, value) = Row::decode(row)?
-                    && !self.lease_cleanups.hides(meta.lease, modified, at)
-                    && visit(Found { prefix, modified, meta, value })?.is_break()
+                    && !self.lease_cleanups.hides(meta.lease, mod_revision, at)
+                    && visit(Found { prefix, mod_revision, meta, value })?.is_break()
                 {
                     break;
                 }
@@ -208,11 +208,11 @@ pub(crate) fn check_readable(
 
 impl Compare {
     /// Whether the compare is true for an existing key.
-    pub(crate) fn holds_for(&self, modified: Revision, meta: Meta, value: &[u8]) -> bool {
+    pub(crate) fn holds_for(&self, mod_revision: Revision, meta: Meta, value: &[u8]) -> bool {
         let ordering = match &self.target {
             CompareTarget::Version(version) => meta.version.cmp(version),
-            CompareTarget::CreateRevision(revision) => meta.created.get().cmp(revision),
-            CompareTarget::ModRevision(revision) => modified.get().cmp(revision),
+            CompareTarget::CreateRevision(revision) => meta.create_revision.get().cmp(revision),
+            CompareTarget::ModRevision(revision) => mod_revision.get().cmp(revision),
             CompareTarget::Value(expected) => value.cmp(&expected[..]),
             CompareTarget::Lease(lease) => meta.lease.map_or(0, LeaseId::get).cmp(lease),
         };

@@ -13,7 +13,7 @@ use types::Revision;
 use super::Found;
 use crate::{KeyValue, Order, OrderBy, Projection, Range, RangeResponse, StoreError};
 
-/// Size of collected keys before they are sorted and cut to the limit.
+/// Size of collected keys before they are sorted and truncated to the limit.
 const UNSORTED_BYTES_MAX: usize = 4 << 20;
 
 /// The result of a read with a size limit.
@@ -70,8 +70,8 @@ impl<'a> KeySelector<'a> {
         self.count += 1;
         let Range { mod_revisions, create_revisions, projection, order, .. } = self.range;
         if *projection == Projection::CountOnly
-            || !mod_revisions.contains(found.modified)
-            || !create_revisions.contains(found.meta.created)
+            || !mod_revisions.contains(found.mod_revision)
+            || !create_revisions.contains(found.meta.create_revision)
         {
             return Ok(());
         }
@@ -96,7 +96,7 @@ impl<'a> KeySelector<'a> {
         }
         self.keep(kv);
         if self.unsorted_bytes > UNSORTED_BYTES_MAX.min(self.bytes_max) {
-            self.order_and_cut();
+            self.sort_and_truncate();
         }
         Ok(())
     }
@@ -113,7 +113,7 @@ impl<'a> KeySelector<'a> {
 
     pub(crate) fn finish(mut self) -> SelectedKeys {
         if !self.range.is_in_key_order() {
-            self.order_and_cut();
+            self.sort_and_truncate();
         }
         let last = self.kept.last().cloned();
         let more = self.has_left_out();
@@ -129,7 +129,7 @@ impl<'a> KeySelector<'a> {
         self.kept.push(kv);
     }
 
-    fn order_and_cut(&mut self) {
+    fn sort_and_truncate(&mut self) {
         let order = self.range.order;
         self.kept.sort_by(|a, b| order.compare(a, b));
         while self.kept.len() > self.keys_max || (self.kept_bytes > self.bytes_max && self.kept.len() > 1) {

@@ -22,7 +22,7 @@ fn nested(success: Vec<Op>, failure: Vec<Op>) -> Op {
 
 #[test]
 fn a_transaction_may_write_each_key_once() {
-    let open = |key| KeyRange::AtLeast(bytes(key));
+    let open = |key| KeyRange::FromKey(bytes(key));
     let between = |start, end| KeyRange::Between(bytes(start), bytes(end));
     let allowed = [
         vec![put_in("a"), put_in("b")],

@@ -23,11 +23,11 @@ proptest! {
 
     #[test]
     fn installing_a_snapshot_equals_applying_the_log(
-        commands in vec(command(), 1..60), cuts in (any::<prop::sample::Index>(), any::<prop::sample::Index>()),
+        commands in vec(command(), 1..60), splits in (any::<prop::sample::Index>(), any::<prop::sample::Index>()),
         sweeps in (0..4_usize, 0..4_usize), ranges in vec(range(), 8),
     ) {
-        let cuts = (cuts.0.index(commands.len() + 1), cuts.1.index(commands.len() + 1));
-        let (here, there) = (cuts.0.min(cuts.1), cuts.0.max(cuts.1));
+        let splits = (splits.0.index(commands.len() + 1), splits.1.index(commands.len() + 1));
+        let (here, there) = (splits.0.min(splits.1), splits.0.max(splits.1));
         let limits = Limits { sweep_rows: 3, ..Limits::default() };
         let (mut fixture, mut other) = (Fixture::with_limits(limits.clone()), Fixture::with_limits(limits));
         let mut model = Model::default();

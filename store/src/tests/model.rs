@@ -131,7 +131,7 @@ impl Model {
     }
 
     fn txn(&mut self, txn: &Txn) -> Result<TxnResponse, Rejection> {
-        validate::no_double_write(txn)?;
+        validate::no_duplicate_keys(txn)?;
         let before = self.keys().clone();
         self.check_ops(txn, &before)?;
         let mut draft = self.draft();
@@ -233,7 +233,7 @@ impl Draft {
         };
         self.keys.insert(put.key.clone(), kv.clone());
         self.events.push((put.key.clone(), Some(kv)));
-        PutResponse { revision: main, previous: old.filter(|_| put.prev_kv) }
+        PutResponse { revision: main, prev_kv: old.filter(|_| put.prev_kv) }
     }
 
     fn delete(&mut self, delete: &DeleteRange) -> DeleteRangeResponse {
@@ -243,8 +243,8 @@ impl Draft {
             self.events.push((kv.key.clone(), None));
         }
         let deleted = to_delete.len() as u64;
-        let previous = if delete.prev_kv { to_delete } else { Vec::new() };
-        DeleteRangeResponse { revision: self.revision(), deleted, previous }
+        let prev_kvs = if delete.prev_kv { to_delete } else { Vec::new() };
+        DeleteRangeResponse { revision: self.revision(), deleted, prev_kvs }
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) fn keys() -> impl Strategy<Value = KeyRange> {
     prop_oneof![
         4 => key().prop_map(KeyRange::One),
         2 => (key(), key()).prop_map(|(start, end)| KeyRange::Between(start, end)),
-        1 => key().prop_map(KeyRange::AtLeast),
+        1 => key().prop_map(KeyRange::FromKey),
         1 => Just(KeyRange::all()),
     ]
 }

@@ -34,7 +34,7 @@ fn the_revision_never_decreases_even_if_nothing_is_left() {
     assert_eq!(fixture.view().revision(), revision(3));
     assert_eq!(
         fixture.run(put("a", "2")),
-        Ok(CommandResponse::Put(PutResponse { revision: revision(4), previous: None }))
+        Ok(CommandResponse::Put(PutResponse { revision: revision(4), prev_kv: None }))
     );
     fixture.run(compact(4)).expect("a compaction");
     fixture.sweep_all();

@@ -149,10 +149,10 @@ impl<'a> Load<'a> {
         let (key, put, value) = match &key_write.change {
             Change::Put(kv) => {
                 if kv.version < 1 || kv.create_revision > kv.mod_revision {
-                    return invalid("the version or creation revision is invalid");
+                    return invalid("the version or create revision is invalid");
                 }
-                let (created, version, lease) = (kv.create_revision, kv.version, kv.lease);
-                (&kv.key, Some(Meta { sub_revision: key_write.sub_revision, created, version, lease }), &kv.value[..])
+                let (create_revision, version, lease) = (kv.create_revision, kv.version, kv.lease);
+                (&kv.key, Some(Meta { sub_revision: key_write.sub_revision, create_revision, version, lease }), &kv.value[..])
             }
             Change::Delete { key, .. } => (key, None, &[][..]),
         };

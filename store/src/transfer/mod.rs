@@ -20,7 +20,7 @@ use crate::Change;
 /// One write of history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyWrite {
-    /// The position within the revision. Positions ascend, but there may be gaps.
+    /// The sub-revision. Sub-revisions ascend, but there may be gaps.
     pub sub_revision: u32,
     /// The change of the key.
     pub change: Change,

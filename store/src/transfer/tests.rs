@@ -69,7 +69,7 @@ proptest! {
                 fixture.sweep();
             }
         }
-        let ranges: Vec<_> = ranges.into_iter().chain([Range::new(KeyRange::AtLeast(Bytes::new()))]).collect();
+        let ranges: Vec<_> = ranges.into_iter().chain([Range::new(KeyRange::FromKey(Bytes::new()))]).collect();
         let (engine, _) = moved(&fixture.engine());
         prop_assert_eq!(reads(&open(&engine).1, &ranges), reads(&fixture.view(), &ranges));
         let mut moved = Fixture::on(engine);
@@ -140,7 +140,7 @@ fn a_compaction_above_the_last_write_is_the_revision() {
     assert_eq!(loaded.revision, revision(1_000_000));
     let mut fixture = Fixture::on(engine);
     fixture.sweep_all();
-    assert_eq!(fixture.pairs(KeyRange::AtLeast(Bytes::new())).len(), 1);
+    assert_eq!(fixture.pairs(KeyRange::FromKey(Bytes::new())).len(), 1);
     let old = Range { revision: Some(revision(2)), ..Range::new(KeyRange::One("a".into())) };
     assert!(matches!(fixture.view().range(&old), Err(crate::Failure::Rejected(Rejection::Compacted { .. }))));
     fixture.reopen();

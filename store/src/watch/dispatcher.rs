@@ -56,7 +56,7 @@ pub(super) struct PendingUpdates {
 impl DispatchQueue {
     /// Starts the dispatcher thread of `hub`.
     pub(crate) fn start(hub: WatchHub, mode: ExecutionMode) -> Result<Self, StoreError> {
-        let limits = hub.limits().watch_feed;
+        let limits = hub.limits().dispatch_queue;
         let (updates, (sender, wake_up)) = (Arc::default(), mpsc::channel(1));
         let task = Dispatcher { updates: Arc::clone(&updates), wake_up, hub: hub.clone() };
         let dispatcher = match mode {

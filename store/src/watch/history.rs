@@ -1,4 +1,4 @@
-//! Reads past events for watchers that are behind.
+//! Reads past events for unsynced watchers.
 //!
 //! Owns: reading events back from the engine.
 //!
@@ -77,9 +77,9 @@ pub(super) fn lease_delete_events(
     revision: Revision,
     lease: LeaseId,
 ) -> Result<Option<Arc<RevisionEvents>>, StoreError> {
-    let pinned = shared.engine.snapshot();
+    let snapshot = shared.engine.snapshot();
     let mut events = Vec::new();
-    let mut cursor = pinned.cursor(layout::HISTORY)?;
+    let mut cursor = snapshot.cursor(layout::HISTORY)?;
     cursor.seek(&layout::history_key(layout::HistoryPosition { revision, sub_revision: 0 }));
     while let Some((key, row)) = cursor.entry() {
         if layout::decode_history_key(key)?.revision != revision {
@@ -92,8 +92,8 @@ pub(super) fn lease_delete_events(
     }
     cursor.status()?;
     // Keys without a tombstone are still attached to the lease. The lease id cannot have been granted again.
-    if layout::lease_cleanups(&pinned)?.iter().any(|cleanup| cleanup.revision == revision) {
-        let keys = layout::attached(&pinned, lease)?;
+    if layout::lease_cleanups(&snapshot)?.iter().any(|cleanup| cleanup.revision == revision) {
+        let keys = layout::attached(&snapshot, lease)?;
         events.extend(keys.into_iter().map(|key| Event::superseding_newest(Change::Delete { key, revision })));
     }
     let is_whole = shared.published().compacted.0 < revision.get();

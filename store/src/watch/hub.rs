@@ -30,8 +30,8 @@ use crate::{
 const REVISIONS_PER_LOCK: usize = 64;
 /// Maximum number of queued revisions that are sent to a client in one response, and their maximum size unless a single
 /// revision is larger. gRPC clients accept 4 MiB by default.
-const REVISIONS_AT_ONCE: usize = 256;
-const BYTES_AT_ONCE: usize = 512 << 10;
+const BATCH_REVISIONS_MAX: usize = 256;
+const BATCH_BYTES_MAX: usize = 512 << 10;
 
 /// Starts watch streams. Clones share it.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ struct Core {
     /// A copy of `Registry::dispatched`, for tasks that wait for it.
     dispatched: watch::Sender<Revision>,
     /// Number of watchers that requested previous key-values.
-    with_previous: AtomicUsize,
+    prev_kv_watchers: AtomicUsize,
     streams_started: AtomicU64,
 }
 
@@ -88,12 +88,12 @@ pub(super) enum Dequeued {
 
 /// Statistics of watches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WatchLoad {
+pub struct WatchStats {
     /// Open streams.
     pub streams: usize,
     /// Watchers on all streams.
     pub watchers: usize,
-    /// Watchers on streams that missed revisions.
+    /// Watchers on streams that missed revisions: etcd's slow watchers.
     pub lagging: usize,
     /// Queued events.
     pub pending_events: usize,
@@ -126,7 +126,7 @@ impl WatchHub {
                 limits,
                 registry: Mutex::new(registry),
                 dispatched: watch::Sender::new(dispatched),
-                with_previous: AtomicUsize::new(0),
+                prev_kv_watchers: AtomicUsize::new(0),
                 streams_started: AtomicU64::new(0),
             }),
         }
@@ -145,8 +145,8 @@ impl WatchHub {
     }
 
     /// Current statistics.
-    pub fn load(&self) -> WatchLoad {
-        let mut load = WatchLoad::default();
+    pub fn load(&self) -> WatchStats {
+        let mut load = WatchStats::default();
         for inbox in self.core.registry.lock().inboxes.values() {
             let watchers = inbox.watchers.load(Ordering::Relaxed);
             let queued = inbox.state.lock();
@@ -159,8 +159,8 @@ impl WatchHub {
     }
 
     /// Whether any watcher requested previous key-values.
-    pub(crate) fn wants_previous(&self) -> bool {
-        self.core.with_previous.load(Ordering::Relaxed) > 0
+    pub(crate) fn wants_prev_kv(&self) -> bool {
+        self.core.prev_kv_watchers.load(Ordering::Relaxed) > 0
     }
 
     pub(super) fn limits(&self) -> &Limits {
@@ -249,7 +249,7 @@ impl WatchHub {
     /// Registers a watcher. `new_range` is its range if the stream did not watch it before.
     pub(super) fn subscribe(&self, inbox: &Inbox, new_range: Option<&KeyRange>, prev_kv: bool) -> Subscribed {
         if prev_kv {
-            self.core.with_previous.fetch_add(1, Ordering::Relaxed);
+            self.core.prev_kv_watchers.fetch_add(1, Ordering::Relaxed);
         }
         inbox.watchers.fetch_add(1, Ordering::Relaxed);
         let mut registry = self.core.registry.lock();
@@ -262,15 +262,15 @@ impl WatchHub {
     /// Removes a watcher. `last_of_range` is its range if no other watcher of the stream has it.
     pub(super) fn unsubscribe(&self, inbox: &Inbox, last_of_range: Option<&KeyRange>, prev_kv: bool) {
         inbox.watchers.fetch_sub(1, Ordering::Relaxed);
-        self.core.with_previous.fetch_sub(usize::from(prev_kv), Ordering::Relaxed);
+        self.core.prev_kv_watchers.fetch_sub(usize::from(prev_kv), Ordering::Relaxed);
         if let Some(keys) = last_of_range {
             self.core.registry.lock().interest.remove(keys, inbox.id);
         }
     }
 
     /// Removes a stream with its remaining ranges and watchers.
-    pub(super) fn leave(&self, inbox: &Inbox, ranges: Vec<KeyRange>, with_previous: usize) {
-        self.core.with_previous.fetch_sub(with_previous, Ordering::Relaxed);
+    pub(super) fn leave(&self, inbox: &Inbox, ranges: Vec<KeyRange>, prev_kv_watchers: usize) {
+        self.core.prev_kv_watchers.fetch_sub(prev_kv_watchers, Ordering::Relaxed);
         let mut registry = self.core.registry.lock();
         for keys in ranges {
             registry.interest.remove(&keys, inbox.id);
@@ -333,8 +333,8 @@ impl Inbox {
         let mut queued = self.state.lock();
         let mut revisions = Vec::new();
         let mut bytes = 0;
-        while revisions.len() < REVISIONS_AT_ONCE
-            && let Some(next) = queued.revisions.pop_front_if(|next| bytes == 0 || bytes + next.bytes <= BYTES_AT_ONCE)
+        while revisions.len() < BATCH_REVISIONS_MAX
+            && let Some(next) = queued.revisions.pop_front_if(|next| bytes == 0 || bytes + next.bytes <= BATCH_BYTES_MAX)
         {
             bytes += next.bytes;
             revisions.push(next);

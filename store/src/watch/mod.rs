@@ -29,7 +29,7 @@ pub use batch::Events;
 pub(crate) use dispatcher::DispatchQueue;
 pub use event::{Change, Event};
 pub(crate) use event::{RevisionEvents, WatchUpdate};
-pub use hub::{WatchHub, WatchLoad};
+pub use hub::{WatchHub, WatchStats};
 pub use stream::{Delivery, DuplicateWatch, WatchStream};
 
 /// Identifies a watcher on its stream.

@@ -4,8 +4,8 @@
 //!
 //! - A stream has a single owner and shares only its queue. So a slow client delays only itself.
 //! - A watcher's `next` is the first revision that it has not processed. Earlier revisions are never delivered, and all
-//!   others always are: from the queue if the watcher is caught up, otherwise from history.
-//! - A watcher lags while `next` is at most `behind`. It then ignores the queue, and `behind` advances instead.
+//!   others always are: from the queue if the watcher is synced, otherwise from history.
+//! - A watcher lags (is unsynced, in etcd's terms) while `next` is at most `behind`. It then ignores the queue, and `behind` advances instead.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
@@ -239,7 +239,7 @@ impl WatchStream {
         (!self.watchers.is_empty()).then_some(Delivery::Progress { revision, of_all })
     }
 
-    /// The revision up to which caught-up watchers got all events.
+    /// The revision up to which synced watchers got all events.
     fn reached(&self) -> Option<Revision> {
         if self.ready.is_empty() { self.hub.reached(&self.inbox) } else { None }
     }
@@ -353,8 +353,8 @@ impl WatchStream {
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
-        let with_previous = self.watchers.values().filter(|watcher| watcher.wanted.2).count();
-        self.hub.leave(&self.inbox, self.interest.ranges(), with_previous);
+        let prev_kv_watchers = self.watchers.values().filter(|watcher| watcher.wanted.2).count();
+        self.hub.leave(&self.inbox, self.interest.ranges(), prev_kv_watchers);
     }
 }
 

@@ -70,7 +70,7 @@ impl<T: Ord + Copy> WatcherIndex<T> {
         let keys = self.keys.keys().cloned().map(KeyRange::One);
         let ranges = self.ranges.all().into_iter().map(|(start, end)| match end {
             End::Before(end) => KeyRange::Between(start, end),
-            End::Open => KeyRange::AtLeast(start),
+            End::Open => KeyRange::FromKey(start),
         });
         keys.chain(ranges).collect()
     }
@@ -81,7 +81,7 @@ fn interval(keys: &KeyRange) -> Option<Interval> {
     match keys {
         KeyRange::One(_) => None,
         KeyRange::Between(start, end) => Some((start.clone(), End::Before(end.clone()))),
-        KeyRange::AtLeast(start) => Some((start.clone(), End::Open)),
+        KeyRange::FromKey(start) => Some((start.clone(), End::Open)),
     }
 }
 

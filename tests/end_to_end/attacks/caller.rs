@@ -27,11 +27,11 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    pub(crate) async fn plain(address: SocketAddr) -> Self {
+    pub(crate) async fn plaintext(address: SocketAddr) -> Self {
         Self::over(TcpStream::connect(address).await.expect("connected")).await
     }
 
-    /// By TLS, without a certificate. `roots`: the mesh's.
+    /// By TLS, without a certificate. `roots`: the mesh's trust bundle.
     pub(crate) async fn tls(address: SocketAddr, roots: &Path) -> Self {
         Self::over(Self::tls_socket(address, roots).await).await
     }
@@ -85,7 +85,7 @@ impl Drop for Caller {
     }
 }
 
-/// The memory of a process in bytes. Source: proc(5), `status`.
+/// The resident set size (RSS) of a process in bytes. Source: proc(5), `status`.
 pub(crate) fn memory(process: u32) -> u64 {
     let status = fs::read_to_string(format!("/proc/{process}/status")).expect("a process");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("its memory");

@@ -31,12 +31,12 @@ use tonic::{
 use super::{GROWTH_MAX_BYTES, caller::memory};
 use crate::envoy::obtain;
 
-/// A connection with a certificate of the account.
+/// A connection with a certificate of the service account.
 async fn connect(mesh: &Mesh, account: &str) -> Channel {
     let token = fs::read_to_string(mesh.token_file(account)).unwrap();
-    let files = obtain(mesh.address(), &mesh.roots(), token.trim()).await;
+    let files = obtain(mesh.address(), &mesh.trust_bundle(), token.trim()).await;
     let svid = Svid::from_pem(files.chain.as_bytes(), files.key.as_bytes()).unwrap();
-    let credentials = Credentials::new(TrustBundle::from_file(&mesh.roots()).unwrap(), Some(svid)).unwrap();
+    let credentials = Credentials::new(TrustBundle::from_file(&mesh.trust_bundle()).unwrap(), Some(svid)).unwrap();
     let connector = Connector::tls(tls::client_config(&credentials, ExpectedPeer::OwnTrustDomain, H2));
     let endpoint = Endpoint::from_shared(format!("https://{}", mesh.address())).unwrap();
     endpoint.connect_with_connector(connector).await.unwrap()

@@ -28,7 +28,7 @@ const NAMES: [&str; 8] = ["alice", "bob", "other", "revoked", "rsa", "secure", "
 /// `NAME.crt`, `NAME.key` and `ca.crl` in PEM; `NAME.hash` and `NAME.spki` as a Gateway names a client.
 static FILES: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| {
     let [ca, unknown] = ["ca", "unknown"].map(new_ca);
-    let mut texts = BTreeMap::from([("ca.crt".to_owned(), ca.pem()), ("ca.crl".to_owned(), revocations(&ca))]);
+    let mut texts = BTreeMap::from([("ca.crt".to_owned(), ca.pem()), ("ca.crl".to_owned(), crls(&ca))]);
     for name in NAMES {
         let algorithm = if name == "rsa" { &rcgen::PKCS_RSA_SHA256 } else { &rcgen::PKCS_ECDSA_P256_SHA256 };
         let key = KeyPair::generate_for(algorithm).unwrap();
@@ -59,7 +59,7 @@ fn new_ca(name: &str) -> CertifiedIssuer<'static, KeyPair> {
     CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
 }
 
-fn revocations(ca: &CertifiedIssuer<'_, KeyPair>) -> String {
+fn crls(ca: &CertifiedIssuer<'_, KeyPair>) -> String {
     let serial_number = SerialNumber::from_slice(b"revoked");
     let revocation_time = date_time_ymd(2020, 1, 1);
     let list = CertificateRevocationListParams {
@@ -105,6 +105,6 @@ pub(super) fn identity(name: &str) -> Arc<SingleCertAndKey> {
     Arc::new(CertifiedKey::from_der(vec![certificate(name)], key, &tls::provider()).unwrap().into())
 }
 
-pub(super) fn name_of(shown: &CertificateDer<'_>) -> &'static str {
-    NAMES.into_iter().find(|name| certificate(name) == *shown).unwrap_or("unknown")
+pub(super) fn name_of(presented: &CertificateDer<'_>) -> &'static str {
+    NAMES.into_iter().find(|name| certificate(name) == *presented).unwrap_or("unknown")
 }

@@ -49,7 +49,7 @@ async fn send(case: &Case, to: &SocketAddr, id: &str) -> Result<ObservedResponse
         (send_request(case, stream, id).await, BTreeMap::new())
     };
     let (head, body) = response.map_err(|_| CLOSED)?.into_parts();
-    let body = body.collect().await.map_err(|_| "the response ends early".to_owned())?;
+    let body = body.collect().await.map_err(|_| "the response is truncated".to_owned())?;
     all.extend(body.trailers().into_iter().chain([&head.headers]).flat_map(headers));
     let body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
     Ok(ObservedResponse { status: head.status.as_u16(), headers: all, body })

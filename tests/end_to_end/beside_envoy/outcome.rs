@@ -116,8 +116,8 @@ impl Outcome {
         }
         // The body of a local reply is human-readable, and differs between the proxies.
         let response = response.map(|response| {
-            let is_own = !response.headers.contains_key("backend") && response.status >= 400;
-            if is_own {
+            let is_local_reply = !response.headers.contains_key("backend") && response.status >= 400;
+            if is_local_reply {
                 ObservedResponse { body: String::new(), headers: without_text(response.headers), ..response }
             } else {
                 response

@@ -75,8 +75,8 @@ async fn recorded(member: &Client) -> BTreeSet<String> {
         let page = || async { member.list_issued(request.clone()).await.ok() };
         let page = eventually("a page of certificates", page).await;
         found.extend(page.certificates.into_iter().map(|one| one.serial));
-        request.before = page.next;
-        if page.next == 0 {
+        request.page_token = page.next_page_token;
+        if page.next_page_token == 0 {
             return found;
         }
     }

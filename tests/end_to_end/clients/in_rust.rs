@@ -237,7 +237,7 @@ async fn authentication() {
     assert_eq!(error_text(ann.put("p/1", "2", None).await), "etcdserver: permission denied");
     assert_eq!(error_text(ann.get("q", None).await), "etcdserver: permission denied");
 
-    // After its token expires, only a client that gets a new one by itself still works.
+    // After its token expires, only a client that refreshes it automatically still works.
     tokio::time::sleep(2 * TOKEN_TTL).await;
     assert_eq!(error_text(root.get("p/1", None).await), "etcdserver: invalid auth token");
     assert_eq!(ann.get("p/1", None).await.unwrap().count(), 1);

@@ -69,7 +69,7 @@ class Etcd3(unittest.TestCase):
         self.assertIsInstance(delete, etcd3.events.DeleteEvent)
         self.assertEqual((delete.key, delete.prev_value), (b"w/a", b"1"))
 
-    def test_a_watch_of_the_past(self):
+    def test_a_watch_from_a_past_revision(self):
         first = self.client.put("k", "1").header.revision
         self.client.put("k", "2")
         events, cancel = self.client.watch("k", start_revision=first)

@@ -73,7 +73,7 @@ async fn prepare(names: &[&str], flags: &[String], record: &'static str, publish
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn published_members_form_a_cluster_and_restart_without_a_name_server() {
+async fn members_in_srv_records_form_a_cluster_and_restart_without_a_name_server() {
     let dir = tempfile::tempdir().unwrap();
     let flags = peer_certificates(dir.path());
     let (mut cluster, server) = prepare(&["a", "b", "c"], &flags, RECORD, 3).await;

@@ -1,6 +1,6 @@
 //! Clients that read and write while a test restarts or upgrades members.
 //!
-//! - A call may fail if it can be retried: no member can serve it right now, or its connection breaks. The test prints
+//! - A call may fail if it can be retried: no member can serve it right now, or its connection is lost. The test prints
 //!   how often this happened. A call that gets no response within the client's timeout is an error, like any other
 //!   failure.
 
@@ -46,7 +46,7 @@ impl Failures {
             ClientError::Unavailable { .. } => Some("no member could serve it"),
             // Repeating the same put is harmless.
             ClientError::Uncertain { .. } if text.contains("etcdserver: ") => Some("an unavailable server's response"),
-            ClientError::Uncertain { .. } => Some("the connection broke"),
+            ClientError::Uncertain { .. } => Some("the connection was lost"),
             _ => None,
         };
         match cause {

@@ -35,7 +35,7 @@ async fn a_member_token_is_valid_for_one_member_with_one_name_in_one_cluster() {
     let lost = line;
     let line = cluster.join_command(&["add", "c"]).await.unwrap();
     let rejection = cluster.join_as(&lost, &cluster.new_member("c")).await.unwrap_err();
-    assert!(rejection.contains("was withdrawn"), "{rejection}");
+    assert!(rejection.contains("was revoked"), "{rejection}");
     let at = cluster.join(&line, "c").await.unwrap();
     cluster.wait_for_voters(2).await;
     let rejection = cluster.join_as(&line, &cluster.new_member("c")).await.unwrap_err();
@@ -78,7 +78,7 @@ async fn two_members_cannot_have_the_same_name() {
         members.iter().map(|member| member["name"].as_str().unwrap().to_owned()).collect::<Vec<_>>()
     };
     let renamed = || async { cluster.report().await.map(names).filter(|names| names == &["a", "d"]) };
-    eventually("the member has a name of its own", renamed).await;
+    eventually("the member has a unique name", renamed).await;
 }
 
 fn log_of(cluster: &Cluster, at: usize) -> String {

@@ -15,7 +15,7 @@ use http_body_util::Empty;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use tokio_util::sync::CancellationToken;
 
-/// A registration expires after 10 s without its proxy.
+/// A registration's lease expires after 10 s without a keep-alive.
 const REGISTRATION_TTL: Duration = Duration::from_secs(10);
 
 /// A service whose failed requests are not retried.

@@ -25,7 +25,7 @@ async fn versions(cluster: &Cluster) -> Vec<Option<String>> {
 
 /// Waits until all members report this binary's release as the cluster's version.
 async fn upgraded(cluster: &Cluster) {
-    let this = Some(Release::THIS.to_string());
+    let this = Some(Release::CURRENT.to_string());
     let all = || async { versions(cluster).await.iter().all(|version| *version == this).then_some(()) };
     eventually("all members report the new version", all).await;
 }
@@ -38,7 +38,7 @@ async fn line_of(cluster: &Cluster, name: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_is_upgraded_member_by_member_under_load() {
-    let (this, before) = (Release::THIS.to_string(), Release::THIS.before().to_string());
+    let (this, before) = (Release::CURRENT.to_string(), Release::CURRENT.previous().to_string());
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::prepare(&["a", "b", "c"], &peer_certificates(dir.path()));
     for at in 0..3 {
@@ -55,7 +55,7 @@ async fn a_cluster_is_upgraded_member_by_member_under_load() {
         load.more(100).await;
         restart_as(&mut cluster, at, false).await;
         if done == 0 {
-            // The first upgrade can still be undone.
+            // The first upgrade can still be rolled back.
             restart_as(&mut cluster, at, true).await;
             load.more(100).await;
             restart_as(&mut cluster, at, false).await;
@@ -122,7 +122,7 @@ async fn assert_no_downgrade(cluster: &mut Cluster, at: usize) {
 /// Waits until an old member stops. It learns the version from its own state, from the others or from the log.
 async fn assert_stops(cluster: &mut Cluster, at: usize) {
     let (code, log) = cluster.wait_for_exit(at).await;
-    let (this, before) = (Release::THIS, Release::THIS.before());
+    let (this, before) = (Release::CURRENT, Release::CURRENT.previous());
     let reported = [
         format!(
             "this is release {before}, and the cluster is at {this}, which it does not understand: start this member with"

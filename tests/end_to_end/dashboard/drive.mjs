@@ -81,11 +81,11 @@ async function findsAService(page) {
 
 async function showsAChangedRoute(page) {
   const [program, ...words] = positionals;
-  const share = page.getByRole("listitem").filter({ hasText: /v3.*10\s%.*configured/ });
-  if ((await share.count()) > 0) throw new Error("the route was there before");
+  const weight = page.getByRole("listitem").filter({ hasText: /v3.*10\s%.*configured/ });
+  if ((await weight.count()) > 0) throw new Error("the route was there before");
   execFileSync(program, words, { stdio: "inherit" });
   const changed = Date.now();
-  await share.waitFor(CHANGE_MAX);
+  await weight.waitFor(CHANGE_MAX);
   step(`a changed route is shown after ${Date.now() - changed} ms`);
 }
 
@@ -101,12 +101,12 @@ async function showsAFailure(page) {
   await page.getByRole("link", { name: "Map", exact: true }).click();
   process.kill(Number(values.stop), "SIGSTOP");
   const card = page.locator(".card").filter({ hasText: "ratings" });
-  const mark = card.getByRole("img", { name: /Down|Failing/ });
-  await mark.first().waitFor(TIMEOUT);
-  const [red, green, blue] = await mark
+  const icon = card.getByRole("img", { name: /Down|Failing/ });
+  await icon.first().waitFor(TIMEOUT);
+  const [red, green, blue] = await icon
     .first()
     .evaluate((one) => getComputedStyle(one).backgroundColor.match(/\d+/g).map(Number));
-  if (red < 2 * green || red < 2 * blue) throw new Error(`the mark is not red: ${[red, green, blue]}`);
+  if (red < 2 * green || red < 2 * blue) throw new Error(`the status icon is not red: ${[red, green, blue]}`);
   step("a stopped workload turns red");
   await card.getByRole("button").first().click();
   await page

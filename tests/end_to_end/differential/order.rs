@@ -68,7 +68,7 @@ fn only_ties_differ(request: &pb::RangeRequest, theirs: &pb::RangeResponse, ours
         Ok(SortTarget::Key) | Err(_) => false,
     };
     // With a limit, the last keys may be others with an equal order.
-    let cut = |kv: &KeyValue| ours.more && ours.kvs.last().is_some_and(|last| tied(kv, last));
+    let is_truncated = |kv: &KeyValue| ours.more && ours.kvs.last().is_some_and(|last| tied(kv, last));
     theirs.kvs.iter().zip(&ours.kvs).all(|(one, other)| tied(one, other))
-        && theirs.kvs.iter().all(|kv| cut(kv) || ours.kvs.contains(kv))
+        && theirs.kvs.iter().all(|kv| is_truncated(kv) || ours.kvs.contains(kv))
 }

@@ -125,7 +125,7 @@ impl TestServer {
     }
 
     async fn start(program: &str, flags: &[&str], is_etcd: bool) -> Self {
-        let dir = volatile_dir();
+        let dir = tmpfs_dir();
         let address = free_port();
         let url = format!("http://{address}");
         let data = dir.path().join("data").to_str().unwrap().to_owned();
@@ -306,7 +306,7 @@ async fn connect(address: SocketAddr) -> Channel {
 }
 
 /// A directory on tmpfs if possible, since these tests do not depend on the disk.
-fn volatile_dir() -> TempDir {
+fn tmpfs_dir() -> TempDir {
     tempfile::tempdir_in("/dev/shm").or_else(|_none| tempfile::tempdir()).unwrap()
 }
 

@@ -29,7 +29,7 @@ pub(crate) type Violation = String;
 pub(crate) struct Received {
     pub(crate) created: pb::WatchResponse,
     pub(crate) events: Vec<mvccpb::Event>,
-    pub(crate) ended: Option<pb::WatchResponse>,
+    pub(crate) canceled: Option<pb::WatchResponse>,
 }
 
 /// An open watch, with what its next events must satisfy.
@@ -39,7 +39,7 @@ struct OpenWatch {
     index: usize,
     /// The last revision received. More of it follows if the response was a fragment.
     last: i64,
-    unfinished: bool,
+    is_fragment: bool,
     /// The last progress revision since the watch was created.
     progress: i64,
     /// The watch's start revision.
@@ -54,7 +54,7 @@ pub(crate) struct Watches {
     pub(crate) received: Vec<Received>,
     active: BTreeMap<i64, OpenWatch>,
     progress: i64,
-    /// The server keeps a watch that was ended by a compaction until it is cancelled, and sends no progress until then.
+    /// The server keeps a compacted watch until the client cancels it, and sends no progress until then.
     keeps_compacted: bool,
     /// Such a watch, until it is cancelled.
     pending_cancel: Option<i64>,
@@ -103,12 +103,12 @@ impl Watches {
         while self
             .received
             .get(index)
-            .is_none_or(|received| is_compacted && received.ended.is_none() && !received.created.canceled)
+            .is_none_or(|received| is_compacted && received.canceled.is_none() && !received.created.canceled)
         {
             self.receive().await?;
         }
-        if let (true, Some(ended)) = (self.keeps_compacted, &self.received[index].ended) {
-            let watch_id = ended.watch_id;
+        if let (true, Some(canceled)) = (self.keeps_compacted, &self.received[index].canceled) {
+            let watch_id = canceled.watch_id;
             self.send(pb::watch_request::RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })).await;
             self.pending_cancel = Some(watch_id);
             while self.pending_cancel.is_some() {
@@ -182,7 +182,7 @@ impl Watches {
     fn created(&mut self, mut response: pb::WatchResponse) -> Result<(), Violation> {
         comparable_header(&mut response.header);
         if !response.canceled {
-            let active = OpenWatch { index: self.received.len(), last: 0, unfinished: false, progress: 0, start: 0 };
+            let active = OpenWatch { index: self.received.len(), last: 0, is_fragment: false, progress: 0, start: 0 };
             if self.active.insert(response.watch_id, active).is_some() {
                 return Err(format!("watch {} is created twice", response.watch_id));
             }
@@ -198,7 +198,7 @@ impl Watches {
         comparable_header(&mut response.header);
         let active = self.active.remove(&response.watch_id);
         let active = active.ok_or_else(|| format!("an unknown watch is cancelled: {response:?}"))?;
-        self.received[active.index].ended = Some(response);
+        self.received[active.index].canceled = Some(response);
         Ok(())
     }
 
@@ -217,7 +217,7 @@ impl Watches {
         let active = active.ok_or_else(|| format!("events of an unknown watch: {response:?}"))?;
         let at = |event: &mvccpb::Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
         let (first, last) = (at(&response.events[0]), at(response.events.last().unwrap()));
-        let follows = if active.unfinished { first >= active.last } else { first > active.last };
+        let follows = if active.is_fragment { first >= active.last } else { first > active.last };
         if !follows || !response.events.is_sorted_by_key(at) {
             return Err(format!("events out of order, or a revision split, after {}: {response:?}", active.last));
         }
@@ -227,7 +227,7 @@ impl Watches {
         if response.header.as_ref().is_none_or(|header| header.revision < last) {
             return Err(format!("a header older than its events: {response:?}"));
         }
-        (active.last, active.unfinished) = (last, response.fragment);
+        (active.last, active.is_fragment) = (last, response.fragment);
         self.received[active.index].events.extend(response.events);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Authorization: our proxy, Envoy and `meshstore mesh check` give the same verdict, which is the one that Istio's
+//! Authorization: our proxy, Envoy and `meshstore mesh check` make the same decision, which is the one that Istio's
 //! users expect.
 
 use std::net::SocketAddr;
@@ -163,7 +163,7 @@ struct Callee {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn our_proxy_and_envoy_give_the_same_verdict() {
+async fn our_proxy_and_envoy_make_the_same_decision() {
     let mut mesh = Mesh::start(&["caller"]).await;
     let app = start_echo().await;
     let [ours, envoy] = ["ours", "envoy"].map(|name| Callee { name, inbound: free_port() });
@@ -181,7 +181,7 @@ async fn our_proxy_and_envoy_give_the_same_verdict() {
     let outbound = free_port();
     start_proxy(&mut mesh, "sidecar", "caller", None, &[format!("--http-outbound={}", outbound.port())]).await;
     for callee in [&ours, &envoy] {
-        eventually("the services", || async { (verdict(outbound, callee, "GET /").await?).then_some(()) }).await;
+        eventually("the services", || async { (decision(outbound, callee, "GET /").await?).then_some(()) }).await;
     }
     for Case { mesh: settings, action, rules, requests } in CASES {
         let policy = format!(
@@ -192,16 +192,16 @@ async fn our_proxy_and_envoy_give_the_same_verdict() {
         );
         mesh.apply_text("policy.yaml", &policy).await;
         for (request, allowed) in *requests {
-            assert_eq!(check_verdict(&mesh, request).await, *allowed, "mesh check: {request} for {policy}");
+            assert_eq!(check_decision(&mesh, request).await, *allowed, "mesh check: {request} for {policy}");
         }
         for callee in [&ours, &envoy] {
             // A connection that was open before may follow the earlier policy for a moment, so all requests are tried
             // until a whole round is as expected.
             let expected: Vec<_> = requests.iter().map(|(request, allowed)| (*request, Some(*allowed))).collect();
-            eventually(&format!("{} gives the verdicts {expected:?} for {policy}", callee.name), || async {
+            eventually(&format!("{} makes the decisions {expected:?} for {policy}", callee.name), || async {
                 let mut found = Vec::new();
                 for (request, _) in *requests {
-                    found.push((*request, verdict(outbound, callee, request).await));
+                    found.push((*request, decision(outbound, callee, request).await));
                 }
                 (found == expected).then_some(())
             })
@@ -217,7 +217,7 @@ async fn a_pooled_connection_to_envoy_does_not_keep_the_old_policy() {
     let envoy = Callee { name: "envoy", inbound: free_port() };
     let flags = [format!("--inbound=http={}:{}", envoy.inbound, app.port())];
     start_proxy(&mut mesh, "sidecar", envoy.name, Some(&envoy_binary()), &flags).await;
-    let on_new_connection = || verdict(envoy.inbound, &envoy, "plain GET /");
+    let on_new_connection = || decision(envoy.inbound, &envoy, "plain GET /");
     eventually("Envoy", || async { on_new_connection().await?.then_some(()) }).await;
     let pool = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
     let on_pooled_connection = || async {
@@ -237,7 +237,7 @@ async fn a_pooled_connection_to_envoy_does_not_keep_the_old_policy() {
 }
 
 /// What `mesh check` decides for a request to our proxy.
-async fn check_verdict(mesh: &Mesh, request: &str) -> bool {
+async fn check_decision(mesh: &Mesh, request: &str) -> bool {
     let plain = request.strip_prefix("plain ");
     let (words, headers): (Vec<_>, Vec<_>) = plain.unwrap_or(request).split(' ').partition(|word| !word.contains(':'));
     let line = words.join(" ");
@@ -250,7 +250,7 @@ async fn check_verdict(mesh: &Mesh, request: &str) -> bool {
 }
 
 /// Whether a request is allowed; `None` if no policy decided. `outbound`: the proxy of the caller.
-async fn verdict(outbound: SocketAddr, callee: &Callee, request: &str) -> Option<bool> {
+async fn decision(outbound: SocketAddr, callee: &Callee, request: &str) -> Option<bool> {
     let client = Client::builder(TokioExecutor::new()).build_http::<Empty<Bytes>>();
     let plain = request.strip_prefix("plain ");
     let address = if plain.is_some() { callee.inbound } else { outbound };

@@ -46,7 +46,7 @@ impl Certificate {
     }
 }
 
-/// A CA, and a client's certificate of it.
+/// A CA, and a client certificate that it issued.
 fn client() -> (String, Certificate) {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -87,7 +87,7 @@ metadata: {name: all}
 spec: {hosts: ['*'], gateways: [ours, envoy], http: [{directResponse: {status: 200}}]}
 ";
 
-/// Connects and requests `name`. `known`: the certificates that servers may present.
+/// Connects with the SNI `name`. `known`: the certificates that servers may present.
 async fn connect(
     to: SocketAddr,
     name: &str,

@@ -100,7 +100,7 @@ spec:
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn clients_cannot_use_the_headers_of_proxies() {
+async fn clients_cannot_spoof_internal_headers() {
     let mut mesh = Mesh::start(&["ours", "envoy"]).await;
     let app = start_echo().await;
     let [ours, envoy] = [("ours", None), ("envoy", Some(envoy_binary()))].map(|(name, binary)| {
@@ -159,7 +159,7 @@ pub(crate) async fn start_proxy(
     let token = mesh.create_token(&format!("default/{name}"), &labels).await;
     let mut flags = vec![
         format!("--server={}", mesh.address()),
-        format!("--trust-bundle={}", mesh.roots().display()),
+        format!("--trust-bundle={}", mesh.trust_bundle().display()),
         format!("--token-file={}", token.display()),
         format!("--name={name}-{role}"),
         format!("--service-account={name}"),
@@ -173,7 +173,7 @@ pub(crate) async fn start_proxy(
     admin
 }
 
-/// A web page can send such a request, although it does not see the response.
+/// A web page can send such a request (CSRF), although it does not see the response.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_admin_port_cannot_stop_a_proxy() {
     let mut mesh = Mesh::start(&["ours", "envoy"]).await;

@@ -43,7 +43,7 @@ pub(crate) struct Workload(Credentials);
 impl Workload {
     pub(crate) async fn join(mesh: &Mesh, account: &str) -> Self {
         let token = mesh.create_token(&format!("default/{account}"), &[]).await;
-        let svid = obtain(mesh.address(), &mesh.roots(), std::fs::read_to_string(token).unwrap().trim()).await;
+        let svid = obtain(mesh.address(), &mesh.trust_bundle(), std::fs::read_to_string(token).unwrap().trim()).await;
         let bundle = TrustBundle::from_pem(svid.roots.as_bytes()).unwrap();
         let svid = Svid::from_pem(svid.chain.as_bytes(), svid.key.as_bytes()).unwrap();
         Self(Credentials::new(bundle, Some(svid)).unwrap())

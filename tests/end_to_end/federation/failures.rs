@@ -28,7 +28,7 @@ async fn a_cluster_that_loses_a_peer_loses_nothing_else() {
 
     // Without the north's control plane, its gateway and its workloads keep running.
     (0..north.members).for_each(|at| north.process(&format!("member-{at}")).kill());
-    west.expect_peer_status("north", "no link", |north| {
+    west.expect_peer_status("north", "no peering stream", |north| {
         north["state"] == "unreachable" && north["reachableGateways"] == 1
     })
     .await;
@@ -60,18 +60,18 @@ async fn partition(east: &Site, west: &mut Site) {
     assert!(dashboard.contains(r#""trustDomain":"east.example","state":"unreachable""#), "{dashboard}");
 
     east.reconnect().await;
-    west.expect_peer_status("east", "the link", |east| east["state"] == "connected").await;
-    let resumed = west.run("grep -h 'linked to another cluster' member-*.log").await.unwrap();
+    west.expect_peer_status("east", "the peering stream", |east| east["state"] == "connected").await;
+    let resumed = west.run("grep -h 'connected to a peer cluster' member-*.log").await.unwrap();
     assert!(resumed.lines().all(|line| line.contains("changed_services=0")), "{resumed}");
     west.expect_response("reviews", "east").await;
     west.expect_response("reviews", "west").await;
 }
 
-/// The gateway gets another port, just when the member that runs the links has died.
+/// The gateway gets another port, just when the member that runs the peering streams has died.
 async fn moving_gateway(east: &mut Site, west: &mut Site) {
     let mut members = (0..west.members).map(|at| format!("member-{at}"));
-    let holder = members.find(|member| west.log(member).contains("this member runs the links")).unwrap();
-    west.process(&holder).kill();
+    let leader = members.find(|member| west.log(member).contains("this member runs the peering streams")).unwrap();
+    west.process(&leader).kill();
     east.start_gateway(15444).await;
     east.process("gateway-15443").terminate();
     west.expect_peer_status("east", "the new gateway", |east| {

@@ -62,7 +62,7 @@ async fn a_peer_whose_revocations_are_rejected_is_not_trusted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_that_returns_to_an_old_state_is_followed_and_reported() {
+async fn a_peer_that_is_rolled_back_is_resynced_and_reported() {
     let Some([mut east, west]) = Site::several([1, 1]).await else { return };
     let join = format!("federation join {}", east.admin("federation generate-token west").await);
     assert!(east.try_admin(&join).await.unwrap_err().contains("was the token generated here?"));
@@ -102,8 +102,8 @@ async fn a_cluster_that_returns_to_an_old_state_is_followed_and_reported() {
     west.admin("federation remove east").await;
     west.expect("meshstore get --prefix /mesh/ --keys-only --endpoints 127.0.0.1:3370 | grep -c east || true", "0")
         .await;
-    east.expect_peer_status("west", "no link", |west| west["state"] != "connected").await;
+    east.expect_peer_status("west", "no peering stream", |west| west["state"] != "connected").await;
     east.federate(&west).await;
-    west.expect_peer_status("east", "a new link", |east| east["state"] == "connected" && east["problems"][0].is_null())
+    west.expect_peer_status("east", "a new peering stream", |east| east["state"] == "connected" && east["problems"][0].is_null())
         .await;
 }

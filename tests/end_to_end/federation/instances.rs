@@ -1,4 +1,4 @@
-//! A caller balances over the instances behind the gateway of another cluster.
+//! A caller load-balances over the endpoints behind the east-west gateway of another cluster.
 
 use super::site::{EAST_REVIEWS, Site};
 
@@ -33,7 +33,7 @@ fn responders(path: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn subsets_and_outlier_detection_see_the_instances_of_a_peer() {
+async fn subsets_and_outlier_detection_see_the_endpoints_of_a_peer() {
     let Some([mut east, mut west]) = Site::several([1, 1]).await else { return };
     east.federate(&west).await;
     east.write("instance.py", INSTANCE);
@@ -50,7 +50,7 @@ async fn subsets_and_outlier_detection_see_the_instances_of_a_peer() {
     assert_eq!(west.run(&responders("/")).await.unwrap(), "one two\n");
     west.expect(&responders("/canary"), "two").await;
 
-    // The west's control plane is down while the east replaces its instances. Only a subset has no substitute.
+    // The west's control plane is down while the east replaces its instances. Only a subset has no fallback.
     west.process("member-0").kill();
     start_instance(&mut east, "three", "v1");
     east.registered("three").await;

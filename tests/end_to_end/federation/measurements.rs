@@ -31,7 +31,7 @@ async fn measure() {
     tokio::join!(east.export_reviews(""), north.export_reviews(""), west.start_shop());
     first_request(&east, &west).await;
     failover(&north, &west).await;
-    idle_link(&east, &west).await;
+    idle_peering_stream(&east, &west).await;
 }
 
 async fn first_request(east: &Site, west: &Site) {
@@ -63,7 +63,7 @@ async fn failover(north: &Site, west: &Site) {
     eprintln!("one of two serving clusters becomes unreachable: marked after {marked:.1?}; {}", load.unwrap().trim());
 }
 
-async fn idle_link(east: &Site, west: &Site) {
+async fn idle_peering_stream(east: &Site, west: &Site) {
     let exported = |number| {
         format!(
             "{{apiVersion: v1, kind: Service, metadata: {{name: s{number}}}, spec: {{ports: [{{name: http, port: 80}}]}}}}\n---\n\
@@ -81,5 +81,5 @@ async fn idle_link(east: &Site, west: &Site) {
     };
     let before = bytes().await;
     sleep(Duration::from_mins(1)).await;
-    eprintln!("an idle link with {SERVICES} services: {} bytes a minute on the wire", bytes().await - before);
+    eprintln!("an idle peering stream with {SERVICES} services: {} bytes a minute on the wire", bytes().await - before);
 }

@@ -54,7 +54,7 @@ async fn exports_and_policies(uses_envoy: bool) {
     east.admin("federation export reviews --to west").await;
     west.expect_response(EAST_REVIEWS, "east").await;
     west.expect(&as_peer, "east").await;
-    assert_eq!(west.run(&direct("reviews")).await.unwrap().trim(), "refused", "the chain for local callers");
+    assert_eq!(west.run(&direct("reviews")).await.unwrap().trim(), "refused", "the filter chain for local callers");
 
     assert_eq!(west.call("reviews").await, "503", "only the west itself merges its service");
     west.apply(TO_SUBSET).await;
@@ -114,7 +114,7 @@ struct Hostile(Issuer<'static, KeyPair>);
 impl Hostile {
     /// Returns it with its `ClusterPeer`.
     fn new() -> (Self, String) {
-        let mut params = named(&["spiffe://hostile.example"]);
+        let mut params = with_uri_sans(&["spiffe://hostile.example"]);
         let key = KeyPair::generate().unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let roots = params.self_signed(&key).unwrap().pem();
@@ -127,7 +127,7 @@ impl Hostile {
 
     /// A certificate with these identities, and its key, PEM.
     fn issue(&self, ids: &[&str]) -> [String; 2] {
-        let mut params = named(ids);
+        let mut params = with_uri_sans(ids);
         let key = KeyPair::generate().unwrap();
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.distinguished_name.push(DnType::CommonName, "workload");
@@ -146,7 +146,7 @@ impl Hostile {
     }
 }
 
-fn named(uris: &[&str]) -> CertificateParams {
+fn with_uri_sans(uris: &[&str]) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.subject_alt_names = uris.iter().map(|uri| SanType::URI((*uri).try_into().unwrap())).collect();
     params
@@ -157,7 +157,7 @@ async fn a_hostile_peer_reaches_none_of_our_apis() {
     let (mesh, (hostile, peer)) = (Mesh::start(&[]).await, Hostile::new());
     mesh.apply_text("peer.json", &peer).await;
     let client = |domain: &str, account: &str| {
-        let tls = hostile.client(&format!("spiffe://{domain}/ns/meshstore-system/sa/{account}"), &mesh.roots());
+        let tls = hostile.client(&format!("spiffe://{domain}/ns/meshstore-system/sa/{account}"), &mesh.trust_bundle());
         Client::connect(&Config { tls: Some(tls), ..Config::new([format!("https://{}", mesh.address())]) }).unwrap()
     };
     // Our own servers may make both calls. For the peer's, the handshake succeeds and the services do not exist.

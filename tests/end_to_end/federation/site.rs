@@ -161,13 +161,13 @@ impl Site {
 
     /// Silently drops all packets from and to other hosts.
     pub(super) async fn isolate(&self) {
-        let rules = "table inet cut { chain in { type filter hook input priority 0; iifname eth0 drop; }; \
+        let rules = "table inet partition { chain in { type filter hook input priority 0; iifname eth0 drop; }; \
                      chain out { type filter hook output priority 0; oifname eth0 drop; }; }";
         self.run(&format!("nft '{rules}'")).await.unwrap();
     }
 
     pub(super) async fn reconnect(&self) {
-        self.run("nft delete table inet cut").await.unwrap();
+        self.run("nft delete table inet partition").await.unwrap();
     }
 }
 

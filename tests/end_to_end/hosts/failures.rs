@@ -1,5 +1,5 @@
 //! A mesh of five hosts under load: three with servers, and two that each run `shop` and `orders`. Every server and
-//! every part of `orders` is killed once, and hosts are partitioned.
+//! every process of `orders` is killed once, and hosts are partitioned.
 //!
 //! The only requests that may fail are those that the lost process or host was handling.
 

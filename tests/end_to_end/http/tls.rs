@@ -21,7 +21,7 @@ fn test_ca() -> TestCa {
 }
 
 /// Writes a certificate for `localhost` and its key. Returns the certificate.
-fn certify(ca: &TestCa, dir: &Path) -> Vec<u8> {
+fn issue_certificate(ca: &TestCa, dir: &Path) -> Vec<u8> {
     let key = KeyPair::generate().unwrap();
     let params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
     let certificate = params.signed_by(&key, ca).unwrap();
@@ -51,7 +51,7 @@ async fn http_1_and_2_work_over_tls_and_use_a_rotated_certificate() {
     let path = |name: &str| dir.path().join(name).display().to_string();
     let ca = dir.path().join("ca.crt");
     fs::write(&ca, issuer.pem()).unwrap();
-    let first = certify(&issuer, dir.path());
+    let first = issue_certificate(&issuer, dir.path());
     let secure = free_port();
     let url = format!("https://{secure}");
     let cert = path("server.crt");
@@ -73,7 +73,7 @@ async fn http_1_and_2_work_over_tls_and_use_a_rotated_certificate() {
     assert_eq!(response.status(), StatusCode::OK);
     assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), r#"{"health":"true","reason":""}"#);
 
-    let second = certify(&issuer, dir.path());
+    let second = issue_certificate(&issuer, dir.path());
     eventually("the new certificate is presented", || async {
         tokio::time::sleep(Duration::from_millis(200)).await;
         connect(secure, &ca, b"h2").await.filter(|stream| presented(stream) == second)

@@ -95,7 +95,7 @@ impl Sidecar {
     async fn start_at(mesh: &Mesh, limits: &[&str], outbound: SocketAddr, admin: SocketAddr) -> Self {
         let flags = [
             format!("--server={}", mesh.address()),
-            format!("--trust-bundle={}", mesh.roots().display()),
+            format!("--trust-bundle={}", mesh.trust_bundle().display()),
             format!("--token-file={}", mesh.token_file("caller").display()),
             format!("--state-dir={}", mesh.path("caller")),
             format!("--http-outbound={}", outbound.port()),

@@ -54,7 +54,7 @@ impl Host {
     }
 
     fn at(network: Arc<Namespaces>, index: usize, user: User) -> Self {
-        // The directories above have to be open to the user.
+        // The user needs search permission on the parent directories.
         let dir = tempfile::tempdir_in("/tmp").unwrap();
         if user == User::Nobody {
             std::os::unix::fs::chown(dir.path(), Some(NOBODY), Some(NOBODY)).unwrap();
@@ -179,12 +179,12 @@ impl Drop for Host {
     fn drop(&mut self) {
         self.processes.clear();
         for process in running(self.dir.path()).into_iter().filter_map(|id| Pid::from_raw(id.try_into().ok()?)) {
-            let _ended = kill_process(process, Signal::KILL);
+            let _exited = kill_process(process, Signal::KILL);
         }
     }
 }
 
-/// The processes whose directory is this one, or is below it.
+/// The processes whose working directory is this one, or is below it.
 fn running(dir: &Path) -> Vec<u32> {
     let entries = fs::read_dir("/proc").unwrap().flatten();
     let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());

@@ -37,11 +37,11 @@ async fn server_first_protocols_work() {
     assert_eq!(response.await.trim(), "b'hello MESH'");
     host.expect("python3 caller.py 127.0.0.1 7000", "b'hello MESH'").await;
 
-    // The host's own address is not in the mesh: connections go there as they are.
+    // The host's own address is not in the mesh: connections to it are passed through.
     host.write("outside.py", &GREETER.replace("0.0.0.0", "10.0.0.1").replace("7000", "7001"));
     host.start("outside", "python3 outside.py");
     let call = "meshstore run --service shop -- python3 caller.py 10.0.0.1 7001";
-    let response = eventually("a response from outside", || async { host.run(call).await.ok() }).await;
+    let response = eventually("a response from the external server", || async { host.run(call).await.ok() }).await;
     assert_eq!(response.trim(), "b'hello MESH'");
 }
 
@@ -80,7 +80,7 @@ connection.request('GET', '/slow')
 print(connection.getresponse().read().decode())
 ";
 
-/// Allows no connection but those that are known as HTTP.
+/// Allows no connection but those that are detected as HTTP.
 const ONLY_REQUESTS: &str = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: web},
  spec: {rules: [{to: [{operation: {methods: [GET, POST]}}]}]}}";
 

@@ -37,7 +37,7 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     assert_eq!(
         second.run(&in_mesh(call("10.0.0.1", "datagrams tftp closed_udp_port unreachable"))).await.unwrap(),
         direct,
-        "to a server outside"
+        "to an external server"
     );
     first.terminate("alone").await;
 
@@ -58,7 +58,7 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_without_instances_refuses_connections() {
+async fn a_service_without_endpoints_refuses_connections() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.serve("db", "--port 7001 -- python3 transparency.py serve").await;
@@ -94,7 +94,7 @@ const DENY_ADMIN: &str = "{apiVersion: security.istio.io/v1, kind: Authorization
  spec: {action: DENY, rules: [{to: [{operation: {ports: ['7002'], paths: ['/admin*']}}]}]}}";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_policy_on_paths_makes_the_application_get_the_path_that_it_has_checked() {
+async fn a_path_policy_enables_path_normalization() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.serve("peer", "--port 7002 -- python3 transparency.py serve").await;
@@ -151,7 +151,7 @@ http {
   }
 }";
 
-/// It resolves its upstream once, keeps connections to it, and forwards the `Host` of its clients.
+/// It resolves its upstream once, uses keep-alive connections to it, and forwards the `Host` of its clients.
 #[tokio::test(flavor = "multi_thread")]
 async fn nginx_is_a_reverse_proxy_through_a_rolling_update() {
     let Some(mut host) = Host::new(User::Nobody) else { return };

@@ -86,13 +86,13 @@ async fn a_running_service_is_captured_and_its_proxy_upgraded() {
     second.run("mv good meshstore").await.unwrap();
     for upgrade in 0..2 {
         signal(proxy, Signal::USR2);
-        let successor = || async { second.log("sidecar").split("pid=").nth(upgrade + 1)?.lines().next()?.parse().ok() };
-        proxy = eventually("a successor", successor).await;
+        let child = || async { second.log("sidecar").split("pid=").nth(upgrade + 1)?.lines().next()?.parse().ok() };
+        proxy = eventually("the hot restart's child", child).await;
         served(&first).await;
     }
     assert!(second.process("sidecar").wait().success());
     stop_load(&mut first).await;
-    assert_eq!(first.run(entries).await.unwrap(), registered, "the workload has never left");
+    assert_eq!(first.run(entries).await.unwrap(), registered, "the workload was never deregistered");
     assert_eq!(second.run(&call_orders).await.unwrap(), "python, called by web");
 
     first.apply(STRICT).await;
@@ -100,7 +100,7 @@ async fn a_running_service_is_captured_and_its_proxy_upgraded() {
     first.expect(plain, "refused").await;
     kill(proxy);
     second.expect("nft list tables | grep -vc meshstore-guard || true", "0").await;
-    assert_eq!(first.run(plain).await.unwrap(), "refused\n", "a successor's rules fail closed, too");
+    assert_eq!(first.run(plain).await.unwrap(), "refused\n", "the rules fail closed after a hot restart, too");
     second.run("meshstore proxy release $(nft list tables | cut -d . -f 3)").await.unwrap();
     first.expect(plain, "python, called by anonymous").await;
 }

@@ -38,7 +38,7 @@ async fn host_and_outside() -> Option<[Host; 2]> {
     Some([host, outside])
 }
 
-/// Starts the sidecar of a service, whose account, name and label `app` are `name`. It may have run before.
+/// Starts the sidecar of a service, whose service account, name and label `app` are `name`. It may have run before.
 async fn start_sidecar(host: &mut Host, name: &str, flags: &str) {
     host.run(&format!("meshstore cluster token create default/{name} --labels app={name} > {name}.token"))
         .await

@@ -34,7 +34,7 @@ use tonic::{
 use crate::envoy::{envoy_binary, headers::start_proxy, obtain};
 
 fn credentials(mesh: &Mesh, svid: &Svid) -> Credentials {
-    Credentials::new(TrustBundle::from_file(&mesh.roots()).unwrap(), Some(svid.clone())).unwrap()
+    Credentials::new(TrustBundle::from_file(&mesh.trust_bundle()).unwrap(), Some(svid.clone())).unwrap()
 }
 
 fn connect(mesh: &Mesh, svid: &Svid) -> Channel {
@@ -45,7 +45,7 @@ fn connect(mesh: &Mesh, svid: &Svid) -> Channel {
 /// A certificate by a new token of `default/ACCOUNT` with these flags.
 async fn joined(mesh: &Mesh, account: &str, flags: &[&str]) -> Svid {
     let token = fs::read_to_string(mesh.create_token(&format!("default/{account}"), flags).await).unwrap();
-    let files = obtain(mesh.address(), &mesh.roots(), token.trim()).await;
+    let files = obtain(mesh.address(), &mesh.trust_bundle(), token.trim()).await;
     Svid::from_pem(files.chain.as_bytes(), files.key.as_bytes()).unwrap()
 }
 
@@ -284,7 +284,7 @@ async fn an_expired_certificate_is_reissued_or_the_proxy_exits() {
     let token = mesh.create_token("default/db", &[]).await;
     let flags = [
         format!("--server={}", mesh.address()),
-        format!("--trust-bundle={}", mesh.roots().display()),
+        format!("--trust-bundle={}", mesh.trust_bundle().display()),
         format!("--token-file={}", token.display()),
     ];
     let by_token = Sidecar::start(&mesh, "alone", "db", &flags.each_ref().map(String::as_str));

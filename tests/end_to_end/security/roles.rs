@@ -36,14 +36,14 @@ const METHODS: &[(&str, &str, &str)] = &[
     ),
     ("meshstore.ca.v1.JwtSvids", "CreateJwtSvid GetBundle", "wa"),
     ("meshstore.ca.v1.Proofs", "Prove", "p"),
-    ("meshstore.federation.v1.Federation", "Invite Join ListLagging Verify", "a"),
+    ("meshstore.federation.v1.Federation", "GeneratePeeringToken Join ListLagging Verify", "a"),
     ("meshstore.federation.v1.Federation", "ListPeers", "vea"),
-    ("meshstore.federation.v1.Invitations", "Accept", "nwhvea"),
+    ("meshstore.federation.v1.PeeringTokens", "Accept", "nwhvea"),
     ("meshstore.federation.v1.Peering", "WatchUpdates ConfirmTrust", "p"),
-    ("meshstore.member.v1.Membership", "Invite", "a"),
+    ("meshstore.member.v1.Membership", "CreateMemberToken", "a"),
     ("meshstore.member.v1.Membership", "Join", "nwhvea"),
     // The peer port serves these.
-    ("meshstore.member.v1.Peers", "ListMembers Hash Renew Remaining", ""),
+    ("meshstore.member.v1.Peers", "ListMembers Hash Renew LeaseTimeToLive", ""),
     ("meshstore.mesh.v1.Hosts", "ListHosts DrainHost RemoveHost", "a"),
     ("meshstore.mesh.v1.Mesh", "Apply Delete", "ea"),
     ("meshstore.mesh.v1.Mesh", "Get Check", "vea"),
@@ -137,8 +137,8 @@ async fn each_caller_reaches_only_its_methods() {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_caller_reaches_only_its_dashboard_paths() {
     let mesh = with_users().await;
-    // Without a route, the host has no other address than loopback to call from.
-    let remote = net::own_address("192.0.2.1:9".parse().unwrap()).ok().filter(|own| !own.is_loopback());
+    // Without a route, the host has no source address other than loopback.
+    let remote = net::source_address("192.0.2.1:9".parse().unwrap()).ok().filter(|own| !own.is_loopback());
     let mut callers = vec![('l', None, String::new())];
     callers.extend(remote.map(|remote| ('r', Some(remote), String::new())));
     for (caller, dir) in [('v', "credentials-vera"), ('e', "credentials-ed"), ('a', "credentials")] {
@@ -246,24 +246,24 @@ async fn run_as(mesh: &Mesh, dir: &str, args: &[&str]) -> Result<String, String>
 
 async fn by_token(mesh: &Mesh, account: &str) -> Svid {
     let token = fs::read_to_string(mesh.create_token(account, &[]).await).unwrap();
-    let svid = obtain(mesh.address(), &mesh.roots(), token.trim()).await;
+    let svid = obtain(mesh.address(), &mesh.trust_bundle(), token.trim()).await;
     Svid::from_pem(svid.chain.as_bytes(), svid.key.as_bytes()).unwrap()
 }
 
 /// Makes `peer.example` a peer of the mesh, and returns the credentials of its servers.
 async fn peer_server(mesh: &Mesh) -> Credentials {
-    let named = |id: &str, usage| {
+    let with_uri_san = |id: &str, usage| {
         let mut params = CertificateParams::default();
         params.subject_alt_names = vec![SanType::URI(id.try_into().unwrap())];
         params.distinguished_name.push(rcgen::DnType::CommonName, id);
         params.key_usages = vec![usage];
         params
     };
-    let mut root = named("spiffe://peer.example", KeyUsagePurpose::KeyCertSign);
+    let mut root = with_uri_san("spiffe://peer.example", KeyUsagePurpose::KeyCertSign);
     root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let root = CertifiedIssuer::self_signed(root, KeyPair::generate().unwrap()).unwrap();
     let key = KeyPair::generate().unwrap();
-    let leaf = named("spiffe://peer.example/ns/meshstore-system/sa/server", KeyUsagePurpose::DigitalSignature);
+    let leaf = with_uri_san("spiffe://peer.example/ns/meshstore-system/sa/server", KeyUsagePurpose::DigitalSignature);
     let leaf = leaf.signed_by(&key, &root).unwrap();
     let peer = serde_json::json!({
         "apiVersion": "meshstore.io/v1",
@@ -274,12 +274,12 @@ async fn peer_server(mesh: &Mesh) -> Credentials {
     mesh.apply_text("peer.json", &peer.to_string()).await;
     let svid = Svid::from_pem(leaf.pem().as_bytes(), key.serialize_pem().as_bytes()).unwrap();
     let credentials = Credentials::new(TrustBundle::from_pem(root.pem().as_bytes()).unwrap(), Some(svid)).unwrap();
-    credentials.replace_federated(&[TrustBundle::from_file(&mesh.roots()).unwrap()]);
+    credentials.replace_federated(&[TrustBundle::from_file(&mesh.trust_bundle()).unwrap()]);
     credentials
 }
 
 fn with_svid(mesh: &Mesh, svid: Option<Svid>) -> Credentials {
-    Credentials::new(TrustBundle::from_file(&mesh.roots()).unwrap(), svid).unwrap()
+    Credentials::new(TrustBundle::from_file(&mesh.trust_bundle()).unwrap(), svid).unwrap()
 }
 
 /// The status with which a method begins its response to a message that it cannot decode. So no call has an effect.

@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::{two_services, wait_for_ratings};
 use crate::envoy::get;
 
-/// Aborts this share of the requests to ratings.
+/// Aborts this percentage of the requests to ratings.
 fn route(aborted_percent: u32) -> String {
     format!(
         "apiVersion: networking.istio.io/v1\n\
@@ -32,7 +32,7 @@ spec:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_rollout_that_burns_the_budget_is_rolled_back() {
+async fn each_rollout_that_burns_the_error_budget_is_rolled_back() {
     let (mut mesh, details) = two_services().await;
     mesh.apply_text("route.yaml", &route(0)).await;
     mesh.apply_text("objective.yaml", SLO).await;
@@ -82,7 +82,7 @@ async fn a_change_that_is_applied_with_its_slo_is_rolled_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_history_is_deleted_with_its_objective() {
+async fn the_history_is_deleted_with_its_slo() {
     let (mesh, _) = two_services().await;
     let store = client::Client::connect(&client::Config::new([mesh.client_address().to_string()])).unwrap();
     let keys = || async { store.get(client::Get::prefix("/mesh/objectives/")).await.unwrap().count };

@@ -1,4 +1,4 @@
-"""Fetches a certificate and a token from the Workload API by the SPIFFE client of PyPI, and waits for a rotation."""
+"""Fetches an X.509-SVID and a JWT-SVID from the Workload API by the SPIFFE client of PyPI, and waits for a rotation."""
 
 import os
 import time
@@ -18,7 +18,7 @@ client = WorkloadApiClient()
 assert client.validate_jwt_svid(token.token, audience="shop").spiffe_id == first.spiffe_id
 try:
     client.validate_jwt_svid(token.token, audience="other")
-    raise AssertionError("a token for another audience is valid")
+    raise AssertionError("a JWT-SVID for another audience is valid")
 except PySpiffeError:
     pass
 

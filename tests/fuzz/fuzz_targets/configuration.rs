@@ -1,4 +1,4 @@
-//! xDS resources of a whole mesh with changed fields, as the control plane sends them and as the proxy stores them. The proxy
+//! xDS resources of a whole mesh with mutated fields, as the control plane sends them and as the proxy stores them. The proxy
 //! accepts or rejects them, and routes requests with them.
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! An xDS client that subscribes, acknowledges, rejects and reconnects at random while the mesh changes.
+//! An xDS client that subscribes, ACKs, NACKs and reconnects at random while the mesh changes.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| control::discovery(bytes));

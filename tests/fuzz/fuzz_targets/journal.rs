@@ -1,4 +1,4 @@
-//! The journal's files with changed bytes and matching checksums.
+//! The journal's files with mutated bytes and matching checksums.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| engine::fuzzing::journal(bytes));

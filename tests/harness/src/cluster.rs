@@ -71,7 +71,7 @@ impl Member {
         }
         match std::env::var("MESHSTORE_PREVIOUS_RELEASE") {
             Ok(program) => (program, None),
-            Err(_) => (meshstore().to_owned(), Some(format!("--as-release={}", Release::THIS.before()))),
+            Err(_) => (meshstore().to_owned(), Some(format!("--as-release={}", Release::CURRENT.previous()))),
         }
     }
 

@@ -101,7 +101,7 @@ impl Mesh {
     /// Kills the server and starts it again.
     pub async fn restart_server(&mut self) {
         self.kill_server();
-        self.processes[0] = Process::start("server-again", &self.program, &self.server, self.dir.path());
+        self.processes[0] = Process::start("server-restarted", &self.program, &self.server, self.dir.path());
         self.wait_until_ready().await;
     }
 
@@ -130,8 +130,8 @@ impl Mesh {
         self.dir.path().join(name).to_str().unwrap().to_owned()
     }
 
-    /// The root certificates of the trust domain.
-    pub fn roots(&self) -> PathBuf {
+    /// The trust bundle of the trust domain.
+    pub fn trust_bundle(&self) -> PathBuf {
         self.dir.path().join("credentials/ca.crt")
     }
 
@@ -206,13 +206,13 @@ impl Mesh {
         let app_address = self.start_app(app, outbound).await;
         let name = format!("{app}-sidecar");
         let labels = format!("app={app},version=v1");
-        // The label `app` with another value than the account's name has to be bound.
+        // The label `app` with another value than the service account's name has to be bound.
         let token = if app == service_account {
             self.token_file(service_account)
         } else {
             self.create_token(&format!("default/{service_account}"), &["--labels", &labels]).await
         };
-        let roots = self.roots();
+        let roots = self.trust_bundle();
         let flags = [
             ("server", self.address.to_string()),
             ("trust-bundle", roots.to_str().unwrap().to_owned()),

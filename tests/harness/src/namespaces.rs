@@ -1,6 +1,6 @@
 //! Network namespaces: each host of a test has its own network stack, connected by a bridge.
 //!
-//! - The kernel drops packets. Connections are neither refused nor broken; they are silent and resume later.
+//! - The kernel drops packets. Connections are neither refused nor reset; they stall and resume later.
 //! - Everything except one interface of this process is inside the namespaces, which are deleted on drop.
 
 use std::{
@@ -19,7 +19,7 @@ use super::{
 };
 
 /// Prefix length of the shared network.
-const PREFIX: u8 = 24;
+const PREFIX_LEN: u8 = 24;
 /// A host's only interface.
 const INTERFACE: &str = "eth0";
 /// A MAC address that no interface has.
@@ -63,13 +63,13 @@ impl Namespaces {
         if let Some(address) = self.outside {
             run("ip", &["link", "add", outside, "type", "veth", "peer", "name", "outside", "netns", &hub])?;
             run("ip", &["-n", &hub, "link", "set", "outside", "master", "bridge", "up"])?;
-            run("ip", &["address", "add", &format!("{address}/{PREFIX}"), "dev", outside])?;
+            run("ip", &["address", "add", &format!("{address}/{PREFIX_LEN}"), "dev", outside])?;
             run("ip", &["link", "set", outside, "up"])?;
         }
         for (at, address) in self.hosts.iter().enumerate() {
             let host = self.host(at);
             let port = port(at);
-            let address = format!("{address}/{PREFIX}");
+            let address = format!("{address}/{PREFIX_LEN}");
             run("ip", &["netns", "add", &host])?;
             run("ip", &["-n", &host, "link", "set", "lo", "up"])?;
             run("ip", &["-n", &host, "link", "add", INTERFACE, "type", "veth", "peer", "name", &port, "netns", &hub])?;
@@ -140,7 +140,7 @@ impl Namespaces {
 
 impl Drop for Namespaces {
     fn drop(&mut self) {
-        // Deleting fails if a namespace was never created. The interface of this process disappears with its peer.
+        // Deleting fails if a namespace was never created. The interface of this process disappears with its veth peer.
         for namespace in (0..self.hosts.len()).map(|at| self.host(at)).chain([self.hub()]) {
             let _ = run("ip", &["netns", "delete", &namespace]);
         }

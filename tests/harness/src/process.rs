@@ -70,7 +70,7 @@ impl Process {
 
     /// Sends a signal. Has no effect if the process has exited.
     pub fn signal(&self, signal: Signal) {
-        // The kernel keeps an exited child until it is waited for, so this does not fail.
+        // An exited child stays a zombie until it is reaped, so this does not fail.
         rustix::process::kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 

@@ -5,9 +5,9 @@
 pub struct Requirement(&'static str);
 
 impl Requirement {
-    /// Faults in system calls, by strace.
+    /// System call fault injection, by strace.
     pub const STRACE: Self = Self("strace");
-    /// File systems in memory, by mount.
+    /// tmpfs, by mount.
     pub const MOUNT: Self = Self("mount");
     /// File systems on loop devices, by losetup, mkfs.ext4 and mount.
     pub const LOOP: Self = Self("loop");
@@ -26,16 +26,16 @@ impl Requirement {
 }
 
 /// Requirements that CI may lack, separated by commas.
-const MAY_LACK: &str = "MESHSTORE_MAY_SKIP";
+const MAY_SKIP: &str = "MESHSTORE_MAY_SKIP";
 
 /// Reports why a test is skipped. In CI the test fails instead, unless `MESHSTORE_MAY_SKIP` names the requirement.
 pub fn skip(requirement: Requirement, why: &str) {
     let is_ci = std::env::var("CI").is_ok_and(|ci| !matches!(ci.as_str(), "" | "0" | "false"));
-    let allowed = std::env::var(MAY_LACK).unwrap_or_default();
+    let allowed = std::env::var(MAY_SKIP).unwrap_or_default();
     let Requirement(name) = requirement;
     assert!(
         !is_ci || allows(&allowed, requirement),
-        "this test needs {name}: {why}. Tests are not skipped in CI; set {MAY_LACK}={name} to allow it"
+        "this test needs {name}: {why}. Tests are not skipped in CI; set {MAY_SKIP}={name} to allow it"
     );
     eprintln!("skipped, since it needs {name}: {why}");
 }

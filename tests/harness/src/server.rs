@@ -47,8 +47,8 @@ impl Server {
     /// Waits until it exits. Returns the exit code.
     pub async fn exit_code(&mut self) -> Option<i32> {
         let process = std::sync::Mutex::new(&mut self.process);
-        let ended = eventually("the server exits", || async { process.lock().unwrap().exit_status() }).await;
-        ended.code()
+        let status = eventually("the server exits", || async { process.lock().unwrap().exit_status() }).await;
+        status.code()
     }
 
     /// SIGKILL, and a new start on the same data. Waits until it accepts connections.

@@ -1,4 +1,4 @@
-//! The time limit of a test.
+//! The timeout of a test.
 //!
 //! - Rust's test runner gives each test a thread with the test's name, and has no time limit. Here the time of a test
 //!   starts when its thread first uses the harness, and stops when that thread exits.

@@ -70,7 +70,7 @@ pub enum Rule {
     /// An event has the right create revision and version.
     Created,
     /// An event has the right previous value.
-    Previous,
+    PrevKv,
 }
 
 /// A broken rule.

@@ -19,7 +19,7 @@ use super::{
 
 type Timed<'a> = porcupine_rs::Operation<StoreModel<'a>>;
 
-/// Searches for an order. If there is none, the violation says how far the search came.
+/// Searches for a linearization. If there is none, the violation says how far the search came.
 pub(crate) fn check(log: &Log, operations: &[Operation], found: &Assignment) -> Option<Violation> {
     let lease_expiries: Vec<_> =
         found.lease_expiries.iter().map(|revision| (*revision, deletions(log.at(*revision)))).collect();
@@ -41,7 +41,7 @@ fn stuck(steps: &[Timed<'_>], orders: &[Vec<usize>]) -> String {
     let next = left.min_by_key(|step| step.return_time).map(|step| step.op.request);
     let count = longest.len();
     let total = steps.len();
-    format!("no order explains more than {count} of {total} operations; the next one is {next:?}")
+    format!("no linearization has more than {count} of {total} operations; the next one is {next:?}")
 }
 
 /// An operation for the search.

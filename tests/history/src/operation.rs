@@ -1,10 +1,10 @@
 //! Requests of clients, and their responses.
 
-#![expect(missing_docs, reason = "a field or variant without a docstring is that of the same name in etcd's API")]
+#![expect(missing_docs, reason = "a field or variant without a doc comment is that of the same name in etcd's API")]
 
 use serde::{Deserialize, Serialize};
 
-use super::recorder::Moment;
+use super::recorder::Timestamp;
 
 /// A key as it was at some revision.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -173,9 +173,9 @@ pub struct Operation {
     pub client: u32,
     /// The member that received the call.
     pub endpoint: String,
-    pub called: Moment,
-    /// `None` for a call that was still open when the history ended.
-    pub returned: Option<Moment>,
+    pub called: Timestamp,
+    /// `None` for a call that was still in flight when the history ended.
+    pub returned: Option<Timestamp>,
     pub request: Request,
     pub outcome: Outcome,
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{
     Rule, Violation,
     operation::Operation,
-    recorder::{History, Moment},
+    recorder::{History, Timestamp},
 };
 
 /// For each operation, by its index: the greatest revision that any client knew when the operation was called. Clients
@@ -61,7 +61,7 @@ fn stale(rule: Rule, operation: &Operation, known: i64) -> Option<Violation> {
 /// The greatest revision that was known before each operation: from these operations, and from `learned`.
 fn known_revisions_before<'a>(
     operations: impl Iterator<Item = &'a Operation>,
-    learned: impl Iterator<Item = (Moment, i64)>,
+    learned: impl Iterator<Item = (Timestamp, i64)>,
 ) -> Vec<(usize, i64)> {
     enum TimedEvent {
         Called(usize),

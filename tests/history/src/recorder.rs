@@ -16,7 +16,7 @@ use super::{
 
 /// A point in time. `order` is unique and defines the order; `ns` is only for display.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Moment {
+pub struct Timestamp {
     /// Its position among all moments of the history.
     pub order: u64,
     /// Nanoseconds since the start of the history.
@@ -65,13 +65,13 @@ impl History {
     }
 }
 
-/// The index of a running call.
+/// The index of an in-flight call.
 #[derive(Clone, Copy, Debug)]
 pub struct Call(usize);
 
 /// The index of an open watch.
 #[derive(Clone, Copy, Debug)]
-pub struct Opened(usize);
+pub struct WatchId(usize);
 
 /// The recorder of a run, shared by all clients. A client reports a call before it sends the request, and its end after
 /// it has the response. So calls that are recorded one after the other did not overlap.
@@ -98,7 +98,7 @@ impl Recorder {
         let called = self.now(&mut recorded);
         let id = recorded.history.operations.len();
         let endpoint = endpoint.to_owned();
-        let outcome = Outcome::Unknown("still open".to_owned());
+        let outcome = Outcome::Unknown("in flight".to_owned());
         let operation = Operation { id, client, endpoint, called, returned: None, request, outcome };
         recorded.history.operations.push(operation);
         Call(id)
@@ -114,17 +114,17 @@ impl Recorder {
     }
 
     /// Records the start of a watch.
-    pub fn watch(&self, client: u32, endpoint: &str, spec: WatchSpec) -> Opened {
+    pub fn watch(&self, client: u32, endpoint: &str, spec: WatchSpec) -> WatchId {
         let mut recorded = self.lock();
         let opened = self.now(&mut recorded);
         let id = recorded.history.watches.len();
         let endpoint = endpoint.to_owned();
         recorded.history.watches.push(Watch { id, client, endpoint, opened, spec, notifications: Vec::new() });
-        Opened(id)
+        WatchId(id)
     }
 
     /// Records a response to a watch.
-    pub fn notified(&self, watch: Opened, notification: Notification) {
+    pub fn notified(&self, watch: WatchId, notification: Notification) {
         let mut recorded = self.lock();
         let now = self.now(&mut recorded);
         recorded.history.watches[watch.0].notifications.push((now, notification));
@@ -135,9 +135,9 @@ impl Recorder {
         self.lock().history.clone()
     }
 
-    fn now(&self, recorded: &mut Recorded) -> Moment {
+    fn now(&self, recorded: &mut Recorded) -> Timestamp {
         recorded.moments += 1;
-        Moment { order: recorded.moments, ns: (self.clock)() }
+        Timestamp { order: recorded.moments, ns: (self.clock)() }
     }
 
     /// A panic of another client does not matter: each change of the record is a single assignment.

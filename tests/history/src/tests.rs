@@ -234,10 +234,10 @@ const MUTATIONS: &[(Rule, &str, Mutation)] = &[
         let Change::Put(kv) = &mut events_mut(&mut history.watches[0], 0)[0].change else { panic!() };
         kv.version = 2;
     }),
-    (Rule::Previous, "a missing previous value", |history| {
+    (Rule::PrevKv, "a missing previous value", |history| {
         events_mut(&mut history.watches[0], 2)[0].prev = None;
     }),
-    (Rule::Previous, "a previous value for a new key", |history| {
+    (Rule::PrevKv, "a previous value for a new key", |history| {
         let Change::Put(kv) = events_mut(&mut history.watches[0], 0)[0].change.clone() else { panic!() };
         events_mut(&mut history.watches[0], 0)[0].prev = Some(kv);
     }),

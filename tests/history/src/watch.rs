@@ -1,12 +1,12 @@
 //! Watches of clients, and the responses to them.
 
-#![expect(missing_docs, reason = "a field or variant without a docstring is that of the same name in etcd's API")]
+#![expect(missing_docs, reason = "a field or variant without a doc comment is that of the same name in etcd's API")]
 
 use serde::{Deserialize, Serialize};
 
 use super::{
     operation::{KeyValue, Keys},
-    recorder::Moment,
+    recorder::Timestamp,
 };
 
 /// One change of one key.
@@ -87,7 +87,7 @@ pub enum Notification {
     Progress {
         revision: i64,
     },
-    /// The server ended the watch.
+    /// The server canceled the watch.
     Ended {
         reason: String,
     },
@@ -110,10 +110,10 @@ pub struct Watch {
     pub id: usize,
     pub client: u32,
     pub endpoint: String,
-    pub opened: Moment,
+    pub opened: Timestamp,
     pub spec: WatchSpec,
     /// The responses, in the order of their arrival.
-    pub notifications: Vec<(Moment, Notification)>,
+    pub notifications: Vec<(Timestamp, Notification)>,
 }
 
 impl Watch {

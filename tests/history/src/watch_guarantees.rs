@@ -42,7 +42,7 @@ fn one_by_one(log: &Log, watch: &Watch) -> Vec<RuleViolation> {
             return of(rule, &format!("should be {:?}", known.change));
         }
         let prev = known.prev.as_ref().filter(|_| watch.spec.prev);
-        (event.prev.as_ref() != prev).then(|| (Rule::Previous, format!("should come with {prev:?}: {event:?}")))
+        (event.prev.as_ref() != prev).then(|| (Rule::PrevKv, format!("should come with {prev:?}: {event:?}")))
     };
     watch.events().filter_map(check).collect()
 }

@@ -13,7 +13,7 @@ use types::{KeyRange, LeaseId, Revision};
 use crate::context::RunContext;
 
 /// How soon a failed call is repeated.
-pub(crate) const PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The hosts of the current members.
 pub(crate) async fn members(context: &RunContext, deadline: Instant) -> Result<Vec<String>, String> {
@@ -28,7 +28,7 @@ pub(crate) async fn members(context: &RunContext, deadline: Instant) -> Result<V
                 return Ok(hosts.filter(|host| started.contains(host)).collect());
             }
             Err(error) if Instant::now() > deadline => return Err(format!("no member serves: {error}")),
-            Err(_) => sleep(PAUSE).await,
+            Err(_) => sleep(RETRY_DELAY).await,
         }
     }
 }

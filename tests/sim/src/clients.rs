@@ -66,13 +66,13 @@ impl ReaderWriter {
             }
             9 => Request::Delete { keys: Keys::One(key), prev: true },
             10 if self.rng.random_bool(0.3) => Request::Delete { keys: Keys::Prefix("k".to_owned()), prev: false },
-            10..=14 => self.compare_and_put(key),
+            10..=14 => self.compare_and_swap(key),
             _ => Request::put(key, self.value()),
         }
     }
 
     /// A put on the condition that the key is as last seen, or does not exist.
-    fn compare_and_put(&mut self, key: String) -> Request {
+    fn compare_and_swap(&mut self, key: String) -> Request {
         let seen = self.seen.iter().find(|(seen, ..)| *seen == key);
         let target = match seen {
             Some((_, revision, _)) if self.rng.random_bool(0.5) => Target::ModRevision(*revision),

@@ -113,13 +113,13 @@ impl RunContext {
         self.0.machines.replace(machines.to_vec());
     }
 
-    /// Whether a member on one of these hosts reports an unfinished voter change.
-    pub(crate) fn is_changing_voters(&self, hosts: &[String]) -> bool {
+    /// Whether a member on one of these hosts reports an unfinished membership change.
+    pub(crate) fn is_in_joint_consensus(&self, hosts: &[String]) -> bool {
         self.0
             .machines
             .borrow()
             .iter()
-            .any(|machine| hosts.iter().any(|host| host == machine.name()) && machine.is_changing_voters())
+            .any(|machine| hosts.iter().any(|host| host == machine.name()) && machine.is_in_joint_consensus())
     }
 
     /// All hosts, beginning with the one at position `preferred`.
@@ -215,5 +215,5 @@ impl RunContext {
 fn dialed(hosts: Vec<String>, user: Option<User>) -> Client {
     let config =
         Config { request_timeout: REQUEST_TIMEOUT, connect_timeout: CONNECT_TIMEOUT, user, ..Config::new(hosts) };
-    Client::dialed(&config, |host| client_channel(host, CONNECT_TIMEOUT)).expect("there is an endpoint")
+    Client::with_dialer(&config, |host| client_channel(host, CONNECT_TIMEOUT)).expect("there is an endpoint")
 }

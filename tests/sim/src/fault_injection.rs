@@ -38,7 +38,7 @@ impl FaultInjector {
 
     /// Ends the faults that are due, and may begin a new one.
     pub(crate) fn act(&mut self, sim: &mut Sim<'_>, machines: &[Machine], now: Duration) {
-        self.repair_what_is_due(sim, machines, now);
+        self.heal_due_faults(sim, machines, now);
         self.start_after_shutdown(sim, machines);
         if now < self.next {
             return;
@@ -78,7 +78,7 @@ impl FaultInjector {
                 pairs(&one, &other).for_each(|(one, other)| sim.partition(one.name(), other.name()));
                 self.schedule_repair(now);
             }
-            Fault::OneWay => {
+            Fault::AsymmetricPartition => {
                 let others = machines.iter().filter(|machine| machine.name() != victim.name());
                 let drops_inbound = self.rng.random_bool(0.5);
                 let all = self.rng.random_bool(0.5);
@@ -93,14 +93,14 @@ impl FaultInjector {
                 others.for_each(|other| sim.hold(victim.name(), other.name()));
                 self.schedule_repair(now);
             }
-            Fault::Loss => sim.set_fail_rate(self.plan.loss * self.rng.random_range(0.0..2.0)),
+            Fault::PacketLoss => sim.set_fail_rate(self.plan.loss * self.rng.random_range(0.0..2.0)),
             Fault::SlowDisk => {
                 let sync = *[20, 100, 1_000, 4_000].choose(&mut self.rng).expect("there are some");
                 victim.slow_disk(Some(Duration::from_millis(sync)));
                 let until = now + self.fault_duration();
                 self.slow.push((until, victim.clone()));
             }
-            Fault::Clock => {
+            Fault::ClockJump => {
                 let most = *[2, 10, 3_600].choose(&mut self.rng).expect("there are some");
                 for machine in machines {
                     if self.rng.random_bool(0.5) {
@@ -127,7 +127,7 @@ impl FaultInjector {
         self.repair_at = Some(self.repair_at.map_or(until, |before| before.max(until)));
     }
 
-    fn repair_what_is_due(&mut self, sim: &mut Sim<'_>, machines: &[Machine], now: Duration) {
+    fn heal_due_faults(&mut self, sim: &mut Sim<'_>, machines: &[Machine], now: Duration) {
         let is_due = |until: Duration| until <= now;
         let mut back: Vec<String> = Vec::new();
         self.down.retain(|name, until| {
@@ -139,7 +139,7 @@ impl FaultInjector {
         }
         if self.repair_at.is_some_and(is_due) {
             self.repair_at = None;
-            repair_network(sim, machines);
+            heal_network(sim, machines);
         }
         self.slow.retain(|(until, machine)| {
             if is_due(*until) {
@@ -150,10 +150,10 @@ impl FaultInjector {
     }
 
     /// Heals all faults.
-    pub(crate) fn repair_all(mut self, sim: &mut Sim<'_>, machines: &[Machine]) {
+    pub(crate) fn heal_all(mut self, sim: &mut Sim<'_>, machines: &[Machine]) {
         sim.set_fail_rate(0.0);
-        self.repair_what_is_due(sim, machines, Duration::MAX);
-        repair_network(sim, machines);
+        self.heal_due_faults(sim, machines, Duration::MAX);
+        heal_network(sim, machines);
         self.start_after_shutdown(sim, machines);
     }
 
@@ -175,7 +175,7 @@ fn start(sim: &mut Sim<'_>, machines: &[Machine], name: &str) {
 }
 
 /// Delivers what was held back.
-fn repair_network(sim: &Sim<'_>, machines: &[Machine]) {
+fn heal_network(sim: &Sim<'_>, machines: &[Machine]) {
     for (at, one) in machines.iter().enumerate() {
         for other in &machines[at + 1..] {
             sim.release(one.name(), other.name());

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use types::Revision;
 
 use crate::{
-    calls::{PAUSE, call, members},
+    calls::{RETRY_DELAY, call, members},
     clients::TaskResult,
     context::RunContext,
     leases, users,
@@ -27,14 +27,14 @@ pub(crate) async fn check_cluster(context: RunContext, client_id: u32) -> TaskRe
         match check_all_serve(&context, &members, client_id, &mut puts).await {
             Ok(()) => break,
             Err(why) if Instant::now() > deadline => return Err(why.into()),
-            Err(_) => sleep(PAUSE).await,
+            Err(_) => sleep(RETRY_DELAY).await,
         }
     }
     while context.is_busy() {
         if Instant::now() > deadline {
             return Err("clients are still waiting although every member serves".into());
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
     if context.plan().has_users {
         users::check_permissions(&context, &members(&context, deadline).await?, deadline).await?;
@@ -46,7 +46,7 @@ pub(crate) async fn check_cluster(context: RunContext, client_id: u32) -> TaskRe
             Ok(last) => break last,
             Err(why) if Instant::now() > deadline => return Err(why.into()),
             // A member may have been removed since it was listed.
-            Err(_) => sleep(PAUSE).await,
+            Err(_) => sleep(RETRY_DELAY).await,
         }
     };
     context.finish_at(last);
@@ -55,7 +55,7 @@ pub(crate) async fn check_cluster(context: RunContext, client_id: u32) -> TaskRe
         if Instant::now() > deadline {
             return Err(format!("observers received events up to {}, not to {last}", context.observed()).into());
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
     Ok(())
 }
@@ -96,10 +96,10 @@ async fn check_same_data(context: &RunContext, members: &[String], client_id: u3
     Ok(last)
 }
 
-/// Checks that no voter change is unfinished, and that all members list the same members.
+/// Checks that no membership change is unfinished, and that all members list the same members.
 async fn same_membership(context: &RunContext, members: &[String]) -> Result<(), String> {
-    if context.is_changing_voters(members) {
-        return Err("a voter change is unfinished".to_owned());
+    if context.is_in_joint_consensus(members) {
+        return Err("a membership change is unfinished".to_owned());
     }
     let mut first = None;
     for host in members {

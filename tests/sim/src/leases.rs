@@ -8,7 +8,7 @@ use types::LeaseId;
 
 use crate::context::RunContext;
 
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Prefix of all keys with a lease.
 pub(crate) const KEYS: &str = "l";
 
@@ -33,7 +33,7 @@ pub(crate) async fn wait_until_all_expire(context: &RunContext, deadline: Instan
             Err(error) if Instant::now() > deadline => return Err(format!("no member lists leases: {error}")),
             Err(_) => {}
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

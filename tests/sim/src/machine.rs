@@ -38,23 +38,23 @@ struct Inner {
     joined: Option<(ClusterId, MemberId)>,
     plan: Plan,
     disk: SimulatedDisk,
-    speed: Arc<Speed>,
+    sync_latency: Arc<SyncLatency>,
     wall_clock: WallClock,
     /// Asks the member to shut down.
     shutdown_requested: Notify,
     /// The member stopped because it was removed.
     removed: AtomicBool,
     /// The member's last response: whether its voters are changing.
-    is_changing_voters: AtomicBool,
+    is_in_joint_consensus: AtomicBool,
 }
 
-/// The speed of a disk.
+/// The sync latency of a disk.
 #[derive(Default)]
-struct Speed {
+struct SyncLatency {
     sync_micros_max: AtomicU64,
 }
 
-impl Speed {
+impl SyncLatency {
     async fn wait(&self) {
         let most = self.sync_micros_max.load(Ordering::Relaxed);
         let micros = rand::random_range(0..=most);
@@ -78,30 +78,30 @@ impl Machine {
     }
 
     fn new(number: usize, initial: InitialCluster, joined: Option<(ClusterId, MemberId)>, plan: &Plan) -> Self {
-        let speed = Arc::new(Speed { sync_micros_max: AtomicU64::new(SYNC_MICROS) });
+        let sync_latency = Arc::new(SyncLatency { sync_micros_max: AtomicU64::new(SYNC_MICROS) });
         let latency = {
-            let speed = Arc::clone(&speed);
+            let sync_latency = Arc::clone(&sync_latency);
             DiskLatency::new(move || {
-                let speed = Arc::clone(&speed);
-                Box::pin(async move { speed.wait().await })
+                let sync_latency = Arc::clone(&sync_latency);
+                Box::pin(async move { sync_latency.wait().await })
             })
         };
         let (disk, plan, wall_clock) = (SimulatedDisk::new(&latency), plan.clone(), WallClock::new(plan.seed, number));
         let name = name(number);
         let shutdown_requested = Notify::new();
         let removed = AtomicBool::new(false);
-        let is_changing_voters = AtomicBool::new(false);
+        let is_in_joint_consensus = AtomicBool::new(false);
         Self(Arc::new(Inner {
             name,
             initial,
             joined,
             plan,
             disk,
-            speed,
+            sync_latency,
             wall_clock,
             shutdown_requested,
             removed,
-            is_changing_voters,
+            is_in_joint_consensus,
         }))
     }
 
@@ -149,7 +149,7 @@ impl Machine {
     /// Runs until it is dropped.
     async fn watch_voters(&self, member: &Member) {
         loop {
-            self.0.is_changing_voters.store(member.is_changing_voters(), Ordering::Relaxed);
+            self.0.is_in_joint_consensus.store(member.is_in_joint_consensus(), Ordering::Relaxed);
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -166,7 +166,7 @@ impl Machine {
             heartbeat: plan.heartbeat,
             election_timeout: plan.election_timeout,
             snapshot_count: plan.snapshot_count,
-            catch_up_entries: plan.catch_up_entries,
+            snapshot_catchup_entries: plan.snapshot_catchup_entries,
             store: store::Limits {
                 lease_ttl_min: Duration::from_secs(1),
                 watch_queue: store::QueueLimits { revisions: plan.watch_queue, ..defaults.watch_queue },
@@ -195,9 +195,9 @@ impl Machine {
         self.0.removed.load(Ordering::Relaxed)
     }
 
-    /// Whether the member recently reported an unfinished voter change.
-    pub(crate) fn is_changing_voters(&self) -> bool {
-        self.0.is_changing_voters.load(Ordering::Relaxed)
+    /// Whether the member recently reported an unfinished membership change.
+    pub(crate) fn is_in_joint_consensus(&self) -> bool {
+        self.0.is_in_joint_consensus.load(Ordering::Relaxed)
     }
 
     /// Drops unsynced writes from the disk of a stopped member, except for those that `kept` selects.
@@ -208,7 +208,7 @@ impl Machine {
     /// Sets the longest duration of a sync. `None` restores the usual one.
     pub(crate) fn slow_disk(&self, sync_max: Option<Duration>) {
         let micros = sync_max.map_or(SYNC_MICROS, |sync| u64::try_from(sync.as_micros()).unwrap_or(u64::MAX));
-        self.0.speed.sync_micros_max.store(micros, Ordering::Relaxed);
+        self.0.sync_latency.sync_micros_max.store(micros, Ordering::Relaxed);
     }
 }
 

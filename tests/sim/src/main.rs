@@ -3,12 +3,12 @@
 //! Owns: the simulation of a cluster and its clients on one thread, with simulated networks, disks and clocks; and the
 //!       checks of what the clients saw.
 //! In:   a seed as the only argument; in debug builds the name of a bug to inject after it.
-//! Out:  one line about the run, or the violations and the command that repeats the run.
+//! Out:  one line about the run, or the violations and the command that reproduces the run.
 //!
 //! - Members run the production code of server, store and raft, over their own gRPC. Clients use the crate `client`.
 //!   Only what lies below is simulated: TCP and TLS, RocksDB, threads, and the certificates by which members
 //!   authenticate each other.
-//! - Everything random comes from the seed. A run can be repeated to the nanosecond, which `tests/seeds.rs` checks.
+//! - Everything random comes from the seed. A run is deterministic to the nanosecond, which `tests/seeds.rs` checks.
 //! - In the first part of a run faults are injected, as the seed's `Plan` says. Then they end, and the cluster must
 //!   recover within a minute.
 //! - The recorded history must be linearizable; watches must be complete and in order; leases must expire in time;

@@ -1,6 +1,6 @@
 //! The network of a run: real gRPC over simulated TCP.
 //!
-//! - Unlike real TCP, lost data is not sent again. Every caller therefore needs a deadline, and must probe its
+//! - Unlike real TCP, lost data is not retransmitted. Every caller therefore needs a deadline, and must ping its
 //!   connections.
 
 use std::{
@@ -30,7 +30,7 @@ pub(crate) const PEER_PORT: u16 = 2380;
 /// Port for clients.
 pub(crate) const CLIENT_PORT: u16 = 2379;
 /// How often a client pings an idle connection, and how long it waits for the response.
-const PROBE: Duration = Duration::from_millis(800);
+const KEEPALIVE: Duration = Duration::from_millis(800);
 
 /// Dials other members.
 pub(crate) struct Dial(pub(crate) raft::Config);
@@ -39,25 +39,25 @@ impl Dialer for Dial {
     fn dial(&self, _member: MemberId, node: &Node, _class: ConnectionClass) -> Result<Channel, DialError> {
         let url: Uri = node.peer_urls.first().ok_or("the member has no address yet")?.parse()?;
         let host = url.host().ok_or("an address without a host")?;
-        let limit = self.0.election_timeout;
-        Ok(channel(&raft::tune_endpoint(Endpoint::from_static("http://member"), &self.0), host, PEER_PORT, limit))
+        let connect_timeout = self.0.election_timeout;
+        Ok(channel(&raft::tune_endpoint(Endpoint::from_static("http://member"), &self.0), host, PEER_PORT, connect_timeout))
     }
 }
 
 /// A client's channel to a member.
 pub(crate) fn client_channel(host: &str, connect_timeout: Duration) -> Channel {
-    let endpoint = Endpoint::from_static("http://member").http2_keep_alive_interval(PROBE).keep_alive_timeout(PROBE);
+    let endpoint = Endpoint::from_static("http://member").http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE);
     channel(&endpoint.keep_alive_while_idle(true), host, CLIENT_PORT, connect_timeout)
 }
 
-fn channel(endpoint: &Endpoint, host: &str, port: u16, limit: Duration) -> Channel {
+fn channel(endpoint: &Endpoint, host: &str, port: u16, connect_timeout: Duration) -> Channel {
     let host: Arc<str> = host.into();
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_name: Uri| {
         let host = Arc::clone(&host);
         async move {
             let connecting = TcpStream::connect((host.to_string(), port));
             let late = |_| io::Error::from(io::ErrorKind::TimedOut);
-            timeout(limit, connecting).await.map_err(late)?.map(TokioIo::new)
+            timeout(connect_timeout, connecting).await.map_err(late)?.map(TokioIo::new)
         }
     }))
 }
@@ -65,7 +65,7 @@ fn channel(endpoint: &Endpoint, host: &str, port: u16, limit: Duration) -> Chann
 /// Serves until its task ends.
 pub(crate) async fn serve(port: u16, routes: Routes) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let listener = TcpListener::bind(("0.0.0.0", port)).await?;
-    let mut server = Server::builder().http2_keepalive_interval(Some(PROBE)).http2_keepalive_timeout(Some(PROBE));
+    let mut server = Server::builder().http2_keepalive_interval(Some(KEEPALIVE)).http2_keepalive_timeout(Some(KEEPALIVE));
     Ok(server.add_routes(routes).serve_with_incoming(incoming(listener)).await?)
 }
 

@@ -14,7 +14,7 @@ use std::{ops::RangeInclusive, time::Duration};
 use client::{Password, User};
 use history::{Change as Changed, History, Keys, Operation, Outcome, Request, Watch};
 
-/// Client numbers of the user. All other clients are the administrator, who has all permissions.
+/// Client IDs of the user. All other clients are the administrator, who has all permissions.
 pub(crate) const USERS: RangeInclusive<u32> = 602..=699;
 
 pub(crate) const ROOT: &str = "root";

@@ -19,15 +19,15 @@ pub(crate) enum Fault {
     /// The network is partitioned.
     Partition,
     /// Messages between some members get lost in one direction.
-    OneWay,
+    AsymmetricPartition,
     /// All messages to and from one member are delayed.
     Stall,
     /// Some packets are lost.
-    Loss,
+    PacketLoss,
     /// A member's disk is slow.
     SlowDisk,
     /// Members' wall clocks jump forward and backward.
-    Clock,
+    ClockJump,
     /// Members are added and removed.
     Churn,
     /// History is compacted.
@@ -40,11 +40,11 @@ impl Fault {
         Self::PowerLoss,
         Self::Restart,
         Self::Partition,
-        Self::OneWay,
+        Self::AsymmetricPartition,
         Self::Stall,
-        Self::Loss,
+        Self::PacketLoss,
         Self::SlowDisk,
-        Self::Clock,
+        Self::ClockJump,
         Self::Churn,
         Self::Compaction,
     ];
@@ -71,10 +71,10 @@ pub(crate) struct Plan {
     pub(crate) latency_max: Duration,
     /// Probability that a packet breaks its connection.
     pub(crate) loss: f64,
-    /// Entries between two purges of the log.
+    /// Entries between two compactions of the Raft log.
     pub(crate) snapshot_count: u64,
-    /// Entries that a purge keeps.
-    pub(crate) catch_up_entries: u64,
+    /// Entries that a log compaction keeps.
+    pub(crate) snapshot_catchup_entries: u64,
     /// Revisions that a watch stream may lag before it reads from history.
     pub(crate) watch_queue: usize,
     /// Rows that a sweep visits before it pauses.
@@ -110,7 +110,7 @@ impl Plan {
             latency_max: heartbeat.mul_f64(latency),
             loss: *[0.000_5, 0.002, 0.01].choose(&mut rng).expect("there are some"),
             snapshot_count: *[10, 30, 100, 1_000].choose(&mut rng).expect("there are some"),
-            catch_up_entries: *[0, 5, 20, 100].choose(&mut rng).expect("there are some"),
+            snapshot_catchup_entries: *[0, 5, 20, 100].choose(&mut rng).expect("there are some"),
             watch_queue: *[1, 4, 1_024].choose(&mut rng).expect("there are some"),
             sweep_rows: *[3, 1_024].choose(&mut rng).expect("there are some"),
             clients: rng.random_range(2..=4),

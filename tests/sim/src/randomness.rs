@@ -3,7 +3,7 @@
 //! Owns: the random bytes of a run's thread; and the system clock on that thread, which shows what `wall_clock` says.
 //!
 //! - The standard library (order of hash maps), tokio (fairness of `select!`) and `rand` all get random bytes from the
-//!   operating system. This module replaces the C library's function for that: the linker prefers a program's own
+//!   operating system. This module overrides libc's `getrandom`: the linker prefers a program's own
 //!   function of the same name.
 //! - The wall clock is replaced in the same way. The monotonic clock is tokio's, which the simulation advances.
 //! - All other threads get the system's values.
@@ -52,7 +52,7 @@ fn fill(bytes: &mut [u8]) -> bool {
 }
 
 /// getrandom(2).
-#[expect(unsafe_code, reason = "it has the name and the shape of the C library's, which it replaces")]
+#[expect(unsafe_code, reason = "it has the name and the signature of the libc function, which it overrides")]
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, _flags: c_uint) -> isize {
     if buffer.is_null() {
@@ -74,7 +74,7 @@ struct Timespec {
 }
 
 /// `clock_gettime(2)`.
-#[expect(unsafe_code, reason = "it has the name and the shape of the C library's, which it replaces")]
+#[expect(unsafe_code, reason = "it has the name and the signature of the libc function, which it overrides")]
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: c_int, time: *mut Timespec) -> c_int {
     let reported = match clock {

@@ -70,9 +70,9 @@ impl fmt::Display for Failed {
     }
 }
 
-/// The command that repeats one seed.
+/// The command that reproduces one seed.
 pub(crate) fn rerun_command(seed: u64) -> String {
-    format!("repeat with: MESHSTORE_SIM_SEED={seed} cargo test --workspace --test seeds -- --nocapture")
+    format!("reproduce with: MESHSTORE_SIM_SEED={seed} cargo test --workspace --test seeds -- --nocapture")
 }
 
 /// Runs the plan of a seed on a new thread, after calling `prepare` there: random numbers depend on the thread.
@@ -237,7 +237,7 @@ impl Simulation<'_> {
             injector.act(&mut self.sim, &self.machines, self.context.now());
             self.step()?;
         }
-        injector.repair_all(&mut self.sim, &self.machines);
+        injector.heal_all(&mut self.sim, &self.machines);
         Ok(())
     }
 

@@ -26,10 +26,10 @@ const RANGES: usize = 3;
 const KEYS: usize = 2;
 /// The permissions to choose from. Repeated ones are chosen more often.
 const GRANTS: [Grant; 6] = [Grant::NOTHING, Grant::NOTHING, Grant::READ, Grant::WRITE, Grant::ALL, Grant::ALL];
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How soon a revoked range is written to.
 const REVOKED_WRITE_PAUSE: Duration = Duration::from_millis(5);
-/// Client numbers: of the user's normal clients; of those that write to revoked ranges, one for each member; and of the
+/// Client IDs: of the user's normal clients; of those that write to revoked ranges, one for each member; and of the
 /// one for the final check.
 pub(crate) const PERMISSION_USERS: [u32; 2] = [602, 603];
 pub(crate) const REVOKED_WRITERS: u32 = 610;
@@ -40,7 +40,7 @@ pub(crate) async fn administer(context: RunContext, client_id: u32) -> TaskResul
     let client = context.client(client_id as usize);
     let mut rng = StdRng::seed_from_u64(context.plan().seed.rotate_left(32) ^ u64::from(client_id));
     while !context.are_faults_over() && enable(&context, &client).await.is_err() {
-        sleep(PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
     while !context.are_faults_over() {
         let subject = choose(&context, &mut rng);
@@ -234,7 +234,7 @@ async fn retry_until(deadline: Instant, error: &ClientError) -> Result<(), Strin
     if Instant::now() > deadline {
         return Err(format!("permissions cannot be changed: {error}"));
     }
-    sleep(PAUSE).await;
+    sleep(RETRY_DELAY).await;
     Ok(())
 }
 

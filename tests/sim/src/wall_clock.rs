@@ -20,7 +20,7 @@ use std::{
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::runtime::{Handle, Id};
 
-/// The true time when a run begins, since 1970.
+/// The true time when a run begins, since the Unix epoch.
 const EPOCH: Duration = Duration::from_hours(500_000);
 /// Largest initial offset, forward or back.
 const OFFSET_MAX: Duration = Duration::from_hours(1);
@@ -53,7 +53,7 @@ pub(crate) fn set_elapsed(elapsed: Duration) {
     ELAPSED.set(elapsed);
 }
 
-/// The wall clock of the current caller, since 1970.
+/// The wall clock of the current caller, since the Unix epoch.
 pub(crate) fn caller_time() -> Duration {
     let here = Handle::try_current().ok().map(|runtime| runtime.id());
     CLOCKS.with_borrow(|clocks| {

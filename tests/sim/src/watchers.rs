@@ -18,7 +18,7 @@ use crate::{
 /// How often a watcher checks whether it is done.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A watch without any message for this long, not even progress, has lost its connection.
-const SILENCE_MAX: Duration = Duration::from_secs(8);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Watches all keys, from the first change to the last.
 pub(crate) async fn watch_everything(context: RunContext, client_id: u32) -> TaskResult {
@@ -67,7 +67,7 @@ async fn watch(
     let options = WatchOptions {
         start: Revision::new(spec.start),
         prev_kv: spec.prev,
-        without: spec.filter.map(|filter| match filter {
+        filter: spec.filter.map(|filter| match filter {
             Filter::NoPut => EventFilter::Puts,
             Filter::NoDelete => EventFilter::Deletes,
         }),
@@ -109,7 +109,7 @@ async fn follow(
             Err(_) if deadline.is_some_and(|deadline| Instant::now() >= deadline) || context.is_fully_observed() => {
                 return Ok(reached);
             }
-            Err(_) if last_message_at.elapsed() > SILENCE_MAX => return Ok(reached),
+            Err(_) if last_message_at.elapsed() > IDLE_TIMEOUT => return Ok(reached),
             Err(_) => {}
         }
     }

@@ -38,7 +38,7 @@ fn all_seeds_pass() {
 }
 
 #[test]
-fn a_seed_always_gives_the_same_result() {
+fn a_seed_is_deterministic() {
     let seeds = [3, 4, 5, 11];
     let twice: Vec<u64> = seeds.iter().flat_map(|seed| [*seed; 2]).collect();
     let outcome: Vec<RunResult> = in_parallel(&twice, |seed| run(*seed, None, None));

@@ -114,8 +114,8 @@ fn the_servers_stay_reachable() {
 fn apply_finds_certificates_that_the_proposer_missed() {
     let (log, _) = with_two();
     let target = RevocationTarget::Identity(id("default", "reviews"));
-    let found = vec![EntryNumber::new(2)];
-    let searched = EntryNumber::new(3);
+    let found = vec![LeafIndex::new(2)];
+    let searched = LeafIndex::new(3);
     let reason = String::new();
     let administrator = String::new();
     let revoke = Revoke { time: time(START), target, reason, administrator, found, searched };

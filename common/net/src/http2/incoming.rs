@@ -16,9 +16,9 @@ use super::FrameMeter;
 
 /// A body that arrives. The peer gets flow control window for what was taken from it.
 pub struct Incoming {
-    /// `None` if the stream has ended with its head.
+    /// `None` if its HEADERS frame had `END_STREAM`.
     received: Option<Arc<Mutex<Received>>>,
-    /// The bytes that are left, if the head has a length.
+    /// The bytes that are left, if the headers have a `content-length`.
     left: Option<u64>,
 }
 
@@ -47,7 +47,7 @@ impl Incoming {
 impl Received {
     /// Coalesces the frames that wait in `h2`, where each takes some hundred bytes whatever its size.
     pub(super) fn coalesce_frames(&mut self) {
-        // `h2` keeps one waker, which has to stay the reader's. It repeats an error or the end for the reader.
+        // `h2` keeps one waker, which has to stay the reader's. It repeats an error or the end of stream for the reader.
         let mut cx = Context::from_waker(&self.reader);
         while let Poll::Ready(Some(Ok(data))) = self.stream.poll_data(&mut cx) {
             self.coalesced.extend_from_slice(&data);

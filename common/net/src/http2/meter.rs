@@ -26,7 +26,7 @@ use super::{
 };
 
 const PREFACE_BYTES: usize = 24;
-const FRAME_HEAD_BYTES: usize = 9;
+const FRAME_HEADER_BYTES: usize = 9;
 const DATA: u8 = 0;
 const SETTINGS: u8 = 4;
 
@@ -38,7 +38,7 @@ const SMALL_FRAME_BYTES: usize = 1 << 10;
 const SMALL_FRAMES_MAX: u32 = 256;
 /// The bucket holds the tokens of this many seconds, so that frames may arrive together after a pause of the proxy.
 const BURST_SECONDS: f64 = 5.0;
-/// Tokens for a request that starts: for its head, its priority, its window, its end and its cancellation.
+/// Tokens for a request that starts: for its HEADERS, PRIORITY, `WINDOW_UPDATE`, `END_STREAM` and `RST_STREAM`.
 const TOKENS_PER_STREAM: f64 = 8.0;
 /// Tokens for a DATA frame to the client. Source: Envoy's limit of inbound `WINDOW_UPDATE` frames.
 const TOKENS_PER_DATA_FRAME: f64 = 20.0;
@@ -52,24 +52,24 @@ struct Counters {
     sent: FrameScanner,
     opened: Instant,
     last_read: Instant,
-    /// When the ping was sent that has no response yet.
+    /// When the unacknowledged PING was sent.
     pinged: Option<Instant>,
-    /// The second one acknowledges ours, which gives the round trip without a ping.
+    /// The second one acknowledges ours, which gives the RTT without a PING.
     settings_frames: u32,
     round_trip: Duration,
-    acknowledgement: Acknowledgement,
+    settings_ack: SettingsAck,
     windows: WindowSizer,
     frames_in_poll: u32,
     small_frames: u32,
     bodies: Vec<Weak<Mutex<Received>>>,
-    /// Tokens a second. `None` for an endpoint, which has no limit.
+    /// Tokens a second. `None` for an upstream connection, which has no limit.
     rate: Option<f64>,
     tokens: f64,
 }
 
 /// How far a later SETTINGS frame has come, which may acknowledge a smaller window.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Acknowledgement {
+enum SettingsAck {
     None,
     Read,
     /// `h2` reads again only after it has processed all that it has.
@@ -78,12 +78,12 @@ enum Acknowledgement {
 
 impl FrameMeter {
     /// For a client that may send `control_frames_max` control frames a second without useful work.
-    pub fn of_client(control_frames_max: u32, windows: Windows, budget: WindowBudget) -> Self {
+    pub fn downstream(control_frames_max: u32, windows: Windows, budget: WindowBudget) -> Self {
         Self::new(PREFACE_BYTES, Some(control_frames_max.into()), WindowSizer::new(windows, budget))
     }
 
-    /// For an endpoint, whose control frames have no limit.
-    pub fn of_endpoint(windows: Windows, budget: WindowBudget) -> Self {
+    /// For an upstream connection, whose control frames have no limit.
+    pub fn upstream(windows: Windows, budget: WindowBudget) -> Self {
         Self::new(0, None, WindowSizer::new(windows, budget))
     }
 
@@ -96,7 +96,7 @@ impl FrameMeter {
             pinged: None,
             settings_frames: 0,
             round_trip: Duration::ZERO,
-            acknowledgement: Acknowledgement::None,
+            settings_ack: SettingsAck::None,
             windows,
             frames_in_poll: 0,
             small_frames: 0,
@@ -117,7 +117,7 @@ impl FrameMeter {
         control_frames_max: u32,
     ) -> impl AsyncRead + AsyncWrite + Unpin {
         let unused = Windows { stream: 0, connection: 0 };
-        Metered { io, meter: Self::of_client(control_frames_max, unused, WindowBudget::new(0)), is_standalone: true }
+        Metered { io, meter: Self::downstream(control_frames_max, unused, WindowBudget::new(0)), is_standalone: true }
     }
 
     /// Call it whenever the connection's task is about to poll `h2`. If the receive windows should change, it passes them to
@@ -127,8 +127,8 @@ impl FrameMeter {
         let Counters { windows, bodies, round_trip, .. } = &mut *counters;
         windows.update(*round_trip, || bodies.iter().filter_map(Weak::upgrade).map(|body| body.lock().unread()).sum());
         windows.apply(set_windows);
-        if counters.acknowledgement == Acknowledgement::Processed {
-            counters.acknowledgement = Acknowledgement::None;
+        if counters.settings_ack == SettingsAck::Processed {
+            counters.settings_ack = SettingsAck::None;
             counters.bodies.iter().filter_map(Weak::upgrade).for_each(|body| body.lock().send_window_update());
         }
         counters.frames_in_poll = 0;
@@ -207,7 +207,7 @@ impl Counters {
                 self.settings_frames += 1;
                 self.round_trip = now - self.opened;
             } else if kind == SETTINGS && self.windows.has_grown() {
-                self.acknowledgement = Acknowledgement::Read;
+                self.settings_ack = SettingsAck::Read;
             }
         });
     }
@@ -227,21 +227,21 @@ impl Counters {
 struct FrameScanner {
     /// Bytes that are still to come before the next frame.
     skipped: usize,
-    head: [u8; FRAME_HEAD_BYTES],
+    head: [u8; FRAME_HEADER_BYTES],
     arrived: usize,
 }
 
 impl FrameScanner {
-    /// Calls `found` with the type and the length of each frame whose head ends in `bytes`.
+    /// Calls `found` with the type and the length of each frame whose header ends in `bytes`.
     fn scan(&mut self, mut bytes: &[u8], mut found: impl FnMut(u8, usize)) {
         while !bytes.is_empty() {
             let skipped = self.skipped.min(bytes.len());
             self.skipped -= skipped;
-            let (head, rest) = bytes[skipped..].split_at((bytes.len() - skipped).min(FRAME_HEAD_BYTES - self.arrived));
+            let (head, rest) = bytes[skipped..].split_at((bytes.len() - skipped).min(FRAME_HEADER_BYTES - self.arrived));
             self.head[self.arrived..][..head.len()].copy_from_slice(head);
             self.arrived += head.len();
             bytes = rest;
-            if self.arrived == FRAME_HEAD_BYTES {
+            if self.arrived == FRAME_HEADER_BYTES {
                 let [high, middle, low, kind, ..] = self.head;
                 self.skipped = u32::from_be_bytes([0, high, middle, low]) as usize;
                 self.arrived = 0;
@@ -262,8 +262,8 @@ impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let mut counters = this.meter.0.lock();
-        if counters.acknowledgement == Acknowledgement::Read {
-            counters.acknowledgement = Acknowledgement::Processed;
+        if counters.settings_ack == SettingsAck::Read {
+            counters.settings_ack = SettingsAck::Processed;
             cx.waker().wake_by_ref();
         }
         if this.is_standalone && counters.tokens < 0.0 {

@@ -13,7 +13,7 @@ use http_body::{Body, Frame};
 pub struct Outgoing {
     /// For a reset, or for trailers that end the body early.
     pub stream: SendStream<Bytes>,
-    /// A part that waits for window, and whether it is the last.
+    /// A chunk that waits for flow-control window, and whether it is the last.
     waiting: Option<(Bytes, bool)>,
 }
 
@@ -32,7 +32,7 @@ impl<E> From<h2::Error> for SendBodyError<E> {
 }
 
 impl Outgoing {
-    /// For a stream whose head was sent.
+    /// For a stream whose HEADERS frame was sent.
     pub fn new(stream: SendStream<Bytes>) -> Self {
         Self { stream, waiting: None }
     }

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::{Incoming, outgoing::poll_window};
 use crate::{ByteStream, Io};
 
-/// Both halves of a stream. A reset is an error, and dropping it before its end resets it.
+/// Both halves of a stream. A reset is an error, and dropping it before `END_STREAM` resets it.
 pub struct TunnelStream {
     incoming: Incoming,
     unread: Bytes,

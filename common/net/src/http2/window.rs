@@ -36,9 +36,9 @@ impl WindowBudget {
 /// The receive windows of a connection, bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Windows {
-    /// That of each stream.
+    /// The stream-level window.
     pub stream: u32,
-    /// That of all streams together.
+    /// The connection-level window.
     pub connection: u32,
 }
 

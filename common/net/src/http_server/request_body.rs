@@ -106,9 +106,9 @@ pub enum BodyKind {
     /// It is one request.
     Unary,
     /// It is a stream of gRPC messages.
-    Messages,
+    GrpcStream,
     /// It is a stream of JSON objects, whose handler bounds each.
-    Objects,
+    JsonStream,
 }
 
 /// The body of a request, with its costs bounded.
@@ -148,7 +148,7 @@ impl<B: Body<Data = Bytes>> RequestBody<B> {
     ) -> Request<Self> {
         let bounds = connection.filter(|_| !request.body().is_end_stream()).map(|connection| {
             let kind = kind_of(request.uri().path());
-            let is_scanned = decoding.is_some() || matches!(kind, BodyKind::Messages);
+            let is_scanned = decoding.is_some() || matches!(kind, BodyKind::GrpcStream);
             Bounds {
                 connection: Arc::clone(connection),
                 kind,
@@ -186,8 +186,8 @@ impl Bounds {
         let unfinished = match self.kind {
             _ if is_last => 0,
             BodyKind::Unary => self.received,
-            BodyKind::Messages => of_message,
-            BodyKind::Objects => 0,
+            BodyKind::GrpcStream => of_message,
+            BodyKind::JsonStream => 0,
         };
         self.is_unfinished = unfinished > 0;
         if !self.is_unfinished {
@@ -346,11 +346,11 @@ mod tests {
         let message = [0, 0, 0, 0, 2, 8, 1];
         let cases = [
             (BodyKind::Unary, &message[..], true),
-            (BodyKind::Messages, &[], true),
-            (BodyKind::Messages, &message[..4], true),
-            (BodyKind::Messages, &message[..6], true),
-            (BodyKind::Messages, &message[..], false),
-            (BodyKind::Objects, &message[..], false),
+            (BodyKind::GrpcStream, &[], true),
+            (BodyKind::GrpcStream, &message[..4], true),
+            (BodyKind::GrpcStream, &message[..6], true),
+            (BodyKind::GrpcStream, &message[..], false),
+            (BodyKind::JsonStream, &message[..], false),
         ];
         for (kind, bytes, is_rejected) in cases {
             let mut body = request(kind, &connection);

@@ -50,7 +50,7 @@ fn errors_name_the_problem_and_no_secret() {
         (cert.clone(), files.write("other", &other.key, 0o600), ca.clone(), "does not belong to the certificate"),
         (cert.clone(), files.write("cert-as-key", &issued.chain, 0o600), ca.clone(), "holds no PRIVATE KEY"),
         (files.write("empty", "", 0o644), key.clone(), ca.clone(), "holds no CERTIFICATE"),
-        (files.write("cut", &issued.chain[..100], 0o644), key.clone(), ca.clone(), "not well-formed PEM"),
+        (files.write("truncated", &issued.chain[..100], 0o644), key.clone(), ca.clone(), "not well-formed PEM"),
         (ca.clone(), key.clone(), ca.clone(), "the certificate is a CA certificate"),
         (cert.clone(), key.clone(), cert.clone(), "unusable root certificate"),
         (cert, key, files.write("foreign", &TestCa::new("foreign").pem(), 0o644), "but foreign is expected"),

@@ -47,18 +47,18 @@ fn an_invalid_svid_is_rejected_in_both_directions() {
     type Change = fn(&mut CertificateParams);
     let cases: [(&str, Change, &str); 13] = [
         ("another trust domain", |p| p.subject_alt_names = vec![uri("spiffe://other/ns/a/sa/b")], "TrustDomain"),
-        ("two identities", |p| p.subject_alt_names.push(uri("spiffe://cluster.local/ns/a/sa/b")), "UriNames(2)"),
-        ("no identity", |p| p.subject_alt_names = vec![SanType::DnsName("a.b".try_into().unwrap())], "UriNames(0)"),
-        ("no names at all", |p| p.subject_alt_names = vec![], "UriNames(0)"),
+        ("two identities", |p| p.subject_alt_names.push(uri("spiffe://cluster.local/ns/a/sa/b")), "UriSans(2)"),
+        ("no identity", |p| p.subject_alt_names = vec![SanType::DnsName("a.b".try_into().unwrap())], "UriSans(0)"),
+        ("no SANs at all", |p| p.subject_alt_names = vec![], "UriSans(0)"),
         ("another scheme", |p| p.subject_alt_names = vec![uri("https://cluster.local/ns/a/sa/b")], "Identity"),
         ("no path", |p| p.subject_alt_names = vec![uri("spiffe://cluster.local")], "Identity"),
-        ("dots in the path", |p| p.subject_alt_names = vec![uri("spiffe://cluster.local/ns/../sa/b")], "Identity"),
+        ("dot segments in the path", |p| p.subject_alt_names = vec![uri("spiffe://cluster.local/ns/../sa/b")], "Identity"),
         ("a CA", |p| p.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), "CaCertificate"),
         ("signs certificates", |p| p.key_usages.push(KeyUsagePurpose::KeyCertSign), "KeyUsage"),
-        ("signs revocations", |p| p.key_usages.push(KeyUsagePurpose::CrlSign), "KeyUsage"),
+        ("signs CRLs", |p| p.key_usages.push(KeyUsagePurpose::CrlSign), "KeyUsage"),
         ("no key usage", |p| p.key_usages.clear(), "KeyUsage"),
         ("expired", |p| p.not_after = p.not_before + std::time::Duration::from_secs(1), "Expired"),
-        ("for other uses", |p| p.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning], "InvalidPurpose"),
+        ("wrong extended key usage", |p| p.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning], "InvalidPurpose"),
     ];
     let test_ca = TestCa::new("cluster.local");
     let ours = test_ca.credentials("ours");

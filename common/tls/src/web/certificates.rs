@@ -24,7 +24,7 @@ impl Certificates {
         files.iter().map(|one| certified(&one.cert, &one.key)).collect::<Result<_, _>>().map(Self)
     }
 
-    /// The first certificate that is valid for `host`. If none is, or if the client names no host: the first of all.
+    /// The first certificate that is valid for `host`. If none is, or if the client sends no SNI: the first of all.
     pub(super) fn choose(&self, host: Option<&str>) -> Option<Arc<CertifiedKey>> {
         let host = host.and_then(|host| ServerName::try_from(host).ok());
         let is_valid = |certified: &&Arc<CertifiedKey>| {

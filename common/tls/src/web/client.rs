@@ -30,11 +30,11 @@ pub enum ServerVerification {
         /// The trusted certificates.
         ca_certificates: Vec<u8>,
         /// Revocation lists. If there are any, one must be of the issuer of the server's certificate.
-        revocations: Vec<u8>,
+        crls: Vec<u8>,
     },
     /// By the system trust store. The host name must match.
     System,
-    /// Not at all. An attacker on the network path can read and change the traffic.
+    /// Not at all. A man in the middle can read and change the traffic.
     Insecure,
 }
 
@@ -48,7 +48,7 @@ pub fn client_config(
     client_config_for(&[], trust, identity, alpn)
 }
 
-/// As [`client_config`]. The server's certificate must be valid for one of `names`, if there are any, instead of the name
+/// As [`client_config`]. The server's certificate must have one of `names` as a SAN, if there are any, instead of the name
 /// that the client requests. A name is a host name, an address or a URI.
 pub fn client_config_for(
     names: &[String],
@@ -65,14 +65,14 @@ pub fn client_config_for(
         ServerVerification::File(ca) => {
             Arc::new(trusted(pem::certificates_in_file(ca)?, &[], &ca.display().to_string())?)
         }
-        ServerVerification::Pem { ca_certificates, revocations } => {
+        ServerVerification::Pem { ca_certificates, crls } => {
             let origin = "the CA certificates";
-            Arc::new(trusted(pem::certificates(ca_certificates, origin)?, revocations, origin)?)
+            Arc::new(trusted(pem::certificates(ca_certificates, origin)?, crls, origin)?)
         }
         ServerVerification::System => system()?,
         ServerVerification::Insecure => Arc::new(NoVerifier),
     };
-    let verifier = if names.is_empty() { verifier } else { Arc::new(NameVerifier { hosts, uris, verifier }) };
+    let verifier = if names.is_empty() { verifier } else { Arc::new(SanVerifier { hosts, uris, verifier }) };
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
     let config = match identity {
         None => builder.with_no_client_auth(),
@@ -83,11 +83,11 @@ pub fn client_config_for(
 
 fn trusted(
     certificates: Vec<CertificateDer<'static>>,
-    revocations: &[u8],
+    crls: &[u8],
     origin: &str,
 ) -> Result<CaFileVerifier, CredentialsError> {
-    let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(revocations).collect();
-    let lists = lists.ok().filter(|lists| lists.is_empty() == revocations.is_empty());
+    let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(crls).collect();
+    let lists = lists.ok().filter(|lists| lists.is_empty() == crls.is_empty());
     let lists = lists.ok_or_else(|| CredentialsError::Root(format!("{origin}: the revocation lists are not PEM")))?;
     let roots = Arc::new(root_store(certificates.clone(), origin)?);
     let builder = WebPkiServerVerifier::builder_with_provider(roots, provider());
@@ -109,15 +109,15 @@ fn system() -> Result<Arc<WebPkiServerVerifier>, CredentialsError> {
     verifier.map_err(|error| CredentialsError::Root(error.to_string()))
 }
 
-/// Checks that a certificate is valid for one of some names.
+/// Checks that a certificate has one of the expected SANs.
 #[derive(Debug)]
-struct NameVerifier {
+struct SanVerifier {
     hosts: Vec<ServerName<'static>>,
     uris: Vec<String>,
     verifier: Arc<dyn ServerCertVerifier>,
 }
 
-impl ServerCertVerifier for NameVerifier {
+impl ServerCertVerifier for SanVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -127,8 +127,8 @@ impl ServerCertVerifier for NameVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let check = |name: &ServerName<'_>| self.verifier.verify_server_cert(leaf, intermediates, name, ocsp, now);
-        if self.uris.iter().any(|uri| crate::peer::has_uri(leaf, uri)) {
-            // Verifiers know no URIs. They check the host name last, so with this error everything else is valid.
+        if self.uris.iter().any(|uri| crate::peer::has_uri_san(leaf, uri)) {
+            // Verifiers do not match URI SANs. They check the host name last, so with this error everything else is valid.
             return match check(requested) {
                 Err(Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. })) => {
                     Ok(ServerCertVerified::assertion())

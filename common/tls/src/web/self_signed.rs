@@ -22,7 +22,7 @@ use rustls::{
 use tracing::info;
 use zeroize::Zeroizing;
 
-use super::{CertificateFiles, ServerFiles, certified, trusted::check_time};
+use super::{CertificateFiles, ServerFiles, certified, trusted::check_validity};
 use crate::{CredentialsError, pem};
 
 /// The certificate is rotated this long before it expires.
@@ -64,7 +64,7 @@ fn is_usable(files: &CertificateFiles, hosts: &[String]) -> Result<bool, Credent
         ServerName::try_from(host.as_str()).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
     };
     let then = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + RENEWED_BEFORE);
-    Ok(hosts.iter().all(covers) && check_time(certificate, then).is_ok())
+    Ok(hosts.iter().all(covers) && check_validity(certificate, then).is_ok())
 }
 
 fn write(directory: &Path, files: &CertificateFiles, certificate: &str, key: &str) -> io::Result<()> {

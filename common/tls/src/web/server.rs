@@ -35,7 +35,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The PEM files of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerFiles {
-    /// The server's certificates, at least one. The first that is valid for the host name a client requests is
+    /// The server's certificates, at least one. The first that is valid for the client's SNI is
     /// presented, else the first of all.
     pub certificates: Vec<CertificateFiles>,
     /// The CAs of clients. If given, a client must present a certificate that one of them issued.
@@ -43,9 +43,9 @@ pub struct ServerFiles {
     /// The CRL for client certificates, signed by their CAs.
     pub client_crl: Option<PathBuf>,
     /// A client's certificate must be valid for one of these host names or addresses; empty: any is accepted.
-    pub client_hosts: Vec<String>,
+    pub allowed_hostnames: Vec<String>,
     /// A client's certificate must have one of these common names; empty: any is accepted.
-    pub client_names: Vec<String>,
+    pub allowed_common_names: Vec<String>,
 }
 
 impl ServerFiles {
@@ -95,9 +95,9 @@ fn client_verifier(ca: &Path, crl: Option<&Path>) -> Result<Arc<dyn ClientCertVe
     let builder = WebPkiClientVerifier::builder_with_provider(roots(ca)?, provider());
     let builder = match crl {
         None => builder,
-        // As in etcd: the list is checked for the clients' own certificates only, and need not cover every CA.
+        // As in etcd: the CRL is checked for leaf certificates only, and need not cover every CA.
         Some(crl) => builder
-            .with_crls(pem::revocation_file(crl)?)
+            .with_crls(pem::crls_in_file(crl)?)
             .only_check_end_entity_revocation()
             .allow_unknown_revocation_status(),
     };
@@ -185,7 +185,7 @@ struct ClientCaVerifier {
 
 impl ClientCaVerifier {
     fn new(loaded: Arc<ReloadingFiles>) -> Result<Self, CredentialsError> {
-        let hosts = server_names(&loaded.files.client_hosts)?;
+        let hosts = server_names(&loaded.files.allowed_hostnames)?;
         Ok(Self { loaded, hosts })
     }
 
@@ -199,7 +199,7 @@ impl ClientCaVerifier {
     }
 
     fn check_name(&self, leaf: &CertificateDer<'_>) -> Result<(), Error> {
-        let names = &self.loaded.files.client_names;
+        let names = &self.loaded.files.allowed_common_names;
         let has_one = || peer::common_name(std::slice::from_ref(leaf)).is_some_and(|name| names.contains(&name));
         if names.is_empty() || has_one() { Ok(()) } else { Err(CertificateError::NotValidForName.into()) }
     }

@@ -24,10 +24,10 @@ impl Ca {
 
     /// Writes NAME.crt and NAME.key for a host.
     fn write(&self, dir: &Path, name: &str, host: &str) -> ServerFiles {
-        self.write_numbered(dir, name, host, 1)
+        self.write_with_serial(dir, name, host, 1)
     }
 
-    fn write_numbered(&self, dir: &Path, name: &str, host: &str, serial: u64) -> ServerFiles {
+    fn write_with_serial(&self, dir: &Path, name: &str, host: &str, serial: u64) -> ServerFiles {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
         if host.contains("://") {
@@ -78,7 +78,7 @@ fn accepts(server: &Arc<rustls::ServerConfig>, root: &Path, client: Option<&Serv
 }
 
 #[test]
-fn a_server_is_checked_by_a_uri_and_its_ca() {
+fn a_server_is_verified_by_a_uri_san_and_its_ca() {
     let ca = Ca::new();
     let other_ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
@@ -175,7 +175,7 @@ fn a_client_with_a_revoked_certificate_is_rejected() {
     let files = ServerFiles { client_ca: Some(root.clone()), client_crl: Some(crl), ..files };
     let server = server_config(files, &Policy::default(), &[]).unwrap();
     for (serial, accepted) in [(7, false), (8, true)] {
-        let client = ca.write_numbered(dir.path(), "client", "a", serial);
+        let client = ca.write_with_serial(dir.path(), "client", "a", serial);
         assert_eq!(accepts(&server, &root, Some(&client)), accepted, "{serial}");
     }
 }
@@ -185,9 +185,9 @@ fn a_client_must_have_one_of_the_listed_sans() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let root = ca.write_root(dir.path());
-    let client_hosts = vec!["a.example".to_owned(), "10.0.0.1".to_owned()];
+    let allowed_hostnames = vec!["a.example".to_owned(), "10.0.0.1".to_owned()];
     let files = ca.write(dir.path(), "server", "not-checked.example");
-    let files = ServerFiles { client_ca: Some(root.clone()), client_hosts, ..files };
+    let files = ServerFiles { client_ca: Some(root.clone()), allowed_hostnames, ..files };
     let server = server_config(files, &Policy::default(), &[]).unwrap();
     for (name, accepted) in [("a.example", true), ("b.example", false), ("10.0.0.1", true)] {
         let client = ca.write(dir.path(), "client", name);
@@ -200,9 +200,9 @@ fn a_client_must_have_one_of_the_common_names_listed() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let root = ca.write_root(dir.path());
-    let client_names = vec!["a.example".to_owned(), "b.example".to_owned()];
+    let allowed_common_names = vec!["a.example".to_owned(), "b.example".to_owned()];
     let files = ca.write(dir.path(), "server", "not-checked.example");
-    let files = ServerFiles { client_ca: Some(root.clone()), client_names, ..files };
+    let files = ServerFiles { client_ca: Some(root.clone()), allowed_common_names, ..files };
     let server = server_config(files, &Policy::default(), &[]).unwrap();
     for (name, accepted) in [("a.example", true), ("b.example", true), ("c.example", false), ("a.example.c", false)] {
         let client = ca.write(dir.path(), "client", name);
@@ -230,7 +230,7 @@ fn only_allowed_versions_are_negotiated() {
 }
 
 #[test]
-fn changed_files_are_read_again_and_bad_ones_are_not_used() {
+fn changed_files_are_reloaded_and_bad_ones_are_not_used() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let files = ca.write(dir.path(), "server", "old.example");

@@ -1,8 +1,8 @@
-//! The check of a server's certificate by a file of trusted certificates.
+//! The check of a server's certificate against a CA bundle file.
 //!
 //! - A certificate is trusted if a CA in the file issued it.
 //! - It is also trusted if it is in the file itself. `openssl req -x509` makes self-signed certificates that are marked
-//!   as a CA's; webpki rejects those as a server's own.
+//!   as a CA's; webpki rejects those as end-entity certificates.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ impl ServerCertVerifier for CaFileVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         if self.certificates.iter().any(|trusted| trusted == leaf) {
-            check_time(leaf, now)?;
+            check_validity(leaf, now)?;
             verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
             return Ok(ServerCertVerified::assertion());
         }
@@ -47,7 +47,7 @@ impl ServerCertVerifier for CaFileVerifier {
 }
 
 /// Whether a certificate is valid at `now`.
-pub(super) fn check_time(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
+pub(super) fn check_validity(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
     let not_before = parsed.validity.not_before.timestamp();
     let not_after = parsed.validity.not_after.timestamp();

@@ -18,17 +18,17 @@ const RING_SIZE_MAX: u32 = 8_388_608;
 const TABLE_SIZE: u64 = 65_537;
 const TABLE_SIZE_MAX: u32 = 5_000_011;
 
-/// How an endpoint is chosen.
+/// A load balancing policy.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Balancing {
+pub struct LoadBalancerConfig {
     /// Envoy's `lb_policy`.
     pub algorithm: Algorithm,
     /// `None`: a new endpoint has its full weight at once.
     pub slow_start: Option<SlowStart>,
-    /// Whether the weights of localities split the requests of a priority.
-    pub by_locality: bool,
+    /// Whether locality weighted load balancing is on.
+    pub locality_weighted: bool,
     /// The panic threshold: below this percentage of healthy endpoints, health is ignored.
-    pub panic_percent: usize,
+    pub panic_threshold: usize,
 }
 
 /// How an endpoint is chosen among those of one priority or locality.
@@ -40,13 +40,13 @@ pub enum Algorithm {
     LeastRequest(u32),
     /// Any endpoint.
     Random,
-    /// By the hash of the request's key.
-    Hash(HashTable),
+    /// Consistent hashing, by the request's hash policy.
+    Hash(ConsistentHash),
 }
 
 /// A method of consistent hashing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum HashTable {
+pub enum ConsistentHash {
     /// Envoy's `RING_HASH`.
     Ring {
         /// Minimum number of entries of the ring.
@@ -67,10 +67,10 @@ pub struct SlowStart {
     /// Time until the endpoint has its full weight.
     pub window: Duration,
     pub(crate) aggression: f64,
-    pub(crate) percent_min: f64,
+    pub(crate) min_weight_percent: f64,
 }
 
-impl Balancing {
+impl LoadBalancerConfig {
     pub(super) fn compile(wire: &mut Cluster) -> Result<Self, XdsError> {
         let slow_start = match &mut wire.lb_config {
             Some(LbConfig::RoundRobinLbConfig(config)) => config.slow_start_config.take(),
@@ -87,9 +87,9 @@ impl Balancing {
         Ok(Self {
             algorithm: algorithm(wire)?,
             slow_start: SlowStart::compile(slow_start.unwrap_or_default())?,
-            by_locality: weighted.is_some(),
+            locality_weighted: weighted.is_some(),
             #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "clamped to 0..=100")]
-            panic_percent: panic.clamp(0.0, 100.0) as usize,
+            panic_threshold: panic.clamp(0.0, 100.0) as usize,
         })
     }
 }
@@ -121,7 +121,7 @@ fn ring(mut wire: RingHashLbConfig) -> Result<Algorithm, XdsError> {
     reject_unread_fields(&wire)?;
     let size_max = size("maximum_ring_size", most, RING_SIZE_MAX)?;
     let size_min = size("minimum_ring_size", least, size_max)?;
-    Ok(Algorithm::Hash(HashTable::Ring { size_min, size_max }))
+    Ok(Algorithm::Hash(ConsistentHash::Ring { size_min, size_max }))
 }
 
 fn maglev(wire: MaglevLbConfig) -> Result<Algorithm, XdsError> {
@@ -129,7 +129,7 @@ fn maglev(wire: MaglevLbConfig) -> Result<Algorithm, XdsError> {
     if size == 1 || (2..=size.isqrt()).any(|divisor| size.is_multiple_of(divisor)) {
         return Err(XdsError::bad("table_size", "is not a prime number"));
     }
-    Ok(Algorithm::Hash(HashTable::Maglev { size }))
+    Ok(Algorithm::Hash(ConsistentHash::Maglev { size }))
 }
 
 fn size(field: &'static str, size: u64, max: u32) -> Result<u32, XdsError> {
@@ -143,15 +143,15 @@ impl SlowStart {
         if !aggression.is_finite() || aggression <= 0.0 {
             return Err(XdsError::bad("aggression", "is not above 0"));
         }
-        let percent_min = wire.min_weight_percent.map_or(10.0, |percent| percent.value);
+        let min_weight_percent = wire.min_weight_percent.map_or(10.0, |percent| percent.value);
         let window = optional_duration("slow_start_window", wire.slow_start_window)?;
-        Ok(window.map(|window| Self { window, aggression, percent_min }))
+        Ok(window.map(|window| Self { window, aggression, min_weight_percent }))
     }
 
     /// The fraction of its weight that an endpoint of this age has: 1 to 100 percent.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the result is clamped")]
     pub fn percent(&self, age: Duration) -> u64 {
         let percent = 100.0 * age.div_duration_f64(self.window).powf(self.aggression.recip());
-        (percent.max(self.percent_min) as u64).clamp(1, 100)
+        (percent.max(self.min_weight_percent) as u64).clamp(1, 100)
     }
 }

@@ -61,7 +61,7 @@ pub enum Family {
 pub struct Refresh {
     /// Time between two lookups.
     pub rate: Duration,
-    /// The response's time to live replaces `rate`.
+    /// The response's TTL replaces `rate`.
     pub respect_ttl: bool,
     /// The largest random time that is added to each interval.
     pub jitter: Duration,
@@ -109,7 +109,7 @@ pub(super) fn family(wire: i32) -> Result<Family, XdsError> {
 }
 
 impl Refresh {
-    #[expect(deprecated, reason = "control planes still send the old forms")]
+    #[expect(deprecated, reason = "control planes still send the deprecated fields")]
     fn compile(wire: &mut Cluster) -> Result<Self, XdsError> {
         let rate = optional_duration("dns_refresh_rate", wire.dns_refresh_rate.take())?.unwrap_or(RATE);
         if rate < RATE_MIN {
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    #[expect(deprecated, reason = "control planes still send the old forms")]
+    #[expect(deprecated, reason = "control planes still send the deprecated fields")]
     fn refresh_rates_are_parsed_and_checked() {
         let seconds = |seconds| Some(WireDuration { seconds, nanos: 0 });
         let failing = |base, max| Cluster {

@@ -44,8 +44,8 @@ pub struct HttpOptions {
     pub http2: Http2Options,
     /// `None`: the proxy's default.
     pub idle_timeout: Option<Duration>,
-    /// Maximum connection age: an older one gets no new requests.
-    pub lifetime: Option<Duration>,
+    /// Max connection duration: a connection that exceeds it gets no new requests.
+    pub max_connection_duration: Option<Duration>,
     /// Maximum number of requests per connection.
     pub requests_per_connection: Option<u32>,
     /// For TLS to the host that a request names: whether that name is sent as SNI.
@@ -75,8 +75,8 @@ pub enum Protocol {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Http2Options {
     /// Concurrent streams of one connection.
-    pub streams_max: Option<u32>,
-    /// The interval between pings, and the timeout for their acknowledgement.
+    pub max_concurrent_streams: Option<u32>,
+    /// HTTP/2 keepalive: the interval between PINGs, and the timeout for their acknowledgement.
     pub pings: Option<(Duration, Duration)>,
 }
 
@@ -96,8 +96,8 @@ pub struct TcpOptions {
 pub struct TcpTimeouts {
     /// `None`: that of the listener, else the proxy's default.
     pub idle: Option<Duration>,
-    /// An older connection is closed.
-    pub lifetime: Option<Duration>,
+    /// Max connection duration: a connection that exceeds it is closed.
+    pub max_connection_duration: Option<Duration>,
 }
 
 impl HttpOptions {
@@ -117,7 +117,7 @@ impl HttpOptions {
             protocol,
             http2: Http2Options::compile(&http2.unwrap_or_default())?,
             idle_timeout: idle_timeout(common.idle_timeout.take())?,
-            lifetime: optional_duration("max_connection_duration", common.max_connection_duration.take())?,
+            max_connection_duration: optional_duration("max_connection_duration", common.max_connection_duration.take())?,
             requests_per_connection: number(requests).filter(|max| *max > 0),
             auto_sni: mem::take(&mut names.auto_sni),
             auto_san_validation: mem::take(&mut names.auto_san_validation),
@@ -169,7 +169,7 @@ impl Http2Options {
     fn compile(wire: &Http2ProtocolOptions) -> Result<Self, XdsError> {
         let pings = wire.connection_keepalive.unwrap_or_default();
         Ok(Self {
-            streams_max: number(wire.max_concurrent_streams).filter(|max| *max > 0),
+            max_concurrent_streams: number(wire.max_concurrent_streams).filter(|max| *max > 0),
             pings: optional_duration("interval", pings.interval)?.zip(optional_duration("timeout", pings.timeout)?),
         })
     }
@@ -188,11 +188,11 @@ impl TcpOptions {
         });
         let by_source =
             wire.hash_policy.pop_if(|policy| matches!(policy.policy_specifier, Some(PolicySpecifier::SourceIp(_))));
-        let lifetime = wire.max_downstream_connection_duration.take();
+        let max_connection_duration = wire.max_downstream_connection_duration.take();
         let options = Self {
             timeouts: TcpTimeouts {
                 idle: idle_timeout(wire.idle_timeout.take())?,
-                lifetime: optional_duration("max_downstream_connection_duration", lifetime)?,
+                max_connection_duration: optional_duration("max_downstream_connection_duration", max_connection_duration)?,
             },
             hashes_source: by_source.is_some(),
             tunnel: tunnel.transpose()?,

@@ -10,7 +10,7 @@ use crate::{mutation::Mutations, query::with_parameters, wire::XdsError};
 pub(super) enum CheckResult {
     /// The request continues, after these changes.
     Allowed(Box<Changes>),
-    /// The client gets this in place of a response.
+    /// The client gets this local reply.
     Denied { status: StatusCode, headers: HeaderMap, body: Vec<u8> },
 }
 

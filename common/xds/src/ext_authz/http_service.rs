@@ -75,8 +75,8 @@ impl HttpService {
             to_client: list(response.allowed_client_headers.take())?,
             to_client_on_success: list(response.allowed_client_headers_on_success.take())?,
         };
-        if service.added.has_variables() {
-            return Err(XdsError::Unsupported("a variable in headers_to_add".to_owned()));
+        if service.added.has_operators() {
+            return Err(XdsError::Unsupported("a command operator in headers_to_add".to_owned()));
         }
         reject_unread_fields(&response)?;
         reject_unread_fields(&wire)?;

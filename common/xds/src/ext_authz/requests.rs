@@ -28,11 +28,11 @@ pub struct Authorizer {
     /// The service's cluster.
     pub cluster: AuthzCluster,
     /// `None` if the service gets no body.
-    pub body: Option<BodyRules>,
+    pub body: Option<BufferConfig>,
     service: Service,
     allowed_headers: AllowedHeaders,
     /// The status for the client if the check fails. `None` fails open.
-    on_failure: Option<StatusCode>,
+    status_on_error: Option<StatusCode>,
     /// Whether the route is chosen again if the service changes the request.
     clears_route_cache: bool,
     pub(crate) is_dry_run: bool,
@@ -54,7 +54,7 @@ enum Service {
 
 /// How much of a request's body a service gets.
 #[derive(Clone, Copy, Debug)]
-pub struct BodyRules {
+pub struct BufferConfig {
     /// Maximum number of bytes that the service gets.
     pub bytes_max: usize,
     /// Whether the service gets the beginning of a longer body. Otherwise such a request gets status 413.
@@ -86,10 +86,10 @@ impl Authorizer {
         };
         let authorizer = Self {
             cluster: target,
-            body: wire.with_request_body.take().map(BodyRules::compile),
+            body: wire.with_request_body.take().map(BufferConfig::compile),
             service,
             allowed_headers: AllowedHeaders::compile(allowed, always, disallowed)?,
-            on_failure: (!mem::take(&mut wire.failure_mode_allow)).then_some(status),
+            status_on_error: (!mem::take(&mut wire.failure_mode_allow)).then_some(status),
             clears_route_cache: mem::take(&mut wire.clear_route_cache),
             is_dry_run: mem::take(&mut wire.shadow_mode),
             settings,
@@ -173,14 +173,14 @@ impl Authorizer {
     /// The local reply for a failed check. `None` if the filter fails open.
     fn failure(&self, rule: &str, failed: &AuthzError) -> Option<LocalReply> {
         let (status, kind) = match failed {
-            AuthzError::Unavailable(_) => (self.on_failure?, "error"),
+            AuthzError::Unavailable(_) => (self.status_on_error?, "error"),
             AuthzError::Invalid(_) => (StatusCode::INTERNAL_SERVER_ERROR, "invalid"),
         };
         Some(denial(status, Bytes::new(), format!("ext_authz_{kind}[{rule}]: {failed}")))
     }
 }
 
-impl BodyRules {
+impl BufferConfig {
     fn compile(wire: BufferSettings) -> Self {
         let bytes_max = usize::try_from(wire.max_request_bytes).unwrap_or(usize::MAX);
         Self { bytes_max, allow_partial: wire.allow_partial_message, as_bytes: wire.pack_as_bytes }

@@ -1,4 +1,4 @@
-//! Check requests, and the effects of their responses. `tests/end_to_end/envoy/external.rs` compares both with Envoy.
+//! Check requests, and the effects of their responses. `tests/end_to_end/envoy/ext_authz.rs` compares both with Envoy.
 
 use http::{Extensions, HeaderMap, Request, StatusCode, request::Parts};
 use proto::{

@@ -24,7 +24,7 @@ pub(super) enum Operator {
     Fixed(OperatorValue),
 }
 
-/// A header, or a part of the request line.
+/// A header or pseudo-header.
 #[derive(Clone, Debug)]
 pub(super) enum Name {
     Header(HeaderName),
@@ -80,9 +80,9 @@ const FIELDS: &[Field] = &[
     ("DOWNSTREAM_LOCAL_PORT", |record| port(Some(record.connection.local_address))),
     ("DOWNSTREAM_PEER_URI_SAN", |record| match &record.connection.peer_identity {
         Some(identity) => OperatorValue::from(&**identity),
-        None => certificate(record, |presented| presented.uris().join(",")),
+        None => certificate(record, |presented| presented.uri_sans().join(",")),
     }),
-    ("DOWNSTREAM_PEER_DNS_SAN", |record| certificate(record, |presented| presented.dns_names().join(","))),
+    ("DOWNSTREAM_PEER_DNS_SAN", |record| certificate(record, |presented| presented.dns_sans().join(","))),
     ("DOWNSTREAM_PEER_SUBJECT", |record| certificate(record, ClientCertificate::subject)),
     ("DOWNSTREAM_PEER_ISSUER", |record| certificate(record, ClientCertificate::issuer)),
     ("DOWNSTREAM_PEER_SERIAL", |record| certificate(record, ClientCertificate::serial)),

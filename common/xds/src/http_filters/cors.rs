@@ -40,7 +40,7 @@ struct Policy {
     exposed: Option<HeaderValue>,
     max_age: Option<HeaderValue>,
     allows_credentials: bool,
-    /// Whether endpoints get the preflight requests of other origins.
+    /// Whether preflight requests from origins that do not match are forwarded upstream.
     forwards_unmatched: bool,
 }
 

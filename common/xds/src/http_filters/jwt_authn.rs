@@ -39,7 +39,7 @@ use crate::{
     wire::{Within, XdsError, inline, reject_unread_fields, unpack},
 };
 
-/// Stored in the extensions of a rejected request: what the client has to send.
+/// Stored in the extensions of a rejected request: the `WWW-Authenticate` challenge.
 #[derive(Clone, Debug)]
 struct Challenge(HeaderValue);
 

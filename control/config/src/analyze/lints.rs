@@ -56,7 +56,7 @@ impl Lints<'_> {
         let before = mesh.snapshot.all::<Sidecar>().take_while(|(stored, _)| stored.id() != id);
         for (stored, other) in before.filter(|(stored, _)| stored.id().namespace == id.namespace) {
             let code = match (sidecar.labels(), other.labels()) {
-                (None, None) => Code::SeveralDefaultSidecars,
+                (None, None) => Code::MultipleSidecarsWithoutSelectors,
                 (Some(own), Some(other)) if selects(own, other) || selects(other, own) => Code::ConflictingSidecars,
                 _ => continue,
             };
@@ -67,7 +67,7 @@ impl Lints<'_> {
 
     fn gateway_hosts(&mut self, service: &VirtualService) {
         let hosts: Vec<_> =
-            service.hosts.iter().map(|host| self.mesh.snapshot.domain.full_name(host, &self.id.namespace)).collect();
+            service.hosts.iter().map(|host| self.mesh.snapshot.domain.fqdn(host, &self.id.namespace)).collect();
         let is_routed = |served| hosts.iter().any(|host| covers(served, host) || covers(host, served));
         for (index, name) in service.gateways.iter().enumerate() {
             let id = gateway_id(name, &self.id.namespace);

@@ -72,7 +72,7 @@ fn check_together(parsed: &[Parsed]) -> [Vec<Problem>; 2] {
         after.put(Arc::new(Stored::new(resource.clone(), revision, revision)));
     }
     let trust_domain =
-        TrustDomain::parse(&after.settings.trust_domain).or_else(|_| TrustDomain::parse(DEFAULT_TRUST_DOMAIN));
+        TrustDomain::parse(&after.mesh_config.trust_domain).or_else(|_| TrustDomain::parse(DEFAULT_TRUST_DOMAIN));
     let mut verdict = validate(parsed, &before, &after, &trust_domain.expect("the default trust domain is valid"));
     let mesh = Mesh::new(after, None);
     verdict.warnings.extend(parsed.iter().flat_map(|parsed| lints::check(&mesh, parsed)));
@@ -80,19 +80,19 @@ fn check_together(parsed: &[Parsed]) -> [Vec<Problem>; 2] {
 }
 
 fn message(level: Level, problem: Problem) -> Message {
-    let code = problem.code.unwrap_or(if level == Level::Error { Code::Invalid } else { Code::WithoutEffect });
+    let code = problem.code.unwrap_or(if level == Level::Error { Code::Invalid } else { Code::SchemaWarning });
     Message { code: code.to_string(), level, problem: wire::problem(problem) }
 }
 
 fn level(code: Code) -> Level {
     match code {
         Code::UndeclaredProtocol | Code::IneffectiveMatch => Level::Info,
-        Code::UnreachableRule | Code::HostNotInGateway | Code::WithoutEffect | Code::UnknownRuleHost => Level::Warning,
+        Code::UnreachableRule | Code::HostNotInGateway | Code::SchemaWarning | Code::UnknownRuleHost => Level::Warning,
         Code::NotFound
         | Code::Invalid
         | Code::ConflictingHosts
         | Code::ConflictingSidecars
-        | Code::SeveralDefaultSidecars
+        | Code::MultipleSidecarsWithoutSelectors
         | Code::PortRequired
         | Code::ConflictingGateways => Level::Error,
     }

@@ -75,10 +75,10 @@ impl Authorization {
     pub(crate) fn of(compiled: &Compiled, namespace: &str, labels: &BTreeMap<String, String>, role: Role) -> Self {
         let snapshot = &compiled.snapshot;
         let policies = authorization_policies(snapshot, namespace, labels);
-        let trust_domains = snapshot.settings.trust_domains(&compiled.trust_domain);
+        let trust_domains = snapshot.mesh_config.trust_domains(&compiled.trust_domain);
         let peers = snapshot.all::<ClusterPeer>().map(|(_, peer)| peer.trust_domain.clone());
         Self {
-            providers: Providers::new(&policies, snapshot, &compiled.catalog),
+            providers: Providers::new(&policies, snapshot, &compiled.registry),
             policies,
             jwt: jwt::filter(snapshot, namespace, labels, role == Role::Gateway),
             federated: peers.filter(|peer| !trust_domains.contains(peer)).collect(),
@@ -192,7 +192,7 @@ impl Authorization {
 }
 
 impl Rules {
-    /// Rules that deny what they match.
+    /// `DENY` rules.
     fn denying(rules: Rbac) -> Self {
         Self { name: "deny_", enforced: Some(rules), dry_run: None }
     }

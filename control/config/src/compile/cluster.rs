@@ -103,7 +103,7 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
             typed_filter_metadata: tcp::metadata(policy),
             ..service_metadata(&[host], destination.subset_name())
         }),
-        ..with_pool(destination.name(), version, policy, &snapshot.settings)
+        ..with_pool(destination.name(), version, policy, &snapshot.mesh_config)
     };
     set_dns_records(&mut cluster, destination);
     balancing::set(&mut cluster, destination);
@@ -131,7 +131,7 @@ fn set_dns_records(cluster: &mut Cluster, destination: &Destination<'_>) {
 }
 
 /// The cluster through which an `AUTO_PASSTHROUGH` gateway forwards mTLS. It is named after the SNI that sidecars send.
-pub(super) fn by_server_name(destination: &Destination<'_>) -> Cluster {
+pub(super) fn by_sni(destination: &Destination<'_>) -> Cluster {
     let Destination { host, port, policy, snapshot, .. } = destination;
     let name = names::server_name(port, destination.subset_name(), &host.name);
     let mut assignment = endpoint::local_assignment(destination);
@@ -143,7 +143,7 @@ pub(super) fn by_server_name(destination: &Destination<'_>) -> Cluster {
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Static.into())),
         load_assignment: Some(assignment),
         metadata: Some(service_metadata(&[host], destination.subset_name())),
-        ..with_pool(name, Version::of(destination), policy, &snapshot.settings)
+        ..with_pool(name, Version::of(destination), policy, &snapshot.mesh_config)
     }
 }
 
@@ -196,7 +196,7 @@ pub(super) fn inbound(
     }
 }
 
-/// The cluster that sends a request to the address that its host names. Envoy looks the host up in an HTTP filter, see
+/// The dynamic forward proxy cluster. Envoy looks the host up in an HTTP filter, see
 /// `http_filters.rs`.
 pub(super) fn passthrough(mesh: &MeshConfig) -> Cluster {
     let name = text(PASSTHROUGH_CLUSTER);
@@ -209,7 +209,7 @@ pub(super) fn passthrough(mesh: &MeshConfig) -> Cluster {
     }
 }
 
-/// The type of a cluster whose endpoints are the hosts that requests name.
+/// The cluster type of a dynamic forward proxy.
 fn dynamic_forward_proxy() -> ClusterDiscoveryType {
     let config = PassthroughConfig {
         // Envoy requires it for a cluster without TLS.
@@ -255,7 +255,7 @@ fn set_discovery(cluster: &mut Cluster, destination: &Destination<'_>) {
     }
     let mut assignment = endpoint::assignment(destination);
     if passes_through || (host.endpoints().is_empty() && !selects_workloads(host)) {
-        assignment.endpoints = single_endpoint(host.alias_of().unwrap_or(&host.name), target(port));
+        assignment.endpoints = single_endpoint(host.external_name().unwrap_or(&host.name), target(port));
     }
     // Envoy rejects a logical DNS cluster without an endpoint, but accepts a strict one.
     let logical = host.resolution == Resolution::DnsRoundRobin && !assignment.endpoints.is_empty();
@@ -263,7 +263,7 @@ fn set_discovery(cluster: &mut Cluster, destination: &Destination<'_>) {
     cluster.cluster_discovery_type = Some(ClusterDiscoveryType::Type(kind.into()));
     cluster.load_assignment = Some(assignment);
     cluster.dns_lookup_family = DnsLookupFamily::V4Preferred.into();
-    let refresh = snapshot.settings.dns_refresh_rate.map_or(DNS_REFRESH, |value| value.0);
+    let refresh = snapshot.mesh_config.dns_refresh_rate.map_or(DNS_REFRESH, |value| value.0);
     #[expect(deprecated, reason = "its replacement is a cluster extension, which proxies older than Envoy 1.33 lack")]
     {
         cluster.dns_refresh_rate = Some(duration(refresh));
@@ -276,7 +276,7 @@ fn set_discovery(cluster: &mut Cluster, destination: &Destination<'_>) {
 }
 
 fn selects_workloads(host: &Host) -> bool {
-    matches!(&host.source, Source::Selector(selector) if !selector.is_empty()) && host.alias_of().is_none()
+    matches!(&host.source, Source::Selector(selector) if !selector.is_empty()) && host.external_name().is_none()
 }
 
 fn target(port: &Port) -> u16 {

@@ -3,7 +3,7 @@
 //! - A gateway routes by the SNI `[SUBSET.]PORT.SERVICE.NAMESPACE.PEER.peer`, and cannot authenticate the client. So it
 //!   forwards only to proxies that terminate mutual TLS, and never to another cluster.
 //! - `INSTANCE.only.` or `INSTANCE.any.` in place of the subset names one workload: see [`Fallback`].
-//! - An exported port has filter chains for each peer. They trust that peer's roots, and accept only its trust domain. All other
+//! - An exported port has filter chains for each peer. They use that peer's trust bundle, and accept only its trust domain. All other
 //!   chains trust our own roots alone.
 
 use std::{
@@ -48,7 +48,7 @@ const PLACEHOLDER_NAME: &str = "nothing.invalid";
 /// The encoded instances of one service. A peer's limit for the whole service leaves space for them as JSON.
 const INSTANCES_BYTES_MAX: usize = 48 << 10;
 
-/// What a gateway does if the instance that a caller names is gone. A caller learns of that late if the clusters are disconnected.
+/// What a gateway does if the instance that a caller names is gone. A caller learns of that late during a network partition.
 #[derive(Clone, Copy)]
 pub(super) enum Fallback {
     /// It chooses another instance.
@@ -115,7 +115,7 @@ fn domain(peer: &Peer) -> String {
 
 fn exported_hosts(compiled: &Compiled) -> impl Iterator<Item = (&Host, &ServiceExport)> {
     compiled.snapshot.all::<ServiceExport>().filter_map(|(stored, export)| {
-        let host = compiled.catalog.first(&stored.full_name(&stored.id().name))?;
+        let host = compiled.registry.first(&stored.fqdn(&stored.id().name))?;
         host.is_service().then_some((&**host, export))
     })
 }
@@ -273,7 +273,7 @@ pub(super) fn gateway(compiled: &Compiled, proxy: &Proxy) -> Option<(Listener, V
     if chains.is_empty() {
         chains.push(chain(vec![PLACEHOLDER_NAME.to_owned()], PLACEHOLDER_NAME));
     }
-    Some((listener::by_server_name(inbound.bind, inbound.port, chains), clusters))
+    Some((listener::by_sni(inbound.bind, inbound.port, chains), clusters))
 }
 
 /// Adds filter chains to an inbound listener for the peers that one of its `hosts` is exported to. Their callers pass

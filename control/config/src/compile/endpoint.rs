@@ -51,27 +51,27 @@ pub(super) fn assignment(destination: &Destination<'_>) -> ClusterLoadAssignment
 /// The same without the endpoints in other clusters.
 pub(super) fn local_assignment(destination: &Destination<'_>) -> ClusterLoadAssignment {
     let Destination { policy, caller, snapshot, .. } = destination;
-    let setting = policy.locality(&snapshot.settings);
+    let setting = policy.locality(&snapshot.mesh_config);
     let mut priorities = BTreeMap::<Distance, BTreeMap<Locality<'_>, Vec<LbEndpoint>>>::new();
     for (workload, endpoint) in by_address(destination).into_values() {
         let distance = setting.as_ref().map(|setting| setting.distance(&caller.labels, workload)).unwrap_or_default();
         priorities.entry(distance).or_default().entry(workload.locality()).or_default().push(endpoint);
     }
-    let shares = setting.as_ref().and_then(|setting| setting.weights(&caller.labels));
+    let distribute = setting.as_ref().and_then(|setting| setting.weights(&caller.labels));
     let mut endpoints = Vec::new();
-    add_priorities(&mut endpoints, priorities.into_values(), shares);
+    add_priorities(&mut endpoints, priorities.into_values(), distribute);
     ClusterLoadAssignment { cluster_name: destination.name(), endpoints, ..Default::default() }
 }
 
-/// Adds priorities after those of `endpoints`, each with its endpoints by locality. `shares`: the percentages of `distribute`.
+/// Adds priorities after those of `endpoints`, each with its endpoints by locality. `distribute`: the percentage of each locality pattern.
 pub(super) fn add_priorities<'a>(
     endpoints: &mut Vec<LocalityLbEndpoints>,
     priorities: impl Iterator<Item = BTreeMap<Locality<'a>, Vec<LbEndpoint>>>,
-    shares: Option<&BTreeMap<String, u32>>,
+    distribute: Option<&BTreeMap<String, u32>>,
 ) {
     for localities in priorities {
         let priority = endpoints.last().map_or(0, |last| last.priority + 1);
-        let weights = locality_weights(&localities, shares);
+        let weights = locality_weights(&localities, distribute);
         endpoints.extend(localities.into_iter().filter_map(|(locality, lb_endpoints)| {
             let [region, zone, sub_zone] = locality.0.map(str::to_owned);
             Some(LocalityLbEndpoints {
@@ -101,17 +101,17 @@ fn by_address<'a>(destination: &Destination<'a>) -> BTreeMap<String, (&'a Worklo
     found
 }
 
-/// The weight of a locality is that of its endpoints. With `shares`, the localities of each pattern divide its share by
+/// The weight of a locality is that of its endpoints. With `distribute`, the localities of each pattern divide its share by
 /// these weights, and all others are omitted.
 fn locality_weights<'a>(
     localities: &BTreeMap<Locality<'a>, Vec<LbEndpoint>>,
-    shares: Option<&BTreeMap<String, u32>>,
+    distribute: Option<&BTreeMap<String, u32>>,
 ) -> BTreeMap<Locality<'a>, u64> {
     let weight = |endpoint: &LbEndpoint| endpoint.load_balancing_weight.map_or(1, |weight| u64::from(weight.value));
     let sizes = localities.iter().map(|(locality, endpoints)| (*locality, endpoints.iter().map(weight).sum::<u64>()));
-    let Some(shares) = shares else { return sizes.collect() };
+    let Some(distribute) = distribute else { return sizes.collect() };
     let mut weights = BTreeMap::new();
-    for (pattern, percent) in shares.iter().filter(|(_, percent)| **percent > 0) {
+    for (pattern, percent) in distribute.iter().filter(|(_, percent)| **percent > 0) {
         let within = sizes.clone().filter(|(locality, _)| locality.is_in(pattern));
         let total: u64 = within.clone().map(|(_, size)| size).sum();
         let share = u64::from(*percent) * PERCENT_WEIGHT;

@@ -1,4 +1,4 @@
-//! Lets the process that has started an Envoy check its connections, by an `ext_authz` filter.
+//! Lets an Envoy's agent check its connections, by an `ext_authz` filter.
 //!
 //! Envoy verifies a certificate only in the handshake, and does not know the user of a local client.
 

@@ -98,7 +98,7 @@ fn deny_lower_case_methods() -> HttpFilter {
     http_filters::filter(authorization::HTTP, any(&HttpRbac { rules, ..Default::default() }))
 }
 
-/// The trust domain of the peer whose roots verify the clients.
+/// The trust domain of the peer whose trust bundle verifies the clients.
 fn peer_domain(context: &CommonTlsContext) -> Option<&str> {
     let Some(ValidationContextType::CombinedValidationContext(combined)) = &context.validation_context_type else {
         return None;
@@ -115,7 +115,7 @@ fn deny_identities(expression: &str) -> Filter {
     network_filter(authorization::NETWORK, any(&config))
 }
 
-/// An expression for the names that are, or contain, a SPIFFE ID of another trust domain.
+/// A regex for the SANs and subjects that are, or contain, a SPIFFE ID of another trust domain.
 fn identities_outside(trust_domain: &str) -> String {
     // In older Envoys, a dot does not match a byte that is not UTF-8.
     let others = without_prefixes(&[&format!("{trust_domain}/")]).replace(".*", r"\C*");

@@ -31,14 +31,14 @@ use proto::envoy::{
         v3::HttpStatus,
     },
 };
-use resources::kinds::config_map::{Authorizer, HttpAuthorizer, RequestBody, Service};
+use resources::kinds::config_map::{ExtAuthzProvider, ExtAuthzHttpProvider, RequestBody, Service};
 use types::names::EXT_AUTHZ_PREFIX;
 
 use super::{
     names::outbound_cluster,
     wire::{duration, prefix_matcher},
 };
-use crate::mesh::{Catalog, Snapshot, policies::AppliedPolicy, provider_host};
+use crate::mesh::{ServiceRegistry, Snapshot, policies::AppliedPolicy, provider_host};
 
 pub(super) const HTTP: &str = "envoy.filters.http.ext_authz";
 pub(super) const NETWORK: &str = "envoy.filters.network.ext_authz";
@@ -76,10 +76,10 @@ pub(super) struct GatedProvider<'a> {
 }
 
 impl Providers {
-    pub(super) fn new(policies: &[AppliedPolicy], snapshot: &Snapshot, catalog: &Catalog) -> Self {
+    pub(super) fn new(policies: &[AppliedPolicy], snapshot: &Snapshot, registry: &ServiceRegistry) -> Self {
         let find = |name: &str| {
-            let known = snapshot.settings.extension_providers.iter().find(|provider| provider.name == name)?;
-            Provider::new(known.authorizer()?, catalog)
+            let known = snapshot.mesh_config.extension_providers.iter().find(|provider| provider.name == name)?;
+            Provider::new(known.authorizer()?, registry)
         };
         let names = policies.iter().filter_map(|applied| applied.policy().provider.as_ref());
         Self(names.map(|provider| (provider.name.clone(), find(&provider.name))).collect())
@@ -157,14 +157,14 @@ impl GatedProvider<'_> {
 
 impl Provider {
     /// `None` if the mesh does not have its service.
-    fn new(authorizer: Authorizer<'_>, catalog: &Catalog) -> Option<Self> {
+    fn new(authorizer: ExtAuthzProvider<'_>, registry: &ServiceRegistry) -> Option<Self> {
         let service = authorizer.service();
-        let host = provider_host(service.name, catalog)?;
+        let host = provider_host(service.name, registry)?;
         let port = host.ports.iter().find(|port| u32::from(port.number) == service.port)?;
         let cluster = outbound_cluster(port.number, "", &host.name);
         let (fail_open, clear_route_cache, body) = match authorizer {
-            Authorizer::Http(http) => (http.fail_open, http.clear_route_cache, &http.include_request_body_in_check),
-            Authorizer::Grpc(grpc) => (grpc.fail_open, grpc.clear_route_cache, &grpc.include_request_body_in_check),
+            ExtAuthzProvider::Http(http) => (http.fail_open, http.clear_route_cache, &http.include_request_body_in_check),
+            ExtAuthzProvider::Grpc(grpc) => (grpc.fail_open, grpc.clear_route_cache, &grpc.include_request_body_in_check),
         };
         let common = ExtAuthz {
             transport_api_version: ApiVersion::V3.into(),
@@ -175,12 +175,12 @@ impl Provider {
             ..ExtAuthz::default()
         };
         Some(match authorizer {
-            Authorizer::Http(http) => {
+            ExtAuthzProvider::Http(http) => {
                 let upstream = Services::HttpService(http_service(http, &service, &host.name, cluster));
                 let allowed_headers = headers(http.request_headers());
                 Self { http: ExtAuthz { services: Some(upstream), allowed_headers, ..common }, tcp: None }
             }
-            Authorizer::Grpc(_) => {
+            ExtAuthzProvider::Grpc(_) => {
                 let target = EnvoyGrpc { cluster_name: cluster, authority: host.name.clone(), ..EnvoyGrpc::default() };
                 let upstream = GrpcService {
                     target_specifier: Some(TargetSpecifier::EnvoyGrpc(target)),
@@ -200,7 +200,7 @@ impl Provider {
     }
 }
 
-fn http_service(http: &HttpAuthorizer, service: &Service<'_>, host: &str, cluster: String) -> HttpService {
+fn http_service(http: &ExtAuthzHttpProvider, service: &Service<'_>, host: &str, cluster: String) -> HttpService {
     // Envoy parses the values as format strings, in which a percent sign is escaped by doubling.
     let added = http.include_additional_headers_in_check.iter().map(|(name, value)| HeaderValue {
         key: name.clone(),

@@ -3,7 +3,7 @@
 //!
 //! - HTTP servers with the same address and port share a listener and a route table.
 //! - If several virtual services route the same host, their routes are joined. Those of the oldest come first. As in
-//!   Istio, routes that match every request come last, so that they hide none of a newer virtual service.
+//!   Istio, catch-all routes come last, so that they shadow none of a newer virtual service.
 
 mod auto_passthrough;
 mod listeners;
@@ -30,7 +30,7 @@ use resources::{
         gateway::{Gateway, GatewayProtocol, Server},
         gateway_api::ListenerProtocol,
     },
-    more_specific, narrower, selects,
+    more_specific, intersection, selects,
 };
 
 use super::{
@@ -122,7 +122,7 @@ impl<'a> Gateways<'a> {
         let valid = |number: u32| u16::try_from(number).ok().filter(|number| *number != 0);
         let port = server.port.as_ref()?;
         let number = valid(port.number)?;
-        let services = self.compiled.catalog.serving(&self.proxy.namespace, &self.proxy.labels);
+        let services = self.compiled.registry.serving(&self.proxy.namespace, &self.proxy.labels);
         let of_service = services.iter().flat_map(|host| &host.ports).find_map(|port| match port.target {
             Target::Number(target) if port.number == number => Some(target),
             _ => None,
@@ -156,9 +156,9 @@ impl GatewayPort<'_> {
         if has_tls(servers, declared) {
             let mut chains = tls::chains(self, servers, declared, authorization);
             for chain in chains.iter_mut().filter(|chain| self.gateways.proxy.is_envoy && verifies_clients(chain)) {
-                chain.filters.iter_mut().for_each(listener::limit_connection_age);
+                chain.filters.iter_mut().for_each(listener::set_max_connection_duration);
             }
-            return (!chains.is_empty()).then(|| listener::by_server_name(self.address(), self.port, chains));
+            return (!chains.is_empty()).then(|| listener::by_sni(self.address(), self.port, chains));
         }
         let filters = if is_tcp(servers, declared) {
             self.tcp(servers, authorization).or_else(|| listeners::tcp(self, declared, authorization))?
@@ -170,7 +170,7 @@ impl GatewayPort<'_> {
 
     fn http(self, routes: String, servers: &PortServers<'_>, authorization: &Authorization) -> Vec<Filter> {
         let Gateways { compiled, proxy } = self.gateways;
-        let trusted_proxies = proxy.trusted_proxies.unwrap_or_else(|| compiled.snapshot.settings.trusted_proxies());
+        let trusted_proxies = proxy.trusted_proxies.unwrap_or_else(|| compiled.snapshot.mesh_config.trusted_proxies());
         let grpc_web = servers.iter().any(|(_, server)| server.protocol() == GatewayProtocol::GrpcWeb);
         let side = Side::Gateway { trusted_proxies, grpc_web };
         let stats = listener::stat_prefix("gateway", self.address(), self.port, Protocol::Http);
@@ -216,7 +216,7 @@ impl GatewayPort<'_> {
         let Gateways { compiled, proxy } = self.gateways;
         Context {
             snapshot: &compiled.snapshot,
-            catalog: &compiled.catalog,
+            registry: &compiled.registry,
             service: service.stored.id(),
             gateway,
             port: self.number,
@@ -257,7 +257,7 @@ impl GatewayPort<'_> {
         let mut hosts = Hosts::new();
         for (gateway, name, service) in &bound {
             let routes = http_routes(&service.spec.http, self.context(name, service));
-            // A host without routes would hide those of a wildcard.
+            // A host without routes would shadow those of a wildcard.
             for host in common_hosts(servers, gateway, service).into_iter().filter(|_| !routes.is_empty()) {
                 hosts.entry(host.to_owned()).or_default().extend_from_slice(&routes);
             }
@@ -273,7 +273,7 @@ impl GatewayPort<'_> {
         self.gateways.virtual_services(&name).iter().find_map(|service| {
             let owner = &service.stored.id().namespace;
             let mut hosts = server.hosts.iter().filter_map(|host| admitted(host, &gateway.namespace, owner));
-            let matches_host = hosts.any(|served| service.hosts.iter().any(|host| narrower(host, served).is_some()));
+            let matches_host = hosts.any(|served| service.hosts.iter().any(|host| intersection(host, served).is_some()));
             matches_host.then(|| tcp_clusters(&service.spec.tcp, self.context(&name, service))).flatten()
         })
     }
@@ -287,7 +287,7 @@ fn common_hosts<'a>(
 ) -> BTreeSet<&'a str> {
     let served = servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
     let served = served.filter_map(|host| admitted(host, &gateway.namespace, &service.stored.id().namespace));
-    served.flat_map(|served| service.hosts.iter().filter_map(move |host| narrower(host, served))).collect()
+    served.flat_map(|served| service.hosts.iter().filter_map(move |host| intersection(host, served))).collect()
 }
 
 fn verifies_clients(chain: &FilterChain) -> bool {

@@ -72,7 +72,7 @@ impl<'a> Resolver<'a> {
         hosts
     }
 
-    /// Where the connections of a listener go, by their server name. The oldest route of a name wins.
+    /// Where the connections of a listener go, by SNI. The oldest route of a name wins.
     pub(crate) fn listener_clusters(
         self,
         listener: &Listener<'a>,
@@ -88,7 +88,7 @@ impl<'a> Resolver<'a> {
 
     /// The routes for the requests of callers in the namespace `caller` to a port. `None` if no route is attached.
     pub(crate) fn service_routes(self, host: &Host, port: &Port, caller: &str) -> Option<Vec<WireRoute>> {
-        let routes = self.routes_of_port(host, port, caller, Route::is_for_requests);
+        let routes = self.routes_of_port(host, port, caller, Route::is_l7);
         let listener_context =
             ListenerContext { attachment_point: AttachmentPoint::Sidecar, scheme: Scheme::Http, port: port.number };
         (!routes.is_empty()).then(|| self.compile(&routes, listener_context))
@@ -108,7 +108,7 @@ impl<'a> Resolver<'a> {
     fn by_host(self, listener: &Listener<'a>, port: &[Listener<'a>]) -> BTreeMap<&'a str, Vec<Route<'a>>> {
         let mut hosts = BTreeMap::<_, Vec<_>>::new();
         for route in self.routes_of_listener(listener.owner, listener.spec) {
-            for host in BTreeSet::from_iter(route.hosts_at(listener.spec)) {
+            for host in BTreeSet::from_iter(route.intersect_hostnames(listener.spec)) {
                 hosts.entry(host).or_default().push(route);
             }
         }
@@ -140,7 +140,7 @@ impl<'a> Resolver<'a> {
         // Translated entries have no conditions on the proxy.
         let context = Context {
             snapshot: self.snapshot,
-            catalog: self.catalog,
+            registry: self.registry,
             service: route,
             gateway: MESH,
             port,

@@ -33,7 +33,7 @@ use super::{
     wire::edit,
 };
 use crate::{
-    mesh::{Catalog, Host, Mesh, Port, Snapshot, Target, mutual_tls::mode},
+    mesh::{ServiceRegistry, Host, Mesh, Port, Snapshot, Target, mutual_tls::mode},
     proxy::{Inbound, Proxy},
 };
 
@@ -54,7 +54,7 @@ pub(super) fn with_ingress(proxy: &Proxy, sidecar: Option<&Sidecar>) -> Proxy {
     let mut proxy = proxy.clone();
     for ingress in sidecar.into_iter().flat_map(|sidecar| &sidecar.ingress) {
         let declared = ingress.port.clone().unwrap_or_default();
-        if let Some(address) = ingress.own_address().filter(|address| !proxy.uses_port(address.port())) {
+        if let Some(address) = ingress.bind_address().filter(|address| !proxy.uses_port(address.port())) {
             // As in Istio, policies name the port of the listener.
             let bind = address.ip();
             let port = address.port();
@@ -68,23 +68,23 @@ pub(super) fn with_ingress(proxy: &Proxy, sidecar: Option<&Sidecar>) -> Proxy {
     proxy
 }
 
-/// The listeners in front of a workload's ports.
+/// The inbound listeners of a workload.
 pub(super) fn listeners(compiled: &Compiled, proxy: &Proxy, authorization: &Authorization) -> Vec<Listener> {
-    let Compiled { mesh: Mesh { snapshot, catalog, .. }, trust_domain, .. } = compiled;
+    let Compiled { mesh: Mesh { snapshot, registry, .. }, trust_domain, .. } = compiled;
     let policies = compiled.peer_authentications.of(&proxy.namespace);
     let one = |inbound: &Inbound| {
-        let protocol = protocol(catalog, proxy, inbound);
+        let protocol = protocol(registry, proxy, inbound);
         let name = inbound_cluster(inbound.app_port);
         let ports = [inbound.app_port, inbound.port];
         let serve = |served: Protocol| {
             let stats = listener::stat_prefix("inbound", inbound.bind, inbound.port, served);
             let filters = if served.is_http() {
                 let routes = Routes::Inline(Box::new(routes(&name, inbound.app_port)));
-                let mut declared = serving(catalog, proxy, inbound).map(|(_, port)| port.protocol).chain([protocol]);
+                let mut declared = serving(registry, proxy, inbound).map(|(_, port)| port.protocol).chain([protocol]);
                 let side = Side::Inbound { grpc_web: declared.any(|protocol| protocol == Protocol::GrpcWeb) };
                 let mut http = listener::http(&stats, routes, side, authorization.http(&ports), snapshot);
                 if proxy.is_envoy {
-                    listener::limit_connection_age(&mut http);
+                    listener::set_max_connection_duration(&mut http);
                 } else if protocol == Protocol::Unknown {
                     // Such a port passes other protocols than HTTP anyway. Envoy cannot keep requests out of a tunnel.
                     forward_connect(&mut http, &name);
@@ -94,12 +94,12 @@ pub(super) fn listeners(compiled: &Compiled, proxy: &Proxy, authorization: &Auth
                 let forward = listener::tcp(&stats, vec![(name.clone(), 1)]);
                 authorization.tcp(&ports, protocol).into_iter().chain([forward]).collect()
             };
-            (tls::downstream(trust_domain, served, &snapshot.settings), filters)
+            (tls::downstream(trust_domain, served, &snapshot.mesh_config), filters)
         };
         let accepts = accepts(mode(&policies, &proxy.labels, &ports), protocol);
         protocol_detection::inbound((inbound.bind, inbound.port), protocol, accepts, snapshot, serve)
     };
-    let hosts = |inbound| serving(catalog, proxy, inbound).map(|(host, _)| host);
+    let hosts = |inbound| serving(registry, proxy, inbound).map(|(host, _)| host);
     proxy.inbound.iter().map(|inbound| admit_peers(one(inbound), snapshot, hosts(inbound))).collect()
 }
 
@@ -113,10 +113,10 @@ pub(crate) fn connection_manager(
     listener::connection_manager("", routes, Side::Inbound { grpc_web: false }, authorization.http(ports), snapshot)
 }
 
-/// The clusters of the workload's ports.
-pub(super) fn clusters(catalog: &Catalog, proxy: &Proxy, sidecar: Option<&Sidecar>) -> Vec<Cluster> {
+/// The inbound clusters.
+pub(super) fn clusters(registry: &ServiceRegistry, proxy: &Proxy, sidecar: Option<&Sidecar>) -> Vec<Cluster> {
     let one = |inbound: &Inbound| {
-        let hosts: Vec<&Host> = serving(catalog, proxy, inbound).map(|(host, _)| host).collect();
+        let hosts: Vec<&Host> = serving(registry, proxy, inbound).map(|(host, _)| host).collect();
         let name = inbound_cluster(inbound.app_port);
         let ingress = sidecar.and_then(|sidecar| {
             sidecar.ingress.iter().find(|ingress| ingress.is_for([inbound.port, inbound.app_port]))
@@ -125,7 +125,7 @@ pub(super) fn clusters(catalog: &Catalog, proxy: &Proxy, sidecar: Option<&Sideca
         let pool = ingress
             .and_then(|ingress| ingress.connection_pool.clone())
             .or_else(|| sidecar?.inbound_connection_pool.clone());
-        cluster::inbound(name, app, protocol(catalog, proxy, inbound), &hosts, &pool.unwrap_or_default())
+        cluster::inbound(name, app, protocol(registry, proxy, inbound), &hosts, &pool.unwrap_or_default())
     };
     proxy.inbound.iter().map(one).collect()
 }
@@ -152,15 +152,15 @@ fn forward_connect(http: &mut Filter, cluster: &str) {
 }
 
 /// The protocol of a port: as the proxy declares it, else as a Service declares it.
-fn protocol(catalog: &Catalog, proxy: &Proxy, inbound: &Inbound) -> Protocol {
+fn protocol(registry: &ServiceRegistry, proxy: &Proxy, inbound: &Inbound) -> Protocol {
     let own = Protocol::parse(&inbound.protocol).or_else(|| Protocol::parse(&inbound.name));
-    let declared = || serving(catalog, proxy, inbound).map(|(_, port)| port.protocol);
+    let declared = || serving(registry, proxy, inbound).map(|(_, port)| port.protocol);
     own.or_else(|| declared().find(|protocol| *protocol != Protocol::Unknown)).unwrap_or(Protocol::Unknown)
 }
 
 /// The services whose endpoints include this port of the workload, each with its port.
 fn serving<'a>(
-    catalog: &'a Catalog,
+    registry: &'a ServiceRegistry,
     proxy: &'a Proxy,
     inbound: &'a Inbound,
 ) -> impl Iterator<Item = (&'a Host, &'a Port)> {
@@ -170,13 +170,13 @@ fn serving<'a>(
             port.name == inbound.name && !port.name.is_empty() || *number == inbound.port || *number == inbound.app_port
         }
     };
-    let hosts = catalog.serving(&proxy.namespace, &proxy.labels).into_iter();
+    let hosts = registry.serving(&proxy.namespace, &proxy.labels).into_iter();
     hosts.filter_map(move |host| Some((&**host, host.ports.iter().find(serves)?)))
 }
 
 /// The host names of the services whose endpoints include this port of the workload.
-pub(super) fn services(catalog: &Catalog, proxy: &Proxy, inbound: &Inbound) -> Vec<String> {
-    serving(catalog, proxy, inbound).map(|(host, _)| host.name.clone()).collect()
+pub(super) fn services(registry: &ServiceRegistry, proxy: &Proxy, inbound: &Inbound) -> Vec<String> {
+    serving(registry, proxy, inbound).map(|(host, _)| host.name.clone()).collect()
 }
 
 fn accepts(mode: MutualTlsMode, protocol: Protocol) -> AcceptedTransports {

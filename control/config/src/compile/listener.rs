@@ -38,9 +38,9 @@ use crate::mesh::Snapshot;
 const LISTENER_FILTERS_TIMEOUT: Duration = Duration { seconds: 15, nanos: 0 };
 
 /// Envoy's maximum connection duration for a client with a certificate.
-const ENVOY_CONNECTION_AGE_MAX: Duration = Duration { seconds: 30, nanos: 0 };
+const ENVOY_MAX_CONNECTION_DURATION: Duration = Duration { seconds: 30, nanos: 0 };
 /// The drain timeout: how long an Envoy accepts requests after its first `GOAWAY`. It is longer than a round trip.
-const ENVOY_GOAWAY_DELAY: Duration = Duration { seconds: 0, nanos: 500_000_000 };
+const ENVOY_DRAIN_TIMEOUT: Duration = Duration { seconds: 0, nanos: 500_000_000 };
 
 /// The headers of metadata exchange, which identify the calling workload between proxies. They are removed so that
 /// clients cannot spoof them and applications do not see them.
@@ -84,7 +84,7 @@ pub(super) fn listener(bind: IpAddr, port: u16, direction: TrafficDirection, fil
 }
 
 /// A listener that chooses a filter chain by SNI.
-pub(super) fn by_server_name(bind: IpAddr, port: u16, filter_chains: Vec<FilterChain>) -> Listener {
+pub(super) fn by_sni(bind: IpAddr, port: u16, filter_chains: Vec<FilterChain>) -> Listener {
     Listener {
         filter_chains,
         listener_filters: vec![tls_inspector()],
@@ -132,14 +132,14 @@ pub(super) fn http(
 
 /// Envoy checks a certificate only in the handshake, and keeps the policies of a connection's start. So its callers must
 /// reconnect soon. Requests in flight are not interrupted. Only the HTTP connection manager is changed.
-pub(super) fn limit_connection_age(filter: &mut Filter) {
+pub(super) fn set_max_connection_duration(filter: &mut Filter) {
     let Some(filter::ConfigType::TypedConfig(config)) = &mut filter.config_type else { return };
     edit(config, |manager: &mut HttpConnectionManager| {
         let options = manager.common_http_protocol_options.get_or_insert_default();
-        options.max_connection_duration = Some(ENVOY_CONNECTION_AGE_MAX);
+        options.max_connection_duration = Some(ENVOY_MAX_CONNECTION_DURATION);
         // Closing an idle connection would race with its next request.
         manager.http1_safe_max_connection_duration = true;
-        manager.drain_timeout = Some(ENVOY_GOAWAY_DELAY);
+        manager.drain_timeout = Some(ENVOY_DRAIN_TIMEOUT);
     });
 }
 
@@ -160,7 +160,7 @@ pub(super) fn connection_manager(
     let upgrade =
         |name: &str| http_connection_manager::UpgradeConfig { upgrade_type: name.to_owned(), ..Default::default() };
     let tunnels = side == Side::Outbound;
-    let normalization = snapshot.settings.normalization();
+    let normalization = snapshot.mesh_config.normalization();
     let decodes = normalization == Normalization::DecodeAndMergeSlashes;
     let escaped_slashes = if decodes {
         http_connection_manager::PathWithEscapedSlashesAction::UnescapeAndForward
@@ -170,7 +170,7 @@ pub(super) fn connection_manager(
     HttpConnectionManager {
         codec_type: http_connection_manager::CodecType::Auto.into(),
         stat_prefix: stat_prefix.to_owned(),
-        http_filters: http_filters(side, authorization, &snapshot.settings),
+        http_filters: http_filters(side, authorization, &snapshot.mesh_config),
         route_specifier: Some(route_specifier),
         use_remote_address: boolean(matches!(side, Side::Gateway { .. })),
         xff_num_trusted_hops: match side {
@@ -194,7 +194,7 @@ pub(super) fn connection_manager(
             .then(|| Http2ProtocolOptions { allow_connect: true, ..Default::default() }),
         // Routes have timeouts for requests. As in Istio, idle streams have none.
         stream_idle_timeout: Some(Duration::default()),
-        ..proxy_headers::manager(side, &snapshot.settings)
+        ..proxy_headers::manager(side, &snapshot.mesh_config)
     }
 }
 
@@ -231,7 +231,7 @@ pub(super) fn route_table(name: String, virtual_hosts: Vec<VirtualHost>) -> Rout
 
 /// Adds `x-envoy-attempt-count` to each attempt, if the `MeshConfig` enables it.
 pub(super) fn with_attempt_count(mut table: RouteConfiguration, snapshot: &Snapshot) -> RouteConfiguration {
-    if snapshot.settings.counts_attempts() {
+    if snapshot.mesh_config.includes_attempt_count() {
         table.virtual_hosts.iter_mut().for_each(|host| host.include_request_attempt_count = true);
     }
     table
@@ -263,7 +263,7 @@ pub(super) fn single_endpoint(host: &str, port: u16) -> Vec<LocalityLbEndpoints>
     }]
 }
 
-/// The prefix of a listener's statistics in Envoy.
+/// A listener's stat prefix in Envoy.
 pub(super) fn stat_prefix(direction: &str, bind: IpAddr, port: u16, protocol: Protocol) -> String {
     let kind = if protocol.is_http() { "http" } else { "tcp" };
     format!("{direction}_{bind}_{port}_{kind}")

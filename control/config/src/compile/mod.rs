@@ -95,7 +95,7 @@ pub struct ProxyConfig {
     /// What its own resources were compiled from.
     own: Provenance,
     coverage: Coverage,
-    /// The labels of the proxy, with those that its group adds.
+    /// The labels of the proxy, with those that its `WorkloadGroup` adds.
     labels: Arc<BTreeMap<String, String>>,
 }
 
@@ -188,7 +188,7 @@ impl Compiled {
         Self::with_policies(mesh, trust_domain, earlier, policies)
     }
 
-    /// The same revision, after all proxies have received its policies for mutual TLS. `None` if nothing changes.
+    /// The same revision, after all proxies have received its `PeerAuthentication` policies. `None` if nothing changes.
     pub fn converged(&self) -> Option<Self> {
         let policies = Arc::new(self.peer_authentications.converged()?);
         let mesh = self.mesh.changed(Read::Kind(Kind::PeerAuthentication));
@@ -204,7 +204,7 @@ impl Compiled {
         let of_rules = mesh.virtual_services.source_labels().cloned();
         let compiled = Self {
             source_labels: of_rules.chain(selector_labels(&mesh.snapshot)).collect(),
-            host_count: mesh.catalog.len(),
+            host_count: mesh.registry.len(),
             recent: recent(earlier, mesh.snapshot.revision),
             mesh,
             trust_domain: trust_domain.clone(),
@@ -319,15 +319,15 @@ impl Compiled {
                     proxy_headers::trust_gateways(&mut inbound_listeners, &self.mesh, &self.trust_domain);
                 }
                 listeners.extend(inbound_listeners);
-                let mut clusters = inbound::clusters(&self.catalog, proxy, sidecar);
+                let mut clusters = inbound::clusters(&self.registry, proxy, sidecar);
                 let routes_requests = proxy.http_proxy_port.is_some() || sidecar.is_some_and(Sidecar::has_http_egress);
-                clusters.extend(routes_requests.then(|| cluster::passthrough(&self.snapshot.settings)));
+                clusters.extend(routes_requests.then(|| cluster::passthrough(&self.snapshot.mesh_config)));
                 (clusters, listeners, Vec::new())
             }
             Role::Gateway => {
                 let gateways = Gateways { compiled: self, proxy };
                 let mut listeners = gateways.listeners(&authorization);
-                if self.mesh.snapshot.settings.expects_proxy_protocol() {
+                if self.mesh.snapshot.mesh_config.expects_proxy_protocol() {
                     listeners.iter_mut().for_each(proxy_protocol::expect);
                 }
                 let (for_peers, exported) = east_west::gateway(self, proxy).unzip();
@@ -336,7 +336,7 @@ impl Compiled {
             }
         };
         secrets.extend(cluster::transport::secrets(&self.mesh, proxy));
-        secrets.extend(Peer::all(&self.snapshot).iter().filter(|peer| peer.is_trusted()).map(tls::peer_roots_secret));
+        secrets.extend(Peer::all(&self.snapshot).iter().filter(|peer| peer.is_trusted()).map(tls::peer_bundle_secret));
         cluster::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
         telemetry::add(&mut listeners, proxy, self);
         let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));

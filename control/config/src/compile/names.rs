@@ -13,7 +13,7 @@ pub(crate) fn outbound_cluster(port: u16, subset: &str, host: &str) -> String {
     ClusterName::Outbound { port, subset, host }.to_string()
 }
 
-/// The TLS server name of a cluster: `outbound_.9080_.v1_.reviews.default.svc.cluster.local`
+/// The SNI of a cluster: `outbound_.9080_.v1_.reviews.default.svc.cluster.local`
 pub(crate) fn server_name(port: &Port, subset: &str, host: &str) -> String {
     format!("outbound_.{}_.{subset}_.{host}", port.number)
 }

@@ -43,7 +43,7 @@ pub(super) fn host_table(mesh: &Mesh, proxy: &Proxy, name: &str) -> RouteConfigu
     let candidates = mesh.host_names.candidates(name, &proxy.namespace, &mesh.snapshot.domain);
     let name = format!("{HTTP_PROXY_ROUTES}/{name}");
     let exists = |host: &String| {
-        mesh.catalog.first(host).is_some() || !mesh.virtual_services.for_host(host, MESH, &proxy.namespace).is_empty()
+        mesh.registry.first(host).is_some() || !mesh.virtual_services.for_host(host, MESH, &proxy.namespace).is_empty()
     };
     if !candidates.iter().any(|host| !host.starts_with('*') && exists(host)) {
         return RouteConfiguration { name, ..RouteConfiguration::default() };

@@ -2,7 +2,7 @@
 //!
 //! - A request is routed by its host and port. The virtual service with the most specific host wins.
 //! - Routes of the Gateway API that are attached to the port replace the virtual service.
-//! - A request for a host outside the service registry goes to the address that the host names, unless a `Sidecar` with
+//! - A request for a host outside the service registry goes to the dynamic forward proxy (`PassthroughCluster`), unless a `Sidecar` with
 //!   `REGISTRY_ONLY` forbids it. It then gets status 502. So does a request for a Service that does not exist.
 //! - A host that the `Sidecar` does not import is unknown.
 
@@ -65,7 +65,7 @@ pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy, selection: &Selectio
 struct Table {
     taken: BTreeSet<String>,
     virtual_hosts: Vec<VirtualHost>,
-    /// Routes for what no domain can name: a range of addresses, and a wildcard with any port. Each with the length of its
+    /// Routes for what no domain can name: a CIDR range, and a wildcard with any port. Each with the length of its
     /// prefix or suffix.
     by_pattern: Vec<(usize, Vec<Route>)>,
 }
@@ -127,7 +127,7 @@ impl<'a> Router<'a> {
 
     /// The host that gets the traffic of `host`: itself, unless it is an alias.
     fn target(&self, host: &'a Host) -> &'a Host {
-        self.mesh.catalog.resolve(&host.name, &self.proxy.namespace).map_or(host, |target| target)
+        self.mesh.registry.resolve(&host.name, &self.proxy.namespace).map_or(host, |target| target)
     }
 
     /// The ports of a host that the sidecar imports.
@@ -137,7 +137,7 @@ impl<'a> Router<'a> {
 
     /// Whether the sidecar imports a host that only a virtual service names.
     fn imports(&self, service: &BoundVirtualService<'_>, name: &str) -> bool {
-        let mut ports = service.spec.connection_ports().chain([HTTP_PORT]);
+        let mut ports = service.spec.l4_ports().chain([HTTP_PORT]);
         ports.any(|port| self.scope.imports(&service.stored.id().namespace, name, port))
     }
 
@@ -150,7 +150,7 @@ impl<'a> Router<'a> {
     fn context(&self, service: &BoundVirtualService<'a>, port: u16) -> Context<'a> {
         Context {
             snapshot: &self.mesh.snapshot,
-            catalog: &self.mesh.catalog,
+            registry: &self.mesh.registry,
             service: service.stored.id(),
             gateway: MESH,
             port,
@@ -186,7 +186,7 @@ impl<'a> Router<'a> {
             (None, Some(service)) if !service.spec.http.is_empty() => {
                 http_routes(&service.spec.http, self.context(service, port.number))
             }
-            _ => vec![default_route(cluster.clone(), &self.mesh.snapshot.settings)],
+            _ => vec![default_route(cluster.clone(), &self.mesh.snapshot.mesh_config)],
         };
         if let Some(clusters) = resolver.service_clusters(host, port, caller) {
             routes.push(tunnel(clusters));
@@ -224,7 +224,7 @@ impl<'a> Router<'a> {
             }
         }
         let mut routes = http_routes(&service.spec.http, self.context(service, HTTP_PORT));
-        for port in service.spec.connection_ports().collect::<BTreeSet<_>>() {
+        for port in service.spec.l4_ports().collect::<BTreeSet<_>>() {
             routes.extend(only_for(wire::regex(&format!(".*:{port}")), self.tunnels(service, name, &[], port)));
         }
         // No match names port 0, which leaves the entries for all ports.
@@ -252,7 +252,7 @@ impl<'a> Router<'a> {
             wire::short_regex(&format!(r".*\.svc\.{}(:[0-9]+)?", host_regex(self.mesh.snapshot.domain.as_str())));
         let mut routes = only_for(services, block());
         let cluster = self.egress_proxy().unwrap_or_else(|| PASSTHROUGH_CLUSTER.to_owned());
-        let all = std::iter::once(default_route(cluster.clone(), &self.mesh.snapshot.settings))
+        let all = std::iter::once(default_route(cluster.clone(), &self.mesh.snapshot.mesh_config))
             .chain([tunnel(vec![(cluster, 1)])]);
         routes.extend(all.map(|route| Route { name: ALLOW_ANY_ROUTE.to_owned(), ..route }));
         routes
@@ -261,14 +261,14 @@ impl<'a> Router<'a> {
     /// The cluster of the `egressProxy`. If its host is missing, traffic fails rather than bypassing it.
     fn egress_proxy(&self) -> Option<String> {
         let (sidecar, destination) = self.scope.egress_proxy?;
-        let name = self.mesh.snapshot.domain.full_name(&destination.host, &sidecar.namespace);
-        let name = self.mesh.catalog.resolve(&name, &self.proxy.namespace).map_or(&name, |host| &host.name);
+        let name = self.mesh.snapshot.domain.fqdn(&destination.host, &sidecar.namespace);
+        let name = self.mesh.registry.resolve(&name, &self.proxy.namespace).map_or(&name, |host| &host.name);
         Some(outbound_cluster(u16::try_from(destination.port.as_ref()?.number).ok()?, &destination.subset, name))
     }
 }
 
-/// Whether requests without a port go to this one: port 80, else the first for HTTP. Where the request decides the address,
-/// it also decides the port.
+/// Whether requests without a port go to this one: port 80, else the first for HTTP. For a passthrough host,
+/// the request decides both the address and the port.
 fn is_default(host: &Host, port: &Port) -> bool {
     let http = || host.ports.iter().filter(|port| port.protocol.is_http());
     let first = || http().next().filter(|_| host.resolution != Resolution::Passthrough);

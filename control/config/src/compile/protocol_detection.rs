@@ -71,7 +71,7 @@ pub(super) fn inbound(
     }
     let http_inspector = || listener_filter("envoy.filters.listener.http_inspector", any(&HttpInspector::default()));
     let may_be_server_first = accepts != AcceptedTransports::Tls && (is_undeclared || !protocol.is_http());
-    let timeout = snapshot.settings.protocol_detection_timeout();
+    let timeout = snapshot.mesh_config.protocol_detection_timeout();
     Listener {
         filter_chains,
         listener_filters: inspects.then(tls_inspector).into_iter().chain(is_undeclared.then(http_inspector)).collect(),

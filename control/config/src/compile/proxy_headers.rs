@@ -49,7 +49,7 @@ pub(super) fn manager(side: Side, settings: &MeshConfig) -> HttpConnectionManage
 
 /// Names the gateways to whose `x-forwarded-client-cert` inbound listeners append, unless the mesh has chosen a mode for sidecars.
 pub(super) fn trust_gateways(listeners: &mut [Listener], mesh: &Mesh, trust_domain: &TrustDomain) {
-    if listeners.is_empty() || mode(mesh.snapshot.settings.proxy_headers().forwarded_client_cert).is_some() {
+    if listeners.is_empty() || mode(mesh.snapshot.mesh_config.proxy_headers().forwarded_client_cert).is_some() {
         return;
     }
     let gateways = mesh.gateway_accounts.identities(trust_domain).join(",");

@@ -26,7 +26,7 @@ pub(super) fn expect(listener: &mut Listener) {
     listener.listener_filters.insert(0, filter);
 }
 
-/// Makes a cluster send the header. Endpoints with automatic mutual TLS get none, since their sidecars expect none.
+/// Makes a cluster send the header. Endpoints with auto mTLS get none, since their sidecars expect none.
 pub(super) fn send(cluster: &mut Cluster, version: ProxyProtocolVersion) {
     let version = if version == ProxyProtocolVersion::V1 { Version::V1 } else { Version::V2 };
     let outer = ProxyProtocolUpstreamTransport {

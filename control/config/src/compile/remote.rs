@@ -1,6 +1,6 @@
 //! The endpoints of a destination in other clusters: the instances behind the east-west gateways of peers.
 //!
-//! - The endpoint of an instance has the address of a gateway, and a server name of its own. Envoy keeps one endpoint for each
+//! - The endpoint of an instance has the address of a gateway, and an SNI of its own. Envoy keeps one endpoint for each
 //!   address, so its endpoints are the gateways themselves.
 //! - They follow all local endpoints in priority: first the reachable ones, and among those the nearest.
 //! - Only this cluster's own `ServiceExport` merges a service with those of peers. A peer cannot cause that.
@@ -27,7 +27,7 @@ use resources::{
     },
     selects,
 };
-use types::names::{DISCOVERY_METADATA, PEER_KEY, SERVER_NAME_KEY, TLS_MODE_KEY};
+use types::names::{DISCOVERY_METADATA, PEER_KEY, SNI_KEY, TLS_MODE_KEY};
 
 use super::{
     cluster::Destination,
@@ -106,7 +106,7 @@ pub(super) fn transports(destination: &Destination<'_>, protocol: Protocol) -> V
         TransportSocketMatch {
             name: format!("{PEER_KEY}-{}", peer.name()),
             r#match: Some(fields([(PEER_KEY, text(peer.name()))])),
-            transport_socket: Some(tls::with_roots_of(
+            transport_socket: Some(tls::with_bundle_of(
                 &peer,
                 tls::upstream(&accept, subset.server_name.clone(), protocol),
             )),
@@ -121,7 +121,7 @@ pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
     if serving.is_empty() {
         return;
     }
-    let setting = destination.policy.locality(&destination.snapshot.settings);
+    let setting = destination.policy.locality(&destination.snapshot.mesh_config);
     // Envoy knows an endpoint by its address. A peer must not displace a local workload by advertising its address.
     let workloads = destination.host.endpoints().into_iter().map(|(_, workload)| workload);
     let mut taken: BTreeSet<_> = workloads
@@ -152,7 +152,7 @@ pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
     // The localities of gateways say nothing about the workloads behind them.
     let setting = setting.as_ref().filter(|_| serving.iter().all(|remote| remote.by_instance));
     let shares = setting.and_then(|setting| setting.weights(&destination.caller.labels));
-    // Shares that name only local zones must not rule out failover.
+    // `distribute` weights that name only local zones must not rule out failover.
     let shares = shares.filter(|shares| {
         let mut localities = priorities.values().flat_map(BTreeMap::keys);
         localities.any(|locality| shares.iter().any(|(pattern, percent)| *percent > 0 && locality.is_in(pattern)))
@@ -227,7 +227,7 @@ fn endpoint_of(peer: &Peer, gateway: SocketAddr, server_name: Option<&str>, weig
     // When a peer is removed, its TLS settings are removed before its endpoints. With `tlsMode`, nothing leaves in
     // plaintext meanwhile.
     let transport = (SOCKET_MATCH, fields([(PEER_KEY, text(peer.name())), (TLS_MODE_KEY, text(TLS_MODE))]));
-    let instance = server_name.map(|name| (DISCOVERY_METADATA, fields([(SERVER_NAME_KEY, text(name))])));
+    let instance = server_name.map(|name| (DISCOVERY_METADATA, fields([(SNI_KEY, text(name))])));
     let plain = endpoint::plain(ip_socket(gateway.ip(), gateway.port()), weight);
     LbEndpoint { metadata: Some(metadata([transport].into_iter().chain(instance))), ..plain }
 }

@@ -20,11 +20,11 @@ const CHANGED_NAMES_MAX: usize = 1000;
 /// The version of a resource: a hash of its content, and the revision that created the content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, derive_more::Display)]
 // `REVISION-FINGERPRINT`. The revision is that of the store when this member first compiled the content. Members of
-// different releases may compile different content at the same revision, so only the fingerprint is compared.
-#[display("{since}-{fingerprint:016x}")]
+// different releases may compile different content at the same revision, so only the content hash is compared.
+#[display("{since}-{content_hash:016x}")]
 pub struct Version {
     since: Revision,
-    fingerprint: u64,
+    content_hash: u64,
 }
 
 impl Version {
@@ -35,13 +35,13 @@ impl Version {
 
     /// Whether both versions have the same content.
     pub fn is_same_content(self, other: Self) -> bool {
-        self.fingerprint == other.fingerprint
+        self.content_hash == other.content_hash
     }
 
     /// Whether `text` is a version with the same content. It may come from another member.
     pub fn matches(self, text: &str) -> bool {
-        let fingerprint = text.split_once('-').and_then(|(_, fingerprint)| u64::from_str_radix(fingerprint, 16).ok());
-        fingerprint == Some(self.fingerprint)
+        let content_hash = text.split_once('-').and_then(|(_, content_hash)| u64::from_str_radix(content_hash, 16).ok());
+        content_hash == Some(self.content_hash)
     }
 }
 
@@ -62,7 +62,7 @@ impl EncodedResource {
         let body = any(message);
         let mut hasher = DefaultHasher::new();
         body.value.hash(&mut hasher);
-        let version = Version { since, fingerprint: hasher.finish() };
+        let version = Version { since, content_hash: hasher.finish() };
         Arc::new(Self { name: name.to_owned(), version, body })
     }
 

@@ -36,7 +36,7 @@ use resources::{
         config_map::MeshConfig,
         virtual_service::{
             self, DerivePort, Destination, HeaderOperations, Headers, HttpBody, HttpDestination, HttpMatch,
-            HttpRedirect, HttpRoute, TcpDestination, TcpRoute, TlsMatch, TlsRoute, ignoring_case, is_authority, path,
+            HttpRedirect, HttpRoute, TcpDestination, TcpRoute, TlsMatch, TlsRoute, case_insensitive, is_authority, path,
         },
     },
     selects,
@@ -52,12 +52,12 @@ use super::{
     },
 };
 use crate::mesh::{
-    Catalog, Snapshot,
+    ServiceRegistry, Snapshot,
     virtual_services::{delegated_entries, gateway_name},
 };
 use connections::{tcp_match_applies, tls_match_applies};
 use cors::cors_policy;
-use fault::{fault_filter, share};
+use fault::{fault_filter, fractional_percent};
 use retries::retry_policy;
 
 pub(crate) use connections::{ConnectionMatch, ConnectionRoute, connection_routes};
@@ -70,7 +70,7 @@ pub(crate) type WeightedClusters = Vec<(String, u32)>;
 #[derive(Clone, Copy)]
 pub(crate) struct Context<'a> {
     pub(crate) snapshot: &'a Snapshot,
-    pub(crate) catalog: &'a Catalog,
+    pub(crate) registry: &'a ServiceRegistry,
     /// The virtual service. Hosts without a dot are Services of its namespace.
     pub(crate) service: &'a Id,
     /// The gateway that receives the requests, `NAMESPACE/NAME`, or `mesh`.
@@ -83,7 +83,7 @@ pub(crate) struct Context<'a> {
     pub(crate) labels: &'a BTreeMap<String, String>,
 }
 
-/// The routes of a virtual service. Entries after the first one that matches every request are omitted.
+/// The routes of a virtual service. Entries after the first catch-all are omitted.
 pub(crate) fn http_routes(entries: &[HttpRoute], context: Context<'_>) -> Vec<Route> {
     let mut routes = Vec::new();
     for entry in entries {
@@ -137,7 +137,7 @@ fn every_path() -> RouteMatch {
     RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() }
 }
 
-/// Whether a match can apply to any request of this proxy. Its gateway, port and client are known at compile time.
+/// Whether a match can apply to any request of this proxy. Its gateway, port and source workload are known at compile time.
 fn applies(matched: &HttpMatch, context: Context<'_>) -> bool {
     is_for_gateway(&matched.gateways, context)
         && (matched.port == 0 || matched.port == u32::from(context.port))
@@ -205,7 +205,7 @@ fn route_match(matched: &HttpMatch) -> RouteMatch {
         Some(StringMatch { prefix: Some(prefix), .. }) => PathSpecifier::Prefix(prefix.clone()),
         // Envoy rejects `case_sensitive` for regular expressions. The expression itself can ignore case.
         Some(StringMatch { regex: Some(text), .. }) if matched.ignore_uri_case => {
-            PathSpecifier::SafeRegex(regex(&ignoring_case(text)))
+            PathSpecifier::SafeRegex(regex(&case_insensitive(text)))
         }
         Some(StringMatch { regex: Some(text), .. }) => PathSpecifier::SafeRegex(regex(text)),
         _ => PathSpecifier::Prefix("/".to_owned()),
@@ -253,7 +253,7 @@ fn query_matcher(name: &str, value: &StringMatch) -> QueryParameterMatcher {
 
 fn route_action(entry: &HttpRoute, context: Context<'_>) -> RouteAction {
     let rewrite = entry.rewrite.as_ref();
-    let mesh = &context.snapshot.settings;
+    let mesh = &context.snapshot.mesh_config;
     let regex_rewrite = rewrite.and_then(|rewrite| rewrite.uri_regex_rewrite.as_ref()).map(|rewrite| {
         RegexMatchAndSubstitute { pattern: Some(regex(&rewrite.r#match)), substitution: rewrite.rewrite.clone() }
     });
@@ -308,8 +308,8 @@ fn weighted(to: &HttpDestination, weight: u32, context: Context<'_>) -> ClusterW
 /// the client sent the request to.
 pub(super) fn destination_cluster(destination: Option<&Destination>, context: Context<'_>) -> String {
     let Some(destination) = destination else { return String::new() };
-    let name = context.snapshot.domain.full_name(&destination.host, &context.service.namespace);
-    let host = context.catalog.resolve(&name, &context.service.namespace);
+    let name = context.snapshot.domain.fqdn(&destination.host, &context.service.namespace);
+    let host = context.registry.resolve(&name, &context.service.namespace);
     let (name, ports) = host.map_or((&name, &[][..]), |host| (&host.name, &host.ports));
     let named = destination.port.as_ref().and_then(|port| u16::try_from(port.number).ok());
     let port = named.unwrap_or(match ports {
@@ -431,7 +431,7 @@ pub(super) fn mirror_policies(entry: &HttpRoute, context: Context<'_>) -> Vec<Re
     let all = listed.chain([single]).filter_map(|(to, percent)| Some((to.as_ref()?, percent.unwrap_or(100.0))));
     let policy = |(to, percent)| RequestMirrorPolicy {
         cluster: destination_cluster(Some(to), context),
-        runtime_fraction: Some(RuntimeFractionalPercent { default_value: Some(share(percent)), ..Default::default() }),
+        runtime_fraction: Some(RuntimeFractionalPercent { default_value: Some(fractional_percent(percent)), ..Default::default() }),
         // A server that routes by host would not recognize a name that ends with `-shadow`.
         disable_shadow_host_suffix_append: true,
         ..Default::default()
@@ -439,7 +439,7 @@ pub(super) fn mirror_policies(entry: &HttpRoute, context: Context<'_>) -> Vec<Re
     all.filter(|(_, percent)| *percent > 0.0).map(policy).collect()
 }
 
-/// The conditions of a match in Envoy's form.
+/// The JWT claim conditions of a match, as Envoy's metadata matchers.
 pub(super) fn claim_matchers(matched: &HttpMatch) -> Vec<MetadataMatcher> {
     let condition = |(header, value): (&String, &StringMatch), invert| {
         // Without a condition, the claim has to be present.

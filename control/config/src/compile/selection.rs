@@ -24,8 +24,8 @@ impl Selection {
     /// The selected hosts that the namespace `client_namespace` sees, ordered by name.
     pub(super) fn hosts<'a>(&self, mesh: &'a Mesh, client_namespace: &'a str) -> Vec<&'a Arc<Host>> {
         match self {
-            Self::All => mesh.catalog.visible_to(client_namespace).collect(),
-            Self::Only(names) => names.iter().filter_map(|name| mesh.catalog.find(name, client_namespace)).collect(),
+            Self::All => mesh.registry.visible_to(client_namespace).collect(),
+            Self::Only(names) => names.iter().filter_map(|name| mesh.registry.find(name, client_namespace)).collect(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! What a proxy reports: traces, access logs, and the labels of its metrics, by `Telemetry` resources.
+//! A proxy's telemetry: traces, access logs, and the labels of its metrics, by `Telemetry` resources.
 //!
 //! - Traces and logs for backends go to the members, over the cluster that the proxy also gets its configuration from.
 //! - An Envoy also logs everything for the dashboard. Our proxy counts by itself.
@@ -74,10 +74,10 @@ const MEMBERS: &str = "mesh";
 const BACKENDS: &str = "x-meshstore-backend";
 /// The key of the metadata that only our proxy reads.
 const METADATA: &str = "meshstore";
-/// The revision of workloads without one. As in Istio.
+/// The canonical revision of workloads without one. As in Istio.
 const LATEST: &str = "latest";
 
-/// Adds to the listeners of a proxy what they report.
+/// Adds the telemetry configuration to the listeners of a proxy.
 pub(super) fn add(listeners: &mut [Listener], proxy: &Proxy, compiled: &Compiled) {
     let snapshot = &compiled.snapshot;
     let applied = telemetry_of(snapshot, &proxy.namespace, &proxy.labels);
@@ -86,12 +86,12 @@ pub(super) fn add(listeners: &mut [Listener], proxy: &Proxy, compiled: &Compiled
     for listener in listeners {
         let is_inbound = listener.traffic_direction == i32::from(TrafficDirection::Inbound);
         let ports = proxy.inbound.iter().filter(|port| names::listener(port.bind, port.port) == listener.name);
-        let service = ports.flat_map(|port| services(&compiled.catalog, proxy, port)).next().unwrap_or_default();
+        let service = ports.flat_map(|port| services(&compiled.registry, proxy, port)).next().unwrap_or_default();
         if is_inbound { server.add(listener, &service) } else { client.add(listener, "") }
     }
 }
 
-/// What the listeners of one side report.
+/// The telemetry of the client-side or server-side listeners.
 struct ListenerTelemetry {
     tracing: Option<Tracing>,
     /// Envoy needs span names in its configuration; our proxy derives them.
@@ -256,7 +256,7 @@ impl Log {
         let (provider, signals) = find_provider(snapshot, &name)?;
         let target = match provider {
             Provider::Backend if signals.contains(&Signal::Logs) => Target::Members(name),
-            Provider::File(file) => Target::File(Box::new(format::file(file, &snapshot.settings))),
+            Provider::File(file) => Target::File(Box::new(format::file(file, &snapshot.mesh_config))),
             Provider::Backend | Provider::Scraped | Provider::Unusable => return None,
         };
         Some(Self { target, filter: filter.map(expression) })

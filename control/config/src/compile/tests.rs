@@ -200,7 +200,7 @@ spec:
 ";
 
 #[test]
-fn a_workload_with_an_identity_gets_no_plaintext_by_any_host() {
+fn auto_mtls_applies_to_a_workload_through_every_host() {
     let config = compiled(mesh(SELECTED)).for_proxy(&sidecar("client"), None);
     for host in ["paid.default.svc.cluster.local", "inside.example.com", "outside.example.com", "listed.example.com"] {
         let name = format!("outbound|80||{host}");

@@ -77,7 +77,7 @@ pub(super) fn upstream(accept: &SanPolicy, server_name: String, protocol: Protoc
 pub(super) struct Credential {
     /// PEM.
     pub(super) ca_certificates: Option<Vec<u8>>,
-    pub(super) revocations: Option<Vec<u8>>,
+    pub(super) crls: Option<Vec<u8>>,
     /// The name of the secret with the client certificate.
     pub(super) certificate: Option<String>,
 }
@@ -103,7 +103,7 @@ pub(super) fn origination(
     };
     let roots = Some(&settings.ca_certificates).filter(|file| !file.is_empty()).map_or(SYSTEM_ROOTS, String::as_str);
     let crl = if settings.ca_crl.is_empty() {
-        credential.revocations.and_then(inline)
+        credential.crls.and_then(inline)
     } else {
         file_source(&settings.ca_crl)
     };
@@ -166,11 +166,11 @@ pub(super) fn certificate_secret(name: &str, secret: &StoredSecret) -> Option<Se
 }
 
 /// The roots of the mesh and the CRLs of its CAs, PEM.
-pub fn roots_secret(roots: &str, revocations: &str) -> Secret {
-    let has_crls = !revocations.is_empty();
+pub fn roots_secret(roots: &str, crls: &str) -> Secret {
+    let has_crls = !crls.is_empty();
     let context = CertificateValidationContext {
         trusted_ca: inline(roots.into()),
-        crl: has_crls.then(|| inline(revocations.into())).flatten(),
+        crl: has_crls.then(|| inline(crls.into())).flatten(),
         // Otherwise Envoy also needs a CRL of each root, whose key is on one member only or offline.
         only_verify_leaf_cert_crl: has_crls,
         ..Default::default()
@@ -178,38 +178,38 @@ pub fn roots_secret(roots: &str, revocations: &str) -> Secret {
     Secret { name: ROOTS_SECRET.to_owned(), r#type: Some(secret::Type::ValidationContext(context)) }
 }
 
-/// The roots and CRLs of a federated cluster. The secret is named after its trust domain, as in SPIRE.
-pub(super) fn peer_roots_secret(peer: &Peer) -> Secret {
-    let (roots, revocations) = peer.trust();
-    Secret { name: peer_roots_name(peer), ..roots_secret(roots, revocations) }
+/// The trust bundle and CRLs of a federated cluster. The secret is named after its trust domain, as in SPIRE.
+pub(super) fn peer_bundle_secret(peer: &Peer) -> Secret {
+    let (roots, crls) = peer.trust();
+    Secret { name: peer_bundle_name(peer), ..roots_secret(roots, crls) }
 }
 
-fn peer_roots_name(peer: &Peer) -> String {
+fn peer_bundle_name(peer: &Peer) -> String {
     format!("spiffe://{}", peer.trust_domain())
 }
 
-/// The same settings of a client or a server, with the roots of `peer` instead of our own.
-pub(super) fn with_roots_of(peer: &Peer, mut socket: TransportSocket) -> TransportSocket {
+/// The same settings of a client or a server, with the trust bundle of `peer` instead of our own.
+pub(super) fn with_bundle_of(peer: &Peer, mut socket: TransportSocket) -> TransportSocket {
     edit_common(&mut socket, |common| {
         if let Some(ValidationContextType::CombinedValidationContext(combined)) = &mut common.validation_context_type {
-            combined.validation_context_sds_secret_config = Some(by_ads(peer_roots_name(peer)));
+            combined.validation_context_sds_secret_config = Some(by_ads(peer_bundle_name(peer)));
         }
     });
     socket
 }
 
-/// The settings of a server of the mesh, for the clients of `peer` instead of our own.
+/// A downstream mesh TLS context, for the clients of `peer` instead of our own.
 pub(super) fn downstream_for(peer: &Peer, mut socket: TransportSocket) -> TransportSocket {
     let names = vec![san(prefix_matcher(format!("spiffe://{}/", peer.trust_domain())))];
     edit_common(&mut socket, |own| *own = common(names.clone(), own.alpn_protocols.clone()));
-    with_roots_of(peer, socket)
+    with_bundle_of(peer, socket)
 }
 
 /// The CA certificates that verify clients, and their CRLs, PEM.
-pub(super) fn ca_secret(secret: &str, ca_certificates: Vec<u8>, revocations: Option<Vec<u8>>) -> Secret {
+pub(super) fn ca_secret(secret: &str, ca_certificates: Vec<u8>, crls: Option<Vec<u8>>) -> Secret {
     let context = CertificateValidationContext {
         trusted_ca: inline(ca_certificates),
-        crl: revocations.and_then(inline),
+        crl: crls.and_then(inline),
         ..Default::default()
     };
     Secret { name: ca_secret_name(secret), r#type: Some(secret::Type::ValidationContext(context)) }

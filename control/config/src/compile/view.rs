@@ -48,7 +48,7 @@ pub(super) struct CompiledHost {
     declared: Arc<Stored>,
     /// Other service entries may add to those of `declared`.
     ports: Vec<Port>,
-    /// The destination rules, and the policies for mutual TLS.
+    /// The destination rules, and the `PeerAuthentication` policies.
     rules: [Vec<Arc<Stored>>; 3],
     workloads: Vec<Arc<Stored>>,
     /// The properties of a client that the rules depend on.
@@ -118,11 +118,11 @@ impl CachedHosts {
 /// The host `name` as `caller` sees it, with what it was compiled from.
 pub(super) fn host(caller: &Caller, name: &str, inputs: &Compiled) -> (Option<Arc<CompiledHost>>, Reads) {
     recording(|| {
-        let Mesh { snapshot, catalog, destination_rules, .. } = &inputs.mesh;
-        let host = catalog.find(name, &caller.namespace)?;
+        let Mesh { snapshot, registry, destination_rules, .. } = &inputs.mesh;
+        let host = registry.find(name, &caller.namespace)?;
         let rules = destination_rules.effective(&host.name, host.namespace(), caller);
         // Reducing the client to what these rules depend on lets most hosts be compiled once for all proxies.
-        let mut relevant = MergedRules(&rules).relevant(caller, &snapshot.settings);
+        let mut relevant = MergedRules(&rules).relevant(caller, &snapshot.mesh_config);
         relevant.is_gateway = caller.is_gateway && host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
         relevant.is_envoy = caller.is_envoy && !super::remote::imports(snapshot, host).is_empty();
         // A Gateway may present a certificate of its own to a backend with TLS.
@@ -146,7 +146,7 @@ impl View {
         }
         let mut hosts = OrderedMap::default();
         let mut common = BTreeSet::new();
-        for seen in inputs.catalog.visible_to(&caller.namespace) {
+        for seen in inputs.registry.visible_to(&caller.namespace) {
             let (compiled, reads) = host(caller, &seen.name, inputs);
             add_common(&mut common, &seen.name, &reads);
             hosts.extend(compiled.map(|compiled| (seen.name.clone(), compiled)));

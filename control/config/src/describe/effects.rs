@@ -97,14 +97,14 @@ impl<'a> DescribedService<'a> {
     fn export(&self, stored: &Stored, export: &ServiceExport) -> Option<String> {
         let peers = if export.to.is_empty() { "all other clusters".to_owned() } else { export.to.join(", ") };
         let merged = if export.merge { ", and lets local clients fail over to theirs" } else { "" };
-        let is_for_host = stored.full_name(&stored.id().name) == self.host.name;
+        let is_for_host = stored.fqdn(&stored.id().name) == self.host.name;
         is_for_host.then(|| format!("Exports the service to {peers}{merged}."))
     }
 
     fn virtual_service(&self, stored: &Stored, service: &VirtualService) -> Option<String> {
         let namespace = &stored.id().namespace;
         let is_host =
-            service.hosts.iter().any(|host| self.compiled.snapshot.domain.full_name(host, namespace) == self.host.name);
+            service.hosts.iter().any(|host| self.compiled.snapshot.domain.fqdn(host, namespace) == self.host.name);
         if !is_host && !routes::routes_to(service, stored, &self.host.name) {
             return None;
         }
@@ -118,7 +118,7 @@ impl<'a> DescribedService<'a> {
     /// Callers follow the rules of their own namespace, else those of the service's, else those of the mesh.
     fn destination_rule(&self, stored: &Arc<Stored>, rule: &DestinationRule) -> Option<String> {
         let namespace = &stored.id().namespace;
-        if !covers(&self.compiled.snapshot.domain.full_name(&rule.host, namespace), &self.host.name) {
+        if !covers(&self.compiled.snapshot.domain.fqdn(&rule.host, namespace), &self.host.name) {
             return None;
         }
         let owner = self.host.namespace();
@@ -224,7 +224,7 @@ impl<'a> DescribedService<'a> {
         };
         let traces = telemetry.tracing.iter().map(|entry| match entry.random_sampling_percentage {
             _ if entry.disable_span_reporting == Some(true) => "sends no traces".to_owned(),
-            Some(share) => format!("traces {share} % of requests{}", names(&entry.providers)),
+            Some(share) => format!("samples {share} % of requests for tracing{}", names(&entry.providers)),
             None => format!("traces requests{}", names(&entry.providers)),
         });
         let logs = telemetry.access_logging.iter().map(|entry| match &entry.filter {
@@ -232,7 +232,7 @@ impl<'a> DescribedService<'a> {
             Some(filter) => format!("logs requests with {}{}", filter.expression, names(&entry.providers)),
             None => format!("logs requests{}", names(&entry.providers)),
         });
-        let metrics = (!telemetry.metrics.is_empty()).then(|| "changes metrics".to_owned());
+        let metrics = (!telemetry.metrics.is_empty()).then(|| "overrides metrics".to_owned());
         let effects: Vec<_> = traces.chain(logs).chain(metrics).collect();
         let narrower = if telemetry.is_namespace_wide() { ", unless a narrower resource says otherwise" } else { "" };
         let applies = !effects.is_empty() && self.applies(stored, telemetry.scope());
@@ -240,7 +240,7 @@ impl<'a> DescribedService<'a> {
     }
 
     fn objective(&self, stored: &Stored, objective: &Objective) -> Option<String> {
-        let is_for = stored.full_name(&objective.service) == self.host.name;
+        let is_for = stored.fqdn(&objective.service) == self.host.name;
         let rollback = objective.rollback.as_ref().map(|rollback| {
             format!(" Otherwise, a change of VirtualService {} is rolled back.", rollback.virtual_service)
         });
@@ -272,7 +272,7 @@ fn route_settings(route: &HttpRoute) -> Vec<String> {
         route.timeout.filter(|timeout| !timeout.0.is_zero()).map(|timeout| format!("a timeout of {timeout}")),
         route.retries.as_ref().filter(|retries| retries.attempts > 0).map(|_| "retries".to_owned()),
         route.fault.as_ref().map(|_| "fault injection".to_owned()),
-        route.rewrite.as_ref().map(|_| "rewritten paths or hosts".to_owned()),
+        route.rewrite.as_ref().map(|_| "path or host rewrites".to_owned()),
         route.headers.as_ref().map(|_| "header manipulation".to_owned()),
         route.redirect.as_ref().map(|_| "redirects".to_owned()),
         route.direct_response.as_ref().map(|_| "direct responses".to_owned()),
@@ -305,7 +305,7 @@ fn balancing(balancer: &LoadBalancer) -> Option<&'static str> {
         SimpleLb::Unspecified => balancer.consistent_hash.as_ref().map(|_| "balance by consistent hashing"),
         SimpleLb::Passthrough => Some("do not balance the load"),
         SimpleLb::LeastConn | SimpleLb::LeastRequest => Some("balance by least request"),
-        SimpleLb::Random => Some("choose endpoints at random"),
+        SimpleLb::Random => Some("use random load balancing"),
         SimpleLb::RoundRobin => Some("balance by round robin"),
     }
 }

@@ -46,7 +46,7 @@ pub struct ServiceDescription {
     pub host: String,
     /// Its ports.
     pub ports: Vec<PortDescription>,
-    /// The registered workloads and fixed endpoints behind it.
+    /// The registered workloads and static endpoints behind it.
     pub endpoints: Vec<EndpointDescription>,
 }
 
@@ -139,7 +139,7 @@ impl MeshDescription {
         Self { newest: Arc::new(newest), services: Arc::default() }
     }
 
-    /// The DNS domain of Services.
+    /// The cluster domain.
     pub fn cluster_domain(&self) -> ClusterDomain {
         self.compiled().map(|compiled| compiled.snapshot.domain.clone()).unwrap_or_default()
     }
@@ -151,7 +151,7 @@ impl MeshDescription {
         match &*known {
             Some((revision, services)) if *revision == compiled.revision() => services.clone(),
             _ => {
-                let mut services: Vec<_> = compiled.catalog.all().map(|host| service(host, &compiled)).collect();
+                let mut services: Vec<_> = compiled.registry.all().map(|host| service(host, &compiled)).collect();
                 services.sort_by(|left, right| (&left.namespace, &left.name).cmp(&(&right.namespace, &right.name)));
                 let services = Arc::new(services);
                 *known = Some((compiled.revision(), services.clone()));
@@ -163,7 +163,7 @@ impl MeshDescription {
     /// `NAMESPACE/SERVICE_ACCOUNT` of the endpoints of the service with this host name.
     pub fn service_accounts(&self, host: &str) -> BTreeSet<String> {
         let Some(compiled) = self.compiled() else { return BTreeSet::new() };
-        let Some(host) = compiled.catalog.first(host) else { return BTreeSet::new() };
+        let Some(host) = compiled.registry.first(host) else { return BTreeSet::new() };
         let workloads = host.endpoints().into_iter();
         workloads.map(|(_, workload)| format!("{}/{}", host.namespace(), workload.service_account)).collect()
     }
@@ -172,7 +172,7 @@ impl MeshDescription {
     /// A host without endpoints may just have lost its last one, whose report follows.
     pub fn may_serve(&self, host: &str, service_account: &str) -> bool {
         let Some(compiled) = self.compiled() else { return true };
-        let endpoints = compiled.catalog.first(host).map(|host| host.endpoints()).unwrap_or_default();
+        let endpoints = compiled.registry.first(host).map(|host| host.endpoints()).unwrap_or_default();
         let may_be_own = |account: &str| account.is_empty() || account == service_account;
         endpoints.is_empty() || endpoints.iter().any(|(_, workload)| may_be_own(&workload.service_account))
     }
@@ -185,7 +185,7 @@ impl MeshDescription {
     /// The resources that apply to the service with this host name: routes, policies, settings.
     pub fn resources(&self, host: &str) -> Vec<ResourceDescription> {
         let Some(compiled) = self.compiled() else { return Vec::new() };
-        let Some(host) = compiled.catalog.first(host) else { return Vec::new() };
+        let Some(host) = compiled.registry.first(host) else { return Vec::new() };
         let subject = DescribedService::new(&compiled, host);
         let effects = compiled.snapshot.iter().filter_map(|stored| Some((stored, subject.effect_of(stored)?)));
         effects.map(|(stored, effect)| resource(stored, effect)).collect()
@@ -201,7 +201,7 @@ impl MeshDescription {
             let mut bound = services_at(&compiled, stored.id());
             let stored = bound.next().map_or(stored, |(service, _)| service);
             let affected =
-                compiled.catalog.all().find(|host| DescribedService::new(&compiled, host).effect_of(stored).is_some());
+                compiled.registry.all().find(|host| DescribedService::new(&compiled, host).effect_of(stored).is_some());
             affected.map(|host| (host.namespace().to_owned(), host.service_name().to_owned()))
         };
         let describe = |stored: &Arc<Stored>| FoundResource {

@@ -27,7 +27,7 @@ pub(super) fn routes_to(service: &VirtualService, stored: &Stored, host: &str) -
     let tcp = service.tcp.iter().flat_map(|route| &route.route);
     let tls = service.tls.iter().flat_map(|route| &route.route);
     let other = tcp.chain(tls).filter_map(|to| to.destination.as_ref());
-    http.chain(other).any(|to| stored.full_name(&to.host) == host)
+    http.chain(other).any(|to| stored.fqdn(&to.host) == host)
 }
 
 /// The routes of one virtual service.
@@ -71,7 +71,7 @@ impl Routes<'_> {
         let percent = |weight| if only { 100.0 } else { 100.0 * f64::from(weight) / total.max(1.0) };
         let described = weighted.into_iter().filter_map(|(to, weight)| {
             let to = to?;
-            let host = self.stored.full_name(&to.host);
+            let host = self.stored.fqdn(&to.host);
             Some(DestinationDescription {
                 version: self.version(&host, &to.subset),
                 subset: to.subset.clone(),
@@ -84,7 +84,7 @@ impl Routes<'_> {
 
     /// The label `version` by which a subset selects its workloads.
     fn version(&self, host: &str, subset: &str) -> String {
-        let owner = self.compiled.catalog.first(host).map(|host| host.namespace()).unwrap_or_default();
+        let owner = self.compiled.registry.first(host).map(|host| host.namespace()).unwrap_or_default();
         let rules = self.compiled.destination_rules.of(host, owner, &self.stored.id().namespace);
         let subsets = MergedRules(&rules).subsets();
         let found = subsets.iter().find(|known| known.name == subset);

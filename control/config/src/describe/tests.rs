@@ -23,7 +23,7 @@ fn services_have_their_ports_and_endpoints() {
 }
 
 #[test]
-fn routes_are_described_with_their_shares() {
+fn routes_are_described_with_their_weights() {
     let mesh = described(BOOKINFO);
     let descriptions = |host: &str| {
         let splits = mesh.splits(host).into_iter();
@@ -72,11 +72,11 @@ fn each_resource_says_what_it_does_to_a_service() {
         [
             "Service reviews: Declares the service with port 9080.",
             "VirtualService reviews: Routes requests for reviews, with a timeout of 2s.",
-            "DestinationRule reviews: Clients choose endpoints at random, open at most 7 connections, apply HTTP circuit \
+            "DestinationRule reviews: Clients use random load balancing, open at most 7 connections, apply HTTP circuit \
          breaking, use outlier detection, can route to the subsets v1, v2, v3.",
             "PeerAuthentication default: Requires mutual TLS (STRICT), unless a narrower policy says otherwise.",
             "AuthorizationPolicy only: Allows requests that match its rule; others need another policy.",
-            "Telemetry all: Its proxy traces 5 % of requests, logs requests with response.code >= 500 to envoy, unless a \
+            "Telemetry all: Its proxy samples 5 % of requests for tracing, logs requests with response.code >= 500 to envoy, unless a \
          narrower resource says otherwise.",
         ]
     );

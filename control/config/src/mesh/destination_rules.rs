@@ -110,7 +110,7 @@ impl DestinationRules {
     /// The rules that are merged with `stored`, itself included. The oldest first.
     pub(crate) fn merged_with(&self, stored: &Stored) -> Vec<(&Id, &DestinationRule)> {
         let Some(rule) = stored.spec::<DestinationRule>() else { return Vec::new() };
-        let key = (stored.id().namespace.clone(), stored.full_name(&rule.host));
+        let key = (stored.id().namespace.clone(), stored.fqdn(&rule.host));
         record_read(|| Read::Host(key.1.clone()));
         let of_host = self.rules.0.get(&key).into_iter().flatten();
         let of_host = of_host.filter_map(|other| Some((other.id(), other.spec::<DestinationRule>()?)));
@@ -138,7 +138,7 @@ impl DestinationRules {
 impl ByHost {
     fn update(&mut self, host: &str, stored: &Arc<Stored>, is_added: bool, history: &mut Changes) {
         let namespace = &stored.id().namespace;
-        let key = (namespace.clone(), stored.full_name(host));
+        let key = (namespace.clone(), stored.fqdn(host));
         history.change_hosts(&key.1);
         let mut rules = self.0.get(&key).cloned().unwrap_or_default();
         rules.retain(|known| known.id() != stored.id());

@@ -28,7 +28,7 @@ pub(crate) fn service_of(stored: &Stored) -> Option<Id> {
 }
 
 pub(crate) fn without_selector<'a>(snapshot: &'a Snapshot, id: &Id) -> Option<&'a Service> {
-    snapshot.get(id)?.spec::<Service>().filter(|service| service.selector.is_empty() && service.alias_of().is_none())
+    snapshot.get(id)?.spec::<Service>().filter(|service| service.selector.is_empty() && service.external_name().is_none())
 }
 
 /// The ready addresses of a Service as workloads. `None` if it finds its workloads in another way.
@@ -106,7 +106,7 @@ mod tests {
             (service("selector: {app: db}"), &[]),
         ] {
             now = Mesh::new(with(&now.snapshot, &change), Some(&now));
-            let host = now.catalog.first("db.default.svc.cluster.local").expect("declared");
+            let host = now.registry.first("db.default.svc.cluster.local").expect("declared");
             let ports: Vec<_> =
                 host.endpoints().iter().filter_map(|(_, workload)| host.ports[0].at(workload)).collect();
             assert_eq!(ports, expected, "{change}");

@@ -1,6 +1,6 @@
 //! The service accounts of the mesh's gateways. Sidecars trust what these write into `x-forwarded-client-cert`.
 //!
-//! - A workload can register as a gateway only if an administrator has made its account one.
+//! - A workload can register as a gateway only if an administrator has made its service account one.
 
 use std::collections::BTreeMap;
 

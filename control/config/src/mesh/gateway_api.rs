@@ -18,7 +18,7 @@ use resources::{
     },
 };
 
-use super::{Catalog, Mesh, Snapshot, visibility};
+use super::{ServiceRegistry, Mesh, Snapshot, visibility};
 
 pub(crate) use attachment::NO_BACKEND;
 pub(crate) use backend_tls::{BackendTls, backend_tls, client_certificate};
@@ -29,12 +29,12 @@ pub(crate) use status::StatusBuilder;
 #[derive(Clone, Copy)]
 pub(crate) struct Resolver<'a> {
     pub(crate) snapshot: &'a Snapshot,
-    pub(crate) catalog: &'a Catalog,
+    pub(crate) registry: &'a ServiceRegistry,
 }
 
 impl<'a> Resolver<'a> {
     pub(crate) fn of(mesh: &'a Mesh) -> Self {
-        Self { snapshot: &mesh.snapshot, catalog: &mesh.catalog }
+        Self { snapshot: &mesh.snapshot, registry: &mesh.registry }
     }
 }
 

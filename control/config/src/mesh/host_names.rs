@@ -58,13 +58,13 @@ impl HostNames {
     }
 
     /// Every name with a dot that may mean a host other than a wildcard. `*.shop` matches one more label, and `10.96.*`
-    /// a range of addresses. So the list does not grow with the number of Services.
+    /// a CIDR range. So the list does not grow with the number of Services.
     pub(crate) fn domains(&self) -> impl Iterator<Item = &String> {
         record_read(|| Read::Domains);
         self.domains.keys()
     }
 
-    /// The hosts that match many names, or a range of addresses.
+    /// The wildcard hosts, and those with a CIDR range.
     pub(crate) fn wildcards(&self) -> impl Iterator<Item = &String> {
         record_read(|| Read::Wildcards);
         self.wildcards.keys()
@@ -73,7 +73,7 @@ impl HostNames {
     /// The full names of all hosts that `name` may mean for a workload of `namespace`. They need not exist.
     pub(crate) fn candidates(&self, name: &str, namespace: &str, domain: &ClusterDomain) -> BTreeSet<String> {
         let service = match name.split('.').count() {
-            1 => Some(domain.full_name(name, namespace)),
+            1 => Some(domain.fqdn(name, namespace)),
             2 => Some(format!("{name}.svc.{domain}")),
             3 => Some(format!("{name}.{domain}")),
             _ => None,
@@ -91,7 +91,7 @@ fn hosts_of(stored: &Arc<Stored>) -> Vec<String> {
     let Some(service) = stored.spec::<VirtualService>() else {
         return declared_hosts(stored).into_iter().map(|host| host.name).collect();
     };
-    service.hosts.iter().filter(|_| service.is_for_sidecars()).map(|host| stored.full_name(host)).collect()
+    service.hosts.iter().filter(|_| service.is_for_sidecars()).map(|host| stored.fqdn(host)).collect()
 }
 
 fn domains_of(host: String, domain: &ClusterDomain) -> Vec<String> {
@@ -106,7 +106,7 @@ fn domains_of(host: String, domain: &ClusterDomain) -> Vec<String> {
     }
 }
 
-/// The addresses of Services come from one range, in which there is nothing else.
+/// The cluster IPs of Services come from one service CIDR, in which there is nothing else.
 fn domain_of_address(address: String, host: &Host) -> String {
     match address.parse::<Ipv4Addr>().map(|address| address.octets()) {
         Ok([first, second, ..]) if host.is_service() => format!("{first}.{second}.*"),

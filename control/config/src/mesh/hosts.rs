@@ -25,13 +25,13 @@ fn service_host(stored: &Arc<Stored>, service: &Service) -> Host {
         let protocol = port.declared_protocol();
         Some(Port { number, name: port.name.clone(), protocol: protocol.unwrap_or(Protocol::Unknown), target })
     });
-    let is_alias = service.alias_of().is_some();
+    let is_alias = service.external_name().is_some();
     let web = WEB_PORTS.into_iter().filter(|_| is_alias && service.ports.is_empty());
     let web =
         web.map(|(number, protocol)| Port { number, name: String::new(), protocol, target: Target::Number(number) });
     let export_to = stored.resource.annotations.get(EXPORT_TO);
     Host {
-        name: stored.full_name(&id.name),
+        name: stored.fqdn(&id.name),
         ports: ports.chain(web).collect(),
         source: if is_alias { Source::Inline } else { Source::Selector(service.selector.clone()) },
         resolution: if is_alias { Resolution::Dns } else { Resolution::Static },

@@ -18,7 +18,7 @@ pub fn grant_of<'a>(snapshot: &'a Snapshot, host: &str, namespace: &str, account
     snapshot.get(&Id::new(Kind::HostGrant, namespace, host))?.spec::<HostGrant>().filter(|grant| grant.covers(account))
 }
 
-/// An entry as proxies and the CA need it.
+/// A registration entry as proxies and the CA need it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResolvedEntry {
     /// `NAMESPACE/NAME` of the entry.

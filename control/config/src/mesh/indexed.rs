@@ -5,7 +5,7 @@ use std::sync::Arc;
 use resources::kinds::service_export::merged_host;
 
 use super::{
-    Catalog, Changes, Read, Snapshot, attachments,
+    ServiceRegistry, Changes, Read, Snapshot, attachments,
     destination_rules::{Caller, DestinationRules},
     gateway_accounts::GatewayAccounts,
     host_names::HostNames,
@@ -18,7 +18,7 @@ use crate::proxy::Proxy;
 pub struct Mesh {
     /// The resources.
     pub snapshot: Snapshot,
-    pub(crate) catalog: Arc<Catalog>,
+    pub(crate) registry: Arc<ServiceRegistry>,
     pub(crate) destination_rules: Arc<DestinationRules>,
     pub(crate) virtual_services: Arc<VirtualServices>,
     pub(crate) host_names: Arc<HostNames>,
@@ -32,7 +32,7 @@ impl Mesh {
     pub fn new(snapshot: Snapshot, earlier: Option<&Self>) -> Self {
         let empty = Self {
             snapshot: Snapshot::empty(snapshot.revision),
-            catalog: Arc::default(),
+            registry: Arc::default(),
             destination_rules: Arc::default(),
             virtual_services: Arc::default(),
             host_names: Arc::default(),
@@ -50,7 +50,7 @@ impl Mesh {
         *history = history.next();
         // The `MeshConfig` and the JWKS are read as plain fields, which is not tracked. They change rarely, so a change
         // of them invalidates everything.
-        if earlier.is_none() || mesh.snapshot.settings_changed(&before.snapshot) {
+        if earlier.is_none() || mesh.snapshot.mesh_config_changed(&before.snapshot) {
             history.change_all();
         }
         if changed.is_empty() {
@@ -66,8 +66,8 @@ impl Mesh {
             }
         }
         attachments::record_changes(&mesh.snapshot, &changed, history);
-        Arc::make_mut(&mut mesh.catalog).update(&mesh.snapshot, &changed);
-        mesh.catalog.record_changes(&before.catalog, history);
+        Arc::make_mut(&mut mesh.registry).update(&mesh.snapshot, &changed);
+        mesh.registry.record_changes(&before.registry, history);
         Arc::make_mut(&mut mesh.host_names).update(&changed, history);
         Arc::make_mut(&mut mesh.gateway_accounts).update(&changed, history);
         Arc::make_mut(&mut mesh.destination_rules).update(&changed, history);
@@ -77,7 +77,7 @@ impl Mesh {
 
     /// A proxy, reduced to the properties that destination rules depend on.
     pub(crate) fn caller(&self, proxy: &Proxy) -> Caller {
-        self.destination_rules.caller(proxy, &self.snapshot.settings)
+        self.destination_rules.caller(proxy, &self.snapshot.mesh_config)
     }
 
     /// The same configuration, with a change recorded for a part outside the snapshot.

@@ -4,7 +4,7 @@
 //! - Of two resources in conflict the older one wins, then the one with the lesser name, then the lesser namespace.
 
 mod attachments;
-mod catalog;
+mod service_registry;
 pub(crate) mod destination_rules;
 mod endpoints;
 mod gateway_accounts;
@@ -26,7 +26,7 @@ pub(crate) mod virtual_services;
 mod visibility;
 mod workload_groups;
 
-pub(crate) use catalog::{Catalog, Host, Port, Source, Target};
+pub(crate) use service_registry::{ServiceRegistry, Host, Port, Source, Target};
 pub(crate) use endpoints::{service_of, without_selector};
 pub use identities::{ResolvedEntry, grant_of, granting, registered};
 pub use indexed::Mesh;

@@ -13,7 +13,7 @@ use super::{Read, Snapshot, record_read};
 /// The policies of each namespace, the oldest first.
 type Namespaces = BTreeMap<String, Vec<Arc<Stored>>>;
 
-/// The policies of a snapshot.
+/// The `PeerAuthentication` policies of a snapshot.
 #[derive(Debug, Default)]
 pub(crate) struct PeerAuthentications {
     now: Arc<Namespaces>,

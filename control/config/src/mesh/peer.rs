@@ -27,7 +27,7 @@ pub struct Peer {
 /// What this cluster has learned from a peer, besides its services.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Learned {
-    /// Before the first contact: the roots of the `ClusterPeer`, without a digest.
+    /// Before the first contact: the bootstrap trust bundle of the `ClusterPeer`, without a digest.
     pub trust: PeerTrust,
     /// Whether a newer `trust` was rejected.
     pub suspended: bool,
@@ -59,7 +59,7 @@ impl Peer {
         &self.declared.id().name
     }
 
-    /// The only trust domain for which its roots are trusted.
+    /// The trust domain of its trust bundle.
     pub fn trust_domain(&self) -> &TrustDomain {
         &self.trust_domain
     }
@@ -74,15 +74,15 @@ impl Peer {
         self.declared.modified
     }
 
-    /// The revision since when its roots, revocations and addresses are unchanged.
+    /// The revision since when its roots, CRLs and addresses are unchanged.
     pub fn changed_at(&self) -> Revision {
         self.state.iter().map(|state| state.modified).fold(self.declared_at(), Revision::max)
     }
 
-    /// Its current roots and revocations.
+    /// Its current roots and CRLs.
     pub fn bundle(&self) -> Result<TrustBundle, CredentialsError> {
-        let (roots, revocations) = self.trust();
-        TrustBundle::federated(&self.trust_domain, roots.as_bytes(), revocations.as_bytes())
+        let (roots, crls) = self.trust();
+        TrustBundle::federated(&self.trust_domain, roots.as_bytes(), crls.as_bytes())
     }
 
     /// The name of its `ClusterPeer`.
@@ -103,14 +103,14 @@ impl Peer {
 
     /// The `PeerState` that holds `learned`.
     pub fn state_with(&self, learned: Learned) -> Resource {
-        let Learned { trust: PeerTrust { digest, roots, revocations }, suspended, servers, gateways } = learned;
+        let Learned { trust: PeerTrust { digest, roots, crls }, suspended, servers, gateways } = learned;
         let gateway = |Gateway { address, locality, unreachable }| PeerGateway { address, locality, unreachable };
         let gateways = gateways.into_iter().map(gateway).collect();
         let state = PeerState {
             first_roots: self.spec().roots.clone(),
             digest,
             roots,
-            revocations,
+            revocations: crls,
             suspended,
             servers,
             gateways,
@@ -121,11 +121,11 @@ impl Peer {
     /// What was learned from it.
     pub fn learned(&self) -> Learned {
         let first = || PeerState { roots: self.spec().roots.clone(), ..PeerState::default() };
-        let PeerState { digest, roots, revocations, suspended, servers, gateways, .. } =
+        let PeerState { digest, roots, revocations: crls, suspended, servers, gateways, .. } =
             self.state().cloned().unwrap_or_else(first);
         let gateway = |PeerGateway { address, locality, unreachable }| Gateway { address, locality, unreachable };
         Learned {
-            trust: PeerTrust { digest, roots, revocations },
+            trust: PeerTrust { digest, roots, crls },
             suspended,
             servers,
             gateways: gateways.into_iter().map(gateway).collect(),

@@ -7,19 +7,19 @@ use resources::{
     kinds::config_map::{Collector, parts},
 };
 
-use super::{Catalog, Host};
+use super::{ServiceRegistry, Host};
 
 /// The host that `HOST` or `NAMESPACE/HOST` means. The namespace may be omitted if only one declares the host.
-pub(crate) fn provider_host(service: &str, catalog: &Catalog) -> Option<Arc<Host>> {
+pub(crate) fn provider_host(service: &str, registry: &ServiceRegistry) -> Option<Arc<Host>> {
     let (namespace, name) = parts(service);
     let fits = |host: &&Arc<Host>| namespace.is_none_or(|wanted| host.namespace() == wanted);
-    catalog.named(name).iter().find(fits).cloned()
+    registry.named(name).iter().find(fits).cloned()
 }
 
 /// The URL by which members reach it. They are outside the mesh: they need an address of the service's endpoints.
-pub(crate) fn collector_url(collector: &Collector, catalog: &Catalog) -> String {
+pub(crate) fn collector_url(collector: &Collector, registry: &ServiceRegistry) -> String {
     let (_, name) = parts(&collector.service);
-    let endpoint = provider_host(&collector.service, catalog).and_then(|host| {
+    let endpoint = provider_host(&collector.service, registry).and_then(|host| {
         let port = host.ports.iter().find(|port| u32::from(port.number) == collector.port)?;
         let mut endpoints = host.endpoints().into_iter();
         let found = endpoints.find_map(|(_, workload)| Some((workload.address.clone(), port.at(workload)?)));

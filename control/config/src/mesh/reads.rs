@@ -2,7 +2,7 @@
 //! configuration, and whether that has changed since.
 //!
 //! Owns: the read set of the running computation, one for each thread.
-//! In:   [`record_read`], which all lookups of [`Snapshot`](super::Snapshot), [`Catalog`](super::Catalog) and the other indexes call.
+//! In:   [`record_read`], which all lookups of [`Snapshot`](super::Snapshot), [`ServiceRegistry`](super::ServiceRegistry) and the other indexes call.
 //! Out:  [`recording`], which returns a result together with its [`Reads`]; [`Changes`], which says whether it is still
 //!       current.
 //!

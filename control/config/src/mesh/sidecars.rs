@@ -29,7 +29,7 @@ impl<'a> Scope<'a> {
     pub(crate) fn of(snapshot: &'a Snapshot, namespace: &'a str, labels: &BTreeMap<String, String>) -> Self {
         let found = sidecar_of(snapshot, namespace, labels);
         let own = found.and_then(|(_, sidecar)| sidecar.outbound_traffic_policy.as_ref());
-        let of_mesh = snapshot.settings.outbound_traffic_policy.as_ref().map(|policy| policy.mode);
+        let of_mesh = snapshot.mesh_config.outbound_traffic_policy.as_ref().map(|policy| policy.mode);
         Self {
             namespace,
             egress: found.map(|(_, sidecar)| &sidecar.egress[..]).unwrap_or_default(),

@@ -6,7 +6,7 @@ use std::{
 };
 
 use resources::{
-    Id, Key, Kind, Problem, ROOT_NAMESPACE, Record, SchemaGap, Stored, Typed, Version,
+    Id, Key, Kind, Problem, ROOT_NAMESPACE, Record, SchemaSkew, Stored, Typed, Version,
     kinds::{
         config_map::{self, MeshConfig},
         secret::Secret,
@@ -40,14 +40,14 @@ pub struct Snapshot {
     attachments: Attachments,
     /// The fetched JWKS of each issuer, by the URL that policies name.
     pub jwks: Arc<BTreeMap<String, String>>,
-    /// The DNS domain of Services, from the settings.
+    /// The cluster domain, from the `MeshConfig`.
     pub domain: ClusterDomain,
     /// The stored resources that cannot be decoded. `kinds` has their substitutes.
     unreadable: Arc<BTreeMap<Key, Unreadable>>,
     /// What members of earlier releases cannot decode, by their IDs.
-    pub schema_gaps: Arc<BTreeMap<String, SchemaGap>>,
-    /// The mesh-wide settings, from one of its resources.
-    pub settings: Arc<MeshConfig>,
+    pub schema_gaps: Arc<BTreeMap<String, SchemaSkew>>,
+    /// The `MeshConfig`, from one of its resources.
+    pub mesh_config: Arc<MeshConfig>,
 }
 
 impl Snapshot {
@@ -62,7 +62,7 @@ impl Snapshot {
             domain: ClusterDomain::default(),
             unreadable: Arc::default(),
             schema_gaps: Arc::default(),
-            settings: Arc::default(),
+            mesh_config: Arc::default(),
         }
     }
 
@@ -76,9 +76,9 @@ impl Snapshot {
         self.delete(&record.key);
         // Of resources that conflict, the oldest wins.
         let substitute = record.substitute().map(|resource| Arc::new(Stored::new(resource, Revision::FIRST, modified)));
-        if substitute.is_some() && record.key.id().is_some_and(|id| config_map::has_settings(&id)) {
+        if substitute.is_some() && record.key.id().is_some_and(|id| config_map::is_mesh_config(&id)) {
             let registry_only = OutboundTrafficPolicy { mode: OutboundTrafficMode::RegistryOnly, egress_proxy: None };
-            self.set_settings(MeshConfig { outbound_traffic_policy: Some(registry_only), ..MeshConfig::default() });
+            self.set_mesh_config(MeshConfig { outbound_traffic_policy: Some(registry_only), ..MeshConfig::default() });
         }
         let unreadable = Unreadable { reason, substitute: substitute.as_ref().map(|stored| stored.id().clone()) };
         Arc::make_mut(&mut self.unreadable).insert(record.key, unreadable);
@@ -142,8 +142,8 @@ impl Snapshot {
 
     /// Adds or replaces a resource.
     pub(crate) fn put(&mut self, mut stored: Arc<Stored>) {
-        if let Some(settings) = config_map::settings(&stored.resource) {
-            self.set_settings(settings);
+        if let Some(mesh_config) = config_map::mesh_config(&stored.resource) {
+            self.set_mesh_config(mesh_config);
         }
         if stored.domain != self.domain {
             Arc::make_mut(&mut stored).domain = self.domain.clone();
@@ -155,8 +155,8 @@ impl Snapshot {
 
     /// Removes a resource, if it exists.
     pub fn remove(&mut self, id: &Id) {
-        if config_map::has_settings(id) {
-            self.set_settings(MeshConfig::default());
+        if config_map::is_mesh_config(id) {
+            self.set_mesh_config(MeshConfig::default());
         }
         let Some(of_kind) = self.kinds.get_mut(&id.kind) else { return };
         if of_kind.contains_key(id) {
@@ -165,13 +165,13 @@ impl Snapshot {
         }
     }
 
-    fn set_settings(&mut self, settings: MeshConfig) {
-        let domain = ClusterDomain::parse(&settings.cluster_domain).unwrap_or_default();
-        self.settings = Arc::new(settings);
+    fn set_mesh_config(&mut self, mesh_config: MeshConfig) {
+        let domain = ClusterDomain::parse(&mesh_config.cluster_domain).unwrap_or_default();
+        self.mesh_config = Arc::new(mesh_config);
         if domain != self.domain {
             self.domain = domain;
-            // Each resource has the domain. That of the settings is about to be replaced, and would set them again.
-            let others: Vec<_> = self.iter().filter(|stored| !config_map::has_settings(stored.id())).cloned().collect();
+            // Each resource has the domain. That of the `MeshConfig` is about to be replaced, and would set them again.
+            let others: Vec<_> = self.iter().filter(|stored| !config_map::is_mesh_config(stored.id())).cloned().collect();
             for stored in others {
                 self.put(stored);
             }
@@ -261,8 +261,8 @@ impl Snapshot {
     }
 
     /// Whether the `MeshConfig` or any JWKS differs. Everything may depend on them.
-    pub(super) fn settings_changed(&self, before: &Self) -> bool {
-        !Arc::ptr_eq(&self.settings, &before.settings) || !Arc::ptr_eq(&self.jwks, &before.jwks)
+    pub(super) fn mesh_config_changed(&self, before: &Self) -> bool {
+        !Arc::ptr_eq(&self.mesh_config, &before.mesh_config) || !Arc::ptr_eq(&self.jwks, &before.jwks)
     }
 
     /// Whether no resource of these kinds can differ from `other`. This is cheap: it compares pointers only.

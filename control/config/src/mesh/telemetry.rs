@@ -33,7 +33,7 @@ pub(crate) fn telemetry_of<'a>(
     let all = snapshot.oldest_first::<Telemetry>();
     let oldest = |owner: &str, is_namespace_wide: bool| {
         let mut found = all.iter().filter(|(stored, telemetry)| {
-            // Of the narrower resources in the root namespace, only those for a class of gateways reach into other namespaces.
+            // Of the narrower resources in the root namespace, only those for a `GatewayClass` reach into other namespaces.
             let reaches = owner == namespace || telemetry.labels().is_none();
             stored.id().namespace == owner
                 && telemetry.is_namespace_wide() == is_namespace_wide
@@ -69,7 +69,7 @@ pub(crate) struct Traces {
 impl AppliedTelemetry<'_> {
     /// `None` if requests are not traced.
     pub(crate) fn traces(&self, side: Side) -> Option<Traces> {
-        let settings = &self.snapshot.settings;
+        let settings = &self.snapshot.mesh_config;
         let defaults = settings.default_providers.as_ref().map(|providers| &providers.tracing[..]).unwrap_or_default();
         let entries = self.resources.iter().flat_map(|telemetry| &telemetry.tracing);
         let mut entries = entries.filter(|entry| is_for(entry.r#match.as_ref(), side)).peekable();
@@ -93,10 +93,10 @@ impl AppliedTelemetry<'_> {
 
     /// The providers that get logs, each with its filter. `all`: those of entries that name none.
     pub(crate) fn logs(&self, side: Side, all: &[String]) -> BTreeMap<String, Option<String>> {
-        let defaults = self.snapshot.settings.default_providers.as_ref();
+        let defaults = self.snapshot.mesh_config.default_providers.as_ref();
         let defaults = defaults.map(|defaults| &defaults.access_logging[..]).unwrap_or_default();
         if self.resources.iter().all(|telemetry| telemetry.access_logging.is_empty()) {
-            let file = (defaults.is_empty() && !self.snapshot.settings.access_log_file.is_empty()).then_some(ENVOY);
+            let file = (defaults.is_empty() && !self.snapshot.mesh_config.access_log_file.is_empty()).then_some(ENVOY);
             return defaults.iter().map(String::as_str).chain(file).map(|name| (name.to_owned(), None)).collect();
         }
         let mut inherited = if defaults.is_empty() { all.to_vec() } else { defaults.to_vec() };

@@ -34,7 +34,7 @@ impl VirtualServices {
                     self.source_labels.count(label.clone(), if is_added { 1 } else { -1 });
                 }
                 for host in &service.hosts {
-                    let host = stored.full_name(host);
+                    let host = stored.fqdn(host);
                     history.change_hosts(&host);
                     let mut services = self.services.get(&host).cloned().unwrap_or_default();
                     services.retain(|known| known.id() != stored.id());

@@ -11,21 +11,21 @@ use resources::{Id, Kind, ROOT_NAMESPACE, Spec, Stored, kinds::service::EXPORT_T
 use super::{ChangedResource, Snapshot};
 
 impl Snapshot {
-    /// The `exportTo` that the settings give to a resource with the list `own`. `None` if its own applies.
-    pub(crate) fn export_by_settings(&self, stored: &Stored, own: &[String]) -> Option<Vec<String>> {
+    /// The `exportTo` that the `MeshConfig` gives to a resource with the list `own`. `None` if its own applies.
+    pub(crate) fn export_to_of_mesh_config(&self, stored: &Stored, own: &[String]) -> Option<Vec<String>> {
         if !self.is_discovered(&stored.id().namespace) {
             return Some(vec!["~".to_owned()]);
         }
         let default = match stored.id().kind {
-            Kind::VirtualService => &self.settings.default_virtual_service_export_to,
-            Kind::DestinationRule => &self.settings.default_destination_rule_export_to,
-            _ => &self.settings.default_service_export_to,
+            Kind::VirtualService => &self.mesh_config.default_virtual_service_export_to,
+            Kind::DestinationRule => &self.mesh_config.default_destination_rule_export_to,
+            _ => &self.mesh_config.default_service_export_to,
         };
         (own.is_empty() && !default.is_empty()).then(|| default.clone())
     }
 
     fn is_discovered(&self, name: &str) -> bool {
-        let selectors = &self.settings.discovery_selectors;
+        let selectors = &self.mesh_config.discovery_selectors;
         selectors.is_empty()
             || name == ROOT_NAMESPACE
             || selectors.iter().any(|selector| selector.selects(&namespace_labels(self, name)))
@@ -33,11 +33,11 @@ impl Snapshot {
 
     /// Whether resources that did not change since `before` may be seen by others now.
     pub(super) fn visibility_changed(&self, before: &Self) -> bool {
-        !Arc::ptr_eq(&self.settings, &before.settings) && self.settings != before.settings
-            || !self.settings.discovery_selectors.is_empty() && !self.shares(before, [Kind::Namespace])
+        !Arc::ptr_eq(&self.mesh_config, &before.mesh_config) && self.mesh_config != before.mesh_config
+            || !self.mesh_config.discovery_selectors.is_empty() && !self.shares(before, [Kind::Namespace])
     }
 
-    /// Gives the changed resources the `exportTo` of the settings.
+    /// Gives the changed resources the `exportTo` of the `MeshConfig`.
     pub(super) fn apply_visibility(&self, changed: &mut [ChangedResource]) {
         for stored in changed.iter_mut().filter_map(|change| change.after.as_mut()) {
             let own = match &stored.resource.spec {
@@ -49,7 +49,7 @@ impl Snapshot {
                 Spec::DestinationRule(rule) => &rule.export_to,
                 _ => continue,
             };
-            let Some(export_to) = self.export_by_settings(stored, own) else { continue };
+            let Some(export_to) = self.export_to_of_mesh_config(stored, own) else { continue };
             let resource = &mut Arc::make_mut(stored).resource;
             match &mut resource.spec {
                 Spec::ServiceEntry(entry) => entry.export_to = export_to,
@@ -79,7 +79,7 @@ mod tests {
     };
 
     #[test]
-    fn hosts_that_did_not_change_follow_the_settings_and_their_namespace() {
+    fn unchanged_hosts_follow_default_export_to_and_discovery_selectors() {
         let settings = |text| {
             format!(
                 "{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}}, data: {{mesh: '{text}'}}}}"
@@ -94,7 +94,7 @@ mod tests {
         ] {
             now = Mesh::new(with(&now.snapshot, &change), Some(&now));
             assert_eq!(
-                ["a", "b"].map(|client_namespace| now.catalog.find("x.com", client_namespace).is_some()),
+                ["a", "b"].map(|client_namespace| now.registry.find("x.com", client_namespace).is_some()),
                 expected,
                 "{change}"
             );

@@ -15,7 +15,7 @@ use resources::{
 use super::{Mesh, Snapshot, Target};
 use crate::proxy::Proxy;
 
-/// The group of a workload.
+/// The `WorkloadGroup` of a workload.
 pub(crate) fn group_of<'a>(
     snapshot: &'a Snapshot,
     namespace: &'a str,
@@ -46,7 +46,7 @@ pub fn complete_entry(snapshot: &Snapshot, mut resource: Resource) -> Resource {
             group.template.ports.iter().filter_map(|(name, port)| Some((name.clone(), entry.proxy_port(*port)?)));
         let ports: Vec<_> = ports.collect();
         add_missing(&mut entry.ports, ports);
-        group.complete(&mut entry.labels);
+        group.apply_default_labels(&mut entry.labels);
         entry.weight = group.template.weight;
         add_missing(&mut resource.annotations, group.metadata.annotations.clone());
     }
@@ -57,18 +57,18 @@ pub fn complete_entry(snapshot: &Snapshot, mut resource: Resource) -> Resource {
 pub(crate) fn complete_proxy<'a>(snapshot: &Snapshot, proxy: &'a Proxy) -> Cow<'a, Proxy> {
     let mut complete = Cow::Borrowed(proxy);
     if let Some(group) = group_of(snapshot, &proxy.namespace, &proxy.service_account, &proxy.labels) {
-        group.complete(&mut complete.to_mut().labels);
+        group.apply_default_labels(&mut complete.to_mut().labels);
     }
     complete
 }
 
-/// The probe of a workload, with Istio's defaults.
+/// The readiness probe of a workload, with Istio's defaults.
 pub fn probe_of(mesh: &Mesh, namespace: &str, account: &str, labels: &Labels) -> Option<Probe> {
     let group = group_of(&mesh.snapshot, namespace, account, labels)?;
     let probe = group.probe.as_ref()?;
     let (_, host, port) = probe.target()?;
     let mut labels = labels.clone();
-    group.complete(&mut labels);
+    group.apply_default_labels(&mut labels);
     let port = app_port(mesh, namespace, &labels, port.try_into().ok()?);
     let or = |value, default| if value == 0 { default } else { value };
     let grpc = probe.grpc.as_ref().map(|grpc| Request::GrpcService(grpc.service.clone()));
@@ -89,7 +89,7 @@ fn app_port(mesh: &Mesh, namespace: &str, labels: &Labels, number: u16) -> u16 {
     if app_ports(labels).any(|(_, port)| port == number) {
         return number;
     }
-    let hosts = mesh.catalog.serving(namespace, labels);
+    let hosts = mesh.registry.serving(namespace, labels);
     let ports = hosts.iter().flat_map(|host| &host.ports);
     let mut ports = ports.filter(|port| port.number == number || port.target == Target::Number(number));
     let behind = ports.find_map(|port| {

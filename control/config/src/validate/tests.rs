@@ -26,7 +26,7 @@ const SERVICE: &str = "---\napiVersion: v1\nkind: Service\nmetadata: {name: a}\n
 fn each_resource_is_checked_by_itself() {
     // (rest of a VirtualService with a Service "a", line, field, part of the message)
     let cases: &[(&str, u32, &str, &str)] = &[
-        ("", 4, "spec", "an http, tls or tcp entry"),
+        ("", 4, "spec", "an http, tls or tcp route"),
         ("  http:\n  - name: x\n", 7, "spec.http[0]", "exactly one of route, redirect"),
         (
             "  http:\n  - route: [{destination: {host: a}}]\n    timeout: 90h\n",

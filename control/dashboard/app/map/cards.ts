@@ -40,9 +40,9 @@ export const COLUMN_WIDTH = 68;
 export const COLUMNS_HEIGHT = 42;
 export const CARD_WIDTH = 172;
 /** Of a wide font. */
-const LETTER_WIDTH = 9.4;
+const CHAR_WIDTH = 9.4;
 /** Longer names are truncated. */
-const LETTERS_MAX = 28;
+const CHARS_MAX = 28;
 
 /** Of a large mesh, the expanded namespaces with those that they call or are called by. */
 export function focus(graph: Graph, expanded: string[]): Graph {
@@ -66,8 +66,8 @@ export function draw(graph: Graph, direction: Direction): Drawing {
     const own = sorted(versions.get(node.id) ?? []);
     const rows = own.length > 1 ? own : [];
     const version = own.length === 1 ? own[0]!.name : undefined;
-    const letters = Math.min(LETTERS_MAX, node.name.length + (version ? version.length + 1 : 0));
-    const width = letters * LETTER_WIDTH + (node.kind === "service" ? 52 : 74);
+    const letters = Math.min(CHARS_MAX, node.name.length + (version ? version.length + 1 : 0));
+    const width = letters * CHAR_WIDTH + (node.kind === "service" ? 52 : 74);
     cards.set(node.id, { node, version, versions: rows, ...size(Math.max(width, CARD_WIDTH), rows.length, direction) });
   }
   const links = linksBetween(graph, cards);

@@ -5,7 +5,7 @@ import { usePolled } from "../client";
 import { milliseconds, percent, rate } from "../format";
 import { Command } from "../parts/command";
 import { Icon } from "../parts/icons";
-import { Waiting } from "../parts/waiting";
+import { LoadingState } from "../parts/loading_state";
 import { Attention } from "./attention";
 import { GraphView } from "./graph";
 import { Panel } from "./panel";
@@ -14,7 +14,7 @@ import { Timeline } from "./timeline";
 
 export function MapPage() {
   const { value: graph, error } = usePolled<Graph>(usePath());
-  if (!graph) return <Waiting error={error} />;
+  if (!graph) return <LoadingState error={error} />;
   const deselect = (event: KeyboardEvent) => {
     if (event.key === "Escape") selected.value = null;
   };

@@ -34,7 +34,7 @@ function title(node: GraphNode | undefined, nodes: Nodes): string {
   return service ? `${service.name} ${node.name}` : (node?.name ?? "unknown");
 }
 
-/** The service whose page has more about this node. Gateways, clients and hosts outside the mesh have no page. */
+/** The service whose page has more about this node. Gateways, clients and external services have no page. */
 function serviceOf(node: GraphNode, nodes: Nodes): GraphNode | undefined {
   const service = node.parent ? nodes.get(node.parent) : node;
   return service?.kind === "service" ? service : undefined;
@@ -61,7 +61,7 @@ function NodeDetails({ node, graph, nodes }: { node: GraphNode; graph: Graph; no
       </p>
       <Reason health={node.health} reason={node.reason} />
       {service && <PageLink service={service} health={node.health} />}
-      <NumberList numbers={node.numbers} />
+      <MetricList numbers={node.numbers} />
       <Calls title="Inbound" edges={graph.edges.filter((edge) => own.has(edge.to))} other="from" nodes={nodes} />
       <Calls title="Outbound" edges={graph.edges.filter((edge) => own.has(edge.from))} other="to" nodes={nodes} />
     </>
@@ -86,7 +86,7 @@ function EdgeDetails({ edge, nodes }: { edge: GraphEdge; nodes: Nodes }) {
       <p class="soft">{connection(edge)}</p>
       <Reason health={edge.health} reason={edge.health === "healthy" ? undefined : callee?.reason} />
       {service && <PageLink service={service} health={edge.health} />}
-      <NumberList numbers={edge.numbers} />
+      <MetricList numbers={edge.numbers} />
     </>
   );
 }
@@ -109,7 +109,7 @@ function Reason({ health, reason }: Pick<GraphNode, "health" | "reason">) {
   );
 }
 
-function NumberList({ numbers }: { numbers: TrafficStats }) {
+function MetricList({ numbers }: { numbers: TrafficStats }) {
   const rows: [string, string, string?][] = [
     ["Requests", rate(numbers.requestsPerSecond)],
     ["Error rate", percent(numbers.errorPercent), numbers.errorPercent > 0 ? "bad" : undefined],

@@ -20,17 +20,17 @@ interface Properties {
   isStacked?: boolean;
   format: (value: number) => string;
   /** The smallest maximum of the y-axis. */
-  atLeast: number;
+  softMax: number;
 }
 
 const HEIGHT = 168;
 /** Seconds between the ticks of the time axis. */
 const TIME_STEPS = [60, 300, 900, 3600, 10800];
 
-export function Chart({ title, times, lines, isStacked = false, format, atLeast }: Properties) {
+export function Chart({ title, times, lines, isStacked = false, format, softMax }: Properties) {
   const box = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot>(undefined);
-  const [pointedAt, setPointedAt] = useState<number | null>(null);
+  const [cursorIndex, setCursorIndex] = useState<number | null>(null);
   const data = [times, ...heights(lines, isStacked)] as uPlot.AlignedData;
   const current = useRef(data);
   current.current = data;
@@ -39,7 +39,7 @@ export function Chart({ title, times, lines, isStacked = false, format, atLeast 
     const element = box.current!;
     const width = () => element.clientWidth;
     const chart = new uPlot(
-      { ...settings(lines, isStacked, format, atLeast, setPointedAt), width: width(), height: HEIGHT },
+      { ...settings(lines, isStacked, format, softMax, setCursorIndex), width: width(), height: HEIGHT },
       current.current,
       element,
     );
@@ -53,7 +53,7 @@ export function Chart({ title, times, lines, isStacked = false, format, atLeast 
   }, [isDark.value]);
   useEffect(() => plot.current?.setData(data), [times, lines]);
 
-  const at = pointedAt ?? lastWithValue(lines);
+  const at = cursorIndex ?? lastWithValue(lines);
   return (
     <figure class="chart">
       <figcaption>
@@ -65,7 +65,7 @@ export function Chart({ title, times, lines, isStacked = false, format, atLeast 
               {line.label} <b>{value(line, at, format)}</b>
             </li>
           ))}
-          {pointedAt !== null && times[pointedAt] !== undefined && <li class="at">{time(times[pointedAt]!)}</li>}
+          {cursorIndex !== null && times[cursorIndex] !== undefined && <li class="at">{time(times[cursorIndex]!)}</li>}
         </ul>
       </figcaption>
       <div ref={box} class="plot" aria-hidden="true" />
@@ -95,7 +95,7 @@ function settings(
   lines: Line[],
   isStacked: boolean,
   format: (value: number) => string,
-  atLeast: number,
+  softMax: number,
   onPoint: (at: number | null) => void,
 ): Omit<uPlot.Options, "width" | "height"> {
   const painted = isStacked ? [...lines].reverse() : lines;
@@ -110,7 +110,7 @@ function settings(
     // On the right, half of the last tick label has to fit.
     padding: [8, 18, 0, 0],
     cursor: { y: false, drag: { x: false, y: false }, points: { show: !isStacked }, sync: { key: "service" } },
-    scales: { y: { range: (_, __, highest) => [0, Math.max(highest * 1.1, atLeast)] } },
+    scales: { y: { range: (_, __, highest) => [0, Math.max(highest * 1.1, softMax)] } },
     axes: [
       { ...axis, grid: { show: false }, size: 24, space: 60, incrs: TIME_STEPS, values: (_, at) => at.map(time) },
       { ...axis, size: 58, space: 30, values: (_, at) => at.map((value) => format(value).replace(".0", "")) },

@@ -21,9 +21,9 @@ export function Charts({ series: all }: { series: Series }) {
   return (
     <section class="charts">
       <h2 class="hidden">The last minutes</h2>
-      <Chart title="Requests" times={times} lines={outcomes} isStacked format={rate} atLeast={0.5} />
-      <Chart title="Errors" times={times} lines={errors} format={percent} atLeast={5} />
-      <Chart title="Latency" times={times} lines={latencies} format={milliseconds} atLeast={10} />
+      <Chart title="Requests" times={times} lines={outcomes} isStacked format={rate} softMax={0.5} />
+      <Chart title="Errors" times={times} lines={errors} format={percent} softMax={5} />
+      <Chart title="Latency" times={times} lines={latencies} format={milliseconds} softMax={10} />
     </section>
   );
 }

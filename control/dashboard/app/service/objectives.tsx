@@ -10,20 +10,20 @@ const states: Record<Objective["state"], { tone: string; text: string }> = {
 };
 
 /** SLOs with their remaining error budgets. `withService`: names the service, on pages of more than one. */
-export function Objectives({ objectives, withService = false }: { objectives: Objective[]; withService?: boolean }) {
+export function Slos({ objectives, withService = false }: { objectives: Objective[]; withService?: boolean }) {
   return (
     <section>
       <h2>SLOs</h2>
       <ul class="objectives">
         {objectives.map((one) => (
-          <ObjectiveView key={`${one.namespace}/${one.name}`} objective={one} withService={withService} />
+          <SloView key={`${one.namespace}/${one.name}`} objective={one} withService={withService} />
         ))}
       </ul>
     </section>
   );
 }
 
-function ObjectiveView({ objective, withService }: { objective: Objective; withService: boolean }) {
+function SloView({ objective, withService }: { objective: Objective; withService: boolean }) {
   const { tone, text } = states[objective.state];
   const isOverspent = objective.budgetLeftPercent < 0;
   const left = isOverspent ? 100 : Math.min(100, objective.budgetLeftPercent);

@@ -3,11 +3,11 @@ import type { Service } from "../api.generated";
 import { usePolled } from "../client";
 import { plural } from "../format";
 import { HealthPill } from "../parts/health";
-import { Waiting } from "../parts/waiting";
+import { LoadingState } from "../parts/loading_state";
 import { Charts } from "./charts";
 import { Instances } from "./instances";
 import { Neighbours } from "./neighbours";
-import { Objectives } from "./objectives";
+import { Slos } from "./objectives";
 import { Resources } from "./resources";
 import { Splits } from "./splits";
 import { Tap } from "./tap";
@@ -24,7 +24,7 @@ export function ServicePage({
   const path = `/v1/mesh/services/${encodeURIComponent(namespace)}/${encodeURIComponent(name)}?seconds=900`;
   const { value: service, error } = usePolled<Service>(path);
   if (error?.status === 404) return <Missing namespace={namespace} name={name} />;
-  if (!service) return <Waiting error={error} />;
+  if (!service) return <LoadingState error={error} />;
   return (
     <div class="page">
       <header class="title">
@@ -47,7 +47,7 @@ export function ServicePage({
       <Tap service={`${service.namespace}/${service.name}`} startsWithFailures={showsFailures} />
       <Instances instances={service.instances} />
       <Resources resources={service.resources} />
-      {service.objectives.length > 0 && <Objectives objectives={service.objectives} />}
+      {service.objectives.length > 0 && <Slos objectives={service.objectives} />}
     </div>
   );
 }

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_cannot_name_the_callers_own_host() {
+    fn a_peer_cannot_advertise_loopback_or_link_local_addresses() {
         let named = || vec![Some(at(&["127.0.0.1", "169.254.169.254", "0.0.0.0", "[::ffff:169.254.169.254]"]))];
         assert_eq!(merge(named(), &at(&[]), false), at(&[]));
         assert_eq!(merge(named(), &at(&[]), true), at(&["127.0.0.1"]));

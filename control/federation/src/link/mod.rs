@@ -26,7 +26,7 @@ use tonic::transport::Channel;
 use tracing::{debug, error, warn};
 use types::RateLimiter;
 
-use crate::{Config, dial, error::PeerCallError, ledger::KnownLedger, status::LinkStatus};
+use crate::{Config, dial, error::PeerCallError, ledger::VerifiedTreeHead, status::LinkStatus};
 
 /// The backoff after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
@@ -53,7 +53,7 @@ enum LinkError {
 struct Link<'a> {
     config: &'a Config,
     peer: &'a Peer,
-    lock_held: &'a Comparison,
+    fencing_condition: &'a Comparison,
     /// The bytes that the link may still write.
     budget: &'a Mutex<RateLimiter<()>>,
     learned: watch::Sender<Learned>,
@@ -64,13 +64,13 @@ struct Link<'a> {
     ledger_size: watch::Sender<u64>,
 }
 
-/// Runs the link until it is dropped. `lock_held`: fences all its writes.
-pub(crate) async fn run(config: Arc<Config>, peer: Peer, lock_held: Comparison) {
+/// Runs the link until it is dropped. `fencing_condition`: fences all its writes.
+pub(crate) async fn run(config: Arc<Config>, peer: Peer, fencing_condition: Comparison) {
     let budget = Mutex::new(RateLimiter::new(config.limits.peer_written_bytes_max, Duration::from_hours(1), 1));
     let mut backoff = RETRY;
     loop {
         let started = Instant::now();
-        let Err(error) = Box::pin(run_once(&config, &peer, &lock_held, &budget)).await;
+        let Err(error) = Box::pin(run_once(&config, &peer, &fencing_condition, &budget)).await;
         warn!(peer = peer.name(), %error, "cannot store a peer cluster's update");
         backoff.reset_if_stable(started.elapsed());
         backoff.sleep().await;
@@ -80,7 +80,7 @@ pub(crate) async fn run(config: Arc<Config>, peer: Peer, lock_held: Comparison) 
 async fn run_once(
     config: &Config,
     peer: &Peer,
-    lock_held: &Comparison,
+    fencing_condition: &Comparison,
     budget: &Mutex<RateLimiter<()>>,
 ) -> Result<Infallible, LinkError> {
     // The store may be ahead of this member's configuration.
@@ -89,7 +89,7 @@ async fn run_once(
     let link = Link {
         config,
         peer,
-        lock_held,
+        fencing_condition,
         budget,
         advertised: watch::Sender::new(learned.gateways.clone()),
         learned: watch::Sender::new(learned.clone()),
@@ -102,7 +102,7 @@ async fn run_once(
     }
     tokio::select! {
         failed = store_on_change(link.learned.subscribe(), |learned| link.store_learned(learned)) => failed,
-        failed = store_on_change(link.record.subscribe(), |record| link.store_record(record)) => failed,
+        failed = store_on_change(link.record.subscribe(), |record| link.store_status(record)) => failed,
         failed = updates::follow(&link) => failed,
         never = gateways::probe_loop(&link) => Ok(never),
         never = link.audit_loop() => Ok(never),
@@ -117,14 +117,14 @@ impl Link<'_> {
 
     /// The conditions of each write: this member has the lock, and the `ClusterPeer` is unchanged.
     fn fence(&self) -> Vec<Comparison> {
-        vec![self.lock_held.clone(), Compare::mod_revision(self.peer.id().key()).equal(self.peer.declared_at().get())]
+        vec![self.fencing_condition.clone(), Compare::mod_revision(self.peer.id().key()).equal(self.peer.declared_at().get())]
     }
 
     async fn store_learned(&self, learned: Learned) -> Result<(), LinkError> {
         self.commit(vec![Change::put(self.peer.state_with(learned))]).await
     }
 
-    async fn store_record(&self, record: LinkStatus) -> Result<(), LinkError> {
+    async fn store_status(&self, record: LinkStatus) -> Result<(), LinkError> {
         let key = LinkStatus::key(self.peer.name());
         let value = serde_json::json!(record).to_string();
         self.throttle((key.len() + value.len()) as u64).await;
@@ -184,7 +184,7 @@ impl Link<'_> {
         }
     }
 
-    async fn audit(&self, known: &KnownLedger) -> Result<KnownLedger, PeerCallError> {
+    async fn audit(&self, known: &VerifiedTreeHead) -> Result<VerifiedTreeHead, PeerCallError> {
         let roots = TrustBundle::from_pem(self.learned.borrow().trust.roots.as_bytes());
         known.advance(self.connect().await?, &roots?).await
     }

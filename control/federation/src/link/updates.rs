@@ -120,7 +120,7 @@ impl UpdateReceiver<'_> {
             info!(
                 peer = link.peer.name(),
                 changed_services = services.len() + removed.len(),
-                "linked to another cluster"
+                "connected to a peer cluster"
             );
         }
         if let Some(trust) = trust {
@@ -152,7 +152,7 @@ impl UpdateReceiver<'_> {
         if trust.encoded_len() > config.limits.peer_trust_bytes_max {
             return Err(UpdateRejection::TrustTooLarge);
         }
-        let bundle = TrustBundle::federated(peer.trust_domain(), trust.roots.as_bytes(), trust.revocations.as_bytes());
+        let bundle = TrustBundle::federated(peer.trust_domain(), trust.roots.as_bytes(), trust.crls.as_bytes());
         // Proxies get only the certificates that were checked, without any text around them.
         let roots = bundle?.to_pem();
         change(learned, |learned| (learned.suspended, learned.trust) = (false, PeerTrust { roots, ..trust }));

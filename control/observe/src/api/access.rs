@@ -1,8 +1,8 @@
 //! Authentication and CSRF protection of the API.
 //!
-//! - A browser has the session's token in a cookie that no script can read and no other site can send. A script sends it as
+//! - A browser has the session's token in an `HttpOnly`, `SameSite=Strict` cookie. A script sends it as
 //!   `Authorization: Bearer TOKEN`.
-//! - A request that changes something needs JSON or the header `x-requested-with`, which forms of other sites cannot send.
+//! - A request with an unsafe method needs JSON or the header `x-requested-with`, which cross-site forms cannot send.
 
 use std::sync::Arc;
 
@@ -110,7 +110,7 @@ pub(super) async fn sign_in(
     body: Result<Json<SignIn>, JsonRejection>,
 ) -> Result<Response, ApiError> {
     let Json(SignIn { token }) = body?;
-    let accepted = shared.sessions.accept(&token);
+    let accepted = shared.sessions.redeem(&token);
     let session = accepted.ok_or_else(|| {
         let text = "this link was already used or has expired: 'meshstore dashboard' prints a new one";
         ApiError::new(StatusCode::UNAUTHORIZED, text)

@@ -1,6 +1,6 @@
 //! The services of the mesh: those that the configuration declares, and those that proxies call.
 //!
-//! - Every caller and callee is a node of the graph: a service, a gateway, a host outside the mesh, or a client
+//! - Every caller and callee is a node of the graph: a service, a gateway, an external service, or a client
 //!   without a proxy.
 
 use std::{
@@ -32,7 +32,7 @@ pub(crate) enum NodeKey {
     /// A service, or the workloads with this label `app` if no service selects them.
     Service(Name),
     Version(Name, String),
-    /// A host outside the mesh.
+    /// An external service.
     External(String),
     /// All services of a namespace.
     Namespace(String),
@@ -208,7 +208,7 @@ impl Catalog {
         versions.filter(|version| !version.is_empty()).collect()
     }
 
-    /// The service with this host name; `None` for a host outside the mesh.
+    /// The service with this host name; `None` for an external service.
     fn service_at(&self, host: &str) -> Option<Name> {
         if let Some(name) = self.hosts.get(host) {
             return self.is_in_mesh(name).then(|| name.clone());

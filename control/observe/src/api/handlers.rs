@@ -14,7 +14,7 @@ use serde::Deserialize;
 use super::{
     error::ApiError,
     graph::{Selection, draw},
-    json::{ApiQuery, Document},
+    json::{ApiQuery, CachedBody},
     search::{RESULTS_MAX, search as find},
     service_page,
     status::{status as describe, with_problems},
@@ -154,7 +154,7 @@ pub(super) async fn prometheus_metrics(State(shared): State<Arc<ObserveState>>, 
     let write = async {
         let totals = shared.all_traffic(ObserveRequest { totals: true, ..ObserveRequest::default() }).await?;
         let objectives = objectives::series(&shared.objectives().await);
-        Ok(Document::metrics(scrape(&totals, objectives, &shared.trust_domain))?)
+        Ok(CachedBody::metrics(scrape(&totals, objectives, &shared.trust_domain))?)
     };
     shared.response_cache.documents.respond_with(api_query, write).await
 }
@@ -164,6 +164,6 @@ pub(super) async fn prometheus_objectives(
     State(shared): State<Arc<ObserveState>>,
     api_query: ApiQuery,
 ) -> HandlerResult {
-    let write = async { Ok(Document::metrics(page(&objectives::series(&shared.objectives().await)))?) };
+    let write = async { Ok(CachedBody::metrics(page(&objectives::series(&shared.objectives().await)))?) };
     shared.response_cache.documents.respond_with(api_query, write).await
 }

@@ -16,18 +16,18 @@ use serde::Serialize;
 
 use super::{error::ApiError, response_cache::ResponseCache, view::too_many};
 
-/// The prefix of the documents that need no session. They take no parameters.
+/// The prefix of the paths that need no session. They take no parameters.
 const PUBLIC_PATHS: &str = "/v1/prometheus/";
 
 /// A response body, uncompressed and in gzip.
 #[derive(Clone, Debug)]
-pub(super) struct Document {
+pub(super) struct CachedBody {
     content_type: HeaderValue,
     plain: Bytes,
     gzip: Bytes,
 }
 
-impl Document {
+impl CachedBody {
     fn json(content: &impl Serialize) -> io::Result<Self> {
         Self::new(HeaderValue::from_static("application/json"), serde_json::to_vec(content)?)
     }
@@ -65,15 +65,15 @@ impl<S: Sync> FromRequestParts<S> for ApiQuery {
     }
 }
 
-/// The documents of the last second. Unauthenticated clients have a cache of their own, and cannot fill it: only routes reach
+/// The response bodies of the last second. Unauthenticated clients have a cache of their own, and cannot fill it: only routes reach
 /// it, and their query does not count.
 #[derive(Debug)]
-pub(super) struct DocumentCache {
-    signed_in: ResponseCache<String, Result<Document, ApiError>>,
-    public: ResponseCache<String, Result<Document, ApiError>>,
+pub(super) struct BodyCache {
+    signed_in: ResponseCache<String, Result<CachedBody, ApiError>>,
+    public: ResponseCache<String, Result<CachedBody, ApiError>>,
 }
 
-impl DocumentCache {
+impl BodyCache {
     /// `max`: distinct queries of authenticated clients per second.
     pub(super) fn new(max: usize) -> Self {
         Self { signed_in: ResponseCache::new(max), public: ResponseCache::new(usize::MAX) }
@@ -85,18 +85,18 @@ impl DocumentCache {
         api_query: ApiQuery,
         compute: impl Future<Output = Result<T, ApiError>>,
     ) -> Result<Response, ApiError> {
-        self.respond_with(api_query, async { Ok(Document::json(&compute.await?)?) }).await
+        self.respond_with(api_query, async { Ok(CachedBody::json(&compute.await?)?) }).await
     }
 
-    /// The same for any document.
+    /// The same for any content type.
     pub(super) async fn respond_with(
         &self,
         api_query: ApiQuery,
-        compute: impl Future<Output = Result<Document, ApiError>>,
+        compute: impl Future<Output = Result<CachedBody, ApiError>>,
     ) -> Result<Response, ApiError> {
         let cache = if api_query.is_public { &self.public } else { &self.signed_in };
         let document = cache.get(api_query.key, compute).await;
-        let Document { content_type, plain, gzip } = document.unwrap_or_else(|| too_many().map_err(ApiError::from))?;
+        let CachedBody { content_type, plain, gzip } = document.unwrap_or_else(|| too_many().map_err(ApiError::from))?;
         let headers =
             [(header::CONTENT_TYPE, content_type), (header::CACHE_CONTROL, HeaderValue::from_static("no-store"))];
         if api_query.accepts_gzip {
@@ -114,7 +114,7 @@ mod tests {
 
     #[tokio::test]
     async fn unauthenticated_clients_cannot_lock_others_out() {
-        let cache = DocumentCache::new(1);
+        let cache = BodyCache::new(1);
         let computed = AtomicUsize::new(0);
         let get = async |uri: String| {
             let (mut parts, ()) = http::Request::get(uri).body(()).unwrap().into_parts();

@@ -39,7 +39,7 @@ use tonic::{Status, body::Body};
 use tower::ServiceExt;
 
 use self::{
-    json::DocumentCache,
+    json::BodyCache,
     response_cache::ResponseCache,
     view::{MeshView, TimeRange},
 };
@@ -58,13 +58,13 @@ pub(crate) use {
 pub(crate) struct ResponseCaches {
     views: ResponseCache<TimeRange, Result<Arc<MeshView>, Status>>,
     proxies: ResponseCache<(), Arc<ProxiesResponse>>,
-    documents: DocumentCache,
+    documents: BodyCache,
 }
 
 impl ResponseCaches {
     /// `max`: distinct queries per second.
     pub(crate) fn new(max: usize) -> Self {
-        Self { views: ResponseCache::new(max), proxies: ResponseCache::new(1), documents: DocumentCache::new(max) }
+        Self { views: ResponseCache::new(max), proxies: ResponseCache::new(1), documents: BodyCache::new(max) }
     }
 }
 
@@ -103,7 +103,7 @@ impl Dashboard {
             .merge(open)
             .merge(for_prometheus)
             .fallback(error::not_found)
-            .method_not_allowed_fallback(error::only_get);
+            .method_not_allowed_fallback(error::method_not_allowed);
         Self(all.with_state(shared))
     }
 

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 /// How long a response is cached.
-const AGE_MAX: Duration = Duration::from_secs(1);
+const TTL: Duration = Duration::from_secs(1);
 
 /// Responses by query.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl<R> CachedResponse<R> {
     /// Whether it may be used, or is being computed.
     fn is_live(&self) -> bool {
         let is_computed = self.cell.initialized();
-        if is_computed { self.requested_at.elapsed() < AGE_MAX } else { Arc::strong_count(&self.cell) > 1 }
+        if is_computed { self.requested_at.elapsed() < TTL } else { Arc::strong_count(&self.cell) > 1 }
     }
 }
 

@@ -4,7 +4,7 @@ use config::FoundResource;
 
 use super::{
     catalog::{Name, NodeKey},
-    types::{Found, FoundKind, SearchResults},
+    types::{SearchResult, SearchResultKind, SearchResults},
     view::MeshView,
 };
 use crate::proxies::ProxyNode;
@@ -18,15 +18,15 @@ pub(super) fn search(view: &MeshView, text: &str, resources: Vec<FoundResource>)
     SearchResults { results: results.collect() }
 }
 
-fn services<'a>(view: &'a MeshView, text: &'a str) -> impl Iterator<Item = Found> + 'a {
+fn services<'a>(view: &'a MeshView, text: &'a str) -> impl Iterator<Item = SearchResult> + 'a {
     let services = view.catalog.declared().filter(|node_key| matches!(node_key, NodeKey::Service(_)));
     let services = services.filter_map(|node_key| node_key.service().cloned());
     let host = |name: &Name| view.catalog.description(name).map(|service| service.host.clone()).unwrap_or_default();
     let services = services
         .map(move |name| (host(&name), name))
         .filter(move |(host, (_, name))| host.to_lowercase().contains(text) || name.to_lowercase().contains(text));
-    services.take(RESULTS_MAX).map(|(host, name)| Found {
-        kind: FoundKind::Service,
+    services.take(RESULTS_MAX).map(|(host, name)| SearchResult {
+        kind: SearchResultKind::Service,
         detail: host,
         link: link(&name),
         namespace: name.0,
@@ -34,7 +34,7 @@ fn services<'a>(view: &'a MeshView, text: &'a str) -> impl Iterator<Item = Found
     })
 }
 
-fn workloads<'a>(view: &'a MeshView, text: &'a str) -> impl Iterator<Item = Found> + 'a {
+fn workloads<'a>(view: &'a MeshView, text: &'a str) -> impl Iterator<Item = SearchResult> + 'a {
     let found = view.proxies.proxies.iter().filter_map(|proxy| proxy.state.as_ref());
     let found = found.filter(move |state| {
         ProxyNode::parse(&state.id).name.to_lowercase().contains(text) || state.spiffe_id.to_lowercase().contains(text)
@@ -43,8 +43,8 @@ fn workloads<'a>(view: &'a MeshView, text: &'a str) -> impl Iterator<Item = Foun
         let node = ProxyNode::parse(&state.id);
         let name = (node.namespace.to_owned(), node.name.to_owned());
         let service = view.catalog.service_of(&name);
-        Found {
-            kind: FoundKind::Workload,
+        SearchResult {
+            kind: SearchResultKind::Workload,
             detail: state.spiffe_id.clone(),
             link: service.map_or_else(|| "#/mesh".to_owned(), link),
             namespace: name.0,
@@ -53,9 +53,9 @@ fn workloads<'a>(view: &'a MeshView, text: &'a str) -> impl Iterator<Item = Foun
     })
 }
 
-fn resource(found: FoundResource) -> Found {
-    Found {
-        kind: FoundKind::Resource,
+fn resource(found: FoundResource) -> SearchResult {
+    SearchResult {
+        kind: SearchResultKind::Resource,
         detail: found.kind,
         link: found.service.as_ref().map_or_else(|| "#/mesh".to_owned(), link),
         namespace: found.namespace,

@@ -8,14 +8,14 @@ use super::{
 };
 use crate::{
     ObserveState,
-    proxies::{ConfigState, ProxyNode, proxy_problems},
+    proxies::{SyncStatus, ProxyNode, proxy_problems},
 };
 
 /// Proxies that are behind, reject their configuration, report a problem, or are disconnected.
 pub(super) fn with_problems(all: &ProxiesResponse) -> usize {
     let is_healthy = |proxy: &&ObservedProxy| {
         proxy.stopping
-            || ConfigState::of(proxy, &all.revisions) == ConfigState::Synced && proxy_problems(proxy).is_empty()
+            || SyncStatus::of(proxy, &all.revisions) == SyncStatus::Synced && proxy_problems(proxy).is_empty()
     };
     all.proxies.iter().filter(|proxy| !is_healthy(proxy)).count()
 }
@@ -46,12 +46,12 @@ fn describe(proxy: &ObservedProxy, revisions: &[i64]) -> ProxyStatus {
         kind: node.kind.to_owned(),
         spiffe_id: state.spiffe_id.clone(),
         member: proxy.member.clone(),
-        state: match ConfigState::of(proxy, revisions) {
-            ConfigState::Disconnected => "disconnected",
+        state: match SyncStatus::of(proxy, revisions) {
+            SyncStatus::Disconnected => "disconnected",
             _ if proxy.stopping => "stopping",
-            ConfigState::Rejected => "rejected",
-            ConfigState::Synced => "synced",
-            ConfigState::Starting | ConfigState::Behind(_) => "updating",
+            SyncStatus::Rejected => "rejected",
+            SyncStatus::Synced => "synced",
+            SyncStatus::Starting | SyncStatus::Behind(_) => "updating",
         },
         problems: proxy_problems(proxy),
         revision: state.types.iter().map(|one| one.acknowledged).min().unwrap_or_default(),

@@ -66,7 +66,7 @@ fn tapped(request: LoggedRequest) -> TappedRequest {
     }
 }
 
-/// For example `reviews-v2`, or a host outside the mesh.
+/// For example `reviews-v2`, or an external service.
 fn name(traffic_peer: Option<TrafficPeer>) -> String {
     let TrafficPeer { workload, app, service, service_account, .. } = traffic_peer.unwrap_or_default();
     let mut names = [workload, app, service, service_account].into_iter().filter(|name| !name.is_empty());

@@ -1,7 +1,7 @@
-//! The documents of the JSON API. The dashboard's `app/api.generated.ts` is made from them: see the test below.
+//! The response bodies of the JSON API. The dashboard's `app/api.generated.ts` is made from them: see the test below.
 //!
 //! All times are seconds of Unix time. All requests need the session cookie; without it the status is 401. An error
-//! response has the body `{ "error": string }`. Every document covers the whole cluster.
+//! response has the body `{ "error": string }`. Every response covers the whole cluster.
 
 use serde::Serialize;
 
@@ -349,13 +349,13 @@ pub(crate) struct Backend {
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct SearchResults {
-    pub(crate) results: Vec<Found>,
+    pub(crate) results: Vec<SearchResult>,
 }
 
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
-pub(crate) struct Found {
-    pub(crate) kind: FoundKind,
+pub(crate) struct SearchResult {
+    pub(crate) kind: SearchResultKind,
     pub(crate) name: String,
     pub(crate) namespace: String,
     pub(crate) detail: String,
@@ -366,7 +366,7 @@ pub(crate) struct Found {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum FoundKind {
+pub(crate) enum SearchResultKind {
     Service,
     Workload,
     Resource,
@@ -463,8 +463,8 @@ mod tests {
             declaration::<ProxyStatus>(),
             declaration::<Backend>(),
             declaration::<SearchResults>(),
-            declaration::<Found>(),
-            declaration::<FoundKind>(),
+            declaration::<SearchResult>(),
+            declaration::<SearchResultKind>(),
             declaration::<TappedRequest>(),
             declaration::<Session>(),
             declaration::<PeerDescription>(),

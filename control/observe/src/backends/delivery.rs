@@ -75,18 +75,18 @@ async fn deliver(backend: &Backend, exporter: &dyn Exporter, failures: u32) -> b
     let Some(batch) = backend.queue.take(exporter.batch_bytes()) else { return true };
     let limit = backend.settings.timeout;
     let sent = timeout(limit, exporter.send(batch.signal, batch.body())).await;
-    let sent = sent.unwrap_or_else(|_| Err(ExportError::Failed(format!("no response within {limit:?}"))));
+    let sent = sent.unwrap_or_else(|_| Err(ExportError::Retryable(format!("no response within {limit:?}"))));
     let name = &backend.name;
     match sent {
         Ok(ExportAck { rejected, reason }) => {
-            batch.accepted(rejected);
+            batch.ack(rejected);
             let reason = if rejected > 0 { backend.secrets.redact(&reason) } else { String::new() };
             if backend.health.set(0, reason) > 0 {
                 info!(backend = %name, "telemetry backend recovered");
             }
             true
         }
-        Err(ExportError::Rejected(error)) => {
+        Err(ExportError::Permanent(error)) => {
             batch.rejected();
             let error = backend.secrets.redact(&error);
             if backend.health.summary().1 != error {
@@ -95,7 +95,7 @@ async fn deliver(backend: &Backend, exporter: &dyn Exporter, failures: u32) -> b
             backend.health.set(0, error);
             true
         }
-        Err(ExportError::Failed(error)) => {
+        Err(ExportError::Retryable(error)) => {
             drop(batch);
             let error = backend.secrets.redact(&error);
             if failures == 0 {

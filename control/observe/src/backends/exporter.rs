@@ -26,7 +26,7 @@ impl Data<'_> {
         }
     }
 
-    /// The number of spans, metrics or log entries.
+    /// The number of spans, data points or log records.
     pub(super) fn count(&self) -> u64 {
         let count: usize = match self {
             Self::Traces(spans) => {
@@ -67,16 +67,16 @@ pub(super) enum SettingsError {
 pub(super) enum ExportError {
     /// A retry may succeed.
     #[error("{0}")]
-    Failed(String),
+    Retryable(String),
     /// A permanent error: the batch must not be retried.
     #[error("{0}")]
-    Rejected(String),
+    Permanent(String),
 }
 
 /// A backend's acknowledgement of a batch.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct ExportAck {
-    /// The number of spans, metrics or log entries that it rejected.
+    /// The number of spans, data points or log records that it rejected.
     pub(super) rejected: u64,
     /// Why it rejected them.
     pub(super) reason: String,

@@ -53,8 +53,8 @@ impl Exporter for File {
             });
             match written.await {
                 Ok(Ok(())) => Ok(ExportAck::default()),
-                Ok(Err(error)) => Err(ExportError::Failed(error)),
-                Err(error) => Err(ExportError::Failed(error.to_string())),
+                Ok(Err(error)) => Err(ExportError::Retryable(error)),
+                Err(error) => Err(ExportError::Retryable(error.to_string())),
             }
         })
     }

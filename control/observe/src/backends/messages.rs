@@ -19,7 +19,7 @@ use proto::{
 use super::metrics::Metrics;
 use crate::series::{Sample, Series};
 
-pub(crate) fn text(key: &str, value: &str) -> KeyValue {
+pub(crate) fn string_attribute(key: &str, value: &str) -> KeyValue {
     attribute(key, Value::StringValue(value.to_owned()))
 }
 
@@ -34,7 +34,7 @@ fn scope() -> InstrumentationScope {
     InstrumentationScope { name, version, ..InstrumentationScope::default() }
 }
 
-/// Requests as log entries, by the workload whose proxy logged them.
+/// Requests as log records, by the workload whose proxy logged them.
 pub(crate) fn logs(requests: &[&LoggedRequest]) -> ExportLogsServiceRequest {
     let mut by_workload = BTreeMap::<_, Vec<_>>::new();
     for request in requests {
@@ -47,7 +47,7 @@ pub(crate) fn logs(requests: &[&LoggedRequest]) -> ExportLogsServiceRequest {
         let attributes =
             [("service.name", &name), ("service.namespace", &namespace), ("service.version", &version)].into_iter();
         let attributes =
-            attributes.filter(|(_, value)| !value.is_empty()).map(|(key, value)| text(key, value)).collect();
+            attributes.filter(|(_, value)| !value.is_empty()).map(|(key, value)| string_attribute(key, value)).collect();
         ResourceLogs {
             resource: Some(Resource { attributes, ..Resource::default() }),
             scope_logs: vec![ScopeLogs { scope: Some(scope()), log_records, ..ScopeLogs::default() }],
@@ -111,12 +111,12 @@ fn attributes(request: &LoggedRequest) -> Vec<KeyValue> {
         ("duration_us", request.duration_micros),
         ("attempts", u64::from(request.attempts)),
     ];
-    let texts = texts.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| text(key, value));
+    let texts = texts.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| string_attribute(key, value));
     let number = |(key, value)| attribute(key, Value::IntValue(i64::try_from(value).unwrap_or(i64::MAX)));
     let grpc_status = request.grpc_status.map(|status| ("rpc.grpc.status_code", u64::from(status)));
     let mut all: Vec<_> = texts.chain(numbers.into_iter().chain(grpc_status).map(number)).collect();
     let side = if request.inbound { "inbound" } else { "outbound" };
-    all.extend([text("direction", side), attribute("mutual_tls", Value::BoolValue(request.mutual_tls))]);
+    all.extend([string_attribute("direction", side), attribute("mutual_tls", Value::BoolValue(request.mutual_tls))]);
     all
 }
 
@@ -127,7 +127,7 @@ fn trace_id(digits: &str) -> Option<Vec<u8>> {
 
 /// The metrics of a member.
 pub(super) fn metrics(metrics: &Metrics) -> ExportMetricsServiceRequest {
-    let times = [nanos(metrics.since), nanos(metrics.time)];
+    let times = [nanos(metrics.start_time), nanos(metrics.time)];
     let mut by_name = BTreeMap::<&str, Vec<&Series>>::new();
     for series in &metrics.series {
         by_name.entry(series.name).or_default().push(series);
@@ -138,7 +138,7 @@ pub(super) fn metrics(metrics: &Metrics) -> ExportMetricsServiceRequest {
         data: data(&series, times),
         ..Metric::default()
     };
-    let attributes = vec![text("service.name", "meshstore"), text("service.instance.id", &metrics.member)];
+    let attributes = vec![string_attribute("service.name", "meshstore"), string_attribute("service.instance.id", &metrics.member)];
     ExportMetricsServiceRequest {
         resource_metrics: vec![ResourceMetrics {
             resource: Some(Resource { attributes, ..Resource::default() }),
@@ -170,15 +170,15 @@ fn data(series: &[&Series], times: [u64; 2]) -> Option<metric::Data> {
 }
 
 fn labels(series: &Series) -> Vec<KeyValue> {
-    series.labels.iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| text(name, value)).collect()
+    series.labels.iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| string_attribute(name, value)).collect()
 }
 
-fn numbers(series: &[&Series], [since, time]: [u64; 2]) -> Vec<NumberDataPoint> {
+fn numbers(series: &[&Series], [start_time, time]: [u64; 2]) -> Vec<NumberDataPoint> {
     let point = |series: &&Series| {
         let (Sample::Counter(value) | Sample::Gauge(value)) = &series.value else { return None };
         Some(NumberDataPoint {
             attributes: labels(series),
-            start_time_unix_nano: since,
+            start_time_unix_nano: start_time,
             time_unix_nano: time,
             value: Some(number_data_point::Value::AsDouble(*value)),
             ..NumberDataPoint::default()
@@ -187,12 +187,12 @@ fn numbers(series: &[&Series], [since, time]: [u64; 2]) -> Vec<NumberDataPoint> 
     series.iter().filter_map(point).collect()
 }
 
-fn histograms(series: &[&Series], [since, time]: [u64; 2]) -> Vec<HistogramDataPoint> {
+fn histograms(series: &[&Series], [start_time, time]: [u64; 2]) -> Vec<HistogramDataPoint> {
     let point = |series: &&Series| {
         let Sample::Histogram(histogram) = &series.value else { return None };
         Some(HistogramDataPoint {
             attributes: labels(series),
-            start_time_unix_nano: since,
+            start_time_unix_nano: start_time,
             time_unix_nano: time,
             count: histogram.count(),
             sum: Some(histogram.sum),
@@ -229,7 +229,7 @@ mod tests {
         };
         let found = logs(&[&request]);
         let resource = found.resource_logs[0].resource.as_ref().expect("set");
-        assert_eq!(resource.attributes[0], text("service.name", "orders"));
+        assert_eq!(resource.attributes[0], string_attribute("service.name", "orders"));
         let record = &found.resource_logs[0].scope_logs[0].log_records[0];
         let body = record.body.as_ref().and_then(|body| body.value.clone());
         assert_eq!(body, Some(Value::StringValue("GET /a 403 rbac_access_denied".into())));

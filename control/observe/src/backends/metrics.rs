@@ -28,21 +28,21 @@ pub(super) struct Metrics {
     /// Different members count different requests of the same workloads.
     pub(super) member: String,
     /// When counting began.
-    pub(super) since: SystemTime,
+    pub(super) start_time: SystemTime,
     pub(super) time: SystemTime,
     pub(super) series: Vec<Series>,
 }
 
 /// Puts the metrics into the queue of a backend, at its interval, until dropped.
 pub(super) async fn run(backend: Arc<Backend>, source: MetricsSource) {
-    let since = SystemTime::now();
+    let start_time = SystemTime::now();
     let mut ticks = interval(backend.settings.metrics_interval.max(INTERVAL_MIN));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         let time = SystemTime::now();
         for series in (source.read)().chunks(SERIES_MAX) {
-            let metrics = Metrics { member: source.member.clone(), since, time, series: series.to_vec() };
+            let metrics = Metrics { member: source.member.clone(), start_time, time, series: series.to_vec() };
             backend.push(&Data::Metrics(&metrics));
         }
     }

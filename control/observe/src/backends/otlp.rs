@@ -74,9 +74,9 @@ fn error(status: &Status) -> ExportError {
     let text = call_error(status);
     match status.code() {
         Code::InvalidArgument | Code::Unimplemented | Code::OutOfRange | Code::FailedPrecondition => {
-            ExportError::Rejected(text)
+            ExportError::Permanent(text)
         }
-        _ => ExportError::Failed(text),
+        _ => ExportError::Retryable(text),
     }
 }
 

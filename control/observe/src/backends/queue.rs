@@ -22,7 +22,7 @@ pub(super) struct Queue {
 #[derive(Default)]
 struct QueueState {
     bytes_max: usize,
-    last_number: u64,
+    last_sequence: u64,
     traces: VecDeque<QueueEntry>,
     metrics: VecDeque<QueueEntry>,
     logs: VecDeque<QueueEntry>,
@@ -62,8 +62,8 @@ impl Queue {
             state.dropped += count;
             return;
         }
-        state.last_number += 1;
-        let number = state.last_number;
+        state.last_sequence += 1;
+        let number = state.last_sequence;
         state.entries(signal).push_back(QueueEntry { number, count, bytes });
         self.bytes.send_modify(|bytes| *bytes += length);
     }
@@ -155,7 +155,7 @@ impl Batch {
     }
 
     /// The backend has accepted all but `rejected` spans, metrics or log entries.
-    pub(super) fn accepted(mut self, rejected: u64) {
+    pub(super) fn ack(mut self, rejected: u64) {
         let count: u64 = self.entries.iter().map(|entry| entry.count).sum();
         let bytes: usize = self.entries.iter().map(|entry| entry.bytes.len()).sum();
         self.entries.clear();
@@ -167,7 +167,7 @@ impl Batch {
 
     /// The backend has rejected the batch permanently.
     pub(super) fn rejected(self) {
-        self.accepted(u64::MAX);
+        self.ack(u64::MAX);
     }
 }
 
@@ -217,7 +217,7 @@ mod tests {
         queue.push(Signal::Logs, 1, Bytes::from_static(b"c"));
         let batch = queue.take(100).expect("a batch");
         assert_eq!(batch.body(), "abc");
-        batch.accepted(1);
+        batch.ack(1);
         let stats = queue.stats();
         assert_eq!((stats.bytes, stats.sent, stats.dropped), (0, 2, 1));
     }

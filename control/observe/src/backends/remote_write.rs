@@ -49,14 +49,14 @@ impl RemoteWrite {
         *request.method_mut() = http::Method::POST;
         *request.uri_mut() = self.uri.clone();
         *request.headers_mut() = self.headers.clone();
-        let response = self.client.send(request).await.map_err(|error| ExportError::Failed(error.to_string()))?;
+        let response = self.client.send(request).await.map_err(|error| ExportError::Retryable(error.to_string()))?;
         let status = response.status();
         if status.is_success() {
             return Ok(());
         }
         let body = read_body(response, ERROR_BYTES_MAX).await.unwrap_or_default();
         let text = format!("{status} {}", String::from_utf8_lossy(&body).trim()).trim_end().to_owned();
-        Err(if is_retryable(status) { ExportError::Failed(text) } else { ExportError::Rejected(text) })
+        Err(if is_retryable(status) { ExportError::Retryable(text) } else { ExportError::Permanent(text) })
     }
 }
 

@@ -28,7 +28,7 @@ impl Secrets {
 
     /// The text without secrets.
     pub(super) fn redact(&self, text: &str) -> String {
-        self.0.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "(hidden)"))
+        self.0.iter().fold(text.to_owned(), |text, secret| text.replace(secret, "(redacted)"))
     }
 }
 
@@ -65,7 +65,7 @@ mod tests {
     fn credentials_that_a_server_echoes_are_redacted() {
         let headers = [("authorization".to_owned(), "Bearer s3cret".to_owned())].into();
         let secrets = Secrets::of(&BackendTarget::Otlp { endpoint: String::new(), headers });
-        assert_eq!(secrets.redact("s3cret is no valid token"), "(hidden) is no valid token");
-        assert_eq!(secrets.redact("got Bearer s3cret"), "got (hidden)");
+        assert_eq!(secrets.redact("s3cret is no valid token"), "(redacted) is no valid token");
+        assert_eq!(secrets.redact("got Bearer s3cret"), "got (redacted)");
     }
 }

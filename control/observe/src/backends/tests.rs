@@ -138,7 +138,7 @@ async fn new_settings_take_over_the_queue() {
     running.set("jaeger", otlp(address, "Bearer mistyped-token")).await;
     running.backends.trace(None, &span("first"));
     running.until(|| running.state().state != "working").await;
-    assert_eq!(running.state().error, "(hidden) is not known", "the token is a secret");
+    assert_eq!(running.state().error, "(redacted) is not known", "the token is a secret");
 
     running.set("jaeger", otlp(address, TOKEN)).await;
     running.until(|| running.state().sent == 1).await;

@@ -13,7 +13,7 @@ use types::DurationHistogram;
 pub(super) type EdgeId = u64;
 
 /// The counts that are kept besides the durations.
-const CLASSES: usize = 8;
+const SCALAR_COUNTERS: usize = 8;
 
 /// The traffic in one time bucket.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ impl Packed<'_> {
             let index = present.trailing_zeros() as usize;
             present &= present - 1;
             let Ok(more) = decode_varint(&mut rest) else { return };
-            let count = match index.checked_sub(CLASSES) {
+            let count = match index.checked_sub(SCALAR_COUNTERS) {
                 None => class(traffic, index),
                 Some(bucket) => traffic.durations.get_mut(bucket),
             };

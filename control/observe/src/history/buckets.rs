@@ -62,13 +62,13 @@ impl TimeBuckets {
             self.short.push_back(Arc::new(block));
         }
         if minute(closed) < minute(start) {
-            self.close_minute(minute(closed));
+            self.roll_up_minute(minute(closed));
         }
-        self.drop_old();
+        self.enforce_retention();
     }
 
     /// Rolls up the short buckets of a minute.
-    fn close_minute(&mut self, minute: u64) {
+    fn roll_up_minute(&mut self, minute: u64) {
         let mut sum = BTreeMap::<_, Traffic>::new();
         for block in self.short.iter().rev().take_while(|block| block.start >= minute) {
             block.edges().for_each(|(edge, counts)| counts.add_to(sum.entry(edge).or_default()));
@@ -80,7 +80,7 @@ impl TimeBuckets {
         }
     }
 
-    fn drop_old(&mut self) {
+    fn enforce_retention(&mut self) {
         while self.minutes.front().is_some_and(|block| block.start + MINUTES_RETENTION <= self.start) {
             self.drop_minute();
         }

@@ -21,7 +21,7 @@ use types::SpiffeId;
 use self::{
     block::{Block, EdgeId},
     buckets::TimeBuckets,
-    totals::Totals,
+    totals::CumulativeCounters,
 };
 use crate::counts::{merge, requests};
 
@@ -87,7 +87,7 @@ struct TrackedEdge {
     /// The account, or the joined host, that reported it first.
     origin: SpiffeId,
     key: Arc<EdgeKey>,
-    totals: Totals,
+    totals: CumulativeCounters,
     /// When it last had traffic.
     last_used: u64,
     /// The sum of its counts in that second.
@@ -107,8 +107,8 @@ pub(crate) struct History {
     since: Duration,
     last_report: Duration,
     /// When unused edges were last removed.
-    cleaned: u64,
-    uncounted: u64,
+    last_eviction: u64,
+    dropped_edges: u64,
 }
 
 impl History {
@@ -122,8 +122,8 @@ impl History {
             buckets: TimeBuckets::new(capacity.bytes),
             since: Duration::ZERO,
             last_report: Duration::ZERO,
-            cleaned: 0,
-            uncounted: 0,
+            last_eviction: 0,
+            dropped_edges: 0,
         }
     }
 
@@ -145,7 +145,7 @@ impl History {
             Some(id) => id,
             None if self.has_capacity(origin, second) => self.insert(origin, key),
             None => {
-                self.uncounted += 1;
+                self.dropped_edges += 1;
                 return;
             }
         };
@@ -169,7 +169,7 @@ impl History {
         self.ids.insert(Arc::clone(&key), self.last_id);
         self.edges.insert(
             self.last_id,
-            TrackedEdge { origin: origin.clone(), key, totals: Totals::default(), last_used: 0, counted: 0 },
+            TrackedEdge { origin: origin.clone(), key, totals: CumulativeCounters::default(), last_used: 0, counted: 0 },
         );
         self.last_id
     }
@@ -181,22 +181,22 @@ impl History {
             history.edges.len() >= history.capacity.edges || reported >= history.capacity.account_edges
         };
         // Scanning all edges is expensive, so it happens at most once per bucket.
-        if is_full(self) && self.cleaned + SHORT <= now {
-            self.cleaned = now;
-            self.remove_unused(now);
+        if is_full(self) && self.last_eviction + SHORT <= now {
+            self.last_eviction = now;
+            self.evict_idle(now);
         }
         !is_full(self)
     }
 
     /// Removes edges that have no traffic left in the history, then, if that is not enough, those unused for a minute.
-    fn remove_unused(&mut self, now: u64) {
+    fn evict_idle(&mut self, now: u64) {
         let before = self.edges.len();
         self.remove_used_before(self.buckets.oldest());
         if self.edges.len() == before {
             self.remove_used_before(now.saturating_sub(IDLE_TIMEOUT.as_secs()));
         }
         if self.edges.len() < before {
-            self.uncounted = 0;
+            self.dropped_edges = 0;
         }
     }
 
@@ -225,7 +225,7 @@ impl History {
             blocks: self.buckets.between(range.from, until),
             step: range.step,
             counted: range.until.saturating_sub(self.since.max(Duration::from_secs(range.from))).max(RATE_WINDOW_MIN),
-            uncounted: self.uncounted,
+            dropped_edges: self.dropped_edges,
         }
     }
 
@@ -238,7 +238,7 @@ impl History {
     /// The cumulative counters of each edge.
     pub(crate) fn totals(&self, is_wanted: impl Fn(&EdgeKey) -> bool) -> TrafficResponse {
         // Metrics have no label for the host, so its edges would be duplicate series.
-        let mut sums = HashMap::<EdgeKey, Totals>::new();
+        let mut sums = HashMap::<EdgeKey, CumulativeCounters>::new();
         for TrackedEdge { key, totals, .. } in self.edges.values().filter(|tracked| is_wanted(&tracked.key)) {
             let sum = sums.entry(EdgeKey { reporter_host: None, ..EdgeKey::clone(key) }).or_default();
             sum.add(&totals.traffic, &totals.responses());
@@ -248,7 +248,7 @@ impl History {
             traffic: Some(totals.traffic),
             ..key.edge()
         });
-        TrafficResponse { edges: edges.collect(), uncounted: self.uncounted, ..TrafficResponse::default() }
+        TrafficResponse { edges: edges.collect(), dropped_edges: self.dropped_edges, ..TrafficResponse::default() }
     }
 }
 
@@ -266,7 +266,7 @@ pub(crate) struct HistorySlice {
     step: u64,
     /// The length of the time with reports.
     counted: Duration,
-    uncounted: u64,
+    dropped_edges: u64,
 }
 
 impl HistorySlice {
@@ -294,7 +294,7 @@ impl HistorySlice {
         });
         TrafficResponse {
             edges: edges.collect(),
-            uncounted: self.uncounted,
+            dropped_edges: self.dropped_edges,
             seconds: self.counted.as_secs_f64(),
             ..TrafficResponse::default()
         }
@@ -417,7 +417,7 @@ mod tests {
         add(&mut history, "b", 1, START);
         add(&mut history, "a", 1, START);
         let found = last_minute(&mut history, START);
-        assert_eq!((found.edges.len(), found.uncounted), (1, 1));
+        assert_eq!((found.edges.len(), found.dropped_edges), (1, 1));
         add(&mut history, "b", 1, START + 120);
         assert_eq!(counted(&mut history, START + 120).0, [1]);
     }
@@ -442,6 +442,6 @@ mod tests {
             Duration::from_secs(START),
         );
         let found = last_minute(&mut history, START);
-        assert_eq!((found.edges.len(), found.uncounted), (3, 2));
+        assert_eq!((found.edges.len(), found.dropped_edges), (3, 2));
     }
 }

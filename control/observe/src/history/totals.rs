@@ -21,12 +21,12 @@ struct ResponseLabels {
 
 /// The counters since an edge was first reported.
 #[derive(Debug, Default)]
-pub(super) struct Totals {
+pub(super) struct CumulativeCounters {
     pub(super) traffic: Traffic,
     responses: HashMap<ResponseLabels, u64>,
 }
 
-impl Totals {
+impl CumulativeCounters {
     pub(super) fn add(&mut self, traffic: &Traffic, responses: &[Responses]) {
         merge(&mut self.traffic, traffic);
         for Responses { code, grpc, grpc_status, flags, count } in responses {
@@ -62,7 +62,7 @@ mod tests {
 
     #[test]
     fn the_cardinality_of_response_labels_is_bounded() {
-        let mut totals = Totals::default();
+        let mut totals = CumulativeCounters::default();
         for code in 100..600 {
             totals.add(&Traffic::default(), &[Responses { code, count: 1, ..Responses::default() }]);
         }

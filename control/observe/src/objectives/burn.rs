@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use proto::mesh::{BurnRate, ObjectiveState};
-use resources::kinds::objective::ObjectiveSettings;
+use resources::kinds::objective::SloSettings;
 
 use super::{
     sli::{self, SliCounts},
@@ -40,7 +40,7 @@ const PAIRS: [BurnWindows; 3] = [
 /// The state of an SLO at a minute of Unix time.
 pub(super) fn state(
     name: &(String, String),
-    settings: &ObjectiveSettings,
+    settings: &SloSettings,
     sums: &RequestSums,
     minute: u64,
 ) -> ObjectiveState {
@@ -76,13 +76,13 @@ pub(super) fn state(
 }
 
 /// The burn rate of these requests. At 1, the error budget lasts exactly for the SLO's window.
-fn rate(settings: &ObjectiveSettings, counts: SliCounts) -> f64 {
+fn rate(settings: &SloSettings, counts: SliCounts) -> f64 {
     // A target of 100 % leaves no budget. One failed request spends it.
     counts.error_rate() / (1.0 - settings.target).max(f64::EPSILON)
 }
 
 /// Whether these requests by themselves are a fast burn.
-pub(super) fn is_fast(settings: &ObjectiveSettings, counts: SliCounts) -> bool {
+pub(super) fn is_fast(settings: &SloSettings, counts: SliCounts) -> bool {
     let is_reached = |pair: &BurnWindows| pair.state == FAST && rate(settings, counts) >= pair.threshold;
     counts.bad() >= BAD_MIN && PAIRS.iter().any(is_reached)
 }
@@ -119,7 +119,7 @@ mod tests {
     /// The state of an SLO of 99 %, if these shares of a hundred requests a minute fail: in the last 40 minutes, the
     /// hour before that, and earlier.
     fn with_bad(bad: [u64; 3]) -> ObjectiveState {
-        let settings = ObjectiveSettings {
+        let settings = SloSettings {
             host: "orders".into(),
             sli: Sli::Availability,
             target: 0.99,

@@ -10,7 +10,7 @@ use std::{
 use client::{ClientError, Comparison};
 use config::TelemetrySettings;
 use proto::mesh::ObjectiveState;
-use resources::kinds::objective::ObjectiveSettings;
+use resources::kinds::objective::SloSettings;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{ObserveState, report::unix_time};
 
-/// The lock of the member that computes the SLOs.
+/// The leader election lock of the SLO evaluator.
 const LOCK: &str = "/mesh/objectives-member";
 /// After this time, another member takes over.
 const LOCK_TTL: Duration = Duration::from_secs(10);
@@ -38,7 +38,7 @@ const RECOUNTED_MINUTES: u64 = 3;
 /// Namespace and name.
 type Id = (String, String);
 
-/// Computes the SLOs while there are any and this member is their leader. Runs until dropped.
+/// Evaluates the SLOs while there are any and this member is their leader. Runs until dropped.
 pub(crate) async fn run(observe: Arc<ObserveState>) {
     let needed = || async {
         let is_stopping =
@@ -77,7 +77,7 @@ struct TrackedSlo {
 }
 
 impl SloEvaluator<'_> {
-    /// Computes the SLOs until there are none, or the store does not respond.
+    /// Evaluates the SLOs until there are none, or the store does not respond.
     async fn run(mut self) -> Result<(), ClientError> {
         let mut settings = self.observe.settings.clone();
         let mut known = None;
@@ -105,13 +105,13 @@ impl SloEvaluator<'_> {
         });
         let mut states = Vec::new();
         for (id, settings) in &settings.objectives {
-            states.push(self.compute_one(id, settings).await?);
+            states.push(self.evaluate_one(id, settings).await?);
         }
         self.observe.objectives.set(Some(states));
         Ok(())
     }
 
-    async fn compute_one(&mut self, id: &Id, settings: &ObjectiveSettings) -> Result<ObjectiveState, ClientError> {
+    async fn evaluate_one(&mut self, id: &Id, settings: &SloSettings) -> Result<ObjectiveState, ClientError> {
         let now = unix_time().as_secs();
         let mut slo = if let Some(slo) = self.slos.remove(id) {
             slo
@@ -133,7 +133,7 @@ impl SloEvaluator<'_> {
     }
 
     /// Counts the last minutes of the whole mesh.
-    async fn count(&self, slo: &mut TrackedSlo, settings: &ObjectiveSettings, now: u64) {
+    async fn count(&self, slo: &mut TrackedSlo, settings: &SloSettings, now: u64) {
         if let Some(reports) = sli::query(self.observe, settings, now.saturating_sub(slo.from * 60)).await {
             slo.sums.set(slo.from, sli::by_time(reports, settings, 60));
             slo.sums.close(now.saturating_sub(REPORT_DELAY) / 60, settings.window);

@@ -4,7 +4,7 @@
 //! In:   the SLOs of the configuration, and the traffic of the whole mesh.
 //! Out:  the state of each SLO; a `VirtualService` that is rolled back.
 //!
-//! - One member computes all SLOs. It is elected, and another one takes over within seconds.
+//! - One member evaluates all SLOs. It is elected, and another one takes over within seconds.
 //! - The counts of whole hours survive restarts of all members. Windows of up to six hours are counted from memory.
 
 mod burn;
@@ -27,7 +27,7 @@ use crate::{
     series::{Sample, Series},
 };
 
-/// What the member that computes the SLOs needs.
+/// What the SLO evaluator needs.
 #[derive(Clone, Debug)]
 pub struct Clients {
     /// The store. It may write `/mesh/objectives/`.
@@ -38,9 +38,9 @@ pub struct Clients {
 
 /// The states of all SLOs, if this member computes them.
 #[derive(Default)]
-pub(crate) struct Objectives(Mutex<Option<Arc<Vec<ObjectiveState>>>>);
+pub(crate) struct SloStates(Mutex<Option<Arc<Vec<ObjectiveState>>>>);
 
-impl Objectives {
+impl SloStates {
     fn set(&self, states: Option<Vec<ObjectiveState>>) {
         *self.0.lock() = states.map(Arc::new);
     }
@@ -66,7 +66,7 @@ impl ObserveState {
             return Vec::new();
         }
         let send = |mut client: ObserveClient<_>, _| async move {
-            client.objectives(ObjectivesRequest { this_member: true }).await
+            client.objectives(ObjectivesRequest { local_only: true }).await
         };
         let responses = self.others.fan_out(self.other_members(), &ObserveRequest::default(), send).await;
         let states = responses.into_iter().filter_map(|(_, response)| response).map(|response| response.objectives);

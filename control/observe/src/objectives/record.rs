@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, iter::once};
 
 use client::{Client, ClientError, Comparison, Delete, Get, Op};
-use resources::kinds::objective::{ObjectiveSettings, Sli};
+use resources::kinds::objective::{SloSettings, Sli};
 use serde::{Deserialize, Serialize};
 use types::KeyRange;
 
@@ -45,7 +45,7 @@ struct Hour {
 }
 
 /// What the counts are of. Counts of something else are deleted, so this text must never change.
-pub(super) fn counted(settings: &ObjectiveSettings) -> String {
+pub(super) fn counted(settings: &SloSettings) -> String {
     match settings.sli {
         Sli::Availability => format!("{} availability", settings.host),
         Sli::Latency(limit) => format!("{} latency {}us", settings.host, limit.as_micros()),
@@ -65,7 +65,7 @@ pub(super) async fn read(
     store: &Client,
     fence: &Comparison,
     id: &(String, String),
-    settings: &ObjectiveSettings,
+    settings: &SloSettings,
 ) -> Result<(Record, RequestSums), ClientError> {
     let found = store.get(Get::prefix(prefix(id))).await?;
     let mut record = Record::default();
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn the_stored_identity_is_spelled_out() {
         let identity = |sli| {
-            counted(&ObjectiveSettings {
+            counted(&SloSettings {
                 host: "orders".into(),
                 sli,
                 target: 0.99,
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_keys_of_deleted_objectives_are_deleted() {
+    fn only_the_keys_of_deleted_slos_are_deleted() {
         let ranges = ranges_of_others(&["a", "a-b", "c"].map(|name| ("shop".to_owned(), name.to_owned())));
         for (key, is_deleted) in [
             ("/mesh/objectives/shop/a/state", false),

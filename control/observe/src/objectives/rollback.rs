@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, ops::RangeBounds};
 
 use client::ClientError;
 use control::{Change, Editor, Mode};
-use resources::{Author, Id, Kind, Version, kinds::objective::ObjectiveSettings};
+use resources::{Author, Id, Kind, Version, kinds::objective::SloSettings};
 use tracing::{debug, error, warn};
 use types::Revision;
 
@@ -49,7 +49,7 @@ enum RollbackError {
 pub(super) async fn evaluate(
     observe: &ObserveState,
     slo: &Name,
-    settings: &ObjectiveSettings,
+    settings: &SloSettings,
     record: &mut Record,
     now: u64,
 ) -> bool {
@@ -103,7 +103,7 @@ fn baseline_start(record: &Record) -> u64 {
 }
 
 /// Whether the last change burns the budget. `requests`: by second of Unix time.
-fn is_regression(settings: &ObjectiveSettings, record: &Record, requests: &BTreeMap<u64, SliCounts>) -> bool {
+fn is_regression(settings: &SloSettings, record: &Record, requests: &BTreeMap<u64, SliCounts>) -> bool {
     let end = record.route_changed.saturating_sub(DETECTION_DELAY);
     let whole = sum(requests, &(baseline_start(record)..end));
     // The average of five minutes would hide an outage that has just begun.
@@ -123,7 +123,7 @@ fn sum(requests: &BTreeMap<u64, SliCounts>, seconds: &impl RangeBounds<u64>) -> 
 
 async fn roll_back(editor: &Editor, author: Author, route: &Id, current: Version, record: &mut Record, now: u64) {
     let changed = current.modified.get();
-    record.rollout = match apply_earlier(editor, author, route, current).await {
+    record.rollout = match apply_previous_revision(editor, author, route, current).await {
         Ok(Some(revision)) => {
             record_change(record, revision, now);
             record.decided = revision;
@@ -148,7 +148,7 @@ async fn roll_back(editor: &Editor, author: Author, route: &Id, current: Version
 }
 
 /// Applies the resource as it was before its last change. Returns the new revision; `None` if it did not exist.
-async fn apply_earlier(
+async fn apply_previous_revision(
     editor: &Editor,
     author: Author,
     route: &Id,
@@ -185,7 +185,7 @@ mod tests {
 
     /// `failed`: the percentage of failed requests in each second.
     fn is_rolled_back_if(previous: u64, failed: impl Fn(u64) -> u64) -> bool {
-        let settings = ObjectiveSettings {
+        let settings = SloSettings {
             host: "orders".into(),
             sli: Sli::Availability,
             target: 0.99,

@@ -1,9 +1,9 @@
-//! The SLI: counts good requests and all requests.
+//! The SLI: counts good requests and total requests.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use proto::mesh::{ObserveRequest, Traffic, TrafficResponse};
-use resources::kinds::objective::{ObjectiveSettings, Sli};
+use resources::kinds::objective::{SloSettings, Sli};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 use types::DurationHistogram;
@@ -37,7 +37,7 @@ impl SliCounts {
 /// Queries all members for the reports about the SLO's service in the last `seconds`. Logs a failure.
 pub(super) async fn query(
     observe: &ObserveState,
-    settings: &ObjectiveSettings,
+    settings: &SloSettings,
     seconds: u64,
 ) -> Option<TrafficResponse> {
     let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
@@ -48,7 +48,7 @@ pub(super) async fn query(
 }
 
 /// The requests to a service in each `span` of seconds, by Unix time divided by `span`.
-pub(super) fn by_time(reports: TrafficResponse, settings: &ObjectiveSettings, span: u64) -> BTreeMap<u64, SliCounts> {
+pub(super) fn by_time(reports: TrafficResponse, settings: &SloSettings, span: u64) -> BTreeMap<u64, SliCounts> {
     let edges = edges::deduplicate(reports.edges, &reports.reporting.into_iter().collect());
     let calls = edges
         .iter()
@@ -89,7 +89,7 @@ fn within(durations: &[u64], limit: Duration) -> u64 {
 }
 
 /// For example `99.9 % of requests succeed in 30 days`.
-pub(super) fn text(settings: &ObjectiveSettings) -> String {
+pub(super) fn text(settings: &SloSettings) -> String {
     let percent = (settings.target * 1e6).round() / 1e4;
     let good = match settings.sli {
         Sli::Availability => "succeed".to_owned(),
@@ -104,9 +104,9 @@ mod tests {
 
     use super::*;
 
-    fn objective(sli: Sli) -> ObjectiveSettings {
+    fn objective(sli: Sli) -> SloSettings {
         let window = Duration::from_hours(720);
-        ObjectiveSettings { host: "orders".into(), sli, target: 0.999, window, rollback: None }
+        SloSettings { host: "orders".into(), sli, target: 0.999, window, rollback: None }
     }
 
     #[test]

@@ -33,7 +33,7 @@ fn join(later: &mut ObservedProxy, earlier: &mut ObservedProxy) -> bool {
         std::mem::swap(later, earlier);
     }
     if let (Some(roots), Some(merged)) = (&later.state, &mut earlier.state) {
-        merged.roots_version = roots.roots_version;
+        merged.trust_bundle_version = roots.trust_bundle_version;
     }
     true
 }
@@ -59,10 +59,10 @@ mod tests {
 
     #[test]
     fn an_envoy_and_the_proxy_that_gets_its_roots_are_one() {
-        let proxy = |id: &str, types: &[&str], roots_version| {
+        let proxy = |id: &str, types: &[&str], trust_bundle_version| {
             let types = types.iter().map(|url| TypeStatus { type_url: (*url).to_owned(), ..TypeStatus::default() });
             let state =
-                ProxyState { id: id.to_owned(), types: types.collect(), roots_version, ..ProxyState::default() };
+                ProxyState { id: id.to_owned(), types: types.collect(), trust_bundle_version, ..ProxyState::default() };
             ObservedProxy { state: Some(state), ..ObservedProxy::default() }
         };
         let roots = [SECRET];
@@ -71,7 +71,7 @@ mod tests {
             let found =
                 dedup_proxies(vec![proxy("a", first.0, first.1), proxy("a", second.0, second.1), proxy("b", &all, 3)]);
             let states = found.into_iter().filter_map(|proxy| proxy.state);
-            let listed: Vec<_> = states.map(|state| (state.id, state.types.len(), state.roots_version)).collect();
+            let listed: Vec<_> = states.map(|state| (state.id, state.types.len(), state.trust_bundle_version)).collect();
             assert_eq!(listed, [("a".to_owned(), 2, 7), ("b".to_owned(), 2, 3)]);
         }
     }

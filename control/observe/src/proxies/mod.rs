@@ -14,7 +14,7 @@ use proto::mesh::{ObservedProxy, ProxyReport, ProxyState, UnhealthyEndpoint};
 use types::SpiffeId;
 
 pub(crate) use dedup::dedup_proxies;
-pub use state::{ConfigState, ProxyNode, proxy_problems};
+pub use state::{SyncStatus, ProxyNode, proxy_problems};
 
 /// Problems of one proxy that are kept.
 const PROBLEMS_MAX: usize = 16;
@@ -34,7 +34,7 @@ pub(crate) struct ProxyKey {
 
 #[derive(Debug)]
 struct LastReport {
-    /// The number of the stream that carried the report.
+    /// The ID of the stream that carried the report.
     stream: u64,
     certificate_not_after: i64,
     problems: Vec<String>,
@@ -59,7 +59,7 @@ impl Reports {
         Self { max, account_max, last_stream: 0, proxies: HashMap::new() }
     }
 
-    /// The number of a new stream.
+    /// The ID of a new stream.
     pub(crate) fn new_stream(&mut self) -> u64 {
         self.last_stream += 1;
         self.last_stream

@@ -5,7 +5,7 @@ use proto::mesh::{ObservedProxy, TypeStatus};
 /// The xDS sync status of a proxy. It displays as `mesh status` shows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 #[display(rename_all = "lowercase")]
-pub enum ConfigState {
+pub enum SyncStatus {
     /// It has not acknowledged its first configuration yet.
     Starting,
     /// It has acknowledged the newest configuration.
@@ -19,7 +19,7 @@ pub enum ConfigState {
     Disconnected,
 }
 
-impl ConfigState {
+impl SyncStatus {
     /// `revisions`: those of the configuration, in order.
     pub fn of(proxy: &ObservedProxy, revisions: &[i64]) -> Self {
         let types = proxy.state.as_ref().map(|state| state.types.as_slice()).unwrap_or_default();

@@ -19,7 +19,7 @@ use tokio::{
 use tonic::Status;
 use types::{RateLimiter, SpiffeId};
 
-use super::{pairs::Pairs, reasons::explained, taps::OpenTap};
+use super::{pairs::RequestCorrelator, reasons::explained, taps::OpenTap};
 use crate::ObserveState;
 
 /// Messages that are buffered for a slow subscriber. Further requests are dropped.
@@ -37,11 +37,11 @@ pub(super) fn tap(
     let rate = shared.requests.taps.rate(request.rate_max);
     let filter = request.filter.unwrap_or_default();
     // Two proxies log most requests.
-    let logged = if request.this_member { rate } else { rate.saturating_mul(2) };
+    let logged = if request.local_only { rate } else { rate.saturating_mul(2) };
     let (sender, receiver) = mpsc::channel(QUEUE_MESSAGES);
     let own = shared.requests.taps.open(user, filter.clone(), logged, sender.clone())?;
     let mut tasks = JoinSet::new();
-    let receiver = if request.this_member {
+    let receiver = if request.local_only {
         receiver
     } else {
         tasks.spawn(read_others(Arc::clone(shared), filter, logged, sender));
@@ -64,7 +64,7 @@ struct TapSession {
 
 /// Reads the requests of all other members.
 async fn read_others(shared: Arc<ObserveState>, filter: TapFilter, rate: u32, sender: mpsc::Sender<LoggedRequests>) {
-    let request = TapRequest { filter: Some(filter), rate_max: rate, this_member: true };
+    let request = TapRequest { filter: Some(filter), rate_max: rate, local_only: true };
     let mut reading = HashMap::<String, AbortHandle>::new();
     let mut tasks = JoinSet::new();
     loop {
@@ -105,11 +105,11 @@ async fn read_member(
 
 /// Merges the two proxies' log entries of each request, and enforces the tap's cluster-wide rate limit.
 async fn join_pairs(mut receiver: mpsc::Receiver<LoggedRequests>, sender: mpsc::Sender<LoggedRequests>, rate: u32) {
-    let mut pairs = Pairs::default();
+    let mut pairs = RequestCorrelator::default();
     let mut limiter = RateLimiter::new(rate.into(), Duration::from_secs(1), 1);
     let mut dropped = 0;
     loop {
-        let due = pairs.next_due().map(tokio::time::Instant::from_std);
+        let due = pairs.next_deadline().map(tokio::time::Instant::from_std);
         let found = tokio::select! {
             message = receiver.recv() => {
                 let Some(message) = message else { return };

@@ -1,7 +1,7 @@
 //! Envoy's access log service. Source: `envoy.service.accesslog.v3.AccessLogService`.
 //!
 //! - The log `meshstore` is for taps, and counts as traffic. The name of every other log is that of a backend.
-//! - An Envoy opens a stream for each log and each of its threads.
+//! - An Envoy opens a stream for each log and each of its worker threads.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 

@@ -17,7 +17,7 @@ const WAITING_MAX: usize = 10_000;
 
 /// Requests that only one proxy has logged so far.
 #[derive(Default)]
-pub(super) struct Pairs {
+pub(super) struct RequestCorrelator {
     /// In the order of arrival.
     waiting: VecDeque<UnpairedRequest>,
 }
@@ -29,7 +29,7 @@ struct UnpairedRequest {
     is_paired: bool,
 }
 
-impl Pairs {
+impl RequestCorrelator {
     /// Adds one proxy's entry. Returns a request that is ready to be sent.
     pub(super) fn add(&mut self, request: LoggedRequest, now: Instant) -> Option<LoggedRequest> {
         // Without mutual TLS there is no other proxy.
@@ -52,7 +52,7 @@ impl Pairs {
     }
 
     /// The deadline of the oldest unpaired request.
-    pub(super) fn next_due(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.waiting.front().map(|waiting| waiting.since + WAIT)
     }
 
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn both_sides_of_a_request_become_one() {
-        let mut pairs = Pairs::default();
+        let mut pairs = RequestCorrelator::default();
         let now = Instant::now();
         let sent = LoggedRequest { duration_micros: 900, response_code: 403, ..request("1", "ratings", false) };
         let received = LoggedRequest {
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn a_request_with_one_proxy_is_sent_unpaired() {
-        let mut pairs = Pairs::default();
+        let mut pairs = RequestCorrelator::default();
         let now = Instant::now();
         assert_eq!(pairs.add(request("1", "reviews", false), now), None);
         assert_eq!(pairs.add(request("1", "ratings", true), now), None, "the same ID, and another service");

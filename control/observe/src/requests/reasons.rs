@@ -14,16 +14,16 @@ const FLAGS: [(&str, &str); 20] = [
     ("DI", "a VirtualService injects a delay"),
     ("UT", "the request timed out"),
     ("UC", "the endpoint closed the connection"),
-    ("UR", "the endpoint refused the stream"),
-    ("URX", "all retries failed"),
+    ("UR", "the endpoint reset the stream"),
+    ("URX", "upstream retry limit exceeded"),
     ("DC", "the client disconnected before the response"),
     ("DPE", "downstream protocol error"),
     ("UPE", "upstream protocol error"),
-    ("DF", "the name of the endpoint does not resolve"),
+    ("DF", "DNS resolution failed"),
     ("UAEX", "denied by external authorization"),
     ("RL", "rate limited"),
-    ("SI", "the stream was idle for too long"),
-    ("DT", "the connection was open for too long"),
+    ("SI", "stream idle timeout"),
+    ("DT", "the max connection duration was reached"),
 ];
 
 /// Fills in a request's details from its response flags, if its proxy gave none.
@@ -46,7 +46,7 @@ mod tests {
             let details = details.to_owned();
             explained(LoggedRequest { response_flags, details, ..LoggedRequest::default() }).details
         };
-        assert_eq!(reason("UH,URX", ""), "no healthy endpoint, all retries failed");
+        assert_eq!(reason("UH,URX", ""), "no healthy endpoint, upstream retry limit exceeded");
         assert_eq!(reason("UAEX", "denied by default/opa"), "denied by default/opa");
         assert_eq!(reason("-", ""), "");
     }

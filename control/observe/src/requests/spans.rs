@@ -9,7 +9,7 @@ use proto::opentelemetry::collector::trace::v1::{
 };
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
-use crate::{ObserveService, backends::messages::text};
+use crate::{ObserveService, backends::messages::string_attribute};
 
 /// Names of backends, separated by commas.
 const BACKEND: &str = "x-meshstore-backend";
@@ -36,7 +36,7 @@ impl TraceService for ObserveService {
         for resource in &mut spans.resource_spans {
             let attributes = &mut resource.resource.get_or_insert_default().attributes;
             attributes.retain(|attribute| attribute.key != SENDER);
-            attributes.push(text(SENDER, &account.to_string()));
+            attributes.push(string_attribute(SENDER, &account.to_string()));
         }
         if !self.0.requests.export(&origin, || self.0.backends.trace(names.as_deref(), &spans)) {
             let text = format!("the proxies of {origin} send too many spans: try again later");

@@ -25,7 +25,7 @@ pub(crate) struct Taps {
 
 #[derive(Default)]
 struct Subscribers {
-    last_number: u64,
+    last_id: u64,
     open: Vec<Subscriber>,
 }
 
@@ -88,8 +88,8 @@ impl Taps {
             );
             return Err(Status::resource_exhausted(text));
         }
-        subscribers.last_number += 1;
-        let number = subscribers.last_number;
+        subscribers.last_id += 1;
+        let number = subscribers.last_id;
         let limiter = RateLimiter::new(rate.into(), Duration::from_secs(1), 1);
         subscribers.open.push(Subscriber { number, user, filter, rate, limiter, sender, dropped: 0 });
         self.tap_config.send_replace(tap_config(&subscribers.open));

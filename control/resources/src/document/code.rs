@@ -13,7 +13,7 @@ pub enum Code {
     /// `ConflictingSidecarWorkloadSelectors`.
     ConflictingSidecars = 110,
     /// `MultipleSidecarsWithoutWorkloadSelectors`.
-    SeveralDefaultSidecars = 111,
+    MultipleSidecarsWithoutSelectors = 111,
     /// `VirtualServiceDestinationPortSelectorRequired`.
     PortRequired = 112,
     /// `PortNameIsNotUnderNamingConvention`.
@@ -25,7 +25,7 @@ pub enum Code {
     /// `VirtualServiceHostNotFoundInGateway`.
     HostNotInGateway = 132,
     /// `SchemaWarning`.
-    WithoutEffect = 133,
+    SchemaWarning = 133,
     /// `ConflictingGateways`.
     ConflictingGateways = 145,
     /// `UnknownDestinationRuleHost`.

@@ -184,7 +184,7 @@ fn describe_found(found: de::Unexpected<'_>) -> String {
         de::Unexpected::Str(text) => format!("the string {text:?}"),
         de::Unexpected::Seq => "a list".to_owned(),
         de::Unexpected::Map => "a map".to_owned(),
-        de::Unexpected::Unit => "nothing".to_owned(),
+        de::Unexpected::Unit => "null".to_owned(),
         _ => "another value".to_owned(),
     }
 }
@@ -366,7 +366,7 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        // An enum without a published default has an empty value, which is not a valid value.
+        // An enum without a default in the upstream API has an empty value, which is not a valid value.
         let named: Vec<_> = variants.iter().copied().filter(|variant| !variant.is_empty()).collect();
         let one_of = format!("one of {}", named.join(", "));
         let text = self.node.text().ok_or_else(|| self.expected(&one_of, String::new()))?;

@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-/// Declares a struct of the published API. All fields are optional. An unset field is not serialized.
+/// Declares a struct of the public API. All fields are optional. An unset field is not serialized.
 ///
 /// The doc comments are the user reference in `docs/reference/kinds/`. A field's comment starts with "Required." if
 /// validation demands the field, and ends with "Default: …" if omitting it means something.
@@ -37,9 +37,9 @@ macro_rules! message {
 }
 pub(crate) use message;
 
-/// Declares an enum of the published API. The first value is the default. The doc comments are user documentation, as in
+/// Declares an enum of the public API. The first value is the default. The doc comments are user documentation, as in
 /// `message!`.
-macro_rules! choice {
+macro_rules! enumeration {
     (
         $(#[doc = $doc:expr])*
         $name:ident {
@@ -67,7 +67,7 @@ macro_rules! choice {
         #[cfg(test)]
         impl $crate::document::reflection::Reflect for $name {
             fn reflect() -> $crate::document::reflection::Type {
-                $crate::document::reflection::Type::choice(stringify!($name), &[$($doc),*], &[
+                $crate::document::reflection::Type::enumeration(stringify!($name), &[$($doc),*], &[
                     ($first_text, &[$($first_doc),*]),
                     $(($text, &[$($variant_doc),*]),)*
                 ])
@@ -75,7 +75,7 @@ macro_rules! choice {
         }
     };
 }
-pub(crate) use choice;
+pub(crate) use enumeration;
 
 /// Whether a field has its default value, which protobuf's JSON mapping omits.
 pub(crate) fn is_unset<T: Default + PartialEq>(value: &T) -> bool {

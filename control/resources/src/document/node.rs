@@ -18,7 +18,7 @@ const DOCUMENTS_MAX: usize = 100_000;
 const NODES_MAX: usize = 4_000_000;
 /// Maximum number of anchors, and of aliases, of a source.
 const ALIASES_MAX: usize = 1_000;
-/// The deepest nesting of lists and maps. Published fields need about 12 levels.
+/// The deepest nesting of lists and maps. API fields need about 12 levels.
 const DEPTH_MAX: usize = 40;
 /// Characters of a string in an error message.
 const SHOWN_MAX: usize = 60;
@@ -126,7 +126,7 @@ impl Node {
     /// Describes the value in an error message. Of a string, only the beginning: it may be a private key.
     pub(crate) fn describe(&self) -> String {
         match &self.value {
-            Value::Null => "nothing".to_owned(),
+            Value::Null => "null".to_owned(),
             Value::Bool(value) => format!("the boolean {value}"),
             Value::Integer(value) => format!("the number {value}"),
             Value::Float(value) => format!("the number {value}"),

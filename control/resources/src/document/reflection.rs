@@ -1,6 +1,6 @@
-//! Describes the published types with their doc comments, for the tests that generate the reference and `schema.txt`.
+//! Describes the API types with their doc comments, for the tests that generate the reference and `schema.txt`.
 //!
-//! `message!` and `choice!` implement [`Reflect`] only in test builds, so the binary contains none of these texts.
+//! `message!` and `enumeration!` implement [`Reflect`] only in test builds, so the binary contains none of these texts.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ pub(crate) trait Reflect {
     fn reflect() -> Type;
 }
 
-/// The type of a published field.
+/// The type of an API field.
 pub(crate) enum Type {
     Scalar(Scalar),
     Enum(Enum),
@@ -33,11 +33,11 @@ pub(crate) enum Scalar {
     Duration,
 }
 
-/// A type that `choice!` declares.
+/// A type that `enumeration!` declares.
 pub(crate) struct Enum {
     pub(crate) name: &'static str,
     pub(crate) doc: String,
-    /// The published name and the doc comment of each value. The first is the default.
+    /// The serialized name and the doc comment of each value. The first is the default.
     pub(crate) values: Vec<(&'static str, String)>,
 }
 
@@ -60,7 +60,7 @@ impl Type {
         Self::Message(Message { name, doc: unwrap_lines(doc), fields })
     }
 
-    pub(crate) fn choice(name: &'static str, doc: &[&str], values: &[(&'static str, &[&str])]) -> Self {
+    pub(crate) fn enumeration(name: &'static str, doc: &[&str], values: &[(&'static str, &[&str])]) -> Self {
         let values = values.iter().map(|(value, doc)| (*value, unwrap_lines(doc))).collect();
         Self::Enum(Enum { name, doc: unwrap_lines(doc), values })
     }

@@ -1,4 +1,4 @@
-//! Published fields and values that the mesh does not honour, each with its reason.
+//! Upstream API fields and values that the mesh does not honour, each with its reason.
 //!
 //! ```text
 //! const UNSUPPORTED: &'static [Unsupported] = &[
@@ -14,7 +14,7 @@
 pub(crate) struct Unsupported {
     /// The name of the Rust type.
     pub(crate) of: &'static str,
-    /// The published names.
+    /// The names in YAML.
     pub(crate) names: &'static [&'static str],
     /// Why, and what to use instead. It follows a colon: lower case, without a full stop.
     pub(crate) reason: &'static str,

@@ -120,7 +120,7 @@ impl Check {
         for (index, host) in hosts.iter().enumerate() {
             self.host(format_args!("{field}[{index}]"), host);
             if hosts[..index].contains(host) {
-                self.issue(format_args!("{field}[{index}]"), format!("host {host:?} is given twice"), "keep one");
+                self.issue(format_args!("{field}[{index}]"), format!("duplicate host {host:?}"), "keep one");
             }
         }
     }
@@ -144,7 +144,7 @@ impl Check {
         }
     }
 
-    /// IP addresses, or ranges of them.
+    /// IP addresses or CIDR ranges.
     pub(crate) fn subnets(&mut self, field: impl Display, subnets: &[String]) {
         for (index, text) in subnets.iter().enumerate() {
             if let Err(error) = text.parse::<Subnet>() {
@@ -260,10 +260,10 @@ impl Check {
         let mut names = Vec::new();
         for (index, (number, name)) in ports.enumerate() {
             if let Some(number) = number.filter(|number| numbers.contains(number)) {
-                self.issue(format_args!("spec.ports[{index}]"), format!("port {number} is given twice"), "keep one");
+                self.issue(format_args!("spec.ports[{index}]"), format!("duplicate port {number}"), "keep one");
             }
             if !name.is_empty() && names.contains(&name) {
-                let message = format!("port name {name:?} is given twice");
+                let message = format!("duplicate port name {name:?}");
                 self.issue(format_args!("spec.ports[{index}].name"), message, "");
             }
             numbers.extend(number);
@@ -272,7 +272,7 @@ impl Check {
     }
 
     pub(crate) fn port_name(&mut self, field: impl Display, name: &str) {
-        if !is_label(name) {
+        if !is_dns_label(name) {
             self.issue(field, format!("{name:?} is not a valid port name: use a-z, 0-9 and '-'"), "");
         }
     }
@@ -336,6 +336,6 @@ impl Issue {
 }
 
 /// Whether `text` is one label of a DNS name.
-pub fn is_label(text: &str) -> bool {
+pub fn is_dns_label(text: &str) -> bool {
     is_dns_name(text) && !text.contains('.')
 }

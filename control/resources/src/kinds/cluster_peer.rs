@@ -9,7 +9,7 @@ use types::{TrustDomain, is_dns_name};
 
 use super::{
     ConfigKind, Names,
-    check::{Check, is_label},
+    check::{Check, is_dns_label},
     config_map::DEFAULT_TRUST_DOMAIN,
 };
 use crate::document::field::message;
@@ -46,7 +46,7 @@ impl ConfigKind for ClusterPeer {
                 format!("use {PEERS_NAMESPACE}"),
             );
         }
-        if !is_label(&check.id().name) {
+        if !is_dns_label(&check.id().name) {
             check.issue("metadata.name", "the name of a peer must be a single DNS label", "use a-z, 0-9 and '-'");
         }
         self.check_trust(check);

@@ -8,7 +8,7 @@ mod published;
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use super::{Kind, config_map::MeshConfig, objective::Window, secret::Confidential, service::TargetPort};
+use super::{Kind, config_map::MeshConfig, objective::Window, secret::SecretString, service::TargetPort};
 use crate::document::reflection::{Reflect, Type, scalars};
 use page::Page;
 
@@ -16,7 +16,7 @@ const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/referen
 const UPDATE: &str = "UPDATE_DOCS=1 cargo test -p meshstore-resources documentation";
 
 scalars! {
-    Confidential => String,
+    SecretString => String,
     TargetPort => IntegerOrString,
     Window => Duration,
 }
@@ -66,7 +66,7 @@ fn collect_paths(of: &Type, path: &str, paths: &mut Vec<String>) {
     }
     match of {
         Type::Scalar(_) => {}
-        Type::Enum(choice) => paths.extend(choice.values.iter().map(|(value, _)| format!("{path}={value}"))),
+        Type::Enum(enumeration) => paths.extend(enumeration.values.iter().map(|(value, _)| format!("{path}={value}"))),
         Type::Optional(inner) => collect_paths(inner, path, paths),
         Type::List(item) | Type::Map(_, item) => collect_paths(item, &format!("{path}.*"), paths),
         Type::Message(message) => {

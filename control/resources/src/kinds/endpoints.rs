@@ -5,7 +5,7 @@
 use super::{ConfigKind, Names, check::Check, service::Transport};
 use crate::document::{
     Ignored, Unsupported,
-    field::{choice, message},
+    field::{enumeration, message},
 };
 
 message! {
@@ -22,7 +22,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// An address family.
     AddressType {
         /// IPv4 addresses.
@@ -126,7 +126,7 @@ impl ConfigKind for EndpointSlice {
 
     const SERVER_POPULATED: &'static [Ignored] = KUBERNETES_FIELDS;
 
-    const FIELDS_AT_TOP: bool = true;
+    const HAS_NO_SPEC: bool = true;
 
     const HAS_REFERENCES: bool = false;
 
@@ -146,7 +146,7 @@ impl ConfigKind for Endpoints {
 
     const SERVER_POPULATED: &'static [Ignored] = KUBERNETES_FIELDS;
 
-    const FIELDS_AT_TOP: bool = true;
+    const HAS_NO_SPEC: bool = true;
 
     const HAS_REFERENCES: bool = false;
 

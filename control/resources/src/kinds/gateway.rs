@@ -5,7 +5,7 @@ mod tls;
 use std::collections::BTreeMap;
 
 use super::{ConfigKind, Kind, Names, check::Check, resource::Id};
-use crate::document::field::{choice, message};
+use crate::document::field::{enumeration, message};
 
 pub use tls::{ServerTls, TlsMode, TlsProtocol};
 
@@ -32,7 +32,7 @@ message! {
         /// Required. DNS names, wildcards or `*`. With `NAMESPACE/HOST`, only virtual services of that namespace may
         /// bind to the host; `.` is the gateway's namespace.
         hosts: Vec<String>,
-        /// A name for the reader; the mesh does not use it.
+        /// An informational name; the mesh does not use it.
         name: String,
         /// TLS settings. Required for `HTTPS` and `TLS`. An HTTP server may set only `httpsRedirect`.
         tls: Option<ServerTls>,
@@ -48,7 +48,7 @@ message! {
         number: u32,
         /// Required. The protocol on the port.
         protocol: GatewayProtocol,
-        /// A name for the reader; the mesh does not use it.
+        /// An informational name; the mesh does not use it.
         name: String,
         /// The port that the proxy binds. Default: the `targetPort` for `number` in a Service that selects the proxy,
         /// else `number`.
@@ -56,7 +56,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// The protocol of a gateway port.
     GatewayProtocol {
         /// No protocol was given, which validation rejects.
@@ -109,7 +109,7 @@ impl Server {
         self.tls().is_some_and(ServerTls::needs_client_certificate)
     }
 
-    /// The hosts without the namespaces that may use them.
+    /// The hosts without their namespace prefixes.
     pub fn host_names(&self) -> impl Iterator<Item = &str> {
         self.hosts.iter().map(|host| host.split_once('/').map_or(host.as_str(), |(_, host)| host))
     }

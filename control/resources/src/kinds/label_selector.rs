@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::check::Check;
 use crate::{
-    document::field::{choice, message},
+    document::field::{enumeration, message},
     host::selects,
 };
 
@@ -14,13 +14,13 @@ message! {
         /// Labels that must be present with exactly these values.
         match_labels: BTreeMap<String, String>,
         /// Set-based conditions on labels.
-        match_expressions: Vec<LabelRequirement>,
+        match_expressions: Vec<LabelSelectorRequirement>,
     }
 }
 
 message! {
     /// A condition on one label.
-    LabelRequirement {
+    LabelSelectorRequirement {
         /// Required. The name of the label.
         key: String,
         /// Required. How the label is compared with `values`.
@@ -30,7 +30,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// How a label is compared.
     Operator {
         /// The label has one of the values.
@@ -57,7 +57,7 @@ impl LabelSelector {
     }
 }
 
-impl LabelRequirement {
+impl LabelSelectorRequirement {
     fn holds(&self, labels: &BTreeMap<String, String>) -> bool {
         let value = labels.get(&self.key);
         let is_listed = value.is_some_and(|value| self.values.contains(value));

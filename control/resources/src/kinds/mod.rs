@@ -2,14 +2,14 @@
 //!
 //! Owns: the trait `ConfigKind`, the table of kinds at the end of this file, and one module for each kind.
 //!
-//! - Every published field is either in a kind's structs or in its `UNSUPPORTED` list, with a reason. No field is ignored silently.
+//! - Every upstream API field is either in a kind's structs or in its `UNSUPPORTED` list, with a reason. No field is ignored silently.
 //!
 //! # Adding a kind
 //!
 //! 1. Create `kinds/NAME.rs`, or a directory if it gets long. Declare the fields of `spec` with `message!` and
-//!    `choice!`.
+//!    `enumeration!`.
 //! 2. Implement `ConfigKind` for the outermost struct: names, `UNSUPPORTED`, `validate`. A kind whose fields are not in
-//!    `spec`, such as `Secret`, has `FIELDS_AT_TOP`.
+//!    `spec`, such as `Secret`, has `HAS_NO_SPEC`.
 //! 3. In this file, add its `mod` line and its line in the table, and delete it from `other_kinds.rs`.
 //! 4. Run `UPDATE_DOCS=1 cargo test -p meshstore-resources documentation`. It writes the kind's page in
 //!    `docs/reference/kinds/` from the doc comments, and adds its fields to `schema.txt`. List the page in `docs/SUMMARY.md`.
@@ -57,7 +57,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::document::{Ignored, Unsupported};
 
-pub use check::{Check, Issue, is_label};
+pub use check::{Check, Issue, is_dns_label};
 pub use names::KindFilter;
 pub(crate) use names::Names;
 pub(crate) use other_kinds::other_kind;
@@ -67,20 +67,20 @@ pub use resource::{CipherError, Id, KEY_PREFIX, Metadata, Resource, Stored, Unre
 pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     const NAMES: Names;
 
-    /// Published fields and values that are rejected or have no effect, with the reasons.
+    /// Upstream API fields and values that are rejected or have no effect, with the reasons.
     const UNSUPPORTED: &'static [Unsupported] = &[];
 
     /// Fields that a Kubernetes API server fills in. They are dropped.
     const SERVER_POPULATED: &'static [Ignored] = &[];
 
     /// Whether the kind's fields are beside `metadata`, not in `spec`.
-    const FIELDS_AT_TOP: bool = false;
+    const HAS_NO_SPEC: bool = false;
 
     /// Whether each resource belongs to a namespace. If not, the namespace in its name is empty.
     const IS_NAMESPACED: bool = true;
 
-    /// Whether the store keeps the kind's resources encrypted. The mesh API shows them after [`Self::redact_secrets`].
-    const IS_CONFIDENTIAL: bool = false;
+    /// Whether the kind's resources are encrypted at rest. The mesh API shows them after [`Self::redact_secrets`].
+    const IS_ENCRYPTED_AT_REST: bool = false;
 
     /// Whether resources of this kind refer to others, or others to them. Of a change that takes several transactions,
     /// the other kinds are stored first, so that no service appears before its policies.

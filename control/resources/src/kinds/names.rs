@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_may_use_every_published_version() {
+    fn documents_may_use_every_served_version() {
         for (api_version, kind, expected) in [
             ("v1", "Service", Kind::Service),
             ("gateway.networking.k8s.io/v1beta1", "Gateway", Kind::KubernetesGateway),

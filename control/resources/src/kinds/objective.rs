@@ -16,7 +16,7 @@ message! {
     ///
     /// Set exactly one of `availability` and `latency`.
     Objective {
-        /// Required. The name of a Service in the same namespace, or a full host name.
+        /// Required. The name of a Service in the same namespace, or a fully qualified host name.
         service: String,
         /// An SLO on the share of successful requests.
         availability: Option<Availability>,
@@ -144,14 +144,14 @@ impl Objective {
     }
 
     /// The settings for members.
-    pub fn settings(&self, stored: &Stored) -> Option<ObjectiveSettings> {
+    pub fn settings(&self, stored: &Stored) -> Option<SloSettings> {
         let (sli, target) = match (&self.availability, &self.latency) {
             (Some(Availability { target }), _) => (Sli::Availability, target),
             (None, Some(Latency { threshold, target })) => (Sli::Latency(threshold.as_ref()?.0), target),
             (None, None) => return None,
         };
-        Some(ObjectiveSettings {
-            host: stored.full_name(&self.service),
+        Some(SloSettings {
+            host: stored.fqdn(&self.service),
             sli,
             target: target / 100.0,
             window: self.window.map_or(WINDOW, |Window(window)| window),
@@ -177,7 +177,7 @@ impl Objective {
 
 /// An `Objective`.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ObjectiveSettings {
+pub struct SloSettings {
     /// The host name of the service.
     pub host: String,
     /// Which requests are good.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{ConfigKind, Names, check::Check};
 use crate::{
-    document::field::{choice, message},
+    document::field::{enumeration, message},
     host::ROOT_NAMESPACE,
 };
 
@@ -40,7 +40,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// Which connections a workload accepts.
     MutualTlsMode {
         /// Inherits the mode of the next wider scope.

@@ -12,7 +12,7 @@ const TARGETS_MAX: usize = 16;
 message! {
     /// A resource whose workloads a policy applies to. For a Service, its sidecars enforce the policy: there are no
     /// waypoints.
-    TargetRef {
+    PolicyTargetReference {
         /// `gateway.networking.k8s.io` for a Gateway or `GatewayClass`. Default: the core group.
         group: String,
         /// Required. `Service`, `Gateway`, or `GatewayClass` for a policy in `istio-system`.
@@ -29,13 +29,13 @@ message! {
 pub struct Scope<'a> {
     /// Selects workloads by their labels.
     pub selector: Option<&'a MatchLabels>,
-    pub(super) target_ref: Option<&'a TargetRef>,
-    pub(super) target_refs: &'a [TargetRef],
+    pub(super) target_ref: Option<&'a PolicyTargetReference>,
+    pub(super) target_refs: &'a [PolicyTargetReference],
 }
 
 impl<'a> Scope<'a> {
     /// `targetRefs`, and the older `targetRef`.
-    pub fn targets(self) -> impl Iterator<Item = &'a TargetRef> {
+    pub fn targets(self) -> impl Iterator<Item = &'a PolicyTargetReference> {
         self.target_ref.into_iter().chain(self.target_refs)
     }
 
@@ -61,13 +61,13 @@ impl<'a> Scope<'a> {
     }
 
     /// Each target with the path of its field.
-    pub fn fields(self) -> impl Iterator<Item = (String, &'a TargetRef)> {
+    pub fn fields(self) -> impl Iterator<Item = (String, &'a PolicyTargetReference)> {
         let listed = self.target_refs.iter().enumerate().map(|(index, one)| (format!("spec.targetRefs[{index}]"), one));
         self.target_ref.map(|one| ("spec.targetRef".to_owned(), one)).into_iter().chain(listed)
     }
 }
 
-impl TargetRef {
+impl PolicyTargetReference {
     /// The resource that it means in `policy`. `None` for a kind that cannot be a target.
     pub fn id(&self, policy: &Id) -> Option<Id> {
         Some(Id::new(Kind::of_name(&self.group, &self.kind)?, &policy.namespace, &self.name))

@@ -21,7 +21,7 @@ message! {
     }
 }
 
-/// Maximum number of selectors of an entry, and their maximum length. Linux has no longer paths.
+/// Maximum number of selectors of an entry, and their maximum length. That is Linux's `PATH_MAX`.
 const SELECTORS_MAX: usize = 8;
 const SELECTOR_BYTES_MAX: usize = 4096;
 

@@ -9,7 +9,7 @@ use super::{
     ConfigKind, Names,
     check::Check,
     peer_authentication::MatchLabels,
-    policy_scope::{Scope, TargetRef},
+    policy_scope::{Scope, PolicyTargetReference},
 };
 use crate::document::{Unsupported, field::message};
 
@@ -27,9 +27,9 @@ message! {
         /// whole mesh.
         selector: Option<MatchLabels>,
         /// Deprecated form of `targetRefs`, for a single target.
-        target_ref: Option<Box<TargetRef>>,
-        /// Applies the policy to at most 16 Gateways, gateway classes or Services. Excludes `selector`.
-        target_refs: Vec<TargetRef>,
+        target_ref: Option<Box<PolicyTargetReference>>,
+        /// Applies the policy to at most 16 Gateways, gateway classes or Services. Mutually exclusive with `selector`.
+        target_refs: Vec<PolicyTargetReference>,
         /// The accepted issuers.
         jwt_rules: Vec<JwtRule>,
     }
@@ -42,7 +42,7 @@ message! {
         issuer: String,
         /// The `aud` claim must contain one of these. Default: any audience.
         audiences: Vec<String>,
-        /// The issuer's public keys, as an inline JSON Web Key Set (JWKS). Excludes `jwksUri`.
+        /// The issuer's public keys, as an inline JSON Web Key Set (JWKS). Mutually exclusive with `jwksUri`.
         jwks: String,
         /// The URL from which the control plane fetches the JWKS. Default: found by OIDC discovery at `issuer`.
         jwks_uri: String,
@@ -140,7 +140,7 @@ impl JwtRule {
                     check.issue(format_args!("{field}.jwks"), error.to_string(), "");
                 }
             }
-            Some(url) if is_web_url(&url) => {}
+            Some(url) if is_http_url(&url) => {}
             Some(_) if self.jwks_uri.is_empty() => check.issue(
                 format_args!("{field}.jwksUri"),
                 "the JWKS is missing, and the issuer is not a URL for OIDC discovery",
@@ -179,7 +179,7 @@ impl JwtRule {
     }
 }
 
-fn is_web_url(url: &str) -> bool {
+fn is_http_url(url: &str) -> bool {
     let uri = url.parse::<http::Uri>().ok().filter(|_| url.len() <= URL_BYTES_MAX);
     uri.is_some_and(|uri| uri.host().is_some() && matches!(uri.scheme_str(), Some("http" | "https")))
 }

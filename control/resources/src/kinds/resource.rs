@@ -17,14 +17,14 @@ pub const KEY_PREFIX: &str = "/mesh/config/";
 pub struct Id {
     /// Its kind.
     pub kind: Kind,
-    /// Empty for a kind without namespaces.
+    /// Empty for a cluster-scoped kind.
     pub namespace: String,
     /// `metadata.name`.
     pub name: String,
 }
 
 impl Id {
-    /// The name of a resource. `namespace` is dropped for a kind without namespaces.
+    /// The name of a resource. `namespace` is dropped for a cluster-scoped kind.
     pub fn new(kind: Kind, namespace: &str, name: &str) -> Self {
         let namespace = if kind.is_namespaced() { namespace } else { "" };
         Self { kind, namespace: namespace.to_owned(), name: name.to_owned() }
@@ -76,7 +76,7 @@ pub enum UnreadableResource {
     Encrypted(#[from] CipherError),
     /// The value names another resource than its key does.
     #[error("the stored value belongs to {0}")]
-    OtherName(Id),
+    NameMismatch(Id),
     /// A controller has only sent invalid versions of it.
     #[error("it has never been valid: {0}")]
     NeverValid(String),
@@ -103,7 +103,7 @@ message! {
     }
 }
 
-/// A resource as it is written in YAML or JSON. Kinds with [`ConfigKind::FIELDS_AT_TOP`] are written without `spec`.
+/// A resource as it is written in YAML or JSON. Kinds with [`ConfigKind::HAS_NO_SPEC`] are written without `spec`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 struct Document<S> {
@@ -168,7 +168,7 @@ pub(crate) fn decode_document<S: ConfigKind>(
         unsupported: [S::UNSUPPORTED, UNSUPPORTED],
         ignored: [S::SERVER_POPULATED, SERVER_POPULATED_METADATA],
     };
-    if !S::FIELDS_AT_TOP {
+    if !S::HAS_NO_SPEC {
         let document = decode::<Document<S>>(node, schema, findings)?;
         return Some((document.metadata, spec(document.spec)));
     }
@@ -194,7 +194,7 @@ fn with_spec(document: &Node) -> Node {
 
 /// Deserializes canonical JSON.
 pub(crate) fn deserialize_document<S: ConfigKind>(json: &[u8], spec: fn(S) -> Spec) -> serde_json::Result<Content> {
-    let document: StoredDocument<S> = if S::FIELDS_AT_TOP {
+    let document: StoredDocument<S> = if S::HAS_NO_SPEC {
         let fields: Map<String, Json> = serde_json::from_slice(json)?;
         let (mut document, fields): (Map<_, _>, Map<_, _>) =
             fields.into_iter().partition(|(name, _)| ENVELOPE.contains(&name.as_str()));
@@ -211,7 +211,7 @@ pub(crate) fn serialize_document<S: ConfigKind>(metadata: Metadata, spec: &S) ->
     let api_version = S::KIND.api_version();
     let kind = S::KIND.name().to_owned();
     let document = Document { api_version, kind, metadata, spec };
-    if !S::FIELDS_AT_TOP {
+    if !S::HAS_NO_SPEC {
         return serde_json::to_string(&document);
     }
     let mut document = serde_json::to_value(&document)?;
@@ -247,7 +247,7 @@ impl Resource {
         let (metadata, spec) = id.kind.read(json)?;
         let named = Id { kind: id.kind, namespace: metadata.namespace, name: metadata.name };
         if named != *id {
-            return Err(UnreadableResource::OtherName(named));
+            return Err(UnreadableResource::NameMismatch(named));
         }
         Ok(Self { id: named, labels: metadata.labels, annotations: metadata.annotations, spec })
     }
@@ -297,9 +297,9 @@ impl Stored {
         Self { resource, created, modified, domain: ClusterDomain::default() }
     }
 
-    /// The full name of a host that it names.
-    pub fn full_name(&self, host: &str) -> String {
-        self.domain.full_name(host, &self.resource.id.namespace)
+    /// The FQDN of a host that it names.
+    pub fn fqdn(&self, host: &str) -> String {
+        self.domain.fqdn(host, &self.resource.id.namespace)
     }
 
     /// Its name.

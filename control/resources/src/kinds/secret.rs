@@ -1,7 +1,7 @@
 //! Kubernetes' `Secret`, with a certificate for gateways.
 //!
 //! - The keys of `data` are those that Istio supports. Other keys have no effect here.
-//! - Private keys are encrypted in the store, and the mesh API does not show them.
+//! - Private keys are encrypted at rest, and the mesh API redacts them.
 
 use std::collections::BTreeMap;
 
@@ -15,25 +15,25 @@ use serde::{Deserialize, Serialize};
 use super::{ConfigKind, Names, check::Check};
 use crate::document::{
     Unsupported,
-    field::{choice, message},
+    field::{enumeration, message},
 };
 
 message! {
     /// Holds a TLS certificate with its private key, or CA certificates.
     ///
-    /// The store keeps it encrypted, and `meshstore mesh get` does not show private keys.
+    /// It is encrypted at rest, and `meshstore mesh get` redacts private keys.
     Secret {
         /// The type. Both may hold a certificate.
         r#type: SecretType,
         /// Base64 values by key. Proxies read `tls.crt` with `tls.key` (or `cert` with `key`), `ca.crt` (or `cacert`),
         /// and `ca.crl` (or `crl`), all in PEM.
-        data: BTreeMap<String, Confidential>,
+        data: BTreeMap<String, SecretString>,
         /// The same as plain strings. A key here takes precedence over `data`.
-        string_data: BTreeMap<String, Confidential>,
+        string_data: BTreeMap<String, SecretString>,
     }
 }
 
-choice! {
+enumeration! {
     /// The type of a secret.
     SecretType {
         /// Arbitrary data.
@@ -47,9 +47,9 @@ choice! {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize, derive_more::Debug)]
 #[serde(transparent)]
 #[debug("[confidential]")]
-pub struct Confidential(String);
+pub struct SecretString(String);
 
-impl Confidential {
+impl SecretString {
     pub(crate) fn text(&self) -> &str {
         &self.0
     }
@@ -70,11 +70,11 @@ const CERTIFICATES: [(&str, &str); 2] = [("cert", "key"), ("tls.crt", "tls.key")
 /// The keys of the CA certificates.
 const CA_CERTIFICATES: [&str; 2] = ["cacert", "ca.crt"];
 /// The keys of the CRLs of those CAs.
-const REVOCATIONS: [&str; 2] = ["crl", "ca.crl"];
+const CRLS: [&str; 2] = ["crl", "ca.crl"];
 /// The keys of an OCSP staple.
 const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
 /// What the mesh API shows instead of a confidential value. It is not valid base64.
-const REDACTED: &str = "(not shown)";
+const REDACTED: &str = "(redacted)";
 
 /// Some tools keep a certificate and its key in one file.
 pub(super) fn has_key(pem: &[u8]) -> bool {
@@ -87,9 +87,9 @@ impl ConfigKind for Secret {
     const UNSUPPORTED: &'static [Unsupported] =
         &[Unsupported::ignored("Secret", &["immutable"], "administrators may change every resource")];
 
-    const FIELDS_AT_TOP: bool = true;
+    const HAS_NO_SPEC: bool = true;
 
-    const IS_CONFIDENTIAL: bool = true;
+    const IS_ENCRYPTED_AT_REST: bool = true;
 
     fn redact_secrets(&mut self) {
         let is_public =
@@ -106,14 +106,14 @@ impl ConfigKind for Secret {
 
     fn validate(&self, check: &mut Check) {
         if let Some((name, _)) = self.data.iter().chain(&self.string_data).find(|(_, value)| value.is_redacted()) {
-            let message = "'meshstore mesh get' does not show this value, so its output cannot be applied";
+            let message = "'meshstore mesh get' redacts this value, so its output cannot be applied";
             return check.issue(format_args!("data.{name}"), message, "apply the original secret");
         }
-        for (name, _) in self.data.iter().filter(|(_, Confidential(value))| STANDARD.decode(value).is_err()) {
+        for (name, _) in self.data.iter().filter(|(_, SecretString(value))| STANDARD.decode(value).is_err()) {
             check.issue(format_args!("data.{name}"), "the value is not base64", "write plaintext into stringData");
         }
         for name in
-            CA_CERTIFICATES.iter().chain(&REVOCATIONS).filter(|name| self.get(name).is_some_and(|pem| has_key(&pem)))
+            CA_CERTIFICATES.iter().chain(&CRLS).filter(|name| self.get(name).is_some_and(|pem| has_key(&pem)))
         {
             check.issue(self.field(name), "this contains a private key, and proxies would get it", "remove the key");
         }
@@ -121,7 +121,7 @@ impl ConfigKind for Secret {
             let message = "gateways do not staple OCSP responses, since nothing here renews them before they expire";
             check.warn(self.field(name), message, "");
         }
-        for name in REVOCATIONS.iter().filter(|name| self.get(name).is_some_and(|lists| !self.is_valid_crl(&lists))) {
+        for name in CRLS.iter().filter(|name| self.get(name).is_some_and(|lists| !self.is_valid_crl(&lists))) {
             let message = "this must be a version 2 CRL in PEM, with its CA certificates in ca.crt";
             check.issue(self.field(name), message, "OpenSSL writes version 2 if its configuration has a crlnumber");
         }
@@ -162,7 +162,7 @@ pub struct Certificate {
 impl Secret {
     /// The value of this key. An empty one counts as missing, since some tools write an empty `ca.crt`.
     fn get(&self, name: &str) -> Option<Vec<u8>> {
-        let plain = self.string_data.get(name).map(|Confidential(text)| text.clone().into_bytes());
+        let plain = self.string_data.get(name).map(|SecretString(text)| text.clone().into_bytes());
         let value = plain.or_else(|| STANDARD.decode(&self.data.get(name)?.0).ok())?;
         Some(value).filter(|value| !value.is_empty())
     }
@@ -179,8 +179,8 @@ impl Secret {
     }
 
     /// The CRLs of those CAs, PEM.
-    pub fn revocations(&self) -> Option<Vec<u8>> {
-        REVOCATIONS.iter().find_map(|name| self.get(name))
+    pub fn crls(&self) -> Option<Vec<u8>> {
+        CRLS.iter().find_map(|name| self.get(name))
     }
 
     /// Whether a proxy can check certificates by these CRLs.
@@ -219,18 +219,18 @@ mod tests {
 
     #[test]
     fn a_key_beside_its_certificate_is_redacted() {
-        use super::{Confidential, ConfigKind, Engine, STANDARD, Secret};
+        use super::{SecretString, ConfigKind, Engine, STANDARD, Secret};
         let (chain, key) = certificate("shop.example");
         let combined = format!("{chain}{key}");
         assert_eq!(invalid_fields(&json!({ "ca.crt": combined })), ["stringData.ca.crt"]);
         let mut secret = Secret::default();
-        secret.data.insert("tls.crt".to_owned(), Confidential(STANDARD.encode(&combined)));
+        secret.data.insert("tls.crt".to_owned(), SecretString(STANDARD.encode(&combined)));
         secret
             .string_data
-            .extend([("ca.crt".to_owned(), Confidential(combined)), ("cert".to_owned(), Confidential(chain))]);
+            .extend([("ca.crt".to_owned(), SecretString(combined)), ("cert".to_owned(), SecretString(chain))]);
         secret.redact_secrets();
         let redacted: Vec<_> =
-            secret.data.values().chain(secret.string_data.values()).map(Confidential::is_redacted).collect();
+            secret.data.values().chain(secret.string_data.values()).map(SecretString::is_redacted).collect();
         assert_eq!(redacted, [true, true, false]);
     }
 

@@ -12,7 +12,7 @@ use super::{ConfigKind, Names, check::Check};
 use crate::{
     document::{
         Ignored, Unsupported,
-        field::{choice, message},
+        field::{enumeration, message},
     },
     host::Protocol,
 };
@@ -41,7 +41,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// The type of a Service.
     ServiceType {
         /// A service with its own endpoints, reachable within the mesh.
@@ -69,7 +69,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// A transport protocol. Proxies forward only TCP.
     Transport {
         /// TCP.
@@ -127,10 +127,10 @@ impl ConfigKind for Service {
 
     fn validate(&self, check: &mut Check) {
         super::workload_entry::check_selector(check, "spec.selector", &self.selector);
-        if self.addresses().any(|address| address.parse::<IpAddr>().is_err()) {
+        if self.cluster_ips().any(|address| address.parse::<IpAddr>().is_err()) {
             check.issue("spec.clusterIP", "clusterIP and clusterIPs must be IP addresses, or None", "");
         }
-        match self.alias_of() {
+        match self.external_name() {
             Some(name) if !is_dns_name(name) => {
                 check.issue("spec.externalName", format!("{name:?} is not a DNS name"), "");
             }
@@ -156,7 +156,7 @@ impl ConfigKind for Service {
 
 impl Service {
     /// Its cluster IPs.
-    pub fn addresses(&self) -> impl Iterator<Item = &String> {
+    pub fn cluster_ips(&self) -> impl Iterator<Item = &String> {
         let all = std::iter::once(&self.cluster_ip).chain(self.cluster_ips.iter().filter(|ip| **ip != self.cluster_ip));
         all.filter(|address| !matches!(address.as_str(), "" | HEADLESS))
     }
@@ -167,7 +167,7 @@ impl Service {
     }
 
     /// The host that it is an alias of.
-    pub fn alias_of(&self) -> Option<&str> {
+    pub fn external_name(&self) -> Option<&str> {
         (self.r#type == ServiceType::ExternalName).then(|| self.external_name.trim_end_matches('.'))
     }
 }

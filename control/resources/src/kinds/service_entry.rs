@@ -9,7 +9,7 @@ use super::{
     workload_entry::{WorkloadEntry, check_workload},
 };
 use crate::{
-    document::field::{choice, message},
+    document::field::{enumeration, message},
     host,
 };
 
@@ -26,7 +26,7 @@ message! {
         location: Location,
         /// How proxies find the addresses of endpoints.
         resolution: Resolution,
-        /// The endpoints, for the resolutions `STATIC`, `DNS` and `DNS_ROUND_ROBIN`. Excludes `workloadSelector`.
+        /// The endpoints, for the resolutions `STATIC`, `DNS` and `DNS_ROUND_ROBIN`. Mutually exclusive with `workloadSelector`.
         /// Default: with DNS resolution, the host itself.
         endpoints: Vec<WorkloadEntry>,
         /// Takes the endpoints from the `WorkloadEntry` resources of the namespace with these labels.
@@ -54,7 +54,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// Whether a service is part of the mesh. Both values behave the same here.
     Location {
         /// Outside the mesh.
@@ -64,10 +64,10 @@ choice! {
     }
 }
 
-choice! {
+enumeration! {
     /// How proxies find the addresses of endpoints.
     Resolution {
-        /// Connects to the host or address that the client asked for. With a `workloadSelector`, the same as `STATIC`.
+        /// Connects to the original destination host or address. With a `workloadSelector`, the same as `STATIC`.
         None = "NONE",
         /// Uses the IP addresses of `endpoints`, or of the selected workloads.
         Static = "STATIC",
@@ -107,7 +107,7 @@ impl ConfigKind for ServiceEntry {
             check.issue("spec.resolution", message, "use STATIC or DNS");
         }
         if self.workload_selector.is_some() && !self.endpoints.is_empty() {
-            check.issue("spec.endpoints", "endpoints and workloadSelector exclude each other", "keep one of them");
+            check.issue("spec.endpoints", "endpoints and workloadSelector are mutually exclusive", "keep one of them");
         }
         if let Some(selector) = &self.workload_selector {
             super::workload_entry::check_selector(check, "spec.workloadSelector.labels", &selector.labels);

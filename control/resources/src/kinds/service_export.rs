@@ -2,7 +2,7 @@
 
 use super::{
     ConfigKind, Kind, Names,
-    check::{Check, is_label},
+    check::{Check, is_dns_label},
     resource::Id,
     service_import::ServiceImport,
 };
@@ -22,10 +22,10 @@ impl ConfigKind for ServiceExport {
     const NAMES: Names = Names::meshstore("ServiceExport", "serviceexports", &[]);
 
     fn validate(&self, check: &mut Check) {
-        if !is_label(&check.id().name) {
+        if !is_dns_label(&check.id().name) {
             check.issue("metadata.name", "an export has the name of its Service", "leave namespace and domain out");
         }
-        for peer in self.to.iter().filter(|peer| !is_label(peer)) {
+        for peer in self.to.iter().filter(|peer| !is_dns_label(peer)) {
             check.issue("spec.to", format!("{peer:?} is not the name of a peer"), "an empty list means all peers");
         }
     }
@@ -41,5 +41,5 @@ impl ServiceExport {
 /// For an export or an import: the host of the local Service with the same name.
 pub fn merged_host(id: &Id, domain: &types::ClusterDomain) -> Option<String> {
     let service = if id.kind == Kind::ServiceExport { &id.name } else { ServiceImport::service_and_peer(id)?.0 };
-    Some(domain.full_name(service, &id.namespace))
+    Some(domain.fqdn(service, &id.namespace))
 }

@@ -9,7 +9,7 @@ use types::{ServiceAccount, is_dns_name};
 
 use super::{
     ConfigKind, Kind, Names,
-    check::{Check, is_label},
+    check::{Check, is_dns_label},
     resource::Id,
 };
 use crate::document::field::message;
@@ -88,7 +88,7 @@ impl ConfigKind for ServiceImport {
     const IS_IMPORTED: bool = true;
 
     fn validate(&self, check: &mut Check) {
-        if !Self::service_and_peer(check.id()).is_some_and(|(service, peer)| is_label(service) && is_label(peer)) {
+        if !Self::service_and_peer(check.id()).is_some_and(|(service, peer)| is_dns_label(service) && is_dns_label(peer)) {
             check.issue("metadata.name", "the name of a service is one DNS label", "");
         }
         for account in self.service_accounts.iter().filter(|account| ServiceAccount::parse(account).is_err()) {
@@ -102,7 +102,7 @@ impl ConfigKind for ServiceImport {
         }
         for (index, instance) in self.instances.iter().enumerate() {
             let field = format!("spec.instances[{index}]");
-            if !is_label(&instance.id) || self.instances[..index].iter().any(|earlier| earlier.id == instance.id) {
+            if !is_dns_label(&instance.id) || self.instances[..index].iter().any(|earlier| earlier.id == instance.id) {
                 check.issue(&field, "the ID of an instance is a unique DNS label", "");
             }
             if instance.locality.len() > LOCALITY_BYTES_MAX {
@@ -114,7 +114,7 @@ impl ConfigKind for ServiceImport {
             let field = format!("spec.ports[{index}]");
             check.port(&field, port.number);
             if self.ports[..index].iter().any(|earlier| earlier.number == port.number) {
-                check.issue(&field, format!("port {} is listed twice", port.number), "");
+                check.issue(&field, format!("duplicate port {}", port.number), "");
             }
             if !port.name.is_empty() {
                 check.port_name(&field, &port.name);

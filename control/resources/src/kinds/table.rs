@@ -52,7 +52,7 @@ macro_rules! kinds {
 
             /// Whether the store keeps its resources encrypted.
             pub fn is_confidential(self) -> bool {
-                match self { $(Self::$kind => $kind::IS_CONFIDENTIAL,)* }
+                match self { $(Self::$kind => $kind::IS_ENCRYPTED_AT_REST,)* }
             }
 
             /// Decodes a document that a user wrote.
@@ -72,9 +72,9 @@ macro_rules! kinds {
 
         #[cfg(test)]
         impl Kind {
-            /// See [`ConfigKind::FIELDS_AT_TOP`].
+            /// See [`ConfigKind::HAS_NO_SPEC`].
             fn has_fields_at_top(self) -> bool {
-                match self { $(Self::$kind => $kind::FIELDS_AT_TOP,)* }
+                match self { $(Self::$kind => $kind::HAS_NO_SPEC,)* }
             }
 
             /// The fields of `spec`.

@@ -1,7 +1,7 @@
 //! `TelemetryBackend`: where members send traces, metrics and access logs.
 //!
 //! - `Telemetry` resources name a backend by its name, which is unique in the mesh.
-//! - Headers may hold tokens. They are encrypted in the store, and the mesh API does not show them.
+//! - Headers may hold tokens. They are encrypted at rest, and the mesh API redacts them.
 //! - A file lies below the directory `telemetry` in the data directory of each member. So an administrator of the mesh
 //!   cannot write to other files of the servers.
 
@@ -12,10 +12,10 @@ use std::{
     time::Duration,
 };
 
-use super::{ConfigKind, Names, check::Check, secret::Confidential};
+use super::{ConfigKind, Names, check::Check, secret::SecretString};
 use crate::document::{
     GoDuration,
-    field::{choice, message},
+    field::{enumeration, message},
 };
 
 message! {
@@ -46,8 +46,8 @@ message! {
     Otlp {
         /// Required. An `http` or `https` URL, such as `http://collector.example.com:4317`.
         endpoint: String,
-        /// Headers for each request, such as credentials. They are stored encrypted and never shown.
-        headers: BTreeMap<String, Confidential>,
+        /// Headers for each request, such as credentials. They are encrypted at rest and always redacted.
+        headers: BTreeMap<String, SecretString>,
     }
 }
 
@@ -56,8 +56,8 @@ message! {
     RemoteWrite {
         /// Required. An `http` or `https` URL, such as `http://prometheus.example.com:9090/api/v1/write`.
         url: String,
-        /// Headers for each request, such as credentials. They are stored encrypted and never shown.
-        headers: BTreeMap<String, Confidential>,
+        /// Headers for each request, such as credentials. They are encrypted at rest and always redacted.
+        headers: BTreeMap<String, SecretString>,
     }
 }
 
@@ -78,7 +78,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// A type of telemetry.
     Signal {
         /// Spans of sampled requests.
@@ -103,12 +103,12 @@ const QUEUE_BYTES_MAX: u32 = 1 << 30;
 impl ConfigKind for TelemetryBackend {
     const NAMES: Names = Names::meshstore("TelemetryBackend", "telemetrybackends", &[]);
 
-    const IS_CONFIDENTIAL: bool = true;
+    const IS_ENCRYPTED_AT_REST: bool = true;
 
     fn redact_secrets(&mut self) {
         let otlp = self.otlp.as_mut().map(|otlp| &mut otlp.headers);
         let write = self.prometheus_remote_write.as_mut().map(|write| &mut write.headers);
-        otlp.into_iter().chain(write).flat_map(BTreeMap::values_mut).for_each(Confidential::redact);
+        otlp.into_iter().chain(write).flat_map(BTreeMap::values_mut).for_each(SecretString::redact);
     }
 
     fn validate(&self, check: &mut Check) {
@@ -166,7 +166,7 @@ impl TelemetryBackend {
 
     /// The settings for members.
     pub fn settings(&self) -> Option<BackendSettings> {
-        let plaintext = |headers: &BTreeMap<String, Confidential>| {
+        let plaintext = |headers: &BTreeMap<String, SecretString>| {
             headers.iter().map(|(name, value)| (name.clone(), value.text().to_owned())).collect()
         };
         let target = match self {
@@ -216,11 +216,11 @@ fn url(field: &str, text: &str, example: &str, check: &mut Check) {
     }
 }
 
-fn headers(field: &str, headers: &BTreeMap<String, Confidential>, check: &mut Check) {
+fn headers(field: &str, headers: &BTreeMap<String, SecretString>, check: &mut Check) {
     for (name, value) in headers {
         let field = format!("{field}.{name}");
         if value.is_redacted() {
-            let message = "'meshstore mesh get' does not show this value, so its output cannot be applied";
+            let message = "'meshstore mesh get' redacts this value, so its output cannot be applied";
             check.issue(&field, message, "apply the original file");
         }
         check.header_name(&field, name);

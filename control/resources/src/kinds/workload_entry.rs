@@ -122,7 +122,7 @@ pub(super) fn check_workload(check: &mut Check, field: &str, entry: &WorkloadEnt
         let message = "a Unix socket cannot be an endpoint: clients on other hosts would not reach it";
         check.issue(address, message, "let the workload listen on a TCP port");
     } else if entry.address.is_empty() && !entry.network.is_empty() {
-        check.issue(address, "the address is missing, and the mesh has no gateways between networks", "");
+        check.issue(address, "the address is missing, and the mesh has no network gateways", "");
     } else if allows_dns && !entry.has_ip() {
         if !is_dns_name(&entry.address) {
             check.issue(address, format!("{:?} is neither an IP address nor a DNS name", entry.address), "");

@@ -77,7 +77,7 @@ fn a_value_under_another_resources_key_is_rejected() {
     let other = Id { name: "other".to_owned(), ..resource.id.clone() };
     assert!(matches!(
         Resource::from_json(&other, resource.to_json().as_bytes()),
-        Err(UnreadableResource::OtherName(_))
+        Err(UnreadableResource::NameMismatch(_))
     ));
     assert!(matches!(Resource::from_json(&other, b"{"), Err(UnreadableResource::Json(_))));
 }

@@ -33,7 +33,7 @@ impl Record {
             Some(kind @ Kind::PeerAuthentication) => (kind, &["selector"], json!({"mtls": {"mode": "STRICT"}})),
             _ if is_policy => (Kind::AuthorizationPolicy, SCOPE, deny_all()),
             // Every policy depends on its trust domain aliases and on its normalization of paths.
-            _ if known.as_ref().is_some_and(config_map::has_settings) => return self.deny_namespace(),
+            _ if known.as_ref().is_some_and(config_map::is_mesh_config) => return self.deny_namespace(),
             // Policies select workloads by the labels that their group gives them.
             Some(Kind::WorkloadGroup) => return self.deny_namespace(),
             // A policy that targets a Service applies to the workloads that it selects.
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_substitute_does_not_lose_against_readable_resources() {
+    fn readable_resources_do_not_take_precedence_over_a_substitute() {
         let lost_scope = substitute(Kind::PeerAuthentication, &json!({"selector": 7})).unwrap();
         assert_eq!(lost_scope["action"], "DENY");
         let service = substitute(Kind::Service, &json!({"selector": {"app": "a"}, "ports": 7})).unwrap();

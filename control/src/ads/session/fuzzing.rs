@@ -10,7 +10,7 @@ use config::{
     fuzzing::{mesh, proxy, trust_domain},
 };
 
-use super::{Names, Protocol, Request, Response, Session, WILDCARD};
+use super::{ResourceNames, Protocol, Request, Response, Session, WILDCARD};
 
 /// More responses than a session ever sends without a change of the configuration.
 const RESPONSES_MAX: usize = 200;
@@ -136,18 +136,18 @@ impl Client {
                 subscription.implicit_wildcard = names.is_empty() && may_be_implicit;
                 (subscription.wildcard, subscription.names) =
                     (is_all || subscription.implicit_wildcard, without_wildcard);
-                Names::All(names)
+                ResourceNames::All(names)
             }
             Protocol::Delta if is_unsubscribe => {
                 subscription.wildcard &= !is_all;
                 subscription.names.retain(|name| !without_wildcard.contains(name));
                 subscription.wildcard |= first && resource_type.is_wildcard() && names.is_empty();
-                Names::Change { subscribe: Vec::new(), unsubscribe: names, client_resources: Vec::new() }
+                ResourceNames::Change { subscribe: Vec::new(), unsubscribe: names, client_resources: Vec::new() }
             }
             Protocol::Delta => {
                 subscription.wildcard |= is_all || (first && resource_type.is_wildcard() && names.is_empty());
                 subscription.names.extend(without_wildcard);
-                Names::Change { subscribe: names, unsubscribe: Vec::new(), client_resources: Vec::new() }
+                ResourceNames::Change { subscribe: names, unsubscribe: Vec::new(), client_resources: Vec::new() }
             }
         };
         let wildcard = subscription.wildcard;
@@ -163,8 +163,8 @@ impl Client {
             return;
         }
         let names = match self.protocol {
-            Protocol::Delta => Names::default(),
-            Protocol::StateOfTheWorld => Names::All(subscription.all()),
+            Protocol::Delta => ResourceNames::default(),
+            Protocol::StateOfTheWorld => ResourceNames::All(subscription.all()),
         };
         self.session
             .request(resource_type, Request { nonce: nonce.to_owned(), error: error.map(str::to_owned), names });
@@ -204,11 +204,11 @@ impl Client {
                         .iter()
                         .map(|(name, resource)| (name.clone(), resource.version.to_string()))
                         .collect();
-                    Names::Change { subscribe: subscription.all(), unsubscribe: Vec::new(), client_resources }
+                    ResourceNames::Change { subscribe: subscription.all(), unsubscribe: Vec::new(), client_resources }
                 }
                 Protocol::StateOfTheWorld => {
                     subscription.client_resources.clear();
-                    Names::All(subscription.all())
+                    ResourceNames::All(subscription.all())
                 }
             };
             self.session.request(*resource_type, Request { names, ..Request::default() });

@@ -6,7 +6,7 @@ use config::{
 };
 
 use super::*;
-use crate::trust::TrustRoots;
+use crate::trust::TrustBundleSecret;
 
 const MESH: &str = "apiVersion: v1\nkind: Service\nmetadata: {name: a}\nspec: {selector: {app: a}, ports: [{name: http, port: 80}]}\n---\napiVersion: v1\nkind: Service\nmetadata: {name: b}\nspec: {selector: {app: b}, ports: [{name: http, port: 80}]}\n";
 const A: &str = "outbound|80||a.default.svc.cluster.local";
@@ -52,9 +52,9 @@ impl Fixture {
     fn subscribe(&mut self, resource_type: ResourceType, names: &[&str]) {
         let names = names.iter().map(|&name| name.to_owned()).collect();
         let names = match self.session.protocol {
-            Protocol::StateOfTheWorld => Names::All(names),
+            Protocol::StateOfTheWorld => ResourceNames::All(names),
             Protocol::Delta => {
-                Names::Change { subscribe: names, unsubscribe: Vec::new(), client_resources: Vec::new() }
+                ResourceNames::Change { subscribe: names, unsubscribe: Vec::new(), client_resources: Vec::new() }
             }
         };
         self.session.request(resource_type, Request { names, ..Request::default() });
@@ -62,9 +62,9 @@ impl Fixture {
 
     fn acknowledge(&mut self, response: &Response, error: Option<&str>) {
         let names = match self.session.protocol {
-            Protocol::Delta => Names::default(),
+            Protocol::Delta => ResourceNames::default(),
             Protocol::StateOfTheWorld => {
-                Names::All(self.session.subscriptions[&response.resource_type].names.iter().cloned().collect())
+                ResourceNames::All(self.session.subscriptions[&response.resource_type].names.iter().cloned().collect())
             }
         };
         let request = Request { nonce: response.nonce.clone(), error: error.map(str::to_owned), names };
@@ -137,7 +137,7 @@ fn endpoints_are_sent_again_after_a_changed_cluster() {
     for protocol in BOTH {
         let mut fixture = Fixture::new(protocol);
         fixture.start();
-        // Only the cluster's limits change; its endpoints stay as they are.
+        // Only the cluster's circuit breakers change; its endpoints stay as they are.
         fixture.apply("apiVersion: networking.istio.io/v1\nkind: DestinationRule\nmetadata: {name: a}\nspec: {host: a, trafficPolicy: {connectionPool: {tcp: {maxConnections: 1}}}}\n");
         let sent = fixture.ack_all();
         let clusters = if protocol == Protocol::Delta { names(&[A]) } else { names(&[A, B]) };
@@ -287,8 +287,8 @@ fn a_stale_nonce_is_ignored_but_its_names_count() {
         fixture.apply(WORKLOAD);
         fixture.session.next().expect("A again");
         let names = match protocol {
-            Protocol::Delta => Names::Change { subscribe: names(&[B]), unsubscribe: vec![], client_resources: vec![] },
-            Protocol::StateOfTheWorld => Names::All(names(&[A, B])),
+            Protocol::Delta => ResourceNames::Change { subscribe: names(&[B]), unsubscribe: vec![], client_resources: vec![] },
+            Protocol::StateOfTheWorld => ResourceNames::All(names(&[A, B])),
         };
         fixture
             .session
@@ -316,7 +316,7 @@ fn a_reconnected_client_gets_only_changes() {
     // Another member, which has compiled everything at another revision.
     let other = Compiled::new(fixture.snapshot.clone(), &trust_domain(), None);
     fixture.session = Session::new(Protocol::Delta, Arc::new(other.for_proxy(&sidecar("x"), None)));
-    let names_ = Names::Change { subscribe: names(&["*"]), unsubscribe: vec![], client_resources };
+    let names_ = ResourceNames::Change { subscribe: names(&["*"]), unsubscribe: vec![], client_resources };
     fixture.session.request(ResourceType::Cluster, Request { names: names_, ..Request::default() });
     let sent = fixture.ack_all();
     assert_eq!(sent, [(ResourceType::Cluster, names(&[A]), vec![]), (ResourceType::Cluster, vec![], names(&["gone"]))]);
@@ -326,7 +326,7 @@ fn a_reconnected_client_gets_only_changes() {
 fn a_resource_that_a_reconnected_client_has_is_removed() {
     let mut fixture = Fixture::new(Protocol::Delta);
     let client_resources = vec![(A.to_owned(), "7-0000000000000000".to_owned())];
-    let names_ = Names::Change { subscribe: names(&["*"]), unsubscribe: vec![], client_resources };
+    let names_ = ResourceNames::Change { subscribe: names(&["*"]), unsubscribe: vec![], client_resources };
     fixture.session.request(ResourceType::Cluster, Request { names: names_, ..Request::default() });
     fixture.delete("a");
     let sent = fixture.ack_all();
@@ -336,13 +336,13 @@ fn a_resource_that_a_reconnected_client_has_is_removed() {
 /// The client unsubscribes and subscribes again before the first response arrives.
 #[test]
 fn a_deleted_resource_that_is_in_flight_is_removed() {
-    let change = |subscribe: &[&str], unsubscribe: &[&str]| Names::Change {
+    let change = |subscribe: &[&str], unsubscribe: &[&str]| ResourceNames::Change {
         subscribe: names(subscribe),
         unsubscribe: names(unsubscribe),
         client_resources: vec![],
     };
     let cases = [
-        (Protocol::StateOfTheWorld, [Names::All(vec![]), Names::All(names(&[B]))], (vec![], vec![])),
+        (Protocol::StateOfTheWorld, [ResourceNames::All(vec![]), ResourceNames::All(names(&[B]))], (vec![], vec![])),
         (Protocol::Delta, [change(&[], &[B]), change(&["*"], &[])], (vec![], names(&[B]))),
     ];
     for (protocol, requests, (resources, removed)) in cases {
@@ -366,9 +366,9 @@ fn a_wildcard_without_resources_gets_an_empty_response() {
         let mut session = Session::new(protocol, Arc::new(compiled.for_proxy(&gateway(), None)));
         let names = match protocol {
             Protocol::Delta => {
-                Names::Change { subscribe: names(&["*"]), unsubscribe: vec![], client_resources: vec![] }
+                ResourceNames::Change { subscribe: names(&["*"]), unsubscribe: vec![], client_resources: vec![] }
             }
-            Protocol::StateOfTheWorld => Names::All(vec![]),
+            Protocol::StateOfTheWorld => ResourceNames::All(vec![]),
         };
         session.request(ResourceType::Cluster, Request { names, ..Request::default() });
         let response = session.next().expect("an empty response");
@@ -406,11 +406,11 @@ fn a_slow_client_skips_revisions() {
 }
 
 #[test]
-fn the_roots_of_the_mesh_have_a_version_of_their_own() {
+fn the_trust_bundle_has_its_own_version() {
     for protocol in BOTH {
         let mut fixture = Fixture::new(protocol);
         let publish = |fixture: &mut Fixture, version, roots: &str| {
-            let trust = TrustRoots::new(Revision::new(version).expect("positive"), roots, "");
+            let trust = TrustBundleSecret::new(Revision::new(version).expect("positive"), roots, "");
             let config = fixture.session.config().with_shared_secrets(trust.secrets);
             fixture.session.set_config(Arc::new(config));
         };

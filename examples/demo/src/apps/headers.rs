@@ -1,4 +1,4 @@
-//! The request headers that every app forwards to the services it calls. Tracing and routing by user depend on them.
+//! The request headers that every app propagates to the services it calls. Tracing and routing by user depend on them.
 
 use http::{HeaderMap, HeaderName};
 
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_headers_of_the_list_are_forwarded() {
+    fn only_allowlisted_headers_are_propagated() {
         let mut incoming = HeaderMap::new();
         for name in ["x-request-id", "traceparent", "end-user", "authorization", "host", "content-length"] {
             incoming.insert(HeaderName::from_static(name), HeaderValue::from_static("1"));

@@ -26,7 +26,7 @@ use super::{
 };
 
 /// Timeout of a call to another service, as in Istio's sample.
-const DEADLINE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Attempts to get the reviews, as in Istio's sample.
 const REVIEWS_ATTEMPTS: u32 = 2;
 /// The only product.
@@ -122,20 +122,20 @@ async fn product_ratings(
 ) -> Result<Json<Value>, ErrorResponse> {
     let id = known(&id)?;
     let outgoing = outgoing(&incoming, session::user(&incoming).as_ref());
-    let ratings = app.upstream.json("ratings", &format!("/ratings/{id}"), outgoing, DEADLINE).await;
+    let ratings = app.upstream.json("ratings", &format!("/ratings/{id}"), outgoing, TIMEOUT).await;
     ratings.map(Json).map_err(|error| unavailable(&error))
 }
 
 impl ProductPage {
     async fn details(&self, id: u32, outgoing: &HeaderMap) -> Result<Value, UpstreamError> {
-        self.upstream.json("details", &format!("/details/{id}"), outgoing.clone(), DEADLINE).await
+        self.upstream.json("details", &format!("/details/{id}"), outgoing.clone(), TIMEOUT).await
     }
 
     async fn reviews(&self, id: u32, outgoing: &HeaderMap) -> Result<Value, UpstreamError> {
         let path = format!("/reviews/{id}");
         let mut attempt = 1;
         loop {
-            let response = self.upstream.json("reviews", &path, outgoing.clone(), DEADLINE).await;
+            let response = self.upstream.json("reviews", &path, outgoing.clone(), TIMEOUT).await;
             if response.is_ok() || attempt == REVIEWS_ATTEMPTS {
                 return response;
             }

@@ -24,7 +24,7 @@ const REVIEWS: [(&str, &str); 2] = [
 #[derive(Clone, Copy, Debug)]
 struct Stars {
     color: &'static str,
-    deadline: Duration,
+    timeout: Duration,
 }
 
 #[derive(Debug)]
@@ -37,8 +37,8 @@ struct Reviews {
 pub(super) fn router(version: Version, pod: Arc<str>, upstream: Upstream) -> Router {
     let stars = match version {
         Version::V1 => None,
-        Version::V2 => Some(Stars { color: "black", deadline: Duration::from_secs(10) }),
-        Version::V3 => Some(Stars { color: "red", deadline: Duration::from_millis(2500) }),
+        Version::V2 => Some(Stars { color: "black", timeout: Duration::from_secs(10) }),
+        Version::V3 => Some(Stars { color: "red", timeout: Duration::from_millis(2500) }),
     };
     Router::new().route("/reviews/{id}", get(reviews)).with_state(Arc::new(Reviews { pod, stars, upstream }))
 }
@@ -64,7 +64,7 @@ impl Reviews {
     /// `None` if the ratings service failed: the reviews are shown without stars.
     async fn ratings(&self, id: u32, stars: Stars, incoming: &HeaderMap) -> Option<Value> {
         let path = format!("/ratings/{id}");
-        let response = self.upstream.json("ratings", &path, headers::forwarded(incoming), stars.deadline).await;
+        let response = self.upstream.json("ratings", &path, headers::forwarded(incoming), stars.timeout).await;
         response.ok().map(|mut response| response["ratings"].take())
     }
 }

@@ -27,13 +27,13 @@ impl HostProxy {
         let Some(&to) = proxy.apps.get().unwrap().get(host.as_str()) else {
             return StatusCode::NOT_FOUND.into_response();
         };
-        let call = Call { to, host: &host, path: uri.path(), headers, deadline: DEADLINE };
+        let call = Call { to, host: &host, path: uri.path(), headers, timeout: TIMEOUT };
         let response = proxy.client.get(call).await.unwrap();
         (response.status, response.body).into_response()
     }
 }
 
-const DEADLINE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Shop {
     page: SocketAddr,
@@ -64,7 +64,7 @@ impl Shop {
     }
 
     async fn get(&self, to: SocketAddr, path: &str, headers: HeaderMap) -> HttpResponse {
-        self.client.get(Call { to, host: "shop", path, headers, deadline: DEADLINE }).await.unwrap()
+        self.client.get(Call { to, host: "shop", path, headers, timeout: TIMEOUT }).await.unwrap()
     }
 
     async fn json(&self, to: SocketAddr, path: &str) -> Value {
@@ -110,7 +110,7 @@ async fn the_page_shows_which_pod_responded() {
 #[tokio::test]
 async fn a_signed_in_user_is_known_to_every_service() {
     let shop = Shop::open(Version::V2, "").await;
-    let call = |path| Call { to: shop.page, host: "shop", path, headers: HeaderMap::new(), deadline: DEADLINE };
+    let call = |path| Call { to: shop.page, host: "shop", path, headers: HeaderMap::new(), timeout: TIMEOUT };
     let response = shop.client.post_form(call("/login"), "username=jason&passwd=x").await.unwrap();
     assert_eq!(
         (response.status, &response.headers[header::LOCATION]),

@@ -54,10 +54,10 @@ impl Upstream {
         service: &str,
         path: &str,
         headers: HeaderMap,
-        deadline: Duration,
+        timeout: Duration,
     ) -> Result<Value, UpstreamError> {
         let host = format!("{service}:{SERVICE_PORT}");
-        let call = Call { to: self.outbound, host: &host, path, headers, deadline };
+        let call = Call { to: self.outbound, host: &host, path, headers, timeout };
         let response = self.client.get(call).await?;
         if response.status != StatusCode::OK {
             return Err(UpstreamError::Status(response.status));

@@ -29,17 +29,17 @@ use crate::{
     http::{Call, Client},
 };
 
-const DEADLINE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 const HOST: &str = "bookinfo.example.com";
 /// The issuer of the tokens.
 const ISSUER: &str = "https://login.example.com";
 const API: &str = "/api/v1/products";
 
 /// The product API needs a JWT. The page stays open to all.
-pub(super) async fn token_required(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
+pub(super) async fn jwt_required(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     let key = EncodingKey::from_ec_der(&KeyPair::generate()?.serialize_der());
     let keys = json!({ "keys": [Jwk::from_encoding_key(&key, Algorithm::ES256)?] });
-    bookinfo.apply_text("token.yaml", require_token(&keys.to_string())).await?;
+    bookinfo.apply_text("token.yaml", require_jwt(&keys.to_string())).await?;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH)?.as_secs();
     let claims = json!({ "iss": ISSUER, "sub": "jason", "exp": now + 600 });
     let token = encode(&Header::new(Algorithm::ES256), &claims, &key)?;
@@ -47,7 +47,7 @@ pub(super) async fn token_required(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     let request_status = async |path, token: Option<&str>| {
         let value = token.map(|token| HeaderValue::from_str(&format!("Bearer {token}"))).transpose()?;
         let headers = HeaderMap::from_iter(value.map(|value| (header::AUTHORIZATION, value)));
-        let call = Call { to: bookinfo.topology.page, host: HOST, path, headers, deadline: DEADLINE };
+        let call = Call { to: bookinfo.topology.page, host: HOST, path, headers, timeout: TIMEOUT };
         Ok::<_, anyhow::Error>(client.get(call).await?.status)
     };
     // The gateway closes the connections that it has accepted before the policy, perhaps just when one is used.
@@ -73,7 +73,7 @@ pub(super) async fn token_required(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     })
 }
 
-fn require_token(keys: &str) -> String {
+fn require_jwt(keys: &str) -> String {
     format!(
         "apiVersion: security.istio.io/v1
 kind: RequestAuthentication
@@ -102,7 +102,7 @@ spec:
 /// The gateway serves the page by HTTPS, with a certificate from a Secret.
 pub(super) async fn https(bookinfo: &Bookinfo) -> anyhow::Result<Row> {
     let certified = generate_simple_self_signed([HOST.to_owned()])?;
-    let port = bookinfo.topology.secure_page.port();
+    let port = bookinfo.topology.https_page.port();
     let text = serve_https(&certified.cert.pem(), &certified.signing_key.serialize_pem(), port);
     bookinfo.apply_text("https.yaml", text).await?;
     let get_page = async || https_status(bookinfo, certified.cert.der()).await;
@@ -158,7 +158,7 @@ async fn https_status(bookinfo: &Bookinfo, root: &CertificateDer<'_>) -> anyhow:
     let config = ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions()?;
     let connector = TlsConnector::from(Arc::new(config.with_root_certificates(roots).with_no_client_auth()));
     let response_status = async {
-        let stream = TcpStream::connect(bookinfo.topology.secure_page).await?;
+        let stream = TcpStream::connect(bookinfo.topology.https_page).await?;
         let stream = connector.connect(ServerName::try_from(HOST)?, stream).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let request = Request::get("/productpage").header(header::HOST, HOST).body(Empty::<Bytes>::new())?;
@@ -173,5 +173,5 @@ async fn https_status(bookinfo: &Bookinfo, root: &CertificateDer<'_>) -> anyhow:
             exited = connection => { exited?; anyhow::bail!("the gateway closed the connection") }
         }
     };
-    timeout(DEADLINE, response_status).await.context("the gateway did not respond in time")?
+    timeout(TIMEOUT, response_status).await.context("the gateway did not respond in time")?
 }

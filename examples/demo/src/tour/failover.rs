@@ -32,7 +32,7 @@ pub(super) async fn killed(east: &mut Bookinfo, load: &LoadGenerator) -> anyhow:
     Ok(row("the east's reviews killed under traffic", "traffic fails over to the west", &results, remote(&results) > 0))
 }
 
-pub(super) async fn back(east: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
+pub(super) async fn fail_back(east: &mut Bookinfo, load: &LoadGenerator) -> anyhow::Result<Row> {
     let (results, ()) = during(load, async |_| {
         east.restart_sidecars(App::Reviews)?;
         eventually("the east's reviews", async || Ok(remote(&load.run(SAMPLE, None).await) == 0)).await

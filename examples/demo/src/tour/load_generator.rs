@@ -17,7 +17,7 @@ use crate::http::{Call, Client, HttpError, HttpResponse};
 /// Concurrent requests.
 const CONCURRENCY: usize = 8;
 /// Timeout of a request.
-const DEADLINE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Different failures kept for the report.
 const FAILURES_SHOWN: usize = 3;
 
@@ -172,7 +172,7 @@ impl LoadGenerator {
 
     fn call<'a>(&self, host: &'a str, path: &'a str, session: Option<&Session>) -> Call<'a> {
         let headers = session.map(|Session(cookie)| (header::COOKIE, cookie.clone()));
-        Call { to: self.page, host, path, headers: HeaderMap::from_iter(headers), deadline: DEADLINE }
+        Call { to: self.page, host, path, headers: HeaderMap::from_iter(headers), timeout: TIMEOUT }
     }
 }
 

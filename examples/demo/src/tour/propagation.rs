@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Timeout for a change to propagate.
-const DEADLINE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const END_USER: HeaderName = HeaderName::from_static("end-user");
 
 /// Sends requests through a pod's sidecar, like its app.
@@ -61,7 +61,7 @@ impl Probe<'_> {
     pub(super) async fn send(&self) -> anyhow::Result<Sample> {
         let user = self.user.map(|user| (END_USER, HeaderValue::from_static(user)));
         let headers = HeaderMap::from_iter(user);
-        let call = Call { to: self.pod.outbound, host: self.host, path: self.path, headers, deadline: DEADLINE };
+        let call = Call { to: self.pod.outbound, host: self.host, path: self.path, headers, timeout: TIMEOUT };
         let sent = Instant::now();
         let response = self.client.get(call).await.with_context(|| format!("cannot reach {}", self.host))?;
         Ok(Sample { sent, received: Instant::now(), status: response.status, response })
@@ -97,8 +97,8 @@ pub(super) async fn measure(
 ) -> anyhow::Result<Duration> {
     let start = Instant::now();
     let shown = async {
-        let shown = tokio::time::timeout(DEADLINE, probe.until(streak, new)).await;
-        shown.map_err(|_| anyhow!("the change had no effect on traffic within {} s", DEADLINE.as_secs()))?
+        let shown = tokio::time::timeout(TIMEOUT, probe.until(streak, new)).await;
+        shown.map_err(|_| anyhow!("the change had no effect on traffic within {} s", TIMEOUT.as_secs()))?
     };
     let ((), shown) = tokio::try_join!(apply, shown)?;
     Ok(shown.saturating_duration_since(start))

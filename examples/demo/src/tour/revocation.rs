@@ -27,7 +27,7 @@ use crate::{
     topology::{NAMESPACE, spiffe_id},
 };
 
-const DEADLINE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The workload whose certificate is stolen.
 const COMPROMISED: App = App::Productpage;
 
@@ -57,7 +57,7 @@ async fn revoke(bookinfo: &mut Bookinfo) -> anyhow::Result<Duration> {
     let certificate = directory.join("tls.crt").display().to_string();
     let since = Instant::now();
     bookinfo.command(&["identity", "revoke", "--key", &certificate, "--reason", "it was stolen"]).await?;
-    let end = timeout(DEADLINE, attacker.read_to_end(&mut Vec::new())).await;
+    let end = timeout(TIMEOUT, attacker.read_to_end(&mut Vec::new())).await;
     drop(end.context("the connection of the revoked certificate stays open")?);
     let elapsed = since.elapsed();
     let again = async { is_served(&mut connect(&directory, details).await?).await };
@@ -78,7 +78,7 @@ async fn connect(directory: &Path, to: SocketAddr) -> anyhow::Result<TlsStream<T
 async fn is_served(stream: &mut TlsStream<TcpStream>) -> anyhow::Result<bool> {
     stream.write_all(b"GET /details/0 HTTP/1.1\r\nhost: details:9080\r\n\r\n").await?;
     let mut response = vec![0; 4096];
-    let length = timeout(DEADLINE, stream.read(&mut response)).await??;
+    let length = timeout(TIMEOUT, stream.read(&mut response)).await??;
     Ok(response[..length].starts_with(b"HTTP/1.1 200"))
 }
 

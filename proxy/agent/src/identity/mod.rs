@@ -44,7 +44,7 @@ use crate::{
 
 pub use self::{
     host::host_credentials,
-    trust::{REVOCATIONS_FILE, ROOTS_FILE, TrustStore},
+    trust::{CRL_FILE, ROOTS_FILE, TrustStore},
 };
 pub(crate) use self::{
     request::{Attestation, request},
@@ -101,8 +101,8 @@ pub enum IdentityError {
          token), or give another --state-dir", .0.display()
     )]
     OtherMesh(PathBuf),
-    /// The key or the certificate request could not be generated.
-    #[error("cannot generate a certificate request: {0}")]
+    /// The key or the CSR could not be generated.
+    #[error("cannot generate a CSR: {0}")]
     Request(#[from] rcgen::Error),
     /// The control plane is unreachable, or has presented another identity. Another attempt may succeed.
     #[error(transparent)]
@@ -186,7 +186,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Loads the roots, and the certificate of an earlier run if it is still valid.
+    /// Loads the trust bundle, and the certificate of an earlier run if it is still valid.
     pub fn load(config: &Config, dir: StateDir) -> Result<Self, IdentityError> {
         let bundle = trust::load(&config.trust_bundle, &dir)?;
         let expected = config.spiffe_id(bundle.trust_domain());
@@ -206,12 +206,12 @@ impl Identity {
         Ok(Self { credentials, trust, dir, config: config.clone() })
     }
 
-    /// The roots, which the control plane rotates.
+    /// The trust bundle, which the control plane rotates.
     pub fn trust(&self) -> TrustStore {
         self.trust.clone()
     }
 
-    /// The certificate and the roots. They follow each rotation.
+    /// The SVID and the trust bundle. They follow each rotation.
     pub fn credentials(&self) -> Credentials {
         self.credentials.clone()
     }
@@ -275,7 +275,7 @@ impl Identity {
             schedule = RenewalSchedule::arrived(self.validity()?, SystemTime::now(), Instant::now(), Some(&schedule));
             if schedule.is_clock_ahead() && !std::mem::replace(&mut is_warned, true) {
                 tracing::warn!(
-                    "this host's clock is hours ahead of the mesh's: check its time zone and its time server"
+                    "this host's clock is hours ahead of the mesh's: check its time zone and NTP"
                 );
             }
         }
@@ -286,7 +286,7 @@ impl Identity {
         self.credentials.svid().map(|svid| svid.validity()).ok_or(IdentityError::Revoked)
     }
 
-    /// Waits until the active CA is not this certificate's issuer, and then for a random time, so that not all
+    /// Waits until the active CA is not this certificate's issuer, and then for a random jitter, so that not all
     /// workloads renew at once. `known`: the root for which this has happened already.
     async fn ca_rotated(&self, known: Option<&CertificateDer<'static>>) -> CertificateDer<'static> {
         let mut rotations = self.credentials.rotations();

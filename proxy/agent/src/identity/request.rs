@@ -19,7 +19,7 @@ pub(crate) struct IssuedCertificate {
     pub(super) root: String,
 }
 
-/// The credential that authenticates a certificate request.
+/// The credential that authenticates a CSR.
 #[derive(Clone, Copy)]
 pub(crate) enum Attestation<'a> {
     /// The proxy has a join token for the identity.

@@ -3,7 +3,7 @@
 //! - Renewal starts near the middle of the certificate's lifetime, by this host's clock. The time by which the CA has
 //!   backdated the certificate does not count.
 //! - A new certificate that is already past half of its lifetime shows that this host's clock is ahead. Renewal then backs off
-//!   between certificates, by the monotonic clock, and for longer each time.
+//!   exponentially between certificates, by the monotonic clock.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn backdating_is_no_sign_of_a_wrong_clock() {
+    fn backdating_is_not_mistaken_for_clock_skew() {
         let issued = SystemTime::UNIX_EPOCH + 1000 * HOUR;
         let minute = Duration::from_mins(1);
         let validity = Validity { not_before: issued - 3 * minute, not_after: issued + minute };

@@ -18,11 +18,11 @@ use crate::state_dir::StateDir;
 /// The roots, PEM. An Envoy beside the proxy reads them, too.
 pub const ROOTS_FILE: &str = "roots.pem";
 /// The CRLs, PEM. Empty if there are none.
-pub const REVOCATIONS_FILE: &str = "revocations.pem";
+pub const CRL_FILE: &str = "revocations.pem";
 /// The administrator's bundle when the roots were saved. It shows whether the roots are those of the same mesh.
 const CONFIGURED_FILE: &str = "trust-bundle.pem";
 
-/// The trusted roots, in memory and on disk. Clones share them.
+/// The trust bundle, in memory and on disk. Clones share them.
 #[derive(Clone)]
 pub struct TrustStore(Arc<Inner>);
 
@@ -33,7 +33,7 @@ struct Inner {
     saving: Mutex<()>,
 }
 
-/// The roots to start with. `configured`: the administrator's bundle, PEM.
+/// The initial trust bundle. `configured`: the administrator's bundle, PEM.
 ///
 /// # Errors
 /// [`IdentityError::OtherMesh`] if the directory holds the roots of another mesh.
@@ -55,7 +55,7 @@ pub(super) fn load(configured: &[u8], dir: &StateDir) -> Result<TrustBundle, Ide
 
 /// The revoked certificates to start with.
 pub(super) fn load_revocations(dir: &StateDir) -> Result<Revocations, IdentityError> {
-    let saved = dir.read(REVOCATIONS_FILE)?.map(|saved| Revocations::from_pem(&saved));
+    let saved = dir.read(CRL_FILE)?.map(|saved| Revocations::from_pem(&saved));
     Ok(saved.transpose()?.unwrap_or_default())
 }
 
@@ -69,12 +69,12 @@ impl TrustStore {
     ///
     /// # Errors
     /// [`IdentityError`] if they cannot be read or saved.
-    pub fn replace(&self, roots: &[u8], revocations: &[u8]) -> Result<(), IdentityError> {
+    pub fn replace(&self, roots: &[u8], crls: &[u8]) -> Result<(), IdentityError> {
         let bundle = TrustBundle::from_pem(roots)?;
-        let revoked = Revocations::from_pem(revocations)?;
+        let revoked = Revocations::from_pem(crls)?;
         self.0.credentials.replace_bundle(&bundle)?;
         self.0.credentials.replace_revocations(&revoked);
-        self.0.dir.write(REVOCATIONS_FILE, revocations)?;
+        self.0.dir.write(CRL_FILE, crls)?;
         Ok(self.save()?)
     }
 
@@ -84,13 +84,13 @@ impl TrustStore {
         credentials.replace_bundle(&union(&credentials.bundle(), &TrustBundle::from_pem(root)?)?)
     }
 
-    /// Writes the present roots to disk. Blocks for some milliseconds.
+    /// Writes the current trust bundle to disk. Blocks for some milliseconds.
     pub fn save(&self) -> io::Result<()> {
         let Inner { credentials, configured, dir, saving } = &*self.0;
         let _saving = saving.lock();
         // An Envoy needs the file, even if it is empty.
-        if dir.read(REVOCATIONS_FILE)?.is_none() {
-            dir.write(REVOCATIONS_FILE, b"")?;
+        if dir.read(CRL_FILE)?.is_none() {
+            dir.write(CRL_FILE, b"")?;
         }
         dir.write(ROOTS_FILE, credentials.bundle().to_pem().as_bytes())?;
         dir.write(CONFIGURED_FILE, configured)

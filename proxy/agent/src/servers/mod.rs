@@ -110,7 +110,7 @@ impl Servers {
 
     /// Connects to the server that accepts first.
     pub(crate) async fn connect(&self) -> Result<Connection, ServersUnreachable> {
-        let connected = net::first_to_connect(self.all(), |server| self.try_server(server)).await;
+        let connected = net::happy_eyeballs(self.all(), |server| self.try_server(server)).await;
         connected.map_err(|failures| ServersUnreachable(failures.iter().map(ConnectError::to_string).collect()))
     }
 

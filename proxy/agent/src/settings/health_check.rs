@@ -21,7 +21,7 @@ pub enum HealthCheck {
         /// Path and query, which start with `/`.
         path: String,
     },
-    /// gRPC's standard health service reports `SERVING`.
+    /// The gRPC health checking protocol reports `SERVING`.
     Grpc {
         /// The port to connect to. `None` means the port of the first inbound listener.
         port: Option<u16>,

@@ -217,7 +217,7 @@ pub struct Config {
     pub name: String,
     /// Namespace. Default `default`.
     pub namespace: Namespace,
-    /// The DNS domain of Services, by which a captured application's short names are expanded. Default `cluster.local`.
+    /// The DNS domain of Services, for a captured application's DNS search domains. Default `cluster.local`.
     pub cluster_domain: ClusterDomain,
     /// Service account. Default `default`.
     pub service_account: ServiceAccount,
@@ -231,7 +231,7 @@ pub struct Config {
     /// How the proxy probes the workload's health. Other proxies send it no requests while it is unhealthy. Default
     /// TCP.
     pub health: HealthCheck,
-    /// Port on 127.0.0.1 for the workload's outgoing HTTP requests, sent as to an HTTP proxy or with the service's
+    /// Port on 127.0.0.1 for the workload's outgoing HTTP requests, sent in absolute-form or with the service's
     /// `Host`. Default none.
     pub http_outbound: Option<u16>,
     /// Listeners for the workload's outgoing TCP. Default none.
@@ -347,10 +347,10 @@ impl Config {
 
     /// The address at which other proxies reach this one: the given one, or that of an inbound listener, or this host's
     /// address on the route to the control plane. It is a loopback address only if that is on the same host.
-    pub fn address_towards(&self, server: SocketAddr) -> IpAddr {
+    pub fn advertise_address(&self, server: SocketAddr) -> IpAddr {
         let reachable = |ip: &IpAddr| !ip.is_unspecified() && (!ip.is_loopback() || server.ip().is_loopback());
         let inbound = || self.inbound.iter().map(|port| port.bind.ip()).find(reachable);
-        let found = self.address.or_else(inbound).or_else(|| net::own_address(server).ok());
+        let found = self.address.or_else(inbound).or_else(|| net::source_address(server).ok());
         found.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST))
     }
 }
@@ -446,7 +446,7 @@ types::limits! {
         pub logged_requests_queue: usize = 8_192,
         /// Spans that wait to be sent to the control plane; more are dropped and counted.
         pub spans_queue: usize = 8_192,
-        /// Distinct clients and endpoints in metric labels (cardinality); more are labelled `unknown`.
+        /// Cardinality limit for clients and endpoints in metric labels; more are labelled `unknown`.
         pub metric_label_sets_max: usize = 10_000,
         /// Values of labels that `Telemetry` resources add to metrics; more are labelled `unknown`.
         pub metric_tag_values_max: usize = 1_000,
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn the_address_is_one_that_others_reach() {
+    fn the_advertise_address_is_reachable() {
         let here = "127.0.0.1:15012";
         let there = "192.0.2.1:15012";
         let cases = [
@@ -519,7 +519,7 @@ mod tests {
             let inbound = InboundPort { name: "http".to_owned(), protocol: "http".to_owned(), bind, app_port: 2 };
             let address = given.map(|given| given.parse().expect("an address"));
             let config = Config { address, inbound: vec![inbound], ..Config::default() };
-            let found = config.address_towards(server.parse().expect("an address"));
+            let found = config.advertise_address(server.parse().expect("an address"));
             assert_eq!(found.to_string(), expected, "{given:?} {bind} {server}");
         }
     }

@@ -16,9 +16,9 @@ pub(super) struct AuthorityRewriter {
     header_read: usize,
     /// Bytes that are left of the frame's payload.
     payload: usize,
-    /// Whether the payload has header fields.
+    /// Whether the payload has a field block fragment.
     has_fields: bool,
-    /// Whether the next byte is the length of the padding.
+    /// Whether the next byte is the Pad Length field.
     is_padded: bool,
     /// Bytes that are left of the priority before the fields.
     priority: usize,
@@ -98,7 +98,7 @@ enum FieldState {
     /// The first byte of a string's length.
     Length(StringKind),
     /// A further byte of an integer.
-    Number { value: usize, shift: u32, of: Number },
+    Integer { value: usize, shift: u32, of: Integer },
     /// A byte of a string literal.
     String { left: usize, text: StringKind },
 }
@@ -112,10 +112,10 @@ enum StringKind {
 }
 
 #[derive(Clone, Copy)]
-enum Number {
-    /// The index of a whole field, or a size.
+enum Integer {
+    /// An indexed header field, or a dynamic table size update.
     Complete,
-    /// The index of a name, whose value follows.
+    /// A literal header field's name index.
     Name,
     Length(StringKind),
 }
@@ -124,22 +124,22 @@ impl FieldState {
     fn read(self, byte: &mut u8) -> Self {
         match self {
             Self::Field => match *byte {
-                0x80.. => Self::number(*byte, 0x7f, Number::Complete),
-                0x40.. => Self::number(*byte, 0x3f, Number::Name),
-                0x20.. => Self::number(*byte, 0x1f, Number::Complete),
-                _ => Self::number(*byte, 0x0f, Number::Name),
+                0x80.. => Self::integer(*byte, 0x7f, Integer::Complete),
+                0x40.. => Self::integer(*byte, 0x3f, Integer::Name),
+                0x20.. => Self::integer(*byte, 0x1f, Integer::Complete),
+                _ => Self::integer(*byte, 0x0f, Integer::Name),
             },
             Self::Length(text) => {
                 let is_huffman = *byte & 0x80 != 0;
                 let text = if is_huffman && text == StringKind::Authority { StringKind::Value } else { text };
-                Self::number(*byte, 0x7f, Number::Length(text))
+                Self::integer(*byte, 0x7f, Integer::Length(text))
             }
-            Self::Number { value, shift, of } => {
+            Self::Integer { value, shift, of } => {
                 let value = value.saturating_add(usize::from(*byte & 0x7f).checked_shl(shift).unwrap_or(usize::MAX));
                 if *byte & 0x80 == 0 {
-                    Self::after_number(value, of)
+                    Self::after_integer(value, of)
                 } else {
-                    Self::Number { value, shift: shift.saturating_add(7), of }
+                    Self::Integer { value, shift: shift.saturating_add(7), of }
                 }
             }
             Self::String { left, text } => {
@@ -158,22 +158,22 @@ impl FieldState {
         }
     }
 
-    /// Reads the first byte of an integer, which has the bits of `mask`.
-    fn number(byte: u8, mask: u8, of: Number) -> Self {
+    /// Reads the first byte of an HPACK integer, whose prefix is `mask`.
+    fn integer(byte: u8, mask: u8, of: Integer) -> Self {
         let value = (byte & mask).into();
-        if byte & mask == mask { Self::Number { value, shift: 0, of } } else { Self::after_number(value, of) }
+        if byte & mask == mask { Self::Integer { value, shift: 0, of } } else { Self::after_integer(value, of) }
     }
 
-    fn after_number(value: usize, of: Number) -> Self {
+    fn after_integer(value: usize, of: Integer) -> Self {
         // In the static table.
         const AUTHORITY_INDEX: usize = 1;
         match (of, value) {
-            (Number::Complete, _) => Self::Field,
-            (Number::Name, 0) => Self::Length(StringKind::Name(Some(0))),
-            (Number::Name, AUTHORITY_INDEX) => Self::Length(StringKind::Authority),
-            (Number::Name, _) => Self::Length(StringKind::Value),
-            (Number::Length(text), 0) => Self::after_string(text),
-            (Number::Length(text), left) => Self::String { left, text },
+            (Integer::Complete, _) => Self::Field,
+            (Integer::Name, 0) => Self::Length(StringKind::Name(Some(0))),
+            (Integer::Name, AUTHORITY_INDEX) => Self::Length(StringKind::Authority),
+            (Integer::Name, _) => Self::Length(StringKind::Value),
+            (Integer::Length(text), 0) => Self::after_string(text),
+            (Integer::Length(text), left) => Self::String { left, text },
         }
     }
 

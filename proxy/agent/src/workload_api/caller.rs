@@ -1,6 +1,6 @@
 //! Workload attestation: identifies the workload at the other end of a Unix socket by its peer credentials.
 //!
-//! - User and group are those of the process that connected. The kernel recorded them then, so they are certain.
+//! - UID and GID are those of the process that connected. The kernel recorded them then, so they are certain.
 //! - The path is that of the process's executable file. A user can make any executable of its own do something else, so a path
 //!   counts only together with the user.
 
@@ -12,7 +12,7 @@ use tokio::net::UnixStream;
 #[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 #[display("{}", selectors.join(", "))]
 pub(super) struct Caller {
-    /// The effective user.
+    /// The effective UID.
     pub(super) uid: u32,
     /// What is known of it, in the form of SPIRE's selectors: `unix:uid:70`. The path is missing if this proxy may not know
     /// it, as with other users' workloads unless it runs as root.
@@ -36,7 +36,7 @@ impl Caller {
         Ok(Self { uid, selectors: selectors.into_iter().flatten().collect() })
     }
 
-    /// Whether all of these hold for the workload.
+    /// Whether the workload matches all of these selectors.
     pub(super) fn has(&self, selectors: &[String]) -> bool {
         selectors.iter().all(|selector| self.selectors.contains(selector))
     }
@@ -46,7 +46,7 @@ impl Caller {
 fn executable(pid: i32, uid: u32) -> Option<String> {
     let path = fs::read_link(format!("/proc/{pid}/exe")).ok()?.into_os_string().into_string().ok()?;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    // Real, effective, saved and file system user.
+    // Real, effective, saved and filesystem UID.
     let users = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
     (users.split_whitespace().nth(1)?.parse() == Ok(uid)).then_some(path)
 }

@@ -34,7 +34,7 @@ pub(super) const STOPPING: &str = "the proxy is stopping";
 /// The identities that this proxy can give to workloads.
 pub(super) struct Identities {
     own: Credentials,
-    /// The user of this process.
+    /// The effective UID of this process.
     uid: u32,
     entries: watch::Receiver<KnownEntries>,
     issued: Arc<SvidCache>,
@@ -47,15 +47,15 @@ pub(super) struct Identities {
 pub(super) struct CurrentIdentities {
     /// At least one; the first is the default.
     pub(super) svids: Vec<Svid>,
-    /// The roots of the trust domain.
-    pub(super) roots: TrustBundle,
+    /// The trust bundle.
+    pub(super) bundle: TrustBundle,
 }
 
 impl CurrentIdentities {
     fn is_same(&self, other: &Self) -> bool {
         let leaves =
             |current: &Self| current.svids.iter().map(|svid| svid.chain().first().cloned()).collect::<Vec<_>>();
-        self.roots.roots() == other.roots.roots() && leaves(self) == leaves(other)
+        self.bundle.roots() == other.bundle.roots() && leaves(self) == leaves(other)
     }
 }
 
@@ -168,7 +168,7 @@ impl IdentityWatch {
         }
         match failure {
             Some(status) if svids.is_empty() => Err(status),
-            _ => Ok(Some(CurrentIdentities { svids, roots: own.bundle() })),
+            _ => Ok(Some(CurrentIdentities { svids, bundle: own.bundle() })),
         }
     }
 }

@@ -1,9 +1,9 @@
 //! JWT-SVIDs for Workload API clients, and the JWT bundle that verifies them.
 //!
-//! Owns: the keys of the trust domain, in memory.
+//! Owns: the JWT bundle of the trust domain, in memory.
 //! In:   the control plane, which signs each token and has the keys.
 //!
-//! - The keys are fetched again when the roots change, since both are rotated together, and every few minutes.
+//! - The JWT bundle is fetched again when the X.509 bundle changes, since both are rotated together, and every few minutes.
 
 use std::{
     sync::atomic::Ordering::Relaxed,
@@ -28,7 +28,7 @@ use types::{SpiffeId, TrustDomain};
 use super::caller::Caller;
 use crate::{counters::IssuanceCounters, servers::ServerConnections};
 
-/// How often the keys are fetched.
+/// How often the JWT bundle is fetched.
 const REFRESH: Duration = Duration::from_mins(5);
 /// Backoff after a failed fetch.
 const RETRY: Duration = Duration::from_secs(1);
@@ -50,12 +50,12 @@ impl JwtSvids {
         Self { connections: OnceLock::new(), keys: watch::Sender::new(None), issued }
     }
 
-    /// The keys, once they are known.
+    /// The JWT bundle, once it is known.
     pub(super) fn keys(&self) -> watch::Receiver<Option<JwkSet>> {
         self.keys.subscribe()
     }
 
-    /// Keeps the keys up to date forever.
+    /// Keeps the JWT bundle up to date forever.
     pub(super) async fn subscribe(&self, connections: ServerConnections, credentials: &Credentials) {
         let mut replaced = credentials.rotations();
         let connections = self.connections.get_or_init(|| connections);

@@ -2,7 +2,7 @@
 //!
 //! Owns: the Unix socket, and the mapping from callers to identities.
 //! In:   the proxy's credentials; registration entries; connections of workloads, which the kernel identifies.
-//! Out:  certificates with their keys and the roots, again at each change.
+//! Out:  X.509-SVIDs with their keys and the trust bundle, again at each change.
 //!
 //! - Callers present no credentials: the kernel's peer credentials identify them.
 //! - Keys go to workloads only by the Unix socket.

@@ -121,7 +121,7 @@ impl<P: Protocol> Session<P> {
         let (nonce, error) = P::acknowledgement(request);
         let is_last = nonce == self.nonce.to_string();
         if let Some(error) = error.filter(|_| is_last) {
-            tracing::warn!(error, "a workload rejected its certificate or its roots");
+            tracing::warn!(error, "a workload rejected its certificate or its trust bundle");
         }
         let wanted = P::change(request, nonce.is_empty() || is_last, &mut self.names);
         if self.names.len() > NAMES_MAX {

@@ -96,7 +96,7 @@ impl SpiffeWorkloadApi for WorkloadApi {
         let current = self.identities.subscribe(caller(&request)?).next().await?;
         let mut keys = self.jwt_svids.keys();
         keys.mark_changed();
-        let state = (keys, self.identities.clone(), format!("spiffe://{}", current.roots.trust_domain()));
+        let state = (keys, self.identities.clone(), format!("spiffe://{}", current.bundle.trust_domain()));
         let responses = stream::try_unfold(state, |(mut keys, identities, trust_domain)| async move {
             let known = async {
                 loop {
@@ -122,7 +122,7 @@ impl SpiffeWorkloadApi for WorkloadApi {
         if audience.is_empty() {
             return Err(Status::invalid_argument("the audience is missing"));
         }
-        let (id, claims) = self.jwt_svids.verify(&svid, &audience, current.roots.trust_domain())?;
+        let (id, claims) = self.jwt_svids.verify(&svid, &audience, current.bundle.trust_domain())?;
         let claims = if let Some(Kind::StructValue(claims)) = value(&claims).kind { Some(claims) } else { None };
         Ok(Response::new(ValidateJwtsvidResponse { spiffe_id: id.to_string(), claims }))
     }
@@ -144,7 +144,7 @@ fn value(json: &Value) -> prost_types::Value {
     prost_types::Value { kind: Some(kind) }
 }
 
-/// The caller, if the request has the header that the standard requires.
+/// The caller, if the request has the SPIFFE security header.
 fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
     if request.metadata().get(SECURITY_HEADER).is_none_or(|value| value != "true") {
         return Err(Status::invalid_argument(format!("the header {SECURITY_HEADER}: true is missing")));
@@ -153,7 +153,7 @@ fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
 }
 
 fn svids(current: &CurrentIdentities) -> X509svidResponse {
-    let roots = concatenated(current.roots.roots());
+    let roots = concatenated(current.bundle.roots());
     let svids = current.svids.iter().map(|svid| X509svid {
         spiffe_id: svid.id().to_string(),
         x509_svid: concatenated(svid.chain()),
@@ -165,8 +165,8 @@ fn svids(current: &CurrentIdentities) -> X509svidResponse {
 }
 
 fn bundles(current: &CurrentIdentities) -> X509BundlesResponse {
-    let trust_domain = format!("spiffe://{}", current.roots.trust_domain());
-    let bundles = HashMap::from([(trust_domain, concatenated(current.roots.roots()))]);
+    let trust_domain = format!("spiffe://{}", current.bundle.trust_domain());
+    let bundles = HashMap::from([(trust_domain, concatenated(current.bundle.roots()))]);
     X509BundlesResponse { bundles, ..X509BundlesResponse::default() }
 }
 

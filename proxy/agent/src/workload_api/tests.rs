@@ -138,7 +138,7 @@ async fn a_workload_gets_its_certificate_and_each_new_one() {
 }
 
 #[tokio::test]
-async fn a_request_without_the_header_is_rejected() {
+async fn a_request_without_the_security_header_is_rejected() {
     let proxy = Proxy::start();
     let mut client = SpiffeWorkloadApiClient::new(proxy.connect().await);
     let rejected = client.fetch_x509svid(X509svidRequest {}).await.expect_err("rejected");

@@ -92,33 +92,33 @@ fn rules(ports: &[u16], uid: Option<u32>) -> String {
     let close = |port| format!("tcp dport {port} jump refuse; iif != lo udp dport {port} ct direction original drop;");
     let captured: Vec<_> = ports.iter().map(close).collect();
     let captured = captured.join(" ");
-    let user = uid.map(|uid| format!("meta skuid {uid} jump from_the_service;")).unwrap_or_default();
+    let user = uid.map(|uid| format!("meta skuid {uid} jump outbound;")).unwrap_or_default();
     format!(
-        "set unnamed_tcp {{ type inet_service; flags dynamic, timeout; timeout 1m; size 65535; }}
-         set unnamed_udp {{ type inet_service; flags dynamic, timeout; timeout 1m; size 65535; }}
+        "set uncaptured_tcp {{ type inet_service; flags dynamic, timeout; timeout 1m; size 65535; }}
+         set uncaptured_udp {{ type inet_service; flags dynamic, timeout; timeout 1m; size 65535; }}
          chain refuse {{
            tcp flags & (syn | ack) == syn reject with tcp reset
          }}
-         chain arriving {{
+         chain input {{
            type filter hook input priority 0
            iif lo ip daddr 127.0.0.0/8 accept
            iif lo ip6 daddr ::1 accept
            iif lo meta mark {MARK} accept
-           iif != lo tcp dport @unnamed_tcp jump refuse
-           iif != lo udp dport @unnamed_udp ct direction original drop
+           iif != lo tcp dport @uncaptured_tcp jump refuse
+           iif != lo udp dport @uncaptured_udp ct direction original drop
            {captured}
          }}
-         chain from_the_service {{
+         chain outbound {{
            ip daddr 127.0.0.0/8 accept
            ip6 daddr ::1 accept
            ct direction reply fib daddr type local accept
-           tcp flags & (syn | ack) == syn | ack update @unnamed_tcp {{ tcp sport }} drop
-           ct direction reply meta l4proto udp update @unnamed_udp {{ udp sport }} drop
+           tcp flags & (syn | ack) == syn | ack update @uncaptured_tcp {{ tcp sport }} drop
+           ct direction reply meta l4proto udp update @uncaptured_udp {{ udp sport }} drop
            tcp flags & syn == 0 accept
            meta l4proto tcp reject with tcp reset
            meta mark != {MARK} reject
          }}
-         chain leaving {{
+         chain output {{
            type filter hook output priority 0
            {user}
          }}

@@ -28,7 +28,7 @@ pub(super) fn of_host(preferred: &[IpAddr]) -> Vec<Ipv4Addr> {
     if addresses.is_empty() { vec![FALLBACK] } else { addresses }
 }
 
-/// An `/etc/hosts` in which the host's name has the address `own`. `None` unless the name is an alias of loopback, such as Debian's
+/// An `/etc/hosts` in which the hostname has the address `own`. `None` unless the name is an alias of loopback, such as Debian's
 /// 127.0.1.1. Many servers listen on the address of that name by default, and announce it.
 pub(super) fn hosts_file(hosts: &str, hostname: &str, own: Ipv4Addr) -> Option<String> {
     let mut lines: Vec<_> = hosts.split_inclusive('\n').map(str::to_owned).collect();

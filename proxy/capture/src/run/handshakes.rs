@@ -34,7 +34,7 @@ const HEADERS_BYTES: usize = 20;
 const ATTRIBUTE_HEADER_BYTES: usize = 4;
 
 /// Opens the socket that gets the packets of [`LOG_GROUP`] in the current network namespace. By default they are copied whole.
-pub(super) fn open_log() -> io::Result<OwnedFd> {
+pub(super) fn open_nflog() -> io::Result<OwnedFd> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, Some(netlink::NETFILTER))?;
     let request = [

@@ -45,7 +45,7 @@ pub(super) const READY_WITH_IPV6: &str = "ready with IPv6";
 /// The request for sockets of IPv6. Any other message is one for IPv4.
 pub(super) const IPV6_SOCKETS: &str = "IPv6 sockets";
 
-/// The settings below `/proc/sys/net` that operators tune for servers. A new network namespace starts with the kernel's defaults.
+/// The `net.*` sysctls that operators tune for servers. A new network namespace starts with the kernel's defaults.
 const INHERITED_SYSCTLS: [&str; 8] = [
     "core/somaxconn",
     "ipv4/ip_local_port_range",
@@ -88,7 +88,7 @@ pub struct Args {
     /// A file or directory that the application must not read
     #[arg(long)]
     hide: Vec<PathBuf>,
-    /// A setting of the host's network namespace, as PATH=VALUE
+    /// A sysctl of the host's network namespace, as PATH=VALUE
     #[arg(long)]
     sysctl: Vec<String>,
 }
@@ -143,10 +143,10 @@ fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
         added => added.is_ok(),
     };
     let name_servers = use_own_dns(&args.namespace, &args.cluster_domain)
-        .context("cannot give the application a resolv.conf of its own")?;
+        .context("cannot bind-mount the application's resolv.conf")?;
     run_with_input("nft", &["-f", "-"], &rules::table(&args.addresses, &name_servers, args.ipv6))
         .context("capture needs the kernel modules nft_tproxy, nft_socket, nft_limit, nft_log and nfnetlink_log")?;
-    use_own_hostname(args.addresses[0]).context("cannot give the application an /etc/hosts of its own")?;
+    use_own_hostname(args.addresses[0]).context("cannot bind-mount the application's /etc/hosts")?;
     for path in &args.hide {
         hide(path).with_context(|| format!("cannot hide {} from the application", path.display()))?;
     }
@@ -155,7 +155,7 @@ fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
     let mut files = vec![
         directory().context("cannot mount a tmpfs")?,
         fs::File::open(&args.api_directory)?.into(),
-        handshakes::open_log().context("cannot open the NFLOG socket")?,
+        handshakes::open_nflog().context("cannot open the NFLOG socket")?,
     ];
     files.extend(listeners((Ipv4Addr::LOCALHOST, DNS_LISTENER_PORT).into(), 1)?);
     let loopback_v6 = args.ipv6.then_some(IpAddr::from(Ipv6Addr::LOCALHOST));
@@ -200,7 +200,7 @@ pub(crate) fn run_with_input(program: &str, arguments: &[&str], input: &str) -> 
     Ok(())
 }
 
-/// A tmpfs directory that has no path. The kernel removes it when the last process that uses it has exited.
+/// A detached tmpfs mount. The kernel removes it when the last process that uses it has exited.
 fn directory() -> io::Result<OwnedFd> {
     let system = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_create(&system)?;

@@ -34,20 +34,20 @@ use super::{
     published::PublishedPort,
     rules::INBOUND_MARK,
 };
-use crate::fd_passing::{FILES_MAX, receive, send};
+use crate::fd_passing::{FDS_MAX, receive, send};
 
 /// Timeout for creating a network namespace.
-const READY_DEADLINE: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the namespace holder to terminate all other processes and exit.
 const CLOSE_DEADLINE: Duration = Duration::from_secs(15);
 /// Maximum number of pending socket requests.
 const REQUESTS_MAX: usize = 64;
 /// The file descriptors in the holder's first message, besides the listeners for IPv4.
-const OTHER_FILES_MAX: usize = 9;
+const OTHER_FDS_MAX: usize = 9;
 /// The name of the socket of the Workload API.
 const API_SOCKET: &str = "api.sock";
 /// An IPv6 address that is reserved for documentation.
-const OUTSIDE_V6: &str = "[2001:db8::1]:9";
+const EXTERNAL_V6: &str = "[2001:db8::1]:9";
 
 /// The settings of an application's namespaces.
 #[derive(Debug)]
@@ -79,13 +79,13 @@ pub struct NetworkNamespace {
     has_ipv6: bool,
     /// Where the application sees `files.api_directory`. The holder removes it, unless it is killed.
     api_mount_point: TempDir,
-    files: Files,
+    files: HolderFds,
     udp_ports: Vec<Arc<PublishedPort>>,
 }
 
 /// The file descriptors that the namespace holder has opened.
 #[derive(Debug)]
-struct Files {
+struct HolderFds {
     directory: OwnedFd,
     api_directory: OwnedFd,
     log: OwnedFd,
@@ -122,7 +122,7 @@ impl NetworkNamespace {
             "--namespace",
             namespace.as_str(),
             "--listeners",
-            &workers.clamp(1, FILES_MAX - OTHER_FILES_MAX).to_string(),
+            &workers.clamp(1, FDS_MAX - OTHER_FDS_MAX).to_string(),
         ]);
         for path in hidden {
             command.arg("--hide").arg(path);
@@ -150,7 +150,7 @@ impl NetworkNamespace {
             let _guard = guard;
             forward_sockets(&other, ready, queue);
         })?;
-        let first = timeout(READY_DEADLINE, first).await.context("timed out waiting for the network namespace")?;
+        let first = timeout(READY_TIMEOUT, first).await.context("timed out waiting for the network namespace")?;
         let (text, files) = first.context("the namespace holder does not respond")??;
         if text != READY && text != READY_WITH_IPV6 {
             return Err(if text.is_empty() { unshare_error(&mut holder).await } else { anyhow!(text) });
@@ -161,7 +161,7 @@ impl NetworkNamespace {
             thread::spawn(move || io::copy(&mut errors, &mut io::stderr()));
         }
         let id = holder.id().context("the namespace holder has exited")?;
-        let files = Files::new(files, has_ipv6_route, requests).context("the namespace holder sent too few sockets")?;
+        let files = HolderFds::new(files, has_ipv6_route, requests).context("the namespace holder sent too few sockets")?;
         let identity = processes::netns_of(&id.to_string())?;
         Ok(Self {
             holder,
@@ -219,7 +219,7 @@ impl NetworkNamespace {
 
     /// Starts the tasks that handle the application's handshakes and datagrams.
     pub(super) fn serve_packets(&self, egress: &Egress, tasks: &TaskGroup) -> io::Result<()> {
-        let Files { log, packets, datagrams, .. } = &self.files;
+        let HolderFds { log, packets, datagrams, .. } = &self.files;
         let stop = tasks.stop_token();
         let handshakes = handshakes::serve(log.try_clone()?, packets.clone(), egress.clone());
         tasks.spawn_fallible("handshakes", until(stop.clone(), handshakes));
@@ -309,7 +309,7 @@ fn forward_sockets(holder: &OwnedFd, ready: FirstSocketsSender, mut requests: mp
     }
 }
 
-impl Files {
+impl HolderFds {
     /// Takes the file descriptors from the namespace holder's first message.
     fn new(files: Vec<OwnedFd>, has_ipv6_route: bool, sockets: mpsc::Sender<SocketRequest>) -> Option<Self> {
         let mut files = files.into_iter();
@@ -345,6 +345,6 @@ async fn unshare_error(holder: &mut Child) -> anyhow::Error {
 
 /// Whether this host has a route to other hosts over IPv6.
 fn has_ipv6_connectivity() -> bool {
-    let outside = OUTSIDE_V6.parse::<SocketAddr>();
-    outside.is_ok_and(|outside| net::own_address(outside).is_ok_and(|own| !own.is_loopback()))
+    let outside = EXTERNAL_V6.parse::<SocketAddr>();
+    outside.is_ok_and(|outside| net::source_address(outside).is_ok_and(|own| !own.is_loopback()))
 }

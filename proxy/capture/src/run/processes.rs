@@ -100,7 +100,7 @@ impl ProgramProcess {
         }
     }
 
-    /// Sends SIGTERM. What a program in the foreground then leaves behind is no daemon.
+    /// Sends SIGTERM. The orphans of a foreground program then do not count as daemons.
     pub(super) fn terminate(&mut self) {
         self.signal(Signal::TERM);
         if self.child.id().is_some() {

@@ -1,4 +1,4 @@
-//! Starts the program with the environment, directory, user and streams of this process.
+//! Starts the program with the environment, working directory, user and standard streams of this process.
 
 use std::{ffi::OsString, fs::File, io, os::unix::process::CommandExt, path::PathBuf, process::Command as StdCommand};
 
@@ -15,7 +15,7 @@ use crate::open_files;
 /// Executes the program in the current network namespace.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The program's directory
+    /// The program's working directory
     #[arg(long)]
     directory: Option<PathBuf>,
     /// Its limit of open files (`RLIMIT_NOFILE`)

@@ -11,11 +11,11 @@ use super::addresses::{CALLER_V6, OWN_V6};
 /// can bind every assigned port.
 pub(super) const PROXY_PORT: u16 = 4;
 pub(super) const DNS_LISTENER_PORT: u16 = 6;
-/// The mark of the proxy's connections to the application.
+/// The fwmark of the proxy's connections to the application.
 pub(super) const INBOUND_MARK: u32 = 1;
-/// The mark of the packets that the proxy injects.
+/// The fwmark of the packets that the proxy injects.
 pub(super) const INJECTED_MARK: u32 = 2;
-/// The NFLOG group that gets the first packet of each connection.
+/// The NFLOG group that gets the SYN of each connection.
 pub(super) const LOG_GROUP: u16 = 1;
 
 /// Commands of `ip`. `addresses` is not empty.
@@ -42,7 +42,7 @@ pub(super) fn ipv6_commands(has_route: bool) -> String {
 
 /// The table. `name_servers`: those of the application's resolv.conf, at least one.
 ///
-/// The first packet of a connection goes to the proxy by NFLOG, which re-injects it once it has reached the server. In a burst,
+/// The SYN of a connection goes to the proxy by NFLOG, which re-injects it once it has reached the server. In a burst,
 /// connections are accepted without that, since the NFLOG buffer would overflow.
 pub(super) fn table(addresses: &[Ipv4Addr], name_servers: &[Ipv4Addr], has_ipv6_route: bool) -> String {
     let list = |addresses: &[Ipv4Addr]| addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");

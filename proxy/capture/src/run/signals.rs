@@ -79,7 +79,7 @@ fn open(number: Signal) -> io::Result<(Signal, Source)> {
     Ok((number, signal(SignalKind::from_raw(number.as_raw()))?))
 }
 
-/// Whether a signal may come from the terminal, such as Ctrl-C, which sends it to all processes in its foreground.
+/// Whether a signal may come from the terminal, such as Ctrl-C, which sends it to its foreground process group.
 pub(super) fn is_from_terminal(signal: Signal) -> bool {
     matches!(signal, Signal::INT | Signal::QUIT | Signal::WINCH)
         && tcgetpgrp(io::stdin()).is_ok_and(|foreground| foreground == getpgrp())

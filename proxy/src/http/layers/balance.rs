@@ -12,7 +12,7 @@ use crate::{
         response_body::ResponseBody,
     },
     telemetry::peer_metadata,
-    upstream::{Preference, REFUSED_BACKOFF, Resource, SendFailure, UpstreamResponse, send},
+    upstream::{LoadBalancerContext, REFUSED_BACKOFF, Resource, SendFailure, UpstreamResponse, send},
     websocket::mark_upgrade,
 };
 
@@ -26,12 +26,12 @@ impl Handle for Balance {
         let avoid = exchange.retry.as_ref().is_some_and(|policy| policy.host_selection_attempts.is_some());
         let per_priority = exchange.retry.as_ref().and_then(|policy| policy.attempts_per_priority);
         let priorities_tried = per_priority.map_or(0, |attempts| exchange.stats.attempts / attempts) as usize;
-        let preference = Preference { hash: exchange.hash, tried: &exchange.tried, priorities_tried };
+        let preference = LoadBalancerContext { hash: exchange.hash, tried: &exchange.tried, priorities_tried };
         let pinned = exchange.requester.pinned.as_ref().and_then(|pinned| pinned.endpoint_in(&cluster));
         let endpoint = match (&exchange.instance, pinned) {
-            (Some(instance), _) => cluster.instance(instance).ok_or(Failure::NoHealthy)?.clone(),
+            (Some(instance), _) => cluster.instance(instance).ok_or(Failure::NoHealthyUpstream)?.clone(),
             (None, Some(pinned)) => pinned,
-            (None, None) => cluster.balancer.choose(preference).await.ok_or(Failure::NoHealthy)?.clone(),
+            (None, None) => cluster.balancer.choose(preference).await.ok_or(Failure::NoHealthyUpstream)?.clone(),
         };
         let Some(mut request) = exchange.request.take() else { return Err(Failure::Reset) };
         let permit = exchange.permit.take();

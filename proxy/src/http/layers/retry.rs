@@ -69,7 +69,7 @@ fn should_retry(policy: &RetryPolicy, outcome: &Outcome) -> bool {
         Err(Failure::Connect(_)) => any_error || on.reset || on.reset_before_request || on.connect_failure,
         Err(Failure::Unsent) => any_error || on.reset || on.reset_before_request,
         Err(Failure::RefusedStream) => any_error || on.reset || on.refused_stream,
-        Err(Failure::Reset | Failure::BadResponse | Failure::TryTimeout) => any_error || on.reset,
+        Err(Failure::Reset | Failure::BadResponse | Failure::PerTryTimeout) => any_error || on.reset,
         Err(_) => false,
     }
 }

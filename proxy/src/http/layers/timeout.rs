@@ -24,15 +24,15 @@ impl<S: Handle> Handle for WithTimeout<S> {
 }
 
 /// Covers one attempt, up to the response's head.
-pub(crate) struct WithTryTimeout<S>(pub(super) S);
+pub(crate) struct WithPerTryTimeout<S>(pub(super) S);
 
-impl<S: Handle> Handle for WithTryTimeout<S> {
+impl<S: Handle> Handle for WithPerTryTimeout<S> {
     async fn handle(&self, exchange: &mut Exchange) -> Outcome {
         match exchange.retry.as_ref().and_then(|policy| policy.per_try_timeout) {
             None => self.0.handle(exchange).await,
             Some(limit) => timeout(limit, self.0.handle(exchange))
                 .await
-                .map_err(|_| exchange.record_no_response(Failure::TryTimeout))?,
+                .map_err(|_| exchange.record_no_response(Failure::PerTryTimeout))?,
         }
     }
 }

@@ -55,7 +55,7 @@ impl Histogram {
         (self.sum * 1_000.0) as u64
     }
 
-    /// Adds the buckets to `counts`. The last one has no upper bound.
+    /// Adds the buckets to `counts`. The last one is `+Inf`.
     pub(crate) fn add_to(&self, counts: &mut Vec<u64>) {
         counts.resize(BUCKET_BOUNDS.len() + 1, 0);
         counts

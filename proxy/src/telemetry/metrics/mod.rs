@@ -16,7 +16,7 @@ use super::{PeerLabelsId, TagsId};
 
 pub(crate) use gauges::Gauges;
 
-/// Label sets that one worker counts. Beyond this number, source and destination are `unknown`.
+/// The cardinality limit of one worker. Beyond it, source and destination are `unknown`.
 const SERIES_MAX: usize = 20_000;
 
 /// The properties by which requests are counted.

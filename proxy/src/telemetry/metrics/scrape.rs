@@ -1,4 +1,4 @@
-//! Writes all metrics in Prometheus' formats.
+//! Writes all metrics in Prometheus' exposition formats.
 
 use std::{
     borrow::Cow,
@@ -95,7 +95,7 @@ enum Sample<'a> {
     Histogram(&'a Histogram),
 }
 
-/// Name, description and value of a metric.
+/// Name, help text and value of a metric family.
 type Family<C> = (Metric, &'static str, &'static str, fn(&C) -> Sample<'_>);
 const REQUEST_FAMILIES: [Family<RequestCounts>; 4] = [
     (Metric::RequestCount, "istio_requests_total", "Requests.", |counts| Sample::Counter(counts.duration.count())),

@@ -1,6 +1,6 @@
 //! Trace context propagation: W3C's `traceparent`, and Zipkin's `b3` and `x-b3-…`.
 //!
-//! - The proxy writes both forms, because an application forwards those that it knows.
+//! - The proxy injects both formats, because an application forwards those that it knows.
 
 use std::fmt::Write;
 
@@ -32,7 +32,7 @@ pub(super) struct Incoming {
 }
 
 impl Incoming {
-    pub(super) fn read(headers: &HeaderMap) -> Self {
+    pub(super) fn extract(headers: &HeaderMap) -> Self {
         let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
         let w3c = text(&TRACEPARENT).and_then(w3c);
         w3c.or_else(|| text(&B3).and_then(b3)).unwrap_or_else(|| {
@@ -56,7 +56,7 @@ impl SpanContext {
     }
 
     /// Injects it as the parent of the upstream's spans.
-    pub(super) fn write(self, headers: &mut HeaderMap) {
+    pub(super) fn inject(self, headers: &mut HeaderMap) {
         let Self { trace, span } = self;
         set(headers, &TRACEPARENT, format_args!("00-{trace:032x}-{span:016x}-01"));
         set(headers, &B3, format_args!("{trace:032x}-{span:016x}-1"));
@@ -69,7 +69,7 @@ impl SpanContext {
 }
 
 /// Propagates the decision that the trace is not sampled.
-pub(super) fn write_unsampled(headers: &mut HeaderMap, context: Option<SpanContext>) {
+pub(super) fn inject_unsampled(headers: &mut HeaderMap, context: Option<SpanContext>) {
     if !headers.contains_key(&TRACEPARENT) {
         let SpanContext { trace, span } =
             context.unwrap_or_else(|| SpanContext { trace: rand::random(), span: new_id() });
@@ -88,7 +88,7 @@ pub(super) fn state(headers: &HeaderMap) -> String {
     values.collect::<Vec<_>>().join(",")
 }
 
-/// Removes what belongs to another trace.
+/// Removes the `tracestate` of another trace.
 pub(super) fn remove_state(headers: &mut HeaderMap) {
     headers.remove(&TRACESTATE);
 }
@@ -170,7 +170,7 @@ mod tests {
             (format!("x-b3-traceid: {TRACE}\nx-b3-spanid: {span}\nx-b3-flags: 1"), parent, Some(true)),
             ("x-b3-sampled: 0".to_owned(), None, Some(false)),
         ] {
-            assert_eq!(Incoming::read(&headers(&lines)), Incoming { context, sampled }, "{lines}");
+            assert_eq!(Incoming::extract(&headers(&lines)), Incoming { context, sampled }, "{lines}");
         }
     }
 
@@ -178,9 +178,9 @@ mod tests {
     fn each_header_format_alone_propagates_the_trace() {
         let context = SpanContext { trace: 0xabc, span: 7 };
         let mut sampled_headers = headers("x-b3-parentspanid: 1\nx-b3-flags: 0");
-        context.write(&mut sampled_headers);
+        context.inject(&mut sampled_headers);
         let mut unsampled = HeaderMap::new();
-        write_unsampled(&mut unsampled, None);
+        inject_unsampled(&mut unsampled, None);
         for known in
             [&["traceparent"][..], &["b3"], &["x-b3-traceid", "x-b3-spanid", "x-b3-sampled", "x-b3-parentspanid"]]
         {
@@ -188,9 +188,9 @@ mod tests {
                 let pairs = headers.iter().filter(|(name, _)| known.contains(&name.as_str()));
                 pairs.map(|(name, value)| (name.clone(), value.clone())).collect()
             };
-            let read = Incoming::read(&forwarded(&sampled_headers));
+            let read = Incoming::extract(&forwarded(&sampled_headers));
             assert_eq!(read, Incoming { context: Some(context), sampled: Some(true) }, "{known:?}");
-            assert_eq!(Incoming::read(&forwarded(&unsampled)).sampled, Some(false), "{known:?}");
+            assert_eq!(Incoming::extract(&forwarded(&unsampled)).sampled, Some(false), "{known:?}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The trace of a request, if it is sampled: its spans and their parents.
 //!
-//! - A request that arrives at its workload, or at a gateway, is a span of its own. So is each request that a proxy sends to
+//! - A request that arrives at its workload, or at a gateway, has a server span. A client span covers each request that a proxy sends to
 //!   another workload, retries included.
 //! - Applications need not know of tracing. They only propagate the headers to the services that they call.
 
@@ -29,7 +29,7 @@ pub(crate) struct Trace {
     /// The parent span of the request; 0 for a root span.
     parent: u64,
     /// The server span. `None`: there are only client spans.
-    pub(crate) received: Option<u64>,
+    pub(crate) server_span_id: Option<u64>,
     /// The vendor-specific `tracestate`.
     state: String,
     has_client_spans: bool,
@@ -40,11 +40,11 @@ impl Trace {
     /// Continues or starts the trace of a request, and injects the trace context. `None`: it is not sampled.
     pub(crate) fn begin(config: &HttpConfig, headers: &mut HeaderMap) -> Option<Self> {
         let tracing = config.tracing.as_ref()?;
-        let incoming = Incoming::read(headers);
+        let incoming = Incoming::extract(headers);
         let is_sampled = incoming.sampled.unwrap_or_else(|| tracing.samples(headers.contains_key(CLIENT_TRACE_ID)));
         if !is_sampled {
             if tracing.propagates {
-                context::write_unsampled(headers, incoming.context);
+                context::inject_unsampled(headers, incoming.context);
             }
             return None;
         }
@@ -54,23 +54,23 @@ impl Trace {
         let begun = || (rand::random(), 0);
         let (id, parent) = incoming.context.map_or_else(begun, |SpanContext { trace, span }| (trace, span));
         let (has_server_span, has_client_spans) = span_kinds(tracing, config);
-        let received = has_server_span.then(context::new_id);
+        let server_span_id = has_server_span.then(context::new_id);
         let trace = Self {
             id,
             parent,
-            received,
+            server_span_id,
             state: context::state(headers),
             has_client_spans,
             propagates: tracing.propagates,
         };
-        if let Some(span) = received.filter(|_| trace.propagates) {
-            SpanContext { trace: id, span }.write(headers);
+        if let Some(span) = server_span_id.filter(|_| trace.propagates) {
+            SpanContext { trace: id, span }.inject(headers);
         }
         Some(trace)
     }
 
     /// The client spans of this request.
-    pub(crate) fn sent(&self) -> Option<ClientSpans> {
+    pub(crate) fn client_spans(&self) -> Option<ClientSpans> {
         let trace = self.id;
         let propagates = self.propagates;
         self.has_client_spans.then(|| ClientSpans { trace, propagates, spans: Vec::new() })
@@ -78,7 +78,7 @@ impl Trace {
 
     /// The parent of the client spans.
     fn client_span_parent(&self) -> u64 {
-        self.received.unwrap_or(self.parent)
+        self.server_span_id.unwrap_or(self.parent)
     }
 }
 
@@ -100,7 +100,7 @@ impl Telemetry {
 
 /// The trace that the headers name, sampled or not, and the parent span of the request.
 pub(crate) fn trace_of(headers: &HeaderMap) -> Option<(u128, u64)> {
-    Incoming::read(headers).context.map(|context| (context.trace, context.span))
+    Incoming::extract(headers).context.map(|context| (context.trace, context.span))
 }
 
 /// The client spans of one request.
@@ -127,9 +127,9 @@ impl ClientSpans {
     pub(crate) fn begin(&mut self, headers: &mut HeaderMap, endpoint: SocketAddr) {
         let id = context::new_id();
         if self.propagates {
-            SpanContext { trace: self.trace, span: id }.write(headers);
+            SpanContext { trace: self.trace, span: id }.inject(headers);
         }
-        let outcome = Err("no response in time".to_owned());
+        let outcome = Err("timeout".to_owned());
         self.spans.push(ClientSpan { id, begun: SystemTime::now(), endpoint, ended: None, outcome });
     }
 

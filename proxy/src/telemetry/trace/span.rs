@@ -21,19 +21,19 @@ pub(super) struct SpanBuilder<'a> {
 impl SpanBuilder<'_> {
     /// The server span, and a client span for each attempt.
     pub(super) fn spans(&self, sent: Option<&ClientSpans>) -> Vec<Span> {
-        let mut spans: Vec<_> = self.trace.received.map(|id| self.received(id)).into_iter().collect();
+        let mut spans: Vec<_> = self.trace.server_span_id.map(|id| self.server_span(id)).into_iter().collect();
         let attempts = sent.map_or(&[][..], |sent| &sent.spans);
         spans.extend(attempts.iter().enumerate().map(|(index, attempt)| {
             let is_last = index + 1 == attempts.len();
-            self.sent(attempt, index, is_last)
+            self.client_span(attempt, index, is_last)
         }));
         if spans.is_empty() {
-            spans.push(self.unsent());
+            spans.push(self.local_reply_span());
         }
         spans
     }
 
-    fn received(&self, id: u64) -> Span {
+    fn server_span(&self, id: u64) -> Span {
         let record = self.record;
         let http = self.http;
         let mut attributes = self.attributes();
@@ -51,7 +51,7 @@ impl SpanBuilder<'_> {
         }
     }
 
-    fn sent(&self, attempt: &ClientSpan, index: usize, is_last: bool) -> Span {
+    fn client_span(&self, attempt: &ClientSpan, index: usize, is_last: bool) -> Span {
         let record = self.record;
         let mut attributes = self.attributes();
         attributes.add("network.peer.address", attempt.endpoint.ip().to_string());
@@ -82,7 +82,7 @@ impl SpanBuilder<'_> {
     }
 
     /// A request that got a local reply.
-    fn unsent(&self) -> Span {
+    fn local_reply_span(&self) -> Span {
         let record = self.record;
         let http = self.http;
         let mut attributes = self.attributes();
@@ -112,7 +112,7 @@ impl SpanBuilder<'_> {
 
     /// Method and service. A path would make span names high-cardinality.
     fn name(&self, sent: bool) -> String {
-        let configured = self.tracing.operation(self.record, sent && self.trace.received.is_some());
+        let configured = self.tracing.operation(self.record, sent && self.trace.server_span_id.is_some());
         configured.filter(|name| !name.is_empty()).unwrap_or_else(|| {
             let method = &self.http.method;
             let service = &self.record.destination.service.host;

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-use xds::{Algorithm, EndpointId, HashTable};
+use xds::{Algorithm, EndpointId, ConsistentHash};
 
 use super::{Slot, hashing::Table, schedule::schedule};
 use crate::upstream::Endpoint;
@@ -51,7 +51,7 @@ impl Group {
 
     /// `localities`: the weight and the members of each.
     #[expect(clippy::cast_precision_loss, reason = "without slow start, weights have 32 bits")]
-    pub(super) fn hashing(table: HashTable, localities: &[(u32, Vec<Member>)]) -> Self {
+    pub(super) fn hashing(table: ConsistentHash, localities: &[(u32, Vec<Member>)]) -> Self {
         let all: f64 = localities.iter().map(|(weight, _)| f64::from(*weight)).sum();
         let shares = localities.iter().flat_map(|(weight, members)| {
             let share = f64::from(*weight) / all;

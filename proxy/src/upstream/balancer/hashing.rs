@@ -1,9 +1,9 @@
-//! Consistent hashing: a ring (Karger et al., 1997) or a Maglev table (Eisenbud et al., 2016).
+//! Consistent hashing: ring hash (Karger et al., 1997) or a Maglev table (Eisenbud et al., 2016).
 //!
 //! - For the same endpoints, a hash maps to the same one as in Envoy. That fixes the hash keys and the rounding.
 //!   Source: Envoy's `ring_hash` and `maglev` load balancers.
 
-use xds::{HashTable, xxhash};
+use xds::{ConsistentHash, xxhash};
 
 /// Maps a hash to the index of a member.
 #[derive(Debug)]
@@ -14,11 +14,11 @@ pub(super) enum Table {
 }
 
 impl Table {
-    /// `members`: the address and the share of each. The shares are above 0 and add up to 1.
-    pub(super) fn new(kind: HashTable, members: &[(String, f64)]) -> Self {
+    /// `members`: the address and the normalized weight of each. The weights are above 0 and add up to 1.
+    pub(super) fn new(kind: ConsistentHash, members: &[(String, f64)]) -> Self {
         match kind {
-            HashTable::Ring { size_min, size_max } => Self::Ring(ring(members, size_min, size_max)),
-            HashTable::Maglev { size } => Self::Maglev(maglev(members, size as usize)),
+            ConsistentHash::Ring { size_min, size_max } => Self::Ring(ring(members, size_min, size_max)),
+            ConsistentHash::Maglev { size } => Self::Maglev(maglev(members, size as usize)),
         }
     }
 
@@ -34,13 +34,13 @@ impl Table {
     }
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "the rest is less than a usize")]
+#[expect(clippy::cast_possible_truncation, reason = "the remainder fits in a usize")]
 fn modulo(hash: u64, size: usize) -> usize {
     (hash % size as u64) as usize
 }
 
 fn ring(members: &[(String, f64)], size_min: u32, size_max: u32) -> Vec<(u64, u32)> {
-    // The size gives the smallest share a whole number of points.
+    // The size gives the smallest weight a whole number of points.
     let least = members.iter().map(|(_, share)| *share).fold(1.0, f64::min);
     let size = ((least * f64::from(size_min)).ceil() / least).min(size_max.into());
     let mut points = Vec::new();
@@ -61,7 +61,7 @@ struct Permutation {
     slot: usize,
     skip: usize,
     share: f64,
-    /// It claims a slot when `round * share` reaches this, which then grows by the largest share.
+    /// It claims a slot when `round * share` reaches this, which then grows by the largest normalized weight.
     target_weight: f64,
 }
 
@@ -105,11 +105,11 @@ fn maglev(members: &[(String, f64)], size: usize) -> Vec<u32> {
 mod tests {
     use super::*;
 
-    const KINDS: [HashTable; 2] =
-        [HashTable::Ring { size_min: 1_024, size_max: 1 << 20 }, HashTable::Maglev { size: 65_537 }];
+    const KINDS: [ConsistentHash; 2] =
+        [ConsistentHash::Ring { size_min: 1_024, size_max: 1 << 20 }, ConsistentHash::Maglev { size: 65_537 }];
 
     /// The members of 1,000 keys.
-    fn assigned(kind: HashTable, shares: &[f64]) -> Vec<usize> {
+    fn assigned(kind: ConsistentHash, shares: &[f64]) -> Vec<usize> {
         let members: Vec<_> = (1..).zip(shares).map(|(host, share)| (format!("10.0.0.{host}:80"), *share)).collect();
         let table = Table::new(kind, &members);
         (0..1_000_u32).map(|key| table.member(xxhash(0, &key.to_le_bytes()), 0)).collect()
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn a_table_may_be_smaller_than_its_cluster() {
-        for kind in [HashTable::Ring { size_min: 1, size_max: 2 }, HashTable::Maglev { size: 2 }] {
+        for kind in [ConsistentHash::Ring { size_min: 1, size_max: 2 }, ConsistentHash::Maglev { size: 2 }] {
             assert!(assigned(kind, &[0.25; 4]).iter().all(|member| *member < 4));
         }
     }

@@ -5,10 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use xds::{Algorithm, Balancing};
+use xds::{Algorithm, LoadBalancerConfig};
 
 use super::{
-    Preference, Slot,
+    LoadBalancerContext, Slot,
     group::{Group, Member, Weights},
     priorities::{Count, Load, loads},
 };
@@ -46,12 +46,12 @@ struct Candidate<'a> {
 
 impl Picker {
     /// Round robin resumes from its position in the picker `before`.
-    pub(super) fn new(settings: &Balancing, slots: &[Slot], changes: u64, now: Instant, before: Option<&Self>) -> Self {
+    pub(super) fn new(settings: &LoadBalancerConfig, slots: &[Slot], changes: u64, now: Instant, before: Option<&Self>) -> Self {
         let age = |slot: &Slot| slot.healthy_since(now).map(|since| now.saturating_duration_since(since));
         let candidates: Vec<_> =
             slots.iter().enumerate().map(|(index, slot)| Candidate { index, slot, age: age(slot) }).collect();
         let levels = || candidates.chunk_by(|left, right| left.slot.locality.priority == right.slot.locality.priority);
-        let loads = loads(&levels().map(count).collect::<Vec<_>>(), settings.panic_percent);
+        let loads = loads(&levels().map(count).collect::<Vec<_>>(), settings.panic_threshold);
         let weighted = levels()
             .zip(loads)
             .filter_map(|(level, load)| Some((Priority::new(settings, level, load)?, load.percent as u64)));
@@ -80,15 +80,15 @@ impl Picker {
         &self,
         slots: &'a [Slot],
         now: Instant,
-        preference: Preference<'_>,
+        preference: LoadBalancerContext<'_>,
     ) -> Option<&'a Arc<Endpoint>> {
-        let Preference { hash, tried, priorities_tried } = preference;
+        let LoadBalancerContext { hash, tried, priorities_tried } = preference;
         let first = hash.map_or_else(|| self.loads.sample(), |hash| self.loads.at(hash));
         let priority = self.priorities.iter().cycle().nth(first + priorities_tried)?;
         let is_new = |endpoint: &Endpoint| !tried.contains(&endpoint.id());
         let is_preferred = |endpoint: &Endpoint| is_new(endpoint) && !endpoint.health.is_unreachable(now);
         // A service that spans clusters fails over at once, not only when the entries of its dead workloads expire.
-        let is_remote = |slot: &Slot| slot.endpoint.connector.settings.transport.federated_roots().is_some();
+        let is_remote = |slot: &Slot| slot.endpoint.connector.settings.transport.federated_bundle().is_some();
         let of_any_priority = || self.priorities.iter().find_map(|other| other.pick(slots, hash, is_preferred));
         priority
             .pick(slots, hash, is_preferred)
@@ -102,7 +102,7 @@ fn count(candidates: &[Candidate<'_>]) -> Count {
     Count { healthy: candidates.iter().filter(|candidate| candidate.age.is_some()).count(), all: candidates.len() }
 }
 
-fn next_change(settings: &Balancing, candidates: &[Candidate<'_>], now: Instant) -> Option<Instant> {
+fn next_change(settings: &LoadBalancerConfig, candidates: &[Candidate<'_>], now: Instant) -> Option<Instant> {
     let youngest = candidates.iter().filter_map(|candidate| candidate.age).min();
     let warming = settings.slow_start.filter(|slow| youngest.is_some_and(|age| age < slow.window));
     let step = warming.map(|slow| now + (slow.window / SLOW_START_STEPS).max(SLOW_START_STEP_MIN));
@@ -111,13 +111,13 @@ fn next_change(settings: &Balancing, candidates: &[Candidate<'_>], now: Instant)
 
 impl Priority {
     /// `None` without a usable endpoint.
-    fn new(settings: &Balancing, candidates: &[Candidate<'_>], load: Load) -> Option<Self> {
+    fn new(settings: &LoadBalancerConfig, candidates: &[Candidate<'_>], load: Load) -> Option<Self> {
         let mut localities = Vec::new();
         let mut shares = Vec::new();
         for locality in
-            candidates.chunk_by(|left, right| !settings.by_locality || left.slot.locality == right.slot.locality)
+            candidates.chunk_by(|left, right| !settings.locality_weighted || left.slot.locality == right.slot.locality)
         {
-            let weight = if settings.by_locality { locality[0].slot.locality.weight } else { 1 };
+            let weight = if settings.locality_weighted { locality[0].slot.locality.weight } else { 1 };
             let usable = locality.iter().filter(|candidate| load.panics || candidate.age.is_some());
             let members: Vec<_> = usable.map(|candidate| candidate.member(settings)).collect();
             if weight > 0 && !members.is_empty() {
@@ -149,7 +149,7 @@ impl Priority {
 }
 
 impl Candidate<'_> {
-    fn member(&self, settings: &Balancing) -> Member {
+    fn member(&self, settings: &LoadBalancerConfig) -> Member {
         let factor = settings.slow_start.map_or(1, |slow| slow.percent(self.age.unwrap_or(slow.window)));
         Member { slot: self.index, id: self.slot.endpoint.id(), weight: u64::from(self.slot.weight) * factor }
     }

@@ -1,7 +1,7 @@
 //! How requests are distributed among priorities. Source: Envoy's documentation, "Priority levels" and "Panic threshold".
 //!
 //! - A priority takes all remaining load while 72 % of its endpoints are healthy. With fewer, load spills over to the next one.
-//! - If all together lack capacity, a priority with too few healthy endpoints panics: it uses its unhealthy ones, too.
+//! - If all together lack capacity, a priority with too few healthy endpoints enters panic mode: it uses its unhealthy ones, too.
 
 /// Envoy's default overprovisioning factor: healthy endpoints are assumed to handle this percentage of their usual load.
 const OVERPROVISIONING: usize = 140;
@@ -28,9 +28,9 @@ impl Count {
 }
 
 /// The load of each priority. The percentages add up to 100, or to 0 if no endpoint can be used.
-pub(super) fn loads(priorities: &[Count], panic_percent: usize) -> Vec<Load> {
+pub(super) fn loads(priorities: &[Count], panic_threshold: usize) -> Vec<Load> {
     let capacity = priorities.iter().map(|count| count.capacity()).sum::<usize>().min(100);
-    let panics = |count: &Count| capacity < 100 && count.healthy * 100 < panic_percent * count.all;
+    let panics = |count: &Count| capacity < 100 && count.healthy * 100 < panic_threshold * count.all;
     let all_panic = priorities.iter().all(panics);
     let total = if all_panic { priorities.iter().map(|count| count.all).sum() } else { capacity };
     let mut loads = Vec::new();
@@ -53,7 +53,7 @@ mod tests {
 
     #[test]
     fn load_spills_over_as_health_declines() {
-        for (healthy, panic_percent, percents, panics) in [
+        for (healthy, panic_threshold, percents, panics) in [
             ([100, 100, 100], 0, [100, 0, 0], [false; 3]),
             ([72, 100, 100], 0, [100, 0, 0], [false; 3]),
             ([50, 100, 100], 0, [70, 30, 0], [false; 3]),
@@ -66,7 +66,7 @@ mod tests {
             let expected: Vec<_> =
                 percents.into_iter().zip(panics).map(|(percent, panics)| Load { percent, panics }).collect();
             assert_eq!(
-                loads(&healthy.map(|healthy| Count { healthy, all: 100 }), panic_percent),
+                loads(&healthy.map(|healthy| Count { healthy, all: 100 }), panic_threshold),
                 expected,
                 "{healthy:?}"
             );

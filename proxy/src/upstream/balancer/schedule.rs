@@ -20,7 +20,7 @@ pub(super) fn schedule(weights: &[u64]) -> Vec<u32> {
     (0..total).filter_map(next).collect()
 }
 
-/// Divides weights by their common divisor, and scales them down so that the schedule is not too long.
+/// Divides weights by their greatest common divisor, and scales them down so that the schedule is not too long.
 fn scaled(weights: &[u64]) -> Vec<i64> {
     let divisor = weights.iter().copied().fold(0, gcd).max(1);
     let total: u64 = weights.iter().sum::<u64>() / divisor;

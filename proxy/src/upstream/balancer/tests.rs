@@ -37,7 +37,7 @@ fn cluster(config: ClusterConfig, localities: &[Locality], old: Option<&Arc<Clus
         transport_labels: BTreeMap::new(),
         workload: Workload::default(),
         app_port: None,
-        server_name: None,
+        sni: None,
     });
     cluster_builder().cluster(&Arc::new(config), &Arc::new(endpoints.collect()), old)
 }
@@ -47,7 +47,7 @@ fn cluster(config: ClusterConfig, localities: &[Locality], old: Option<&Arc<Clus
 fn assert_percents(cluster: &Cluster, now: Instant, expected: &[usize]) {
     let mut counts = vec![0_usize; expected.len()];
     for _ in 0..PICKS {
-        counts[usize::from(cluster.balancer.pick(now, Preference::default()).unwrap().address.port())] += 1;
+        counts[usize::from(cluster.balancer.pick(now, LoadBalancerContext::default()).unwrap().address.port())] += 1;
     }
     let is_near =
         |(count, percent): (&usize, &usize)| count.abs_diff(percent * PICKS / 100) <= percent.min(&3) * PICKS / 100;
@@ -77,9 +77,9 @@ fn a_request_of_an_earlier_version_ejects_from_the_current_one() {
 }
 
 #[test]
-fn a_locality_has_its_share_as_far_as_it_is_healthy() {
+fn locality_weights_are_scaled_by_health() {
     let mut config = config(Wire::default());
-    config.balancing.by_locality = true;
+    config.balancing.locality_weighted = true;
     let [large, small] = [(0, 80), (1, 20)].map(|(index, weight)| Locality { priority: 0, index, weight });
     let cluster = cluster(config, &[large, small, small], None);
     let now = Instant::now();
@@ -89,7 +89,7 @@ fn a_locality_has_its_share_as_far_as_it_is_healthy() {
 }
 
 #[test]
-fn the_share_of_a_new_endpoint_grows() {
+fn slow_start_ramps_up_a_new_endpoint() {
     let slow_start_window = Some(WireDuration { seconds: 100, nanos: 0 });
     let slow_start_config = Some(SlowStartConfig { slow_start_window, ..Default::default() });
     let lb_config = Some(LbConfig::RoundRobinLbConfig(RoundRobinLbConfig { slow_start_config }));
@@ -107,10 +107,10 @@ fn a_retry_gets_another_endpoint_while_there_is_one() {
     {
         let cluster =
             cluster(config(Wire { lb_policy: policy.into(), ..Default::default() }), &[Locality::default(); 20], None);
-        let by_key = Preference { hash: Some(7), ..Preference::default() };
+        let by_key = LoadBalancerContext { hash: Some(7), ..LoadBalancerContext::default() };
         let mut tried = Vec::new();
         for attempt in 0..=20 {
-            let preference = Preference { tried: &tried, ..by_key };
+            let preference = LoadBalancerContext { tried: &tried, ..by_key };
             let chosen = cluster.balancer.pick(Instant::now(), preference).unwrap().id();
             assert_eq!(tried.contains(&chosen), attempt == 20, "{policy:?}");
             tried.push(chosen);
@@ -121,7 +121,7 @@ fn a_retry_gets_another_endpoint_while_there_is_one() {
 #[test]
 fn instances_behind_one_gateway_are_ejected_one_by_one() {
     let gateway = cluster(config(Wire::default()), &[Locality::default()], None).endpoints[0].clone();
-    let instance = |name: &str| EndpointConfig { server_name: Some(name.to_owned()), ..gateway.clone() };
+    let instance = |name: &str| EndpointConfig { sni: Some(name.to_owned()), ..gateway.clone() };
     let build = |names: &[&str], old| {
         let endpoints = Arc::new(names.iter().copied().map(instance).collect());
         cluster_builder().cluster(&Arc::new(config(Wire::default())), &endpoints, old)
@@ -129,7 +129,7 @@ fn instances_behind_one_gateway_are_ejected_one_by_one() {
     let old = build(&["bad", "good"], None);
     old.record_no_response(instance("bad").id());
     let new = build(&["bad", "good", "new"], Some(&old));
-    let pick = |_| new.balancer.pick(Instant::now(), Preference::default()).unwrap().id();
+    let pick = |_| new.balancer.pick(Instant::now(), LoadBalancerContext::default()).unwrap().id();
     let chosen: std::collections::HashSet<_> = (0..100).map(pick).collect();
     assert_eq!(chosen, [instance("good").id(), instance("new").id()].into());
 }

@@ -38,7 +38,7 @@ impl TestMember {
         let starts = (recovered.own.clone(), recovered.known.clone());
         let fatal = Fatal::new();
         let (store, writer, _) = LogStore::new(disk.clone(), recovered, usize::MAX, fatal.clone());
-        let releases = Releases::new(Release::THIS, watch::channel(None).1);
+        let releases = Releases::new(Release::CURRENT, watch::channel(None).1);
         let member_set = watch::channel(Arc::default()).1;
         let known_peers = KnownPeers::new(id, starts, releases, store.peer_store(), member_set, fatal.clone());
         Ok(Self { member, known_peers, fatal, store, writer: tokio::spawn(writer.run(WorkLoop::default())) })
@@ -145,12 +145,12 @@ async fn a_caller_without_an_incarnation_is_rejected() {
     assert_eq!(one.known(2), None);
 }
 
-/// Release 0.1 sends no sessions. The same start may be seen with its session later.
+/// Release 0.1 sends no boot IDs. The same start may be seen with its boot ID later.
 #[tokio::test]
-async fn a_session_that_is_sent_later_is_remembered() {
+async fn a_boot_id_that_is_sent_later_is_remembered() {
     let (one, two) = (TestMember::start(1, &disk()), TestMember::start(2, &disk()));
-    one.check_caller(pb::Header { sender_sessions: Vec::new(), ..two.header(&one) }).await.unwrap();
-    assert_eq!(one.known(2).unwrap().session, 0);
+    one.check_caller(pb::Header { sender_boot_ids: Vec::new(), ..two.header(&one) }).await.unwrap();
+    assert_eq!(one.known(2).unwrap().boot_id, 0);
     two.call(&one).await.unwrap();
     assert_eq!(one.known(2), Some(two.known_peers.own().last_seen()));
 }
@@ -210,7 +210,7 @@ async fn acknowledged_entries_are_remembered_across_starts_and_shared() {
             (two.known_peers.own().disk.incarnation, acknowledged(5))
         );
         let elsewhere =
-            LastSeen { disk: Disk { incarnation: 1, starts: 9 }, session: 9, acknowledged: acknowledged(9) };
+            LastSeen { disk: Disk { incarnation: 1, starts: 9 }, boot_id: 9, acknowledged: acknowledged(9) };
         other.known_peers.merge(1, [(2, elsewhere)]).await;
         assert_eq!(other.known(2), Some(known), "another disk's");
     }

@@ -54,9 +54,9 @@ fn out_of_range_numbers_are_rejected() {
     let at = |term, index| Some(pb::LogId { term, index });
     let vote = |term| Some(pb::Vote { term, member: 1, committed: true });
     for far in [COUNT_MAX + 1, u64::MAX] {
-        let append = pb::AppendRequest { vote: vote(5), previous: at(5, far), ..pb::AppendRequest::default() };
+        let append = pb::AppendRequest { vote: vote(5), prev_log_id: at(5, far), ..pb::AppendRequest::default() };
         assert_eq!(append_from_wire(append).unwrap_err(), InvalidMessage::OutOfRange("index"));
-        let append = pb::AppendRequest { vote: vote(5), committed: at(5, far), ..pb::AppendRequest::default() };
+        let append = pb::AppendRequest { vote: vote(5), leader_commit: at(5, far), ..pb::AppendRequest::default() };
         assert_eq!(append_from_wire(append).unwrap_err(), InvalidMessage::OutOfRange("index"));
         let requested = pb::VoteRequest { vote: vote(far), ..pb::VoteRequest::default() };
         assert_eq!(vote_request_from_wire(&requested).unwrap_err(), InvalidMessage::OutOfRange("term"));
@@ -69,7 +69,7 @@ fn out_of_range_numbers_are_rejected() {
             append_result_from_wire(pb::AppendResponse { outcome, starts: 1 }).unwrap_err(),
             InvalidMessage::OutOfRange("index")
         );
-        let transfer = pb::TransferRequest { vote: vote(5), last_log_id: at(5, far), ..pb::TransferRequest::default() };
+        let transfer = pb::TransferLeaderRequest { vote: vote(5), last_log_id: at(5, far), ..pb::TransferLeaderRequest::default() };
         assert_eq!(transfer_from_wire(&transfer).unwrap_err(), InvalidMessage::OutOfRange("index"));
     }
 }
@@ -118,15 +118,15 @@ fn any_at() -> impl Strategy<Value = Option<pb::LogId>> {
 proptest! {
     #[test]
     fn any_message_is_a_request_or_an_error(
-        previous in any_at(),
-        committed in any_at(),
+        prev_log_id in any_at(),
+        leader_commit in any_at(),
         ids in vec((0..9_u64, 0..9_u64), 0..4),
         noise in proptest::option::of(vec(any::<u8>(), 0..40)),
     ) {
         let vote = Some(pb::Vote { term: 5, member: 1, committed: true });
         let entries = ids.iter().map(|(term, index)| codec::encode_entry(&blank(*term, *index)));
         let entries = entries.chain(noise.map(Bytes::from)).collect();
-        let arrived = append_from_wire(pb::AppendRequest { vote, previous, committed, entries, ..pb::AppendRequest::default() });
+        let arrived = append_from_wire(pb::AppendRequest { vote, prev_log_id, leader_commit, entries, ..pb::AppendRequest::default() });
         if let Ok(request) = arrived {
             let mut last = request.prev_log_id;
             for entry in &request.entries {

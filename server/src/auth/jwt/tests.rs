@@ -78,7 +78,7 @@ fn only_the_signing_key_verifies_a_token() {
 }
 
 #[test]
-fn only_the_configured_signature_method_is_accepted() {
+fn only_the_configured_signing_algorithm_is_accepted() {
     let dir = tempfile::tempdir().expect("a directory");
     let secret = dir.path().join("secret");
     fs::write(&secret, b"secret").expect("written");

@@ -1,6 +1,6 @@
 //! etcd's JSON gateway: its gRPC services as JSON over HTTP.
 //!
-//! - The gateway only translates. Each message goes to the same gRPC services that the client port has, with the same
+//! - The gateway only transcodes. Each message goes to the same gRPC services that the client port has, with the same
 //!   limits, authentication and errors.
 //! - A streaming method reads consecutive JSON objects, and responds with one line a message: `{"result":…}`, or
 //!   `{"error":…}` at the end if it failed. An invalid object ends the stream after the responses to earlier ones.
@@ -47,11 +47,11 @@ use crate::{
 /// JSON may be longer than the message: bytes need a third more.
 const JSON_PER_MESSAGE: usize = 2;
 
-/// Longer messages are converted on a thread that may block.
+/// Longer messages are converted on the blocking pool.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 const RANGE_PATH: &str = "/etcdserverpb.KV/Range";
 
-/// The gateway of one serving thread.
+/// The gateway of one worker thread.
 #[derive(Clone, Debug)]
 pub(crate) struct Gateway {
     methods: Arc<Methods>,
@@ -68,8 +68,8 @@ struct Rpc {
     path: PathAndQuery,
     input: MessageDescriptor,
     output: MessageDescriptor,
-    streams_in: bool,
-    streams_out: bool,
+    is_client_streaming: bool,
+    is_server_streaming: bool,
 }
 
 impl Methods {
@@ -90,8 +90,8 @@ impl Rpc {
             path: PathAndQuery::try_from(format!("/{service}/{method}")).expect("names are made of letters and dots"),
             input: found.input(),
             output: found.output(),
-            streams_in: found.is_client_streaming(),
-            streams_out: found.is_server_streaming(),
+            is_client_streaming: found.is_client_streaming(),
+            is_server_streaming: found.is_server_streaming(),
         }
     }
 }
@@ -114,10 +114,10 @@ impl Gateway {
         if request.method() != Method::POST {
             return response::error(&status::only_post());
         }
-        let result = match (rpc.streams_in, rpc.streams_out) {
+        let result = match (rpc.is_client_streaming, rpc.is_server_streaming) {
             (false, false) => self.unary(rpc, request).await,
-            (false, true) => self.stream_out(rpc, request).await,
-            (true, _) => self.stream_both(rpc, request).await,
+            (false, true) => self.server_streaming(rpc, request).await,
+            (true, _) => self.bidi_streaming(rpc, request).await,
         };
         result.unwrap_or_else(|status| response::error(&status))
     }
@@ -152,13 +152,13 @@ impl Gateway {
         Ok(with_metadata(response, &metadata))
     }
 
-    async fn stream_out(&self, rpc: &Rpc, request: Request<Body>) -> Result<Response<Body>, Status> {
+    async fn server_streaming(&self, rpc: &Rpc, request: Request<Body>) -> Result<Response<Body>, Status> {
         let request = self.read(rpc, request).await?;
         let response = self.services().server_streaming(request.map(Ok), rpc.path.clone(), Raw).await?;
         Ok(lines(rpc, response, None))
     }
 
-    async fn stream_both(&self, rpc: &Rpc, request: Request<Body>) -> Result<Response<Body>, Status> {
+    async fn bidi_streaming(&self, rpc: &Rpc, request: Request<Body>) -> Result<Response<Body>, Status> {
         let (failed, failure) = oneshot::channel();
         let (head, body) = request.into_parts();
         let messages = messages(body, rpc.input.clone(), self.body_bytes_max, failed);

@@ -1,4 +1,4 @@
-//! `Range` as JSON, sent while it is read.
+//! `Range` as streamed JSON.
 //!
 //! - The keys come from `RangeStream`, so only a few pages are in memory, however long the response is.
 //! - In a long response the header and the count follow the keys, because they are known last. The order of JSON fields
@@ -35,7 +35,7 @@ pub(crate) fn may_be_long(request: &Bytes) -> bool {
 /// A response.
 pub(crate) enum RangeBody<S> {
     Whole(Vec<u8>),
-    /// The text in several parts. It ends early at an error.
+    /// The text in chunks. It ends early at an error.
     Long(S),
 }
 

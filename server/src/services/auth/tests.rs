@@ -437,7 +437,7 @@ async fn a_stream_authenticates_its_caller_for_each_watch() {
     server.stop().await;
 }
 
-/// Waits for the response that ends a watch, and fails if an event comes before it.
+/// Waits for the response that cancels a watch, and fails if an event comes before it.
 async fn cancel_reason(responses: &mut Streaming<pb::WatchResponse>) -> String {
     let response = next(responses).await;
     assert!(response.canceled && response.events.is_empty(), "{response:?}");
@@ -445,7 +445,7 @@ async fn cancel_reason(responses: &mut Streaming<pb::WatchResponse>) -> String {
 }
 
 #[tokio::test]
-async fn a_watch_ends_when_its_user_loses_the_permission() {
+async fn a_watch_is_canceled_when_its_user_loses_the_permission() {
     let server = Server::start().await;
     let root = server.as_user("root").await;
     let (requests, mut responses) = watch(&server, &server.as_user("user").await).await;
@@ -491,7 +491,7 @@ async fn an_observer_sees_no_leader_after_losing_the_permission() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_when_its_user_is_no_longer_authenticated() {
+async fn a_watch_is_canceled_when_its_user_is_no_longer_authenticated() {
     let server = Server::with(AuthConfig::default()).await;
     let (anonymous, mut to_anonymous) = watch(&server, &TestCredential::Nothing).await;
     anonymous.send(create("b", "")).await.expect("open");

@@ -1,6 +1,6 @@
 //! A fast path for the most frequent calls: `Range`, `Put` and `Txn`.
 //!
-//! - These calls have one message in each direction. Skipping tonic's streaming codec saves allocations.
+//! - These calls are unary. Skipping tonic's streaming codec saves allocations.
 //! - [`KvService`] handles them as it does all others.
 //! - The length of a request is checked while it arrives.
 //!
@@ -73,8 +73,8 @@ impl Service<Request<Body>> for KvFastPath {
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let service = self.service.clone();
         let bytes_max = self.request_bytes_max;
-        let is_plain = request.headers().get(ENCODING).is_none_or(|encoding| encoding == "identity");
-        match request.uri().path().strip_prefix(KV_PATHS).filter(|_| is_plain) {
+        let is_uncompressed = request.headers().get(ENCODING).is_none_or(|encoding| encoding == "identity");
+        match request.uri().path().strip_prefix(KV_PATHS).filter(|_| is_uncompressed) {
             Some("Range") => Box::pin(handle(request, bytes_max, |request| async move {
                 match service.range_of_any_length(request).await? {
                     RangeResult::Whole(response) => respond(tonic::Response::new(response)),

@@ -1,4 +1,4 @@
-//! `Range` with a response that is too long for memory: one message, sent while it is read.
+//! `Range` with a response that is too long for memory: one message, streamed as it is read.
 //!
 //! - A message starts with its length, so the range is read twice: to measure it, and to send it.
 //! - At most two pages of the response are in memory, even if the client is slow.
@@ -56,7 +56,7 @@ pub(crate) async fn handle(core: &Arc<Core>, principal: Principal, range: Range)
     let core_for_task = Arc::clone(core);
     let send = |frames| async move { send(&core_for_task, begin.freeze(), unread, length, &frames).await };
     let frames = response_stream::start(core, QUEUE_MAX, send);
-    let frames = frames.map(|frame| Ok::<_, Infallible>(frame.unwrap_or_else(|status| end(&status))));
+    let frames = frames.map(|frame| Ok::<_, Infallible>(frame.unwrap_or_else(|status| trailers(&status))));
     Ok(frame::response(Body::new(StreamBody::new(frames))))
 }
 
@@ -77,7 +77,7 @@ async fn send(core: &Core, begin: Bytes, mut unread: PagedRange, length: usize, 
     if sent != length {
         return Err(Status::internal("etcdserver: the range was not what it was measured as"));
     }
-    send_to_client(frames, end(&Status::ok(""))).await
+    send_to_client(frames, trailers(&Status::ok(""))).await
 }
 
 /// Reads the next keys as a partial response.
@@ -91,8 +91,8 @@ async fn send_to_client(frames: &Frames, frame: Frame<Bytes>) -> Result<(), Stat
     frames.send(Ok(frame)).await.map_err(|_gone| crate::wire::status::server_stopped())
 }
 
-/// The last frame of a call, with its status.
-fn end(status: &Status) -> Frame<Bytes> {
+/// The trailers of a call, with its status.
+fn trailers(status: &Status) -> Frame<Bytes> {
     let mut trailers = HeaderMap::new();
     // All status messages are valid header values.
     let _invalid_text = status.add_header(&mut trailers).is_err();

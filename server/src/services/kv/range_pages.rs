@@ -1,4 +1,4 @@
-//! Reads a range in pages.
+//! Paginated range reads.
 //!
 //! - A page has about as many bytes as the longest request. The revision stays readable between pages even if it is
 //!   compacted, unless the client takes several minutes.

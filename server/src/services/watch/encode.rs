@@ -1,7 +1,7 @@
 //! How watch responses are encoded.
 //!
 //! - Events for several watches of a stream are encoded once. Each response adds only its own fields.
-//! - Responses that are ready together are sent together.
+//! - Responses that are ready at the same time are batched.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::stream::BoxStream;

@@ -4,7 +4,7 @@
 //! - `created` comes before all events of a watch, and nothing follows `canceled`.
 //! - All events of a revision are in one response, or in consecutive fragments if the client requested these. A slow
 //!   client gets several revisions in one response.
-//! - A watch ends when its user loses the permission to read its keys, before it sends another event.
+//! - A watch is canceled when its user loses the permission to read its keys, before it sends another event.
 //! - A client that does not read fills only its own queue. Its watches fall behind, and the store reads their events
 //!   from history later.
 
@@ -104,7 +104,7 @@ impl Session {
                 request = requests.next(), if !half_closed => match request {
                     Some(Ok(request)) => self.handle(request).await,
                     Some(Err(malformed)) => return Err(malformed),
-                    // The client has sent its last request. The watches continue, as in etcd.
+                    // The client has half-closed the stream. The watches continue, as in etcd.
                     None => { half_closed = true; Ok(()) }
                 },
                 delivery = self.stream.next() => match delivery {
@@ -177,7 +177,7 @@ impl Session {
         Ok(())
     }
 
-    /// Ends the watches that the user may not read any more. Events are published after the changes of users and roles
+    /// Cancels the watches that the user may not read any more. Events are published after the changes of users and roles
     /// before them.
     fn cancel_forbidden(&mut self, batch: &mut Vec<WatchMessage>) {
         let view = &self.core.view;
@@ -319,7 +319,7 @@ impl Session {
     }
 }
 
-/// Adds up to a tenth to the interval, so that streams do not all send at the same time.
+/// Adds up to 10% jitter to the interval, so that streams do not all send at the same time.
 fn progress_interval(interval: Duration) -> tokio::time::Interval {
     let period = interval.mul_f64(1.0 + rand::random::<f64>() / 10.0);
     let mut ticks = interval_at(Instant::now() + period, period);
@@ -333,7 +333,7 @@ fn watched_keys(request: &pb::WatchCreateRequest) -> KeyRange {
     KeyRange::from_wire(key, request.range_end.clone())
 }
 
-/// Splits events into parts shorter than `bytes_max`. A longer event gets a part of its own.
+/// Splits events into fragments shorter than `bytes_max`. A longer event gets a fragment of its own.
 fn fragments(events: Vec<mvccpb::Event>, bytes_max: usize) -> Vec<Vec<mvccpb::Event>> {
     let mut parts: Vec<Vec<mvccpb::Event>> = vec![Vec::new()];
     let mut bytes = 0;

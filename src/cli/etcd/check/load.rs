@@ -84,7 +84,7 @@ impl KeyValueSpec {
 pub(super) struct Pacer {
     permits: Arc<Semaphore>,
     done: Arc<AtomicU64>,
-    /// Maximum number of writes that are started and not taken by a client yet.
+    /// Maximum number of permits that no client has acquired yet (the burst size).
     waiting_max: usize,
 }
 

@@ -23,7 +23,7 @@ pub(crate) struct Args {
     /// New data directory; it must not exist yet, or be empty [default: default.meshstore]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// New directory of the log; it must not exist yet, or be empty [default: in the data directory]
+    /// New WAL directory; it must not exist yet, or be empty [default: in the data directory]
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
     /// Name of the member [default: default]

@@ -8,8 +8,8 @@ const LOG: Space = Space::new("log");
 const META: Space = Space::new("meta");
 /// Small, so that the sample has several segments.
 const SEGMENT_BYTES: u64 = 512;
-/// Bytes of one change: two for the position, one for the new value.
-const CHANGE_BYTES: usize = 3;
+/// Bytes of one mutation: two for the position, one for the new value.
+const MUTATION_BYTES: usize = 3;
 
 type Rows = Vec<(Space, Vec<u8>, Vec<u8>)>;
 
@@ -55,7 +55,7 @@ pub fn journal(bytes: &[u8]) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let total: usize = SAMPLE.iter().map(|(_, content)| content.len()).sum();
     let mut files = SAMPLE.clone();
-    for change in changes.chunks_exact(CHANGE_BYTES) {
+    for change in changes.chunks_exact(MUTATION_BYTES) {
         let mut position = usize::from(u16::from_be_bytes([change[0], change[1]])) % total;
         for (_, content) in &mut files {
             match content.get_mut(position) {
@@ -125,7 +125,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(400))]
 
         #[test]
-        fn a_changed_journal_is_opened_or_corrupt(repair: u8, changes in vec(any::<[u8; CHANGE_BYTES]>(), 0..6)) {
+        fn a_changed_journal_is_opened_or_corrupt(repair: u8, changes in vec(any::<[u8; MUTATION_BYTES]>(), 0..6)) {
             journal(&[&[repair][..], &changes.concat()].concat());
         }
     }

@@ -11,7 +11,7 @@
 //! ```
 //! Numbers are little-endian.
 //!
-//! - A segment gets its name after its header is synced. So a segment without a header is corrupt.
+//! - A segment is renamed from its temporary file after its header is synced. So a segment without a header is corrupt.
 //! - Frames are written into zeros, and a disk writes each sector of 512 bytes atomically. So a frame that a power loss
 //!   interrupted is the last one, and at least one of its sectors is still zero. Any other incomplete frame is corrupt.
 
@@ -37,7 +37,7 @@ const EXTENSION: &str = "journal";
 /// overflows.
 const NUMBER_MAX: u64 = u64::MAX >> 1;
 /// The file name of a segment while it is being created.
-const UNNAMED: &str = "next";
+const TEMP_FILE: &str = "next";
 const SECTOR_BYTES: usize = 512;
 
 /// Why a value cannot be read.
@@ -69,7 +69,7 @@ pub(super) struct Segment {
 impl Segment {
     /// The numbers of the segments in a directory, sorted. Deletes a segment whose creation was interrupted.
     pub(super) fn numbers(dir: &Path) -> Result<Vec<u64>, EngineError> {
-        let unnamed = dir.join(UNNAMED);
+        let unnamed = dir.join(TEMP_FILE);
         match fs::remove_file(&unnamed) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io_error(&unnamed)(error)),
             _ => {}
@@ -86,9 +86,9 @@ impl Segment {
         Ok(numbers)
     }
 
-    /// Creates an empty segment and syncs its name.
+    /// Creates an empty segment and syncs its directory.
     pub(super) fn create(dir: &Path, number: u64, first: u64) -> Result<Self, EngineError> {
-        let unnamed = dir.join(UNNAMED);
+        let unnamed = dir.join(TEMP_FILE);
         let path = path_of(dir, number);
         let salt: u64 = rand::rng().random_range(1..=u64::MAX);
         let mut header = Vec::with_capacity(HEADER_BYTES);
@@ -230,13 +230,13 @@ impl FrameReader {
         Ok(Some(frame))
     }
 
-    /// Checks that the bytes after the last complete frame can be the rest of an interrupted write.
+    /// Checks that the bytes after the last complete frame can be the rest of a torn write.
     ///
     /// # Errors
     /// They cannot: the segment is corrupt.
-    pub(super) fn check_incomplete_write(&self, sequence: u64) -> Result<(), EngineError> {
+    pub(super) fn check_torn_write(&self, sequence: u64) -> Result<(), EngineError> {
         let rest = self.bytes.get(self.at..).unwrap_or_default();
-        if !self.may_be_incomplete_write(rest, sequence) {
+        if !self.may_be_torn_write(rest, sequence) {
             return Err(corrupt(&self.path, format!("frame {sequence} at byte {} is corrupt", self.at)));
         }
         for at in (ALIGNMENT..rest.len()).step_by(ALIGNMENT) {
@@ -249,8 +249,8 @@ impl FrameReader {
         Ok(())
     }
 
-    /// Whether an interrupted write can have left these bytes: its header or another of its sectors is still zero.
-    fn may_be_incomplete_write(&self, rest: &[u8], sequence: u64) -> bool {
+    /// Whether a torn write can have left these bytes: its header or another of its sectors is still zero.
+    fn may_be_torn_write(&self, rest: &[u8], sequence: u64) -> bool {
         let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
         if is_zero(&rest[..rest.len().min(frame::HEADER_BYTES)]) {
             return true;

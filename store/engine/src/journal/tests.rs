@@ -97,7 +97,7 @@ fn the_oldest_segments_are_removed_and_their_live_rows_are_moved() {
 }
 
 #[test]
-fn a_pinned_record_is_readable_after_its_segment_is_removed() {
+fn a_snapshot_is_readable_after_its_segment_is_removed() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let journal = open(dir.path()).expect("a fresh directory");
     put(&journal, LOG, 0, b"first");
@@ -159,7 +159,7 @@ fn a_file_that_ends_within_the_last_frame_was_being_written() {
             .write(true)
             .open(&file)
             .and_then(|file| file.set_len((last.end - 40 - cut) as u64))
-            .expect("cut");
+            .expect("truncated");
         let journal = Journal::open(dir.path(), &[LOG, META]).expect("a torn tail is truncated");
         assert_eq!(keys(&journal, LOG), (0..9).collect::<Vec<_>>(), "{cut}");
     }

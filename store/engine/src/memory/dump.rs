@@ -29,17 +29,17 @@ impl Memory {
 
     /// Creates an engine with these key spaces from encoded content.
     pub(crate) fn load(dump: &Bytes, spaces: &[Space]) -> Result<Self, EngineError> {
-        let cut = || EngineError::checkpoint("memory", "the data is truncated");
+        let truncated = || EngineError::checkpoint("memory", "the data is truncated");
         let mut loaded: BTreeMap<Space, Arc<Keys>> = spaces.iter().map(|&space| (space, Arc::default())).collect();
         let mut rest = dump.clone();
         while rest.has_remaining() {
-            let name = take(&mut rest).ok_or_else(cut)?;
+            let name = take(&mut rest).ok_or_else(truncated)?;
             let space = spaces.iter().find(|space| space.name().as_bytes() == name);
             let space = *space.ok_or_else(|| EngineError::checkpoint("memory", "unknown key space"))?;
             let mut keys = Keys::new();
-            for _ in 0..rest.try_get_u32().map_err(|_| cut())? {
-                let key = take(&mut rest).ok_or_else(cut)?;
-                keys.insert(key, take(&mut rest).ok_or_else(cut)?);
+            for _ in 0..rest.try_get_u32().map_err(|_| truncated())? {
+                let key = take(&mut rest).ok_or_else(truncated)?;
+                keys.insert(key, take(&mut rest).ok_or_else(truncated)?);
             }
             loaded.insert(space, Arc::new(keys));
             if Bug::SnapshotTruncated.is_injected() && space.name().ends_with("history") {

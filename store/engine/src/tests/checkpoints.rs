@@ -281,7 +281,7 @@ fn a_checkpoint_of_a_newer_version_is_rejected_and_one_of_an_older_is_not() {
     installed.write(batch(&Step::Put(false, 1, 1)), Durability::Buffered).expect("space b was made");
 }
 
-/// A part that holds data.
+/// A part that is an SST file.
 fn table(checkpoint: &Checkpoint) -> &Part {
     let is_table = |part: &&Part| Path::new(&part.name).extension().is_some_and(|extension| extension == "sst");
     checkpoint.parts().iter().find(is_table).expect("a table")

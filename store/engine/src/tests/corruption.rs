@@ -10,7 +10,7 @@ use crate::*;
 
 const KEYS: u32 = 2000;
 
-/// An engine's directory with `KEYS` keys: in a table file if it is flushed, else in the write-ahead log.
+/// An engine's directory with `KEYS` keys: in an SST file if it is flushed, else in the write-ahead log.
 fn filled(flushed: bool) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let engine = Engine::open(dir.path(), &[A, B], &Options::default()).expect("a fresh directory");
@@ -20,7 +20,7 @@ fn filled(flushed: bool) -> tempfile::TempDir {
         engine.write(batch, Durability::Buffered).expect("written");
     }
     if flushed {
-        engine.reclaim(&[A]).expect("flushed");
+        engine.compact_range(&[A]).expect("flushed");
     }
     engine.sync().expect("synced");
     drop(engine);
@@ -96,7 +96,7 @@ fn a_missing_or_truncated_table_is_detected() {
     let dir = filled(true);
     let table = files(&dir, "", ".sst").pop().expect("a table");
     let whole = fs::read(&table).expect("readable");
-    fs::write(&table, &whole[..whole.len() / 2]).expect("cut");
+    fs::write(&table, &whole[..whole.len() / 2]).expect("truncated");
     expect_corruption(&dir, &table, "a truncated table");
     fs::remove_file(&table).expect("removed");
     expect_corruption(&dir, &table, "a table that is gone");
@@ -122,9 +122,9 @@ fn a_torn_tail_of_the_log_is_truncated_and_earlier_corruption_is_not() {
         let dir = filled(false);
         let log = files(&dir, "", ".log").pop().expect("a log");
         let file = fs::OpenOptions::new().write(true).open(&log).expect("there");
-        file.set_len(whole - cut).expect("cut");
+        file.set_len(whole - cut).expect("truncated");
         let keys = open(&dir).and_then(|engine| read_all(&engine)).expect("a torn tail is truncated");
-        assert!((KEYS - 3..KEYS).contains(&keys), "{cut} bytes cut: {keys} keys");
+        assert!((KEYS - 3..KEYS).contains(&keys), "{cut} bytes truncated: {keys} keys");
     }
     for part in 0..8 {
         let dir = filled(false);

@@ -123,9 +123,9 @@ async fn a_watcher_catches_up_from_history_after_a_full_queue() {
 }
 
 #[tokio::test]
-async fn a_watcher_catches_up_from_history_after_a_full_feed() {
-    let watch_feed = QueueLimits { revisions: 2, ..Limits::default().watch_feed };
-    let mut fixture = Fixture::with_limits(Limits { watch_feed, ..Limits::default() });
+async fn a_watcher_catches_up_from_history_after_a_full_dispatch_queue() {
+    let dispatch_queue = QueueLimits { revisions: 2, ..Limits::default().dispatch_queue };
+    let mut fixture = Fixture::with_limits(Limits { dispatch_queue, ..Limits::default() });
     let mut stream = Reader::new(&fixture);
     stream.watch(request(0, KeyRange::all(), WatchStart::Next)).expect("a free id");
     fixture.apply((2..=50).map(|value| put("a", &value.to_string())).collect());

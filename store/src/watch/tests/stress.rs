@@ -79,7 +79,7 @@ impl Watching {
     fn new() -> Self {
         let tiny = QueueLimits { revisions: 2, bytes: 1 << 20 };
         let limits =
-            Limits { watch_queue: tiny, watch_feed: QueueLimits { revisions: 6, ..tiny }, ..Limits::default() };
+            Limits { watch_queue: tiny, dispatch_queue: QueueLimits { revisions: 6, ..tiny }, ..Limits::default() };
         let other = Fixture::with_limits(limits.clone());
         let fixture = Fixture::with_limits(limits);
         let stream = fixture.view().watches().stream();
@@ -226,7 +226,7 @@ proptest! {
 async fn readers_of_any_speed_see_the_log() {
     const REVISIONS: i64 = 6000;
     let queue = QueueLimits { revisions: 16, bytes: 1 << 20 };
-    let mut fixture = Fixture::with_limits(Limits { watch_queue: queue, watch_feed: queue, ..Limits::default() });
+    let mut fixture = Fixture::with_limits(Limits { watch_queue: queue, dispatch_queue: queue, ..Limits::default() });
     let readers: Vec<_> = (0..4_u64)
         .map(|pause_every| {
             let mut stream = Reader::new(&fixture);

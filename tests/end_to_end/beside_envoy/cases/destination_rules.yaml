@@ -14,7 +14,7 @@ requests:
 - 40x GET warming.test/ => 200 v1|v2|v3
 - gateway:7103 GET tunnel.test/ x-do:connection@v1 => 200 tunnel:far.test:8080
 - gateway:7103 POST tunnel.test/ body:100000 => 200 v1
-- GET passed.localhost/ => 200 v2
+- GET passthrough.localhost/ => 200 v2
 - 30x GET entries.test/ => 200 v1|v2
 ---
 apiVersion: networking.istio.io/v1
@@ -235,14 +235,14 @@ spec:
 ---
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
-metadata: {name: passed}
+metadata: {name: passthrough}
 spec:
-  hosts: [passed.localhost]
+  hosts: [passthrough.localhost]
   resolution: STATIC
   ports: [{number: 80, targetPort: {v2}, name: http, protocol: HTTP}]
   endpoints: [{address: 127.0.0.1, ports: {http: {v1}}}]
 ---
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
-metadata: {name: passed}
-spec: {host: passed.localhost, trafficPolicy: {loadBalancer: {simple: PASSTHROUGH}}}
+metadata: {name: passthrough}
+spec: {host: passthrough.localhost, trafficPolicy: {loadBalancer: {simple: PASSTHROUGH}}}

@@ -35,7 +35,7 @@ requests:
 - gateway:445 GET https://shop.test/ cert:untrusted => 200 v1
 - gateway:445 GET https://shop.test/ => 200 v1
 - gateway:445 GET https://other.test/ => 200 cert:other
-# The Gateway's own certificate towards a backend
+# The Gateway's client certificate for a backend
 - gateway:81 GET backend.test/ => 200 secure
 - GET partner/ => 200 secure
 # TLSRoute and TCPRoute
@@ -71,8 +71,8 @@ spec:
   - {name: shop, port: {port:443}, protocol: HTTPS, hostname: shop.test, tls: {certificateRefs: [{name: shop}]}}
   - {name: granted, port: {port:443}, protocol: HTTPS, hostname: other.test, tls: {certificateRefs: [{name: other, namespace: blue}]}}
   - {name: not-granted, port: {port:443}, protocol: HTTPS, hostname: bob.test, tls: {certificateRefs: [{name: bob, namespace: blue}]}}
-  - {name: passed, port: {port:443}, protocol: TLS, tls: {mode: Passthrough}}
-  - {name: ended, port: {port:443}, protocol: TLS, hostname: alice.test, tls: {mode: Terminate, certificateRefs: [{name: alice}]}}
+  - {name: passthrough, port: {port:443}, protocol: TLS, tls: {mode: Passthrough}}
+  - {name: terminated, port: {port:443}, protocol: TLS, hostname: alice.test, tls: {mode: Terminate, certificateRefs: [{name: alice}]}}
   - {name: mutual, port: {port:444}, protocol: HTTPS, tls: {certificateRefs: [{name: shop}]}}
   - {name: fallback, port: {port:445}, protocol: HTTPS, tls: {certificateRefs: [{name: shop}, {name: other, namespace: blue}]}}
   - {name: tcp, port: {port:9000}, protocol: TCP}
@@ -158,7 +158,7 @@ spec:
 ---
 apiVersion: gateway.networking.k8s.io/v1
 kind: TLSRoute
-metadata: {name: passed}
+metadata: {name: passthrough}
 spec:
   parentRefs: [{name: ours}, {name: envoy}]
   hostnames: [secure.test]
@@ -175,7 +175,7 @@ spec:
 ---
 apiVersion: gateway.networking.k8s.io/v1
 kind: TLSRoute
-metadata: {name: ended}
+metadata: {name: terminated}
 spec:
   parentRefs: [{name: ours}, {name: envoy}]
   hostnames: [alice.test]

@@ -77,7 +77,7 @@ spec:
   - {name: http-uri, port: 3, targetPort: secure}
   - {name: http-other-uri, port: 4, targetPort: secure}
   - {name: http-system, port: 5, targetPort: secure}
-  - {name: http-no-authority, port: 6, targetPort: secure}
+  - {name: http-no-ca, port: 6, targetPort: secure}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -133,9 +133,9 @@ spec:
 ---
 apiVersion: gateway.networking.k8s.io/v1
 kind: BackendTLSPolicy
-metadata: {name: no-authority}
+metadata: {name: no-ca}
 spec:
-  targetRefs: [{group: "", kind: Service, name: own-tls, sectionName: http-no-authority}]
+  targetRefs: [{group: "", kind: Service, name: own-tls, sectionName: http-no-ca}]
   validation:
     hostname: secure.test
     caCertificateRefs: [{group: "", kind: ConfigMap, name: nothing}]

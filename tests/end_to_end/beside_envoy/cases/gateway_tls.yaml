@@ -36,7 +36,7 @@ requests:
 - request: gateway:7443 GET https://both.tls.test/ tls:1.2 cipher:ECDHE_RSA => 200 cert:rsa
   difference: If no certificate has the name, Envoy tries only the first.
 - gateway:7443 GET https://mesh.tls.test/ cert:alice => closed
-- gateway:7443 GET https://passed.tls.test/ => 200 secure cert:secure >x-forwarded-proto
+- gateway:7443 GET https://passthrough.tls.test/ => 200 secure cert:secure >x-forwarded-proto
 - gateway:7443 GET https://terminated.tls.test/ => 200 v2 cert:shop >x-forwarded-proto
 - gateway:7081 GET simple.tls.test/a?b => 301 location:https://simple.tls.test/a?b
 - gateway:7081 GET plain.tls.test/ http:2 => 200 v1
@@ -116,7 +116,7 @@ spec:
     tls: {mode: ISTIO_MUTUAL}
   - port: {number: {port:7443}, protocol: TLS}
     bind: 127.0.0.1
-    hosts: [passed.tls.test]
+    hosts: [passthrough.tls.test]
     tls: {mode: PASSTHROUGH}
   - port: {number: {port:7443}, protocol: TLS}
     bind: 127.0.0.1
@@ -151,9 +151,9 @@ stringData: {tls.crt: {text:rsa.crt}, tls.key: {text:rsa.key}}
 ---
 apiVersion: networking.istio.io/v1
 kind: ServiceEntry
-metadata: {name: tls-passed}
+metadata: {name: tls-passthrough}
 spec:
-  hosts: [passed.tls.test]
+  hosts: [passthrough.tls.test]
   resolution: STATIC
   ports: [{number: 443, name: tls, protocol: TLS}]
   endpoints: [{address: 127.0.0.1, ports: {tls: {secure}}}]
@@ -174,8 +174,8 @@ spec:
           x-issued: "%DOWNSTREAM_PEER_ISSUER%/%DOWNSTREAM_PEER_SERIAL%/%DOWNSTREAM_PEER_FINGERPRINT_256%"
           x-names: "%DOWNSTREAM_PEER_URI_SAN%/%DOWNSTREAM_PEER_DNS_SAN%"
   tls:
-  - match: [{sniHosts: [passed.tls.test]}]
-    route: [{destination: {host: passed.tls.test}}]
+  - match: [{sniHosts: [passthrough.tls.test]}]
+    route: [{destination: {host: passthrough.tls.test}}]
   tcp:
   - match: [{port: 27017}]
     route: [{destination: {host: echo.test, subset: v3}}]

@@ -2,7 +2,7 @@
 ready:
 - GET next-zone.test/eject x-do:500@v1 => 200 v2
 - GET next-region.test/eject x-do:500@v1,500@v2 => 200 v3
-- 12x GET shares-left.test/eject x-do:500@v1 => 200 v3
+- 12x GET distribute-left.test/eject x-do:500@v1 => 200 v3
 requests:
 - 8x GET near.test/ => 200 v1
 - 40x gateway GET near.test/ => 200 v1|v2|v3
@@ -14,12 +14,12 @@ requests:
 - 8x GET same-label.test/ => 200 v1
 - 8x GET given-label.test/ => 200 v3
 - 30x GET same-region.test/ => 200 v1|v2
-- 30x GET shares.test/ => 200 v2|v3
-- 40x gateway GET shares.test/ => 200 v1|v2|v3
-- 8x GET shares-left.test/ => 200 v3
-- GET shares-nowhere.test/ => 503
-- 4x GET shares-by-hash.test/ x-user:alice => 200
-- 4x GET shares-by-hash.test/ x-user:bob => 200
+- 30x GET distribute.test/ => 200 v2|v3
+- 40x gateway GET distribute.test/ => 200 v1|v2|v3
+- 8x GET distribute-left.test/ => 200 v3
+- GET distribute-nowhere.test/ => 503
+- 4x GET distribute-by-hash.test/ x-user:alice => 200
+- 4x GET distribute-by-hash.test/ x-user:bob => 200
 ---
 apiVersion: networking.istio.io/v1
 kind: WorkloadGroup
@@ -46,10 +46,10 @@ spec:
   - same-label.test
   - given-label.test
   - same-region.test
-  - shares.test
-  - shares-left.test
-  - shares-nowhere.test
-  - shares-by-hash.test
+  - distribute.test
+  - distribute-left.test
+  - distribute-nowhere.test
+  - distribute-by-hash.test
   resolution: STATIC
   ports: [{number: 80, name: http, protocol: HTTP}]
   endpoints:
@@ -129,34 +129,34 @@ spec:
 ---
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
-metadata: {name: shares}
+metadata: {name: distribute}
 spec:
-  host: shares.test
+  host: distribute.test
   trafficPolicy:
     loadBalancer: {simple: ROUND_ROBIN, localityLbSetting: {distribute: [{from: eu/*, to: {eu/b/*: 50, us/*: 50}}]}}
 ---
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
-metadata: {name: shares-left}
+metadata: {name: distribute-left}
 spec:
-  host: shares-left.test
+  host: distribute-left.test
   trafficPolicy:
     loadBalancer: {simple: ROUND_ROBIN, localityLbSetting: {distribute: [{from: eu/*, to: {eu/a: 99, us: 1}}]}}
     outlierDetection: {consecutive5xxErrors: 1, baseEjectionTime: 1h, maxEjectionPercent: 100}
 ---
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
-metadata: {name: shares-nowhere}
+metadata: {name: distribute-nowhere}
 spec:
-  host: shares-nowhere.test
+  host: distribute-nowhere.test
   trafficPolicy:
     loadBalancer: {simple: ROUND_ROBIN, localityLbSetting: {distribute: [{from: "*", to: {asia: 100}}]}}
 ---
 apiVersion: networking.istio.io/v1
 kind: DestinationRule
-metadata: {name: shares-by-hash}
+metadata: {name: distribute-by-hash}
 spec:
-  host: shares-by-hash.test
+  host: distribute-by-hash.test
   trafficPolicy:
     loadBalancer:
       consistentHash: {httpHeaderName: x-user}
@@ -180,8 +180,8 @@ spec:
 ---
 apiVersion: networking.istio.io/v1
 kind: VirtualService
-metadata: {name: shares}
+metadata: {name: distribute}
 spec:
-  hosts: [shares.test]
+  hosts: [distribute.test]
   gateways: [mesh, edge-ours, edge-envoy]
-  http: [{route: [{destination: {host: shares.test}}]}]
+  http: [{route: [{destination: {host: distribute.test}}]}]

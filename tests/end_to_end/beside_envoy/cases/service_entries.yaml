@@ -1,4 +1,4 @@
-# Hosts by wildcard, by address and by alias. With REGISTRY_ONLY, no request succeeds by accident.
+# Hosts by wildcard, by address and by ExternalName. With REGISTRY_ONLY, no request succeeds by accident.
 alone: true
 ready:
 - GET plain.localhost/ => 200 v1

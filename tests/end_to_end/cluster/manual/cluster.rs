@@ -48,7 +48,7 @@ pub(super) async fn follow(manual: &mut Commands) {
     let exports = Exports::of(manual);
     exports.on(&testbed);
     // The cluster is upgraded later.
-    testbed.set("ETCD_AS_RELEASE", Release::THIS.before().to_string());
+    testbed.set("ETCD_AS_RELEASE", Release::CURRENT.previous().to_string());
     testbed.set("ETCD_CORRUPT_CHECK_TIME", "500ms");
     let mut hosts = Hosts { testbed: &testbed, servers: [const { None }; 4] };
     bootstrap_cluster(manual, &mut hosts).await;
@@ -200,7 +200,7 @@ async fn rolling_upgrade(manual: &mut Commands, hosts: &mut Hosts<'_>) {
         voters(testbed, 3).await;
     }
     let probed = testbed.retry(1, &manual.next("meshstore cluster probe")).await;
-    assert!(probed.contains(&format!("(cluster version {})", Release::THIS)), "{probed}");
+    assert!(probed.contains(&format!("(cluster version {})", Release::CURRENT)), "{probed}");
 }
 
 /// Two of three members are lost.

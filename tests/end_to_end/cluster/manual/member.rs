@@ -7,7 +7,7 @@ use types::Release;
 
 use super::{
     commands::Commands,
-    testbed::{CLIENTS, PEERS, Testbed, stop, wait_for_exit},
+    testbed::{CLIENT_PORT, PEER_PORT, Testbed, stop, wait_for_exit},
 };
 
 /// Small, so that it fills quickly.
@@ -88,7 +88,7 @@ async fn restore_snapshot(manual: &mut Commands, testbed: &Testbed) {
 
 /// Starts an etcd.
 async fn etcd(testbed: &Testbed, command: &str) -> Process {
-    testbed.set("ETCD_LISTEN_PEER_URLS", format!("http://{}", testbed.address(1, PEERS)));
+    testbed.set("ETCD_LISTEN_PEER_URLS", format!("http://{}", testbed.address(1, PEER_PORT)));
     let etcd = testbed.serve(1, command).await;
     testbed.unset("ETCD_LISTEN_PEER_URLS");
     etcd
@@ -129,7 +129,7 @@ async fn migrate_to_etcd(manual: &mut Commands, testbed: &Testbed, server: Proce
 /// From the previous release.
 async fn upgrade(manual: &mut Commands, testbed: &Testbed) {
     testbed.wipe(1);
-    testbed.set("ETCD_AS_RELEASE", Release::THIS.before().to_string());
+    testbed.set("ETCD_AS_RELEASE", Release::CURRENT.previous().to_string());
     let server = testbed.serve(1, "meshstore server --data-dir data").await;
     testbed.retry(1, "meshstore put greeting hello").await;
     testbed.run_ok(1, &manual.next("meshstore store snapshot save")).await;
@@ -138,7 +138,7 @@ async fn upgrade(manual: &mut Commands, testbed: &Testbed) {
 
     let server = testbed.serve(1, &manual.next("meshstore server")).await;
     let probed = testbed.retry(1, &manual.next("meshstore cluster probe")).await;
-    assert!(probed.contains(&format!("(cluster version {})", Release::THIS)), "{probed}");
+    assert!(probed.contains(&format!("(cluster version {})", Release::CURRENT)), "{probed}");
     assert_eq!(greeting(testbed).await, "hello");
     stop(server).await;
 }
@@ -176,7 +176,7 @@ async fn out_of_space(manual: &mut Commands, testbed: &Testbed) {
 
 /// Writes until the quota is exceeded.
 async fn fill(testbed: &Testbed) {
-    let client = Client::connect(&Config::new([testbed.address(1, CLIENTS)])).unwrap();
+    let client = Client::connect(&Config::new([testbed.address(1, CLIENT_PORT)])).unwrap();
     for number in 0..2 * QUOTA_BYTES / VALUE_BYTES {
         // Random data cannot be compressed.
         let mut value = vec![0; VALUE_BYTES];

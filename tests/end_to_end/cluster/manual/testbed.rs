@@ -11,11 +11,11 @@ use harness::{Process, eventually, free_port, listening, peer_certificates, sear
 use tempfile::TempDir;
 use tokio::process::Command;
 
-pub(super) const CLIENTS: u16 = 2379;
-pub(super) const PEERS: u16 = 2380;
-const MESH: u16 = 15012;
+pub(super) const CLIENT_PORT: u16 = 2379;
+pub(super) const PEER_PORT: u16 = 2380;
+const MESH_PORT: u16 = 15012;
 /// The ports in the page.
-const PORTS: [u16; 3] = [CLIENTS, PEERS, MESH];
+const PORTS: [u16; 3] = [CLIENT_PORT, PEER_PORT, MESH_PORT];
 /// The page uses at most this many hosts.
 const HOSTS: usize = 4;
 /// Timeout for a command to succeed.
@@ -51,7 +51,7 @@ impl Testbed {
     /// Like [`new`](Self::new), for a server and clients that use their default addresses.
     pub(super) fn with_defaults() -> Self {
         let testbed = Self::new();
-        let (clients, mesh) = (testbed.address(1, CLIENTS), testbed.address(1, MESH));
+        let (clients, mesh) = (testbed.address(1, CLIENT_PORT), testbed.address(1, MESH_PORT));
         testbed.set("ETCD_LISTEN_CLIENT_URLS", format!("http://{clients}"));
         testbed.set("ETCD_ADVERTISE_CLIENT_URLS", format!("http://{clients}"));
         testbed.set("ETCD_LISTEN_MESH_ADDR", &mesh);
@@ -124,7 +124,7 @@ impl Testbed {
     fn script(&self, host: usize, command: &str) -> String {
         let exports = self.exports.borrow().get(&host).cloned().unwrap_or_default();
         // By default all hosts would advertise the same port of this machine.
-        let peers = format!("ETCD_INITIAL_ADVERTISE_PEER_URLS=https://10.0.0.{host}:{PEERS}");
+        let peers = format!("ETCD_INITIAL_ADVERTISE_PEER_URLS=https://10.0.0.{host}:{PEER_PORT}");
         let peers = if exports.is_empty() { String::new() } else { format!("export {peers}\n") };
         self.with_real_addresses(&format!("cd '{}'\n{peers}{exports}{command}", self.dir(host).display()))
     }
@@ -167,7 +167,7 @@ impl Testbed {
         let argv = variables.chain(["sh", "-e", "-c", &script].map(str::to_owned));
         let log = format!("host-{host}-{}", self.logs.replace(self.logs.get() + 1));
         let process = Process::start(&log, "env", argv, self.dir.path());
-        listening(self.address(host, CLIENTS).parse().unwrap()).await;
+        listening(self.address(host, CLIENT_PORT).parse().unwrap()).await;
         process
     }
 }

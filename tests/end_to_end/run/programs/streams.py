@@ -1,4 +1,4 @@
-"""`serve`: gRPC on port 7001, WebSocket on 7002, and on 7003 a response after the client's last byte. `call HOST` uses them."""
+"""`serve`: gRPC on port 7001, WebSocket on 7002, and on 7003 a response after the client's half-close. `call HOST` uses them."""
 import queue
 import socket
 import socketserver

@@ -7,14 +7,14 @@
 import os, queue, re, socket, struct, sys, threading, time
 
 TCP, HTTP, UDP, CLOSED, UNDECLARED = 7001, 7002, 7003, 7004, 7005
-# More than the sockets hold.
+# More than the socket buffers hold.
 EARLY_BYTES = 16 << 20
 # What proxies add to a message of HTTP.
 ADDED = re.compile(rb"^(x-|date:|connection:)[^\n]*\n", re.I | re.M)
 seen_by_server = queue.Queue()
 
 
-def until_end(connection):
+def read_to_eof(connection):
     """The bytes that arrive, and how they end."""
     data = b""
     try:
@@ -25,7 +25,7 @@ def until_end(connection):
         return data, type(error).__name__
 
 
-def read_through(connection, end):
+def read_until(connection, end):
     data = b""
     while not data.endswith(end) and (byte := connection.recv(1)):
         data += byte
@@ -33,7 +33,7 @@ def read_through(connection, end):
 
 
 def head(connection):
-    first, *headers = ADDED.sub(b"", read_through(connection, b"\r\n\r\n")).splitlines()
+    first, *headers = ADDED.sub(b"", read_until(connection, b"\r\n\r\n")).splitlines()
     return first, sorted(headers)
 
 
@@ -43,7 +43,7 @@ def reset(connection):
 
 
 def serve_tcp(connection):
-    match read_through(connection, b"\n"):
+    match read_until(connection, b"\n"):
         case b"report\n":
             connection.sendall(repr(seen_by_server.get(timeout=30)).encode())
         case b"address\n":
@@ -54,9 +54,9 @@ def serve_tcp(connection):
             reset(connection)
         case b"listen\n":
             connection.sendall(b"!")
-            seen_by_server.put(until_end(connection))
+            seen_by_server.put(read_to_eof(connection))
         case b"count\n":
-            data, end = until_end(connection)
+            data, end = read_to_eof(connection)
             time.sleep(0.3)
             connection.sendall(f"{len(data)} bytes, {end}".encode())
 
@@ -69,7 +69,7 @@ def serve_http(connection):
             return serve_tcp(connection)
         if request[0].startswith(b"CONNECT"):
             connection.sendall(b"HTTP/1.1 200 Established\r\n\r\n")
-            return connection.sendall(repr((request, read_through(connection, b"\n"))).encode())
+            return connection.sendall(repr((request, read_until(connection, b"\n"))).encode())
         if b"/slow" in request[0]:
             time.sleep(6)
         if b"/hints" in request[0]:
@@ -87,7 +87,7 @@ def serve_http(connection):
             return connection.sendall(b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n")
         if b"/upload" in request[0]:
             connection.sendall(b"HTTP/1.1 100 Go On\r\n\r\n")
-            request = request, read_through(connection, b"!")
+            request = request, read_until(connection, b"!")
         time.sleep(0.3)
         body = repr(request).encode() + b"\n"
         connection.sendall(b"HTTP/1.1 200 Fine\r\nETag: 1\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
@@ -127,7 +127,7 @@ def send(host, port, data):
 def abort(connection):
     data = connection.recv(4, socket.MSG_WAITALL)
     connection.sendall(b"!")
-    return data, until_end(connection)
+    return data, read_to_eof(connection)
 
 
 def request(host, target, headers=b""):
@@ -135,12 +135,12 @@ def request(host, target, headers=b""):
 
 
 def response(connection):
-    return head(connection), read_through(connection, b"\n")
+    return head(connection), read_until(connection, b"\n")
 
 
 class Cases:
     def addresses(host):
-        return until_end(send(host, TCP, b"address\n"))
+        return read_to_eof(send(host, TCP, b"address\n"))
 
     def server_resets(host):
         return abort(send(host, TCP, b"abort\n"))
@@ -149,18 +149,18 @@ class Cases:
         connection = send(host, TCP, b"listen\n")
         connection.recv(1)
         reset(connection)
-        return until_end(send(host, TCP, b"report\n"))
+        return read_to_eof(send(host, TCP, b"report\n"))
 
     def client_closes(host):
         with send(host, TCP, b"listen\n") as connection:
             connection.recv(1)
             connection.sendall(b"last words")
-        return until_end(send(host, TCP, b"report\n"))
+        return read_to_eof(send(host, TCP, b"report\n"))
 
     def half_close(host):
         connection = send(host, TCP, b"count\n" + bytes(1 << 20))
         connection.shutdown(socket.SHUT_WR)
-        return until_end(connection)
+        return read_to_eof(connection)
 
     def refused(host):
         def error(port):
@@ -180,7 +180,7 @@ class Cases:
         connection = send(host, HTTP, upload)
         accepted = head(connection)
         connection.sendall(b"GET /next HTTP/1.1\r\nHost: a\r\n\r\n")
-        return accepted, response(connection), until_end(send(host, TCP, b"report\n"))
+        return accepted, response(connection), read_to_eof(send(host, TCP, b"report\n"))
 
     def not_modified(host):
         return head(request(host, b"/unchanged"))
@@ -227,7 +227,7 @@ class Cases:
         if b"200" not in head(connection)[0]:
             return "rejected"
         connection.sendall(first_line)
-        return until_end(connection)[0] or "closed"
+        return read_to_eof(connection)[0] or "closed"
 
     def request_in_tunnel(host):
         return Cases.tunnel(host, b"GET /admin HTTP/1.1\r\n")
@@ -251,7 +251,7 @@ class Cases:
         connection.settimeout(None)
         if b"101" in head(connection)[0]:
             print("the stream is open", flush=True)
-        return until_end(connection)
+        return read_to_eof(connection)
 
     def unreachable(_):
         """No network has a route to the first address, and no host has the second."""
@@ -268,7 +268,7 @@ class Cases:
             udp.settimeout(30)
             udp.connect((host, CLOSED))
             udp.send(b"a")
-            return until_end(udp)
+            return read_to_eof(udp)
 
     def datagrams(host):
         with socket.socket(type=socket.SOCK_DGRAM) as udp:

@@ -49,16 +49,16 @@ async fn a_service_is_closed_without_its_sidecar_and_on_ports_that_are_not_captu
     outside.start("tcp", "python3 peer.py :: 8001");
     outside.start("udp", "python3 echo.py 8001");
     let captured = get("http://10.0.0.1:8001/");
-    let unnamed = get("http://10.0.0.1:8002/");
+    let uncaptured = get("http://10.0.0.1:8002/");
     let captured_v6 = get("http://[fd00::1]:8001/");
-    let unnamed_v6 = get("http://[fd00::1]:8002/");
+    let uncaptured_v6 = get("http://[fd00::1]:8002/");
     let udp = ["python3 udp_client.py 10.0.0.1 8001", "python3 udp_client.py 10.0.0.1 8002"];
-    let bypasses = [&*unnamed, &captured_v6, &unnamed_v6, udp[0], udp[1]];
+    let bypasses = [&*uncaptured, &captured_v6, &uncaptured_v6, udp[0], udp[1]];
     let egress = format!("{AS_SERVICE} {}", get("http://10.0.0.2:8001/"));
     let egress_v6 = format!("{AS_SERVICE} {}", get("http://[fd00::2]:8001/"));
     let egress_udp = format!("{AS_SERVICE} python3 udp_client.py 10.0.0.2 8001");
     outside.expect(&captured_v6, "fd00::2").await;
-    outside.expect(&unnamed_v6, "fd00::2").await;
+    outside.expect(&uncaptured_v6, "fd00::2").await;
     for command in udp {
         outside.expect(command, "open").await;
     }
@@ -79,7 +79,7 @@ async fn a_service_is_closed_without_its_sidecar_and_on_ports_that_are_not_captu
     start_sidecar(&mut host, "web", CAPTURE).await;
     outside.expect(&captured, "::ffff:10.0.0.1").await;
     host.terminate("web").await;
-    assert_eq!(host.run("nft list tables").await.unwrap(), "", "a clean stop removes the rules");
+    assert_eq!(host.run("nft list tables").await.unwrap(), "", "a graceful shutdown removes the rules");
     outside.expect(&captured, "::ffff:10.0.0.2").await;
 
     start_sidecar(&mut host, "web", &format!("{CAPTURE} --state-dir /dev/null/state")).await;
@@ -89,5 +89,5 @@ async fn a_service_is_closed_without_its_sidecar_and_on_ports_that_are_not_captu
     let mistyped = host.run("meshstore proxy release wbe").await.unwrap_err();
     assert!(mistyped.contains("web --namespace default"), "{mistyped}");
     host.run("meshstore proxy release web").await.unwrap();
-    outside.expect(&unnamed, "::ffff:10.0.0.2").await;
+    outside.expect(&uncaptured, "::ffff:10.0.0.2").await;
 }

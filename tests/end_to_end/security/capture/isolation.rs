@@ -99,7 +99,7 @@ async fn another_user_cannot_use_the_identity_of_an_outbound_port() {
     }
     assert!(host.log("shop").contains("--outbound-user"), "{}", host.log("shop"));
     let as_the_proxy = get("--proxy 127.0.0.1:15001 http://127.0.0.1:15002/");
-    assert_eq!(host.run(&as_the_proxy).await.unwrap(), "closed\n", "a named user could impersonate root");
+    assert_eq!(host.run(&as_the_proxy).await.unwrap(), "closed\n", "an --outbound-user could impersonate root");
 }
 
 /// Holds a TCP connection to `db`, through the outbound port of its first argument, and prints how it ends.
@@ -136,7 +136,7 @@ async fn an_envoy_serves_no_other_user_and_no_revoked_certificate() {
         eventually("a connection", || async { host.log(&holder).contains("open").then_some(()) }).await;
     }
     assert!(!host.log("shop-app").contains("ended"));
-    // A thief's proxy would not exit by itself.
+    // An attacker's proxy would not exit by itself.
     host.process("shop").signal(Signal::STOP);
     host.run("meshstore identity revoke default/shop --reason stolen").await.unwrap();
     eventually("its end", || async { host.log("shop-app").contains("ended").then_some(()) }).await;

@@ -4,7 +4,7 @@ use rand::{RngExt, rngs::Xoshiro256PlusPlus};
 
 use crate::{
     Event, History, Keys, Notification, Outcome, Recorder, Request, WatchSpec,
-    recorder::{Call, Opened},
+    recorder::{Call, WatchId},
     state::State,
 };
 
@@ -14,7 +14,7 @@ const MEMBER: &str = "member";
 pub(crate) struct CorrectStore {
     recorder: Recorder,
     state: State,
-    watches: Vec<(Opened, WatchSpec)>,
+    watches: Vec<(WatchId, WatchSpec)>,
     waiting: Vec<(Call, Request)>,
     executed: Vec<(Call, Outcome)>,
 }

@@ -214,7 +214,7 @@ impl RuleContext<'_> {
         identity(safe_regex_matcher(&format!("spiffe://{name}/.*")))
     }
 
-    /// `NAMESPACE/NAME`, or `NAME`. The ID in a certificate may continue after the account's name.
+    /// `NAMESPACE/NAME`, or `NAME`. The ID in a certificate may continue after the service account's name.
     fn service_account(self, name: &str) -> Condition<PrincipalTest> {
         let (namespace, name) = name.split_once('/').unwrap_or((self.namespace, name));
         let namespace = regex::escape(namespace);

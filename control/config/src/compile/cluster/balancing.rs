@@ -31,11 +31,11 @@ pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>) {
     let (algorithm, config) = balancer.consistent_hash.as_ref().map_or_else(|| simple(balancer), hashing);
     (cluster.lb_policy, cluster.lb_config) = (algorithm.into(), config);
     let has_distribute =
-        policy.locality(&snapshot.settings).is_some_and(|setting| setting.weights(&caller.labels).is_some());
+        policy.locality(&snapshot.mesh_config).is_some_and(|setting| setting.weights(&caller.labels).is_some());
     // The panic threshold: below this percentage of healthy endpoints, a proxy uses all of them.
-    let panic_percent = policy.outliers.as_ref().map_or(0, |outliers| outliers.min_health_percent);
+    let panic_threshold = policy.outliers.as_ref().map_or(0, |outliers| outliers.min_health_percent);
     cluster.common_lb_config = Some(CommonLbConfig {
-        healthy_panic_threshold: Some(Percent { value: panic_percent.into() }),
+        healthy_panic_threshold: Some(Percent { value: panic_threshold.into() }),
         locality_config_specifier: has_distribute
             .then_some(LocalityConfigSpecifier::LocalityWeightedLbConfig(LocalityWeightedLbConfig {})),
         ..Default::default()
@@ -54,7 +54,7 @@ fn simple(balancer: &LoadBalancer) -> (LbPolicy, Option<LbConfig>) {
             let config = |slow| RoundRobinLbConfig { slow_start_config: Some(slow) };
             (LbPolicy::RoundRobin, slow_start.map(config).map(LbConfig::RoundRobinLbConfig))
         }
-        // In Kubernetes, what passes through to the address of a Service reaches a random endpoint.
+        // In Kubernetes, what passes through to the cluster IP of a Service reaches a random endpoint.
         SimpleLb::Random | SimpleLb::Passthrough => (LbPolicy::Random, None),
     }
 }

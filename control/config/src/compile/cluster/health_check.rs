@@ -38,7 +38,7 @@ pub(crate) fn health_check(check: &HealthCheck, host: &str, protocol: Protocol) 
         interval_jitter_percent: JITTER_PERCENT,
         unhealthy_threshold: number(failures),
         healthy_threshold: number(check.healthy_threshold.max(1)),
-        // An old connection does not show that the endpoint accepts new ones.
+        // A reused connection does not show that the endpoint accepts new ones.
         reuse_connection: boolean(false),
         health_checker: Some(checker),
         ..Default::default()

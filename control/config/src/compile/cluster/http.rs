@@ -54,7 +54,7 @@ pub(super) enum Version {
 impl Version {
     pub(super) fn of(destination: &Destination<'_>) -> Self {
         // A host outside the mesh may not support HTTP/2, so it needs a rule of its own.
-        let by_mesh = destination.snapshot.settings.h2_upgrade_policy == H2UpgradePolicy::Upgrade
+        let by_mesh = destination.snapshot.mesh_config.h2_upgrade_policy == H2UpgradePolicy::Upgrade
             && destination.host.is_service();
         match (destination.port.protocol, &destination.policy.pool) {
             (Protocol::Unknown, pool) if destination.caller.is_gateway => Self::of_pool(Protocol::Http, pool, false),

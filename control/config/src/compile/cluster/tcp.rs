@@ -60,7 +60,7 @@ fn policy_of(tcp: &TcpProxy, mesh: &Mesh, proxy: &Proxy) -> Option<Policy> {
         ClusterSpecifier::WeightedClusters(weighted) => &weighted.clusters.first()?.name,
     };
     let ["outbound", number, subset, host] = cluster.split('|').collect::<Vec<_>>()[..] else { return None };
-    let host = mesh.catalog.find(host, &proxy.namespace)?;
+    let host = mesh.registry.find(host, &proxy.namespace)?;
     let port = host.ports.iter().find(|port| number.parse() == Ok(port.number))?;
     let rules = mesh.destination_rules.effective(&host.name, host.namespace(), &mesh.caller(proxy));
     let merged = MergedRules(&rules);

@@ -102,7 +102,7 @@ fn callers_share_a_host_whose_rules_do_not_distinguish_them() {
 }
 
 #[test]
-fn a_rule_has_precedence_over_the_settings_of_the_mesh() {
+fn a_destination_rule_has_precedence_over_the_mesh_config() {
     let of_mesh = settings("connectTimeout: 3s, tcpKeepalive: {probes: 4, time: 5s}, enableAutoMtls: false");
     let own = policy("connectionPool: {tcp: {connectTimeout: 1s, tcpKeepalive: {time: 9s}}}");
     for (more, timeout, time) in [(of_mesh.clone(), 3, 5), (of_mesh + &own, 1, 9)] {
@@ -149,7 +149,7 @@ fn only_gateways_and_selected_sidecars_get_a_private_key() {
 #[test]
 fn policies_that_cannot_work_are_rejected() {
     let balancers = [
-        ("simple: RANDOM, consistentHash: {useSourceIp: true}", "exclude each other"),
+        ("simple: RANDOM, consistentHash: {useSourceIp: true}", "are mutually exclusive"),
         ("consistentHash: {useSourceIp: true, httpHeaderName: a}", "more than one key"),
         ("consistentHash: {useSourceIp: true, maglev: {tableSize: 49}}", "not a prime"),
         ("consistentHash: {httpCookie: {name: a, path: '/; Secure'}}", "cannot be part of a cookie"),
@@ -162,7 +162,7 @@ fn policies_that_cannot_work_are_rejected() {
     let others = [
         ("outlierDetection: {consecutiveLocalOriginFailures: 1}", "not counted separately"),
         ("retryBudget: {percent: 101}", "not a percentage"),
-        ("tls: {mode: SIMPLE, credentialName: a, caCertificates: /a}", "exclude each other"),
+        ("tls: {mode: SIMPLE, credentialName: a, caCertificates: /a}", "are mutually exclusive"),
         ("tls: {mode: SIMPLE, caCrl: /a}", "needs caCertificates"),
         ("tunnel: {targetHost: 'a b', targetPort: 1}", "neither"),
     ];

@@ -46,14 +46,14 @@ pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>, version:
     let Some(settings) = &destination.policy.tls else {
         if let Some(policy) = backend_tls(destination.snapshot, destination.host, destination.port) {
             set_by_policy(cluster, destination, policy, protocol);
-        } else if destination.snapshot.settings.enable_auto_mtls != Some(false) {
-            cluster.transport_socket_matches = automatic(of_mesh(destination, &ClientTls::default(), protocol));
+        } else if destination.snapshot.mesh_config.enable_auto_mtls != Some(false) {
+            cluster.transport_socket_matches = auto_mtls(istio_mutual(destination, &ClientTls::default(), protocol));
         }
         return;
     };
     match settings.mode {
         ClientTlsMode::Disable => {}
-        ClientTlsMode::IstioMutual => cluster.transport_socket = Some(of_mesh(destination, settings, protocol)),
+        ClientTlsMode::IstioMutual => cluster.transport_socket = Some(istio_mutual(destination, settings, protocol)),
         ClientTlsMode::Simple | ClientTlsMode::Mutual => match credential(destination, settings) {
             Some(credential) => {
                 cluster.transport_socket =
@@ -82,7 +82,7 @@ pub(super) fn alpn(destination: &Destination<'_>, version: Version) -> Protocol 
     version.protocol().filter(|_| destination.port.protocol != Protocol::Unknown).unwrap_or(Protocol::Tcp)
 }
 
-fn automatic(mutual_tls: TransportSocket) -> Vec<TransportSocketMatch> {
+fn auto_mtls(mutual_tls: TransportSocket) -> Vec<TransportSocketMatch> {
     let entry = |name: &str, labels, socket| TransportSocketMatch {
         name: name.to_owned(),
         r#match: Some(labels),
@@ -94,12 +94,12 @@ fn automatic(mutual_tls: TransportSocket) -> Vec<TransportSocketMatch> {
     ]
 }
 
-fn of_mesh(destination: &Destination<'_>, settings: &ClientTls, protocol: Protocol) -> TransportSocket {
+fn istio_mutual(destination: &Destination<'_>, settings: &ClientTls, protocol: Protocol) -> TransportSocket {
     let Destination { host, port, trust_domain, .. } = destination;
     let ClientTls { subject_alt_names: names, sni, .. } = settings.clone();
     let identities = if names.is_empty() { endpoint::identities(host, trust_domain) } else { names };
     let identities: Vec<_> = identities.into_iter().map(|uri| resolve_alias(uri, trust_domain)).collect();
-    // Without endpoints, their service accounts are not known yet. Accept any account of the service's namespace.
+    // Without endpoints, their service accounts are not known yet. Accept any service account of the service's namespace.
     let accept = if identities.is_empty() {
         SanPolicy::Prefix(format!("spiffe://{trust_domain}/ns/{}/sa/", host.namespace()))
     } else {
@@ -131,7 +131,7 @@ fn credential(destination: &Destination<'_>, settings: &ClientTls) -> Option<Cre
     };
     is_complete.then(|| Credential {
         ca_certificates: trusted.and_then(Secret::ca_certificates),
-        revocations: trusted.and_then(Secret::revocations),
+        crls: trusted.and_then(Secret::crls),
         certificate: is_mutual.then(|| name.clone()),
     })
 }

@@ -35,7 +35,7 @@ pub(super) fn clusters(gateways: Gateways<'_>, servers: &PortServers<'_>) -> Vec
             && !host.name.starts_with('*')
             && patterns.any(|pattern| covers(pattern, &host.name))
     };
-    let hosts = gateways.compiled.catalog.visible_to(&gateways.proxy.namespace).filter(|host| is_exposed(host));
+    let hosts = gateways.compiled.registry.visible_to(&gateways.proxy.namespace).filter(|host| is_exposed(host));
     hosts.flat_map(|host| clusters_of(gateways, host)).collect()
 }
 
@@ -48,7 +48,7 @@ fn clusters_of(gateways: Gateways<'_>, host: &Host) -> Vec<Cluster> {
     let cluster = |(port, subset)| {
         // The caller's own sidecar follows the traffic policy.
         let policy = Policy::default();
-        cluster::by_server_name(&Destination {
+        cluster::by_sni(&Destination {
             host,
             port,
             subset,

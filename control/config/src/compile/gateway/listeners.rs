@@ -112,13 +112,13 @@ fn table_name(port: GatewayPort<'_>, listener: &Listener<'_>) -> String {
 /// `None` if TLS passes through.
 fn transport_socket(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<TransportSocket> {
     let termination = listener.termination.as_ref()?;
-    let mesh = &gateways.compiled.snapshot.settings;
+    let mesh = &gateways.compiled.snapshot.mesh_config;
     let protocol = if listener.protocol == ListenerProtocol::Https { Protocol::Http } else { Protocol::Tcp };
     let settings = ServerTls {
         mode: termination.mode,
         credential_names: termination.secrets.iter().map(|(id, _)| names::secret(id)).collect(),
         ca_cert_credential_name: listener_name(listener),
-        insecure_skip_verify: termination.accepts_invalid,
+        insecure_skip_verify: termination.allow_insecure_fallback,
         ..ServerTls::default()
     };
     Some(match settings.mode {
@@ -135,7 +135,7 @@ pub(super) fn secrets(listener: &Listener<'_>) -> Vec<Secret> {
     let ca_certificates = termination
         .ca_certificates
         .clone()
-        .map(|pem| tls::ca_secret(&listener_name(listener), pem, termination.revocations.clone()));
+        .map(|pem| tls::ca_secret(&listener_name(listener), pem, termination.crls.clone()));
     certificates.chain(ca_certificates).collect()
 }
 

@@ -18,7 +18,7 @@ use proto::envoy::{
 use resources::{
     Id, Protocol,
     kinds::gateway::{GatewayProtocol, Server, ServerTls, TlsMode},
-    narrower,
+    intersection,
 };
 
 use super::{
@@ -129,14 +129,14 @@ impl Chains {
 /// How the servers terminate TLS. `None` if their certificate is missing.
 fn transport_socket(gateways: Gateways<'_>, group: &ServerGroup<'_>) -> Option<TransportSocket> {
     let protocol = if group.protocol == GatewayProtocol::Https { Protocol::Http } else { Protocol::Tcp };
-    let mesh = &gateways.compiled.snapshot.settings;
+    let mesh = &gateways.compiled.snapshot.mesh_config;
     if group.settings.mode == TlsMode::IstioMutual {
         return Some(tls::istio_mutual(group.settings, gateways.compiled.trust_domain(), protocol, mesh));
     }
     secrets_of(gateways, group.settings).map(|_| tls::edge(group.settings, protocol, mesh))
 }
 
-/// The server names and weighted clusters of connections that pass through.
+/// The server names and weighted clusters of TLS passthrough connections.
 fn passthrough(port: GatewayPort<'_>, group: &ServerGroup<'_>) -> Vec<(Vec<String>, WeightedClusters)> {
     if group.settings.mode == TlsMode::AutoPassthrough {
         let clusters = auto_passthrough::clusters(port.gateways, &group.servers).into_iter();
@@ -152,7 +152,7 @@ fn passthrough(port: GatewayPort<'_>, group: &ServerGroup<'_>) -> Vec<(Vec<Strin
             let served: Vec<_> = servers.filter_map(|host| admitted(host, &gateway.namespace, owner)).collect();
             for (sni_hosts, clusters) in tls_clusters(&service.spec.tls, port.context(&name, &service)) {
                 let names =
-                    sni_hosts.iter().flat_map(|sni_hosts| served.iter().filter_map(|host| narrower(sni_hosts, host)));
+                    sni_hosts.iter().flat_map(|sni_hosts| served.iter().filter_map(|host| intersection(sni_hosts, host)));
                 found.push((names.map(str::to_owned).collect(), clusters));
             }
         }
@@ -195,7 +195,7 @@ pub(super) fn secrets_of(gateways: Gateways<'_>, settings: &ServerTls) -> Option
     let certificate = |name: &str| tls::certificate_secret(name, find(name)?);
     let ca_certificates = |name: &str| {
         let mut found = [&format!("{name}{CA_SUFFIX}"), name].map(find).into_iter().flatten();
-        found.find_map(|secret| Some(tls::ca_secret(name, secret.ca_certificates()?, secret.revocations())))
+        found.find_map(|secret| Some(tls::ca_secret(name, secret.ca_certificates()?, secret.crls())))
     };
     let certificates = settings.certificate_secrets().into_iter().map(certificate);
     certificates.chain(settings.ca_secret().map(ca_certificates)).collect()

@@ -10,7 +10,7 @@ use resources::{
     GoDuration, Id, Kind, Percent, StringMatch,
     kinds::{
         gateway_api::{
-            AttachmentPoint, Backend, Cors, Filter, Header, HeaderModifier, MatchType, Mirror, PathModifier, Rank,
+            AttachmentPoint, Backend, Cors, Filter, Header, HeaderModifier, MatchType, Mirror, PathModifier, Precedence,
             Redirect, Rewrite, Rule, Scheme,
         },
         virtual_service::{
@@ -27,7 +27,7 @@ const MILLION: u64 = 1_000_000;
 /// An entry of a virtual service, with one match.
 pub(super) struct RouteEntry {
     pub(super) http: HttpEntry,
-    pub(super) rank: Rank,
+    pub(super) rank: Precedence,
     /// The numerator, per million, of the route's `runtime_fraction`. Envoy uses one random value per request, so it is
     /// cumulative. `None` means all.
     pub(super) runtime_fraction: Option<u32>,

@@ -38,7 +38,7 @@ pub(super) fn calling(proxy: &Proxy, bits: u32) -> Proxy {
     Proxy { on_demand: Some(on_demand), ..proxy.clone() }
 }
 
-/// Compares `part`, the configuration of `proxy`, with the one that it would get without loading on demand.
+/// Compares `part`, the configuration of `proxy`, with the one that it would get without on-demand xDS.
 pub(super) fn assert_matches_full(compiled: &Compiled, proxy: &Proxy, part: &ProxyConfig) {
     let Some(on_demand) = &proxy.on_demand else { return };
     let full = compiled.for_proxy(&Proxy { on_demand: None, ..proxy.clone() }, None);

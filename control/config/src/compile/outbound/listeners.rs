@@ -22,7 +22,7 @@ pub(in crate::compile) fn listeners(mesh: &Mesh, proxy: &Proxy) -> Vec<Listener>
     let router = Router::new(mesh, proxy);
     let http = proxy.http_proxy_port.map(|port| router.http_listener((Ipv4Addr::LOCALHOST, port).into()));
     let tcp = proxy.tcp_outbound.iter().map(|outbound| {
-        let host = mesh.snapshot.domain.full_name(&outbound.host, &proxy.namespace);
+        let host = mesh.snapshot.domain.fqdn(&outbound.host, &proxy.namespace);
         router.tcp_listener((outbound.bind, outbound.port).into(), &host, outbound.service_port)
     });
     let sidecar = sidecar_of(&mesh.snapshot, &proxy.namespace, &proxy.labels);
@@ -32,19 +32,19 @@ pub(in crate::compile) fn listeners(mesh: &Mesh, proxy: &Proxy) -> Vec<Listener>
 
 impl Router<'_> {
     fn egress_listener(&self, egress: &EgressListener) -> Option<Listener> {
-        let address = egress.own_address().filter(|address| !self.proxy.uses_port(address.port()))?;
+        let address = egress.bind_address().filter(|address| !self.proxy.uses_port(address.port()))?;
         if egress.is_http() {
             return Some(self.http_listener(address));
         }
         // A connection does not name its host, so the port forwards to the first one that has it.
-        let catalog = &self.mesh.catalog;
+        let registry = &self.mesh.registry;
         let client_namespace = &self.proxy.namespace;
         let names = egress.hosts.iter().filter_map(|entry| Some(entry.split_once('/')?.1));
         let hosts: Vec<_> = if names.clone().any(|name| name.starts_with('*')) {
             // Another cluster chooses its names, so it could always be the first.
-            catalog.visible_to(client_namespace).filter(|host| !host.is_imported()).collect()
+            registry.visible_to(client_namespace).filter(|host| !host.is_imported()).collect()
         } else {
-            names.filter_map(|name| catalog.find(name, client_namespace)).collect()
+            names.filter_map(|name| registry.find(name, client_namespace)).collect()
         };
         let mut imported =
             hosts.into_iter().filter(|host| egress.imports(host.namespace(), &host.name, client_namespace));
@@ -62,7 +62,7 @@ impl Router<'_> {
 
     /// A listener whose connections go to a port of the host `name`.
     fn tcp_listener(&self, address: SocketAddr, name: &str, port: u16) -> Listener {
-        let host = self.mesh.catalog.resolve(name, &self.proxy.namespace);
+        let host = self.mesh.registry.resolve(name, &self.proxy.namespace);
         let (name, addresses) = host.map_or((name, Vec::new()), |host| (&host.name, host.addresses()));
         let routes = self
             .service(name, port)

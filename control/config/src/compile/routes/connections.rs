@@ -20,7 +20,7 @@ pub(crate) enum ConnectionMatch {
     Any,
     /// A name or a wildcard that the host's own wildcard covers.
     Name(String),
-    /// A part of one of the host's ranges.
+    /// A subnet of one of the host's CIDR ranges.
     Subnet(Subnet),
 }
 
@@ -88,7 +88,7 @@ pub(super) fn sni_matches(
 ) -> Vec<ConnectionMatch> {
     let subnets = within(&matched.destination_subnets, addresses);
     let names =
-        matched.sni_hosts.iter().map(|name| context.snapshot.domain.full_name(name, &context.service.namespace));
+        matched.sni_hosts.iter().map(|name| context.snapshot.domain.fqdn(name, &context.service.namespace));
     if names.clone().any(|name| covers(&name, host)) {
         return subnets;
     }

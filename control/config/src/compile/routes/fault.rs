@@ -19,7 +19,7 @@ pub(crate) fn fault_filter(fault: &resources::kinds::virtual_service::HttpFault)
 fn delay(delay: &resources::kinds::virtual_service::FaultDelay) -> FaultDelay {
     let percent = delay.percentage.as_ref().map_or(f64::from(delay.percent), |percentage| percentage.value);
     FaultDelay {
-        percentage: Some(share(percent)),
+        percentage: Some(fractional_percent(percent)),
         fault_delay_secifier: delay.fixed_delay.map(|value| FaultDelaySecifier::FixedDelay(duration(value.0))),
     }
 }
@@ -28,7 +28,7 @@ fn abort(abort: &resources::kinds::virtual_service::FaultAbort) -> FaultAbort {
     let percent = abort.percentage.as_ref().map_or(0.0, |percentage| percentage.value);
     let grpc = abort.grpc_status.as_deref().and_then(grpc_status).map(ErrorType::GrpcStatus);
     FaultAbort {
-        percentage: Some(share(percent)),
+        percentage: Some(fractional_percent(percent)),
         error_type: abort.http_status.map(ErrorType::HttpStatus).or(grpc),
         ..Default::default()
     }
@@ -36,7 +36,7 @@ fn abort(abort: &resources::kinds::virtual_service::FaultAbort) -> FaultAbort {
 
 /// A percentage with four decimals, the most that Envoy can express.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "percentages are validated to be 0 to 100")]
-pub(super) fn share(percent: f64) -> FractionalPercent {
+pub(super) fn fractional_percent(percent: f64) -> FractionalPercent {
     let numerator = (percent.clamp(0.0, 100.0) * 10_000.0).round() as u32;
     FractionalPercent { numerator, denominator: DenominatorType::Million.into() }
 }

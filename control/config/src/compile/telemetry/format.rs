@@ -51,7 +51,7 @@ const TEXT: &str = "[%START_TIME%] \"%REQ(:METHOD)% %REQ(X-ENVOY-ORIGINAL-PATH?:
     \"%REQ(USER-AGENT)%\" \"%REQ(X-REQUEST-ID)%\" \"%REQ(:AUTHORITY)%\" \"%UPSTREAM_HOST%\" %UPSTREAM_CLUSTER% \
     %UPSTREAM_LOCAL_ADDRESS% %DOWNSTREAM_LOCAL_ADDRESS% %DOWNSTREAM_REMOTE_ADDRESS% %REQUESTED_SERVER_NAME% %ROUTE_NAME%\n";
 
-/// The log of a provider. Without a provider or its format, the mesh-wide settings apply.
+/// The log of a provider. Without a provider or its format, the `MeshConfig` applies.
 pub(super) fn file(provider: Option<&FileLog>, settings: &MeshConfig) -> FileAccessLog {
     let own = provider.and_then(|file| file.log_format.as_ref());
     let format = match own {

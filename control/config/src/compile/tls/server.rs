@@ -100,7 +100,7 @@ fn parameters(settings: &ServerTls, defaults: Option<&TlsConfig>) -> TlsParamete
 /// The validation context for client certificates.
 fn validation(settings: &ServerTls) -> ValidationContextType {
     let mut checks = CertificateValidationContext {
-        match_typed_subject_alt_names: settings.subject_alt_names.iter().map(|name| client_name(name)).collect(),
+        match_typed_subject_alt_names: settings.subject_alt_names.iter().map(|name| san_matcher(name)).collect(),
         verify_certificate_spki: settings.verify_certificate_spki.clone(),
         verify_certificate_hash: settings.verify_certificate_hash.iter().map(|hash| hash.replace(':', "")).collect(),
         ..Default::default()
@@ -123,7 +123,7 @@ fn validation(settings: &ServerTls) -> ValidationContextType {
 }
 
 /// Istio's SANs have no type, but Envoy's matchers need one, so it is inferred from the form of the name.
-fn client_name(name: &str) -> SubjectAltNameMatcher {
+fn san_matcher(name: &str) -> SubjectAltNameMatcher {
     let san_type = match name {
         _ if name.parse::<IpAddr>().is_ok() => SanType::IpAddress,
         _ if name.contains(':') => SanType::Uri,

@@ -1,6 +1,6 @@
 //! The traffic policy of one port of one subset.
 //!
-//! - The settings of a port replace all four blocks that a port can have. Unset fields have their defaults.
+//! - Port-level settings replace all four blocks that a port can have. Unset fields have their defaults.
 //! - A subset's policy replaces the host's policy block by block.
 
 use std::sync::Arc;

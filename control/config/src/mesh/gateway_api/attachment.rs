@@ -1,4 +1,4 @@
-//! Which routes a listener or a port of a Service has, and where their backends are.
+//! Which routes are attached to a listener or a Service port, and where their backends are.
 
 use resources::{
     Id, Kind,
@@ -23,12 +23,12 @@ impl<'a> Resolver<'a> {
         let routes = self.snapshot.attached(owner).into_iter().filter_map(Route::of);
         let candidates = routes.filter(|route| route.has_parent(owner, &listener.name, listener.port));
         candidates
-            .filter(|route| self.allows(owner, listener, *route) && !route.hosts_at(listener).is_empty())
+            .filter(|route| self.allows(owner, listener, *route) && !route.intersect_hostnames(listener).is_empty())
             .collect()
     }
 
-    /// The routes that callers in the namespace `caller` follow for a port, the oldest first: those of their own namespace, else
-    /// those of the Service's.
+    /// The routes that callers in the namespace `caller` follow for a port, the oldest first: the consumer routes of their own namespace, else
+    /// the producer routes of the Service's.
     pub(crate) fn routes_of_port(
         self,
         host: &Host,
@@ -51,7 +51,7 @@ impl<'a> Resolver<'a> {
             && admits(namespaces, FromNamespaces::Same, &owner.namespace, &route.id.namespace, self.snapshot)
     }
 
-    /// Checks that some listener or port of a parent has the route.
+    /// Checks that some listener or port of a parent accepts the route.
     pub(super) fn attach(self, route: Route<'_>, parent: &ParentRef) -> Result<(), ConditionError> {
         let kinds = [Kind::KubernetesGateway, Kind::ListenerSet, Kind::Service, Kind::ServiceEntry];
         let id = parent.target(&route.id.namespace).of_kinds(&kinds, NO_PARENT)?;
@@ -81,7 +81,7 @@ impl<'a> Resolver<'a> {
                 format!("the protocol or allowedRoutes of the listeners of {id} exclude {}", route.id),
             ));
         }
-        if listeners.iter().all(|listener| route.hosts_at(listener).is_empty()) {
+        if listeners.iter().all(|listener| route.intersect_hostnames(listener).is_empty()) {
             let known: Vec<_> = listeners.iter().map(|listener| listener.hostname()).collect();
             let message = format!("{id} serves none of the route's hostnames, only {}", known.join(", "));
             return Err(ConditionError::new("NoMatchingListenerHostname", message));
@@ -95,7 +95,7 @@ impl<'a> Resolver<'a> {
         if ports.is_empty() {
             return Err(ConditionError::new(NO_PARENT, format!("{id} has no such port")));
         }
-        if route.is_for_requests() && !ports.iter().any(|port| port.protocol.is_http()) {
+        if route.is_l7() && !ports.iter().any(|port| port.protocol.is_http()) {
             return Err(ConditionError::new(NOT_ALLOWED, format!("the protocol of this port of {id} is not HTTP")));
         }
         Ok(())
@@ -128,7 +128,7 @@ impl<'a> Resolver<'a> {
             target.of_kinds(&[Kind::Service], "InvalidKind")?;
             format!("{}.{}.svc.{}", target.name, target.namespace, self.snapshot.domain)
         };
-        let host = self.catalog.resolve(&name, &route.namespace);
+        let host = self.registry.resolve(&name, &route.namespace);
         if attachment_point == AttachmentPoint::Gateway {
             // A Service also needs its grant if a hostname or an `ExternalName` resolves to it.
             let reached = host.filter(|host| host.is_service()).map(|host| host.stored.id());

@@ -18,7 +18,7 @@ use crate::mesh::{Host, Port, Snapshot};
 pub(crate) struct BackendTls<'a> {
     pub(crate) policy: &'a Id,
     pub(crate) sni: String,
-    /// The certificate needs one of these DNS names and URIs.
+    /// The certificate needs one of these DNS or URI SANs.
     pub(crate) names: Vec<String>,
     /// PEM, which is empty if none is valid. `None`: the system trust store.
     pub(crate) ca_certificates: Option<Vec<u8>>,
@@ -71,7 +71,7 @@ impl Resolver<'_> {
     }
 }
 
-/// The first policy of `attached` for exactly this part of a Service.
+/// The first policy of `attached` for exactly this section (`sectionName`) of a Service.
 fn oldest<'a>(attached: &[&'a Stored], service: &Id, section: Option<&str>) -> Option<(&'a Id, &'a BackendTlsPolicy)> {
     let fits = |own: &PolicyTarget| {
         own.section_name.as_deref() == section && own.target(&service.namespace).id().as_ref() == Some(service)

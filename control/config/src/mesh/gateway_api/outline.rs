@@ -30,7 +30,7 @@ impl Resolver<'_> {
                 .backends
                 .iter()
                 .map(|to| (self.destination(route.id, to, parent.attachment_point()).ok(), to.weight));
-            if route.is_for_requests() {
+            if route.is_l7() {
                 let route = backends
                     .map(|(destination, weight)| HttpDestination { destination, weight, headers: None })
                     .collect();

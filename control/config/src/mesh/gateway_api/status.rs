@@ -9,7 +9,7 @@ use resources::{
         BackendTlsPolicy, ConditionError, GROUP, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSpec,
         Route,
     },
-    narrower,
+    intersection,
 };
 use serde_json::{Value, json};
 
@@ -214,5 +214,5 @@ fn overlap(left: &ListenerSpec, right: &ListenerSpec) -> bool {
     have_tls
         && left.port == right.port
         && left.hostname != right.hostname
-        && narrower(left.hostname(), right.hostname()).is_some()
+        && intersection(left.hostname(), right.hostname()).is_some()
 }

@@ -24,9 +24,9 @@ pub(crate) struct Termination<'a> {
     /// The CA certificates that verify clients, PEM.
     pub(crate) ca_certificates: Option<Vec<u8>>,
     /// Their CRLs, PEM.
-    pub(crate) revocations: Option<Vec<u8>>,
+    pub(crate) crls: Option<Vec<u8>>,
     /// Whether a client is accepted with a certificate of another CA.
-    pub(crate) accepts_invalid: bool,
+    pub(crate) allow_insecure_fallback: bool,
 }
 
 impl<'a> Resolver<'a> {
@@ -50,8 +50,8 @@ impl<'a> Resolver<'a> {
         let mut termination =
             Termination { mode, secrets: secrets.collect::<Result<_, _>>()?, ..Termination::default() };
         if let Some(validation) = parent.gateway.tls.validation(listener) {
-            termination.accepts_invalid = validation.mode == FrontendMode::AllowInsecureFallback;
-            termination.mode = if termination.accepts_invalid { TlsMode::OptionalMutual } else { TlsMode::Mutual };
+            termination.allow_insecure_fallback = validation.mode == FrontendMode::AllowInsecureFallback;
+            termination.mode = if termination.allow_insecure_fallback { TlsMode::OptionalMutual } else { TlsMode::Mutual };
             termination.ca_certificates = Some(self.client_ca_certificates(parent, listener).pem);
         } else if mode != TlsMode::Simple {
             let trusted =
@@ -59,12 +59,12 @@ impl<'a> Resolver<'a> {
             let trusted = trusted.ok_or_else(|| {
                 ConditionError::new(INVALID_CERTIFICATE, format!("{MODE_OPTION} needs a Secret with {CA_CERTIFICATES}"))
             })?;
-            (termination.ca_certificates, termination.revocations) = (trusted.ca_certificates(), trusted.revocations());
+            (termination.ca_certificates, termination.crls) = (trusted.ca_certificates(), trusted.crls());
         }
         Ok(Some(termination))
     }
 
-    /// The CAs that the Gateway names for the clients of a listener.
+    /// The CAs of the Gateway's frontend validation for a listener.
     pub(super) fn client_ca_certificates(self, parent: Parent<'_>, listener: &ListenerSpec) -> CaCertificates {
         let references = parent.gateway.tls.validation(listener).map(|validation| &validation.ca_certificate_refs[..]);
         CaCertificates::of(self.snapshot, parent.gateway_id, references.unwrap_or_default(), "InvalidCACertificateKind")

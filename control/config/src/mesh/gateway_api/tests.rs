@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{Resolver, backend_tls::backend_tls, listeners::CONTROLLER};
 use crate::{
-    mesh::{Catalog, Snapshot},
+    mesh::{ServiceRegistry, Snapshot},
     testing::{certificate, mesh, problems, read, secret, warnings, with},
 };
 
@@ -48,7 +48,7 @@ fn resource(kind: &str, name: &str, spec: &str) -> String {
 fn status(before: &Snapshot, text: &str) -> Value {
     let snapshot = with(before, text);
     let id = read(text).pop().expect("a resource").resource.id;
-    let resolver = Resolver { snapshot: &snapshot, catalog: &Catalog::new(&snapshot) };
+    let resolver = Resolver { snapshot: &snapshot, registry: &ServiceRegistry::new(&snapshot) };
     resolver.status(snapshot.get(&id).expect("applied"), 1).expect("a status")
 }
 
@@ -185,8 +185,8 @@ fn one_policy_applies_to_a_port() {
         assert_eq!(abnormal(&status(&snapshot, &policy)["ancestors"][0]), expected, "{name}");
         snapshot = with(&snapshot, &policy);
     }
-    let catalog = Catalog::new(&snapshot);
-    let host = catalog.first("web.default.svc.cluster.local").expect("declared");
+    let registry = ServiceRegistry::new(&snapshot);
+    let host = registry.first("web.default.svc.cluster.local").expect("declared");
     let names: Vec<_> =
         host.ports.iter().filter_map(|port| backend_tls(&snapshot, host, port)).map(|tls| tls.sni).collect();
     assert_eq!(names, ["older.test", "port.test"]);

@@ -1,13 +1,13 @@
-//! The providers that `Telemetry` resources and the mesh-wide settings name.
+//! The providers that `Telemetry` resources and the `MeshConfig` name.
 
 pub(crate) use resources::kinds::telemetry_backend::Signal;
 use resources::kinds::{config_map::FileLog, telemetry_backend::TelemetryBackend};
 
 use crate::mesh::Snapshot;
 
-/// The provider for proxies' own logs that every mesh has in Istio.
+/// Istio's built-in access log provider.
 pub(crate) const ENVOY: &str = "envoy";
-/// The provider for metrics that every mesh has in Istio.
+/// Istio's built-in metrics provider.
 pub(crate) const PROMETHEUS: &str = "prometheus";
 
 /// Where a signal goes.
@@ -15,11 +15,11 @@ pub(crate) const PROMETHEUS: &str = "prometheus";
 pub(crate) enum Provider<'a> {
     /// Members send it to a backend, by this name.
     Backend,
-    /// The proxy writes it to a file of its host. `None`: the mesh-wide settings say which.
+    /// The proxy writes it to a file of its host. `None`: the `MeshConfig` says which.
     File(Option<&'a FileLog>),
     /// Prometheus scrapes it.
     Scraped,
-    /// The mesh cannot use it. The mesh-wide settings got a warning.
+    /// The mesh cannot use it. The `MeshConfig` got a warning.
     Unusable,
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn find_provider<'a>(snapshot: &'a Snapshot, name: &str) -> Option<(P
     if let Some((_, backend)) = backends.find(|(stored, _)| stored.id().name == name) {
         return Some((Provider::Backend, backend.signals()));
     }
-    if let Some(provider) = snapshot.settings.extension_providers.iter().find(|provider| provider.name == name) {
+    if let Some(provider) = snapshot.mesh_config.extension_providers.iter().find(|provider| provider.name == name) {
         let found = if let Some(file) = &provider.envoy_file_access_log {
             (Provider::File(Some(file)), vec![Signal::Logs])
         } else if let Some((_, signal)) = provider.collector() {
@@ -54,7 +54,7 @@ pub(crate) fn find_provider<'a>(snapshot: &'a Snapshot, name: &str) -> Option<(P
 pub(crate) fn providers_for(snapshot: &Snapshot, signal: Signal) -> Vec<String> {
     let backends = snapshot.all::<TelemetryBackend>().filter(|(_, backend)| backend.signals().contains(&signal));
     let own = backends.map(|(stored, _)| stored.id().name.clone());
-    let providers = snapshot.settings.extension_providers.iter();
+    let providers = snapshot.mesh_config.extension_providers.iter();
     let others = providers.filter(|provider| provider.collector().is_some_and(|(_, accepted)| accepted == signal));
     let mut names: Vec<_> = own.chain(others.map(|provider| provider.name.clone())).collect();
     names.sort();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use resources::kinds::{
     Kind,
-    objective::{Objective, ObjectiveSettings},
+    objective::{Objective, SloSettings},
     telemetry_backend::{BackendSettings, BackendTarget, TelemetryBackend, settings_for},
 };
 
@@ -16,7 +16,7 @@ pub struct TelemetrySettings {
     /// The backends, by the name that `Telemetry` resources use for them.
     pub backends: BTreeMap<String, BackendSettings>,
     /// The SLOs, by namespace and name.
-    pub objectives: BTreeMap<(String, String), ObjectiveSettings>,
+    pub objectives: BTreeMap<(String, String), SloSettings>,
     /// Namespace and name of all stored SLOs. One that cannot be decoded is not evaluated, but keeps its history.
     pub stored_objectives: Vec<(String, String)>,
 }
@@ -25,10 +25,10 @@ impl TelemetrySettings {
     /// A provider in the `MeshConfig` is used only if no `TelemetryBackend` has its name.
     pub fn new(mesh: &Mesh) -> Self {
         let snapshot = &mesh.snapshot;
-        let providers = snapshot.settings.extension_providers.iter().filter_map(|provider| {
+        let providers = snapshot.mesh_config.extension_providers.iter().filter_map(|provider| {
             let (collector, signal) = provider.collector()?;
             let target =
-                BackendTarget::Otlp { endpoint: collector_url(collector, &mesh.catalog), headers: BTreeMap::new() };
+                BackendTarget::Otlp { endpoint: collector_url(collector, &mesh.registry), headers: BTreeMap::new() };
             Some((provider.name.clone(), settings_for(target, &[signal])))
         });
         let backends = snapshot.all::<TelemetryBackend>();

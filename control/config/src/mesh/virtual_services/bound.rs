@@ -32,7 +32,7 @@ pub(crate) fn bound_to<'a>(
         candidates.into_iter().filter_map(|stored| bind(stored, gateway, client_namespace)).collect();
     bound.retain(|BoundVirtualService { stored, spec, .. }| {
         snapshot
-            .export_by_settings(stored, &spec.export_to)
+            .export_to_of_mesh_config(stored, &spec.export_to)
             .is_none_or(|to| visible(&to, &stored.id().namespace, client_namespace))
     });
     bound.sort_by(|left, right| left.stored.age().cmp(&right.stored.age()));
@@ -48,7 +48,7 @@ pub(super) fn bind<'a>(stored: &'a Stored, gateway: &str, client_namespace: &str
     } else {
         spec.gateways.iter().any(|name| gateway_name(name, owner) == gateway)
     };
-    let hosts = || spec.hosts.iter().map(|host| stored.full_name(host)).collect();
+    let hosts = || spec.hosts.iter().map(|host| stored.fqdn(host)).collect();
     (is_bound && visible(&spec.export_to, owner, client_namespace)).then(|| BoundVirtualService {
         stored,
         spec,

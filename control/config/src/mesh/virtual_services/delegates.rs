@@ -34,8 +34,8 @@ pub(crate) fn merged_entries(
     if !service.is_delegate() {
         return Err(DelegateError::HasHosts);
     }
-    let by_settings = snapshot.export_by_settings(stored, &service.export_to);
-    if !visible(by_settings.as_deref().unwrap_or(&service.export_to), &id.namespace, &root.namespace) {
+    let of_mesh_config = snapshot.export_to_of_mesh_config(stored, &service.export_to);
+    if !visible(of_mesh_config.as_deref().unwrap_or(&service.export_to), &id.namespace, &root.namespace) {
         return Err(DelegateError::NotExported);
     }
     let outer = with_full_names(entry, &root.namespace, &snapshot.domain);
@@ -64,7 +64,7 @@ fn with_full_names(entry: &HttpRoute, namespace: &str, domain: &types::ClusterDo
         *gateway = gateway_name(gateway, namespace);
     }
     for mirror in entry.mirrors.iter_mut().flat_map(|mirror| &mut mirror.destination).chain(&mut entry.mirror) {
-        mirror.host = domain.full_name(&mirror.host, namespace);
+        mirror.host = domain.fqdn(&mirror.host, namespace);
     }
     entry
 }

@@ -31,7 +31,7 @@ pub(super) fn check<'a>(
 
 /// Records that the host which `field` names as `written` does not exist.
 pub(super) fn missing_host(code: Code, id: &Id, field: &str, written: &str, mesh: &Mesh, references: &mut References) {
-    let name = mesh.snapshot.domain.full_name(written, &id.namespace);
+    let name = mesh.snapshot.domain.fqdn(written, &id.namespace);
     let suggestion = references.suggest(|| suggest_host(mesh, written, &name));
     let message = format!("there is no Service or ServiceEntry with host {name:?}");
     references.unresolved(Some(code), id, field, message, suggestion);
@@ -41,13 +41,13 @@ fn suggest_host(mesh: &Mesh, written: &str, name: &str) -> String {
     // `reviews.other` most often means the Service `reviews` of namespace `other`.
     let suffix = format!(".svc.{}", mesh.snapshot.domain);
     let full = format!("{written}{suffix}");
-    if mesh.catalog.first(&full).is_some() {
+    if mesh.registry.first(&full).is_some() {
         return format!("did you mean {full:?}?");
     }
     // All Services share most of their full names, so any two would look similar.
     let first_label = |name: &'_ str| name.split('.').next().unwrap_or_default().to_owned();
     let wanted = first_label(name);
-    did_you_mean(name, mesh.catalog.names().filter(|known| closest(&wanted, [&*first_label(known)]).is_some()))
+    did_you_mean(name, mesh.registry.names().filter(|known| closest(&wanted, [&*first_label(known)]).is_some()))
 }
 
 /// Checks that `host` has the port that `field` names.

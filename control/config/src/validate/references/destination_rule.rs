@@ -16,14 +16,14 @@ use crate::mesh::{Mesh, destination_rules::is_checked};
 
 pub(super) fn check(rule: &DestinationRule, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
     let id = stored.id();
-    let host = mesh.snapshot.domain.full_name(&rule.host, &id.namespace);
+    let host = mesh.snapshot.domain.fqdn(&rule.host, &id.namespace);
     check_host(rule, &host, id, mesh, references);
     // Most rules have subsets only. They read no more, so few other changes check them again.
     if rule.policies().next().is_none() {
         return;
     }
     check_secrets(rule, id, mesh, references);
-    let owner = mesh.catalog.find(&host, &id.namespace).map_or(&*id.namespace, |host| host.namespace());
+    let owner = mesh.registry.find(&host, &id.namespace).map_or(&*id.namespace, |host| host.namespace());
     let merged = mesh.destination_rules.merged_with(stored);
     let first = merged.iter().find(|(_, other)| other.traffic_policy.is_some());
     if let Some((first, _)) = first.filter(|(first, _)| *first != id && rule.traffic_policy.is_some()) {
@@ -40,8 +40,8 @@ pub(super) fn check(rule: &DestinationRule, stored: &Arc<Stored>, mesh: &Mesh, r
 }
 
 fn check_host(rule: &DestinationRule, name: &str, id: &Id, mesh: &Mesh, references: &mut References) {
-    let Some(host) = mesh.catalog.find(name, &id.namespace).or_else(|| mesh.catalog.first(name)) else {
-        if !(name.starts_with('*') && mesh.catalog.names().any(|known| covers(name, known))) {
+    let Some(host) = mesh.registry.find(name, &id.namespace).or_else(|| mesh.registry.first(name)) else {
+        if !(name.starts_with('*') && mesh.registry.names().any(|known| covers(name, known))) {
             destination::missing_host(Code::UnknownRuleHost, id, "spec.host", &rule.host, mesh, references);
         }
         return;
@@ -78,8 +78,8 @@ fn check_secrets(rule: &DestinationRule, id: &Id, mesh: &Mesh, references: &mut 
 /// Checks that a health check has a host and a port to check.
 pub(super) fn check_health_check(spec: &HealthCheck, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
     let id = stored.id();
-    let name = mesh.snapshot.domain.full_name(&spec.host, &id.namespace);
-    match mesh.catalog.find(&name, &id.namespace) {
+    let name = mesh.snapshot.domain.fqdn(&spec.host, &id.namespace);
+    match mesh.registry.find(&name, &id.namespace) {
         None if !name.starts_with('*') => {
             destination::missing_host(Code::UnknownRuleHost, id, "spec.host", &spec.host, mesh, references);
         }

@@ -3,7 +3,7 @@
 use resources::{
     Id, did_you_mean,
     kinds::{
-        config_map::{ConfigMap, DEFAULT_TRUST_DOMAIN, MESH, has_settings, kind, parts},
+        config_map::{ConfigMap, DEFAULT_TRUST_DOMAIN, MESH, is_mesh_config, kind, parts},
         telemetry_backend::Signal,
     },
 };
@@ -14,11 +14,11 @@ use crate::mesh::{Mesh, provider_host};
 
 /// Checks the providers and the trust domain.
 pub(super) fn check(mesh: &Mesh, own: &TrustDomain, references: &mut References) {
-    let settings = mesh.snapshot.all::<ConfigMap>().find(|(stored, _)| has_settings(stored.id()));
+    let settings = mesh.snapshot.all::<ConfigMap>().find(|(stored, _)| is_mesh_config(stored.id()));
     let Some((stored, _)) = settings else { return };
-    check_authorizers(stored.id(), mesh, references);
+    check_ext_authz_providers(stored.id(), mesh, references);
     check_telemetry_providers(stored.id(), mesh, references);
-    let given = &mesh.snapshot.settings.trust_domain;
+    let given = &mesh.snapshot.mesh_config.trust_domain;
     if !matches!(given.as_str(), "" | DEFAULT_TRUST_DOMAIN) && *given != own.to_string() {
         let message = format!("the trust domain of this mesh is {own}, and cannot change");
         let suggestion = "trustDomainAliases may have others";
@@ -27,16 +27,16 @@ pub(super) fn check(mesh: &Mesh, own: &TrustDomain, references: &mut References)
 }
 
 /// Warns of services that the mesh does not have. They may come later.
-pub(super) fn check_authorizers(id: &Id, mesh: &Mesh, references: &mut References) {
-    for (index, provider) in mesh.snapshot.settings.extension_providers.iter().enumerate() {
+pub(super) fn check_ext_authz_providers(id: &Id, mesh: &Mesh, references: &mut References) {
+    for (index, provider) in mesh.snapshot.mesh_config.extension_providers.iter().enumerate() {
         let Some(authorizer) = provider.authorizer() else { continue };
         let service = authorizer.service();
         let field = format!("data.{MESH}.extensionProviders[{index}]");
         let field = format!("{field}.{}", kind(authorizer));
-        let Some(host) = provider_host(service.name, &mesh.catalog) else {
+        let Some(host) = provider_host(service.name, &mesh.registry) else {
             let message =
                 format!("there is no Service or ServiceEntry {:?} yet, so the provider is unavailable", service.name);
-            let suggestion = did_you_mean(parts(service.name).1, mesh.catalog.names());
+            let suggestion = did_you_mean(parts(service.name).1, mesh.registry.names());
             references.unresolved(None, id, format_args!("{field}.service"), message, suggestion);
             continue;
         };
@@ -49,16 +49,16 @@ pub(super) fn check_authorizers(id: &Id, mesh: &Mesh, references: &mut Reference
 
 /// Warns of collectors that the mesh does not have. They may be outside of it.
 pub(super) fn check_telemetry_providers(id: &Id, mesh: &Mesh, references: &mut References) {
-    let settings = &mesh.snapshot.settings;
+    let settings = &mesh.snapshot.mesh_config;
     for (index, provider) in settings.extension_providers.iter().enumerate() {
         let Some((collector, _)) = provider.collector() else { continue };
-        if provider_host(&collector.service, &mesh.catalog).is_none() {
+        if provider_host(&collector.service, &mesh.registry).is_none() {
             let field = format!("data.{MESH}.extensionProviders[{index}]");
             let message = format!(
                 "there is no Service or ServiceEntry {:?}: the control plane resolves it by DNS",
                 collector.service
             );
-            let similar = did_you_mean(parts(&collector.service).1, mesh.catalog.names());
+            let similar = did_you_mean(parts(&collector.service).1, mesh.registry.names());
             references.warn(id, field, message, similar);
         }
     }

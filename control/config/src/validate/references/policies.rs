@@ -20,13 +20,13 @@ use crate::{
     },
 };
 
-/// The `GatewayClass` of the proxies of Istio's ambient mode.
+/// The `GatewayClass` of the waypoint proxies of Istio's ambient mode.
 const WAYPOINT_CLASS: &str = "istio-waypoint";
 
 /// Warns of `CUSTOM` policies that deny everything that they match: the mesh has no such provider, or another policy
 /// names a different one for the same workloads.
 pub(super) fn check_providers(mesh: &Mesh, references: &mut References) {
-    let providers = &mesh.snapshot.settings.extension_providers;
+    let providers = &mesh.snapshot.mesh_config.extension_providers;
     let policies = mesh.snapshot.all::<AuthorizationPolicy>();
     let with_provider = policies.filter_map(|(stored, policy)| Some((stored, policy, &policy.provider.as_ref()?.name)));
     let enforced: Vec<_> = with_provider.filter(|(stored, ..)| !is_dry_run(stored)).collect();
@@ -75,7 +75,7 @@ pub(super) fn check_deny_rules(
 ) {
     let rules = policy.rules.iter().enumerate().filter(|_| policy.action == Action::Deny);
     for (index, rule) in rules {
-        let hosts = mesh.catalog.all().filter(|host| reaches(stored, policy, host, &mesh.snapshot));
+        let hosts = mesh.registry.all().filter(|host| reaches(stored, policy, host, &mesh.snapshot));
         let mut ports = hosts.flat_map(|host| host.ports.iter().map(move |port| (host, port)));
         let closed = ports.find(|(_, port)| !port.protocol.is_http() && denies_all(rule, stored.id(), port.number));
         if let Some((host, port)) = closed {

@@ -18,8 +18,8 @@ pub(super) fn check_endpoints(stored: &Stored, snapshot: &Snapshot, references: 
 pub(super) fn check_service_entry(spec: &ServiceEntry, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
     let id = stored.id();
     for (index, host) in spec.hosts.iter().enumerate() {
-        // The catalog has the entries with the mesh's default for `exportTo`.
-        let near = || mesh.catalog.named(host).iter().filter(|declared| declared.namespace() == id.namespace);
+        // The service registry has the entries with the mesh's default for `exportTo`.
+        let near = || mesh.registry.named(host).iter().filter(|declared| declared.namespace() == id.namespace);
         let (Some(winner), Some(own)) = (near().next(), near().find(|own| own.stored.id() == id)) else { continue };
         let entries = winner.stored.spec::<ServiceEntry>().zip(own.stored.spec::<ServiceEntry>());
         if winner.is_visible(&id.namespace) && !entries.is_some_and(|(other, own)| other.differs_in_ports_only(own)) {

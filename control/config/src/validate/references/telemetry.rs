@@ -72,7 +72,7 @@ pub(super) fn check_provider(
 ) {
     let Some((provider, signals)) = find_provider(snapshot, name) else {
         let backends = snapshot.all::<TelemetryBackend>().map(|(stored, _)| &*stored.id().name);
-        let others = snapshot.settings.extension_providers.iter().map(|provider| &*provider.name);
+        let others = snapshot.mesh_config.extension_providers.iter().map(|provider| &*provider.name);
         let similar = did_you_mean(name, backends.chain(others).chain([ENVOY, PROMETHEUS]));
         let suggestion = if similar.is_empty() {
             "add a TelemetryBackend with this name, or an entry in extensionProviders".to_owned()
@@ -109,10 +109,10 @@ pub(super) fn check_backends(mesh: &Mesh, references: &mut References) {
 /// Checks that the service of an SLO, and the route that it rolls back, exist.
 pub(super) fn check_objective(spec: &Objective, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
     let id = stored.id();
-    let host = mesh.snapshot.domain.full_name(&spec.service, &id.namespace);
-    if mesh.catalog.find(&host, &id.namespace).is_none() {
+    let host = mesh.snapshot.domain.fqdn(&spec.service, &id.namespace);
+    if mesh.registry.find(&host, &id.namespace).is_none() {
         let message = format!("there is no Service or ServiceEntry with host {host:?}");
-        let suggestion = references.suggest(|| did_you_mean(&host, mesh.catalog.names()));
+        let suggestion = references.suggest(|| did_you_mean(&host, mesh.registry.names()));
         references.missing(id, "spec.service", message, suggestion);
     }
     let Some(service) = spec.rollback_id(id) else { return };
@@ -204,7 +204,7 @@ mod backend_tests {
             ("otlp: {endpoint: 'http://a:1'}, file: {path: a}", vec!["spec"]),
             ("otlp: {endpoint: 'a:4317'}", vec!["spec.otlp.endpoint"]),
             ("otlp: {endpoint: 'http://user:password@a:4317'}", vec!["spec.otlp.endpoint"]),
-            ("otlp: {endpoint: 'http://a:1', headers: {x: (not shown)}}", vec!["spec.otlp.headers.x"]),
+            ("otlp: {endpoint: 'http://a:1', headers: {x: (redacted)}}", vec!["spec.otlp.headers.x"]),
             ("prometheusRemoteWrite: {url: 'http://a'}, signals: [metrics, logs]", vec!["spec.signals[1]"]),
             ("file: {path: /etc/passwd}", vec!["spec.file.path"]),
             ("file: {path: ../wal}", vec!["spec.file.path"]),
@@ -232,6 +232,6 @@ mod backend_tests {
         let mut shown = stored.resource.clone();
         shown.redact_secrets();
         let json = shown.to_json();
-        assert!(!json.contains("Bearer") && json.contains("(not shown)"), "{json}");
+        assert!(!json.contains("Bearer") && json.contains("(redacted)"), "{json}");
     }
 }

@@ -139,7 +139,7 @@ impl Checker<'_> {
         let is_http = field.starts_with("spec.http");
         if is_at_gateway && host.resolution == Resolution::Passthrough && !is_http {
             let message =
-                format!("a gateway cannot send connections to {}: only a request names its address", host.name);
+                format!("a gateway cannot send connections to {}: only the host of an HTTP request gives its address", host.name);
             self.references.warn(self.id, format_args!("{field}.host"), message, "use a host with the resolution DNS");
         }
         if destination.port.is_some() || host.ports.len() < 2 {
@@ -160,13 +160,13 @@ impl Checker<'_> {
     }
 }
 
-/// Finds hosts with two virtual services for the sidecars. The newer one would have no effect.
+/// Finds hosts with two virtual services on the `mesh` gateway. The newer one would have no effect.
 fn check_duplicate_hosts(id: &Id, service: &VirtualService, mesh: &Mesh, references: &mut References) {
     let competes = |other: &Stored| {
         other.id().namespace == id.namespace && other.spec().is_some_and(VirtualService::is_for_sidecars)
     };
     for (index, host) in service.hosts.iter().enumerate() {
-        let host = mesh.snapshot.domain.full_name(host, &id.namespace);
+        let host = mesh.snapshot.domain.fqdn(host, &id.namespace);
         let oldest = mesh.virtual_services.of_host(&host).iter().find(|other| competes(other));
         if let Some(older) = oldest.filter(|oldest| oldest.id() != id) {
             let message = format!("{} already routes {host:?}", older.id());

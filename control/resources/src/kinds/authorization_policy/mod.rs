@@ -15,10 +15,10 @@ use super::{
     ConfigKind, Names,
     check::Check,
     peer_authentication::MatchLabels,
-    policy_scope::{Scope, TargetRef},
+    policy_scope::{Scope, PolicyTargetReference},
     resource::{Resource, Stored},
 };
-use crate::document::field::{choice, message};
+use crate::document::field::{enumeration, message};
 
 pub use validate::{cidr, claim_path, header_name};
 
@@ -37,9 +37,9 @@ message! {
         /// whole mesh.
         selector: Option<MatchLabels>,
         /// Deprecated form of `targetRefs`, for a single target.
-        target_ref: Option<Box<TargetRef>>,
-        /// Applies the policy to at most 16 Gateways, gateway classes or Services. Excludes `selector`.
-        target_refs: Vec<TargetRef>,
+        target_ref: Option<Box<PolicyTargetReference>>,
+        /// Applies the policy to at most 16 Gateways, gateway classes or Services. Mutually exclusive with `selector`.
+        target_refs: Vec<PolicyTargetReference>,
         /// The policy matches if any rule matches. An `ALLOW` policy without rules matches nothing, which gives
         /// deny-by-default.
         rules: Vec<Rule>,
@@ -50,7 +50,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// What a policy does with the requests that match.
     Action {
         /// Allows them. Requests that no `ALLOW` policy matches are denied.
@@ -112,7 +112,7 @@ message! {
         /// Trust domains that must not match.
         not_trust_domains: Vec<String>,
         /// Service accounts of the peer identity: `NAMESPACE/NAME`, or `NAME` in the policy's namespace. No wildcards.
-        /// Excludes `principals` and `namespaces`.
+        /// Mutually exclusive with `principals` and `namespaces`.
         service_accounts: Vec<String>,
         /// Service accounts that must not match.
         not_service_accounts: Vec<String>,

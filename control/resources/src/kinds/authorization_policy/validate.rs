@@ -97,7 +97,7 @@ fn source(source: &Source, field: &str, check: &mut Check) {
         ("remoteIpBlocks", &source.remote_ip_blocks),
         ("notRemoteIpBlocks", &source.not_remote_ip_blocks),
     ];
-    each(check, field, &blocks, network);
+    each(check, field, &blocks, ip_block);
 }
 
 fn operation(operation: &Operation, field: &str, check: &mut Check) {
@@ -113,7 +113,7 @@ fn when(when: &When, field: &str, check: &mut Check) {
     }
     let key = when.key.as_str();
     let test: fn(&str) -> Result<(), ValueError> = match key {
-        "source.ip" | "remote.ip" | "destination.ip" => network,
+        "source.ip" | "remote.ip" | "destination.ip" => ip_block,
         "destination.port" => port,
         "source.serviceAccount" => service_account,
         "source.trustDomain" => trust_domain,
@@ -172,7 +172,7 @@ fn text(value: &str) -> Result<(), ValueError> {
     if value.is_empty() { Err(ValueError::Empty) } else { Ok(()) }
 }
 
-fn network(value: &str) -> Result<(), ValueError> {
+fn ip_block(value: &str) -> Result<(), ValueError> {
     cidr(value).map(drop).ok_or_else(|| ValueError::Cidr(value.to_owned()))
 }
 

@@ -5,11 +5,11 @@
 
 use super::{MESH, MeshConfig};
 use crate::{
-    document::field::{choice, message},
+    document::field::{enumeration, message},
     kinds::check::Check,
 };
 
-choice! {
+enumeration! {
     /// Whether proxies upgrade HTTP/1.1 requests to HTTP/2 on the way to a Service.
     H2UpgradePolicy {
         /// Keeps HTTP/1.1.
@@ -27,7 +27,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// The address at which a sidecar reaches its application.
     InboundTrafficMode {
         /// In Istio, the address that the client used. Here it gets a warning and behaves like `LOCALHOST`.
@@ -51,7 +51,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// A minimum TLS version.
     TlsVersion {
         /// TLS 1.2.

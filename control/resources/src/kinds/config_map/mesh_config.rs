@@ -14,7 +14,7 @@ use super::{
 use crate::{
     document::{
         GoDuration, Unsupported,
-        field::{choice, message},
+        field::{enumeration, message},
     },
     host::ROOT_NAMESPACE,
     kinds::{
@@ -93,12 +93,12 @@ message! {
         /// TLS settings for gateway servers that do not set their own.
         tls_defaults: Option<TlsConfig>,
         /// How long a sidecar waits for a client's first bytes before it treats the connection as plaintext TCP.
-        /// Default: `2s` on ports where the server may speak first, else `15s`.
+        /// Default: `2s` on ports where the protocol may be server-first, else `15s`.
         protocol_detection_timeout: Option<GoDuration>,
         /// Proxies see the hosts, virtual services and destination rules only of namespaces that match one of these
         /// selectors. Gateways and security policies apply regardless. Default: all namespaces.
         discovery_selectors: Vec<LabelSelector>,
-        /// How often proxies resolve hosts with DNS resolution again, where the record's TTL does not decide. Default:
+        /// How often proxies re-resolve hosts with DNS resolution, where the record's TTL does not decide. Default:
         /// `60s`.
         dns_refresh_rate: Option<GoDuration>,
     }
@@ -112,7 +112,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// The levels of path normalization. Each includes the one before. None of them changes `/admin;x`, so prefer
     /// `ALLOW` rules to `DENY` rules on paths.
     Normalization {
@@ -163,7 +163,7 @@ message! {
 }
 
 impl MeshConfig {
-    /// Settings without effect.
+    /// Ignored settings.
     pub(crate) const UNSUPPORTED: &'static [Unsupported] = SETTINGS;
 
     /// `unused`: fields that are not supported.

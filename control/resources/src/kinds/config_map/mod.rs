@@ -23,7 +23,7 @@ use crate::{
 
 pub use defaults::{H2UpgradePolicy, TlsConfig, TlsVersion};
 pub use mesh_config::{MeshConfig, Normalization};
-pub use provider::{Authorizer, HttpAuthorizer, RequestBody, Service, kind, parts};
+pub use provider::{ExtAuthzProvider, ExtAuthzHttpProvider, RequestBody, Service, kind, parts};
 pub use proxy_headers::ForwardClientCert;
 pub use telemetry::{Collector, FileLog, LogEncoding, json_format};
 pub use tls_algorithms::{CIPHER_SUITES, CURVES};
@@ -44,11 +44,11 @@ message! {
 
 /// The trust domain that every mesh has in Istio's examples. It means the mesh's own.
 pub const DEFAULT_TRUST_DOMAIN: &str = "cluster.local";
-/// The `ConfigMap` with the settings.
+/// The `ConfigMap` with the `MeshConfig`.
 pub const NAME: &str = "istio";
 /// The key with CA certificates.
 pub const CA_CERTIFICATES: &str = "ca.crt";
-/// The key with the settings.
+/// The key with the `MeshConfig`.
 pub const MESH: &str = "mesh";
 
 impl ConfigKind for ConfigMap {
@@ -57,14 +57,14 @@ impl ConfigKind for ConfigMap {
     const UNSUPPORTED: &'static [Unsupported] =
         &[Unsupported::ignored("ConfigMap", &["immutable"], "administrators may change every resource")];
 
-    const FIELDS_AT_TOP: bool = true;
+    const HAS_NO_SPEC: bool = true;
 
     fn validate(&self, check: &mut Check) {
         if self.ca_certificates().is_some_and(|pem| super::secret::has_key(&pem)) {
             let message = "this contains a private key, and proxies would get it";
             check.issue(format_args!("data.{CA_CERTIFICATES}"), message, "remove the key");
         }
-        if !has_settings(check.id()) {
+        if !is_mesh_config(check.id()) {
             if self.ca_certificates().is_some() {
                 return;
             }
@@ -110,21 +110,21 @@ impl ConfigMap {
 }
 
 /// Whether this is the resource with the mesh-wide settings.
-pub fn has_settings(id: &Id) -> bool {
+pub fn is_mesh_config(id: &Id) -> bool {
     id.kind == Kind::ConfigMap && id.namespace == ROOT_NAMESPACE && id.name == NAME
 }
 
 /// The mesh-wide settings, if this is the resource that has them.
-pub fn settings(resource: &Resource) -> Option<MeshConfig> {
-    let map = ConfigMap::of(&resource.spec).filter(|_| has_settings(&resource.id))?;
-    // Validation rejects settings that cannot be parsed, and so does `check_settings`.
+pub fn mesh_config(resource: &Resource) -> Option<MeshConfig> {
+    let map = ConfigMap::of(&resource.spec).filter(|_| is_mesh_config(&resource.id))?;
+    // Validation rejects settings that cannot be parsed, and so does `check_mesh_config`.
     Some(decode_text(map.mesh(), MeshConfig::UNSUPPORTED).0.unwrap_or_default())
 }
 
 /// Checks that all settings in a stored resource can be parsed. They are embedded YAML, which decoding the JSON does not
 /// check.
-pub(crate) fn check_settings(resource: &Resource) -> Result<(), UnreadableResource> {
-    let Some(map) = ConfigMap::of(&resource.spec).filter(|_| has_settings(&resource.id)) else { return Ok(()) };
+pub(crate) fn check_mesh_config(resource: &Resource) -> Result<(), UnreadableResource> {
+    let Some(map) = ConfigMap::of(&resource.spec).filter(|_| is_mesh_config(&resource.id)) else { return Ok(()) };
     let (_, findings) = decode_text::<MeshConfig>(map.mesh(), MeshConfig::UNSUPPORTED);
     match findings.into_iter().find(|finding| !finding.is_warning) {
         Some(finding) => Err(UnreadableResource::Settings(format!("{}: {}", finding.field, finding.message))),

@@ -28,9 +28,9 @@ message! {
         /// Required. The unique name by which an `AuthorizationPolicy` or `Telemetry` resource refers to it.
         name: String,
         /// An external authorization service that speaks HTTP. It checks HTTP requests only.
-        envoy_ext_authz_http: Option<HttpAuthorizer>,
+        envoy_ext_authz_http: Option<ExtAuthzHttpProvider>,
         /// An external authorization service that speaks gRPC. It checks HTTP requests and TCP connections.
-        envoy_ext_authz_grpc: Option<GrpcAuthorizer>,
+        envoy_ext_authz_grpc: Option<ExtAuthzGrpcProvider>,
         /// An OpenTelemetry collector for traces.
         opentelemetry: Option<Collector>,
         /// An OpenTelemetry collector for access logs.
@@ -45,7 +45,7 @@ message! {
 message! {
     /// An external authorization service for Envoy's `ext_authz` over HTTP. Status 200 allows the request. Header lists
     /// may use `PREFIX*` and `*SUFFIX`.
-    HttpAuthorizer {
+    ExtAuthzHttpProvider {
         /// Required. The host of a Service or `ServiceEntry`, as `HOST` or `NAMESPACE/HOST`.
         service: String,
         /// Required. The port of that service.
@@ -79,7 +79,7 @@ message! {
 
 message! {
     /// An external authorization service that implements `envoy.service.auth.v3.Authorization`.
-    GrpcAuthorizer {
+    ExtAuthzGrpcProvider {
         /// Required. The host of a Service or `ServiceEntry`, as `HOST` or `NAMESPACE/HOST`.
         service: String,
         /// Required. The port of that service.
@@ -111,11 +111,11 @@ message! {
 
 /// An external authorization provider.
 #[derive(Clone, Copy, Debug)]
-pub enum Authorizer<'a> {
+pub enum ExtAuthzProvider<'a> {
     /// `envoyExtAuthzHttp`.
-    Http(&'a HttpAuthorizer),
+    Http(&'a ExtAuthzHttpProvider),
     /// `envoyExtAuthzGrpc`.
-    Grpc(&'a GrpcAuthorizer),
+    Grpc(&'a ExtAuthzGrpcProvider),
 }
 
 /// The fields that both kinds of providers have.
@@ -132,17 +132,17 @@ pub struct Service<'a> {
 
 impl ExtensionProvider {
     /// Its external authorization settings. `None` for a telemetry provider.
-    pub fn authorizer(&self) -> Option<Authorizer<'_>> {
-        let http = self.envoy_ext_authz_http.as_ref().map(Authorizer::Http);
-        http.or_else(|| self.envoy_ext_authz_grpc.as_ref().map(Authorizer::Grpc))
+    pub fn authorizer(&self) -> Option<ExtAuthzProvider<'_>> {
+        let http = self.envoy_ext_authz_http.as_ref().map(ExtAuthzProvider::Http);
+        http.or_else(|| self.envoy_ext_authz_grpc.as_ref().map(ExtAuthzProvider::Grpc))
     }
 }
 
-impl<'a> Authorizer<'a> {
+impl<'a> ExtAuthzProvider<'a> {
     /// Its address and failure mode.
     pub fn service(self) -> Service<'a> {
         match self {
-            Self::Http(HttpAuthorizer {
+            Self::Http(ExtAuthzHttpProvider {
                 service,
                 port,
                 timeout,
@@ -150,7 +150,7 @@ impl<'a> Authorizer<'a> {
                 include_request_body_in_check,
                 ..
             })
-            | Self::Grpc(GrpcAuthorizer {
+            | Self::Grpc(ExtAuthzGrpcProvider {
                 service,
                 port,
                 timeout,
@@ -168,7 +168,7 @@ impl<'a> Authorizer<'a> {
     }
 }
 
-impl HttpAuthorizer {
+impl ExtAuthzHttpProvider {
     /// The headers of a request that the service gets.
     pub fn request_headers(&self) -> &[String] {
         if self.include_request_headers_in_check.is_empty() {
@@ -229,7 +229,7 @@ pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check
         if provider.name.is_empty() {
             check.issue(format_args!("{field}.name"), "a provider needs a name, by which policies refer to it", "");
         } else if providers[..index].iter().any(|earlier| earlier.name == provider.name) {
-            let message = format!("the provider {:?} is given twice", provider.name);
+            let message = format!("duplicate provider {:?}", provider.name);
             check.issue(format_args!("{field}.name"), message, "keep one");
         }
         if provider.envoy_ext_authz_http.is_some() && provider.envoy_ext_authz_grpc.is_some() {
@@ -246,13 +246,13 @@ pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check
         };
         let field = format!("{field}.{}", kind(authorizer));
         authorizer.service().validate(&field, check);
-        if let Authorizer::Http(http) = authorizer {
+        if let ExtAuthzProvider::Http(http) = authorizer {
             validate_http(http, &field, check);
         }
     }
 }
 
-fn validate_http(http: &HttpAuthorizer, field: &str, check: &mut Check) {
+fn validate_http(http: &ExtAuthzHttpProvider, field: &str, check: &mut Check) {
     let prefix = &http.path_prefix;
     if !prefix.is_empty() && (!prefix.starts_with('/') || prefix.parse::<http::uri::PathAndQuery>().is_err()) {
         let message = format!("{prefix:?} is not a path prefix: it must start with \"/\"");
@@ -289,9 +289,9 @@ fn header_pattern(field: impl Display, pattern: &str, check: &mut Check) {
 }
 
 /// The name of the field with this provider.
-pub fn kind(authorizer: Authorizer<'_>) -> &'static str {
+pub fn kind(authorizer: ExtAuthzProvider<'_>) -> &'static str {
     match authorizer {
-        Authorizer::Http(_) => "envoyExtAuthzHttp",
-        Authorizer::Grpc(_) => "envoyExtAuthzGrpc",
+        ExtAuthzProvider::Http(_) => "envoyExtAuthzHttp",
+        ExtAuthzProvider::Grpc(_) => "envoyExtAuthzGrpc",
     }
 }

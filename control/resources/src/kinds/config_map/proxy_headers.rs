@@ -2,7 +2,7 @@
 
 use super::{MESH, MeshConfig};
 use crate::{
-    document::field::{choice, message},
+    document::field::{enumeration, message},
     kinds::check::Check,
 };
 
@@ -33,7 +33,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// What a proxy does with the header `x-forwarded-client-cert` (XFCC).
     ForwardClientCert {
         /// Uses the default.
@@ -101,7 +101,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// Where proxies send peer metadata headers.
     MetadataExchangeMode {
         /// The same as `IN_MESH`.
@@ -118,7 +118,7 @@ impl MeshConfig {
     }
 
     /// Whether requests carry `x-envoy-attempt-count`.
-    pub fn counts_attempts(&self) -> bool {
+    pub fn includes_attempt_count(&self) -> bool {
         self.proxy_headers().attempt_count.is_some_and(|header| !header.disabled)
     }
 

@@ -11,7 +11,7 @@ use super::{
     provider::{ExtensionProvider, validate_address},
 };
 use crate::{
-    document::field::{choice, message},
+    document::field::{enumeration, message},
     kinds::{
         check::Check,
         telemetry_backend::{DASHBOARD, Signal},
@@ -78,7 +78,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// The encoding of access log files.
     LogEncoding {
         /// One line of text for each entry.

@@ -54,7 +54,7 @@ pub(super) const SETTINGS: &[Unsupported] = &[
         ],
         FLAGS,
     ),
-    proxy(&["connectionSettings"], "the flag --limit of a proxy sets its limits for connections"),
+    proxy(&["connectionSettings"], "the flag --limit of a proxy sets its connection limits"),
     proxy(&["controlPlaneAuthPolicy"], "proxies always connect to the control plane by mTLS"),
     proxy(&["envoyAccessLogService", "envoyMetricsService", "statsdUdpAddress"], OTLP),
     proxy(&["extraStatTags", "proxyStatsMatcher", "statNameLength", "statsCompression"], STATISTICS),

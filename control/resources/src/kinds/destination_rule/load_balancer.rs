@@ -4,7 +4,7 @@ use super::LocalityLbSetting;
 use crate::{
     document::{
         GoDuration,
-        field::{choice, message},
+        field::{enumeration, message},
     },
     kinds::check::Check,
 };
@@ -18,7 +18,7 @@ message! {
     LoadBalancer {
         /// The load balancing algorithm. Default: `LEAST_REQUEST`.
         simple: SimpleLb,
-        /// Session affinity by consistent hashing. Excludes `simple`.
+        /// Session affinity by consistent hashing. Mutually exclusive with `simple`.
         consistent_hash: Option<ConsistentHash>,
         /// Locality load balancing. Default: the `localityLbSetting` of the `MeshConfig`.
         locality_lb_setting: Option<LocalityLbSetting>,
@@ -29,7 +29,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// A load balancing algorithm.
     SimpleLb {
         /// The same as `LEAST_REQUEST`.
@@ -62,7 +62,7 @@ message! {
         http_query_parameter_name: String,
         /// Settings of the ring hash algorithm, which is used unless `maglev` is set.
         ring_hash: Option<RingHash>,
-        /// Uses the Maglev algorithm. Excludes `ringHash`.
+        /// Uses the Maglev algorithm. Mutually exclusive with `ringHash`.
         maglev: Option<Maglev>,
         /// Deprecated form of `ringHash.minimumRingSize`.
         minimum_ring_size: u32,
@@ -133,7 +133,7 @@ impl LoadBalancer {
     pub(super) fn validate(&self, check: &mut Check, field: &str) {
         if let Some(hash) = &self.consistent_hash {
             if self.simple != SimpleLb::Unspecified {
-                check.issue(field, "simple and consistentHash exclude each other", "keep one of them");
+                check.issue(field, "simple and consistentHash are mutually exclusive", "keep one of them");
             }
             hash.validate_key(check, &format!("{field}.consistentHash"));
             hash.validate_table(check, &format!("{field}.consistentHash"));
@@ -144,7 +144,7 @@ impl LoadBalancer {
         check.duration_or_zero(format_args!("{field}.warmupDurationSecs"), self.warmup_duration_secs);
         if let Some(warmup) = &self.warmup {
             if self.warmup_duration_secs.is_some() {
-                check.issue(field, "warmup and warmupDurationSecs exclude each other", "keep warmup");
+                check.issue(field, "warmup and warmupDurationSecs are mutually exclusive", "keep warmup");
             }
             warmup.validate(check, &format!("{field}.warmup"));
         }
@@ -195,7 +195,7 @@ impl ConsistentHash {
     fn validate_table(&self, check: &mut Check, field: &str) {
         let tables = [self.ring_hash.is_some(), self.maglev.is_some(), self.minimum_ring_size != 0];
         if tables.into_iter().filter(|is_set| *is_set).count() > 1 {
-            check.issue(field, "ringHash, maglev and minimumRingSize exclude each other", "keep one of them");
+            check.issue(field, "ringHash, maglev and minimumRingSize are mutually exclusive", "keep one of them");
         }
         if self.ring_size() > RING_SIZE_MAX {
             check.issue(field, format!("minimumRingSize must be at most {RING_SIZE_MAX}"), "");

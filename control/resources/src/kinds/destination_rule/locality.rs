@@ -24,7 +24,7 @@ message! {
     LocalityLbSetting {
         /// `false` turns locality load balancing off. Default: the value in the `MeshConfig`, else `true`.
         enabled: Option<bool>,
-        /// Splits traffic among localities by weight. Excludes `failover` and `failoverPriority`.
+        /// Splits traffic among localities by weight. Mutually exclusive with `failover` and `failoverPriority`.
         distribute: Vec<LocalityDistribute>,
         /// The region to prefer when the client's own region has no healthy endpoints.
         failover: Vec<LocalityFailover>,
@@ -147,7 +147,7 @@ impl LocalityLbSetting {
     /// Checks the setting at `field`.
     pub(crate) fn validate(&self, check: &mut Check, field: &str) {
         if !self.distribute.is_empty() && self.has_failover() {
-            check.issue(field, "distribute excludes failover and failoverPriority", "keep one of them");
+            check.issue(field, "distribute is mutually exclusive with failover and failoverPriority", "keep one of them");
         }
         if self.failover_priority.len() > PRIORITY_LABELS_MAX {
             let message = format!("at most {PRIORITY_LABELS_MAX} labels are allowed");

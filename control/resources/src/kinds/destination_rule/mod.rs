@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use super::{ConfigKind, Names, check::Check, peer_authentication::MatchLabels, virtual_service::PortSelector};
 use crate::document::{
     GoDuration, Unsupported,
-    field::{choice, message},
+    field::{enumeration, message},
 };
 
 pub use load_balancer::{ConsistentHash, LoadBalancer, SimpleLb, Warmup};
@@ -57,7 +57,7 @@ message! {
     TrafficPolicy {
         /// The load balancing algorithm, session affinity and locality settings. Default: least request.
         load_balancer: Option<Box<LoadBalancer>>,
-        /// Circuit breaking limits, and timeouts of connections. Default: no limits.
+        /// Circuit breaker thresholds and connection timeouts. Default: no limits.
         connection_pool: Option<Box<ConnectionPool>>,
         /// Ejects failing endpoints from load balancing. Default: off.
         outlier_detection: Option<OutlierDetection>,
@@ -87,7 +87,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// The HTTP method that opens a tunnel.
     TunnelProtocol {
         /// HTTP `CONNECT`.
@@ -168,7 +168,7 @@ message! {
 message! {
     /// Settings for HTTP connections and requests.
     HttpPool {
-        /// Maximum number of requests that wait for a connection, in any HTTP version. Default: unlimited.
+        /// Maximum number of pending requests, which wait for a connection, in any HTTP version. Default: unlimited.
         http1_max_pending_requests: u32,
         /// Maximum number of active requests to the destination, in any HTTP version. Default: unlimited.
         http2_max_requests: u32,
@@ -200,7 +200,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// Whether HTTP/1.1 requests are upgraded to HTTP/2.
     H2Upgrade {
         /// Follows `h2UpgradePolicy` of the `MeshConfig`.
@@ -272,7 +272,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// The kind of TLS to endpoints.
     ClientTlsMode {
         /// Plaintext.
@@ -294,7 +294,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// A version of the PROXY protocol.
     ProxyProtocolVersion {
         /// The text header.

@@ -17,7 +17,7 @@ const KEEPALIVE_MAX: Duration = Duration::from_secs(32_767);
 pub(super) fn destination_rule(check: &mut Check, rule: &DestinationRule) {
     check.host("spec.host", &rule.host);
     check.export_to("spec.exportTo", &rule.export_to);
-    check_callers(check, rule);
+    check_workload_selector(check, rule);
     check_policy(check, "spec.trafficPolicy", rule.traffic_policy.as_ref());
     for (index, subset) in rule.subsets.iter().enumerate() {
         let field = format!("spec.subsets[{index}]");
@@ -26,14 +26,14 @@ pub(super) fn destination_rule(check: &mut Check, rule: &DestinationRule) {
             check.issue(format_args!("{field}.name"), message, "");
         }
         if rule.subsets[..index].iter().any(|earlier| earlier.name == subset.name) {
-            check.issue(format_args!("{field}.name"), format!("subset {:?} is given twice", subset.name), "keep one");
+            check.issue(format_args!("{field}.name"), format!("duplicate subset {:?}", subset.name), "keep one");
         }
         check.labels(format_args!("{field}.labels"), &subset.labels);
         check_policy(check, &format!("{field}.trafficPolicy"), subset.traffic_policy.as_ref());
     }
 }
 
-fn check_callers(check: &mut Check, rule: &DestinationRule) {
+fn check_workload_selector(check: &mut Check, rule: &DestinationRule) {
     if let Some(selector) = rule.selector() {
         crate::kinds::workload_entry::check_selector(check, "spec.workloadSelector.matchLabels", selector);
         if rule.export_to.iter().any(|namespace| namespace != "." && *namespace != check.id().namespace) {
@@ -53,7 +53,7 @@ fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) 
     let Some(policy) = policy else { return };
     check_balancer(check, field, policy.load_balancer.as_deref());
     check_pool(check, &format!("{field}.connectionPool"), policy.connection_pool.as_deref());
-    check_outliers(check, field, policy.outlier_detection.as_ref());
+    check_outlier_detection(check, field, policy.outlier_detection.as_ref());
     check_tls(check, field, policy.tls.as_deref());
     if let Some(tunnel) = &policy.tunnel {
         let host = &tunnel.target_host;
@@ -82,7 +82,7 @@ fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) 
         }
         check_pool(check, &format!("{field}.connectionPool"), port.connection_pool.as_deref());
         check_balancer(check, &field, port.load_balancer.as_deref());
-        check_outliers(check, &field, port.outlier_detection.as_ref());
+        check_outlier_detection(check, &field, port.outlier_detection.as_ref());
         check_tls(check, &field, port.tls.as_deref());
     }
 }
@@ -142,7 +142,7 @@ fn check_whole_seconds(check: &mut Check, field: &str, duration: Option<GoDurati
     }
 }
 
-fn check_outliers(check: &mut Check, field: &str, outliers: Option<&OutlierDetection>) {
+fn check_outlier_detection(check: &mut Check, field: &str, outliers: Option<&OutlierDetection>) {
     let Some(outliers) = outliers else { return };
     let field = format!("{field}.outlierDetection");
     check.duration(format_args!("{field}.interval"), outliers.interval);
@@ -191,7 +191,7 @@ fn check_tls(check: &mut Check, field: &str, tls: Option<&ClientTls>) {
     } else if !originates_tls {
         check.issue(&field, "credentialName needs the mode SIMPLE or MUTUAL", "remove it, or set the mode");
     } else if files(tls).next().is_some() {
-        check.issue(&field, "credentialName and files exclude each other", "put all certificates into the secret");
+        check.issue(&field, "credentialName and files are mutually exclusive", "put all certificates into the secret");
     }
     if originates_tls && !tls.sni.is_empty() && !is_dns_name(&tls.sni) {
         check.issue(format_args!("{field}.sni"), format!("{:?} is not a DNS name", tls.sni), "");

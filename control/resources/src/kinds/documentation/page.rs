@@ -139,7 +139,7 @@ impl Section<'_> {
                 (&message.doc, "It has no fields: write `{}`.\n".to_owned())
             }
             Type::Message(message) => (&message.doc, field_table(message)),
-            Type::Enum(choice) => (&choice.doc, value_table(choice)),
+            Type::Enum(enumeration) => (&enumeration.doc, value_table(enumeration)),
             _ => panic!("only messages and enums have sections"),
         };
         format!("## {}\n\n{}\n\nIn {}.\n\n{table}", self.name, required(doc, self.name), code_list(&self.paths))
@@ -163,16 +163,16 @@ pub(super) fn field_table(message: &Message) -> String {
 fn implicit_default(of: &Type) -> String {
     match of {
         Type::Scalar(Scalar::Boolean) => "`false`".to_owned(),
-        Type::Enum(choice) if !choice.values[0].0.is_empty() => format!("`{}`", choice.values[0].0),
+        Type::Enum(enumeration) if !enumeration.values[0].0.is_empty() => format!("`{}`", enumeration.values[0].0),
         _ => String::new(),
     }
 }
 
-fn value_table(choice: &Enum) -> String {
+fn value_table(enumeration: &Enum) -> String {
     // The empty value represents a missing one, which users cannot write.
-    let values = choice.values.iter().filter(|(value, _)| !value.is_empty());
+    let values = enumeration.values.iter().filter(|(value, _)| !value.is_empty());
     let rows =
-        values.map(|(value, doc)| row(&[&format!("`{value}`"), required(doc, &format!("{}.{value}", choice.name))]));
+        values.map(|(value, doc)| row(&[&format!("`{value}`"), required(doc, &format!("{}.{value}", enumeration.name))]));
     table(&["Value", "Description"], rows)
 }
 

@@ -1,4 +1,4 @@
-//! Every published kind, field and value is supported, or has a reason why not.
+//! Every upstream kind, field and value is supported, or has a reason why not.
 
 use crate::{
     document::reflection::{Scalar, Type},
@@ -8,7 +8,7 @@ use crate::{
 const PUBLISHED: &str = include_str!("../../../testdata/published-fields.txt");
 
 #[test]
-fn every_published_name_is_supported_or_has_a_reason() {
+fn every_upstream_name_is_supported_or_has_a_reason() {
     let mut unknown = Vec::new();
     for section in PUBLISHED.split("\n\n").skip(1) {
         let mut lines = section.lines();
@@ -36,7 +36,7 @@ fn is_known(kind: Kind, of: &Type, path: &[&str]) -> bool {
         // An enum that is parsed as a string, and checked by the kind.
         Type::Scalar(scalar) => *scalar == Scalar::String && rest.is_empty(),
         Type::Optional(inner) | Type::List(inner) | Type::Map(_, inner) => is_known(kind, inner, path),
-        Type::Enum(choice) => choice.values.iter().any(|(value, _)| value == step) || has_reason(choice.name),
+        Type::Enum(enumeration) => enumeration.values.iter().any(|(value, _)| value == step) || has_reason(enumeration.name),
         Type::Message(message) => {
             message.fields.iter().any(|field| field.name == *step && is_known(kind, &field.of, rest))
                 || has_reason(message.name)

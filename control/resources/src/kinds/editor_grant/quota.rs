@@ -17,7 +17,7 @@ use crate::{
         Kind, Resource, Spec,
         destination_rule::{ConsistentHash, DestinationRule},
         request_authentication::JwtRule,
-        virtual_service::ignoring_case,
+        virtual_service::case_insensitive,
     },
 };
 
@@ -38,7 +38,7 @@ const ENDPOINT_BYTES: usize = 256;
 pub struct Usage {
     clusters: usize,
     hash_entries: usize,
-    /// Of routes with their compiled regular expressions, of cluster settings, and of listed endpoints. Each port of a host has its own copy.
+    /// Of routes with their compiled regular expressions, of cluster settings, and of listed endpoints. Each service port has its own copy.
     bytes: usize,
     jwks_urls: usize,
     /// Those without a small DFA. Each byte that they match takes long, and proxies do not account for that.
@@ -100,7 +100,7 @@ impl Usage {
             }
             match &resource.spec {
                 Spec::DestinationRule(rule) => {
-                    let merged = rules.entry(domain.full_name(&rule.host, namespace)).or_default();
+                    let merged = rules.entry(domain.fqdn(&rule.host, namespace)).or_default();
                     merged.subsets += rule.subsets.len();
                     let secrets = rule.credentials().map(|tls| &tls.credential_name);
                     let secrets = secrets.flat_map(|name| [name.clone(), format!("{name}-cacert")]);
@@ -316,16 +316,16 @@ fn routed_hosts<'a>(route: &'a Value, namespace: &'a str, domain: &'a ClusterDom
     let hosts = list("hosts").chain(list("hostnames")).filter_map(Value::as_str).map(move |host| (host, namespace));
     let parent =
         move |parent: &'a Value| Some((parent["name"].as_str()?, parent["namespace"].as_str().unwrap_or(namespace)));
-    hosts.chain(list("parentRefs").filter_map(parent)).map(|(host, namespace)| domain.full_name(host, namespace))
+    hosts.chain(list("parentRefs").filter_map(parent)).map(|(host, namespace)| domain.fqdn(host, namespace))
 }
 
 /// The hosts that a resource declares, each with the number of its ports.
 fn ports_by_host(resource: &Resource, domain: &ClusterDomain) -> Vec<(String, usize)> {
     let id = &resource.id;
     match &resource.spec {
-        Spec::Service(service) => vec![(domain.full_name(&id.name, &id.namespace), service.ports.len())],
+        Spec::Service(service) => vec![(domain.fqdn(&id.name, &id.namespace), service.ports.len())],
         Spec::ServiceEntry(entry) => {
-            entry.hosts.iter().map(|host| (domain.full_name(host, &id.namespace), entry.ports.len())).collect()
+            entry.hosts.iter().map(|host| (domain.fqdn(host, &id.namespace), entry.ports.len())).collect()
         }
         _ => Vec::new(),
     }
@@ -358,7 +358,7 @@ fn visit_regexes(value: &Value, visit: &mut impl FnMut(&str, usize)) {
     for (name, value) in fields {
         match (name.as_str(), value) {
             ("uri", uri) if ignores_case => {
-                uri["regex"].as_str().into_iter().for_each(|regex| visit(&ignoring_case(regex), 0));
+                uri["regex"].as_str().into_iter().for_each(|regex| visit(&case_insensitive(regex), 0));
             }
             ("regex", Value::String(regex)) => visit(regex, 0),
             ("match", Value::String(regex)) => visit(regex, Substitution::CACHE_BYTES),

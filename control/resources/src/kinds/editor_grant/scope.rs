@@ -1,6 +1,6 @@
 //! What an editor may write, so that it cannot hijack traffic, Secrets, identities or telemetry of another namespace.
 //!
-//! - A resource is *private* if it is exported only to the editor's namespaces. It may then name any host.
+//! - A resource is *namespace-local* if it is exported only to the editor's namespaces. It may then name any host.
 //! - Any other resource may claim only the editor's hosts, and send traffic only to them. The proxies that apply it call its
 //!   destinations with their own identities, so a foreign destination would be called with those.
 //! - A workload may register any routable address. Only TLS keeps the proxies of other namespaces from sending requests to whatever is there.
@@ -27,7 +27,7 @@ use crate::{
     },
 };
 
-const MAKE_PRIVATE: &str = "set exportTo: [\".\"], or ask an administrator";
+const MAKE_NAMESPACE_LOCAL: &str = "set exportTo: [\".\"], or ask an administrator";
 const ASK_ADMINISTRATOR: &str = "ask an administrator";
 
 /// The namespaces and hosts of one editor.
@@ -78,25 +78,25 @@ impl EditorScope {
         }
         let mut check = Check::new(&resource.id);
         match &resource.spec {
-            Spec::Service(service) if service.alias_of().is_some() => {
+            Spec::Service(service) if service.external_name().is_some() => {
                 check.issue(
                     "spec.type",
                     "an editor cannot send the callers of a Service to another host",
                     ASK_ADMINISTRATOR,
                 );
             }
-            Spec::Service(service) if service.addresses().next().is_some() => {
+            Spec::Service(service) if service.cluster_ips().next().is_some() => {
                 check.issue("spec.clusterIP", "an editor cannot claim an IP address for the whole mesh", "remove it");
             }
             Spec::ServiceEntry(entry) => self.service_entry(entry, &mut check),
-            Spec::VirtualService(service) if !self.is_private(&service.export_to) || service.is_delegate() => {
+            Spec::VirtualService(service) if !self.is_namespace_local(&service.export_to) || service.is_delegate() => {
                 self.virtual_service(service, &mut check);
             }
             Spec::DestinationRule(rule) if names_file(rule) => {
                 let message = "an editor cannot make a proxy read a file of its host";
                 check.issue("spec.trafficPolicy", message, "name a Secret in credentialName");
             }
-            Spec::DestinationRule(rule) if !self.is_private(&rule.export_to) && rule.selector().is_none() => {
+            Spec::DestinationRule(rule) if !self.is_namespace_local(&rule.export_to) && rule.selector().is_none() => {
                 self.destination_rule(rule, &mut check);
             }
             Spec::PeerAuthentication(policy)
@@ -120,7 +120,7 @@ impl EditorScope {
             Spec::Sidecar(sidecar) if sidecar.ingress.iter().any(|listener| listener.endpoint().is_some()) => {
                 check.issue(
                     "spec.ingress",
-                    "an editor cannot publish a port of a host by defaultEndpoint",
+                    "an editor cannot expose a port of a host by defaultEndpoint",
                     ASK_ADMINISTRATOR,
                 );
             }
@@ -152,13 +152,13 @@ impl EditorScope {
         self.namespaces.contains(namespace)
     }
 
-    fn is_private(&self, export_to: &[String]) -> bool {
+    fn is_namespace_local(&self, export_to: &[String]) -> bool {
         !export_to.is_empty() && export_to.iter().all(|to| matches!(to.as_str(), "." | "~") || self.has_namespace(to))
     }
 
-    /// Checks that a short or full host name belongs to the editor.
+    /// Checks that a short or fully qualified host name belongs to the editor.
     fn host(&self, field: &str, host: &str, suggestion: &str, check: &mut Check) {
-        let host = self.domain.full_name(host, &check.id().namespace);
+        let host = self.domain.fqdn(host, &check.id().namespace);
         if !self.hosts.iter().any(|own| covers(own, &host)) {
             let message =
                 format!("{host} is neither in this editor's namespaces nor in the hostnames of its EditorGrant");
@@ -167,9 +167,9 @@ impl EditorScope {
     }
 
     fn service_entry(&self, entry: &ServiceEntry, check: &mut Check) {
-        if !self.is_private(&entry.export_to) {
+        if !self.is_namespace_local(&entry.export_to) {
             let message = "an editor's ServiceEntry would decide where other namespaces connect";
-            check.issue("spec.exportTo", message, MAKE_PRIVATE);
+            check.issue("spec.exportTo", message, MAKE_NAMESPACE_LOCAL);
         }
         let is_local = |host: &str| {
             let ip = host.parse::<std::net::IpAddr>().map(|ip| ip.to_canonical());
@@ -183,17 +183,17 @@ impl EditorScope {
 
     fn virtual_service(&self, service: &VirtualService, check: &mut Check) {
         for (index, host) in service.hosts.iter().enumerate() {
-            self.host(&format!("spec.hosts[{index}]"), host, MAKE_PRIVATE, check);
+            self.host(&format!("spec.hosts[{index}]"), host, MAKE_NAMESPACE_LOCAL, check);
         }
         if !service.tcp.is_empty() && service.gateways.iter().any(|gateway| gateway != MESH) {
-            check.issue("spec.tcp", "a tcp route would take a whole port of a shared gateway", MAKE_PRIVATE);
+            check.issue("spec.tcp", "a tcp route would take a whole port of a shared gateway", MAKE_NAMESPACE_LOCAL);
         }
         for (index, route) in service.http.iter().enumerate() {
             let field = format!("spec.http[{index}]");
             let routed = route.route.iter().map(|to| &to.destination);
             let mirrored = route.mirrors.iter().map(|to| &to.destination).chain([&route.mirror]);
             for destination in routed.chain(mirrored).flatten() {
-                self.host(&field, &destination.host, MAKE_PRIVATE, check);
+                self.host(&field, &destination.host, MAKE_NAMESPACE_LOCAL, check);
             }
             if route.delegate.as_ref().is_some_and(|delegate| !self.has_namespace(&delegate.id(check.id()).namespace)) {
                 check.issue(
@@ -206,12 +206,12 @@ impl EditorScope {
         let tcp = service.tcp.iter().flat_map(|route| &route.route).map(|to| ("spec.tcp", to));
         let tls = service.tls.iter().flat_map(|route| &route.route).map(|to| ("spec.tls", to));
         for (field, destination) in tcp.chain(tls).filter_map(|(field, to)| Some((field, to.destination.as_ref()?))) {
-            self.host(field, &destination.host, MAKE_PRIVATE, check);
+            self.host(field, &destination.host, MAKE_NAMESPACE_LOCAL, check);
         }
     }
 
     fn destination_rule(&self, rule: &DestinationRule, check: &mut Check) {
-        self.host("spec.host", &rule.host, MAKE_PRIVATE, check);
+        self.host("spec.host", &rule.host, MAKE_NAMESPACE_LOCAL, check);
         // Secrets and files are those of the caller. Other names let it present its certificate to another workload.
         let is_plain = |tls: &ClientTls| {
             tls.mode != ClientTlsMode::Disable && *tls == ClientTls { mode: tls.mode, ..ClientTls::default() }
@@ -220,7 +220,7 @@ impl EditorScope {
             let mut settings = policy.port_level_settings.iter().map(|port| &port.tls).chain([&policy.tls]).flatten();
             if policy.tunnel.is_some() || !settings.all(|tls| is_plain(tls)) {
                 let message = "for callers of other namespaces, an editor can set only a mode of tls other than DISABLE, and no tunnel";
-                check.issue("spec.trafficPolicy", message, MAKE_PRIVATE);
+                check.issue("spec.trafficPolicy", message, MAKE_NAMESPACE_LOCAL);
             }
         }
     }
@@ -249,16 +249,16 @@ impl EditorScope {
 
     fn route(&self, route: Route<'_>, check: &mut Check) {
         let namespace = &route.id.namespace;
-        let mut is_private = true;
+        let mut is_namespace_local = true;
         for parent in route.parent_refs {
             let target = parent.target(namespace);
             let is_own = self.has_namespace(target.namespace);
             if parent.attachment_point() == AttachmentPoint::Sidecar {
                 // A route for another namespace's Service applies only to the callers in the route's namespace.
-                is_private &= !is_own;
+                is_namespace_local &= !is_own;
                 continue;
             }
-            is_private &= is_own && target.kind == Kind::KubernetesGateway.name();
+            is_namespace_local &= is_own && target.kind == Kind::KubernetesGateway.name();
             if !is_own && route.hostnames.is_empty() {
                 let message = format!("without hostnames, the route would take all traffic of a listener of {target}");
                 check.issue("spec.hostnames", message, "name hostnames of the EditorGrant");
@@ -267,7 +267,7 @@ impl EditorScope {
                 self.host(&format!("spec.hostnames[{index}]"), &fully_qualified(host), ASK_ADMINISTRATOR, check);
             }
         }
-        for (index, rule) in route.rules().iter().enumerate().filter(|_| !is_private) {
+        for (index, rule) in route.rules().iter().enumerate().filter(|_| !is_namespace_local) {
             let filters = rule.backends.iter().flat_map(|backend| backend.filters).chain(rule.filters);
             let mirrors = filters.filter_map(|filter| Some(filter.request_mirror.as_ref()?.backend(namespace)));
             for Backend { target, .. } in rule.backends.iter().copied().chain(mirrors) {
@@ -307,8 +307,8 @@ fn reads_environment(telemetry: &Telemetry) -> bool {
 
 /// Other users of a host, or other hosts, could use such a port, and another process may need it.
 fn opens_port(sidecar: &Sidecar) -> bool {
-    sidecar.egress.iter().any(|listener| listener.own_address().is_some())
-        || sidecar.ingress.iter().any(|listener| listener.own_address().is_some())
+    sidecar.egress.iter().any(|listener| listener.bind_address().is_some())
+        || sidecar.ingress.iter().any(|listener| listener.bind_address().is_some())
 }
 
 /// Why only administrators may change resources of this kind.

@@ -4,7 +4,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use types::is_dns_name;
 
 use crate::{
-    document::field::{choice, message},
+    document::field::{enumeration, message},
     kinds::{check::Check, config_map::CIPHER_SUITES},
 };
 
@@ -68,7 +68,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// How a gateway server handles TLS.
     TlsMode {
         /// Does not terminate TLS. `tls` routes choose the destination by SNI.
@@ -86,7 +86,7 @@ choice! {
     }
 }
 
-choice! {
+enumeration! {
     /// A TLS version.
     TlsProtocol {
         /// Uses the default.

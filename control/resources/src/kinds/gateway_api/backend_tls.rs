@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use super::{ObjectRef, check_hostname, check_precise_hostname, check_required, items, names, reference::reference};
 use crate::{
-    document::field::{choice, message},
+    document::field::{enumeration, message},
     kinds::{ConfigKind, Names, check::Check},
 };
 
@@ -49,7 +49,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// A built-in set of CA certificates.
     WellKnown {
         /// The trust store of the proxy's host.
@@ -69,7 +69,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// The type of a subject alternative name.
     NameType {
         /// A DNS name.

@@ -14,7 +14,7 @@ message! {
         /// Required. This mesh serves the class if it is `meshstore.io/gateway-controller` or
         /// `istio.io/gateway-controller`.
         controller_name: String,
-        /// A description for the reader.
+        /// A human-readable description.
         description: String,
         /// Has no effect: classes have no parameters here.
         parameters_ref: Option<ObjectRef>,

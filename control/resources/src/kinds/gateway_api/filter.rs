@@ -11,7 +11,7 @@ use super::{
     route::Backend,
 };
 use crate::{
-    document::field::{choice, message},
+    document::field::{enumeration, message},
     kinds::{Kind, check::Check},
 };
 
@@ -29,7 +29,7 @@ message! {
         response_header_modifier: Option<HeaderModifier>,
         /// Responds with a redirect. The rule must have no `backendRefs`. Only in an `HTTPRoute`.
         request_redirect: Option<Redirect>,
-        /// Rewrites the host or path before forwarding. Excludes `requestRedirect`. Only in an `HTTPRoute`.
+        /// Rewrites the host or path before forwarding. Mutually exclusive with `requestRedirect`. Only in an `HTTPRoute`.
         url_rewrite: Option<Rewrite>,
         /// Mirrors requests to another backend, and discards its responses.
         request_mirror: Option<Mirror>,
@@ -40,7 +40,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// The kind of a filter.
     FilterType {
         /// Uses `requestHeaderModifier`.
@@ -99,7 +99,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// A URL scheme.
     Scheme {
         /// Plaintext HTTP, on port 80 by default.
@@ -131,7 +131,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// Which part of a path is replaced.
     PathModifierType {
         /// The whole path.
@@ -146,7 +146,7 @@ message! {
     Mirror {
         /// Required. The backend that receives the mirrored requests.
         backend_ref: MirrorRef,
-        /// The percentage of requests to mirror. Excludes `fraction`. Default: 100.
+        /// The percentage of requests to mirror. Mutually exclusive with `fraction`. Default: 100.
         percent: Option<u32>,
         /// The share of requests to mirror, as a fraction.
         fraction: Option<Fraction>,
@@ -209,7 +209,7 @@ pub(super) fn validate(check: &mut Check, field: &str, filters: &[Filter], match
         filter.validate_settings(check, &field, matches);
     }
     if seen.contains(&FilterType::Redirect) && seen.contains(&FilterType::Rewrite) {
-        check.issue(format_args!("{field}.filters"), "RequestRedirect and URLRewrite exclude each other", "keep one");
+        check.issue(format_args!("{field}.filters"), "RequestRedirect and URLRewrite are mutually exclusive", "keep one");
     }
 }
 
@@ -362,7 +362,7 @@ impl Mirror {
     fn validate(&self, check: &mut Check, field: &str) {
         self.backend("").validate(check, &format!("{field}.backendRef"));
         if self.percent.is_some() && self.fraction.is_some() {
-            check.issue(field, "percent and fraction exclude each other", "keep one");
+            check.issue(field, "percent and fraction are mutually exclusive", "keep one");
         } else if !(0.0..=100.0).contains(&self.percentage()) {
             check.issue(field, "the share of the requests must be from 0 to 100 percent", "");
         }

@@ -240,7 +240,7 @@ impl ListenerSpec {
         let terminates = self.tls.as_ref().is_some_and(|tls| tls.mode == ListenerTlsMode::Terminate);
         let possible: &[Kind] = match self.protocol() {
             Some(ListenerProtocol::Http | ListenerProtocol::Https) => &[Kind::HttpRoute, Kind::GrpcRoute],
-            // Before version 1.5 of the specification, only a `TCPRoute` could take what a listener has decrypted.
+            // Before version 1.5 of the specification, only a `TCPRoute` could attach to a listener that terminates TLS.
             Some(ListenerProtocol::Tls) if terminates => &[Kind::TlsRoute, Kind::TcpRoute],
             Some(ListenerProtocol::Tls) => &[Kind::TlsRoute],
             Some(ListenerProtocol::Tcp) => &[Kind::TcpRoute],

@@ -6,7 +6,7 @@ use super::{check_required, items};
 use crate::{
     document::{
         StringMatch,
-        field::{choice, message},
+        field::{enumeration, message},
     },
     kinds::{check::Check, virtual_service::HttpMatch},
 };
@@ -39,7 +39,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// How a path is compared.
     PathType {
         /// Matches whole segments: `/a` matches `/a` and `/a/b`, but not `/ab`.
@@ -63,7 +63,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// How a string is compared.
     MatchType {
         /// The string must be equal.
@@ -100,7 +100,7 @@ pub struct Match {
     pub path: Path,
     /// The other conditions.
     pub rest: HttpMatch,
-    pub rank: Rank,
+    pub rank: Precedence,
 }
 
 /// A match on the path of a request.
@@ -115,17 +115,17 @@ pub enum Path {
 
 /// The greater rank has precedence. The fields are in the order of their importance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Rank {
-    path: PathRank,
+pub struct Precedence {
+    path: PathPrecedence,
     has_method: bool,
     headers: usize,
     query_params: usize,
 }
 
 /// The specification leaves the precedence of regular expressions open. They follow prefixes as in Istio, except the
-/// prefix `/`, which would hide them all.
+/// prefix `/`, which would shadow them all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum PathRank {
+enum PathPrecedence {
     Any,
     Regex { length: usize },
     Prefix { length: usize },
@@ -134,12 +134,12 @@ enum PathRank {
 
 impl Match {
     fn new(path: Path, rest: HttpMatch) -> Self {
-        let rank = Rank {
+        let rank = Precedence {
             path: match &path {
-                Path::Exact(_) => PathRank::Exact,
-                Path::Prefix(prefix) if prefix.is_empty() => PathRank::Any,
-                Path::Prefix(prefix) => PathRank::Prefix { length: prefix.len() },
-                Path::Regex(regex) => PathRank::Regex { length: regex.len() },
+                Path::Exact(_) => PathPrecedence::Exact,
+                Path::Prefix(prefix) if prefix.is_empty() => PathPrecedence::Any,
+                Path::Prefix(prefix) => PathPrecedence::Prefix { length: prefix.len() },
+                Path::Regex(regex) => PathPrecedence::Regex { length: regex.len() },
             },
             has_method: rest.method.is_some(),
             headers: rest.headers.len(),
@@ -200,7 +200,7 @@ fn by_name(matches: &[ValueMatch], name: fn(&str) -> String) -> BTreeMap<String,
     matches.iter().rev().map(|one| (name(&one.name), one.r#type.of(&one.value))).collect()
 }
 
-/// The name by which proxies know a header.
+/// The normalized header name: lower case, and `:authority` for `host`.
 fn header_name(name: &str) -> String {
     if name.eq_ignore_ascii_case("host") { ":authority".to_owned() } else { name.to_ascii_lowercase() }
 }

@@ -86,7 +86,7 @@ message! {
 }
 
 message! {
-    /// The resources that may refer.
+    /// The referrers.
     GrantFrom {
         /// Their API group, such as `gateway.networking.k8s.io`. Default: the core group.
         group: String,
@@ -98,7 +98,7 @@ message! {
 }
 
 message! {
-    /// The resources that may be referred to.
+    /// The permitted referents.
     GrantTo {
         /// Their API group. Default: the core group.
         group: String,

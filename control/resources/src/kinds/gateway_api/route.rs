@@ -6,10 +6,10 @@ use super::{
     items,
     matches::{HttpRouteMatch, Match},
     reference::Target,
-    route_kinds::{ConnectionRule, GrpcRule, HttpBackendRef, HttpRule, ParentRef, Retry, Timeouts},
+    route_kinds::{L4Rule, GrpcRule, HttpBackendRef, HttpRule, ParentRef, Retry, Timeouts},
 };
 use crate::{
-    host::narrower,
+    host::intersection,
     kinds::{
         Kind, Spec,
         check::Check,
@@ -36,7 +36,7 @@ pub struct Route<'a> {
 enum Rules<'a> {
     Http(&'a [HttpRule]),
     Grpc(&'a [GrpcRule]),
-    Connections(&'a [ConnectionRule]),
+    Connections(&'a [L4Rule]),
 }
 
 /// A rule of any kind of route.
@@ -44,13 +44,13 @@ enum Rules<'a> {
 pub struct Rule<'a> {
     /// May be empty.
     pub name: &'a str,
-    /// At least one, in a rule for requests.
+    /// At least one, in an HTTP or gRPC rule.
     pub matches: Vec<Match>,
     /// They apply to all backends.
     pub filters: &'a [Filter],
     /// Where requests or connections go.
     pub backends: Vec<Backend<'a>>,
-    /// Unset for routes of connections.
+    /// Unset for TCP and TLS routes.
     pub timeouts: Timeouts,
     /// Only an `HTTPRoute` has retries.
     pub retry: Option<&'a Retry>,
@@ -82,7 +82,7 @@ impl<'a> Route<'a> {
     }
 
     /// Whether it routes requests, not connections.
-    pub fn is_for_requests(self) -> bool {
+    pub fn is_l7(self) -> bool {
         !matches!(self.rules, Rules::Connections(_))
     }
 
@@ -108,7 +108,7 @@ impl<'a> Route<'a> {
                 check.port(format_args!("{field}.port"), port);
             }
         }
-        let (hostnames_max, rules) = if self.is_for_requests() { (16, 0..=16) } else { (1024, 1..=1) };
+        let (hostnames_max, rules) = if self.is_l7() { (16, 0..=16) } else { (1024, 1..=1) };
         for (field, hostname) in items(check, "spec.hostnames", self.hostnames, 0..=hostnames_max) {
             check_hostname(check, field, hostname);
         }
@@ -133,7 +133,7 @@ impl GrpcRule {
     }
 }
 
-impl ConnectionRule {
+impl L4Rule {
     fn read<'a>(&'a self, namespace: &'a str) -> Rule<'a> {
         let backends = self.backend_refs.iter().map(|to| Backend::new(to.target(namespace), to.port, to.weight));
         Rule { name: &self.name, backends: backends.collect(), ..Rule::default() }
@@ -236,7 +236,7 @@ impl TcpRoute {
 pub enum AttachmentPoint {
     /// At the listeners of a Gateway.
     Gateway,
-    /// Backends need no grant here, since callers could reach them without the route.
+    /// Backends need no `ReferenceGrant` here, since callers could reach them without the route.
     Sidecar,
 }
 
@@ -257,12 +257,12 @@ impl ParentRef {
 }
 
 impl<'a> Route<'a> {
-    /// The hosts that the route and a listener have in common.
-    pub fn hosts_at(self, listener: &'a ListenerSpec) -> Vec<&'a str> {
+    /// The intersection of the route's and a listener's hostnames.
+    pub fn intersect_hostnames(self, listener: &'a ListenerSpec) -> Vec<&'a str> {
         if self.hostnames.is_empty() {
             return vec![listener.hostname()];
         }
-        self.hostnames.iter().filter_map(|own| narrower(own, listener.hostname())).collect()
+        self.hostnames.iter().filter_map(|own| intersection(own, listener.hostname())).collect()
     }
 
     /// Whether one of its `parentRefs` selects the listener or port of `parent` with this name and number.

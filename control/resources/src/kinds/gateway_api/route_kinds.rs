@@ -13,7 +13,7 @@ use crate::{
     kinds::{ConfigKind, Names, check::Check},
 };
 
-const NO_SESSIONS: &str = "it is experimental: use consistentHash in a DestinationRule";
+const NO_SESSION_PERSISTENCE: &str = "it is experimental: use consistentHash in a DestinationRule";
 const NO_EXTERNAL_AUTH: &str = "it is experimental: use an AuthorizationPolicy with the action CUSTOM";
 
 message! {
@@ -55,7 +55,7 @@ message! {
         /// The server names to match; they may start with `*.`. Default: all hosts of the listener.
         hostnames: Vec<String>,
         /// Required. Exactly one rule.
-        rules: Vec<ConnectionRule>,
+        rules: Vec<L4Rule>,
     }
 }
 
@@ -66,7 +66,7 @@ message! {
         /// effect.
         parent_refs: Vec<ParentRef>,
         /// Required. Exactly one rule.
-        rules: Vec<ConnectionRule>,
+        rules: Vec<L4Rule>,
     }
 }
 
@@ -117,8 +117,8 @@ message! {
 
 message! {
     /// Forwards connections to backends.
-    ConnectionRule {
-        /// A name for the reader; the mesh does not use it.
+    L4Rule {
+        /// An informational name; the mesh does not use it.
         name: String,
         /// Up to 16 backends that share the connections by weight. Connections for an invalid backend are closed.
         backend_refs: Vec<BackendRef>,
@@ -174,7 +174,7 @@ impl ConfigKind for HttpRoute {
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::rejected("HttpRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS),
-        Unsupported::rejected("HttpRule", &["sessionPersistence"], NO_SESSIONS),
+        Unsupported::rejected("HttpRule", &["sessionPersistence"], NO_SESSION_PERSISTENCE),
         Unsupported::rejected("Filter", &["externalAuth"], NO_EXTERNAL_AUTH),
         Unsupported::rejected("FilterType", &["ExternalAuth"], NO_EXTERNAL_AUTH),
     ];
@@ -194,7 +194,7 @@ impl ConfigKind for GrpcRoute {
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::rejected("GrpcRoute", &["useDefaultGateways"], NO_DEFAULT_GATEWAYS),
-        Unsupported::rejected("GrpcRule", &["sessionPersistence"], NO_SESSIONS),
+        Unsupported::rejected("GrpcRule", &["sessionPersistence"], NO_SESSION_PERSISTENCE),
     ];
 
     fn validate(&self, check: &mut Check) {

@@ -1,7 +1,7 @@
 //! The namespaces from which a listener accepts routes, or a Gateway accepts listener sets.
 
 use crate::{
-    document::field::{choice, message},
+    document::field::{enumeration, message},
     kinds::{check::Check, label_selector::LabelSelector},
 };
 
@@ -16,7 +16,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// Which namespaces are selected.
     FromNamespaces {
         /// Only the resource's own namespace.

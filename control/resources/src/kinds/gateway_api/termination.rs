@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ListenerProtocol, ListenerSpec, ObjectRef, check_required, items};
 use crate::{
-    document::field::{choice, message},
+    document::field::{enumeration, message},
     kinds::{check::Check, gateway::TlsMode},
 };
 
@@ -25,7 +25,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// Whether a listener terminates TLS.
     ListenerTlsMode {
         /// The gateway terminates TLS.
@@ -92,7 +92,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// What happens to a client without a valid certificate.
     FrontendMode {
         /// The handshake fails.
@@ -148,7 +148,7 @@ impl GatewayTls {
             check.port(format_args!("{field}.port"), *port);
             tls.validate(check, &format!("{field}.tls"));
             if !ports.insert(port) {
-                check.issue(field, format!("port {port} is given twice"), "keep one");
+                check.issue(field, format!("duplicate port {port}"), "keep one");
             }
         }
     }

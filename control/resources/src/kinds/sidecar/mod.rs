@@ -14,7 +14,7 @@ use super::{
 use crate::{
     document::{
         Unsupported,
-        field::{choice, message},
+        field::{enumeration, message},
     },
     host::{Protocol, covers},
 };
@@ -68,7 +68,7 @@ message! {
         bind: String,
         /// Whether the sidecar binds the port itself.
         capture_mode: CaptureMode,
-        /// Required. Entries of the form `NAMESPACE/HOST`, with full host names or wildcards. The namespace may be `*`,
+        /// Required. Entries of the form `NAMESPACE/HOST`, with FQDNs or wildcards. The namespace may be `*`,
         /// or `.` for the workload's own; a leading `~` excludes the hosts.
         hosts: Vec<String>,
     }
@@ -87,14 +87,14 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// How traffic reaches a listener.
     CaptureMode {
         /// The same as `IPTABLES`.
         Default = "DEFAULT",
         /// Traffic arrives at the listeners that the sidecar already has.
         Iptables = "IPTABLES",
-        /// The sidecar opens the port, and clients connect to it explicitly.
+        /// The sidecar binds the port, and clients connect to it explicitly.
         None = "NONE",
     }
 }
@@ -110,12 +110,12 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// Whether sidecars allow traffic to unknown hosts.
     OutboundTrafficMode {
         /// Blocks it: requests get status 502.
         RegistryOnly = "REGISTRY_ONLY",
-        /// Passes it through to the host that the client asked for.
+        /// Passes it through to its original destination.
         AllowAny = "ALLOW_ANY",
         /// The same as `ALLOW_ANY`.
         DynamicDns = "ALLOW_ANY_DYNAMIC_DNS",
@@ -144,7 +144,7 @@ impl ConfigKind for Sidecar {
 impl Sidecar {
     /// Whether its sidecars open a port for outbound requests.
     pub fn has_http_egress(&self) -> bool {
-        self.egress.iter().any(|egress| egress.is_http() && egress.own_address().is_some())
+        self.egress.iter().any(|egress| egress.is_http() && egress.bind_address().is_some())
     }
 
     /// The labels that it selects by; `None` if it is for all workloads.
@@ -170,7 +170,7 @@ impl IngressListener {
     }
 
     /// The address that the sidecar opens for it, if any.
-    pub fn own_address(&self) -> Option<SocketAddr> {
+    pub fn bind_address(&self) -> Option<SocketAddr> {
         let port = self.port.as_ref()?.number().filter(|_| self.capture_mode == CaptureMode::None)?;
         Some(SocketAddr::new(self.bind.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()), port))
     }
@@ -194,7 +194,7 @@ impl EgressListener {
     }
 
     /// The address that the sidecar opens for it, if any. Connections to loopback are never captured, so they need one.
-    pub fn own_address(&self) -> Option<SocketAddr> {
+    pub fn bind_address(&self) -> Option<SocketAddr> {
         let port = self.port.as_ref()?;
         let bind = self.bind.parse::<IpAddr>().ok();
         let opens =

@@ -45,7 +45,7 @@ fn ports<'a>(check: &mut Check, field: &str, ports: impl Iterator<Item = Option<
             check.protocol(format_args!("{field}.protocol"), &port.protocol);
         }
         if numbers.contains(&port.number) {
-            check.issue(field, format!("port {} is given twice", port.number), "keep one");
+            check.issue(field, format!("duplicate port {}", port.number), "keep one");
         }
         numbers.push(port.number);
     }
@@ -64,10 +64,10 @@ fn ingress(check: &mut Check, field: &str, listener: &IngressListener) {
     } else if is_needed && listener.endpoint().is_none() {
         check.issue(
             endpoint_field,
-            format!("{endpoint:?} is not a port of the workload's own host"),
+            format!("{endpoint:?} is not a loopback address with a port"),
             "use 127.0.0.1:PORT",
         );
-    } else if let (Some(own), Some(endpoint)) = (listener.own_address(), listener.endpoint())
+    } else if let (Some(own), Some(endpoint)) = (listener.bind_address(), listener.endpoint())
         && (own == endpoint || own.ip().is_unspecified() && own.port() == endpoint.port())
     {
         check.issue(
@@ -99,7 +99,7 @@ fn egress(check: &mut Check, field: &str, listener: &EgressListener) {
         }
         check.host(&field, host);
         if host != "*" && !host.contains('.') {
-            check.warn(field, format!("the short name {host:?} matches no Service"), "use its full name");
+            check.warn(field, format!("the short name {host:?} matches no Service"), "use its FQDN");
         }
     }
 }

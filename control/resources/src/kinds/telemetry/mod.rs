@@ -14,11 +14,11 @@ use super::{
     ConfigKind, Names,
     check::Check,
     peer_authentication::MatchLabels,
-    policy_scope::{Scope, TargetRef},
+    policy_scope::{Scope, PolicyTargetReference},
 };
 use crate::document::{
     Unsupported,
-    field::{choice, message},
+    field::{enumeration, message},
 };
 
 pub use merged::{MetricOverride, Overrides, Side, is_for};
@@ -33,9 +33,9 @@ message! {
         /// mesh.
         selector: Option<MatchLabels>,
         /// Deprecated form of `targetRefs`, for a single target.
-        target_ref: Option<Box<TargetRef>>,
-        /// Applies it to at most 16 Gateways, gateway classes or Services. Excludes `selector`.
-        target_refs: Vec<TargetRef>,
+        target_ref: Option<Box<PolicyTargetReference>>,
+        /// Applies it to at most 16 Gateways, gateway classes or Services. Mutually exclusive with `selector`.
+        target_refs: Vec<PolicyTargetReference>,
         /// Turns on and configures distributed tracing. Later entries override earlier ones.
         tracing: Vec<Tracing>,
         /// Turns standard metrics off, or changes their labels.
@@ -62,7 +62,7 @@ message! {
         custom_tags: BTreeMap<String, CustomTag>,
         /// Whether Envoy bases its sampling decision on `x-request-id`. Default: `true`.
         use_request_id_for_trace_sampling: Option<bool>,
-        /// Does not pass trace context headers upstream. Default: `false`.
+        /// Does not propagate trace context headers upstream. Default: `false`.
         disable_context_propagation: Option<bool>,
         /// Adds the span attributes `istio.canonical_service`, `istio.canonical_revision`, `istio.namespace` and
         /// `istio.mesh_id`. Default: `true`.
@@ -78,7 +78,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// A workload's role in a request.
     WorkloadMode {
         /// Both outbound and inbound traffic.
@@ -171,7 +171,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// One of Istio's standard metrics.
     Metric {
         /// All of them.
@@ -209,7 +209,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// What happens to a label.
     TagOperation {
         /// Adds the label, or replaces its value.

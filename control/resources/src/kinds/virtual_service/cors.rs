@@ -3,7 +3,7 @@
 use crate::{
     document::{
         GoDuration, StringMatch,
-        field::{choice, message},
+        field::{enumeration, message},
     },
     kinds::check::Check,
 };
@@ -31,7 +31,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// What happens to preflight requests from origins that are not allowed.
     UnmatchedPreflights {
         /// The same as `FORWARD`.

@@ -1,9 +1,9 @@
-//! Delegation: an entry of a root virtual service hands its requests over to the entries of another one, the delegate.
+//! Delegation: a route of a root virtual service delegates its requests to the routes of another one, the delegate.
 //!
 //! - A delegate has no hosts, so it serves nothing by itself. It cannot delegate in turn.
-//! - A delegate never gets a request that the root's entry does not match. As in Istio, an entry that matches more is
+//! - A delegate never gets a request that the root's route does not match. As in Istio, a route that matches more is
 //!   skipped.
-//! - A setting that a delegate's entry leaves out is that of the root's entry.
+//! - A setting that a delegate's route omits is inherited from the root's route.
 
 use super::VirtualService;
 use crate::{

@@ -26,7 +26,7 @@ pub(super) fn validate(check: &mut Check, field: &str, entry: &HttpRoute) {
         destination(check, &format!("{field}.mirror"), entry.mirror.as_ref());
     }
     if !entry.mirrors.is_empty() && entry.mirror.is_some() {
-        check.issue(field, "mirror and mirrors exclude each other", "move mirror into mirrors");
+        check.issue(field, "mirror and mirrors are mutually exclusive", "move mirror into mirrors");
     } else if !entry.mirrors.is_empty() && (entry.mirror_percent.is_some() || entry.mirror_percentage.is_some()) {
         check.warn(field, "mirrorPercentage has no effect on mirrors", "give each of them a percentage");
     }

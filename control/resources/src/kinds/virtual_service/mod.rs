@@ -14,7 +14,7 @@ use super::{ConfigKind, Names, check::Check};
 use crate::{
     document::{
         GoDuration, Percent, StringMatch, Unsupported,
-        field::{choice, message},
+        field::{enumeration, message},
     },
     host::MESH,
 };
@@ -24,7 +24,7 @@ pub use cors::{CorsPolicy, UnmatchedPreflights};
 pub use delegate::Delegate;
 pub use mirror::HttpMirror;
 pub(crate) use validate::retries;
-pub use validate::{DIRECT_BODY_BYTES_MAX, ignoring_case};
+pub use validate::{DIRECT_BODY_BYTES_MAX, case_insensitive};
 
 message! {
     /// Routes traffic for some hosts: matching, traffic splitting, timeouts, retries, fault injection and mirroring.
@@ -81,7 +81,7 @@ message! {
         mirror_percentage: Option<Percent>,
         /// Deprecated form of `mirrorPercentage`, as an integer.
         mirror_percent: Option<u32>,
-        /// Mirrors requests to several destinations. Excludes `mirror`.
+        /// Mirrors requests to several destinations. Mutually exclusive with `mirror`.
         mirrors: Vec<HttpMirror>,
         /// Cross-origin resource sharing (CORS).
         cors_policy: Option<CorsPolicy>,
@@ -188,11 +188,11 @@ message! {
     HttpRedirect {
         /// Replaces the whole path. Default: the request's path.
         uri: String,
-        /// Replaces the matched prefix of the path. Excludes `uri`.
+        /// Replaces the matched prefix of the path. Mutually exclusive with `uri`.
         prefix_rewrite: String,
         /// Replaces the host. Default: the request's host.
         authority: String,
-        /// Replaces the port. Excludes `derivePort`.
+        /// Replaces the port. Mutually exclusive with `derivePort`.
         port: u32,
         /// Chooses the port automatically.
         derive_port: Option<DerivePort>,
@@ -203,7 +203,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// How the port of a redirect is chosen.
     DerivePort {
         /// No port is added, which means 80 for HTTP and 443 for HTTPS.
@@ -250,7 +250,7 @@ message! {
         uri: String,
         /// Replaces the `Host` or `:authority` header.
         authority: String,
-        /// Rewrites the path with a regular expression. Excludes `uri`.
+        /// Rewrites the path with a regular expression. Mutually exclusive with `uri`.
         uri_regex_rewrite: Option<RegexRewrite>,
     }
 }
@@ -461,8 +461,8 @@ pub fn grpc_status(text: &str) -> Option<u32> {
 }
 
 impl VirtualService {
-    /// The ports that its `tls` and `tcp` entries name.
-    pub fn connection_ports(&self) -> impl Iterator<Item = u16> {
+    /// The ports that its `tls` and `tcp` routes name.
+    pub fn l4_ports(&self) -> impl Iterator<Item = u16> {
         let tls = self.tls.iter().flat_map(|entry| &entry.r#match).map(|matched| matched.port);
         let tcp = self.tcp.iter().flat_map(|entry| &entry.r#match).map(|matched| matched.port);
         tls.chain(tcp).filter_map(|port| u16::try_from(port).ok()).filter(|port| *port != 0)

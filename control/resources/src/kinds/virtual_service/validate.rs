@@ -48,7 +48,7 @@ pub(super) fn virtual_service(check: &mut Check, service: &VirtualService) {
     }
     check.export_to("spec.exportTo", &service.export_to);
     if service.http.is_empty() && service.tcp.is_empty() && service.tls.is_empty() {
-        check.issue("spec", "a VirtualService needs an http, tls or tcp entry", "");
+        check.issue("spec", "a VirtualService needs an http, tls or tcp route", "");
     }
     claims::validate_gateways(check, service);
     subnets_at_gateways(check, service);
@@ -86,7 +86,7 @@ fn subnets_at_gateways(check: &mut Check, service: &VirtualService) {
 
 fn tls_route(check: &mut Check, field: &str, route: &TlsRoute, service: &VirtualService) {
     if route.r#match.is_empty() {
-        check.issue(format_args!("{field}.match"), "a tls entry needs a match with sniHosts", "");
+        check.issue(format_args!("{field}.match"), "a tls route needs a match with sniHosts", "");
     }
     for (index, matched) in route.r#match.iter().enumerate() {
         let field = format!("{field}.match[{index}]");
@@ -130,7 +130,7 @@ fn action(check: &mut Check, field: &str, route: &HttpRoute) {
     let actions =
         [!route.route.is_empty(), route.redirect.is_some(), route.direct_response.is_some(), route.delegate.is_some()];
     if actions.into_iter().filter(|set| *set).count() != 1 {
-        check.issue(field, "an entry needs exactly one of route, redirect, directResponse and delegate", "");
+        check.issue(field, "an http route needs exactly one of route, redirect, directResponse and delegate", "");
     }
     if route.delegate.as_ref().is_some_and(|delegate| delegate.name.is_empty()) {
         check.issue(format_args!("{field}.delegate.name"), "the name of a VirtualService is required", "");
@@ -164,7 +164,7 @@ fn redirect(check: &mut Check, field: &str, redirect: &HttpRedirect) {
         check.issue(format_args!("{field}.redirectCode"), "the code must be 301, 302, 303, 307 or 308", "");
     }
     if !redirect.uri.is_empty() && !redirect.prefix_rewrite.is_empty() {
-        check.issue(field, "uri and prefixRewrite exclude each other", "keep one");
+        check.issue(field, "uri and prefixRewrite are mutually exclusive", "keep one");
     }
     if !matches!(redirect.scheme.as_str(), "" | "http" | "https") {
         check.issue(format_args!("{field}.scheme"), "the scheme must be http or https", "");
@@ -176,7 +176,7 @@ fn redirect(check: &mut Check, field: &str, redirect: &HttpRedirect) {
     }
     check.port_or_zero(format_args!("{field}.port"), redirect.port);
     if redirect.port != 0 && redirect.derive_port.is_some() {
-        check.issue(field, "port and derivePort exclude each other", "keep one");
+        check.issue(field, "port and derivePort are mutually exclusive", "keep one");
     }
 }
 
@@ -186,7 +186,7 @@ fn direct_response(check: &mut Check, field: &str, response: &HttpDirectResponse
     }
     let Some(body) = &response.body else { return };
     if body.string.is_some() && body.bytes.is_some() {
-        check.issue(format_args!("{field}.body"), "string and bytes exclude each other", "keep one");
+        check.issue(format_args!("{field}.body"), "string and bytes are mutually exclusive", "keep one");
     }
     let Some(bytes) = body.content().as_ref().map(Vec::len) else {
         return check.issue(format_args!("{field}.body.bytes"), "the value is not Base64", "write text into string");
@@ -214,7 +214,7 @@ fn http_match(check: &mut Check, field: &str, matched: &HttpMatch) {
     if let Some(regex) = matched.uri.as_ref().and_then(|uri| uri.regex.as_ref())
         && matched.ignore_uri_case
         && types::full_match_regex(regex).is_ok()
-        && let Err(error) = types::full_match_regex(&ignoring_case(regex))
+        && let Err(error) = types::full_match_regex(&case_insensitive(regex))
     {
         let message = format!("{regex:?} is not valid together with ignoreUriCase: {error}");
         check.issue(format_args!("{field}.uri.regex"), message, "");
@@ -261,7 +261,7 @@ fn weights(check: &mut Check, field: &str, weights: &[u32]) {
 }
 
 pub(super) fn destination(check: &mut Check, field: &str, destination: Option<&Destination>) {
-    let Some(destination) = destination else { return check.issue(field, "the entry needs a destination", "") };
+    let Some(destination) = destination else { return check.issue(field, "the route needs a destination", "") };
     if destination.host == "*" {
         check.issue(
             format_args!("{field}.host"),
@@ -311,7 +311,7 @@ fn operations(check: &mut Check, field: &str, operations: Option<&HeaderOperatio
 
 fn authority(check: &mut Check, field: &str, host: &str) {
     if host.contains('%') {
-        check.issue(field, "a host cannot have variables: it is sent as it is written", "remove the %");
+        check.issue(field, "a host cannot have command operators: it is sent as it is written", "remove the %");
     }
     check.header_text(field, host);
 }
@@ -389,7 +389,7 @@ fn rewrite(check: &mut Check, field: &str, route: &HttpRoute) {
     if let Some(regex) = &rewrite.uri_regex_rewrite {
         check.regex_rewrite(&format!("{field}.uriRegexRewrite"), &regex.r#match, &regex.rewrite);
         if !rewrite.uri.is_empty() {
-            check.issue(&field, "uri and uriRegexRewrite exclude each other", "keep one");
+            check.issue(&field, "uri and uriRegexRewrite are mutually exclusive", "keep one");
         }
     }
     if !rewrite.authority.is_empty() {
@@ -408,7 +408,7 @@ fn tcp_route(check: &mut Check, field: &str, route: &TcpRoute) {
 
 fn tcp_destinations(check: &mut Check, field: &str, route: &[TcpDestination]) {
     if route.is_empty() {
-        check.issue(format_args!("{field}.route"), "the entry needs a destination", "");
+        check.issue(format_args!("{field}.route"), "the route needs a destination", "");
     }
     weights(check, field, &route.iter().map(|to| to.weight).collect::<Vec<_>>());
     for (index, to) in route.iter().enumerate() {
@@ -417,6 +417,6 @@ fn tcp_destinations(check: &mut Check, field: &str, route: &[TcpDestination]) {
 }
 
 /// The case-insensitive form of a regular expression.
-pub fn ignoring_case(regex: &str) -> String {
+pub fn case_insensitive(regex: &str) -> String {
     format!("(?i){regex}")
 }

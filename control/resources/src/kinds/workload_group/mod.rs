@@ -31,22 +31,22 @@ message! {
     /// A workload of the group's service account may instead name it in the label `meshstore.io/workload-group`. A
     /// workload's own values take precedence.
     WorkloadGroup {
-        /// Labels and annotations for the members' `WorkloadEntry` resources.
+        /// Labels and annotations for the workloads' `WorkloadEntry` resources.
         metadata: GroupMetadata,
-        /// Defaults for the members' entries. Its `address` has no effect, and its `serviceAccount` defaults to
+        /// Defaults for the workloads' entries. Its `address` has no effect, and its `serviceAccount` defaults to
         /// `default`.
         template: WorkloadEntry,
-        /// A readiness probe. Each member's proxy runs it, and registers the workload only while it passes.
+        /// A readiness probe. Each workload's proxy runs it, and registers the workload only while it passes.
         probe: Option<Box<ReadinessProbe>>,
     }
 }
 
 message! {
-    /// Metadata for the members of a group.
+    /// Metadata for the workloads of a group.
     GroupMetadata {
-        /// The labels of the members. They take precedence over those of `template`.
+        /// The labels of the workloads. They take precedence over those of `template`.
         labels: BTreeMap<String, String>,
-        /// Annotations for the members' entries.
+        /// Annotations for the workloads' entries.
         annotations: BTreeMap<String, String>,
     }
 }
@@ -85,8 +85,8 @@ impl WorkloadGroup {
         self.template.labels.clone().into_iter().chain(self.metadata.labels.clone()).collect()
     }
 
-    /// Adds the labels that a member lacks. Locality and network are labels, too.
-    pub fn complete(&self, labels: &mut Labels) {
+    /// Adds the labels that a workload lacks. Locality and network are labels, too.
+    pub fn apply_default_labels(&self, labels: &mut Labels) {
         let WorkloadEntry { locality, network, .. } = &self.template;
         if Locality::of_labels(labels) == Locality::default() {
             labels.extend(Locality::parse(locality).labels());

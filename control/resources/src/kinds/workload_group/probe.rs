@@ -1,11 +1,11 @@
-//! The readiness probe of a group. Each member's proxy runs it, and registers the workload only while it passes.
+//! The readiness probe of a group. Each workload's proxy runs it, and registers the workload only while it passes.
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use proto::mesh::HttpProbe;
 
 use crate::{
-    document::field::{choice, message},
+    document::field::{enumeration, message},
     kinds::{check::Check, health_check::check_path},
 };
 
@@ -48,7 +48,7 @@ message! {
     }
 }
 
-choice! {
+enumeration! {
     /// The scheme of an HTTP probe.
     ProbeScheme {
         /// Plaintext.

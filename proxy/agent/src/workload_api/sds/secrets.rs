@@ -2,11 +2,11 @@
 //!
 //! | name | content |
 //! |---|---|
-//! | `default` | the caller's first certificate, with its key |
+//! | `default` | the caller's default SVID, with its key |
 //! | `spiffe://TRUST_DOMAIN/PATH` | its certificate for this identity |
-//! | `ROOTCA`, `ALL`, `spiffe://TRUST_DOMAIN` | the roots of the trust domain |
+//! | `ROOTCA`, `ALL`, `spiffe://TRUST_DOMAIN` | the trust bundle |
 //!
-//! - The roots come with Envoy's SPIFFE validator, which rejects certificates that are not SVIDs. Its default one
+//! - The trust bundle comes with Envoy's SPIFFE validator, which rejects certificates that are not SVIDs. Its default one
 //!   accepts some of them.
 
 use prost::{Message, Name};
@@ -31,11 +31,11 @@ use super::CurrentIdentities;
 /// # Errors
 /// The caller has no such secret.
 pub(super) fn secret(current: &CurrentIdentities, name: &str) -> Result<Secret, Status> {
-    let trust_domain = format!("spiffe://{}", current.roots.trust_domain());
+    let trust_domain = format!("spiffe://{}", current.bundle.trust_domain());
     let content = match name {
         "default" => current.svids.first().map(certificate),
-        ROOTS_SECRET | "ALL" => Some(roots(&current.roots)),
-        _ if name == trust_domain => Some(roots(&current.roots)),
+        ROOTS_SECRET | "ALL" => Some(roots(&current.bundle)),
+        _ if name == trust_domain => Some(roots(&current.bundle)),
         _ => current.svids.iter().find(|svid| svid.id().to_string() == name).map(certificate),
     };
     let content = content.ok_or_else(|| {

@@ -130,17 +130,17 @@ proptest! {
 
     #[test]
     fn splitting_a_stream_does_not_change_its_objects(stream in r#"[ {}\[\]"\\a]{0,60}"#, cuts in vec(0..60_usize, 0..10)) {
-        let whole = cut(&[stream.as_bytes()]);
+        let whole = split_objects(&[stream.as_bytes()]);
         let mut cuts: Vec<_> = cuts.into_iter().filter(|cut| *cut < stream.len()).collect();
         cuts.extend([0, stream.len()]);
         cuts.sort_unstable();
         let parts: Vec<_> = cuts.windows(2).map(|ends| &stream.as_bytes()[ends[0]..ends[1]]).collect();
-        prop_assert_eq!(cut(&parts), whole);
+        prop_assert_eq!(split_objects(&parts), whole);
     }
 }
 
 /// The objects of a stream, up to the first invalid one.
-fn cut(parts: &[&[u8]]) -> (Vec<Bytes>, Option<Malformed>) {
+fn split_objects(parts: &[&[u8]]) -> (Vec<Bytes>, Option<Malformed>) {
     let mut objects = ObjectSplitter::new(1024);
     let mut found = Vec::new();
     for part in parts {

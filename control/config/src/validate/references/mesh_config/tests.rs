@@ -1,6 +1,6 @@
 use resources::{
     Id, Kind, ROOT_NAMESPACE,
-    kinds::config_map::{Authorizer, NAME},
+    kinds::config_map::{ExtAuthzProvider, NAME},
 };
 
 use crate::{
@@ -102,10 +102,10 @@ fn providers_are_validated() {
 }
 
 #[test]
-fn a_snapshot_has_the_settings_of_its_mesh() {
+fn a_snapshot_has_its_mesh_config() {
     let login = "extensionProviders: [{name: opa, envoyExtAuthzGrpc: {service: opa.example.com, port: 80}}]";
     let named = |snapshot: &Snapshot| {
-        let first = snapshot.settings.extension_providers.first().cloned()?;
+        let first = snapshot.mesh_config.extension_providers.first().cloned()?;
         let service = first.authorizer()?.service();
         Some((first.name.clone(), service.port, service.timeout().as_secs(), service.status_on_error()))
     };
@@ -125,8 +125,8 @@ fn the_newer_list_of_headers_has_precedence() {
         let provider =
             format!("extensionProviders: [{{name: x, envoyExtAuthzHttp: {{service: a, port: 80, {lists}}}}}]");
         let snapshot = mesh(&istio(&provider));
-        match snapshot.settings.extension_providers[0].authorizer() {
-            Some(Authorizer::Http(http)) => http.request_headers().join(","),
+        match snapshot.mesh_config.extension_providers[0].authorizer() {
+            Some(ExtAuthzProvider::Http(http)) => http.request_headers().join(","),
             other => panic!("{other:?}"),
         }
     };

@@ -1,7 +1,7 @@
 import type { ApiError } from "../client";
 
 /** The loading state of a page that has no data yet. */
-export function Waiting({ error }: { error: ApiError | undefined }) {
+export function LoadingState({ error }: { error: ApiError | undefined }) {
   if (!error) return <p class="waiting">Loading …</p>;
   return (
     <div class="page">

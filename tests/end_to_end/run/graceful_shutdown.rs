@@ -1,4 +1,4 @@
-//! Graceful shutdown of a program: it deregisters, serves its last requests, and then gets the signal.
+//! Graceful shutdown of a program: it deregisters, drains its requests, and then gets the signal.
 
 use super::host::{Host, User, signal};
 use harness::eventually;
@@ -21,7 +21,7 @@ http.server.ThreadingHTTPServer(('', 8000), Slow).serve_forever()
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_serves_its_last_requests_and_may_call_others_until_it_exits() {
+async fn a_program_is_drained_and_may_call_others_until_it_exits() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.write("slow.py", SLOW);
     host.start("server", "meshstore server");

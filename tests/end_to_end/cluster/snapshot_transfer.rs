@@ -21,7 +21,7 @@ fn incoming_bytes(data: &Path) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_receiver_continues_the_transfer_after_a_restart() {
+async fn a_killed_receiver_resumes_the_snapshot_transfer_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let short = ["--snapshot-count=200".to_owned(), "--snapshot-catchup-entries=100".to_owned()];
     let flags = [peer_certificates(dir.path()), short.to_vec()].concat();
@@ -58,5 +58,5 @@ async fn a_killed_receiver_continues_the_transfer_after_a_restart() {
     };
     eventually("equal hashes", same).await;
     let log = cluster.member_mut(receiver).process().unwrap().log();
-    assert!(log.contains("installed another member's state"), "{log}");
+    assert!(log.contains("installed a checkpoint from another member"), "{log}");
 }

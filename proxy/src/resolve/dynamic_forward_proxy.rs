@@ -1,4 +1,4 @@
-//! Passthrough to external hosts, resolved by the name in the request.
+//! The dynamic forward proxy: passthrough to external hosts, resolved by the name in the request.
 //!
 //! - Each host has a cluster of its own, with the settings of the xDS cluster that its requests were routed to.
 //! - The first request for a host waits for DNS. When the response's TTL has expired, the next request looks the
@@ -28,7 +28,7 @@ const HTTPS_PORT: u16 = 443;
 /// The minimum and maximum TTL of a cached response.
 const TTL_RANGE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_mins(5));
 /// Hosts that telemetry distinguishes. More have the name of the xDS cluster.
-const NAMED_MAX: usize = 100;
+const HOST_LABELS_MAX: usize = 100;
 
 /// Why a request cannot go to the host that it names.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -50,8 +50,8 @@ pub(crate) enum HostFailure {
     NotLoaded(String),
 }
 
-/// The hosts that requests have named.
-pub(crate) struct RequestedHosts {
+/// The DNS cache of the dynamic forward proxy, with a cluster for each host.
+pub(crate) struct DynamicForwardProxy {
     resolver: Resolver,
     builder: ClusterBuilder,
     allows_loopback: bool,
@@ -70,7 +70,7 @@ struct CachedHost {
     expires_at: Instant,
 }
 
-impl RequestedHosts {
+impl DynamicForwardProxy {
     pub(crate) fn new(resolver: Resolver, builder: ClusterBuilder, config: &Config) -> Self {
         let known = Cache::new(config.limits.requested_hosts_max);
         Self { resolver, builder, allows_loopback: config.passes_through_to_loopback(), known, named: Mutex::default() }
@@ -92,11 +92,11 @@ impl RequestedHosts {
             if now < known.expires_at && Arc::ptr_eq(&known.config, config) {
                 return Ok(known.cluster);
             }
-            // Other requests use the old addresses while this one looks them up.
+            // Other requests use the stale addresses while this one looks them up.
             old = Some(known.cluster.clone());
             self.known.insert(key.clone(), CachedHost { expires_at: now + TTL_RANGE.0, ..known });
         }
-        let default_port = if let Transport::Web(_) = config.transport { HTTPS_PORT } else { HTTP_PORT };
+        let default_port = if let Transport::Origination(_) = config.transport { HTTPS_PORT } else { HTTP_PORT };
         let (host, port) = host_and_port(authority, default_port);
         let (addresses, ttl) = match (self.addresses(host, family).await, &old) {
             (Ok(found), _) => found,
@@ -124,7 +124,7 @@ impl RequestedHosts {
     /// The service as telemetry names it: by the host, as long as there are few.
     fn service(&self, config: &ClusterConfig, host: &str) -> Service {
         let mut named = self.named.lock();
-        let is_named = named.contains(host) || (named.len() < NAMED_MAX && named.insert(host.to_owned()));
+        let is_named = named.contains(host) || (named.len() < HOST_LABELS_MAX && named.insert(host.to_owned()));
         let host = if is_named { host } else { &config.name };
         Service { host: host.to_owned(), name: config.name.to_string(), namespace: String::new() }
     }
@@ -170,7 +170,7 @@ fn endpoint(address: SocketAddr) -> EndpointConfig {
         transport_labels: std::collections::BTreeMap::new(),
         workload: Workload::default(),
         app_port: None,
-        server_name: None,
+        sni: None,
     }
 }
 

@@ -339,7 +339,7 @@ async fn our_proxy_and_envoy_send_the_same_checks_and_enforce_the_decisions() {
         assert_eq!(verdict, Err(String::new()), "a service has to decide");
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
-    // Without the service: denied with the status of the settings, or allowed. What no rule matches is never denied.
+    // Without the service: denied with `statusOnError`, or allowed by `failOpen`. What no rule matches is never denied.
     for (provider, status) in [("down", 503), ("down-open", 200), ("unknown", 403)] {
         apply(&mesh, provider, "ext-authz", "").await;
         for callee in &callees {
@@ -351,7 +351,7 @@ async fn our_proxy_and_envoy_send_the_same_checks_and_enforce_the_decisions() {
             .await;
         }
     }
-    // In a dry run, the service is called, and its denial has no effect. Two enforced providers exclude each other.
+    // In a dry run, the service is called, and its denial has no effect. Two enforced providers are mutually exclusive.
     apply(&mesh, "http", "ext-authz", ", annotations: {istio.io/dry-run: 'true'}").await;
     for (expected, second) in [(200, None), (401, Some("grpc")), (403, Some("http"))] {
         if let Some(provider) = second {

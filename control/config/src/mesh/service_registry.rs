@@ -1,6 +1,6 @@
-//! The hosts of the mesh with their ports and workloads.
+//! The service registry: the hosts of the mesh with their ports and workloads.
 //!
-//! - A change of the configuration replaces the hosts that it affects. All others are shared with the earlier catalog.
+//! - A change of the configuration replaces the hosts that it affects. All others are shared with the earlier service registry.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -24,7 +24,7 @@ use super::{
     record_read,
 };
 
-/// The port of a workload that belongs to a port of a service.
+/// The target port of a service port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
     Number(u16),
@@ -109,9 +109,9 @@ impl Host {
         of_service.chain(of_entry).filter_map(|address| address.parse().ok()).collect()
     }
 
-    /// The host that it is an alias of.
-    pub(crate) fn alias_of(&self) -> Option<&str> {
-        self.stored.spec::<Service>()?.alias_of()
+    /// The target of an `ExternalName` Service.
+    pub(crate) fn external_name(&self) -> Option<&str> {
+        self.stored.spec::<Service>()?.external_name()
     }
 
     /// Whether clients of the namespace `client_namespace` see it.
@@ -132,7 +132,7 @@ impl Host {
 
 /// All hosts of a snapshot.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Catalog {
+pub(crate) struct ServiceRegistry {
     /// By name. Several namespaces may declare the same host. Services come first, then the oldest resource.
     hosts: OrderedMap<String, Vec<Arc<Host>>>,
     /// The names of the hosts that select workloads.
@@ -171,14 +171,14 @@ impl Host {
     }
 }
 
-impl Catalog {
+impl ServiceRegistry {
     /// Indexes the hosts of a snapshot.
     #[cfg(test)]
     pub(crate) fn new(snapshot: &Snapshot) -> Self {
         let empty = Snapshot::empty(snapshot.revision);
-        let mut catalog = Self::default();
-        catalog.update(snapshot, &snapshot.differences(&empty));
-        catalog
+        let mut registry = Self::default();
+        registry.update(snapshot, &snapshot.differences(&empty));
+        registry
     }
 
     /// Applies a change of the configuration to `snapshot`.
@@ -202,7 +202,7 @@ impl Catalog {
         let states = changed.iter().flat_map(|change| change.before.iter().chain(&change.after));
         for id in states.filter_map(|stored| endpoints::service_of(stored)).collect::<HashSet<_>>() {
             let Some(workloads) = endpoints::listed_workloads(snapshot, &id) else { continue };
-            let name = snapshot.domain.full_name(&id.name, &id.namespace);
+            let name = snapshot.domain.fqdn(&id.name, &id.namespace);
             let mut declared = self.hosts.get(&name).cloned().unwrap_or_default();
             if let Some(host) = declared.iter_mut().find(|host| *host.stored.id() == id) {
                 Arc::make_mut(host).workloads = workloads;
@@ -309,7 +309,7 @@ impl Catalog {
         self.hosts.insert(name.to_owned(), replaced);
     }
 
-    /// Records what differs from the catalog `before`.
+    /// Records what differs from the service registry `before`.
     pub(super) fn record_changes(&self, before: &Self, changes: &mut Changes) {
         let is_same = |left: &Vec<Arc<Host>>, right: &Vec<Arc<Host>>| {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))
@@ -353,7 +353,7 @@ impl Catalog {
     pub(crate) fn resolve(&self, name: &str, client_namespace: &str) -> Option<&Arc<Host>> {
         /// Aliases may form a cycle.
         const STEPS_MAX: usize = 8;
-        std::iter::successors(self.find(name, client_namespace), |host| self.find(host.alias_of()?, client_namespace))
+        std::iter::successors(self.find(name, client_namespace), |host| self.find(host.external_name()?, client_namespace))
             .take(STEPS_MAX)
             .last()
     }

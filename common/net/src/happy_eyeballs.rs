@@ -13,7 +13,7 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 ///
 /// # Errors
 /// The errors of all attempts, in the order in which they failed.
-pub async fn first_to_connect<S, T, E, F>(servers: Vec<S>, connect: impl Fn(S) -> F) -> Result<T, Vec<E>>
+pub async fn happy_eyeballs<S, T, E, F>(servers: Vec<S>, connect: impl Fn(S) -> F) -> Result<T, Vec<E>>
 where
     F: Future<Output = Result<T, E>>,
 {
@@ -50,9 +50,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_an_unresponsive_server_delays_the_next() {
         let started = Instant::now();
-        assert_eq!(first_to_connect(vec!["down", "silent", "down", "up"], connect).await, Ok("up"));
+        assert_eq!(happy_eyeballs(vec!["down", "silent", "down", "up"], connect).await, Ok("up"));
         assert_eq!(started.elapsed(), ATTEMPT_DELAY);
-        assert_eq!(first_to_connect(vec!["down", "gone"], connect).await, Err(vec!["down", "gone"]));
-        assert_eq!(first_to_connect(Vec::new(), connect).await, Err(Vec::new()));
+        assert_eq!(happy_eyeballs(vec!["down", "gone"], connect).await, Err(vec!["down", "gone"]));
+        assert_eq!(happy_eyeballs(Vec::new(), connect).await, Err(Vec::new()));
     }
 }
