@@ -47,7 +47,8 @@ impl Subscribers {
     pub(crate) async fn connect(mesh: &Mesh, count: usize, services: usize) -> anyhow::Result<Self> {
         let open_files = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: open_files.maximum, ..open_files })?;
-        let files = obtain(mesh.address(), &mesh.trust_bundle(), fs::read_to_string(mesh.token_file(ACCOUNT))?.trim()).await;
+        let files =
+            obtain(mesh.address(), &mesh.trust_bundle(), fs::read_to_string(mesh.token_file(ACCOUNT))?.trim()).await;
         let svid = Svid::from_pem(files.chain.as_bytes(), files.key.as_bytes())?;
         let credentials = Credentials::new(TrustBundle::from_pem(files.roots.as_bytes())?, Some(svid))?;
         let endpoint = Endpoint::from_shared(format!("https://{}", mesh.address()))?;

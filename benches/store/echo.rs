@@ -187,8 +187,8 @@ fn serve_on_one_core(address: SocketAddr) -> anyhow::Result<()> {
         socket.set_reuseport(true)?;
         socket.bind(address)?;
         let incoming = TcpListenerStream::new(socket.listen(CONNECTIONS_MAX)?);
-        let incoming =
-            incoming.map(|socket| socket.and_then(|socket| socket.set_nodelay(true).map(|()| NonVectoredStream(socket))));
+        let incoming = incoming
+            .map(|socket| socket.and_then(|socket| socket.set_nodelay(true).map(|()| NonVectoredStream(socket))));
         let server = Server::builder()
             .add_service(KvServer::new(Echo))
             .add_service(LeaseServer::new(Echo))

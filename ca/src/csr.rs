@@ -54,7 +54,8 @@ pub(crate) fn public_key(pem: &str) -> Result<Bytes, CsrError> {
     let parameters = info.subject_pki.algorithm.parameters.as_ref().filter(|parameters| parameters.tag() == Tag::Oid);
     let curve = parameters.and_then(|parameters| parameters.as_oid().ok()).map(|curve| curve.to_id_string());
     let signature_algorithm = request.signature_algorithm.algorithm.to_id_string();
-    let algorithm = algorithm(&key_algorithm, curve.as_deref(), &signature_algorithm).ok_or(CsrError::UnsupportedAlgorithm)?;
+    let algorithm =
+        algorithm(&key_algorithm, curve.as_deref(), &signature_algorithm).ok_or(CsrError::UnsupportedAlgorithm)?;
     UnparsedPublicKey::new(algorithm, key)
         .verify(info.raw, &request.signature_value.data)
         .map_err(|_| CsrError::Signature)?;

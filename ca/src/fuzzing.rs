@@ -13,8 +13,8 @@ use x509_parser::{certificate::TbsCertificate, prelude::FromDer};
 
 use crate::{
     Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateMemberToken, CreateToken, DeleteToken,
-    LeafIndex, Issue, Labels, Ledger, LedgerCommand, LedgerResponse, LedgerView, Profile, PublishCa,
-    RevocationTarget, Revoke, RotationStep, Time, TokenId, csr, der,
+    Issue, Labels, LeafIndex, Ledger, LedgerCommand, LedgerResponse, LedgerView, Profile, PublishCa, RevocationTarget,
+    Revoke, RotationStep, Time, TokenId, csr, der,
 };
 
 /// When the ledger is created; its issuing certificate expires 30 days later.

@@ -42,7 +42,7 @@ use self::rate_limits::IssueRateLimits;
 use crate::{
     csr::{self, CsrError},
     ledger::{
-        CaInit, Caller, CreateToken, LeafIndex, Issue, IssuedRecord, Labels, LedgerCommand, LedgerError,
+        CaInit, Caller, CreateToken, Issue, IssuedRecord, Labels, LeafIndex, LedgerCommand, LedgerError,
         LedgerResponse, LedgerView, Profile, Rejection, TrustedCa, WITH_LABELS, in_lineage_of, is_server,
     },
     log::{Log, LogError},
@@ -376,7 +376,8 @@ impl Issuer {
         let mut roots: Vec<_> = self.ledger.trusted_cas()?;
         // The signing CA first.
         roots.sort_by_key(|one| one.issuer_key_id != record.issuer_key_id);
-        let issuing = roots.first().filter(|one| one.issuer_key_id == record.issuer_key_id).ok_or(SignError::NotOurKey)?;
+        let issuing =
+            roots.first().filter(|one| one.issuer_key_id == record.issuer_key_id).ok_or(SignError::NotOurKey)?;
         let issuing = issuing.issuing.clone();
         Ok(Certificate { record, leaf, issuing, roots: roots.into_iter().map(|one| one.root).collect() })
     }
@@ -442,7 +443,10 @@ impl Issuer {
     }
 
     /// Runs cryptography on the blocking thread pool.
-    async fn run_blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, IssueError> {
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, IssueError> {
         let _core = self.crypto.acquire().await.map_err(|_| IssueError::Interrupted)?;
         tokio::task::spawn_blocking(work).await.map_err(|_| IssueError::Interrupted)
     }

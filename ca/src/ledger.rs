@@ -50,7 +50,7 @@ pub use self::{
     listing::{Issued, IssuedPage, IssuedQuery},
     member_token::MemberToken,
     merkle::TreeHead,
-    record::{LeafIndex, IssuedRecord},
+    record::{IssuedRecord, LeafIndex},
     rejection::Rejection,
     revocation::{Revocation, RevocationTarget, Revoke},
     tokens::{TokenId, UnusedToken},

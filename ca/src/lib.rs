@@ -46,7 +46,7 @@ pub use issuer::{
 };
 pub use ledger::{
     Admit, AdvanceRotation, AttestedWorkload, CaInit, CaPhase, Caller, ClaimApp, CreateMemberToken, CreateToken,
-    DecodeError, Delegator, DeleteToken, LeafIndex, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels,
+    DecodeError, Delegator, DeleteToken, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels, LeafIndex,
     Ledger, LedgerCommand, LedgerError, LedgerResponse, LedgerView, Lineage, MemberToken, Outcome, Profile, PublishCa,
     Rejection, Revocation, RevocationTarget, Revoke, RotationStep, TokenId, TreeHead, TrustedCa, UnusedToken,
     UnusedTokens,

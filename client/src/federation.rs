@@ -3,8 +3,8 @@
 //! The messages are documented in `meshstore/federation.proto`.
 
 pub use proto::federation::{
-    Addresses, Gateway, GeneratePeeringTokenRequest, JoinRequest, JoinResponse, ListLaggingResponse, ListPeersResponse, PeerStatus,
-    VerifyRequest, VerifyResponse,
+    Addresses, Gateway, GeneratePeeringTokenRequest, JoinRequest, JoinResponse, ListLaggingResponse, ListPeersResponse,
+    PeerStatus, VerifyRequest, VerifyResponse,
 };
 use proto::federation::{ListLaggingRequest, ListPeersRequest, federation_client::FederationClient};
 

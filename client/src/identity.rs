@@ -2,14 +2,14 @@
 //!
 //! The messages are documented in `meshstore/ca.proto`.
 
+pub use proto::ca::{
+    Attestation, DeleteJoinTokenResponse, IssueCertificateRequest, IssueCertificateResponse, IssuedCertificate,
+    JoinTokenInfo, ListIssuedRequest, ListIssuedResponse, ListJoinTokensResponse, ProveRequest, ProveResponse,
+    attestation::Kind,
+};
 use proto::ca::{
     DeleteJoinTokenRequest, GetBundleRequest, ListJoinTokensRequest,
     certificate_authority_client::CertificateAuthorityClient, jwt_svids_client::JwtSvidsClient,
-};
-pub use proto::ca::{
-    DeleteJoinTokenResponse, Attestation, IssueCertificateRequest, IssueCertificateResponse, IssuedCertificate,
-    JoinTokenInfo, ListIssuedRequest, ListIssuedResponse, ListJoinTokensResponse, ProveRequest, ProveResponse,
-    attestation::Kind,
 };
 
 use crate::{

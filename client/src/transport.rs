@@ -109,15 +109,20 @@ impl Transport {
         }
         let login = config.user.clone().map(|user| Arc::new(Login::new(user)));
         let channel = |name: &str| AuthChannel { channel: InnerChannel::Network(dial(name)), login: login.clone() };
-        let endpoint =
-            |name: &String| Endpoint { name: name.clone(), calls: channel(name), watches: channel(name), metrics: None };
+        let endpoint = |name: &String| Endpoint {
+            name: name.clone(),
+            calls: channel(name),
+            watches: channel(name),
+            metrics: None,
+        };
         let endpoints = config.endpoints.iter().map(endpoint).collect();
         Ok(Self::new(endpoints, config.request_timeout, login))
     }
 
     pub(crate) fn in_process(routes: Routes) -> Self {
         let channel = AuthChannel { channel: InnerChannel::InProcess(routes), login: None };
-        let endpoint = Endpoint { name: "in-process".to_owned(), calls: channel.clone(), watches: channel, metrics: None };
+        let endpoint =
+            Endpoint { name: "in-process".to_owned(), calls: channel.clone(), watches: channel, metrics: None };
         Self::new(vec![endpoint], Config::default().request_timeout, None)
     }
 
@@ -365,7 +370,9 @@ impl Service<Request<Body>> for AuthChannel {
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         match &mut self.channel {
             InnerChannel::Network(channel) => channel.poll_ready(context).map_err(Into::into),
-            InnerChannel::InProcess(routes) => Service::<Request<Body>>::poll_ready(routes, context).map_err(Into::into),
+            InnerChannel::InProcess(routes) => {
+                Service::<Request<Body>>::poll_ready(routes, context).map_err(Into::into)
+            }
         }
     }
 

@@ -47,7 +47,11 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
     ("meshstore.mesh.v1.Mesh", &["Get", "Check"], Users(Viewer)),
     ("meshstore.federation.v1.Federation", &["ListPeers"], Users(Viewer)),
     ("meshstore.mesh.v1.Mesh", &["Apply", "Delete"], Users(Editor)),
-    ("meshstore.federation.v1.Federation", &["GeneratePeeringToken", "Join", "ListLagging", "Verify"], Users(Administrator)),
+    (
+        "meshstore.federation.v1.Federation",
+        &["GeneratePeeringToken", "Join", "ListLagging", "Verify"],
+        Users(Administrator),
+    ),
     ("meshstore.mesh.v1.Hosts", &["ListHosts", "DrainHost", "RemoveHost"], Users(Administrator)),
     ("meshstore.member.v1.Membership", &["CreateMemberToken"], Users(Administrator)),
     (

@@ -15,7 +15,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     body::MirrorBudget,
-    resolve::{HostFailure, DynamicForwardProxy},
+    resolve::{DynamicForwardProxy, HostFailure},
     snapshot::{AwaitedHosts, Snapshot, host_of_authority},
     telemetry::Telemetry,
 };

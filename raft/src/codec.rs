@@ -20,7 +20,7 @@ use openraft::EntryPayload;
 use crate::{
     Node, RaftError,
     membership::MemberSet,
-    start_history::{AcknowledgedEntry, Disk, LastSeen, BOOT_IDS_MAX},
+    start_history::{AcknowledgedEntry, BOOT_IDS_MAX, Disk, LastSeen},
     types::{COUNT_MAX, Entry, LogId, Membership, Proposal, StoredMembership, Tag, Vote, log_id},
 };
 

@@ -56,7 +56,7 @@ pub struct Config {
     pub entry_bytes_max: usize,
     /// Entries of this member that may be proposed and not yet applied. Further commands wait. Default 16.
     pub entries_in_flight_max: u32,
-    /// Maximum number of bytes of entries in one AppendEntries request, unless a single entry is longer. Default 1 MiB.
+    /// Maximum number of bytes of entries in one `AppendEntries` request, unless a single entry is longer. Default 1 MiB.
     pub append_bytes_max: usize,
     /// Size of the chunks in which a checkpoint is sent. Default 512 KiB; at most 4 MiB.
     pub checkpoint_chunk_bytes: usize,

@@ -120,7 +120,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        codec::{Identity, BootIds},
+        codec::{BootIds, Identity},
         start_history::{Disk, LastSeen},
         types::{Entry, Vote},
     };

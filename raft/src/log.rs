@@ -44,7 +44,7 @@ use crate::{
     codec::payload_bytes,
     fatal::Fatal,
     log::{
-        cache::{LogCache, IndexRange},
+        cache::{IndexRange, LogCache},
         writer::{Change, Operation},
     },
     start_history::LastSeen,

@@ -133,8 +133,19 @@ impl<M: StateMachine> Raft<M> {
 
     /// Starts the tasks around openraft.
     fn run(parts: Parts<M::Response>, openraft: Openraft) -> Self {
-        let Parts { config, fatal, pending, apply_handle, progress, peers, stall, last_vote, log_fsync_durations, threads, log } =
-            parts;
+        let Parts {
+            config,
+            fatal,
+            pending,
+            apply_handle,
+            progress,
+            peers,
+            stall,
+            last_vote,
+            log_fsync_durations,
+            threads,
+            log,
+        } = parts;
         let apply::Progress { applied, member_set, version: _ } = progress;
         let tasks = TaskTracker::new();
         let stop = CancellationToken::new();

@@ -392,7 +392,10 @@ impl Peer for Service {
         Ok(Response::new(responses.boxed()))
     }
 
-    async fn transfer_leader(&self, request: Request<pb::TransferLeaderRequest>) -> Result<Response<pb::TransferLeaderResponse>, Status> {
+    async fn transfer_leader(
+        &self,
+        request: Request<pb::TransferLeaderRequest>,
+    ) -> Result<Response<pb::TransferLeaderResponse>, Status> {
         let (authenticated, request) = split_request(request);
         let sender = self.0.check_caller(authenticated, request.header.as_ref()).await?;
         Inner::own_vote(sender, request.vote.as_ref())?;

@@ -292,7 +292,9 @@ impl Args {
     async fn network(&self, workers: usize, servers: &[ServerAddress]) -> Result<Option<NetworkNamespace>, Failure> {
         if self.capture == CaptureMode::ProxyVariables {
             if !self.hide.is_empty() {
-                return Err(Failure::bad_args("--hide needs a mount namespace").hint("leave out --capture proxy-variables"));
+                return Err(
+                    Failure::bad_args("--hide needs a mount namespace").hint("leave out --capture proxy-variables")
+                );
             }
             return Ok(None);
         }

@@ -49,7 +49,8 @@ async fn a_link_signs_one_browser_in() {
     let sign_in = json!({ "token": token }).to_string();
     let is_json = ("content-type", "application/json");
     let own_origin = format!("http://{at}");
-    let cross_origin = send(at, Method::POST, "/v1/session", &[is_json, ("origin", "http://evil.example")], &sign_in).await;
+    let cross_origin =
+        send(at, Method::POST, "/v1/session", &[is_json, ("origin", "http://evil.example")], &sign_in).await;
     assert_eq!(cross_origin.status, 403, "{}", cross_origin.body);
     let signed_in = send(at, Method::POST, "/v1/session", &[is_json, ("origin", &own_origin)], &sign_in).await;
     assert_eq!(signed_in.status, 200, "{}", signed_in.body);

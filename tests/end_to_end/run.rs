@@ -3,11 +3,11 @@
 //! Each test has a host of its own, without a link to others, on which default ports are free.
 
 mod clustered;
+mod graceful_shutdown;
 pub(crate) mod host;
 mod killed;
 mod languages;
 mod protocols;
-mod graceful_shutdown;
 mod transparency;
 mod zero_downtime;
 

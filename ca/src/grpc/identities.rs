@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use proto::ca::{
-    DeleteJoinTokenRequest, DeleteJoinTokenResponse, Attestation, IssueCertificateRequest, IssueCertificateResponse,
+    Attestation, DeleteJoinTokenRequest, DeleteJoinTokenResponse, IssueCertificateRequest, IssueCertificateResponse,
     IssuedCertificate, JoinTokenInfo, ListIssuedRequest, ListIssuedResponse, ListJoinTokensRequest,
     ListJoinTokensResponse, ProveRequest, ProveResponse, attestation::Kind,
 };
@@ -13,7 +13,7 @@ use types::{Namespace, ServiceAccount, SpiffeId};
 use super::{invalid, requested_ttl, revocation, status};
 use crate::{
     issuer::{IssueError, Issuer, Proof},
-    ledger::{Caller, LeafIndex, Issued, IssuedQuery, TokenId, UnusedToken, is_server},
+    ledger::{Caller, Issued, IssuedQuery, LeafIndex, TokenId, UnusedToken, is_server},
     profile::decode_hex,
     time::Time,
 };
@@ -57,7 +57,10 @@ fn listed(issued: &Issued) -> IssuedCertificate {
         not_before: record.not_before.to_wire(),
         not_after: record.not_after.to_wire(),
         leaf_index: record.leaf_index.get(),
-        attestation: issued.caller.as_ref().map(|caller| Attestation { kind: Some(attestation(caller, &record.spiffe_id)) }),
+        attestation: issued
+            .caller
+            .as_ref()
+            .map(|caller| Attestation { kind: Some(attestation(caller, &record.spiffe_id)) }),
         labels: record.labels.clone().into_iter().collect(),
         key_hash: const_hex::encode(record.spki_hash),
         authority_key_id: const_hex::encode(record.issuer_key_id),

@@ -199,7 +199,8 @@ async fn administration_is_for_the_administrator() {
     }
     let mut admin = server.admin().await;
     let three = ListIssuedRequest { limit: 3, ..ListIssuedRequest::default() };
-    let ListIssuedResponse { certificates: listed, next_page_token } = admin.list_issued(three).await.unwrap().into_inner();
+    let ListIssuedResponse { certificates: listed, next_page_token } =
+        admin.list_issued(three).await.unwrap().into_inner();
     assert_eq!((listed.len(), listed[2].leaf_index), (3, next_page_token));
     let row = listed.iter().find(|row| row.spiffe_id == workload.record.spiffe_id.to_string()).unwrap();
     assert_eq!(row.serial, const_hex::encode(workload.record.serial));

@@ -13,7 +13,7 @@ use crate::{ledger::AttestedWorkload, registration_policy::RegistrationPolicy};
 const IDENTITY: &str = "ImpersonatedIdentity";
 const SELECTORS: &str = "Selectors";
 const REPLACES: &str = "ReplacesSerial";
-/// Maximum number of selectors of a workload, and the longest one. That is Linux's `PATH_MAX`.
+/// Maximum number of selectors of a workload, and the longest one. A path of `PATH_MAX` bytes fits.
 const SELECTORS_MAX: usize = 16;
 const SELECTOR_BYTES_MAX: usize = 4200;
 

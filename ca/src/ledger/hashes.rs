@@ -35,7 +35,11 @@ impl Ledger {
         }
         let size = self.head.tree.size();
         if size.is_multiple_of(GROUP) {
-            self.rows.put(batch, key::group_expiry(self.head.time.saturating_add(RETENTION), size / GROUP - 1), Bytes::new());
+            self.rows.put(
+                batch,
+                key::group_expiry(self.head.time.saturating_add(RETENTION), size / GROUP - 1),
+                Bytes::new(),
+            );
             self.prune_hashes(batch)?;
         }
         Ok(())

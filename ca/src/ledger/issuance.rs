@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use types::SpiffeId;
 
 use super::{
-    Accepted, Caller, CheckError, LeafIndex, Issue, IssuedRecord, Labels, Ledger, LedgerError, LedgerResponse,
+    Accepted, Caller, CheckError, Issue, IssuedRecord, Labels, LeafIndex, Ledger, LedgerError, LedgerResponse,
     Position, Profile, Rejection, TokenId, is_system,
     record::{RequestId, Token, key},
     require_valid,

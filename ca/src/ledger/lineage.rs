@@ -14,7 +14,7 @@ use engine::Batch;
 use types::SpiffeId;
 
 use super::{
-    Caller, CheckError, LeafIndex, Issue, IssuedRecord, Ledger, LedgerError, LedgerView, RECORD_GRACE, Rejection,
+    Caller, CheckError, Issue, IssuedRecord, LeafIndex, Ledger, LedgerError, LedgerView, RECORD_GRACE, Rejection,
     RevocationTarget, is_system, record::key, rows::Rows,
 };
 use crate::{
@@ -191,7 +191,11 @@ impl Ledger {
             record.token = parent.token;
             let retention = parent.not_after.since(parent.not_before) * KEY_LIFETIMES + RECORD_GRACE;
             let row = key::parent_key(&parent.spki_hash, &parent.serial);
-            self.rows.put(batch, key::parent_key_expiry(parent.not_after.saturating_add(retention), &row), Bytes::new());
+            self.rows.put(
+                batch,
+                key::parent_key_expiry(parent.not_after.saturating_add(retention), &row),
+                Bytes::new(),
+            );
             self.rows.put(batch, row, parent.leaf_index.encode());
         }
         let is_renewable = match caller {

@@ -7,7 +7,7 @@ use engine::Engine;
 use super::{
     Caller, LedgerCommand, LedgerError, LedgerView, Revocation, SPACE,
     lineage::record_of,
-    record::{LeafIndex, IssuedRecord, key},
+    record::{IssuedRecord, LeafIndex, key},
     rows::Rows,
     view::head,
 };

@@ -7,7 +7,7 @@ use engine::Batch;
 
 use super::{
     Ledger, LedgerError,
-    record::{LeafIndex, IssuedRecord, key},
+    record::{IssuedRecord, LeafIndex, key},
 };
 use crate::time::Time;
 

@@ -18,7 +18,7 @@ use types::SpiffeId;
 use super::{
     CheckError, Ledger, LedgerError, LedgerResponse, LedgerView, Rejection, SPACE, TokenId, is_server,
     lineage::{self, Ancestor},
-    record::{LeafIndex, IssuedRecord, Token, key},
+    record::{IssuedRecord, LeafIndex, Token, key},
     require_valid,
     rows::Rows,
 };

@@ -17,7 +17,7 @@ use super::{
     command::{AdvanceRotation, CaInit, PublishCa, RotationStep},
     is_server,
     listing::{Issued, IssuedQuery},
-    record::{LeafIndex, IssuedRecord, key},
+    record::{IssuedRecord, LeafIndex, key},
     require_valid,
 };
 use crate::{

@@ -12,7 +12,7 @@ use super::{
     LedgerError, MemberToken, SPACE,
     command::CaInit,
     merkle::TreeHead,
-    record::{LeafIndex, Head, IssuedRecord, Token, key},
+    record::{Head, IssuedRecord, LeafIndex, Token, key},
 };
 use crate::{codec::DecodeError, time::Time};
 

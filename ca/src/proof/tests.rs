@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::{
-    LeafIndex, Labels, LedgerCommand, LedgerView,
+    Labels, LeafIndex, LedgerCommand, LedgerView,
     ledger::CreateToken,
     testing::{START, TestCa, TestLog, ca_init, csr, id, time},
 };

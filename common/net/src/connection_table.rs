@@ -232,7 +232,7 @@ mod tests {
     fn the_network_with_most_idle_connections_loses_its_oldest() {
         let all = ConnectionTable::new("test", 3);
         let admit = |address: &str| all.admit(address.parse::<IpAddr>().unwrap()).unwrap();
-        let mut slots = ["10.0.0.9", "2001:db8::1", "2001:db8::2", "10.0.0.2"].map(enter);
+        let mut slots = ["10.0.0.9", "2001:db8::1", "2001:db8::2", "10.0.0.2"].map(admit);
         assert_eq!(open(&mut slots), [true, false, true, true]);
     }
 

@@ -169,7 +169,8 @@ impl Connector {
         let endpoint = uri.authority().map_or_else(String::new, |authority| authority.as_str().to_owned());
 
         let timed_out = || ConnectorError::Timeout { endpoint: endpoint.clone() };
-        let tcp = timeout(CONNECT_TIMEOUT, self.connect_tcp(&host, port, &endpoint)).await.map_err(|_| timed_out())??;
+        let tcp =
+            timeout(CONNECT_TIMEOUT, self.connect_tcp(&host, port, &endpoint)).await.map_err(|_| timed_out())??;
         let Some(tls) = self.tls else {
             return Ok(TokioIo::new(ClientStream { stream: Revocable::new(Stream::Left(tcp), None), own: None }));
         };

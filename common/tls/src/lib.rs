@@ -40,7 +40,7 @@ pub use handshake_error::{
 };
 pub use peer::{PeerError, PeerInfo, not_after, peer_id};
 pub use pem::{
-    certificate_pem, certificates_in_file, private_key_pem, spki_hash, read_pem_file, revocation_list_pem,
+    certificate_pem, certificates_in_file, private_key_pem, read_pem_file, revocation_list_pem, spki_hash,
     write_private, write_public,
 };
 pub use pinned::{CaCertHash, pinned_client_config};

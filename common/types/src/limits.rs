@@ -167,7 +167,8 @@ mod tests {
 
     #[test]
     fn a_declared_limit_has_a_name_a_default_and_a_description() {
-        let found: Vec<_> = Example::default().list().into_iter().map(|one| (one.name, one.value, one.description)).collect();
+        let found: Vec<_> =
+            Example::default().list().into_iter().map(|one| (one.name, one.value, one.description)).collect();
         let expected = [
             ("connections-max", "100", "Open connections, of all clients together."),
             ("message-bytes-max", "64KiB", "Bytes of a message."),

@@ -42,7 +42,7 @@ use super::{
 };
 
 pub use self::{
-    balancing::{Algorithm, LoadBalancerConfig, ConsistentHash},
+    balancing::{Algorithm, ConsistentHash, LoadBalancerConfig},
     dns::{Dns, DnsType, Family, HostPort, Refresh},
     hash_key::{hash_of_ip, xxhash},
     health_check::{CheckMethod, HealthCheckConfig, HttpCheck},

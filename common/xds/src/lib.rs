@@ -54,9 +54,9 @@ pub use action::{Action, DirectResponse, Forward, Redirect, Target};
 pub use check::{CheckError, UnknownName, check_expression, check_log_format};
 pub use client_certificate::ClientCertificate;
 pub use cluster::{
-    Algorithm, LoadBalancerConfig, CheckMethod, ClusterConfig, Discovery, Dns, DnsType, EndpointConfig, EndpointId, Family,
-    ConsistentHash, HealthCheckConfig, HostPort, HttpCheck, Keepalive, Locality, OutlierDetection, Protocol, Refresh,
-    RetryBudget, Service, TcpTimeouts, Thresholds, Workload, endpoints, hash_of_ip, xxhash,
+    Algorithm, CheckMethod, ClusterConfig, ConsistentHash, Discovery, Dns, DnsType, EndpointConfig, EndpointId, Family,
+    HealthCheckConfig, HostPort, HttpCheck, Keepalive, LoadBalancerConfig, Locality, OutlierDetection, Protocol,
+    Refresh, RetryBudget, Service, TcpTimeouts, Thresholds, Workload, endpoints, hash_of_ip, xxhash,
 };
 pub use connection::{ConnectionInfo, Direction};
 pub use edge_tls::{ClientValidation, EdgeTls, SecretFiles, SecretSource};
@@ -81,7 +81,7 @@ pub use request::{DryRun, FilterRequest, LocalReply};
 pub use retry::RetryPolicy;
 pub use route::{Route, RouteTable, is_grpc};
 pub use secret::{MeshRoots, Secret, SecretContent};
-pub use tls_context::{DownstreamTls, Transport, TlsOrigination};
+pub use tls_context::{DownstreamTls, TlsOrigination, Transport};
 pub use tracing::{SpanTarget, Tracing};
 pub use verdict::{Verdict, VerdictError, connection_verdict, request_verdict};
 pub use wire::{XdsError, unpack};

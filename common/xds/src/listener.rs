@@ -482,7 +482,12 @@ impl HttpConfig {
     pub fn forwards_original_path(&self, route: &Route) -> bool {
         self.normalizes_internally
             && !route.depends_on_path
-            && !self.filters.of_route(Some(&route.filters)).any(HttpFilter::reads_path)
+            && !self.filters_read_path(route)
+    }
+
+    /// Whether a filter of this route decides by the path.
+    pub fn filters_read_path(&self, route: &Route) -> bool {
+        self.filters.of_route(Some(&route.filters)).any(HttpFilter::reads_path)
     }
 
     /// How its requests are normalized.

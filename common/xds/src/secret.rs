@@ -71,8 +71,8 @@ impl Secret {
             let domain = TrustDomain::parse(domain).map_err(|error| XdsError::bad("name", error))?;
             let name = wire.name.as_str().into();
             let MeshRoots { roots, crls } = MeshRoots::compile(wire)?;
-            let bundle = TrustBundle::federated(&domain, &roots, &crls)
-                .map_err(|error| XdsError::bad("trusted_ca", error))?;
+            let bundle =
+                TrustBundle::federated(&domain, &roots, &crls).map_err(|error| XdsError::bad("trusted_ca", error))?;
             return Ok(Self { name, content: SecretContent::Federated(bundle) });
         }
         let content = match wire.r#type.take() {

@@ -6,8 +6,9 @@ use ca::proof;
 use control::require_role;
 use proto::ca::{ProveRequest, proofs_client::ProofsClient};
 use proto::federation::{
-    GeneratePeeringTokenRequest, GeneratePeeringTokenResponse, JoinRequest, JoinResponse, ListLaggingRequest, ListLaggingResponse,
-    ListPeersRequest, ListPeersResponse, VerifyRequest, VerifyResponse, federation_server::Federation,
+    GeneratePeeringTokenRequest, GeneratePeeringTokenResponse, JoinRequest, JoinResponse, ListLaggingRequest,
+    ListLaggingResponse, ListPeersRequest, ListPeersResponse, VerifyRequest, VerifyResponse,
+    federation_server::Federation,
 };
 use tonic::{Request, Response, Status};
 use types::UserRole;
@@ -20,9 +21,14 @@ pub(crate) struct AdminService(pub(crate) Arc<Config>);
 
 #[tonic::async_trait]
 impl Federation for AdminService {
-    async fn generate_peering_token(&self, request: Request<GeneratePeeringTokenRequest>) -> Result<Response<GeneratePeeringTokenResponse>, Status> {
+    async fn generate_peering_token(
+        &self,
+        request: Request<GeneratePeeringTokenRequest>,
+    ) -> Result<Response<GeneratePeeringTokenResponse>, Status> {
         require_role(&request, UserRole::Administrator)?;
-        Ok(Response::new(GeneratePeeringTokenResponse { token: peering_token::generate(&self.0, request.into_inner()).await? }))
+        Ok(Response::new(GeneratePeeringTokenResponse {
+            token: peering_token::generate(&self.0, request.into_inner()).await?,
+        }))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {

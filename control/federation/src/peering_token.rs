@@ -12,7 +12,7 @@ use client::{Delete, Get, Put};
 use control::{Change, Mode};
 use prost::Message;
 use proto::federation::{
-    AcceptRequest, Addresses, PeeringToken, GeneratePeeringTokenRequest, JoinRequest, JoinResponse, PeerClusterInfo,
+    AcceptRequest, Addresses, GeneratePeeringTokenRequest, JoinRequest, JoinResponse, PeerClusterInfo, PeeringToken,
     peering_tokens_client::PeeringTokensClient, peering_tokens_server::PeeringTokens,
 };
 use resources::{

@@ -21,7 +21,9 @@ pub use document::{
     Code, Problem, closest, did_you_mean,
     field::{GoDuration, Percent, StringMatch},
 };
-pub use host::{MESH, Protocol, ROOT_NAMESPACE, Resolution, Subnet, covers, more_specific, intersection, selects, visible};
+pub use host::{
+    MESH, Protocol, ROOT_NAMESPACE, Resolution, Subnet, covers, intersection, more_specific, selects, visible,
+};
 pub use kinds::{
     Check, CipherError, Id, Issue, KEY_PREFIX, Kind, KindFilter, Metadata, Resource, Spec, Stored, Typed,
     UnreadableResource, is_dns_label,

@@ -7,7 +7,7 @@ use proto::envoy::{
     },
 };
 
-use super::session::{ResourceNames, Request, Response};
+use super::session::{Request, ResourceNames, Response};
 use crate::registry::Protocol;
 
 /// The name of the control plane in responses.

@@ -45,7 +45,7 @@ pub struct CreateJoinTokenRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateJoinTokenResponse {
-    /// Secret. The server keeps only a hash of it.
+    /// Secret. The CA keeps only a hash of it.
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -56,9 +56,9 @@ pub struct CreateJoinTokenResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListJoinTokensRequest {
-    /// `next` of the previous page; empty for the first.
+    /// `next_page_token` of the previous page; empty for the first.
     #[prost(string, tag = "1")]
-    pub after: ::prost::alloc::string::String,
+    pub page_token: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JoinTokenInfo {
@@ -83,7 +83,7 @@ pub struct ListJoinTokensResponse {
     pub tokens: ::prost::alloc::vec::Vec<JoinTokenInfo>,
     /// Where the next page starts; empty after the last one.
     #[prost(string, tag = "2")]
-    pub next: ::prost::alloc::string::String,
+    pub next_page_token: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteJoinTokenRequest {
@@ -109,7 +109,7 @@ pub struct CreateCredentialRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateCredentialResponse {
-    /// One PEM block for each certificate: the administrator's first, the root last.
+    /// One PEM block for each certificate: the leaf first, the root last.
     #[prost(string, repeated, tag = "1")]
     pub cert_chain: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "2")]
@@ -133,7 +133,7 @@ pub struct IssueCertificateRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IssueCertificateResponse {
-    /// One PEM block for each certificate: the application's first, the root last.
+    /// One PEM block for each certificate: the leaf first, the root last.
     #[prost(string, repeated, tag = "1")]
     pub cert_chain: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "2")]
@@ -183,9 +183,9 @@ pub struct ListIssuedRequest {
     /// successor.
     #[prost(int64, tag = "1")]
     pub limit: i64,
-    /// `next` of the previous page; 0 starts with the newest certificate.
+    /// `next_page_token` of the previous page; 0 starts with the newest certificate.
     #[prost(uint64, tag = "2")]
-    pub before: u64,
+    pub page_token: u64,
     /// Only certificates of this namespace, and of this service account; empty means all.
     #[prost(string, tag = "3")]
     pub namespace: ::prost::alloc::string::String,
@@ -195,14 +195,14 @@ pub struct ListIssuedRequest {
     #[prost(string, tag = "5")]
     pub serial: ::prost::alloc::string::String,
 }
-/// How the caller proved that it may have the identity.
+/// How the caller was attested.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Evidence {
-    #[prost(oneof = "evidence::Kind", tags = "1, 2, 3, 4, 5")]
-    pub kind: ::core::option::Option<evidence::Kind>,
+pub struct Attestation {
+    #[prost(oneof = "attestation::Kind", tags = "1, 2, 3, 4, 5")]
+    pub kind: ::core::option::Option<attestation::Kind>,
 }
-/// Nested message and enum types in `Evidence`.
-pub mod evidence {
+/// Nested message and enum types in `Attestation`.
+pub mod attestation {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Kind {
         /// By the join token with this ID.
@@ -237,22 +237,22 @@ pub struct IssuedCertificate {
     pub not_before: i64,
     #[prost(int64, tag = "5")]
     pub not_after: i64,
-    /// The number of the ledger's entry.
+    /// Its leaf index in the ledger.
     #[prost(uint64, tag = "6")]
-    pub entry_number: u64,
+    pub leaf_index: u64,
     #[prost(message, optional, tag = "7")]
-    pub evidence: ::core::option::Option<Evidence>,
+    pub attestation: ::core::option::Option<Attestation>,
     /// Labels that a workload with this certificate must have.
     #[prost(map = "string, string", tag = "8")]
     pub labels: ::std::collections::HashMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// SHA-256 of the public key (`SubjectPublicKeyInfo`), and the identifier of the key that signed it, lower-case hexadecimal.
+    /// SHA-256 of the public key (`SubjectPublicKeyInfo`), and the certificate's authority key identifier, lower-case hexadecimal.
     #[prost(string, tag = "9")]
     pub key_hash: ::prost::alloc::string::String,
     #[prost(string, tag = "10")]
-    pub issuer_key: ::prost::alloc::string::String,
+    pub authority_key_id: ::prost::alloc::string::String,
     /// The administrator who revoked it, and the reason. Empty if it is valid.
     #[prost(string, tag = "11")]
     pub revoked: ::prost::alloc::string::String,
@@ -266,7 +266,7 @@ pub struct ListIssuedResponse {
     pub certificates: ::prost::alloc::vec::Vec<IssuedCertificate>,
     /// Where the next page starts; 0 after the last one.
     #[prost(uint64, tag = "2")]
-    pub next: u64,
+    pub next_page_token: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateCaRequest {
@@ -324,7 +324,7 @@ pub struct RotateCaResponse {}
 pub struct ListCasRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrustedCa {
-    /// The identifier of the issuing key, lower-case hexadecimal.
+    /// The subject key identifier of the issuing certificate, lower-case hexadecimal.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
     #[prost(enumeration = "trusted_ca::Phase", tag = "2")]
@@ -402,7 +402,7 @@ pub struct ProveRequest {
 pub struct ProveResponse {
     #[prost(uint64, tag = "1")]
     pub tree_size: u64,
-    /// Milliseconds since 1970.
+    /// Unix milliseconds.
     #[prost(uint64, tag = "2")]
     pub timestamp: u64,
     #[prost(bytes = "bytes", tag = "3")]
@@ -413,14 +413,14 @@ pub struct ProveResponse {
     /// The certificate of the key that signed the tree head, DER.
     #[prost(bytes = "bytes", tag = "5")]
     pub issuing_certificate: ::prost::bytes::Bytes,
-    /// The ledger's entry of the certificate, its index, and the path from it to the root.
+    /// The inclusion proof: the certificate's ledger entry, its leaf index, and its audit path.
     #[prost(bytes = "bytes", tag = "6")]
     pub leaf_input: ::prost::bytes::Bytes,
     #[prost(uint64, tag = "7")]
     pub leaf_index: u64,
     #[prost(bytes = "bytes", repeated, tag = "8")]
     pub audit_path: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// The proof that the earlier tree is a prefix of this one.
+    /// The consistency proof that the earlier tree is a prefix of this one.
     #[prost(bytes = "bytes", repeated, tag = "9")]
     pub consistency: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
@@ -759,7 +759,7 @@ pub mod certificate_authority_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Proves that the ledger contains a certificate, and that nothing was changed since an earlier tree head.
+        /// Returns an inclusion proof for a certificate, and a consistency proof from an earlier tree head.
         pub async fn prove(
             &mut self,
             request: impl tonic::IntoRequest<super::ProveRequest>,
@@ -864,7 +864,7 @@ pub mod certificate_authority_server {
             &self,
             request: tonic::Request<super::ListCasRequest>,
         ) -> std::result::Result<tonic::Response<super::ListCasResponse>, tonic::Status>;
-        /// Proves that the ledger contains a certificate, and that nothing was changed since an earlier tree head.
+        /// Returns an inclusion proof for a certificate, and a consistency proof from an earlier tree head.
         async fn prove(
             &self,
             request: tonic::Request<super::ProveRequest>,

@@ -278,10 +278,10 @@ pub struct ProxyState {
     pub protocol: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "5")]
     pub types: ::prost::alloc::vec::Vec<TypeStatus>,
-    /// The version of the mesh's roots and revocation lists that the proxy has acknowledged: the number of ledger entries that
+    /// The version of the mesh's trust bundle and CRLs that the proxy has acknowledged: the number of ledger entries that
     /// they contain at least. 0: the proxy does not get them here.
     #[prost(int64, tag = "6")]
-    pub roots_version: i64,
+    pub trust_bundle_version: i64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RegisterRequest {
@@ -381,7 +381,7 @@ pub struct ProbesResponse {
     #[prost(message, optional, tag = "1")]
     pub probe: ::core::option::Option<Probe>,
 }
-/// The readiness probe of a workload. The server has filled in all defaults.
+/// The readiness probe of a workload. The control plane has filled in all defaults.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Probe {
     #[prost(uint32, tag = "1")]
@@ -394,16 +394,16 @@ pub struct Probe {
     pub success_threshold: u32,
     #[prost(uint32, tag = "5")]
     pub failure_threshold: u32,
-    /// IP:PORT, in the workload's network.
+    /// IP:PORT, in the workload's network namespace.
     #[prost(string, tag = "6")]
     pub address: ::prost::alloc::string::String,
-    /// Without a request, an accepted connection is enough.
+    /// Without a request, it is a TCP probe.
     #[prost(oneof = "probe::Request", tags = "7, 8")]
     pub request: ::core::option::Option<probe::Request>,
 }
 /// Nested message and enum types in `Probe`.
 pub mod probe {
-    /// Without a request, an accepted connection is enough.
+    /// Without a request, it is a TCP probe.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Request {
         #[prost(message, tag = "7")]
@@ -1735,7 +1735,7 @@ pub mod hosts_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Hosts", "ListHosts"));
             self.inner.unary(req, path, codec).await
         }
-        /// Takes the workloads of a host out of all endpoints, or lets them register again.
+        /// Deregisters the workloads of a host, or lets them register again.
         pub async fn drain_host(
             &mut self,
             request: impl tonic::IntoRequest<super::DrainHostRequest>,
@@ -1808,7 +1808,7 @@ pub mod hosts_server {
             tonic::Response<super::ListHostsResponse>,
             tonic::Status,
         >;
-        /// Takes the workloads of a host out of all endpoints, or lets them register again.
+        /// Deregisters the workloads of a host, or lets them register again.
         async fn drain_host(
             &self,
             request: tonic::Request<super::DrainHostRequest>,
@@ -2185,7 +2185,7 @@ pub struct Traffic {
     /// Requests without a response.
     #[prost(uint64, tag = "4")]
     pub no_response: u64,
-    /// Requests by duration. The upper bounds are those of Istio's metrics, in milliseconds: 0.5, 1, 5, 10, 25, 50, 100, 250,
+    /// A histogram of request durations. The upper bounds are those of Istio's metrics, in milliseconds: 0.5, 1, 5, 10, 25, 50, 100, 250,
     /// 500, 1000, 2500, 5000, 10000, 30000, 60000, 300000, 600000, 1800000, 3600000, and none.
     #[prost(uint64, repeated, tag = "5")]
     pub durations: ::prost::alloc::vec::Vec<u64>,
@@ -2199,7 +2199,7 @@ pub struct Traffic {
     /// Those that were closed.
     #[prost(uint64, tag = "9")]
     pub closed_connections: u64,
-    /// Requests by the size of their bodies in bytes, and by that of their responses. The numbers of the upper bounds are those of
+    /// Histograms of request and response body sizes in bytes. The bucket bounds are those of
     /// `durations`.
     #[prost(uint64, repeated, tag = "10")]
     pub request_sizes: ::prost::alloc::vec::Vec<u64>,
@@ -2213,7 +2213,7 @@ pub struct Traffic {
 pub struct ObserveRequest {
     /// Only what the responding member knows. Set in requests between members.
     #[prost(bool, tag = "1")]
-    pub this_member: bool,
+    pub local_only: bool,
     /// The rest is for Traffic. Unix time in seconds; 0 means now.
     #[prost(int64, tag = "2")]
     pub until: i64,
@@ -2287,7 +2287,7 @@ pub struct BackendState {
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub member: ::prost::alloc::string::String,
-    /// "working", "failing" or "paused": after several failures, it is tried again after a while.
+    /// "working", "failing" or "paused": after several failures, it is retried with backoff.
     #[prost(string, tag = "3")]
     pub state: ::prost::alloc::string::String,
     /// Why it failed last; empty while it works.
@@ -2351,7 +2351,7 @@ pub struct TrafficResponse {
     pub reporting: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Edges that were not counted, because there were too many.
     #[prost(uint64, tag = "4")]
-    pub uncounted: u64,
+    pub dropped_edges: u64,
     /// The time in which the traffic was counted: a minute, or less if there was no traffic before.
     #[prost(double, tag = "5")]
     pub seconds: f64,
@@ -2488,7 +2488,7 @@ pub struct TapRequest {
     pub rate_max: u32,
     /// Only of the proxies of the responding member. Set in requests between members.
     #[prost(bool, tag = "3")]
-    pub this_member: bool,
+    pub local_only: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SignInRequest {
@@ -2512,7 +2512,7 @@ pub struct SignInResponse {
 pub struct ObjectivesRequest {
     /// Only what the responding member computes. Set in requests between members.
     #[prost(bool, tag = "1")]
-    pub this_member: bool,
+    pub local_only: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ObjectivesResponse {

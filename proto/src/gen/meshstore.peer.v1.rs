@@ -14,22 +14,22 @@ pub struct Header {
     pub sender_starts: u64,
     #[prost(uint64, tag = "5")]
     pub recipient: u64,
-    /// The number of the recipient's disk, as far as the sender knows; 0 if unknown.
+    /// The recipient's incarnation, as far as the sender knows; 0 if unknown.
     #[prost(uint64, tag = "6")]
     pub recipient_incarnation: u64,
     /// The release of the sender: the major number in the upper 16 bits, the minor number in the lower. Release 0.1 sends 0.
     #[prost(uint32, tag = "7")]
     pub sender_release: u32,
-    /// The random numbers of the sender's last starts, the current one first; 0 for a start of release 0.1. Release 0.1 sends
+    /// The boot IDs of the sender's last starts, the current one first; 0 for a start of release 0.1. Release 0.1 sends
     /// none.
     #[prost(fixed64, repeated, tag = "8")]
-    pub sender_sessions: ::prost::alloc::vec::Vec<u64>,
+    pub sender_boot_ids: ::prost::alloc::vec::Vec<u64>,
     /// The end of the sender's log when it started. Release 0.1 does not send it.
     #[prost(message, optional, tag = "9")]
     pub sender_log_end_at_start: ::core::option::Option<LogId>,
     /// What the sender remembers of the recipient, if anything. Release 0.1 does not send it.
     #[prost(message, optional, tag = "10")]
-    pub recipient_known: ::core::option::Option<Known>,
+    pub recipient_known: ::core::option::Option<KnownMember>,
     /// The recipient has lost entries that it had acknowledged to the sender.
     #[prost(bool, tag = "11")]
     pub recipient_lost: bool,
@@ -53,16 +53,16 @@ pub struct LogId {
 }
 /// What members remember of another member.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Known {
+pub struct KnownMember {
     #[prost(uint64, tag = "1")]
     pub member: u64,
     #[prost(uint64, tag = "2")]
     pub incarnation: u64,
     #[prost(uint64, tag = "3")]
     pub starts: u64,
-    /// The random number of that start; 0 if unknown.
+    /// The boot ID of that start; 0 if unknown.
     #[prost(fixed64, tag = "4")]
-    pub session: u64,
+    pub boot_id: u64,
     /// The last committed entry that the member is known to have stored, and the number of its starts at that time.
     #[prost(message, optional, tag = "5")]
     pub acknowledged: ::core::option::Option<LogId>,
@@ -78,7 +78,7 @@ pub struct PingRequest {
 pub struct PingResponse {
     /// The responder itself, then all members that it was ever connected with.
     #[prost(message, repeated, tag = "1")]
-    pub known: ::prost::alloc::vec::Vec<Known>,
+    pub known: ::prost::alloc::vec::Vec<KnownMember>,
     #[prost(uint64, tag = "2")]
     pub term: u64,
     /// 0 means unknown.
@@ -99,7 +99,7 @@ pub struct PingResponse {
     pub cluster_version: u32,
     /// The same fields as in Header, for the responder.
     #[prost(fixed64, repeated, tag = "10")]
-    pub sessions: ::prost::alloc::vec::Vec<u64>,
+    pub boot_ids: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, optional, tag = "11")]
     pub log_end_at_start: ::core::option::Option<LogId>,
 }
@@ -111,9 +111,9 @@ pub struct IdentifyResponse {
     pub cluster: u64,
     #[prost(uint64, tag = "2")]
     pub member: u64,
-    /// The random number of the current start, as in Header.
+    /// The boot ID of the current start, as in Header.
     #[prost(fixed64, tag = "3")]
-    pub session: u64,
+    pub boot_id: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoteRequest {
@@ -145,9 +145,9 @@ pub struct AppendRequest {
     pub vote: ::core::option::Option<Vote>,
     /// The entry before the first one in `entries`; absent at the start of the log.
     #[prost(message, optional, tag = "3")]
-    pub previous: ::core::option::Option<LogId>,
+    pub prev_log_id: ::core::option::Option<LogId>,
     #[prost(message, optional, tag = "4")]
-    pub committed: ::core::option::Option<LogId>,
+    pub leader_commit: ::core::option::Option<LogId>,
     #[prost(bytes = "bytes", repeated, tag = "5")]
     pub entries: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     /// Only in the first request of a stream: the responder leaves out responses that repeat the last one. Release 0.1 expects
@@ -208,7 +208,7 @@ pub struct SnapshotOffer {
     pub header: ::core::option::Option<Header>,
     #[prost(message, optional, tag = "2")]
     pub vote: ::core::option::Option<Vote>,
-    /// The record that describes the content of the snapshot.
+    /// The snapshot's metadata record.
     #[prost(bytes = "bytes", tag = "3")]
     pub record: ::prost::bytes::Bytes,
     /// The unique name of the snapshot.
@@ -263,7 +263,7 @@ pub struct SnapshotProgress {
     pub bytes: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TransferRequest {
+pub struct TransferLeaderRequest {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<Header>,
     /// The vote of the leader.
@@ -277,7 +277,7 @@ pub struct TransferRequest {
     pub last_log_id: ::core::option::Option<LogId>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct TransferResponse {
+pub struct TransferLeaderResponse {
     /// Why the responder refuses; empty if it agrees.
     #[prost(string, tag = "1")]
     pub refused: ::prost::alloc::string::String,
@@ -387,7 +387,7 @@ pub struct ChangeRejection {
     /// The member that the rejection is about.
     #[prost(uint64, tag = "2")]
     pub member: u64,
-    /// Only for NOT_READY: the end of the learner's log, and of the leader's.
+    /// Only for NOT_READY: the learner's match index, and the leader's last log index.
     #[prost(uint64, tag = "3")]
     pub matched: u64,
     #[prost(uint64, tag = "4")]
@@ -738,11 +738,11 @@ pub mod peer_client {
             self.inner.streaming(req, path, codec).await
         }
         /// Asks a voter to accept another member as the next leader. Sent by the leader.
-        pub async fn transfer(
+        pub async fn transfer_leader(
             &mut self,
-            request: impl tonic::IntoRequest<super::TransferRequest>,
+            request: impl tonic::IntoRequest<super::TransferLeaderRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::TransferResponse>,
+            tonic::Response<super::TransferLeaderResponse>,
             tonic::Status,
         > {
             self.inner
@@ -755,11 +755,11 @@ pub mod peer_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.peer.v1.Peer/Transfer",
+                "/meshstore.peer.v1.Peer/TransferLeader",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("meshstore.peer.v1.Peer", "Transfer"));
+                .insert(GrpcMethod::new("meshstore.peer.v1.Peer", "TransferLeader"));
             self.inner.unary(req, path, codec).await
         }
         /// Forwards proposals to the leader. The first request only opens the stream, for one term of the leader.
@@ -814,7 +814,7 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("meshstore.peer.v1.Peer", "ReadIndex"));
             self.inner.streaming(req, path, codec).await
         }
-        /// Asks the leader to change the members or to transfer the leadership.
+        /// Asks the leader for a membership change, or to transfer the leadership.
         pub async fn change(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeRequest>,
@@ -907,11 +907,11 @@ pub mod peer_server {
             tonic::Status,
         >;
         /// Asks a voter to accept another member as the next leader. Sent by the leader.
-        async fn transfer(
+        async fn transfer_leader(
             &self,
-            request: tonic::Request<super::TransferRequest>,
+            request: tonic::Request<super::TransferLeaderRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::TransferResponse>,
+            tonic::Response<super::TransferLeaderResponse>,
             tonic::Status,
         >;
         /// Server streaming response type for the Forward method.
@@ -938,7 +938,7 @@ pub mod peer_server {
             &self,
             request: tonic::Request<tonic::Streaming<super::ReadIndexRequest>>,
         ) -> std::result::Result<tonic::Response<Self::ReadIndexStream>, tonic::Status>;
-        /// Asks the leader to change the members or to transfer the leadership.
+        /// Asks the leader for a membership change, or to transfer the leadership.
         async fn change(
             &self,
             request: tonic::Request<super::ChangeRequest>,
@@ -1329,23 +1329,25 @@ pub mod peer_server {
                     };
                     Box::pin(fut)
                 }
-                "/meshstore.peer.v1.Peer/Transfer" => {
+                "/meshstore.peer.v1.Peer/TransferLeader" => {
                     #[allow(non_camel_case_types)]
-                    struct TransferSvc<T: Peer>(pub Arc<T>);
-                    impl<T: Peer> tonic::server::UnaryService<super::TransferRequest>
-                    for TransferSvc<T> {
-                        type Response = super::TransferResponse;
+                    struct TransferLeaderSvc<T: Peer>(pub Arc<T>);
+                    impl<
+                        T: Peer,
+                    > tonic::server::UnaryService<super::TransferLeaderRequest>
+                    for TransferLeaderSvc<T> {
+                        type Response = super::TransferLeaderResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::TransferRequest>,
+                            request: tonic::Request<super::TransferLeaderRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Peer>::transfer(&inner, request).await
+                                <T as Peer>::transfer_leader(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -1356,7 +1358,7 @@ pub mod peer_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = TransferSvc(inner);
+                        let method = TransferLeaderSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

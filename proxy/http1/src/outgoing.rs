@@ -26,6 +26,7 @@ pub struct AbsoluteForm(pub Scheme);
 
 /// One outgoing message: its head and the part of the body that is written now.
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Outgoing {
     /// The head, and the chunk-size line.
     head: BytesMut,

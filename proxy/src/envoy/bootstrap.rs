@@ -5,7 +5,7 @@
 
 use std::{net::SocketAddr, path::Path};
 
-use agent::{IDENTITY_FILE, CRL_FILE, ROOTS_FILE};
+use agent::{CRL_FILE, IDENTITY_FILE, ROOTS_FILE};
 use proto::envoy::config::core::v3::Node;
 use serde_json::{Value, json};
 use types::{SpiffeId, names::ROOTS_SECRET};

@@ -313,7 +313,7 @@ async fn forward(
     let Destination { forward, target, cluster } = destination;
     let NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme } = received;
     // CONNECT has no path that such a policy could check.
-    if head.method == Method::CONNECT && forward.forwards_connect && !connection.config.forwards_original_path(route) {
+    if head.method == Method::CONNECT && forward.forwards_connect && connection.config.filters_read_path(route) {
         return Err(Failure::UpgradeRejected);
     }
     let mut request = Request::from_parts(head, body);
@@ -415,7 +415,12 @@ async fn dynamic_forward_proxy_cluster(
     }
     let authority = request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let own = connection.downstream.info.local_address;
-    connection.shared.dynamic_forward_proxy.cluster(&cluster.config, family, authority, own).await.map_err(Failure::Host)
+    connection
+        .shared
+        .dynamic_forward_proxy
+        .cluster(&cluster.config, family, authority, own)
+        .await
+        .map_err(Failure::Host)
 }
 
 /// Accepts an upgrade, where the listener allows a WebSocket. Envoy's configuration cannot name all protocols.

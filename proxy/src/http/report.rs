@@ -43,7 +43,11 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn begin<B>(connection: &Arc<HttpConnection>, request: &Request<B>, active: net::ActiveRequestGuard) -> Self {
+    pub(crate) fn begin<B>(
+        connection: &Arc<HttpConnection>,
+        request: &Request<B>,
+        active: net::ActiveRequestGuard,
+    ) -> Self {
         let mut report = Self {
             connection: connection.clone(),
             started: Instant::now(),

@@ -8,9 +8,9 @@
 //! - A failed lookup removes no address. NXDOMAIN or an empty response does.
 //! - Requests to clusters never wait for DNS. Only the first request for a host outside the mesh does.
 
+mod dynamic_forward_proxy;
 mod lookup_interval;
 mod lookups;
-mod dynamic_forward_proxy;
 mod resolver;
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
@@ -22,7 +22,7 @@ use self::lookups::Lookups;
 use crate::telemetry::Telemetry;
 
 pub(crate) use self::{
-    dynamic_forward_proxy::{HostFailure, DynamicForwardProxy, is_own},
+    dynamic_forward_proxy::{DynamicForwardProxy, HostFailure, is_own},
     resolver::Resolver,
 };
 

@@ -131,7 +131,9 @@ fn first_line(start: &[u8]) -> FirstLine {
         Some(_) => FirstLine::Other,
         // Servers skip any number of blank lines, which could push the request line beyond the limit.
         None if is_too_long && text.len() < start.len() => FirstLine::Request,
-        None if is_too_long && has_space && (may_be_path || is_method) => FirstLine::Request,
+        None if is_too_long && has_space && may_be_path => FirstLine::Request,
+        // Servers accept methods and targets of any length.
+        None if is_too_long && http::Method::from_bytes(method).is_ok() => FirstLine::Request,
         None if is_too_long => FirstLine::Other,
         None if !has_space && METHODS.iter().any(|known| known.starts_with(method)) => FirstLine::LikelyRequest,
         None if is_path || (has_space && is_method && (target == b"*" || starts_with(b"http:/", target))) => {
@@ -186,7 +188,9 @@ mod tests {
             ("get /key\r\n", Other),
             ("10.0.0.1 - - [now] \"GET / HTTP/1.1\" 200\n", Other),
             ("\0\0\0\x08\x04", Other),
-            (&long("", "a"), Other),
+            (&long("", "a"), Request),
+            (&long("PURGE a:", "a"), Request),
+            (&long("{", "a"), Other),
         ] {
             assert_eq!(first_line(start.as_bytes()), expected, "{:?}", &start[..start.len().min(40)]);
         }

@@ -20,7 +20,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use tokio::sync::Notify;
-use xds::{LoadBalancerConfig, EndpointId, Locality};
+use xds::{EndpointId, LoadBalancerConfig, Locality};
 
 use self::picker::Picker;
 use super::{

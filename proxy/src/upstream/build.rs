@@ -16,7 +16,7 @@ use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use xds::{ClusterConfig, Discovery, DnsType, EndpointConfig, EndpointId, PeerLabels, Transport, Workload, hash_of_ip};
 
 use super::{
-    LoadBalancer, CircuitBreakers, ClientAddresses, ConnectFailure, Endpoint,
+    CircuitBreakers, ClientAddresses, ConnectFailure, Endpoint, LoadBalancer,
     balancer::{HealthChanges, LoadBalancerContext, Slot},
     connect::Connected,
     endpoint::{ConnectionSettings, Connector},
@@ -268,7 +268,12 @@ impl ClusterBuilder {
             requests_per_connection: config.http.requests_per_connection,
             max_connection_duration: config.http.max_connection_duration,
             h2_keepalive: config.http.http2.pings,
-            h2_streams_max: config.http.http2.max_concurrent_streams.unwrap_or(u32::MAX).min(self.limits.upstream_h2_streams_max),
+            h2_streams_max: config
+                .http
+                .http2
+                .max_concurrent_streams
+                .unwrap_or(u32::MAX)
+                .min(self.limits.upstream_h2_streams_max),
             h2_windows: self.limits.h2_windows(self.limits.upstream_h2_streams_max),
             head_bytes_max: self.limits.head_bytes_max,
         }

@@ -17,7 +17,8 @@ use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use xds::{EndpointId, Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
 use super::{
-    ClientAddresses, connect::CertificateExpiry, outlier::OutlierState, pool::Pool, tls_origination::TlsOriginationError,
+    ClientAddresses, connect::CertificateExpiry, outlier::OutlierState, pool::Pool,
+    tls_origination::TlsOriginationError,
 };
 use crate::telemetry::{PeerLabelsId, Telemetry};
 

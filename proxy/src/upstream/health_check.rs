@@ -103,7 +103,10 @@ async fn check(method: &CheckMethod, endpoint: &Endpoint) -> Result<(), Failure>
         .connect((!matches!(method, CheckMethod::Tcp { .. })).then_some(version), None)
         .await
         .map_err(io::Error::other)?;
-    let scheme =
-        if let Transport::Origination(_) = endpoint.connector.settings.transport { Scheme::HTTPS } else { Scheme::HTTP };
+    let scheme = if let Transport::Origination(_) = endpoint.connector.settings.transport {
+        Scheme::HTTPS
+    } else {
+        Scheme::HTTP
+    };
     probe::run(method, connected.io, scheme).await
 }

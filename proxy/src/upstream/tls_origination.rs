@@ -77,10 +77,9 @@ pub(super) fn connector(
 
 fn trust(context: &TlsOrigination) -> Result<ServerVerification, TlsOriginationError> {
     Ok(match (&context.trust, &context.crls) {
-        (ServerVerification::File(roots), Some(lists)) => ServerVerification::Pem {
-            ca_certificates: tls::read_pem_file(roots)?,
-            crls: tls::read_pem_file(lists)?,
-        },
+        (ServerVerification::File(roots), Some(lists)) => {
+            ServerVerification::Pem { ca_certificates: tls::read_pem_file(roots)?, crls: tls::read_pem_file(lists)? }
+        }
         (trust, _) => trust.clone(),
     })
 }

@@ -54,8 +54,7 @@ async fn the_mesh_rotates_the_roots() {
     mesh.state.put("ROOTCA", &roots(&both));
     eventually("the roots", async || saved() == both).await;
     mesh.state.put("ROOTCA", &roots("no PEM"));
-    eventually("a NACK", async || mesh.state.nacks.lock().unwrap().iter().any(|text| text.contains("ROOTCA")))
-        .await;
+    eventually("a NACK", async || mesh.state.nacks.lock().unwrap().iter().any(|text| text.contains("ROOTCA"))).await;
     assert_eq!(saved(), both);
     proxy.stop().await;
 }

@@ -37,7 +37,8 @@ use crate::{
     app::{App, free_port, full, local},
     mesh::{Mesh, Proxy, eventually},
     resources::{
-        Mode, any, assignment, cluster, inbound_manager, inbound_with, millis, network_filter, route_to, table, tcp_listener,
+        Mode, any, assignment, cluster, inbound_manager, inbound_with, millis, network_filter, route_to, table,
+        tcp_listener,
     },
 };
 

@@ -189,8 +189,11 @@ async fn requests_are_logged_to_the_configured_sinks() {
         config_type: Some(extension_filter::ConfigType::TypedConfig(any(&filter))),
     };
     let filter = access_log_filter::FilterSpecifier::ExtensionFilter(filter);
-    let common =
-        CommonGrpcAccessLogConfig { log_name: "loki".to_owned(), grpc_service: Some(control_plane_grpc_service()), ..Default::default() };
+    let common = CommonGrpcAccessLogConfig {
+        log_name: "loki".to_owned(),
+        grpc_service: Some(control_plane_grpc_service()),
+        ..Default::default()
+    };
     let backend = HttpGrpcAccessLogConfig { common_config: Some(common), ..Default::default() };
     let log =
         |config| AccessLog { config_type: Some(access_log::ConfigType::TypedConfig(config)), ..Default::default() };

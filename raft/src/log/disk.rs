@@ -11,11 +11,11 @@ use openraft::{AsyncRuntime, EntryPayload, log_id::LogIdOptionExt, type_config::
 use rand::RngExt;
 use tracing::warn;
 
-use super::cache::{LogCache, IndexRange};
+use super::cache::{IndexRange, LogCache};
 use crate::{
     ClusterId, Config, MemberId, RaftError,
-    codec::{self, DecodeError, Identity, BootIds, payload_bytes},
-    start_history::{Disk, LastSeen, BOOT_IDS_MAX, StartHistory},
+    codec::{self, BootIds, DecodeError, Identity, payload_bytes},
+    start_history::{BOOT_IDS_MAX, Disk, LastSeen, StartHistory},
     types::{COUNT_MAX, Entry, LogId, StoredMembership, Types, Vote, log_id},
 };
 

@@ -162,7 +162,9 @@ impl Chunks<'_> {
             while offset < described.bytes {
                 let data = self.read(part, offset, chunk_bytes).await?;
                 if data.is_empty() {
-                    return Err(MachineError::new(format!("part {} of the checkpoint is truncated", described.name)).into());
+                    return Err(
+                        MachineError::new(format!("part {} of the checkpoint is truncated", described.name)).into()
+                    );
                 }
                 let bytes = data.len() as u64;
                 let checksum = crc32fast::hash(&data);

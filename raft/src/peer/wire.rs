@@ -13,7 +13,7 @@ use types::Release;
 use crate::{
     ChangeError, MemberId, Node,
     codec::{self, DecodeError},
-    start_history::{AcknowledgedEntry, Disk, LastSeen, BOOT_IDS_MAX, StartHistory},
+    start_history::{AcknowledgedEntry, BOOT_IDS_MAX, Disk, LastSeen, StartHistory},
     types::{COUNT_MAX, Entry, LogId, Types, Vote, log_id},
 };
 
@@ -194,7 +194,10 @@ pub(crate) fn append_result_from_wire(
     })
 }
 
-pub(crate) fn transfer_to_wire(header: pb::Header, request: &TransferLeaderRequest<Types>) -> pb::TransferLeaderRequest {
+pub(crate) fn transfer_to_wire(
+    header: pb::Header,
+    request: &TransferLeaderRequest<Types>,
+) -> pb::TransferLeaderRequest {
     pb::TransferLeaderRequest {
         header: Some(header),
         vote: Some(vote_to_wire(request.from_leader())),

@@ -194,7 +194,10 @@ async fn crash_during_voter_change(
     let left: BTreeSet<u64> = after.iter().copied().filter(|member| *member != leader).collect();
     begin_voter_change(cluster, leader, [before, &after]).await;
     cluster.net.isolate(leader, all);
-    assert!(left.iter().any(|member| cluster.raft(*member).is_in_joint_consensus()), "a quorum has the joint configuration");
+    assert!(
+        left.iter().any(|member| cluster.raft(*member).is_in_joint_consensus()),
+        "a quorum has the joint configuration"
+    );
     drop(cluster.stop(leader).await);
 
     wait_for_uniform_config(cluster, &left, &after).await;

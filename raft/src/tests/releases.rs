@@ -39,7 +39,9 @@ async fn fatal(raft: &Raft<Journal>) -> RaftError {
 #[tokio::test(flavor = "multi_thread")]
 async fn members_know_which_release_each_other_runs() {
     let cluster = cluster_of(&[FIRST, CURRENT, CURRENT]).await;
-    for (member, others) in [(1, [(2, CURRENT), (3, CURRENT)]), (2, [(1, FIRST), (3, CURRENT)]), (3, [(1, FIRST), (2, CURRENT)])] {
+    for (member, others) in
+        [(1, [(2, CURRENT), (3, CURRENT)]), (2, [(1, FIRST), (3, CURRENT)]), (3, [(1, FIRST), (2, CURRENT)])]
+    {
         let known = cluster.raft(member).progress().into_iter().map(|other| (other.member.0, other.release));
         assert!(known.eq(others.map(|(other, release)| (other, Some(release)))), "member {member}");
     }
@@ -162,8 +164,8 @@ async fn an_entry_in_a_newer_format_stops_the_follower() {
             ..Header::default()
         }),
         vote: Some(Vote { term: status.term, member: leader, committed: true }),
-        previous: Some(LogId { term: status.term, index: status.log_index }),
-        committed: None,
+        prev_log_id: Some(LogId { term: status.term, index: status.log_index }),
+        leader_commit: None,
         entries: vec![in_a_later_format(codec::encode_entry(&entry).to_vec())],
         skip_duplicates: false,
     };

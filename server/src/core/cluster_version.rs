@@ -113,8 +113,8 @@ mod tests {
         let expected = "all members must run release 0.2 for this, but the cluster is at 0.1: \
             b runs 0.1, a runs 0.1, d is not connected, e is not connected";
         assert_eq!(text, expected);
-        let text =
-            VersionTooLow { needed: CURRENT, version: FIRST, members: vec![member("a", Some(CURRENT), true)] }.to_string();
+        let text = VersionTooLow { needed: CURRENT, version: FIRST, members: vec![member("a", Some(CURRENT), true)] }
+            .to_string();
         assert!(text.ends_with("all of them do now, try again"), "{text}");
     }
 }

@@ -76,7 +76,10 @@ impl JoinService {
 
 #[tonic::async_trait]
 impl Membership for JoinService {
-    async fn create_member_token(&self, request: Request<pb::CreateMemberTokenRequest>) -> Result<Response<pb::CreateMemberTokenResponse>, Status> {
+    async fn create_member_token(
+        &self,
+        request: Request<pb::CreateMemberTokenRequest>,
+    ) -> Result<Response<pb::CreateMemberTokenResponse>, Status> {
         self.require_admin(&request)?;
         let pb::CreateMemberTokenRequest { name, ttl_seconds, learner, replaces } = request.into_inner();
         let ttl = match u64::try_from(ttl_seconds) {

@@ -266,7 +266,8 @@ mod tests {
     #[test]
     fn an_unknown_command_is_rejected_with_advice() {
         for written in [&b"X\x01"[..], b"C\x7f", b"C\x02\x01", b"S\x01\x7f", b"S\x09\x01", b"L\x63", b"T\x01", b""] {
-            let error = Command::decode(&Bytes::from_static(written), Release::CURRENT).expect_err("unknown").to_string();
+            let error =
+                Command::decode(&Bytes::from_static(written), Release::CURRENT).expect_err("unknown").to_string();
             assert!(error.contains("start this member with the release that the others run"), "{error}");
         }
     }

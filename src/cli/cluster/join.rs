@@ -96,8 +96,10 @@ impl JoinArgs {
     /// The URL with this host's address on the route to the cluster.
     fn own_url(&self) -> Result<String, Failure> {
         let unknown = |error: io::Error| {
-            let failure =
-                Failure::bad_args(format!("cannot find this host's source address for the route to {}: {error}", self.endpoint));
+            let failure = Failure::bad_args(format!(
+                "cannot find this host's source address for the route to {}: {error}",
+                self.endpoint
+            ));
             failure.hint("give --initial-advertise-peer-urls https://HOST:2380")
         };
         let other = || self.endpoint.to_socket_addrs()?.next().ok_or(io::ErrorKind::AddrNotAvailable.into());

@@ -50,7 +50,14 @@ fn snapshot_failure(file: &Path, error: SnapshotError) -> Failure {
     };
     let is_about_file = matches!(
         error,
-        File(_) | NoDigest | ChecksumMismatch | Entry { .. } | Newer(_) | LaterRelease { .. } | Load(_) | UnvalidatedKeys(_)
+        File(_)
+            | NoDigest
+            | ChecksumMismatch
+            | Entry { .. }
+            | Newer(_)
+            | LaterRelease { .. }
+            | Load(_)
+            | UnvalidatedKeys(_)
     );
     let failure = Failure::from(anyhow::Error::from(error));
     let text = if is_about_file { format!("{}: {}", file.display(), failure.text) } else { failure.text };

@@ -17,7 +17,7 @@ use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount};
 use zeroize::Zeroizing;
 
 use crate::cli::{
-    cluster::credential::{request, split, unusable_key},
+    cluster::credential::{csr, split, unusable_key},
     duration, expiry,
     failure::{Failure, unwritable},
     identity::{show, text},
@@ -60,7 +60,7 @@ impl IssueArgs {
             check_renewable(&client, &certificate, &format!("{namespace}/{service_account}")).await?;
         }
         let (key, key_text) = key(&key_file)?;
-        let csr = request(&key)?;
+        let csr = csr(&key)?;
         let ttl_seconds = self.ttl.map_or(0, |ttl| i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX));
         let namespace = namespace.to_string();
         let service_account = service_account.to_string();

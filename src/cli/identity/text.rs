@@ -96,13 +96,14 @@ fn name(administrator: &str) -> String {
 }
 
 pub(super) fn document(one: &IssuedCertificate, users: &CertificateUsers) -> Value {
-    let attestation = one.attestation.as_ref().and_then(|attestation| attestation.kind.as_ref()).map(|kind| match kind {
-        Kind::JoinToken(id) => json!({"joinToken": id}),
-        Kind::Certificate(serial) => json!({"certificate": serial}),
-        Kind::Administrator(by) => json!({"administrator": by}),
-        Kind::Server(_) => json!({"server": true}),
-        Kind::RegistrationEntry(entry) => json!({"registrationEntry": entry}),
-    });
+    let attestation =
+        one.attestation.as_ref().and_then(|attestation| attestation.kind.as_ref()).map(|kind| match kind {
+            Kind::JoinToken(id) => json!({"joinToken": id}),
+            Kind::Certificate(serial) => json!({"certificate": serial}),
+            Kind::Administrator(by) => json!({"administrator": by}),
+            Kind::Server(_) => json!({"server": true}),
+            Kind::RegistrationEntry(entry) => json!({"registrationEntry": entry}),
+        });
     json!({
         "spiffeId": one.spiffe_id,
         "serial": one.serial,

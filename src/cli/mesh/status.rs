@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use ca::Time;
 use client::mesh::{ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, TypeStatus};
-use observe::{SyncStatus, ProxyNode, proxy_problems as problems};
+use observe::{ProxyNode, SyncStatus, proxy_problems as problems};
 use serde_json::{Value, json};
 
 use super::{AdminFlags, failed};

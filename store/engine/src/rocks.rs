@@ -90,7 +90,8 @@ impl Rocks {
     pub(crate) fn verify(dir: &Path, spaces: &[Space], options: &Options) -> Result<(), EngineError> {
         let database_options = database_options(options);
         let names = DB::list_cf(&database_options, dir).map_err(rocksdb_error)?;
-        let is_known = |name: &&String| **name == DEFAULT_COLUMN_FAMILY || spaces.iter().any(|space| space.name() == **name);
+        let is_known =
+            |name: &&String| **name == DEFAULT_COLUMN_FAMILY || spaces.iter().any(|space| space.name() == **name);
         if let Some(unknown) = names.iter().find(|name| !is_known(name)) {
             return Err(EngineError::checkpoint(
                 "",

@@ -48,7 +48,9 @@ impl Before<'_> {
     fn holds_for(&self, compare: &Compare, key: &Bytes) -> Result<bool, StoreError> {
         let with_value = matches!(compare.target, CompareTarget::Value(_));
         Ok(match self.store.current(key, with_value)? {
-            Some(current) => compare.holds_for(current.mod_revision, current.meta, current.value.as_deref().unwrap_or(&[])),
+            Some(current) => {
+                compare.holds_for(current.mod_revision, current.meta, current.value.as_deref().unwrap_or(&[]))
+            }
             None => compare.holds_for_none(),
         })
     }

@@ -157,7 +157,8 @@ impl<'a> RevisionWriter<'a> {
             PutLease::Set(lease) => lease,
             PutLease::Keep => current.as_ref().and_then(|current| current.meta.lease),
         };
-        let (create_revision, version) = current.as_ref().map_or((self.main, 1), |c| (c.meta.create_revision, c.meta.version + 1));
+        let (create_revision, version) =
+            current.as_ref().map_or((self.main, 1), |c| (c.meta.create_revision, c.meta.version + 1));
         let meta = Meta { sub_revision: self.sub_revision(), create_revision, version, lease };
         self.attach(&put.key, current.as_ref().and_then(|current| current.meta.lease), lease);
         self.write((&put.key, version_key), Row::Put(meta, &value), current.as_ref().map(CurrentVersion::position));

@@ -185,7 +185,10 @@ mod tests {
 
     fn newest(number: i64) -> LatestVersion {
         let mod_revision = Revision::new(number + 2).expect("positive");
-        LatestVersion { mod_revision, meta: Meta { sub_revision: 0, create_revision: mod_revision, version: 1, lease: None } }
+        LatestVersion {
+            mod_revision,
+            meta: Meta { sub_revision: 0, create_revision: mod_revision, version: 1, lease: None },
+        }
     }
 
     /// Short and long keys, with and without common prefixes and trailing zeros.

@@ -54,7 +54,8 @@ impl Meta {
 
     /// Encoded length, which is where the value starts.
     fn length(&self) -> usize {
-        let numbers = [u64::from(self.sub_revision), self.create_revision.get().cast_unsigned(), self.version.cast_unsigned()];
+        let numbers =
+            [u64::from(self.sub_revision), self.create_revision.get().cast_unsigned(), self.version.cast_unsigned()];
         1 + numbers.map(varint::length).iter().sum::<usize>() + self.lease.map_or(0, |_| size_of::<i64>())
     }
 }

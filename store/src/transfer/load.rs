@@ -152,7 +152,11 @@ impl<'a> Load<'a> {
                     return invalid("the version or create revision is invalid");
                 }
                 let (create_revision, version, lease) = (kv.create_revision, kv.version, kv.lease);
-                (&kv.key, Some(Meta { sub_revision: key_write.sub_revision, create_revision, version, lease }), &kv.value[..])
+                (
+                    &kv.key,
+                    Some(Meta { sub_revision: key_write.sub_revision, create_revision, version, lease }),
+                    &kv.value[..],
+                )
             }
             Change::Delete { key, .. } => (key, None, &[][..]),
         };

@@ -334,7 +334,8 @@ impl Inbox {
         let mut revisions = Vec::new();
         let mut bytes = 0;
         while revisions.len() < BATCH_REVISIONS_MAX
-            && let Some(next) = queued.revisions.pop_front_if(|next| bytes == 0 || bytes + next.bytes <= BATCH_BYTES_MAX)
+            && let Some(next) =
+                queued.revisions.pop_front_if(|next| bytes == 0 || bytes + next.bytes <= BATCH_BYTES_MAX)
         {
             bytes += next.bytes;
             revisions.push(next);

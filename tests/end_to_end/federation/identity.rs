@@ -104,6 +104,8 @@ async fn a_peer_that_is_rolled_back_is_resynced_and_reported() {
         .await;
     east.expect_peer_status("west", "no peering stream", |west| west["state"] != "connected").await;
     east.federate(&west).await;
-    west.expect_peer_status("east", "a new peering stream", |east| east["state"] == "connected" && east["problems"][0].is_null())
-        .await;
+    west.expect_peer_status("east", "a new peering stream", |east| {
+        east["state"] == "connected" && east["problems"][0].is_null()
+    })
+    .await;
 }

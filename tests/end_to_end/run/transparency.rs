@@ -106,6 +106,7 @@ async fn a_path_policy_enables_path_normalization() {
     let tunnel = |case| format!("meshstore run --service shop -- python3 transparency.py call peer {case}");
     host.expect(&(tunnel("tunnel") + " | grep -o 'CONNECT db:443.*Basic YQ==.*hello' | wc -l"), "1").await;
     host.expect(&tunnel("request_in_tunnel"), "request_in_tunnel: closed").await;
+    host.expect(&tunnel("connect_to_no_proxy"), "connect_to_no_proxy: b'502'").await;
     let stream = "python3 transparency.py call peer held_upgrade";
     host.start("stream", &format!("meshstore run --service shop --name stream -- {stream}"));
     harness::eventually("an open stream", || async { host.log("stream").contains("is open").then_some(()) }).await;

@@ -40,13 +40,19 @@ impl Dialer for Dial {
         let url: Uri = node.peer_urls.first().ok_or("the member has no address yet")?.parse()?;
         let host = url.host().ok_or("an address without a host")?;
         let connect_timeout = self.0.election_timeout;
-        Ok(channel(&raft::tune_endpoint(Endpoint::from_static("http://member"), &self.0), host, PEER_PORT, connect_timeout))
+        Ok(channel(
+            &raft::tune_endpoint(Endpoint::from_static("http://member"), &self.0),
+            host,
+            PEER_PORT,
+            connect_timeout,
+        ))
     }
 }
 
 /// A client's channel to a member.
 pub(crate) fn client_channel(host: &str, connect_timeout: Duration) -> Channel {
-    let endpoint = Endpoint::from_static("http://member").http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE);
+    let endpoint =
+        Endpoint::from_static("http://member").http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE);
     channel(&endpoint.keep_alive_while_idle(true), host, CLIENT_PORT, connect_timeout)
 }
 
@@ -65,7 +71,8 @@ fn channel(endpoint: &Endpoint, host: &str, port: u16, connect_timeout: Duration
 /// Serves until its task ends.
 pub(crate) async fn serve(port: u16, routes: Routes) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let listener = TcpListener::bind(("0.0.0.0", port)).await?;
-    let mut server = Server::builder().http2_keepalive_interval(Some(KEEPALIVE)).http2_keepalive_timeout(Some(KEEPALIVE));
+    let mut server =
+        Server::builder().http2_keepalive_interval(Some(KEEPALIVE)).http2_keepalive_timeout(Some(KEEPALIVE));
     Ok(server.add_routes(routes).serve_with_incoming(incoming(listener)).await?)
 }
 

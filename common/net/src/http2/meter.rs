@@ -237,7 +237,8 @@ impl FrameScanner {
         while !bytes.is_empty() {
             let skipped = self.skipped.min(bytes.len());
             self.skipped -= skipped;
-            let (head, rest) = bytes[skipped..].split_at((bytes.len() - skipped).min(FRAME_HEADER_BYTES - self.arrived));
+            let (head, rest) =
+                bytes[skipped..].split_at((bytes.len() - skipped).min(FRAME_HEADER_BYTES - self.arrived));
             self.head[self.arrived..][..head.len()].copy_from_slice(head);
             self.arrived += head.len();
             bytes = rest;

@@ -52,13 +52,21 @@ fn an_invalid_svid_is_rejected_in_both_directions() {
         ("no SANs at all", |p| p.subject_alt_names = vec![], "UriSans(0)"),
         ("another scheme", |p| p.subject_alt_names = vec![uri("https://cluster.local/ns/a/sa/b")], "Identity"),
         ("no path", |p| p.subject_alt_names = vec![uri("spiffe://cluster.local")], "Identity"),
-        ("dot segments in the path", |p| p.subject_alt_names = vec![uri("spiffe://cluster.local/ns/../sa/b")], "Identity"),
+        (
+            "dot segments in the path",
+            |p| p.subject_alt_names = vec![uri("spiffe://cluster.local/ns/../sa/b")],
+            "Identity",
+        ),
         ("a CA", |p| p.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), "CaCertificate"),
         ("signs certificates", |p| p.key_usages.push(KeyUsagePurpose::KeyCertSign), "KeyUsage"),
         ("signs CRLs", |p| p.key_usages.push(KeyUsagePurpose::CrlSign), "KeyUsage"),
         ("no key usage", |p| p.key_usages.clear(), "KeyUsage"),
         ("expired", |p| p.not_after = p.not_before + std::time::Duration::from_secs(1), "Expired"),
-        ("wrong extended key usage", |p| p.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning], "InvalidPurpose"),
+        (
+            "wrong extended key usage",
+            |p| p.extended_key_usages = vec![ExtendedKeyUsagePurpose::CodeSigning],
+            "InvalidPurpose",
+        ),
     ];
     let test_ca = TestCa::new("cluster.local");
     let ours = test_ca.credentials("ours");

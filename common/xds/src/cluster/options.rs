@@ -117,7 +117,10 @@ impl HttpOptions {
             protocol,
             http2: Http2Options::compile(&http2.unwrap_or_default())?,
             idle_timeout: idle_timeout(common.idle_timeout.take())?,
-            max_connection_duration: optional_duration("max_connection_duration", common.max_connection_duration.take())?,
+            max_connection_duration: optional_duration(
+                "max_connection_duration",
+                common.max_connection_duration.take(),
+            )?,
             requests_per_connection: number(requests).filter(|max| *max > 0),
             auto_sni: mem::take(&mut names.auto_sni),
             auto_san_validation: mem::take(&mut names.auto_san_validation),
@@ -192,7 +195,10 @@ impl TcpOptions {
         let options = Self {
             timeouts: TcpTimeouts {
                 idle: idle_timeout(wire.idle_timeout.take())?,
-                max_connection_duration: optional_duration("max_downstream_connection_duration", max_connection_duration)?,
+                max_connection_duration: optional_duration(
+                    "max_downstream_connection_duration",
+                    max_connection_duration,
+                )?,
             },
             hashes_source: by_source.is_some(),
             tunnel: tunnel.transpose()?,

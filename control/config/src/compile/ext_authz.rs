@@ -31,7 +31,7 @@ use proto::envoy::{
         v3::HttpStatus,
     },
 };
-use resources::kinds::config_map::{ExtAuthzProvider, ExtAuthzHttpProvider, RequestBody, Service};
+use resources::kinds::config_map::{ExtAuthzHttpProvider, ExtAuthzProvider, RequestBody, Service};
 use types::names::EXT_AUTHZ_PREFIX;
 
 use super::{
@@ -163,8 +163,12 @@ impl Provider {
         let port = host.ports.iter().find(|port| u32::from(port.number) == service.port)?;
         let cluster = outbound_cluster(port.number, "", &host.name);
         let (fail_open, clear_route_cache, body) = match authorizer {
-            ExtAuthzProvider::Http(http) => (http.fail_open, http.clear_route_cache, &http.include_request_body_in_check),
-            ExtAuthzProvider::Grpc(grpc) => (grpc.fail_open, grpc.clear_route_cache, &grpc.include_request_body_in_check),
+            ExtAuthzProvider::Http(http) => {
+                (http.fail_open, http.clear_route_cache, &http.include_request_body_in_check)
+            }
+            ExtAuthzProvider::Grpc(grpc) => {
+                (grpc.fail_open, grpc.clear_route_cache, &grpc.include_request_body_in_check)
+            }
         };
         let common = ExtAuthz {
             transport_api_version: ApiVersion::V3.into(),

@@ -25,12 +25,12 @@ use proto::envoy::{
     extensions::transport_sockets::tls::v3::{DownstreamTlsContext, Secret},
 };
 use resources::{
-    Id, Protocol, covers,
+    Id, Protocol, covers, intersection,
     kinds::{
         gateway::{Gateway, GatewayProtocol, Server},
         gateway_api::ListenerProtocol,
     },
-    more_specific, intersection, selects,
+    more_specific, selects,
 };
 
 use super::{
@@ -273,7 +273,8 @@ impl GatewayPort<'_> {
         self.gateways.virtual_services(&name).iter().find_map(|service| {
             let owner = &service.stored.id().namespace;
             let mut hosts = server.hosts.iter().filter_map(|host| admitted(host, &gateway.namespace, owner));
-            let matches_host = hosts.any(|served| service.hosts.iter().any(|host| intersection(host, served).is_some()));
+            let matches_host =
+                hosts.any(|served| service.hosts.iter().any(|host| intersection(host, served).is_some()));
             matches_host.then(|| tcp_clusters(&service.spec.tcp, self.context(&name, service))).flatten()
         })
     }

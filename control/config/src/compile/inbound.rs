@@ -33,7 +33,7 @@ use super::{
     wire::edit,
 };
 use crate::{
-    mesh::{ServiceRegistry, Host, Mesh, Port, Snapshot, Target, mutual_tls::mode},
+    mesh::{Host, Mesh, Port, ServiceRegistry, Snapshot, Target, mutual_tls::mode},
     proxy::{Inbound, Proxy},
 };
 
@@ -86,7 +86,7 @@ pub(super) fn listeners(compiled: &Compiled, proxy: &Proxy, authorization: &Auth
                 if proxy.is_envoy {
                     listener::set_max_connection_duration(&mut http);
                 } else if protocol == Protocol::Unknown {
-                    // Such a port passes other protocols than HTTP anyway. Envoy cannot keep requests out of a tunnel.
+                    // A declared port carries only HTTP, and Envoy cannot keep requests out of a tunnel.
                     forward_connect(&mut http, &name);
                 }
                 vec![http]

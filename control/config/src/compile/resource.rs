@@ -40,7 +40,8 @@ impl Version {
 
     /// Whether `text` is a version with the same content. It may come from another member.
     pub fn matches(self, text: &str) -> bool {
-        let content_hash = text.split_once('-').and_then(|(_, content_hash)| u64::from_str_radix(content_hash, 16).ok());
+        let content_hash =
+            text.split_once('-').and_then(|(_, content_hash)| u64::from_str_radix(content_hash, 16).ok());
         content_hash == Some(self.content_hash)
     }
 }

@@ -36,7 +36,8 @@ use resources::{
         config_map::MeshConfig,
         virtual_service::{
             self, DerivePort, Destination, HeaderOperations, Headers, HttpBody, HttpDestination, HttpMatch,
-            HttpRedirect, HttpRoute, TcpDestination, TcpRoute, TlsMatch, TlsRoute, case_insensitive, is_authority, path,
+            HttpRedirect, HttpRoute, TcpDestination, TcpRoute, TlsMatch, TlsRoute, case_insensitive, is_authority,
+            path,
         },
     },
     selects,
@@ -431,7 +432,10 @@ pub(super) fn mirror_policies(entry: &HttpRoute, context: Context<'_>) -> Vec<Re
     let all = listed.chain([single]).filter_map(|(to, percent)| Some((to.as_ref()?, percent.unwrap_or(100.0))));
     let policy = |(to, percent)| RequestMirrorPolicy {
         cluster: destination_cluster(Some(to), context),
-        runtime_fraction: Some(RuntimeFractionalPercent { default_value: Some(fractional_percent(percent)), ..Default::default() }),
+        runtime_fraction: Some(RuntimeFractionalPercent {
+            default_value: Some(fractional_percent(percent)),
+            ..Default::default()
+        }),
         // A server that routes by host would not recognize a name that ends with `-shadow`.
         disable_shadow_host_suffix_append: true,
         ..Default::default()

@@ -102,11 +102,7 @@ pub(super) fn origination(
         }
     };
     let roots = Some(&settings.ca_certificates).filter(|file| !file.is_empty()).map_or(SYSTEM_ROOTS, String::as_str);
-    let crl = if settings.ca_crl.is_empty() {
-        credential.crls.and_then(inline)
-    } else {
-        file_source(&settings.ca_crl)
-    };
+    let crl = if settings.ca_crl.is_empty() { credential.crls.and_then(inline) } else { file_source(&settings.ca_crl) };
     let from_secret = |name: &String| by_ads(certificate_name(name));
     let validation = CertificateValidationContext {
         trusted_ca: credential.ca_certificates.map_or_else(|| file_source(roots), inline),

@@ -28,7 +28,10 @@ pub(crate) fn service_of(stored: &Stored) -> Option<Id> {
 }
 
 pub(crate) fn without_selector<'a>(snapshot: &'a Snapshot, id: &Id) -> Option<&'a Service> {
-    snapshot.get(id)?.spec::<Service>().filter(|service| service.selector.is_empty() && service.external_name().is_none())
+    snapshot
+        .get(id)?
+        .spec::<Service>()
+        .filter(|service| service.selector.is_empty() && service.external_name().is_none())
 }
 
 /// The ready addresses of a Service as workloads. `None` if it finds its workloads in another way.

@@ -18,7 +18,7 @@ use resources::{
     },
 };
 
-use super::{ServiceRegistry, Mesh, Snapshot, visibility};
+use super::{Mesh, ServiceRegistry, Snapshot, visibility};
 
 pub(crate) use attachment::NO_BACKEND;
 pub(crate) use backend_tls::{BackendTls, backend_tls, client_certificate};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use resources::kinds::service_export::merged_host;
 
 use super::{
-    ServiceRegistry, Changes, Read, Snapshot, attachments,
+    Changes, Read, ServiceRegistry, Snapshot, attachments,
     destination_rules::{Caller, DestinationRules},
     gateway_accounts::GatewayAccounts,
     host_names::HostNames,

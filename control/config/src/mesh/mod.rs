@@ -4,7 +4,6 @@
 //! - Of two resources in conflict the older one wins, then the one with the lesser name, then the lesser namespace.
 
 mod attachments;
-mod service_registry;
 pub(crate) mod destination_rules;
 mod endpoints;
 mod gateway_accounts;
@@ -19,6 +18,7 @@ mod peer;
 pub(crate) mod policies;
 mod providers;
 mod reads;
+mod service_registry;
 pub(crate) mod sidecars;
 mod snapshot;
 pub(crate) mod telemetry;
@@ -26,7 +26,6 @@ pub(crate) mod virtual_services;
 mod visibility;
 mod workload_groups;
 
-pub(crate) use service_registry::{ServiceRegistry, Host, Port, Source, Target};
 pub(crate) use endpoints::{service_of, without_selector};
 pub use identities::{ResolvedEntry, grant_of, granting, registered};
 pub use indexed::Mesh;
@@ -35,6 +34,7 @@ pub(crate) use peer::export_of;
 pub use peer::{Learned, Peer};
 pub(crate) use providers::provider_host;
 pub(crate) use reads::{Changes, Read, Reads, record_read, recording};
+pub(crate) use service_registry::{Host, Port, ServiceRegistry, Source, Target};
 pub(crate) use snapshot::ChangedResource;
 pub use snapshot::Snapshot;
 pub(crate) use workload_groups::complete_proxy;

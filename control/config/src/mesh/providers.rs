@@ -7,7 +7,7 @@ use resources::{
     kinds::config_map::{Collector, parts},
 };
 
-use super::{ServiceRegistry, Host};
+use super::{Host, ServiceRegistry};
 
 /// The host that `HOST` or `NAMESPACE/HOST` means. The namespace may be omitted if only one declares the host.
 pub(crate) fn provider_host(service: &str, registry: &ServiceRegistry) -> Option<Arc<Host>> {

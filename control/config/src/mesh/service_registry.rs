@@ -104,7 +104,7 @@ impl Host {
 
     /// Its virtual IPs (VIPs) and CIDR ranges.
     pub(crate) fn addresses(&self) -> Vec<Subnet> {
-        let of_service = self.stored.spec::<Service>().into_iter().flat_map(Service::addresses);
+        let of_service = self.stored.spec::<Service>().into_iter().flat_map(Service::cluster_ips);
         let of_entry = self.stored.spec::<ServiceEntry>().into_iter().flat_map(|entry| &entry.addresses);
         of_service.chain(of_entry).filter_map(|address| address.parse().ok()).collect()
     }
@@ -353,9 +353,11 @@ impl ServiceRegistry {
     pub(crate) fn resolve(&self, name: &str, client_namespace: &str) -> Option<&Arc<Host>> {
         /// Aliases may form a cycle.
         const STEPS_MAX: usize = 8;
-        std::iter::successors(self.find(name, client_namespace), |host| self.find(host.external_name()?, client_namespace))
-            .take(STEPS_MAX)
-            .last()
+        std::iter::successors(self.find(name, client_namespace), |host| {
+            self.find(host.external_name()?, client_namespace)
+        })
+        .take(STEPS_MAX)
+        .last()
     }
 
     fn first_visible<'a>(declared: &'a [Arc<Host>], client_namespace: &str) -> Option<&'a Arc<Host>> {

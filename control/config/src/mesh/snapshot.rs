@@ -171,7 +171,8 @@ impl Snapshot {
         if domain != self.domain {
             self.domain = domain;
             // Each resource has the domain. That of the `MeshConfig` is about to be replaced, and would set them again.
-            let others: Vec<_> = self.iter().filter(|stored| !config_map::is_mesh_config(stored.id())).cloned().collect();
+            let others: Vec<_> =
+                self.iter().filter(|stored| !config_map::is_mesh_config(stored.id())).cloned().collect();
             for stored in others {
                 self.put(stored);
             }

@@ -162,7 +162,7 @@ fn other_kinds_are_checked_too() {
         (
             "apiVersion: networking.istio.io/v1\nkind: DestinationRule\nmetadata: {name: a}\nspec: {host: a, subsets: [{name: v1}, {name: v1}]}\n",
             "spec.subsets[1].name",
-            "twice",
+            "duplicate subset",
         ),
     ];
     for (text, field, message) in cases {

@@ -117,7 +117,10 @@ impl Link<'_> {
 
     /// The conditions of each write: this member has the lock, and the `ClusterPeer` is unchanged.
     fn fence(&self) -> Vec<Comparison> {
-        vec![self.fencing_condition.clone(), Compare::mod_revision(self.peer.id().key()).equal(self.peer.declared_at().get())]
+        vec![
+            self.fencing_condition.clone(),
+            Compare::mod_revision(self.peer.id().key()).equal(self.peer.declared_at().get()),
+        ]
     }
 
     async fn store_learned(&self, learned: Learned) -> Result<(), LinkError> {

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     ObserveState,
-    proxies::{SyncStatus, ProxyNode, proxy_problems},
+    proxies::{ProxyNode, SyncStatus, proxy_problems},
 };
 
 /// Proxies that are behind, reject their configuration, report a problem, or are disconnected.

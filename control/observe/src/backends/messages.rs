@@ -46,8 +46,10 @@ pub(crate) fn logs(requests: &[&LoggedRequest]) -> ExportLogsServiceRequest {
     let resource_logs = by_workload.into_iter().map(|((namespace, name, version), log_records)| {
         let attributes =
             [("service.name", &name), ("service.namespace", &namespace), ("service.version", &version)].into_iter();
-        let attributes =
-            attributes.filter(|(_, value)| !value.is_empty()).map(|(key, value)| string_attribute(key, value)).collect();
+        let attributes = attributes
+            .filter(|(_, value)| !value.is_empty())
+            .map(|(key, value)| string_attribute(key, value))
+            .collect();
         ResourceLogs {
             resource: Some(Resource { attributes, ..Resource::default() }),
             scope_logs: vec![ScopeLogs { scope: Some(scope()), log_records, ..ScopeLogs::default() }],
@@ -111,7 +113,8 @@ fn attributes(request: &LoggedRequest) -> Vec<KeyValue> {
         ("duration_us", request.duration_micros),
         ("attempts", u64::from(request.attempts)),
     ];
-    let texts = texts.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| string_attribute(key, value));
+    let texts =
+        texts.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| string_attribute(key, value));
     let number = |(key, value)| attribute(key, Value::IntValue(i64::try_from(value).unwrap_or(i64::MAX)));
     let grpc_status = request.grpc_status.map(|status| ("rpc.grpc.status_code", u64::from(status)));
     let mut all: Vec<_> = texts.chain(numbers.into_iter().chain(grpc_status).map(number)).collect();
@@ -138,7 +141,8 @@ pub(super) fn metrics(metrics: &Metrics) -> ExportMetricsServiceRequest {
         data: data(&series, times),
         ..Metric::default()
     };
-    let attributes = vec![string_attribute("service.name", "meshstore"), string_attribute("service.instance.id", &metrics.member)];
+    let attributes =
+        vec![string_attribute("service.name", "meshstore"), string_attribute("service.instance.id", &metrics.member)];
     ExportMetricsServiceRequest {
         resource_metrics: vec![ResourceMetrics {
             resource: Some(Resource { attributes, ..Resource::default() }),
@@ -170,7 +174,12 @@ fn data(series: &[&Series], times: [u64; 2]) -> Option<metric::Data> {
 }
 
 fn labels(series: &Series) -> Vec<KeyValue> {
-    series.labels.iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| string_attribute(name, value)).collect()
+    series
+        .labels
+        .iter()
+        .filter(|(_, value)| !value.is_empty())
+        .map(|(name, value)| string_attribute(name, value))
+        .collect()
 }
 
 fn numbers(series: &[&Series], [start_time, time]: [u64; 2]) -> Vec<NumberDataPoint> {

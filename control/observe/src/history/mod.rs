@@ -169,7 +169,13 @@ impl History {
         self.ids.insert(Arc::clone(&key), self.last_id);
         self.edges.insert(
             self.last_id,
-            TrackedEdge { origin: origin.clone(), key, totals: CumulativeCounters::default(), last_used: 0, counted: 0 },
+            TrackedEdge {
+                origin: origin.clone(),
+                key,
+                totals: CumulativeCounters::default(),
+                last_used: 0,
+                counted: 0,
+            },
         );
         self.last_id
     }

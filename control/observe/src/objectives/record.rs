@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, iter::once};
 
 use client::{Client, ClientError, Comparison, Delete, Get, Op};
-use resources::kinds::objective::{SloSettings, Sli};
+use resources::kinds::objective::{Sli, SloSettings};
 use serde::{Deserialize, Serialize};
 use types::KeyRange;
 
@@ -144,13 +144,7 @@ mod tests {
     #[test]
     fn the_stored_identity_is_spelled_out() {
         let identity = |sli| {
-            counted(&SloSettings {
-                host: "orders".into(),
-                sli,
-                target: 0.99,
-                window: Duration::ZERO,
-                rollback: None,
-            })
+            counted(&SloSettings { host: "orders".into(), sli, target: 0.99, window: Duration::ZERO, rollback: None })
         };
         assert_eq!(identity(Sli::Availability), "orders availability");
         assert_eq!(identity(Sli::Latency(Duration::from_millis(300))), "orders latency 300000us");

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use proto::mesh::{ObserveRequest, Traffic, TrafficResponse};
-use resources::kinds::objective::{SloSettings, Sli};
+use resources::kinds::objective::{Sli, SloSettings};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 use types::DurationHistogram;
@@ -35,11 +35,7 @@ impl SliCounts {
 }
 
 /// Queries all members for the reports about the SLO's service in the last `seconds`. Logs a failure.
-pub(super) async fn query(
-    observe: &ObserveState,
-    settings: &SloSettings,
-    seconds: u64,
-) -> Option<TrafficResponse> {
+pub(super) async fn query(observe: &ObserveState, settings: &SloSettings, seconds: u64) -> Option<TrafficResponse> {
     let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
     let request =
         ObserveRequest { service: settings.host.clone(), seconds, step_seconds: 5, ..ObserveRequest::default() };

@@ -71,7 +71,8 @@ mod tests {
             let found =
                 dedup_proxies(vec![proxy("a", first.0, first.1), proxy("a", second.0, second.1), proxy("b", &all, 3)]);
             let states = found.into_iter().filter_map(|proxy| proxy.state);
-            let listed: Vec<_> = states.map(|state| (state.id, state.types.len(), state.trust_bundle_version)).collect();
+            let listed: Vec<_> =
+                states.map(|state| (state.id, state.types.len(), state.trust_bundle_version)).collect();
             assert_eq!(listed, [("a".to_owned(), 2, 7), ("b".to_owned(), 2, 3)]);
         }
     }

@@ -14,7 +14,7 @@ use proto::mesh::{ObservedProxy, ProxyReport, ProxyState, UnhealthyEndpoint};
 use types::SpiffeId;
 
 pub(crate) use dedup::dedup_proxies;
-pub use state::{SyncStatus, ProxyNode, proxy_problems};
+pub use state::{ProxyNode, SyncStatus, proxy_problems};
 
 /// Problems of one proxy that are kept.
 const PROBLEMS_MAX: usize = 16;

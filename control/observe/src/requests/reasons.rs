@@ -14,7 +14,7 @@ const FLAGS: [(&str, &str); 20] = [
     ("DI", "a VirtualService injects a delay"),
     ("UT", "the request timed out"),
     ("UC", "the endpoint closed the connection"),
-    ("UR", "the endpoint reset the stream"),
+    ("UR", "the endpoint refused or reset the stream"),
     ("URX", "upstream retry limit exceeded"),
     ("DC", "the client disconnected before the response"),
     ("DPE", "downstream protocol error"),

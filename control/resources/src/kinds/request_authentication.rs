@@ -9,7 +9,7 @@ use super::{
     ConfigKind, Names,
     check::Check,
     peer_authentication::MatchLabels,
-    policy_scope::{Scope, PolicyTargetReference},
+    policy_scope::{PolicyTargetReference, Scope},
 };
 use crate::document::{Unsupported, field::message};
 

@@ -112,9 +112,7 @@ impl ConfigKind for Secret {
         for (name, _) in self.data.iter().filter(|(_, SecretString(value))| STANDARD.decode(value).is_err()) {
             check.issue(format_args!("data.{name}"), "the value is not base64", "write plaintext into stringData");
         }
-        for name in
-            CA_CERTIFICATES.iter().chain(&CRLS).filter(|name| self.get(name).is_some_and(|pem| has_key(&pem)))
-        {
+        for name in CA_CERTIFICATES.iter().chain(&CRLS).filter(|name| self.get(name).is_some_and(|pem| has_key(&pem))) {
             check.issue(self.field(name), "this contains a private key, and proxies would get it", "remove the key");
         }
         for name in STAPLES.iter().filter(|name| self.get(name).is_some()) {
@@ -219,7 +217,7 @@ mod tests {
 
     #[test]
     fn a_key_beside_its_certificate_is_redacted() {
-        use super::{SecretString, ConfigKind, Engine, STANDARD, Secret};
+        use super::{ConfigKind, Engine, STANDARD, Secret, SecretString};
         let (chain, key) = certificate("shop.example");
         let combined = format!("{chain}{key}");
         assert_eq!(invalid_fields(&json!({ "ca.crt": combined })), ["stringData.ca.crt"]);

@@ -88,7 +88,9 @@ impl ConfigKind for ServiceImport {
     const IS_IMPORTED: bool = true;
 
     fn validate(&self, check: &mut Check) {
-        if !Self::service_and_peer(check.id()).is_some_and(|(service, peer)| is_dns_label(service) && is_dns_label(peer)) {
+        if !Self::service_and_peer(check.id())
+            .is_some_and(|(service, peer)| is_dns_label(service) && is_dns_label(peer))
+        {
             check.issue("metadata.name", "the name of a service is one DNS label", "");
         }
         for account in self.service_accounts.iter().filter(|account| ServiceAccount::parse(account).is_err()) {

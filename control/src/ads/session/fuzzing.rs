@@ -10,7 +10,7 @@ use config::{
     fuzzing::{mesh, proxy, trust_domain},
 };
 
-use super::{ResourceNames, Protocol, Request, Response, Session, WILDCARD};
+use super::{Protocol, Request, ResourceNames, Response, Session, WILDCARD};
 
 /// More responses than a session ever sends without a change of the configuration.
 const RESPONSES_MAX: usize = 200;

@@ -287,7 +287,9 @@ fn a_stale_nonce_is_ignored_but_its_names_count() {
         fixture.apply(WORKLOAD);
         fixture.session.next().expect("A again");
         let names = match protocol {
-            Protocol::Delta => ResourceNames::Change { subscribe: names(&[B]), unsubscribe: vec![], client_resources: vec![] },
+            Protocol::Delta => {
+                ResourceNames::Change { subscribe: names(&[B]), unsubscribe: vec![], client_resources: vec![] }
+            }
             Protocol::StateOfTheWorld => ResourceNames::All(names(&[A, B])),
         };
         fixture

@@ -274,9 +274,7 @@ impl Identity {
             }
             schedule = RenewalSchedule::arrived(self.validity()?, SystemTime::now(), Instant::now(), Some(&schedule));
             if schedule.is_clock_ahead() && !std::mem::replace(&mut is_warned, true) {
-                tracing::warn!(
-                    "this host's clock is hours ahead of the mesh's: check its time zone and NTP"
-                );
+                tracing::warn!("this host's clock is hours ahead of the mesh's: check its time zone and NTP");
             }
         }
     }

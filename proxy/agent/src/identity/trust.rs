@@ -22,7 +22,7 @@ pub const CRL_FILE: &str = "revocations.pem";
 /// The administrator's bundle when the roots were saved. It shows whether the roots are those of the same mesh.
 const CONFIGURED_FILE: &str = "trust-bundle.pem";
 
-/// The trust bundle, in memory and on disk. Clones share them.
+/// The trust bundle, in memory and on disk. Clones share it.
 #[derive(Clone)]
 pub struct TrustStore(Arc<Inner>);
 

@@ -161,7 +161,8 @@ impl NetworkNamespace {
             thread::spawn(move || io::copy(&mut errors, &mut io::stderr()));
         }
         let id = holder.id().context("the namespace holder has exited")?;
-        let files = HolderFds::new(files, has_ipv6_route, requests).context("the namespace holder sent too few sockets")?;
+        let files =
+            HolderFds::new(files, has_ipv6_route, requests).context("the namespace holder sent too few sockets")?;
         let identity = processes::netns_of(&id.to_string())?;
         Ok(Self {
             holder,

@@ -1,7 +1,7 @@
 //! The trace of a request, if it is sampled: its spans and their parents.
 //!
-//! - A request that arrives at its workload, or at a gateway, has a server span. A client span covers each request that a proxy sends to
-//!   another workload, retries included.
+//! - A request that arrives at its workload, or at a gateway, has a server span. Each attempt that a proxy sends to
+//!   another workload has a client span.
 //! - Applications need not know of tracing. They only propagate the headers to the services that they call.
 
 mod context;

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-use xds::{Algorithm, EndpointId, ConsistentHash};
+use xds::{Algorithm, ConsistentHash, EndpointId};
 
 use super::{Slot, hashing::Table, schedule::schedule};
 use crate::upstream::Endpoint;

@@ -46,7 +46,13 @@ struct Candidate<'a> {
 
 impl Picker {
     /// Round robin resumes from its position in the picker `before`.
-    pub(super) fn new(settings: &LoadBalancerConfig, slots: &[Slot], changes: u64, now: Instant, before: Option<&Self>) -> Self {
+    pub(super) fn new(
+        settings: &LoadBalancerConfig,
+        slots: &[Slot],
+        changes: u64,
+        now: Instant,
+        before: Option<&Self>,
+    ) -> Self {
         let age = |slot: &Slot| slot.healthy_since(now).map(|since| now.saturating_duration_since(since));
         let candidates: Vec<_> =
             slots.iter().enumerate().map(|(index, slot)| Candidate { index, slot, age: age(slot) }).collect();

@@ -69,7 +69,11 @@ fn out_of_range_numbers_are_rejected() {
             append_result_from_wire(pb::AppendResponse { outcome, starts: 1 }).unwrap_err(),
             InvalidMessage::OutOfRange("index")
         );
-        let transfer = pb::TransferLeaderRequest { vote: vote(5), last_log_id: at(5, far), ..pb::TransferLeaderRequest::default() };
+        let transfer = pb::TransferLeaderRequest {
+            vote: vote(5),
+            last_log_id: at(5, far),
+            ..pb::TransferLeaderRequest::default()
+        };
         assert_eq!(transfer_from_wire(&transfer).unwrap_err(), InvalidMessage::OutOfRange("index"));
     }
 }

@@ -1,6 +1,6 @@
 //! Converts protobuf messages to JSON and back.
 //!
-//! - Input: field names in snake_case or lowerCamelCase, 64-bit integers as numbers or strings, bytes in both base64 alphabets.
+//! - Input: field names in `snake_case` or lowerCamelCase, 64-bit integers as numbers or strings, bytes in both base64 alphabets.
 //!   Unknown fields are ignored.
 //! - Output: field names as in the `.proto` files, 64-bit integers as strings, no fields with default values.
 //!

@@ -68,7 +68,8 @@ def serve_http(connection):
             connection.sendall(b"HTTP/1.1 101 Go Ahead\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n")
             return serve_tcp(connection)
         if request[0].startswith(b"CONNECT"):
-            connection.sendall(b"HTTP/1.1 200 Established\r\n\r\n")
+            framing = b"Content-Length: 0\r\n" if b"no-proxy" in request[0] else b""
+            connection.sendall(b"HTTP/1.1 200 Established\r\n%s\r\n" % framing)
             return connection.sendall(repr((request, read_until(connection, b"\n"))).encode())
         if b"/slow" in request[0]:
             time.sleep(6)
@@ -228,6 +229,9 @@ class Cases:
             return "rejected"
         connection.sendall(first_line)
         return read_to_eof(connection)[0] or "closed"
+
+    def connect_to_no_proxy(host):
+        return head(send(host, HTTP, b"CONNECT no-proxy:80 HTTP/1.1\r\nHost: no-proxy:80\r\n\r\n"))[0].split()[1]
 
     def request_in_tunnel(host):
         return Cases.tunnel(host, b"GET /admin HTTP/1.1\r\n")

@@ -16,9 +16,8 @@ use proto::envoy::{
     extensions::transport_sockets::tls::v3::Secret as WireSecret,
 };
 use resources::{
-    Id, Protocol,
+    Id, Protocol, intersection,
     kinds::gateway::{GatewayProtocol, Server, ServerTls, TlsMode},
-    intersection,
 };
 
 use super::{
@@ -151,8 +150,9 @@ fn passthrough(port: GatewayPort<'_>, group: &ServerGroup<'_>) -> Vec<(Vec<Strin
             let servers = group.servers.iter().filter(|(id, _)| *id == gateway).flat_map(|(_, server)| &server.hosts);
             let served: Vec<_> = servers.filter_map(|host| admitted(host, &gateway.namespace, owner)).collect();
             for (sni_hosts, clusters) in tls_clusters(&service.spec.tls, port.context(&name, &service)) {
-                let names =
-                    sni_hosts.iter().flat_map(|sni_hosts| served.iter().filter_map(|host| intersection(sni_hosts, host)));
+                let names = sni_hosts
+                    .iter()
+                    .flat_map(|sni_hosts| served.iter().filter_map(|host| intersection(sni_hosts, host)));
                 found.push((names.map(str::to_owned).collect(), clusters));
             }
         }

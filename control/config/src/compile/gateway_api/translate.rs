@@ -10,8 +10,8 @@ use resources::{
     GoDuration, Id, Kind, Percent, StringMatch,
     kinds::{
         gateway_api::{
-            AttachmentPoint, Backend, Cors, Filter, Header, HeaderModifier, MatchType, Mirror, PathModifier, Precedence,
-            Redirect, Rewrite, Rule, Scheme,
+            AttachmentPoint, Backend, Cors, Filter, Header, HeaderModifier, MatchType, Mirror, PathModifier,
+            Precedence, Redirect, Rewrite, Rule, Scheme,
         },
         virtual_service::{
             CorsPolicy, HeaderOperations, HttpDestination, HttpDirectResponse, HttpMatch, HttpMirror, HttpRedirect,

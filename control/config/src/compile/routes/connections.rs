@@ -87,8 +87,7 @@ pub(super) fn sni_matches(
     context: Context<'_>,
 ) -> Vec<ConnectionMatch> {
     let subnets = within(&matched.destination_subnets, addresses);
-    let names =
-        matched.sni_hosts.iter().map(|name| context.snapshot.domain.fqdn(name, &context.service.namespace));
+    let names = matched.sni_hosts.iter().map(|name| context.snapshot.domain.fqdn(name, &context.service.namespace));
     if names.clone().any(|name| covers(&name, host)) {
         return subnets;
     }

@@ -4,12 +4,11 @@
 use std::collections::BTreeSet;
 
 use resources::{
-    Spec, Stored,
+    Spec, Stored, intersection,
     kinds::gateway_api::{
         BackendTlsPolicy, ConditionError, GROUP, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSpec,
         Route,
     },
-    intersection,
 };
 use serde_json::{Value, json};
 

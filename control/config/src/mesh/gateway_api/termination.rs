@@ -51,7 +51,8 @@ impl<'a> Resolver<'a> {
             Termination { mode, secrets: secrets.collect::<Result<_, _>>()?, ..Termination::default() };
         if let Some(validation) = parent.gateway.tls.validation(listener) {
             termination.allow_insecure_fallback = validation.mode == FrontendMode::AllowInsecureFallback;
-            termination.mode = if termination.allow_insecure_fallback { TlsMode::OptionalMutual } else { TlsMode::Mutual };
+            termination.mode =
+                if termination.allow_insecure_fallback { TlsMode::OptionalMutual } else { TlsMode::Mutual };
             termination.ca_certificates = Some(self.client_ca_certificates(parent, listener).pem);
         } else if mode != TlsMode::Simple {
             let trusted =

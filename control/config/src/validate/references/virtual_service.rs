@@ -138,8 +138,10 @@ impl Checker<'_> {
         let is_at_gateway = self.service.gateways.iter().any(|gateway| gateway != MESH);
         let is_http = field.starts_with("spec.http");
         if is_at_gateway && host.resolution == Resolution::Passthrough && !is_http {
-            let message =
-                format!("a gateway cannot send connections to {}: only the host of an HTTP request gives its address", host.name);
+            let message = format!(
+                "a gateway cannot send connections to {}: only the host of an HTTP request gives its address",
+                host.name
+            );
             self.references.warn(self.id, format_args!("{field}.host"), message, "use a host with the resolution DNS");
         }
         if destination.port.is_some() || host.ports.len() < 2 {

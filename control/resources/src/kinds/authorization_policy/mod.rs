@@ -15,7 +15,7 @@ use super::{
     ConfigKind, Names,
     check::Check,
     peer_authentication::MatchLabels,
-    policy_scope::{Scope, PolicyTargetReference},
+    policy_scope::{PolicyTargetReference, Scope},
     resource::{Resource, Stored},
 };
 use crate::document::field::{enumeration, message};

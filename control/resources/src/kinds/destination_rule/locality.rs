@@ -147,7 +147,11 @@ impl LocalityLbSetting {
     /// Checks the setting at `field`.
     pub(crate) fn validate(&self, check: &mut Check, field: &str) {
         if !self.distribute.is_empty() && self.has_failover() {
-            check.issue(field, "distribute is mutually exclusive with failover and failoverPriority", "keep one of them");
+            check.issue(
+                field,
+                "distribute is mutually exclusive with failover and failoverPriority",
+                "keep one of them",
+            );
         }
         if self.failover_priority.len() > PRIORITY_LABELS_MAX {
             let message = format!("at most {PRIORITY_LABELS_MAX} labels are allowed");

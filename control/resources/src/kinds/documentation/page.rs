@@ -171,8 +171,8 @@ fn implicit_default(of: &Type) -> String {
 fn value_table(enumeration: &Enum) -> String {
     // The empty value represents a missing one, which users cannot write.
     let values = enumeration.values.iter().filter(|(value, _)| !value.is_empty());
-    let rows =
-        values.map(|(value, doc)| row(&[&format!("`{value}`"), required(doc, &format!("{}.{value}", enumeration.name))]));
+    let rows = values
+        .map(|(value, doc)| row(&[&format!("`{value}`"), required(doc, &format!("{}.{value}", enumeration.name))]));
     table(&["Value", "Description"], rows)
 }
 

@@ -36,7 +36,9 @@ fn is_known(kind: Kind, of: &Type, path: &[&str]) -> bool {
         // An enum that is parsed as a string, and checked by the kind.
         Type::Scalar(scalar) => *scalar == Scalar::String && rest.is_empty(),
         Type::Optional(inner) | Type::List(inner) | Type::Map(_, inner) => is_known(kind, inner, path),
-        Type::Enum(enumeration) => enumeration.values.iter().any(|(value, _)| value == step) || has_reason(enumeration.name),
+        Type::Enum(enumeration) => {
+            enumeration.values.iter().any(|(value, _)| value == step) || has_reason(enumeration.name)
+        }
         Type::Message(message) => {
             message.fields.iter().any(|field| field.name == *step && is_known(kind, &field.of, rest))
                 || has_reason(message.name)

@@ -209,7 +209,11 @@ pub(super) fn validate(check: &mut Check, field: &str, filters: &[Filter], match
         filter.validate_settings(check, &field, matches);
     }
     if seen.contains(&FilterType::Redirect) && seen.contains(&FilterType::Rewrite) {
-        check.issue(format_args!("{field}.filters"), "RequestRedirect and URLRewrite are mutually exclusive", "keep one");
+        check.issue(
+            format_args!("{field}.filters"),
+            "RequestRedirect and URLRewrite are mutually exclusive",
+            "keep one",
+        );
     }
 }
 

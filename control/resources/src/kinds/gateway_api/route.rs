@@ -6,7 +6,7 @@ use super::{
     items,
     matches::{HttpRouteMatch, Match},
     reference::Target,
-    route_kinds::{L4Rule, GrpcRule, HttpBackendRef, HttpRule, ParentRef, Retry, Timeouts},
+    route_kinds::{GrpcRule, HttpBackendRef, HttpRule, L4Rule, ParentRef, Retry, Timeouts},
 };
 use crate::{
     host::intersection,

@@ -64,7 +64,7 @@ fn ingress(check: &mut Check, field: &str, listener: &IngressListener) {
     } else if is_needed && listener.endpoint().is_none() {
         check.issue(
             endpoint_field,
-            format!("{endpoint:?} is not a loopback address with a port"),
+            format!("{endpoint:?} is not 127.0.0.1, 0.0.0.0, [::1] or [::] with a port"),
             "use 127.0.0.1:PORT",
         );
     } else if let (Some(own), Some(endpoint)) = (listener.bind_address(), listener.endpoint())
