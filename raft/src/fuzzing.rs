@@ -51,7 +51,7 @@ fn same<T: Debug + PartialEq>(record: &Bytes, decode: fn(Bytes) -> Result<T, Dec
 }
 
 /// Decodes `bytes` as every message of another member, with valid checksums added to the records in it. Entries of an
-/// AppendEntries request must be consecutive, and must round-trip.
+/// `AppendEntries` request must be consecutive, and must round-trip.
 ///
 /// # Panics
 /// If they are not, or do not.

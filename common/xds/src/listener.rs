@@ -480,9 +480,7 @@ impl HttpConfig {
     /// Whether the endpoint of `route` gets the path that the client has sent. If a route or filter decides by the normalized path,
     /// the endpoint must get that, since it might interpret the original differently.
     pub fn forwards_original_path(&self, route: &Route) -> bool {
-        self.normalizes_internally
-            && !route.depends_on_path
-            && !self.filters_read_path(route)
+        self.normalizes_internally && !route.depends_on_path && !self.filters_read_path(route)
     }
 
     /// Whether a filter of this route decides by the path.

@@ -84,7 +84,9 @@ impl AuthorizedRequest {
         let filters = connection.config.filters.of_route(self.route.as_ref().map(|route| &route.filters));
         let filters: Vec<_> = filters.filter(|filter| filter.controls_access()).collect();
         // A new policy on paths cannot know how the endpoint has interpreted the original one.
-        if (self.has_original_path || self.head.method == http::Method::CONNECT) && filters.iter().any(|filter| filter.reads_path()) {
+        if (self.has_original_path || self.head.method == http::Method::CONNECT)
+            && filters.iter().any(|filter| filter.reads_path())
+        {
             let details = Some("path_not_normalized_before_the_policy".into());
             let denial = LocalReply { details, ..LocalReply::new(StatusCode::FORBIDDEN, "RBAC: access denied") };
             return Err(Failure::Filter(Box::new(denial)));

@@ -2,7 +2,11 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use http::{Method, Request, Response, StatusCode, Version, header::{CONTENT_LENGTH, TRANSFER_ENCODING}, response};
+use http::{
+    Method, Request, Response, StatusCode, Version,
+    header::{CONTENT_LENGTH, TRANSFER_ENCODING},
+    response,
+};
 use http1::Malformed;
 use net::{ByteStream, http2::Incoming};
 use xds::Protocol;
@@ -93,7 +97,8 @@ pub(crate) async fn send(
                 cluster.record_response(endpoint, &parts);
                 let is_tunnel = is_connect && parts.status.is_success();
                 // A tunnel has no framing (RFC 9110, section 9.3.6). With it, the server is no proxy, and continues to parse requests.
-                if is_tunnel && [CONTENT_LENGTH, TRANSFER_ENCODING].iter().any(|name| parts.headers.contains_key(name)) {
+                if is_tunnel && [CONTENT_LENGTH, TRANSFER_ENCODING].iter().any(|name| parts.headers.contains_key(name))
+                {
                     return Err(SendFailure::Malformed(Malformed::ContentLength));
                 }
                 let mut pooled = PooledConnection::new(held, worker, busy, permit);
