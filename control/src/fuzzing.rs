@@ -16,7 +16,7 @@ const MESH: &str =
 ///
 /// # Panics
 /// If an accepted resource does not round-trip through the store's encoding.
-pub fn claims(bytes: &[u8]) -> usize {
+pub fn untrusted_input(bytes: &[u8]) -> usize {
     let node = Node::decode(bytes).ok().and_then(|node| Proxy::of_node(&node).ok());
     let entry = Workload::decode(bytes).ok().and_then(|workload| workloads::resource(workload).ok());
     let entry = entry.filter(|entry| entry.validate()[0].is_empty());
@@ -40,24 +40,24 @@ mod tests {
     use super::*;
 
     const SEEDS: [&[u8]; 3] = [
-        include_bytes!("../../tests/fuzz/seeds/claims/node"),
-        include_bytes!("../../tests/fuzz/seeds/claims/workload"),
-        include_bytes!("../../tests/fuzz/seeds/claims/service"),
+        include_bytes!("../../tests/fuzz/seeds/untrusted_input/node"),
+        include_bytes!("../../tests/fuzz/seeds/untrusted_input/workload"),
+        include_bytes!("../../tests/fuzz/seeds/untrusted_input/service"),
     ];
 
     #[test]
     fn the_seeds_are_accepted() {
-        assert_eq!(SEEDS.map(claims), [1; 3]);
+        assert_eq!(SEEDS.map(untrusted_input), [1; 3]);
     }
 
     proptest! {
         #[test]
-        fn no_claim_causes_a_panic(seed in 0..SEEDS.len(), edits in vec(any::<(Index, u8)>(), 1..3)) {
+        fn no_input_causes_a_panic(seed in 0..SEEDS.len(), edits in vec(any::<(Index, u8)>(), 1..3)) {
             let mut bytes = SEEDS[seed].to_vec();
             for (at, byte) in edits {
                 *at.get_mut(&mut bytes) = byte;
             }
-            claims(&bytes);
+            untrusted_input(&bytes);
         }
     }
 }

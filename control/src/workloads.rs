@@ -292,7 +292,7 @@ impl Registration {
         self.shared.config.log.allows(self.stream.origin())
     }
 
-    async fn register(&mut self, workload: Workload) -> Result<Duration, Status> {
+    async fn register(&mut self, mut workload: Workload) -> Result<Duration, Status> {
         if !self.peer().has_account(&workload.namespace, &workload.service_account) {
             let account = format!("{}/{}", workload.namespace, workload.service_account);
             let text = format!("{} cannot register a workload of service account {account}", self.peer());
@@ -304,6 +304,9 @@ impl Registration {
         check_address(&workload.address, self.info.as_ref().map(|peer| peer.addr))?;
         if is_gateway(&workload) {
             check_own_address(&workload.address, self.info.as_ref().map(|peer| peer.addr))?;
+        }
+        if !address::is_verified(&workload.address, self.info.as_ref().map(|peer| peer.addr)) {
+            workload.labels.insert(types::names::UNVERIFIED_ADDRESS_LABEL.to_owned(), "true".to_owned());
         }
         let mut resource = resource(workload)?;
         if let Some(certificate) = &self.certificate {

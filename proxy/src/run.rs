@@ -34,6 +34,8 @@ use crate::{
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A proxy without inbound ports stops after this time, in which its last report is sent.
 const LAST_REPORT_DELAY: Duration = Duration::from_millis(100);
+/// How long the data of a client that has exited waits for its server. Linux retransmits for about as long. A service must restart sooner.
+const BACKLOG_TIMEOUT: Duration = Duration::from_mins(15);
 /// Grace period for forwarding the data that an application sent before it exited.
 const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -209,6 +211,8 @@ async fn drain(workers: Arc<Workers>, upload_backlogs: &TaskTracker, config: &Co
     let Some(workers) = Arc::into_inner(workers) else { return 0 };
     let limits = &config.limits;
     let aborted = if let Some(program) = &config.program {
+        let limit =
+            if program.exited.is_cancelled() && !config.has_inbound() { BACKLOG_TIMEOUT } else { limits.drain_timeout };
         // A stream ends only when the application ends it, so the application gets its signal while the streams are open.
         program.exited.run_until_cancelled(workers.drain(limits.program_signal_delay)).await;
         program.should_exit.cancel();
@@ -218,7 +222,12 @@ async fn drain(workers: Arc<Workers>, upload_backlogs: &TaskTracker, config: &Co
         let sent = timeout(LAST_BYTES_TIMEOUT, workers.program_connections.wait());
         let (_, aborted) = tokio::join!(sent, workers.drain(LAST_BYTES_TIMEOUT));
         // Without the mesh, the kernel would continue sending to a slow server.
-        let _sent = timeout(limits.drain_timeout, upload_backlogs.wait()).await;
+        if !upload_backlogs.is_empty() {
+            tracing::warn!(?limit, "the program has exited, waiting until a slow server has read what it has sent");
+        }
+        if timeout(limit, upload_backlogs.wait()).await.is_err() {
+            tracing::error!("a server has not read all that the program has sent, and gets a reset");
+        }
         aborted
     } else {
         workers.drain(limits.drain_timeout).await

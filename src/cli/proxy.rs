@@ -174,7 +174,7 @@ pub(crate) struct ProxyArgs {
     /// Admin address, with /ready, /metrics and /certs [default: 127.0.0.1:15000]
     #[arg(long, value_name = "IP:PORT")]
     admin: Option<SocketAddr>,
-    /// Idle timeout of a request body, after which the client gets status 408 [default: 1m]
+    /// Idle timeout of a request body, after which the client gets status 408 [default: 5m]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     body_timeout: Option<Duration>,
     /// Run this Envoy instead of the built-in data plane; found on the PATH if it has no /

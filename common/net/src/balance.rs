@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 /// The threads that accept from one socket. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct AcceptBalance(Arc<Mutex<BTreeMap<usize, Thread>>>);
+pub(crate) struct ConnectionBalancer(Arc<Mutex<BTreeMap<usize, Thread>>>);
 
 #[derive(Debug, Default)]
 struct Thread {
@@ -24,21 +24,21 @@ struct Thread {
     waiting: Option<Waker>,
 }
 
-/// One accepting thread. It leaves the balance when this is dropped.
+/// One accepting thread. It leaves the balancer when this is dropped.
 #[derive(Debug)]
 pub(crate) struct AcceptThread {
-    balance: AcceptBalance,
+    balance: ConnectionBalancer,
     number: usize,
 }
 
 /// Counts an accepted connection until dropped.
 #[derive(Debug)]
 pub(crate) struct CountedConnection {
-    balance: AcceptBalance,
+    balance: ConnectionBalancer,
     number: usize,
 }
 
-impl AcceptBalance {
+impl ConnectionBalancer {
     /// Adds an accepting thread.
     pub(crate) fn join(&self) -> AcceptThread {
         let mut threads = self.0.lock();
@@ -104,7 +104,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_thread_with_more_connections_waits() {
-        let balance = AcceptBalance::default();
+        let balance = ConnectionBalancer::default();
         let one = balance.join();
         let other = balance.join();
         let wait = |thread: &AcceptThread| thread.poll(&mut Context::from_waker(Waker::noop()));

@@ -35,7 +35,7 @@ use tracing::debug;
 pub use self::request_body::{BodyKind, ConnectionBudget, RequestBody, RequestLimits};
 use self::{preface_timeout::PrefaceTimeout, request_body::Budget};
 use crate::{
-    balance::{AcceptBalance, AcceptThread},
+    balance::{AcceptThread, ConnectionBalancer},
     http2::FrameMeter,
     incoming::{Incoming, Limits, PortConnections, Security},
     revocable::expiry,
@@ -136,7 +136,7 @@ impl HttpServer {
     /// If a thread cannot be started or panics, or the listener fails.
     pub async fn serve(self, router: impl Router, listener: TcpListener, stop: CancellationToken) -> io::Result<()> {
         let count = thread::available_parallelism().map_or(1, usize::from);
-        let balance = AcceptBalance::default();
+        let balance = ConnectionBalancer::default();
         let connections = PortConnections::new(&self.limits);
         let budget = self.request_limits.map(Budget::new);
         let mut workers = JoinSet::new();

@@ -35,6 +35,9 @@ pub const GATEWAYS_KEY: &str = "gateways";
 pub const EXT_AUTHZ_PREFIX: &str = "istio_ext_authz_";
 /// The label by which a workload requests a Service with the name of its service account.
 pub const CREATE_SERVICE_LABEL: &str = "meshstore.io/create-service";
+/// The control plane gives this label to a workload that registers another address than it connects from. It is also the key of the
+/// endpoint's metadata.
+pub const UNVERIFIED_ADDRESS_LABEL: &str = "meshstore.io/unverified-address";
 /// The key that each change of the mesh by a user writes, without a value. A full store still accepts these changes from the control
 /// plane, since a policy may have to stop the workload that has filled it.
 pub const LAST_CHANGE_KEY: &str = "/mesh/last-change";

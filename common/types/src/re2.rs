@@ -221,8 +221,14 @@ impl Translation<'_> {
                 self.node(&repetition.ast, repeats)
             }
             Ast::Group(group) => {
-                if let GroupKind::NonCapturing(set) = &group.kind {
-                    flags(set)?;
+                let is_word = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+                match &group.kind {
+                    GroupKind::NonCapturing(set) => flags(set)?,
+                    // Older versions of RE2 lack the form without P.
+                    GroupKind::CaptureName { starts_with_p, name } if !starts_with_p || !is_word(&name.name) => {
+                        return Err(error("a named group must be written as (?P<NAME>…), with letters, digits and _"));
+                    }
+                    GroupKind::CaptureName { .. } | GroupKind::CaptureIndex(_) => {}
                 }
                 if group.capture_index().is_some_and(|index| index > GROUPS_MAX) {
                     self.replace(&Span::new(group.span.start, group.ast.span().start), "(?:");
@@ -346,6 +352,9 @@ mod tests {
             r"\u0041",
             r"\u{41}",
             "(?x)a # b",
+            "(?P<a.b>x)",
+            "(?P<a[0]>x)",
+            "(?<a>x)",
             "[a&&b]",
             "[a[b]]",
             "a{1001}",

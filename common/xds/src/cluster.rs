@@ -150,6 +150,8 @@ pub struct EndpointConfig<A = SocketAddr> {
     pub workload: Workload,
     /// The port of the workload itself, if its sidecar listens on another.
     pub app_port: Option<u16>,
+    /// Whether only the workload itself says that it has this address.
+    pub is_address_unverified: bool,
     /// The SNI that selects it behind an east-west gateway, whose address it shares with other instances.
     pub sni: Option<String>,
 }
@@ -431,6 +433,7 @@ fn endpoint_config<A>(
         transport_labels: metadata_strings(metadata, "envoy.transport_socket_match"),
         workload: Workload::parse(metadata_strings(metadata, "istio").remove("workload").as_deref()),
         app_port: discovery.get("app_port").and_then(|port| port.parse().ok()),
+        is_address_unverified: discovery.contains_key(types::names::UNVERIFIED_ADDRESS_LABEL),
         sni: discovery.remove(SNI_KEY),
     })
 }
@@ -472,6 +475,7 @@ impl<A> EndpointConfig<A> {
             transport_labels: self.transport_labels.clone(),
             workload: self.workload.clone(),
             app_port: self.app_port,
+            is_address_unverified: self.is_address_unverified,
             sni: self.sni.clone(),
         }
     }

@@ -221,15 +221,15 @@ queueMax: number, sent: number, dropped: number, };
 /**
  * `GET /v1/mesh/search?q=TEXT`: finds services, workloads, SPIFFE IDs and resources.
  */
-export type SearchResults = { results: Array<Found>, };
+export type SearchResults = { results: Array<SearchResult>, };
 
-export type Found = { kind: FoundKind, name: string, namespace: string, detail: string,
+export type SearchResult = { kind: SearchResultKind, name: string, namespace: string, detail: string,
 /**
  * A path of the dashboard, for example "#/service/default/reviews".
  */
 link: string, };
 
-export type FoundKind = "service" | "workload" | "resource";
+export type SearchResultKind = "service" | "workload" | "resource";
 
 /**
  * `GET /v1/mesh/tap?service=NAMESPACE/NAME&failed=true`: the data of each server-sent event.

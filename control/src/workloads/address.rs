@@ -27,6 +27,14 @@ pub(super) fn check_address(address: &str, peer: Option<SocketAddr>) -> Result<(
     )))
 }
 
+/// Whether the proxy at `peer` is known to be on the host with this address.
+pub(super) fn is_verified(address: &str, peer: Option<SocketAddr>) -> bool {
+    let (Ok(ip), Some(peer)) = (address.parse::<IpAddr>(), peer) else { return false };
+    let peer = peer.ip().to_canonical();
+    // The kernel reaches an address of this host from that address.
+    peer == ip.to_canonical() || (peer.is_loopback() && net::source_address((ip, 1).into()).is_ok_and(|own| own == ip))
+}
+
 /// Checks that the gateway at `peer` registers its own address.
 pub(super) fn check_own_address(address: &str, peer: Option<SocketAddr>) -> Result<(), Status> {
     let is_own = |ip: IpAddr| peer.is_some_and(|peer| peer.ip().to_canonical() == ip.to_canonical());

@@ -133,10 +133,18 @@ impl CaptureState {
         // In a mesh of one host, the sidecars listen on loopback.
         let on_loopback =
             (Some(address.ip()) == self.host_address).then(|| (Ipv4Addr::LOCALHOST, address.port()).into());
-        let mut instances =
-            [address].into_iter().chain(on_loopback).flat_map(|address| directory.instances_at(address));
-        // A workload may register any address. That must not divert the connections of applications that never call its namespace.
-        match instances.find(|(_, endpoint)| self.names.knows_namespace(&endpoint.workload.namespace)) {
+        let instances = [address].into_iter().chain(on_loopback).flat_map(|address| directory.instances_at(address));
+        // A workload may register any address. That must not divert the connections of other namespaces, nor those to a verified instance.
+        let is_trusted = |endpoint: &EndpointConfig| {
+            let namespace = &endpoint.workload.namespace;
+            if endpoint.is_address_unverified {
+                self.names.is_own_namespace(namespace)
+            } else {
+                self.names.knows_namespace(namespace)
+            }
+        };
+        let trusted = instances.filter(|(_, endpoint)| is_trusted(endpoint));
+        match trusted.min_by_key(|(_, endpoint)| endpoint.is_address_unverified) {
             Some((port, endpoint)) => Destination::of_instance(Instance::At(endpoint.address), &port.host, port.number),
             None => Destination::of_address(address),
         }

@@ -131,8 +131,12 @@ impl MeshNames {
 
     /// Whether the application has looked up a Service of this namespace, or is in it.
     pub(super) fn knows_namespace(&self, namespace: &str) -> bool {
-        namespace == self.namespace.as_str()
+        self.is_own_namespace(namespace)
             || self.addresses.any(|key| service_of_host(key).is_some_and(|(_, known)| known == namespace))
+    }
+
+    pub(super) fn is_own_namespace(&self, namespace: &str) -> bool {
+        namespace == self.namespace.as_str()
     }
 }
 

@@ -34,7 +34,7 @@ use crate::{
     capture,
     snapshot::Snapshot,
     telemetry::peer_metadata,
-    upstream::{Cluster, InterimResponses, Requester},
+    upstream::{Cluster, InterimResponses, Requester, Uploader},
     websocket::mark_upgrade,
 };
 
@@ -346,11 +346,14 @@ async fn forward(
     let (hash, cookie) = cluster.as_ref().ok().and_then(|cluster| hash(connection, cluster, &request)).unzip();
     // An HTTP/2 connection may carry the requests of many clients.
     let pinned = (request.version() != Version::HTTP_2).then(|| connection.pinned.clone());
+    let is_upload = body_stats.is_some() || upgrade.is_some();
+    let uploader = (is_upload && connection.config.is_protected()).then(|| Uploader::of(&connection.pinned));
     let mut exchange = Exchange {
         requester: Requester {
             addresses: Some((&connection.downstream.info).into()),
             pinned,
             interim: Some(interim),
+            uploader,
             forwards_connect: forward.forwards_connect,
         },
         instance: captured

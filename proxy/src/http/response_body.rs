@@ -135,10 +135,12 @@ impl ResponseBody {
         if let Some(connection) = self.pooled.as_mut().and_then(PooledConnection::h1) {
             ready!(connection.poll_rest(cx));
         }
-        if H2Upload::progress(&mut self.upload, cx).is_ok() && self.upload.is_some() {
-            return Poll::Pending;
+        match H2Upload::progress(&mut self.upload, cx) {
+            Ok(()) if self.upload.is_some() => return Poll::Pending,
+            Ok(()) => self.release(),
+            // The stream was reset, which counts as a cancellation.
+            Err(_) => self.pooled = None,
         }
-        self.release();
         Poll::Ready(())
     }
 

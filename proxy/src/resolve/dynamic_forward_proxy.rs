@@ -170,6 +170,7 @@ fn endpoint(address: SocketAddr) -> EndpointConfig {
         transport_labels: std::collections::BTreeMap::new(),
         workload: Workload::default(),
         app_port: None,
+        is_address_unverified: false,
         sni: None,
     }
 }

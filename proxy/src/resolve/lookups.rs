@@ -194,6 +194,7 @@ mod tests {
             transport_labels: Map::new(),
             workload: Workload::default(),
             app_port: None,
+            is_address_unverified: false,
             sni: None,
         }
     }

@@ -42,8 +42,8 @@ use crate::{
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// After this time without a response, its streams fail. They outlast a network outage of 25 s, with TCP's backoff.
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
-/// After this many requests were cancelled before their response, a connection gets no more. Servers mistake many
-/// cancellations for a Rapid Reset attack, Envoy from 250 on, and would close the connection under all its streams.
+/// After this many cancelled requests, a connection gets no more. Servers mistake many resets for a Rapid Reset attack, Envoy
+/// from 250 on and nghttp2 from 1,000, and would close the connection under all its streams.
 const CANCELLED_MAX: u32 = 200;
 
 /// Opens streams. The connection closes when this and all its streams are gone.
@@ -52,8 +52,8 @@ pub(super) struct Client {
     meter: FrameMeter,
     /// The requests that use the connection.
     pub(super) streams: Arc<AtomicU32>,
-    /// Requests that have got no response, so far or at all.
-    without_response: AtomicU32,
+    /// Requests whose response has not ended, so far or at all.
+    unfinished: AtomicU32,
 }
 
 /// The part of a request's body that was not sent before the response began.
@@ -81,8 +81,7 @@ impl Client {
             }
         })
         .await?;
-        let client =
-            Self { sender, meter: meter.clone(), streams: Arc::default(), without_response: AtomicU32::new(0) };
+        let client = Self { sender, meter: meter.clone(), streams: Arc::default(), unfinished: AtomicU32::new(0) };
         let streams = client.streams.clone();
         let pings_while_idle = settings.h2_keepalive.is_some();
         // Its streams must not wait for a dead host. Applications may reject pings, the mesh's proxies do not.
@@ -107,9 +106,14 @@ impl Client {
         Ok((client, run))
     }
 
+    /// Records that a response has been read completely.
+    pub(super) fn finish(&self) {
+        self.unfinished.fetch_sub(1, Relaxed);
+    }
+
     /// Whether the connection accepts another request.
     pub(super) fn is_reusable(&self) -> bool {
-        let cancelled = self.without_response.load(Relaxed).saturating_sub(self.streams.load(Relaxed));
+        let cancelled = self.unfinished.load(Relaxed).saturating_sub(self.streams.load(Relaxed));
         cancelled < CANCELLED_MAX && !self.meter.is_unresponsive(PING_INTERVAL) && self.open_sender().is_some()
     }
 
@@ -141,7 +145,7 @@ impl Client {
         } else {
             (None, upgrade.map(|upgrade| (upgrade, stream)))
         };
-        self.without_response.fetch_add(1, Relaxed);
+        self.unfinished.fetch_add(1, Relaxed);
         let response = poll_fn(|cx| {
             H2Upload::progress(&mut upload, cx).map_err(SendFailure::Reset)?;
             while let Some(interim) = interim
@@ -152,7 +156,6 @@ impl Client {
             Pin::new(&mut response).poll(cx).map_err(failure)
         });
         let (mut head, stream) = response.await?.into_parts();
-        self.without_response.fetch_sub(1, Relaxed);
         let incoming = Incoming::new(stream, &head.headers, &self.meter);
         let Some((upgrade, stream)) = tunnel.filter(|_| head.status == StatusCode::OK) else {
             return Ok((head, UpstreamBody::H2(incoming, upload)));

@@ -33,7 +33,7 @@ pub(crate) use endpoint::{Endpoint, InFlightGuard};
 pub(crate) use http2_client::H2Upload;
 pub(crate) use outlier::REFUSED_BACKOFF;
 pub(crate) use pinned::PinnedConnections;
-pub(crate) use pool::PooledConnection;
+pub(crate) use pool::{PooledConnection, Uploader};
 pub(crate) use proxy_protocol::ClientAddresses;
 pub(crate) use requester::{InterimResponses, Requester};
 pub(crate) use send::{SendFailure, UpstreamBody, UpstreamResponse, send};

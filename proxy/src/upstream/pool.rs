@@ -5,13 +5,16 @@
 //! - A connection returns to the pool only after its request was sent and its response was read completely.
 //! - A connection gets no more requests well before a certificate of its handshake expires. Those in flight continue.
 //! - Requests that wait for an HTTP/2 connection share one attempt to open it, and its failure.
+//! - An HTTP/2 connection carries the uploads of one [`Uploader`] at a time. What an endpoint does not read uses up the connection's
+//!   flow-control window, which would stall the uploads of other clients.
 
 use std::{
+    collections::HashMap,
     io,
     net::{Ipv4Addr, SocketAddr},
     sync::{
         Arc, Weak,
-        atomic::{AtomicU32, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -25,7 +28,8 @@ use tokio::{
 use xds::{TcpTimeouts, Thresholds};
 
 use super::{
-    CircuitBreakers, ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, PinnedConnections, Resource,
+    CircuitBreakers, ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, PinnedConnections, Requester,
+    Resource,
     connect::CertificateExpiry,
     endpoint::{Connector, InFlightGuard},
     http1_client::Client,
@@ -40,9 +44,21 @@ pub(crate) struct Pool {
     open: AtomicU32,
     /// Notified when a connection returns or closes, or a stream ends.
     freed: Arc<Notify>,
-    /// Held by the one attempt to open an HTTP/2 connection, with the last failure. Requests that wait for it share its result.
-    opening_h2: Arc<AsyncMutex<Option<FailedAttempt>>>,
 }
+
+/// The downstream connection of a request with a body, where clients do not trust each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Uploader(usize);
+
+impl Uploader {
+    /// Each downstream connection has its own `PinnedConnections`, which its requests keep alive.
+    pub(crate) fn of(connection: &Arc<PinnedConnections>) -> Self {
+        Self(Arc::as_ptr(connection).addr())
+    }
+}
+
+/// Held by the one attempt to open an HTTP/2 connection, with the last failure. Requests that wait for it share its result.
+type ConnectLock = AsyncMutex<Option<FailedAttempt>>;
 
 /// An attempt to connect that has failed.
 struct FailedAttempt {
@@ -55,6 +71,8 @@ struct PoolState {
     #[expect(clippy::vec_box, reason = "a pooled connection takes the box as it is")]
     idle: Vec<Box<H1>>,
     h2: Vec<Arc<H2>>,
+    /// Uploaders need a connection each, and connect in parallel.
+    connect_locks: HashMap<Option<Uploader>, Weak<ConnectLock>>,
 }
 
 /// An HTTP/1.1 connection.
@@ -83,6 +101,9 @@ pub(crate) struct H2 {
     source: Option<Ipv4Addr>,
     certificates: Option<CertificateExpiry>,
     served: AtomicU32,
+    /// The streams of an [`Uploader`], and its number if there are any.
+    uploads: AtomicU32,
+    uploader: AtomicUsize,
     opened: Instant,
     /// When the last request finished: milliseconds after `opened`.
     last_end: AtomicU64,
@@ -102,6 +123,21 @@ impl H2 {
             && self.client.is_reusable()
     }
 
+    /// Counts a new stream.
+    fn begin(self: &Arc<Self>, uploader: Option<Uploader>) -> Stream {
+        self.client.streams.fetch_add(1, Relaxed);
+        self.served.fetch_add(1, Relaxed);
+        if let Some(Uploader(number)) = uploader {
+            self.uploads.fetch_add(1, Relaxed);
+            self.uploader.store(number, Relaxed);
+        }
+        Stream { connection: self.clone(), is_upload: uploader.is_some() }
+    }
+
+    fn uploader(&self) -> Option<Uploader> {
+        (self.uploads.load(Relaxed) > 0).then(|| Uploader(self.uploader.load(Relaxed)))
+    }
+
     fn is_idle(&self, now: Instant, limit: Duration) -> bool {
         let since = self.opened + Duration::from_millis(self.last_end.load(Relaxed));
         self.client.streams.load(Relaxed) == 0 && now.saturating_duration_since(since) >= limit
@@ -115,14 +151,18 @@ pub(crate) enum Checkout {
 }
 
 /// Guard of one stream of a shared connection.
-pub(crate) struct Stream(pub(crate) Arc<H2>);
+pub(crate) struct Stream {
+    pub(crate) connection: Arc<H2>,
+    is_upload: bool,
+}
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        let now = u64::try_from(self.0.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.0.last_end.store(now, Relaxed);
-        self.0.client.streams.fetch_sub(1, Relaxed);
-        self.0.freed.notify_one();
+        let now = u64::try_from(self.connection.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
+        self.connection.last_end.store(now, Relaxed);
+        self.connection.client.streams.fetch_sub(1, Relaxed);
+        self.connection.uploads.fetch_sub(self.is_upload.into(), Relaxed);
+        self.connection.freed.notify_one();
     }
 }
 
@@ -149,12 +189,25 @@ impl Pool {
         let idle = connector.settings.idle_timeout;
         let expired = |connection: &H1| now.saturating_duration_since(connection.since) >= idle;
         state.idle.retain_mut(|connection| !expired(connection) && connection.is_usable(connector));
-        state.h2.retain(|connection| !connection.is_idle(now, idle) && connection.is_usable(connector));
+        state.connect_locks.retain(|_, lock| lock.strong_count() > 0);
+        let mut unused = 0;
+        state.h2.retain(|connection| {
+            let is_unused = connection.client.streams.load(Relaxed) == 0;
+            unused += usize::from(is_unused);
+            let is_surplus = is_unused && unused > connector.settings.idle_max.max(1);
+            !is_surplus && !connection.is_idle(now, idle) && connection.is_usable(connector)
+        });
     }
 
     /// An open connection that can take another request.
-    fn reuse(&self, version: HttpVersion, source: Option<Ipv4Addr>, connector: &Connector) -> Option<Checkout> {
-        let shared = || self.share_h2(source, connector).map(Checkout::H2);
+    fn reuse(
+        &self,
+        version: HttpVersion,
+        source: Option<Ipv4Addr>,
+        uploader: Option<Uploader>,
+        connector: &Connector,
+    ) -> Option<Checkout> {
+        let shared = || self.share_h2(source, uploader, connector).map(Checkout::H2);
         let idle = || self.take_idle(source, connector).map(Checkout::H1);
         match version {
             HttpVersion::H1 => idle(),
@@ -175,15 +228,42 @@ impl Pool {
         }
     }
 
-    fn share_h2(&self, source: Option<Ipv4Addr>, connector: &Connector) -> Option<Stream> {
+    fn share_h2(&self, source: Option<Ipv4Addr>, uploader: Option<Uploader>, connector: &Connector) -> Option<Stream> {
+        let all = &mut self.state.lock().h2;
+        loop {
+            let position = |is_allowed: &dyn Fn(&H2) -> bool| {
+                all.iter().position(|one| {
+                    one.source == source
+                        && is_allowed(one)
+                        && one.client.has_capacity(connector.settings.h2_streams_max)
+                })
+            };
+            // The uploader's own comes first, so that it does not occupy all idle ones.
+            let found = position(&|one| uploader.is_none() || one.uploader() == uploader)
+                .or_else(|| position(&|one| one.uploader().is_none()))?;
+            if all[found].is_usable(connector) {
+                return Some(all[found].begin(uploader));
+            }
+            all.remove(found);
+        }
+    }
+
+    /// Closes a connection without requests. Returns whether there was one.
+    fn evict_idle(&self) -> bool {
         let mut state = self.state.lock();
-        state.h2.retain(|connection| connection.is_usable(connector));
-        let found = state.h2.iter().find(|connection| {
-            connection.source == source && connection.client.has_capacity(connector.settings.h2_streams_max)
-        })?;
-        found.client.streams.fetch_add(1, Relaxed);
-        found.served.fetch_add(1, Relaxed);
-        Some(Stream(found.clone()))
+        state.idle.pop().is_some() || {
+            let unused = state.h2.iter().rposition(|one| one.client.streams.load(Relaxed) == 0);
+            unused.map(|position| state.h2.remove(position)).is_some()
+        }
+    }
+
+    fn connect_lock(&self, uploader: Option<Uploader>) -> Arc<ConnectLock> {
+        let locks = &mut self.state.lock().connect_locks;
+        locks.get(&uploader).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let lock = Arc::default();
+            locks.insert(uploader, Arc::downgrade(&lock));
+            lock
+        })
     }
 }
 
@@ -195,12 +275,13 @@ impl Endpoint {
         version: HttpVersion,
         breakers: &Arc<CircuitBreakers>,
         thresholds: &Thresholds,
-        client: Option<ClientAddresses>,
+        requester: &Requester,
     ) -> Result<Checkout, CheckoutFailure> {
+        let Requester { addresses: client, mut uploader, .. } = *requester;
         let pool = &self.pools[worker];
         let connector = &*self.connector;
         let source = connector.source_for(client);
-        if let Some(open) = pool.reuse(version, source, connector) {
+        if let Some(open) = pool.reuse(version, source, uploader, connector) {
             return Ok(open);
         }
         // Only a request that has to wait for a connection counts as pending, as for Envoy's `max_pending_requests`.
@@ -208,13 +289,13 @@ impl Endpoint {
         let arrived = Instant::now();
         // One HTTP/2 connection serves many requests, so a burst must not open one each: they queue behind one attempt.
         // HTTP/1.1 requests need a connection each, and connect in parallel.
-        let connect_lock = match version {
+        let mut connect_lock = match version {
             HttpVersion::H1 => None,
-            HttpVersion::H2 | HttpVersion::Negotiated => Some(pool.opening_h2.clone().lock_owned().await),
+            HttpVersion::H2 | HttpVersion::Negotiated => Some(pool.connect_lock(uploader).lock_owned().await),
         };
         loop {
             // A connection may have been opened or returned while this request waited.
-            if let Some(open) = pool.reuse(version, source, connector) {
+            if let Some(open) = pool.reuse(version, source, uploader, connector) {
                 return Ok(open);
             }
             // An attempt that failed while this request waited is its failure too. Otherwise the last of N waiters
@@ -227,15 +308,21 @@ impl Endpoint {
             // As in Envoy, each worker may always open one connection, even beyond the circuit breaker's limit.
             // Otherwise the idle connections of other workers, which this one cannot use, could starve it.
             // A retired HTTP/2 connection does not count: its streams may last for hours.
-            let has_h2 = || pool.state.lock().h2.iter().any(|connection| connection.source == source);
+            let has_h2 = || pool.state.lock().h2.iter().any(|one| one.source == source && one.is_usable(connector));
             let first = pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && !has_h2());
             let permit = match breakers.acquire(Resource::Connections, thresholds.connections) {
                 Some(permit) => Some(permit),
+                // At the limit, uploaders share connections after all, and one attempt to open them.
+                None if uploader.is_some() && connect_lock.is_some() => {
+                    uploader = None;
+                    connect_lock = Some(pool.connect_lock(None).lock_owned().await);
+                    continue;
+                }
                 None if first => Some(breakers.acquire_unchecked(Resource::Connections)),
                 None => None,
             };
             if let Some(permit) = permit {
-                let opening = self.clone().open(worker, version, permit, client);
+                let opening = self.clone().open(worker, version, permit, client, uploader);
                 let opened = match connect_lock {
                     None => opening.await.map_err(Arc::new),
                     Some(connect_lock) => open_shared(opening, connect_lock).await,
@@ -244,7 +331,7 @@ impl Endpoint {
             }
             // The circuit breaker allows no further connection. An idle one that this request cannot use is evicted for it, or else
             // one will be returned or closed.
-            if pool.state.lock().idle.pop().is_none() {
+            if !pool.evict_idle() {
                 pool.freed.notified().await;
             }
         }
@@ -280,6 +367,7 @@ impl Endpoint {
         version: HttpVersion,
         permit: Permit,
         client: Option<ClientAddresses>,
+        uploader: Option<Uploader>,
     ) -> Result<Checkout, ConnectFailure> {
         let open = OpenConnectionGuard::new(&self, worker, permit);
         let settings = &self.connector.settings;
@@ -292,7 +380,6 @@ impl Endpoint {
             let handshake = http2_client::Client::handshake(connected.io, &self.connector);
             let handshake = timeout(settings.connect_timeout, handshake).await.map_err(|_| ConnectFailure::Timeout)?;
             let (client, connection) = handshake.map_err(ConnectFailure::Http)?;
-            client.streams.store(1, Relaxed);
             drive(open, address, connection);
             let connection = Arc::new(H2 {
                 client,
@@ -300,13 +387,17 @@ impl Endpoint {
                 address,
                 source,
                 certificates: connected.certificates,
-                served: AtomicU32::new(1),
+                served: AtomicU32::new(0),
+                uploads: AtomicU32::new(0),
+                uploader: AtomicUsize::new(0),
                 opened: Instant::now(),
                 last_end: AtomicU64::new(0),
                 freed: self.pools[worker].freed.clone(),
             });
-            self.pools[worker].state.lock().h2.push(connection.clone());
-            return Ok(Checkout::H2(Stream(connection)));
+            let stream = connection.begin(uploader);
+            self.pools[worker].state.lock().h2.push(connection);
+            self.pools[worker].freed.notify_one();
+            return Ok(Checkout::H2(stream));
         }
         let client = Client::new(connected.io, settings.head_bytes_max);
         Ok(Checkout::H1(Box::new(H1 {
@@ -427,6 +518,9 @@ impl PooledConnection {
 
     /// Returns the connection to the pool, after the response was read completely.
     pub(crate) fn finish(&mut self) {
+        if let Some(Checkout::H2(stream)) = &self.held {
+            return stream.connection.client.finish();
+        }
         let Some(Checkout::H1(mut connection)) = self.held.take_if(|held| matches!(held, Checkout::H1(_))) else {
             return;
         };

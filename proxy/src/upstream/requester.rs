@@ -5,7 +5,7 @@ use std::{mem, sync::Arc};
 use http::{Response, StatusCode, response};
 use parking_lot::Mutex;
 
-use super::{ClientAddresses, PinnedConnections};
+use super::{ClientAddresses, PinnedConnections, Uploader};
 
 /// Interim responses that wait for their client. More are dropped.
 const WAITING_MAX: usize = 16;
@@ -17,6 +17,7 @@ pub(crate) struct Requester {
     /// Keeps the connections on which the client authenticates. Without it, such a connection is closed after its response.
     pub(crate) pinned: Option<Arc<PinnedConnections>>,
     pub(crate) interim: Option<Arc<InterimResponses>>,
+    pub(crate) uploader: Option<Uploader>,
     /// Whether the endpoint gets a `CONNECT` request. Otherwise the connection to it is the tunnel.
     pub(crate) forwards_connect: bool,
 }

@@ -74,7 +74,7 @@ pub(crate) async fn send(
     loop {
         let checkout = match pinned.and_then(|pinned| pinned.take(endpoint)) {
             Some(connection) => Ok(Checkout::H1(connection)),
-            None => endpoint.checkout(worker, version, &cluster.breakers, &cluster.config.thresholds, client).await,
+            None => endpoint.checkout(worker, version, &cluster.breakers, &cluster.config.thresholds, requester).await,
         };
         let mut held = match checkout {
             Ok(held) => held,
@@ -153,14 +153,14 @@ impl Checkout {
     fn labels(&self) -> PeerLabelsId {
         match self {
             Self::H1(connection) => connection.labels,
-            Self::H2(stream) => stream.0.labels,
+            Self::H2(stream) => stream.connection.labels,
         }
     }
 
     fn address(&self) -> SocketAddr {
         match self {
             Self::H1(connection) => connection.address,
-            Self::H2(stream) => stream.0.address,
+            Self::H2(stream) => stream.connection.address,
         }
     }
 
@@ -178,7 +178,7 @@ impl Checkout {
                 Err(ExchangeFailure::Body(error)) => Err(SendFailure::Reset(error)),
                 Err(ExchangeFailure::Io(error)) => Err(SendFailure::Reset(error.into())),
             },
-            Self::H2(stream) => stream.0.client.exchange(request, interim).await,
+            Self::H2(stream) => stream.connection.client.exchange(request, interim).await,
         }
     }
 }

@@ -94,6 +94,58 @@ async fn unread_uploads_stall_no_other_stream() {
     other.assert_echoes().await;
 }
 
+/// The server has HTTP/2's default window for a connection, 64 KiB, and reads no request to `/hang`.
+#[tokio::test(flavor = "multi_thread")]
+async fn uploads_that_an_application_does_not_read_stall_no_other_client() {
+    let fixture = Fixture::start(vec![route_to("a")]).await;
+    let listener = TcpListener::bind(local(0)).await.unwrap();
+    let port = free_port();
+    let state = &fixture.mesh.state;
+    state.put("small", &h2_cluster("small"));
+    state.put("small", &assignment("small", &[listener.local_addr().unwrap()]));
+    state.put("edge", &table("edge", vec![route_to("small")]));
+    let edge = HttpConnectionManager { use_remote_address: bool_true(), ..manager("edge") };
+    state.put("edge", &http_listener("edge", port, &edge));
+    let _server = AbortOnDropHandle::new(tokio::spawn(async move {
+        let mut connections = JoinSet::new();
+        loop {
+            connections.spawn(serve_with_small_window(listener.accept().await.unwrap().0));
+        }
+    }));
+    eventually("the gateway serves", async || get(local(port), "/", &[]).await.is_ok_and(|r| r.status == 200)).await;
+    let upload = async |path: &str| {
+        let mut client = TcpStream::connect(local(port)).await.unwrap();
+        let request = format!("POST {path} HTTP/1.1\r\nhost: a\r\ncontent-length: 65535\r\n\r\n{}", "a".repeat(65_535));
+        client.write_all(request.as_bytes()).await.unwrap();
+        assert!(receive(&mut client, "\r\n\r\n").await.unwrap().contains(" 200 "));
+        client
+    };
+    // With several workers, each has its own pool.
+    let mut unread = Vec::new();
+    for _ in 0..16 {
+        unread.push(upload("/hang").await);
+    }
+    upload("/").await;
+}
+
+async fn serve_with_small_window(socket: TcpStream) {
+    let mut connection = h2::server::handshake(socket).await.unwrap();
+    let mut streams = JoinSet::new();
+    while let Some(Ok((request, mut responder))) = connection.accept().await {
+        streams.spawn(async move {
+            let hangs = request.uri().path() == "/hang";
+            let mut body = request.into_body();
+            while let Some(Ok(data)) = body.data().await {
+                if !hangs {
+                    body.flow_control().release_capacity(data.len()).unwrap();
+                }
+            }
+            let _response = responder.send_response(http::Response::new(()), !hangs);
+            std::future::pending::<()>().await;
+        });
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_with_ntlm_auth_serves_only_its_client() {
     let fixture = Fixture::start(vec![route_to("a")]).await;

@@ -117,6 +117,27 @@ async fn readiness_is_notified_or_times_out() {
     assert!(failure.contains("--start-timeout"), "{failure}");
 }
 
+const WATCHDOG: &str = "import os, signal, socket
+assert os.environ['WATCHDOG_PID'] == str(os.getpid())
+socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(b'MAINPID=1\\nWATCHDOG=1', os.environ['NOTIFY_SOCKET'])
+signal.pause()
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_watchdog_of_a_program_reaches_systemd() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.write("systemd.py", SYSTEMD);
+    host.write("watchdog.py", WATCHDOG);
+    host.start("systemd", "python3 systemd.py");
+    host.start("server", "meshstore server");
+    host.expect("test -S notify && meshstore mesh get services >/dev/null && echo up", "up").await;
+    // It never opens its port, so it is never ready.
+    let run = "meshstore run --service web --port 8080 -- python3 watchdog.py";
+    host.start("web", &format!("env NOTIFY_SOCKET=$PWD/notify WATCHDOG_PID=$$ {run}"));
+    assert!(host.process("systemd").wait().success());
+    assert_eq!(host.log("systemd").trim(), "WATCHDOG=1");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_inherits_an_ignored_sighup() {
     let Some(mut host) = Host::new(User::Nobody) else { return };

@@ -20,7 +20,7 @@ use resources::{
 };
 use types::{
     TrustDomain,
-    names::{DISCOVERY_METADATA, TLS_MODE_KEY},
+    names::{DISCOVERY_METADATA, TLS_MODE_KEY, UNVERIFIED_ADDRESS_LABEL},
 };
 
 use super::{
@@ -150,8 +150,10 @@ fn endpoint(
     app_port: Option<u16>,
 ) -> LbEndpoint {
     let mut entries = Vec::new();
-    if let Some(port) = app_port {
-        entries.push((DISCOVERY_METADATA, fields([("app_port", text(&port.to_string()))])));
+    let app_port = app_port.map(|port| ("app_port", text(&port.to_string())));
+    let unverified = workload.labels.get(UNVERIFIED_ADDRESS_LABEL).map(|value| (UNVERIFIED_ADDRESS_LABEL, text(value)));
+    if app_port.is_some() || unverified.is_some() {
+        entries.push((DISCOVERY_METADATA, fields(app_port.into_iter().chain(unverified))));
     }
     if accepts_tls {
         entries.push((SOCKET_MATCH, fields([(TLS_MODE_KEY, text(TLS_MODE))])));

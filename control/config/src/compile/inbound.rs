@@ -125,7 +125,12 @@ pub(super) fn clusters(registry: &ServiceRegistry, proxy: &Proxy, sidecar: Optio
         let pool = ingress
             .and_then(|ingress| ingress.connection_pool.clone())
             .or_else(|| sidecar?.inbound_connection_pool.clone());
-        cluster::inbound(name, app, protocol(registry, proxy, inbound), &hosts, &pool.unwrap_or_default())
+        let protocol = protocol(registry, proxy, inbound);
+        Cluster {
+            // Otherwise the unread uploads of one caller would use up the flow-control window of all. Our proxy separates them by itself.
+            connection_pool_per_downstream_connection: proxy.is_envoy && protocol.is_http2(),
+            ..cluster::inbound(name, app, protocol, &hosts, &pool.unwrap_or_default())
+        }
     };
     proxy.inbound.iter().map(one).collect()
 }

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
-use types::{is_dns_name, names::CREATE_SERVICE_LABEL};
+use types::{
+    is_dns_name,
+    names::{CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL},
+};
 
 use super::{
     ConfigKind, Names,
@@ -50,14 +53,15 @@ const APP_PORT_PREFIX: &str = "app-port.meshstore.io/";
 /// Whether any workload may have this label, with any value. Every other label, except `app` with the name of the workload's
 /// service account, needs an administrator's binding.
 pub fn is_self_assignable_label(key: &str) -> bool {
-    ["version", ISTIO_LOCALITY_LABEL, TLS_MODE_LABEL, GROUP_LABEL, CREATE_SERVICE_LABEL].contains(&key)
+    ["version", ISTIO_LOCALITY_LABEL, TLS_MODE_LABEL, GROUP_LABEL, CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL]
+        .contains(&key)
         || LOCALITY_LABELS.contains(&key)
         || key.starts_with(APP_PORT_PREFIX)
 }
 
 /// Whether a label is only how a proxy passes its own settings to the control plane.
 pub fn is_internal_label(key: &str) -> bool {
-    [TLS_MODE_LABEL, CREATE_SERVICE_LABEL].contains(&key) || key.starts_with(APP_PORT_PREFIX)
+    [TLS_MODE_LABEL, CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL].contains(&key) || key.starts_with(APP_PORT_PREFIX)
 }
 
 /// Checks a selector that decides which workloads get traffic or Secrets.

@@ -387,7 +387,7 @@ types::limits! {
         /// Timeout for receiving a request's headers.
         pub head_timeout: Duration = Duration::from_secs(10),
         /// Idle timeout of a request body, before the response begins (not for gRPC) and after it has ended.
-        pub body_timeout: Duration = Duration::from_mins(1),
+        pub body_timeout: Duration = Duration::from_mins(5),
         /// After a response to a request that was not read completely, the rest is discarded for this time before the
         /// connection closes.
         pub lingering_close_timeout: Duration = Duration::from_secs(10),

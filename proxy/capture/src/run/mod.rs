@@ -16,6 +16,7 @@ mod datagrams;
 mod handshakes;
 mod namespace_holder;
 mod network;
+mod notifications;
 mod packets;
 mod processes;
 mod program;
@@ -93,7 +94,9 @@ pub async fn run(
         if let Some(network) = &network {
             network.serve_packets(&egress.await?, &tasks)?;
         }
-        program::start(launch.command, network.as_ref(), launch.variables)
+        let notifying = network.as_ref().filter(|_| std::env::var_os("NOTIFY_SOCKET").is_some());
+        let notify_socket = notifying.map(|network| network.relay_notifications(&tasks)).transpose()?;
+        program::start(launch.command, network.as_ref(), launch.variables, notify_socket)
     };
     let limit = launch.start_timeout.unwrap_or(Duration::MAX);
     let child = tokio::select! {

@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, UdpSocket},
     os::fd::{AsRawFd, OwnedFd},
     path::PathBuf,
     process::Stdio,
@@ -29,6 +29,7 @@ use super::{
     addresses::{self, CALLER, CALLER_V6, OWN_V6},
     datagrams, handshakes,
     namespace_holder::{IPV6_SOCKETS, READY, READY_WITH_IPV6, inherited_sysctls},
+    notifications,
     packets::PacketWriter,
     processes,
     published::PublishedPort,
@@ -46,8 +47,8 @@ const REQUESTS_MAX: usize = 64;
 const OTHER_FDS_MAX: usize = 9;
 /// The name of the socket of the Workload API.
 const API_SOCKET: &str = "api.sock";
-/// An IPv6 address that is reserved for documentation.
-const EXTERNAL_V6: &str = "[2001:db8::1]:9";
+/// The name of the socket for `sd_notify`, beside it.
+const NOTIFY_SOCKET: &str = "notify.sock";
 
 /// The settings of an application's namespaces.
 #[derive(Debug)]
@@ -116,7 +117,11 @@ impl NetworkNamespace {
             command.args(["--map-current-user", "--keep-caps"]);
         }
         let binary = std::env::current_exe().context("cannot find the path of this binary")?;
-        command.args(["--net", "--mount", "--"]).arg(binary).args(["internal", "namespace-holder"]);
+        // The application sees what the host mounts later.
+        command
+            .args(["--net", "--mount", "--propagation", "slave", "--"])
+            .arg(binary)
+            .args(["internal", "namespace-holder"]);
         command.args(["--cluster-domain", domain.as_str()]);
         command.args([
             "--namespace",
@@ -235,6 +240,13 @@ impl NetworkNamespace {
         Ok(())
     }
 
+    /// Starts the task that relays the application's notifications to systemd. Returns the path of its socket, for the application.
+    pub(super) fn relay_notifications(&self, tasks: &TaskGroup) -> io::Result<PathBuf> {
+        let socket = notifications::open(&self.workload_api().with_file_name(NOTIFY_SOCKET))?;
+        tasks.spawn_fallible("notifications", until(tasks.stop_token().clone(), notifications::relay(socket)));
+        Ok(self.api_mount_point.path().join(NOTIFY_SOCKET))
+    }
+
     /// The identity of the namespace, by which its processes are found.
     pub(super) fn identity(&self) -> PathBuf {
         self.identity.clone()
@@ -346,6 +358,7 @@ async fn unshare_error(holder: &mut Child) -> anyhow::Error {
 
 /// Whether this host has a route to other hosts over IPv6.
 fn has_ipv6_connectivity() -> bool {
-    let outside = EXTERNAL_V6.parse::<SocketAddr>();
-    outside.is_ok_and(|outside| net::source_address(outside).is_ok_and(|own| !own.is_loopback()))
+    // The fourth column is the scope. A host without a default route still reaches its own networks.
+    let addresses = std::fs::read_to_string("/proc/self/net/if_inet6").unwrap_or_default();
+    addresses.lines().any(|line| line.split_whitespace().nth(3) == Some("00"))
 }

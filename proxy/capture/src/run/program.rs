@@ -1,6 +1,13 @@
 //! Starts the program with the environment, working directory, user and standard streams of this process.
 
-use std::{ffi::OsString, fs::File, io, os::unix::process::CommandExt, path::PathBuf, process::Command as StdCommand};
+use std::{
+    ffi::OsString,
+    fs::File,
+    io,
+    os::unix::process::{CommandExt, parent_id},
+    path::PathBuf,
+    process::Command as StdCommand,
+};
 
 use anyhow::{Context, anyhow};
 use rustix::{
@@ -34,6 +41,7 @@ pub(super) fn start(
     command: &[OsString],
     network: Option<&NetworkNamespace>,
     variables: &[(&str, String)],
+    notify_socket: Option<PathBuf>,
 ) -> anyhow::Result<Child> {
     let binary = std::env::current_exe().context("cannot find the path of this binary")?;
     let mut helper = match network {
@@ -60,8 +68,16 @@ pub(super) fn start(
         helper.arg("--open-files").arg(files.to_string());
     }
     helper.arg("--").args(command).envs(variables.iter().map(|(name, value)| (name, value)));
+    if std::env::var_os("LISTEN_FDS").is_some() {
+        tracing::warn!(
+            "connections to the sockets that systemd has passed bypass the sidecar: they have no mTLS and no policies"
+        );
+    }
     // This process notifies systemd when the program is registered.
     helper.env_remove("NOTIFY_SOCKET");
+    if let Some(socket) = notify_socket {
+        helper.env("NOTIFY_SOCKET", socket);
+    }
     helper.spawn().with_context(|| format!("cannot run {}", helper.as_std().get_program().display()))
 }
 
@@ -83,6 +99,11 @@ pub(super) fn run(args: &Args) -> anyhow::Error {
         // namespace has the same effect.
         let _unprivileged = remove_capability_from_bounding_set(CapabilitySet::SYS_PTRACE);
     }
-    let error = StdCommand::new(program).args(arguments).exec();
+    // systemd passes sockets and a watchdog to one PID, which is that of `meshstore run`.
+    let parent = parent_id().to_string();
+    let names =
+        ["LISTEN_PID", "WATCHDOG_PID"].into_iter().filter(|name| std::env::var(name).is_ok_and(|id| id == parent));
+    let own = names.map(|name| (name, std::process::id().to_string()));
+    let error = StdCommand::new(program).args(arguments).envs(own).exec();
     anyhow::Error::from(error).context(format!("cannot run {}", program.display()))
 }

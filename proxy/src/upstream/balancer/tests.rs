@@ -37,6 +37,7 @@ fn cluster(config: ClusterConfig, localities: &[Locality], old: Option<&Arc<Clus
         transport_labels: BTreeMap::new(),
         workload: Workload::default(),
         app_port: None,
+        is_address_unverified: false,
         sni: None,
     });
     cluster_builder().cluster(&Arc::new(config), &Arc::new(endpoints.collect()), old)

@@ -143,3 +143,18 @@ async fn an_envoy_serves_no_other_user_and_no_revoked_certificate() {
     host.process("shop").signal(Signal::CONT);
     assert!(!host.log("bank-app").contains("ended"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_workload_cannot_claim_the_address_of_a_server_that_another_namespace_calls() {
+    let Some([mut host, mut outside]) = host_and_outside().await else { return };
+    outside.start("db", "python3 peer.py 0.0.0.0 8001");
+    host.expect(&get("http://10.0.0.2:8001/"), "10.0.0.1").await;
+    host.start("web", "meshstore run -n team --service web --port 8002 -- python3 peer.py 0.0.0.0 8002");
+    host.start(
+        "liar",
+        "meshstore run -n team --service liar --port 8001 --address 10.0.0.2 -- python3 peer.py 0.0.0.0 8001",
+    );
+    host.expect("meshstore mesh get workloadentries -n team | grep -c 10.0.0.", "2").await;
+    let calls = format!("{}; echo; {}", get("http://web.team:8002/"), get("http://10.0.0.2:8001/"));
+    host.expect(&format!("meshstore run --service shop -- sh -c '{calls}'"), "10.0.0.1\n10.0.0.1").await;
+}

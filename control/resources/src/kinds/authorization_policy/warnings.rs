@@ -1,6 +1,6 @@
 //! Warns of rules that are valid, but do not match what they appear to.
 
-use super::{Action, AuthorizationPolicy};
+use super::{Action, AuthorizationPolicy, Operation};
 use crate::kinds::check::Check;
 
 pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
@@ -16,7 +16,10 @@ pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
         let sources = rule.from.iter().flatten().enumerate();
         for (at, source) in sources.filter_map(|(at, from)| Some((at, from.source.as_ref()?))) {
             for (name, ids) in [("principals", &source.principals), ("notPrincipals", &source.not_principals)] {
-                let may_exist = |id: &str| id.contains('*') || id.contains("/ns/") && id.contains("/sa/");
+                let may_exist = |id: &str| {
+                    let is_whole = id.contains('*') || id.contains("/ns/") && id.contains("/sa/");
+                    is_whole && !id.starts_with("spiffe://") && !has_inner_wildcard(id)
+                };
                 for (position, id) in ids.iter().enumerate().filter(|(_, id)| !may_exist(id)) {
                     let field = format!("spec.rules[{index}].from[{at}].source.{name}[{position}]");
                     let message = format!("no workload has the identity {id:?}");
@@ -26,6 +29,8 @@ pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
         }
         let operations = rule.to.iter().flatten().enumerate();
         for (at, operation) in operations.filter_map(|(at, to)| Some((at, to.operation.as_ref()?))) {
+            let field = format!("spec.rules[{index}].to[{at}].operation");
+            methods_and_paths(operation, &field, check);
             // A host that these lists fail to match is allowed.
             let (name, hosts) = match policy.action {
                 Action::Deny => ("hosts", &operation.hosts),
@@ -33,10 +38,54 @@ pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
             };
             let lacks_port_wildcard = |host: &str| !host.contains(['*', ':']) && !hosts.contains(&format!("{host}:*"));
             for (position, host) in hosts.iter().enumerate().filter(|(_, host)| lacks_port_wildcard(host)) {
-                let field = format!("spec.rules[{index}].to[{at}].operation.{name}[{position}]");
+                let field = format!("{field}.{name}[{position}]");
                 let message = format!("{host:?} does not match requests that name a port, such as {host}:8080");
                 check.warn(field, message, format!("add \"{host}:*\""));
             }
+        }
+    }
+}
+
+fn methods_and_paths(operation: &Operation, field: &str, check: &mut Check) {
+    for (name, methods) in [("methods", &operation.methods), ("notMethods", &operation.not_methods)] {
+        for (position, method) in methods.iter().enumerate().filter(|(_, method)| **method != method.to_uppercase()) {
+            let message = format!("no request has the method {method:?}");
+            check.warn(format_args!("{field}.{name}[{position}]"), message, format!("write {}", method.to_uppercase()));
+        }
+    }
+    for (name, paths) in [("paths", &operation.paths), ("notPaths", &operation.not_paths)] {
+        for (position, path) in paths.iter().enumerate() {
+            let suggestion = if !path.starts_with(['/', '*']) {
+                "start it with /"
+            } else if path.contains('?') {
+                "leave out the query, which policies do not see"
+            } else if has_inner_wildcard(path) && !path.contains('{') {
+                "use * at one end only, or {*} for a whole segment"
+            } else {
+                continue;
+            };
+            check.warn(
+                format_args!("{field}.{name}[{position}]"),
+                format!("{path:?} is unlikely to match any path"),
+                suggestion,
+            );
+        }
+    }
+}
+
+/// Only at one end is `*` a wildcard.
+fn has_inner_wildcard(pattern: &str) -> bool {
+    pattern.strip_prefix('*').or(pattern.strip_suffix('*')).unwrap_or(pattern).contains('*')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_is_at_one_end() {
+        for (pattern, expected) in [("*", false), ("/a*", false), ("*/a", false), ("/a*n", true), ("*/a/*", true)] {
+            assert_eq!(has_inner_wildcard(pattern), expected, "{pattern}");
         }
     }
 }

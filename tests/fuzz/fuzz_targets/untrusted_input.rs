@@ -2,5 +2,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    control::fuzzing::claims(bytes);
+    control::fuzzing::untrusted_input(bytes);
 });
