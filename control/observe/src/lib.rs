@@ -45,7 +45,6 @@ pub use api::{Dashboard, PeerDescription, is_dashboard_path};
 pub use counts::{error_percent, merge, quantile, requests, was_connected};
 pub use objectives::Clients;
 pub use proxies::{ProxyNode, SyncStatus, proxy_problems};
-pub use service::ObserveService;
 
 use self::{
     api::ResponseCaches,
@@ -143,6 +142,10 @@ pub struct Config {
     /// Ends all streams.
     pub stop: CancellationToken,
 }
+
+/// One member's gRPC services for telemetry: `Observe`, Envoy's access logs, and OTLP traces.
+#[derive(Clone)]
+pub struct ObserveService(Arc<ObserveState>);
 
 /// The state of one member. All handlers share it.
 struct ObserveState {

@@ -13,16 +13,12 @@ use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    Dashboard, ObserveState, api::ServiceHealth, backends::MetricsSource, objectives, report::ReportingProxy, requests,
-    sessions::SESSION_TTL,
+    Dashboard, ObserveService, ObserveState, api::ServiceHealth, backends::MetricsSource, objectives,
+    report::ReportingProxy, requests, sessions::SESSION_TTL,
 };
 
 /// The minimum interval between two reports of a proxy. It sends one per second.
 const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(50);
-
-/// The service `Observe` of one member.
-#[derive(Clone)]
-pub struct ObserveService(pub(crate) Arc<ObserveState>);
 
 #[tonic::async_trait]
 impl Observe for ObserveService {
