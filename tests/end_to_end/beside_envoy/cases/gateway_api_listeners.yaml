@@ -175,7 +175,8 @@ spec:
 ---
 apiVersion: gateway.networking.k8s.io/v1
 kind: TLSRoute
-metadata: {name: terminated}
+# The TCPRoutes below attach to its listener, too. Of routes of the same age, the first name wins.
+metadata: {name: alice}
 spec:
   parentRefs: [{name: ours}, {name: envoy}]
   hostnames: [alice.test]
