@@ -192,11 +192,13 @@ impl Pool {
         state.connect_locks.retain(|_, lock| lock.strong_count() > 0);
         let mut unused = 0;
         state.h2.retain(|connection| {
-            let is_unused = connection.client.streams.load(Relaxed) == 0;
+            let is_wanted = !connection.is_idle(now, idle) && connection.is_usable(connector);
+            let is_unused = is_wanted && connection.client.streams.load(Relaxed) == 0;
             unused += usize::from(is_unused);
-            let is_surplus = is_unused && unused > connector.settings.idle_max.max(1);
-            !is_surplus && !connection.is_idle(now, idle) && connection.is_usable(connector)
+            is_wanted && !(is_unused && unused > connector.settings.idle_max.max(1))
         });
+        // Nothing else wakes them when a connection retires, or when another pool frees a permit.
+        self.freed.notify_waiters();
     }
 
     /// An open connection that can take another request.
@@ -248,13 +250,16 @@ impl Pool {
         }
     }
 
-    /// Closes a connection without requests. Returns whether there was one.
+    /// Closes a connection without requests. Returns whether its permit is free at once. That of HTTP/2 is when its task has ended.
     fn evict_idle(&self) -> bool {
         let mut state = self.state.lock();
-        state.idle.pop().is_some() || {
-            let unused = state.h2.iter().rposition(|one| one.client.streams.load(Relaxed) == 0);
-            unused.map(|position| state.h2.remove(position)).is_some()
+        if state.idle.pop().is_some() {
+            return true;
         }
+        if let Some(unused) = state.h2.iter().rposition(|one| one.client.streams.load(Relaxed) == 0) {
+            state.h2.remove(unused);
+        }
+        false
     }
 
     fn connect_lock(&self, uploader: Option<Uploader>) -> Arc<ConnectLock> {

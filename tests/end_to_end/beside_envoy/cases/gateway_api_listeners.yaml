@@ -175,7 +175,7 @@ spec:
 ---
 apiVersion: gateway.networking.k8s.io/v1
 kind: TLSRoute
-# The TCPRoutes below attach to its listener, too. Of routes of the same age, the first name wins.
+# The TCPRoute `second` attaches to its listener, too. Of routes of the same age, the first name wins.
 metadata: {name: alice}
 spec:
   parentRefs: [{name: ours}, {name: envoy}]

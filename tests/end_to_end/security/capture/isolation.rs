@@ -77,8 +77,8 @@ async fn a_workload_does_not_reach_the_loopback_of_its_host() {
     host.expect("meshstore run --service shop -- curl --silent http://local.test:8001/", "127.0.0.1").await;
     // An editor may name a host whose DNS records it controls. RFC 6761 puts this one on loopback.
     host.apply(&ENTRY.replace("STATIC", "DNS").replace("127.0.0.1", "trick.localhost")).await;
-    let status = "curl --silent --output /dev/null --write-out '%{http_code}' http://local.test:8001/";
-    host.expect(&format!("meshstore run --service shop -- {status}"), "503").await;
+    // The host has no endpoint then, so the connection is refused: curl exits with 7.
+    host.expect("meshstore run --service shop -- curl --silent http://local.test:8001/; echo $?", "7").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
