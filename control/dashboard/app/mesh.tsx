@@ -4,8 +4,8 @@ import type { Backend, MeshStatus, ProxyStatus } from "./api.generated";
 import { usePolled } from "./client";
 import { duration, plural, short, size } from "./format";
 import { Command } from "./parts/command";
-import { type Column, Table } from "./parts/table";
 import { LoadingState } from "./parts/loading_state";
+import { type Column, Table } from "./parts/table";
 import { Peers } from "./peers";
 import { Slos } from "./service/objectives";
 

@@ -4,8 +4,8 @@ import type { Health, ServiceSummary, Services } from "./api.generated";
 import { usePolled } from "./client";
 import { milliseconds, percent, plural, rate } from "./format";
 import { HealthMark } from "./parts/health";
-import { type Column, Table } from "./parts/table";
 import { LoadingState } from "./parts/loading_state";
+import { type Column, Table } from "./parts/table";
 import { serviceLink } from "./route";
 
 /** What needs attention comes first. */

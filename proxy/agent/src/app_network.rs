@@ -58,7 +58,7 @@ impl AppNetwork {
     /// Connects for a caller, from what [`Self::source_for`] has returned. A loopback `address` stands for the workload.
     ///
     /// # Errors
-    /// The OS error. A refused connection may have [`LoopbackOnly`] as its cause.
+    /// The OS error. That of a refused connection says if the port is bound to loopback only.
     pub async fn connect(&self, address: SocketAddr, source: Option<Ipv4Addr>) -> io::Result<TcpStream> {
         let Some(workload) = &self.0 else { return TcpStream::connect(address).await };
         workload.connect(address, source, false).await

@@ -152,7 +152,7 @@ pub struct Capture {
     /// Listeners to which the kernel redirects the application's outgoing connections. They have the configuration of the port
     /// [`Config::http_outbound`].
     pub connections: Vec<StdListener>,
-    /// Gets the application's DNS queries by UDP, unless the caller passes them to [`Egress`](crate::Egress).
+    /// Gets the application's DNS queries by UDP, unless the caller passes them to the data plane's `Egress`.
     pub dns_udp: Option<StdUdpSocket>,
     /// Gets those by TCP.
     pub dns_tcp: StdListener,
