@@ -114,7 +114,8 @@ async fn a_path_policy_enables_path_normalization() {
     harness::eventually("its end", || async { host.log("stream").contains("held_upgrade:").then_some(()) }).await;
     host.expect(&call("/admin/../public"), "GET /public").await;
     host.expect(&call("/public/../admin"), "RBAC").await;
-    host.expect(&(tunnel("tunnel") + " 2>&1 | grep -c hello; true"), "0").await;
+    // The caller's sidecar sends CONNECT as TCP, which a DENY with HTTP conditions rejects.
+    host.expect(&(tunnel("tunnel") + " 2>&1 | grep -o '^ConnectionResetError'"), "ConnectionResetError").await;
 }
 
 const ROUTE_TO_PAYROLL: &str = "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: alias},
