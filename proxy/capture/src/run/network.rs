@@ -356,7 +356,7 @@ async fn unshare_error(holder: &mut Child) -> anyhow::Error {
     )
 }
 
-/// Whether this host has a route to other hosts over IPv6.
+/// Whether this host has an IPv6 address of global scope.
 fn has_ipv6_connectivity() -> bool {
     // The fourth column is the scope. A host without a default route still reaches its own networks.
     let addresses = std::fs::read_to_string("/proc/self/net/if_inet6").unwrap_or_default();
