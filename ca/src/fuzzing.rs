@@ -260,7 +260,7 @@ struct TestLedger {
 
 impl TestLedger {
     fn new() -> Self {
-        let engine = Engine::in_memory(Ledger::SPACES);
+        let engine = Engine::in_memory(Ledger::KEYSPACES);
         let (ledger, view) = Ledger::open(engine.clone()).expect("memory does not fail");
         let mut test_ledger = Self { engine, ledger, view, index: 0, numbers: BTreeSet::new(), used: BTreeSet::new() };
         test_ledger.apply(&[LedgerCommand::CaInit(ca_init())]);
@@ -310,7 +310,7 @@ impl TestLedger {
     }
 
     fn rows(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        self.engine.rows(Ledger::SPACES[0]).expect("readable")
+        self.engine.rows(Ledger::KEYSPACES[0]).expect("readable")
     }
 }
 

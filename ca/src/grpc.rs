@@ -91,8 +91,8 @@ impl IstioCertificateService for CertificateService {
         }
         let issued = match (token, id, workload) {
             (None, Some(proxy), Some(requested)) => {
-                let (identity, evidence) = requested.check(&self.policy, proxy, connection.serial)?;
-                self.issuer.issue_to_workload(identity, evidence, csr, ttl).await
+                let (identity, attestation) = requested.check(&self.policy, proxy, connection.serial)?;
+                self.issuer.issue_to_workload(identity, attestation, csr, ttl).await
             }
             (Some(_), _, Some(_)) => {
                 return Err(Status::permission_denied("a join token is valid only for its own identity"));

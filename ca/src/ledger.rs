@@ -1,6 +1,6 @@
 //! The ledger: join tokens, member tokens and issued certificates, as a state machine on the replicated log.
 //!
-//! Owns: these records, and the Merkle tree over all accepted entries. They are in a column family of their own (an engine `Space`), so that
+//! Owns: these records, and the Merkle tree over all accepted entries. They are in a column family of their own (an engine `Keyspace`), so that
 //! they do not change the store's revision.
 //! In:   committed [`LedgerCommand`]s, in log order, from the apply thread.
 //! Out:  an [`Outcome`] for each command; a [`LedgerView`] for readers.
@@ -34,7 +34,7 @@ mod view;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{Batch, Engine, EngineError, Space};
+use engine::{Batch, Engine, EngineError, Keyspace};
 use types::{SYSTEM_NAMESPACE, SpiffeId};
 
 pub(crate) use self::{
@@ -65,8 +65,8 @@ use self::{
 pub use crate::codec::DecodeError;
 use crate::{codec::Writer, time::Time};
 
-/// The engine space of the ledger's rows.
-const SPACE: Space = Space::new("ledger");
+/// The keyspace of the ledger's rows.
+const KEYSPACE: Keyspace = Keyspace::new("ledger");
 
 /// The most that one entry advances the ledger's time. It limits the effect of a leader whose clock is ahead.
 pub(crate) const CLOCK_STEP_MAX: Duration = Duration::from_hours(1);
@@ -118,8 +118,8 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// The spaces that the engine must be opened with.
-    pub const SPACES: &'static [Space] = &[SPACE];
+    /// The keyspaces that the engine must be opened with.
+    pub const KEYSPACES: &'static [Keyspace] = &[KEYSPACE];
 
     /// Reads the ledger's state.
     pub fn open(engine: Engine) -> Result<(Self, LedgerView), LedgerError> {

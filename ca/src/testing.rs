@@ -25,7 +25,7 @@ pub(crate) struct TestLog {
 
 impl TestLog {
     pub(crate) fn new() -> (Self, LedgerView) {
-        let engine = Engine::in_memory(Ledger::SPACES);
+        let engine = Engine::in_memory(Ledger::KEYSPACES);
         let (ledger, view) = Ledger::open(engine.clone()).unwrap();
         (Self { engine, applied: Mutex::new((ledger, 0)) }, view)
     }
@@ -52,7 +52,7 @@ impl TestLog {
 
     /// All rows, in order.
     pub(crate) fn rows(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
-        self.engine.rows(Ledger::SPACES[0]).unwrap()
+        self.engine.rows(Ledger::KEYSPACES[0]).unwrap()
     }
 }
 

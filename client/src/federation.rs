@@ -30,7 +30,7 @@ impl Client {
         rpc!(self, Retry::IfUnsent, FederationClient::join(request))
     }
 
-    /// The peers, and the state of the link to each.
+    /// The peers, and the state of the peering with each.
     ///
     /// # Errors
     /// See [`ClientError`].

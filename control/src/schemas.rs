@@ -34,8 +34,8 @@ pub(crate) struct OlderMembers(Vec<(String, SchemaSkew)>);
 impl OlderMembers {
     /// Those whose schemas `compiled` has. If the store does not list its members, all count as present.
     pub(crate) async fn find(client: &Client, compiled: Option<Arc<Compiled>>) -> Self {
-        let gaps = compiled.map(|compiled| compiled.snapshot.schema_gaps.clone()).unwrap_or_default();
-        if gaps.is_empty() {
+        let skews = compiled.map(|compiled| compiled.snapshot.schema_skews.clone()).unwrap_or_default();
+        if skews.is_empty() {
             return Self::default();
         }
         let members = client.member_list().await.ok().map(|list| list.members);
@@ -45,13 +45,13 @@ impl OlderMembers {
             }
             None => Some(id.clone()),
         };
-        Self(gaps.iter().filter_map(|(id, gap)| Some((name(id)?, gap.clone()))).collect())
+        Self(skews.iter().filter_map(|(id, skew)| Some((name(id)?, skew.clone()))).collect())
     }
 
     /// The problem of storing a resource that one of them could not decode.
     pub(crate) fn problem(&self, parsed: Option<&Parsed>) -> Option<Problem> {
         let Parsed { resource, origin, .. } = parsed?;
-        let (member, field) = self.0.iter().find_map(|(member, gap)| Some((member, gap.first_used(resource)?)))?;
+        let (member, field) = self.0.iter().find_map(|(member, skew)| Some((member, skew.first_used(resource)?)))?;
         let message = format!("the member {member} runs an earlier release, which does not know this");
         Some(origin.problem(&resource.id, field, message, "upgrade all members first".to_owned()))
     }

@@ -159,7 +159,7 @@ fn apply(snapshot: &mut Snapshot, batch: WatchBatch, cipher: &Cipher, metrics: &
                     key.id().inspect(|id| metrics.changed(id, Change::Delete));
                     snapshot.delete(&key);
                 } else if let Some(member) = schemas::member_of_key(&key) {
-                    Arc::make_mut(&mut snapshot.schema_gaps).remove(member);
+                    Arc::make_mut(&mut snapshot.schema_skews).remove(member);
                 } else if let Some(url) = jwks::url_of_key(&key) {
                     Arc::make_mut(&mut snapshot.jwks).remove(url);
                 }
@@ -177,9 +177,9 @@ fn put(snapshot: &mut Snapshot, kv: &KeyValue, cipher: &Cipher) {
         return;
     }
     if let Some(member) = schemas::member_of_key(&kv.key) {
-        let gaps = Arc::make_mut(&mut snapshot.schema_gaps);
-        gaps.insert(member.to_owned(), SchemaSkew::to(&String::from_utf8_lossy(&kv.value)));
-        return gaps.retain(|_, gap| *gap != SchemaSkew::default());
+        let skews = Arc::make_mut(&mut snapshot.schema_skews);
+        skews.insert(member.to_owned(), SchemaSkew::to(&String::from_utf8_lossy(&kv.value)));
+        return skews.retain(|_, skew| *skew != SchemaSkew::default());
     }
     let Some(record) = cipher.read(kv) else {
         return warn!(key = %String::from_utf8_lossy(&kv.key), "ignoring a key in the configuration that is not the key of a resource");

@@ -13,11 +13,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use engine::{Batch, Durability, Engine, Options, Space};
-use meshstore_raft::{ClusterId, CommittedEntry, Config, MachineError, MemberId, NoPeers, Raft, SPACES, StateMachine};
+use engine::{Batch, Durability, Engine, Keyspace, Options};
+use meshstore_raft::{
+    ClusterId, CommittedEntry, Config, KEYSPACES, MachineError, MemberId, NoPeers, Raft, StateMachine,
+};
 use tokio::task::JoinSet;
 
-const STATE: Space = Space::new("state");
+const STATE: Keyspace = Keyspace::new("state");
 const COMMAND_BYTES: usize = 256;
 
 struct Store {
@@ -106,7 +108,7 @@ async fn measure(dir: &Path, clients: usize, span: Duration) -> Result<(), Box<d
 }
 
 async fn start(dir: &Path) -> Result<Raft<Store>, Box<dyn std::error::Error>> {
-    let log = Engine::open(&dir.join("log"), SPACES, &Options::default())?;
+    let log = Engine::open(&dir.join("log"), KEYSPACES, &Options::default())?;
     let engine = Engine::open(&dir.join("state"), &[STATE], &Options::default())?;
     Ok(Raft::start(Config::new(ClusterId(1), MemberId(1)), log, Store { engine, next: 0 }, Arc::new(NoPeers)).await?)
 }

@@ -10,7 +10,7 @@
 //!   after a restart need the true applied index, so they query this thread, and are served after the entries queued before
 //!   them.
 //! - No entry is applied twice. If an entry comes again, the member stops.
-//! - While a checkpoint is sent to another member, the entries that follow it stay in the log, up to a limit.
+//! - While a snapshot is sent to another member, the entries that follow it stay in the log, up to a limit.
 
 use std::{
     io,
@@ -30,14 +30,14 @@ use tracing::info;
 use types::Release;
 
 use crate::{
-    Checkpoint, CheckpointReceiver, CommittedEntry, Config, MachineError, ProposeError, RaftError, StateMachine,
+    CommittedEntry, Config, MachineError, ProposeError, RaftError, SnapshotReceiver, StateMachine, StateSnapshot,
     codec::{self, Record, payload_bytes},
     fatal::Fatal,
     membership::MemberSet,
     pending_proposals::PendingProposals,
     release::check_not_too_old,
     threads::WorkLoop,
-    types::{Entry, LogId, ReceivedCheckpoint, Snapshot, SnapshotContent, SnapshotMeta, StoredMembership, Tag, Types},
+    types::{Entry, LogId, ReceivedSnapshot, Snapshot, SnapshotContent, SnapshotMeta, StoredMembership, Tag, Types},
 };
 
 /// Capacity of the queue. openraft waits when it is full.
@@ -61,29 +61,29 @@ enum Query {
     /// Completes a snapshot: it is durable now, or the member stops.
     Synced(SnapshotMeta, Result<(), MachineError>, oneshot::Sender<()>),
     /// Queries the last snapshot's metadata.
-    Snapshot(oneshot::Sender<Option<SnapshotMeta>>),
-    /// Requests a checkpoint of the applied state.
-    Checkpoint(oneshot::Sender<Arc<SharedCheckpoint>>),
-    /// Starts to receive another member's checkpoint of this name.
-    ReceiveCheckpoint(String, oneshot::Sender<Result<Box<dyn CheckpointReceiver>, MachineError>>),
-    /// Replaces the state by a received checkpoint.
-    Install(Box<SnapshotMeta>, ReceivedCheckpoint, oneshot::Sender<()>),
+    LastSnapshot(oneshot::Sender<Option<SnapshotMeta>>),
+    /// Requests a snapshot of the applied state, to send to another member.
+    OutgoingSnapshot(oneshot::Sender<Arc<SharedSnapshot>>),
+    /// Starts to receive another member's snapshot of this name.
+    ReceiveSnapshot(String, oneshot::Sender<Result<Box<dyn SnapshotReceiver>, MachineError>>),
+    /// Replaces the state by a received snapshot.
+    Install(Box<SnapshotMeta>, ReceivedSnapshot, oneshot::Sender<()>),
 }
 
 /// Resolves when everything that was applied is on stable storage.
 type Syncing = BoxFuture<'static, Result<(), MachineError>>;
 
-/// A checkpoint, shared by all transfers that send it.
-pub(crate) struct SharedCheckpoint {
-    /// The checkpoint's metadata.
+/// A snapshot, shared by all transfers that send it.
+pub(crate) struct SharedSnapshot {
+    /// The snapshot's metadata.
     pub(crate) record: Record,
-    pub(crate) data: Arc<dyn Checkpoint>,
-    /// The log no longer keeps the entries that follow the checkpoint.
+    pub(crate) data: Arc<dyn StateSnapshot>,
+    /// The log no longer keeps the entries that follow the snapshot.
     is_stale: AtomicBool,
 }
 
-impl SharedCheckpoint {
-    /// Whether the log still has the entries that follow the checkpoint.
+impl SharedSnapshot {
+    /// Whether the log still has the entries that follow the snapshot.
     pub(crate) fn is_recent(&self) -> bool {
         !self.is_stale.load(Ordering::Relaxed)
     }
@@ -99,10 +99,10 @@ pub(crate) struct ApplyHandle(mpsc::Sender<Request>);
 pub(crate) struct WeakApplyHandle(mpsc::WeakSender<Request>);
 
 impl WeakApplyHandle {
-    /// Starts to receive a checkpoint of this name.
-    pub(crate) async fn receive_checkpoint(&self, id: String) -> io::Result<Box<dyn CheckpointReceiver>> {
+    /// Starts to receive a snapshot of this name.
+    pub(crate) async fn receive_snapshot(&self, id: String) -> io::Result<Box<dyn SnapshotReceiver>> {
         let apply_handle = ApplyHandle(self.0.upgrade().ok_or_else(apply_thread_stopped)?);
-        apply_handle.query(|reply_to| Query::ReceiveCheckpoint(id, reply_to)).await?.map_err(io::Error::other)
+        apply_handle.query(|reply_to| Query::ReceiveSnapshot(id, reply_to)).await?.map_err(io::Error::other)
     }
 }
 
@@ -110,11 +110,11 @@ impl WeakApplyHandle {
 pub(crate) struct ApplyThread<M: StateMachine> {
     machine: M,
     record: Record,
-    snapshot: Option<SnapshotMeta>,
-    /// The checkpoint that is being sent, if any.
-    checkpoint: Weak<SharedCheckpoint>,
-    /// After this many further entries the log no longer waits for the transfer of a checkpoint.
-    checkpoint_entries_max: u64,
+    last_snapshot: Option<SnapshotMeta>,
+    /// The snapshot that is being sent, if any.
+    outgoing_snapshot: Weak<SharedSnapshot>,
+    /// After this many further entries the log no longer waits for the transfer of a snapshot.
+    transfer_lag_entries_max: u64,
     requests: mpsc::Receiver<Request>,
     pending: Arc<PendingProposals<M::Response>>,
     applied: watch::Sender<Option<LogId>>,
@@ -146,14 +146,14 @@ pub(crate) fn new_apply_thread<M: StateMachine>(
     let (applied, position) = watch::channel(record.applied);
     let (member_set, members) = watch::channel(Arc::new(record.member_set.clone()));
     let (version, agreed) = watch::channel(machine.version());
-    let checkpoint_entries_max =
+    let transfer_lag_entries_max =
         config.snapshot_count.saturating_mul(10).saturating_add(config.snapshot_catchup_entries);
     let thread = ApplyThread {
         machine,
         record,
-        snapshot: None,
-        checkpoint: Weak::new(),
-        checkpoint_entries_max,
+        last_snapshot: None,
+        outgoing_snapshot: Weak::new(),
+        transfer_lag_entries_max,
         requests,
         pending,
         applied,
@@ -279,28 +279,28 @@ impl<M: StateMachine> ApplyThread<M> {
     fn run_query(&mut self, query: Query) -> Result<(), RaftError> {
         match query {
             Query::AppliedState(reply_to) => drop(reply_to.send(self.record.clone())),
-            Query::Snapshot(reply_to) => drop(reply_to.send(self.snapshot.clone())),
+            Query::LastSnapshot(reply_to) => drop(reply_to.send(self.last_snapshot.clone())),
             Query::Sync(reply_to) => {
                 let meta =
-                    meta(self.current_checkpoint().as_deref().map_or(&self.record, |checkpoint| &checkpoint.record));
+                    meta(self.current_outgoing_snapshot().as_deref().map_or(&self.record, |snapshot| &snapshot.record));
                 drop(reply_to.send((meta, self.machine.sync().boxed())));
             }
             Query::Synced(meta, synced, reply_to) => {
                 synced?;
-                // A checkpoint of another member may have been installed meanwhile.
-                if self.snapshot.as_ref().is_none_or(|last| last.last_log_id < meta.last_log_id) {
-                    self.snapshot = Some(meta);
+                // A snapshot of another member may have been installed meanwhile.
+                if self.last_snapshot.as_ref().is_none_or(|last| last.last_log_id < meta.last_log_id) {
+                    self.last_snapshot = Some(meta);
                 }
                 reply_to.send(()).ok();
             }
-            Query::Checkpoint(reply_to) => {
-                let checkpoint = match self.current_checkpoint() {
-                    Some(checkpoint) => checkpoint,
-                    None => self.new_checkpoint()?,
+            Query::OutgoingSnapshot(reply_to) => {
+                let snapshot = match self.current_outgoing_snapshot() {
+                    Some(snapshot) => snapshot,
+                    None => self.new_outgoing_snapshot()?,
                 };
-                drop(reply_to.send(checkpoint));
+                drop(reply_to.send(snapshot));
             }
-            Query::ReceiveCheckpoint(id, reply_to) => drop(reply_to.send(self.machine.receive_checkpoint(&id))),
+            Query::ReceiveSnapshot(id, reply_to) => drop(reply_to.send(self.machine.receive_snapshot(&id))),
             Query::Install(meta, received, reply_to) => {
                 self.install(&meta, received)?;
                 reply_to.send(()).ok();
@@ -309,39 +309,39 @@ impl<M: StateMachine> ApplyThread<M> {
         Ok(())
     }
 
-    /// The checkpoint that is being sent, unless it is too far behind the log.
-    fn current_checkpoint(&self) -> Option<Arc<SharedCheckpoint>> {
+    /// The snapshot that is being sent, unless it is too far behind the log.
+    fn current_outgoing_snapshot(&self) -> Option<Arc<SharedSnapshot>> {
         let index = |record: &Record| record.applied.map_or(0, |applied| applied.index);
-        let checkpoint = self.checkpoint.upgrade()?;
-        if index(&self.record) - index(&checkpoint.record) > self.checkpoint_entries_max {
-            checkpoint.is_stale.store(true, Ordering::Relaxed);
+        let snapshot = self.outgoing_snapshot.upgrade()?;
+        if index(&self.record) - index(&snapshot.record) > self.transfer_lag_entries_max {
+            snapshot.is_stale.store(true, Ordering::Relaxed);
         }
-        Some(checkpoint).filter(|checkpoint| checkpoint.is_recent())
+        Some(snapshot).filter(|snapshot| snapshot.is_recent())
     }
 
-    fn new_checkpoint(&mut self) -> Result<Arc<SharedCheckpoint>, RaftError> {
+    fn new_outgoing_snapshot(&mut self) -> Result<Arc<SharedSnapshot>, RaftError> {
         let record = self.record.clone();
-        let checkpoint = self.machine.checkpoint()?;
-        let checkpoint = Arc::new(SharedCheckpoint { record, data: checkpoint, is_stale: AtomicBool::new(false) });
-        self.checkpoint = Arc::downgrade(&checkpoint);
-        Ok(checkpoint)
+        let snapshot = self.machine.snapshot()?;
+        let snapshot = Arc::new(SharedSnapshot { record, data: snapshot, is_stale: AtomicBool::new(false) });
+        self.outgoing_snapshot = Arc::downgrade(&snapshot);
+        Ok(snapshot)
     }
 
-    /// Callers whose proposals are in the checkpoint get no response: their entries were never applied here one by one.
-    fn install(&mut self, meta: &SnapshotMeta, received: ReceivedCheckpoint) -> Result<(), RaftError> {
-        let ReceivedCheckpoint { receiver, permit, .. } = received;
+    /// Callers whose proposals are in the snapshot get no response: their entries were never applied here one by one.
+    fn install(&mut self, meta: &SnapshotMeta, received: ReceivedSnapshot) -> Result<(), RaftError> {
+        let ReceivedSnapshot { receiver, permit, .. } = received;
         self.machine.install(receiver)?;
         drop(permit);
         let record = read_record(&self.machine)?;
         let holds = (record.applied, record.member_set.membership.log_id());
         if holds != (meta.last_log_id, meta.last_membership.log_id()) {
             let reason = format!("it ends at {:?}, but {:?} was offered", record.applied, meta.last_log_id);
-            return Err(RaftError::Corrupt { what: "checkpoint".to_owned(), reason });
+            return Err(RaftError::Corrupt { what: "snapshot".to_owned(), reason });
         }
         self.check_version()?;
-        info!(index = record.applied.map_or(0, |applied| applied.index), "installed a checkpoint from the leader");
+        info!(index = record.applied.map_or(0, |applied| applied.index), "installed a snapshot from the leader");
         self.record = record;
-        self.snapshot = Some(meta.clone());
+        self.last_snapshot = Some(meta.clone());
         self.pending.fail_all(&ProposeError::Unknown);
         self.publish();
         Ok(())
@@ -377,9 +377,9 @@ impl ApplyHandle {
         reply.await.map_err(|_| apply_thread_stopped())
     }
 
-    /// A checkpoint of the applied state. Transfers that run at the same time share it.
-    pub(crate) async fn checkpoint(&self) -> io::Result<Arc<SharedCheckpoint>> {
-        self.query(Query::Checkpoint).await
+    /// A snapshot of the applied state. Transfers that run at the same time share it.
+    pub(crate) async fn snapshot(&self) -> io::Result<Arc<SharedSnapshot>> {
+        self.query(Query::OutgoingSnapshot).await
     }
 
     pub(crate) fn downgrade(&self) -> WeakApplyHandle {
@@ -418,14 +418,14 @@ impl RaftStateMachine<Types> for ApplyHandle {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotContent) -> io::Result<()> {
         match snapshot {
             SnapshotContent::OwnState => Ok(()),
-            SnapshotContent::Checkpoint(received) => {
+            SnapshotContent::Received(received) => {
                 self.query(|reply_to| Query::Install(Box::new(meta.clone()), received, reply_to)).await
             }
         }
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
-        let meta = self.query(Query::Snapshot).await?;
+        let meta = self.query(Query::LastSnapshot).await?;
         Ok(meta.map(|meta| Snapshot { meta, snapshot: SnapshotContent::OwnState }))
     }
 }

@@ -58,10 +58,10 @@ pub struct Config {
     pub entries_in_flight_max: u32,
     /// Maximum number of bytes of entries in one `AppendEntries` request, unless a single entry is longer. Default 1 MiB.
     pub append_bytes_max: usize,
-    /// Size of the chunks in which a checkpoint is sent. Default 512 KiB; at most 4 MiB.
-    pub checkpoint_chunk_bytes: usize,
-    /// Maximum number of bytes of a checkpoint that are sent in a second. Default 64 MiB.
-    pub checkpoint_bytes_per_second: u64,
+    /// Size of the chunks in which a snapshot is sent. Default 512 KiB; at most 4 MiB.
+    pub snapshot_chunk_bytes: usize,
+    /// Maximum number of bytes of a snapshot that are sent in a second. Default 64 MiB.
+    pub snapshot_bytes_per_second: u64,
     /// Memory for recent entries, so that replication and apply need not read the disk. Default 32 MiB.
     pub cache_bytes_max: usize,
     /// After this many entries a snapshot is taken, and the log is purged. Default 10 000.
@@ -72,8 +72,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// Upper limit of [`Config::checkpoint_chunk_bytes`].
-    pub(crate) const CHECKPOINT_CHUNK_BYTES_MAX: usize = 4 << 20;
+    /// Upper limit of [`Config::snapshot_chunk_bytes`].
+    pub(crate) const SNAPSHOT_CHUNK_BYTES_MAX: usize = 4 << 20;
 
     /// The default limits for this member of this cluster.
     pub const fn new(cluster: ClusterId, member: MemberId) -> Self {
@@ -95,8 +95,8 @@ impl Config {
             entry_bytes_max: 1 << 20,
             entries_in_flight_max: 16,
             append_bytes_max: 1 << 20,
-            checkpoint_chunk_bytes: 512 << 10,
-            checkpoint_bytes_per_second: 64 << 20,
+            snapshot_chunk_bytes: 512 << 10,
+            snapshot_bytes_per_second: 64 << 20,
             cache_bytes_max: 32 << 20,
             snapshot_count: 10_000,
             snapshot_catchup_entries: 5_000,
@@ -113,8 +113,8 @@ impl Config {
             ("entry_bytes_max", self.entry_bytes_max),
             ("entries_in_flight_max", self.entries_in_flight_max as usize),
             ("append_bytes_max", self.append_bytes_max),
-            ("checkpoint_chunk_bytes", self.checkpoint_chunk_bytes),
-            ("checkpoint_bytes_per_second", usize::try_from(self.checkpoint_bytes_per_second).unwrap_or(usize::MAX)),
+            ("snapshot_chunk_bytes", self.snapshot_chunk_bytes),
+            ("snapshot_bytes_per_second", usize::try_from(self.snapshot_bytes_per_second).unwrap_or(usize::MAX)),
         ];
         if let Some((name, _)) = at_least_one.into_iter().find(|(_, value)| *value == 0) {
             return Err(RaftError::Config { reason: format!("{name} must be at least 1") });
@@ -133,8 +133,8 @@ impl Config {
             let reason = "heartbeat must be at least 1 ms, and election_timeout at least five times as long".to_owned();
             return Err(RaftError::Config { reason });
         }
-        if self.checkpoint_chunk_bytes > Self::CHECKPOINT_CHUNK_BYTES_MAX {
-            let reason = format!("checkpoint_chunk_bytes must be at most {}", Self::CHECKPOINT_CHUNK_BYTES_MAX);
+        if self.snapshot_chunk_bytes > Self::SNAPSHOT_CHUNK_BYTES_MAX {
+            let reason = format!("snapshot_chunk_bytes must be at most {}", Self::SNAPSHOT_CHUNK_BYTES_MAX);
             return Err(RaftError::Config { reason });
         }
         self.initial_voters().map(drop)
@@ -176,7 +176,7 @@ mod tests {
             Config { entry_bytes_max: 0, ..good.clone() },
             Config { entries_in_flight_max: 0, ..good.clone() },
             Config { snapshot_count: 0, ..good.clone() },
-            Config { checkpoint_chunk_bytes: 5 << 20, ..good.clone() },
+            Config { snapshot_chunk_bytes: 5 << 20, ..good.clone() },
             Config {
                 initial_state: InitialClusterState::NewCluster(BTreeMap::from([(MemberId(2), Node::default())])),
                 ..good.clone()

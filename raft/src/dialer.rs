@@ -13,8 +13,8 @@ pub enum ConnectionClass {
     Log,
     /// Heartbeats, votes and pings: small and urgent.
     Heartbeat,
-    /// Checkpoints of the state.
-    Checkpoints,
+    /// Snapshots of the state.
+    Snapshots,
 }
 
 /// Why a member cannot be dialed.
@@ -41,7 +41,7 @@ impl Dialer for NoPeers {
     }
 }
 
-/// Large enough for a chunk of a checkpoint or a burst of entries.
+/// Large enough for a chunk of a snapshot or a burst of entries.
 const WINDOW_BYTES: u32 = 8 << 20;
 
 /// Shortest connect timeout. On an overloaded machine a handshake takes long, and starting all of them again would make

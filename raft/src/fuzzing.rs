@@ -14,7 +14,7 @@ use crate::{
     codec::{self, DecodeError},
     log,
     peer::wire,
-    service::CheckpointOffer,
+    service::SnapshotOffer,
     types::{COUNT_MAX, log_id},
 };
 
@@ -71,7 +71,7 @@ pub fn messages(bytes: &[u8]) {
     }
     if let Ok(mut offer) = pb::SnapshotOffer::decode(bytes) {
         offer.record = checksummed(&offer.record);
-        let _rejection = CheckpointOffer::read(offer).err();
+        let _rejection = SnapshotOffer::read(offer).err();
     }
     // An error is a valid result.
     let _vote = pb::VoteRequest::decode(bytes).map(|request| wire::vote_request_from_wire(&request));
@@ -91,7 +91,7 @@ pub fn messages(bytes: &[u8]) {
 /// # Panics
 /// If it cannot.
 pub fn log(bytes: &[u8]) {
-    let engine = Engine::in_memory(log::SPACES);
+    let engine = Engine::in_memory(log::KEYSPACES);
     let mut batch = Batch::new();
     let mut rest = bytes;
     while rest.remaining() >= 2 {

@@ -5,7 +5,7 @@
 //!       `openraft`, and none of its types is public here.
 //! In:   commands from [`Raft::propose`], reads from [`Raft::read_barrier`], membership changes; connections to other
 //!       members from a [`Dialer`], and their calls at [`Raft::service`].
-//! Out:  committed entries to [`StateMachine::apply`]; each command's response to its caller; a [`Checkpoint`] of the
+//! Out:  committed entries to [`StateMachine::apply`]; each command's response to its caller; a [`StateSnapshot`] of the
 //!       state to a member that is far behind.
 //!
 //! - Nothing is acknowledged before a quorum has it on stable storage, the local disk included.
@@ -44,7 +44,7 @@ mod threads;
 mod types;
 mod watchdog;
 
-use engine::Space;
+use engine::Keyspace;
 
 pub use config::{Config, InitialClusterState};
 pub use dialer::{ConnectionClass, DialError, Dialer, NoPeers, tune_endpoint};
@@ -53,11 +53,11 @@ pub use identity::{ClusterId, MemberId, Node};
 pub use member::Raft;
 pub use membership::{Member, Role};
 pub use service::AuthenticatedPeer;
-pub use state_machine::{Checkpoint, CheckpointPart, CheckpointReceiver, CommittedEntry, StateMachine};
+pub use state_machine::{CommittedEntry, SnapshotPart, SnapshotReceiver, StateMachine, StateSnapshot};
 pub use status::{Leadership, Progress, Status};
 
-/// The key spaces that the engine for [`Raft::start`] must have.
-pub const SPACES: &[Space] = log::SPACES;
+/// The keyspaces that the engine for [`Raft::start`] must have.
+pub const KEYSPACES: &[Keyspace] = log::KEYSPACES;
 
 #[cfg(test)]
 mod tests;

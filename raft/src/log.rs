@@ -35,7 +35,7 @@ use types::DurationHistogram;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::disk::put_record;
 pub(crate) use self::{
-    disk::{Recovered, SPACES, recover},
+    disk::{KEYSPACES, Recovered, recover},
     force_new_cluster::force_new_cluster,
     writer::Writer,
 };

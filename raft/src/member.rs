@@ -36,7 +36,7 @@ use crate::{
     peer::{self, KnownPeers, Network, PingResults},
     propose::{Batcher, Queue},
     read::{LeaderCheck, ReadIndexLoop, ReadWaiter},
-    service::{self, CheckpointSlot, Service},
+    service::{self, Service, SnapshotSlot},
     threads::Threads,
     types::{LogId, Types},
     watchdog::Watchdog,
@@ -107,7 +107,7 @@ impl<M: StateMachine> Raft<M> {
     /// Starts a member on the log in `log`. On an empty log it does what [`Config::initial_state`] says. The only voter of
     /// a cluster returns when it leads and has applied all committed entries. Any other member returns at once: then
     /// mount [`Raft::service`], and wait for [`Raft::leadership`] or [`Raft::read_barrier`]. `log` must have
-    /// [`crate::SPACES`], and may be the state machine's own engine.
+    /// [`crate::KEYSPACES`], and may be the state machine's own engine.
     ///
     /// # Errors
     /// [`RaftError::WrongOwner`] if the log belongs to another member or cluster, [`RaftError::Corrupt`] if it is
@@ -204,7 +204,7 @@ impl<M: StateMachine> Raft<M> {
             leadership: leadership.clone(),
             applied: applied.clone(),
             member_state: Arc::clone(&member_state),
-            checkpoint_slot: CheckpointSlot::new(peers.execution_mode),
+            snapshot_slot: SnapshotSlot::new(peers.execution_mode),
         });
         let running = Mutex::new(Some(Running { batcher, threads, log }));
         let stop_on_drop = stop.clone().drop_guard();
@@ -409,7 +409,7 @@ impl<M: StateMachine> Raft<M> {
         self.0.changes.change(Change::Transfer(member)).await
     }
 
-    /// Purges all applied entries from the log, so that a new member gets a checkpoint of the state. Needed once if the
+    /// Purges all applied entries from the log, so that a new member gets a snapshot of the state. Needed once if the
     /// initial state did not come from the log, as after a restore: call it before any member joins, because the log
     /// alone would give another state.
     ///

@@ -7,15 +7,15 @@
 //! - Every call is checked before it is handled. The caller must belong to this cluster, still be a member, and run on
 //!   its original disk; and it must mean this member, on this disk. Both sides thereby notice a voter that lost its
 //!   votes.
-//! - Heartbeats and votes have a connection of their own, and so do checkpoints.
+//! - Heartbeats and votes have a connection of their own, and so do snapshots.
 //! - Data from another member has size limits, and is either valid or an error. It never causes a panic.
 
-mod checkpoint_sender;
 mod client;
 mod known_peers;
 mod network;
 mod ping;
 mod rejection;
+mod snapshot_sender;
 pub(crate) mod wire;
 
 pub(crate) use self::{

@@ -1,6 +1,6 @@
 //! The server side of calls from other members.
 
-mod checkpoint_receiver;
+mod snapshot_receiver;
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use tokio::{
 use tonic::{Request, Response, Status, Streaming};
 use types::Release;
 
-pub(crate) use self::checkpoint_receiver::{CheckpointOffer, CheckpointSlot};
+pub(crate) use self::snapshot_receiver::{SnapshotOffer, SnapshotSlot};
 use crate::{
     ChangeError, Config, Leadership, MemberId, ReadError,
     apply::{Openraft, WeakApplyHandle},
@@ -31,7 +31,7 @@ use crate::{
     },
     propose::is_rejected,
     read::{ReadWaiter, read_index_with_vote},
-    types::{LogId, Proposal, ReceivedCheckpoint, Types},
+    types::{LogId, Proposal, ReceivedSnapshot, Types},
 };
 
 /// Proposals of one member that are appended at the same time.
@@ -52,7 +52,7 @@ pub(crate) struct Inner {
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) applied: watch::Receiver<Option<LogId>>,
     pub(crate) member_state: Arc<MemberState>,
-    pub(crate) checkpoint_slot: CheckpointSlot,
+    pub(crate) snapshot_slot: SnapshotSlot,
 }
 
 impl Service {
@@ -231,25 +231,25 @@ impl Inner {
         })
     }
 
-    async fn receive_checkpoint(
+    async fn receive_snapshot(
         &self,
         offer: pb::SnapshotOffer,
         mut requests: Streaming<pb::InstallSnapshotRequest>,
         progress_sender: ReceivedBytesSender,
-    ) -> CheckpointOutcome {
-        let (permit, end) = self.checkpoint_slot.acquire(self.config.election_timeout).await?;
-        let offer = CheckpointOffer::read(offer).map_err(|rejection| self.reject_invalid(&rejection))?;
-        let partial = self.apply_handle.receive_checkpoint(offer.id.clone()).await;
+    ) -> SnapshotOutcome {
+        let (permit, end) = self.snapshot_slot.acquire(self.config.election_timeout).await?;
+        let offer = SnapshotOffer::read(offer).map_err(|rejection| self.reject_invalid(&rejection))?;
+        let partial = self.apply_handle.receive_snapshot(offer.id.clone()).await;
         let partial = partial.map_err(|error| Status::internal(error.to_string()))?;
-        let (bytes, received) = checkpoint_receiver::received_bytes(
+        let (bytes, received) = snapshot_receiver::received_bytes(
             offer.parts.clone(),
-            ReceivedCheckpoint { receiver: partial, execution_mode: self.checkpoint_slot.execution_mode, permit },
+            ReceivedSnapshot { receiver: partial, execution_mode: self.snapshot_slot.execution_mode, permit },
         )
         .await?;
         if progress_sender.send(pb::SnapshotProgress { bytes }).is_err() {
             return Err(Status::cancelled("the sender is gone"));
         }
-        let received = checkpoint_receiver::receive_chunks(&offer.parts, received, &mut requests, &end).await?;
+        let received = snapshot_receiver::receive_chunks(&offer.parts, received, &mut requests, &end).await?;
         let (vote, snapshot) = offer.snapshot(received);
         let installed = self.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
         Ok(wire::vote_to_wire(&installed.vote))
@@ -269,9 +269,9 @@ struct ProposalSource {
 /// Resolves when a proposal is appended or rejected, with the rejection if there is one.
 type ProposalOutcome = BoxFuture<'static, Option<pb::ForwardResponse>>;
 type ReceivedBytesSender = oneshot::Sender<pb::SnapshotProgress>;
-type CheckpointOutcome = Result<pb::Vote, Status>;
+type SnapshotOutcome = Result<pb::Vote, Status>;
 
-fn checkpoint_response(step: pb::install_snapshot_response::Step) -> pb::InstallSnapshotResponse {
+fn snapshot_response(step: pb::install_snapshot_response::Step) -> pb::InstallSnapshotResponse {
     pb::InstallSnapshotResponse { step: Some(step) }
 }
 
@@ -367,7 +367,7 @@ impl Peer for Service {
 
     type InstallSnapshotStream = BoxStream<'static, Result<pb::InstallSnapshotResponse, Status>>;
 
-    /// Receives a checkpoint.
+    /// Receives a snapshot.
     async fn install_snapshot(
         &self,
         request: Request<Streaming<pb::InstallSnapshotRequest>>,
@@ -381,13 +381,15 @@ impl Peer for Service {
         Inner::own_vote(sender, offer.vote.as_ref())?;
         let (progress_sender, progress_receiver) = oneshot::channel();
         let inner = Arc::clone(&self.0);
-        let receiving = async move { inner.receive_checkpoint(*offer, requests, progress_sender).await };
+        let receiving = async move { inner.receive_snapshot(*offer, requests, progress_sender).await };
         // The transfer ends when the sender stops listening.
-        let steps =
-            CheckpointResponses { progress_receiver: Some(progress_receiver), receiving: Some(Box::pin(receiving)) };
+        let steps = InstallSnapshotResponses {
+            progress_receiver: Some(progress_receiver),
+            receiving: Some(Box::pin(receiving)),
+        };
         let responses = futures_util::stream::unfold(steps, |mut steps| async move {
             let step = steps.next().await?;
-            Some((step.map(checkpoint_response), steps))
+            Some((step.map(snapshot_response), steps))
         });
         Ok(Response::new(responses.boxed()))
     }
@@ -483,13 +485,13 @@ fn append_requests(
     })
 }
 
-/// The responses to one checkpoint: first what is already there, then that it is installed.
-struct CheckpointResponses {
+/// The responses to one snapshot: first what is already there, then that it is installed.
+struct InstallSnapshotResponses {
     progress_receiver: Option<oneshot::Receiver<pb::SnapshotProgress>>,
-    receiving: Option<BoxFuture<'static, CheckpointOutcome>>,
+    receiving: Option<BoxFuture<'static, SnapshotOutcome>>,
 }
 
-impl CheckpointResponses {
+impl InstallSnapshotResponses {
     async fn next(&mut self) -> Option<Result<pb::install_snapshot_response::Step, Status>> {
         use pb::install_snapshot_response::Step;
         let receiving = self.receiving.as_mut()?;

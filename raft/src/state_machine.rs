@@ -44,45 +44,45 @@ pub trait StateMachine: Send + 'static {
     /// A disk error. The member stops.
     fn sync(&self) -> impl Future<Output = Result<(), MachineError>> + Send + 'static;
 
-    /// Makes a checkpoint of the applied state, record included. The checkpoint is on stable storage, and later applies
+    /// Makes a snapshot of the applied state, record included. The snapshot is on stable storage, and later applies
     /// do not change it. It is dropped when no member needs it any more, and must then free its space.
     ///
     /// Called only on the apply thread, which waits for it: it must not copy large amounts of data.
     ///
     /// # Errors
-    /// A disk error. The member stops. The default, which makes no checkpoints, suits a member that is alone in its
+    /// A disk error. The member stops. The default, which makes no snapshots, suits a member that is alone in its
     /// cluster.
-    fn checkpoint(&mut self) -> Result<Arc<dyn Checkpoint>, MachineError> {
-        Err(MachineError::new("this state machine does not create checkpoints"))
+    fn snapshot(&mut self) -> Result<Arc<dyn StateSnapshot>, MachineError> {
+        Err(MachineError::new("this state machine does not create snapshots"))
     }
 
-    /// Starts or resumes receiving another member's checkpoint, beside the current state. If the same checkpoint was
-    /// received in part before, that part is still there. Parts of other checkpoints are deleted. Called only on the
+    /// Starts or resumes receiving another member's snapshot, beside the current state. If the same snapshot was
+    /// received in part before, that part is still there. Parts of other snapshots are deleted. Called only on the
     /// apply thread.
     ///
-    /// `id` is the checkpoint's [`Checkpoint::id`] as another member sent it. Do not trust it as part of a path.
+    /// `id` is the snapshot's [`StateSnapshot::id`] as another member sent it. Do not trust it as part of a path.
     ///
     /// # Errors
-    /// A disk error. The checkpoint is not received, and the member continues.
-    fn receive_checkpoint(&mut self, id: &str) -> Result<Box<dyn CheckpointReceiver>, MachineError> {
-        Err(MachineError::new(format!("this state machine does not accept checkpoints, and rejects {id:?}")))
+    /// A disk error. The snapshot is not received, and the member continues.
+    fn receive_snapshot(&mut self, id: &str) -> Result<Box<dyn SnapshotReceiver>, MachineError> {
+        Err(MachineError::new(format!("this state machine does not accept snapshots, and rejects {id:?}")))
     }
 
-    /// Atomically replaces the whole state by a received and finished checkpoint. [`StateMachine::record`] then returns
-    /// the checkpoint's record. Called only on the apply thread.
+    /// Atomically replaces the whole state by a received and finished snapshot. [`StateMachine::record`] then returns
+    /// the snapshot's record. Called only on the apply thread.
     ///
     /// # Errors
     /// Any error stops the member.
-    fn install(&mut self, received: Box<dyn CheckpointReceiver>) -> Result<(), MachineError> {
+    fn install(&mut self, received: Box<dyn SnapshotReceiver>) -> Result<(), MachineError> {
         drop(received);
-        Err(MachineError::new("this state machine does not accept checkpoints"))
+        Err(MachineError::new("this state machine does not accept snapshots"))
     }
 }
 
-/// One part of a checkpoint, such as a file.
+/// One part of a snapshot, such as a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckpointPart {
-    /// Unique within the checkpoint. If it comes from another member, do not trust it as part of a path.
+pub struct SnapshotPart {
+    /// Unique within the snapshot. If it comes from another member, do not trust it as part of a path.
     pub name: String,
     /// Its length.
     pub bytes: u64,
@@ -90,14 +90,14 @@ pub struct CheckpointPart {
 
 /// The state machine's state at one moment: the snapshot that is sent to a member that is far behind. Its parts can be
 /// read in any order, concurrently, on any thread.
-pub trait Checkpoint: Send + Sync + 'static {
-    /// A globally unique name of this checkpoint.
+pub trait StateSnapshot: Send + Sync + 'static {
+    /// A globally unique name of this snapshot.
     fn id(&self) -> &str;
 
     /// Its parts, in the order in which they are sent.
-    fn parts(&self) -> &[CheckpointPart];
+    fn parts(&self) -> &[SnapshotPart];
 
-    /// Reads up to `bytes` bytes of the part at position `part` of [`Checkpoint::parts`], from `offset` on. Returns
+    /// Reads up to `bytes` bytes of the part at position `part` of [`StateSnapshot::parts`], from `offset` on. Returns
     /// fewer only at the end of the part.
     ///
     /// # Errors
@@ -105,23 +105,23 @@ pub trait Checkpoint: Send + Sync + 'static {
     fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<Bytes, MachineError>;
 }
 
-/// Receives another member's checkpoint. [`StateMachine::install`] gets it back, and can downcast it to its own type.
+/// Receives another member's snapshot. [`StateMachine::install`] gets it back, and can downcast it to its own type.
 /// If it is dropped before it is finished, it keeps what was received for a later attempt.
-pub trait CheckpointReceiver: Any + Send {
+pub trait SnapshotReceiver: Any + Send {
     /// How many bytes of `part` were received, from its start.
-    fn received_bytes(&self, part: &CheckpointPart) -> u64;
+    fn received_bytes(&self, part: &SnapshotPart) -> u64;
 
-    /// Appends `data` to `part`. `offset` equals [`CheckpointReceiver::received_bytes`].
+    /// Appends `data` to `part`. `offset` equals [`SnapshotReceiver::received_bytes`].
     ///
     /// # Errors
-    /// On a disk error, or if no checkpoint of this state machine has such a part.
-    fn write(&mut self, part: &CheckpointPart, offset: u64, data: Bytes) -> Result<(), MachineError>;
+    /// On a disk error, or if no snapshot of this state machine has such a part.
+    fn write(&mut self, part: &SnapshotPart, offset: u64, data: Bytes) -> Result<(), MachineError>;
 
-    /// All of `parts` were received: makes them durable, and checks that they are a complete checkpoint.
+    /// All of `parts` were received: makes them durable, and checks that they are a complete snapshot.
     ///
     /// # Errors
-    /// On a disk error, or if the checkpoint is invalid. Nothing of it is kept then.
-    fn finish(&mut self, parts: &[CheckpointPart]) -> Result<(), MachineError>;
+    /// On a disk error, or if the snapshot is invalid. Nothing of it is kept then.
+    fn finish(&mut self, parts: &[SnapshotPart]) -> Result<(), MachineError>;
 }
 
 /// An entry of the log that a quorum has on stable storage.

@@ -1,6 +1,5 @@
 //! Tests of the whole crate, with a small state machine that keeps a journal of the commands it applied.
 
-mod checkpoints;
 mod cluster;
 mod corrupt_disks;
 mod elections;
@@ -11,39 +10,40 @@ mod net;
 mod proposals;
 mod releases;
 mod restarts;
+mod snapshots;
 mod stale_disks;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use engine::{Batch, Durability, Engine, Options, Read, Space};
+use engine::{Batch, Durability, Engine, Keyspace, Options, Read};
 
-use self::journal::{Journal, PartialCheckpoints};
-use crate::{ClusterId, Config, MemberId, NoPeers, Raft, RaftError, SPACES};
+use self::journal::{Journal, PartialSnapshots};
+use crate::{ClusterId, Config, KEYSPACES, MemberId, NoPeers, Raft, RaftError};
 
 /// A member's disk.
 #[derive(Clone)]
 pub(crate) struct Disk {
     pub(crate) log: Engine,
     pub(crate) state: Engine,
-    pub(crate) partial_checkpoints: PartialCheckpoints,
+    pub(crate) partial_snapshots: PartialSnapshots,
 }
 
 impl Disk {
     pub(crate) fn in_memory() -> Self {
         Self {
-            log: Engine::in_memory(SPACES),
-            state: Engine::in_memory(journal::SPACES),
-            partial_checkpoints: PartialCheckpoints::default(),
+            log: Engine::in_memory(KEYSPACES),
+            state: Engine::in_memory(journal::KEYSPACES),
+            partial_snapshots: PartialSnapshots::default(),
         }
     }
 
     fn open(dir: &Path) -> Self {
         let options = Options::default();
         Self {
-            log: Engine::open(&dir.join("log"), SPACES, &options).unwrap(),
-            state: Engine::open(&dir.join("state"), journal::SPACES, &options).unwrap(),
-            partial_checkpoints: PartialCheckpoints::default(),
+            log: Engine::open(&dir.join("log"), KEYSPACES, &options).unwrap(),
+            state: Engine::open(&dir.join("state"), journal::KEYSPACES, &options).unwrap(),
+            partial_snapshots: PartialSnapshots::default(),
         }
     }
 
@@ -51,9 +51,9 @@ impl Disk {
     fn copy(&self) -> Self {
         Self {
             // Copied in this order, the log has everything that is applied, even if the member writes meanwhile.
-            state: copy(&self.state, journal::SPACES),
-            log: copy(&self.log, SPACES),
-            partial_checkpoints: PartialCheckpoints::default(),
+            state: copy(&self.state, journal::KEYSPACES),
+            log: copy(&self.log, KEYSPACES),
+            partial_snapshots: PartialSnapshots::default(),
         }
     }
 
@@ -62,11 +62,11 @@ impl Disk {
     }
 }
 
-pub(crate) fn copy(from: &Engine, spaces: &'static [Space]) -> Engine {
-    let to = Engine::in_memory(spaces);
+pub(crate) fn copy(from: &Engine, keyspaces: &'static [Keyspace]) -> Engine {
+    let to = Engine::in_memory(keyspaces);
     let mut batch = Batch::new();
-    for space in spaces {
-        from.rows(*space).unwrap().into_iter().for_each(|(key, value)| batch.put(*space, key, value));
+    for keyspace in keyspaces {
+        from.rows(*keyspace).unwrap().into_iter().for_each(|(key, value)| batch.put(*keyspace, key, value));
     }
     to.write(batch, Durability::Synced).unwrap();
     to

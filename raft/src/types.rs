@@ -7,7 +7,7 @@ use engine::ExecutionMode;
 use openraft::type_config::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::{CheckpointReceiver, Node};
+use crate::{Node, SnapshotReceiver};
 
 openraft::declare_raft_types!(
     /// There is one leader a term, so a term alone is a fencing token. Results do not go through openraft (see
@@ -40,18 +40,18 @@ pub(crate) fn log_id(term: u64, index: u64) -> LogId {
 
 /// The data of a snapshot. A member's only snapshot of its own is the durable state of its state machine.
 pub(crate) enum SnapshotContent {
-    /// This member's state. A checkpoint of it is made only when it is sent.
+    /// This member's state. The state machine creates a snapshot of it only when it is sent.
     OwnState,
-    /// Another member's checkpoint, ready to be installed.
-    Checkpoint(ReceivedCheckpoint),
+    /// Another member's snapshot, ready to be installed.
+    Received(ReceivedSnapshot),
 }
 
-/// Another member's checkpoint, received in part or completely.
-pub(crate) struct ReceivedCheckpoint {
-    pub(crate) receiver: Box<dyn CheckpointReceiver>,
+/// Another member's snapshot, received in part or completely.
+pub(crate) struct ReceivedSnapshot {
+    pub(crate) receiver: Box<dyn SnapshotReceiver>,
     /// Where the receiver does its work.
     pub(crate) execution_mode: ExecutionMode,
-    /// Held so that only one checkpoint is received at a time.
+    /// Held so that only one snapshot is received at a time.
     pub(crate) permit: OwnedSemaphorePermit,
 }
 
@@ -59,7 +59,7 @@ impl fmt::Debug for SnapshotContent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::OwnState => "OwnState",
-            Self::Checkpoint(_) => "Checkpoint",
+            Self::Received(_) => "Received",
         })
     }
 }

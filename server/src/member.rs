@@ -411,7 +411,7 @@ impl Member {
         Ok(stopped?)
     }
 
-    /// Makes new members start from a checkpoint of this member's state instead of the log.
+    /// Makes new members start from a snapshot of this member's state instead of the log.
     pub(crate) async fn purge_log(&self) -> Result<(), ServerError> {
         Ok(self.core.raft.purge_applied().await?)
     }

@@ -34,7 +34,7 @@ impl Federation {
             Self::Export(arguments) => arguments.run().await,
             Self::Unexport(arguments) => arguments.run().await,
             Self::List(arguments) => arguments.print(status::services).await,
-            Self::Status(arguments) => arguments.print(status::links).await,
+            Self::Status(arguments) => arguments.print(status::peerings).await,
             Self::Verify(arguments) => arguments.run().await,
             Self::Remove(arguments) => arguments.run().await,
         }

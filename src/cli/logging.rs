@@ -6,7 +6,7 @@
 use super::failure::Failure;
 use std::{
     convert::Infallible,
-    fmt::{Debug, Result as Written},
+    fmt::Debug,
     fs::OpenOptions,
     io::{self, IsTerminal, Write},
     os::unix::fs::OpenOptionsExt,
@@ -231,7 +231,7 @@ fn fields() -> impl for<'a> FormatFields<'a> + 'static {
     debug_fn(write_field).delimited(" ")
 }
 
-fn write_field(writer: &mut Writer<'_>, field: &Field, value: &dyn Debug) -> Written {
+fn write_field(writer: &mut Writer<'_>, field: &Field, value: &dyn Debug) -> std::fmt::Result {
     let value = format!("{value:?}");
     match field.name() {
         "message" => write!(writer, "{}", types::printable(&value)),

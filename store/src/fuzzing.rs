@@ -102,8 +102,8 @@ pub fn entries(bytes: &[u8]) {
         (batched.view().leases(), batched.view().alarms()),
         (unbatched.view().leases(), unbatched.view().alarms())
     );
-    for &space in Store::SPACES {
-        assert_eq!(batched.rows(space), unbatched.rows(space), "{space:?}");
+    for &keyspace in Store::KEYSPACES {
+        assert_eq!(batched.rows(keyspace), unbatched.rows(keyspace), "{keyspace:?}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! The replicated key-value store: keys with history, leases, watches, users and roles.
 //!
-//! Owns: the key spaces in [`Store::SPACES`], the effects of each [`Command`], and all reads.
+//! Owns: the keyspaces in [`Store::KEYSPACES`], the effects of each [`Command`], and all reads.
 //! In:   committed commands in log order, on one thread; reads and watches from any thread.
 //! Out:  one response for each command; consistent [`View`]s; watch events.
 //!

@@ -17,7 +17,7 @@ use crate::StoreError;
 /// The key and value of a row.
 pub(crate) type Entry<'a> = (&'a [u8], &'a [u8]);
 
-/// An iterator over the rows of one key space.
+/// An iterator over the rows of one keyspace.
 pub(crate) struct MergedRows<'a> {
     cursor: Cursor<'a>,
     overlay: Option<Overlaid<'a>>,

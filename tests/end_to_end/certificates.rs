@@ -69,12 +69,13 @@ async fn certificates_are_listed_with_their_attestation() {
     })
     .await;
     let serial = reviews["serial"].as_str().unwrap();
-    assert!(reviews["evidence"]["joinToken"].is_string(), "{reviews}");
+    assert!(reviews["attestation"]["joinToken"].is_string(), "{reviews}");
     assert_eq!(identity(&mesh, &["tokens"]).await, "No unused join tokens\n");
     let shown = identity(&mesh, &["show", serial]).await;
     assert!(shown.contains("Attestation   join token") && shown.contains("Proof         entry "), "{shown}");
-    let evidence = |one: &Value| (one["evidence"]["server"].is_boolean(), one["evidence"]["administrator"].is_string());
-    let system: Vec<_> = listed(&mesh, &["meshstore-system"]).await.iter().map(evidence).collect();
+    let attestation =
+        |one: &Value| (one["attestation"]["server"].is_boolean(), one["attestation"]["administrator"].is_string());
+    let system: Vec<_> = listed(&mesh, &["meshstore-system"]).await.iter().map(attestation).collect();
     assert_eq!(system, [(true, false), (false, true)], "the server, and the first administrator");
 
     let rejection = mesh.command("identity", &["issue", "meshstore-system/server", "--out", &mesh.path("s")]).await;

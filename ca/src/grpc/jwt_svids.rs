@@ -43,8 +43,8 @@ impl JwtSvids for JwtSvidService {
         let issued = if requested.identity == proxy {
             self.issuer.issue_jwt_svid(&proxy, serial, &proxy, audience, None).await
         } else {
-            let (identity, evidence) = requested.check(&self.policy, proxy, serial)?;
-            self.issuer.issue_jwt_svid(&evidence.proxy, serial, &identity, audience, Some(&evidence.entry)).await
+            let (identity, attestation) = requested.check(&self.policy, proxy, serial)?;
+            self.issuer.issue_jwt_svid(&attestation.proxy, serial, &identity, audience, Some(&attestation.entry)).await
         };
         Ok(Response::new(CreateJwtSvidResponse { token: issued.map_err(status)? }))
     }

@@ -46,7 +46,7 @@ impl WorkloadRequest {
         Ok(Self { identity, selectors })
     }
 
-    /// The evidence for the ledger, if a registration entry allows this.
+    /// The attestation for the ledger, if a registration entry allows this.
     pub(super) fn check(
         self,
         policy: &RegistrationPolicy,

@@ -261,10 +261,11 @@ async fn the_service_accounts_of_a_host_share_its_limits() {
     let serial = own.certificate().record.serial;
     let mut workloads = Vec::new();
     for account in ["a", "b", "c"] {
-        let evidence =
+        let attestation =
             crate::AttestedWorkload { proxy: host.clone(), serial, entry: String::new(), selectors: Vec::new() };
-        workloads
-            .push(setup.issuer.issue_to_workload(id("default", account), evidence, csr(), None).await.unwrap().record);
+        workloads.push(
+            setup.issuer.issue_to_workload(id("default", account), attestation, csr(), None).await.unwrap().record,
+        );
     }
     let renewed = setup.issuer.renew(id("default", "a"), Some(workloads[0].serial), csr(), None).await;
     assert!(matches!(&renewed, Err(IssueError::RateLimited { what, .. }) if what.contains("/sa/vm")), "{renewed:?}");

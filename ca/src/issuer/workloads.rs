@@ -9,18 +9,18 @@ use crate::ledger::{AttestedWorkload, Caller};
 
 impl Issuer {
     /// Issues a certificate to a workload on the host of a proxy. The caller has checked that the registration entry in
-    /// `evidence` allows it. The certificate counts against the rate limit of the proxy or its host. `csr`: PEM; `ttl`: the longest
+    /// `attestation` allows it. The certificate counts against the rate limit of the proxy or its host. `csr`: PEM; `ttl`: the longest
     /// allowed if `None`.
     pub(crate) async fn issue_to_workload(
         &self,
         identity: SpiffeId,
-        evidence: AttestedWorkload,
+        attestation: AttestedWorkload,
         csr: String,
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
-        let origin = self.origin(&evidence.proxy, Some(evidence.serial)).await?;
+        let origin = self.origin(&attestation.proxy, Some(attestation.serial)).await?;
         self.rate_limits.admit_renewal(&origin, self.ttl_for(&identity, ttl))?;
         let _permit = self.acquire_permit()?;
-        self.sign_csr(Caller::AttestedWorkload(evidence), identity, csr, ttl).await
+        self.sign_csr(Caller::AttestedWorkload(attestation), identity, csr, ttl).await
     }
 }

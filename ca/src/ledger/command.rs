@@ -234,7 +234,7 @@ pub enum Caller {
     AttestedWorkload(AttestedWorkload),
 }
 
-/// The evidence for the identity of a workload.
+/// The attestation for the identity of a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttestedWorkload {
     /// The identity of the proxy, which has attested the workload.

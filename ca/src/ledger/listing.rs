@@ -5,7 +5,7 @@
 use engine::Engine;
 
 use super::{
-    Caller, LedgerCommand, LedgerError, LedgerView, Revocation, SPACE,
+    Caller, KEYSPACE, LedgerCommand, LedgerError, LedgerView, Revocation,
     lineage::record_of,
     record::{IssuedRecord, LeafIndex, key},
     rows::Rows,
@@ -85,7 +85,7 @@ impl LedgerView {
         let end = query.before.map_or_else(|| vec![key::ISSUED + 1], key::issued);
         let mut page = IssuedPage::default();
         let mut rows = 0;
-        let mut cursor = engine.cursor(SPACE)?;
+        let mut cursor = engine.cursor(KEYSPACE)?;
         cursor.seek_for_prev(&end);
         while let Some((found, row)) = cursor.entry().filter(|(found, _)| found[0] == key::ISSUED) {
             // The first row found may be the end itself, which belongs to the previous page.
@@ -109,7 +109,7 @@ impl LedgerView {
 }
 
 fn with_caller(engine: &Engine, record: IssuedRecord) -> Result<Issued, LedgerError> {
-    let entry = engine.get(SPACE, &key::entry(record.leaf_index))?;
+    let entry = engine.get(KEYSPACE, &key::entry(record.leaf_index))?;
     let command = entry.as_deref().map(command_of).transpose()?;
     let caller = command.and_then(|command| match command {
         LedgerCommand::Issue(issue) => Some(issue.caller),

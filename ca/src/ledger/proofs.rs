@@ -7,7 +7,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::{
-    LedgerError, LedgerView, SPACE,
+    KEYSPACE, LedgerError, LedgerView,
     merkle::{Hash, Subtree, node},
     record::{LeafIndex, key},
 };
@@ -18,7 +18,7 @@ impl LedgerView {
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
     pub fn entry(&self, leaf_index: LeafIndex) -> Result<Option<Bytes>, LedgerError> {
-        Ok(self.engine().get(SPACE, &key::entry(leaf_index))?)
+        Ok(self.engine().get(KEYSPACE, &key::entry(leaf_index))?)
     }
 
     /// The audit path of an entry in the tree with `size` entries. `None` if the tree is smaller, or if the hashes were deleted.
@@ -54,7 +54,7 @@ impl LedgerView {
         if size.is_power_of_two() {
             let level = u8::try_from(size.trailing_zeros()).expect("at most 63");
             let subtree = Subtree { level, index: range.start / size };
-            let stored = self.engine().get(SPACE, &key::hash(subtree))?;
+            let stored = self.engine().get(KEYSPACE, &key::hash(subtree))?;
             if let Some(hash) = stored.and_then(|hash| Hash::try_from(&hash[..]).ok()) {
                 return Ok(Some(hash));
             }

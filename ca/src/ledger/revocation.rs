@@ -16,7 +16,7 @@ use engine::{Batch, Engine};
 use types::SpiffeId;
 
 use super::{
-    CheckError, Ledger, LedgerError, LedgerResponse, LedgerView, Rejection, SPACE, TokenId, is_server,
+    CheckError, KEYSPACE, Ledger, LedgerError, LedgerResponse, LedgerView, Rejection, TokenId, is_server,
     lineage::{self, Ancestor},
     record::{IssuedRecord, LeafIndex, Token, key},
     require_valid,
@@ -204,7 +204,7 @@ impl LedgerView {
         let mut found = Vec::new();
         let end = LeafIndex::new(super::view::head(&engine)?.tree.size());
         let ancestors = lineage::ancestors(&Rows::new(engine.clone()), target)?;
-        let mut cursor = engine.cursor(SPACE)?;
+        let mut cursor = engine.cursor(KEYSPACE)?;
         cursor.seek(&[key::ISSUED]);
         while let Some((_, row)) = cursor.entry().filter(|(found, _)| found[0] == key::ISSUED) {
             let record = IssuedRecord::decode(row)?;
@@ -346,9 +346,9 @@ impl Ledger {
 /// The revocation of a certificate.
 pub(super) fn of(engine: &Engine, serial: &Serial) -> Result<Option<Revocation>, LedgerError> {
     let found = key::revoked(serial);
-    let Some(row) = engine.get(SPACE, &found)? else { return Ok(None) };
+    let Some(row) = engine.get(KEYSPACE, &found)? else { return Ok(None) };
     let revoked = RevokedCertificate::decode(&found, &row)?;
-    let revocation = engine.get(SPACE, &key::revocation(revoked.leaf_index))?;
+    let revocation = engine.get(KEYSPACE, &key::revocation(revoked.leaf_index))?;
     Ok(revocation.as_deref().map(Revocation::decode).transpose()?)
 }
 

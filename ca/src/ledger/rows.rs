@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use engine::{Batch, Engine};
 
-use super::{LedgerError, SPACE};
+use super::{KEYSPACE, LedgerError};
 
 pub(super) struct Rows {
     engine: Engine,
@@ -26,20 +26,20 @@ impl Rows {
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, LedgerError> {
         match self.changed.get(key) {
             Some(changed) => Ok(changed.clone()),
-            None => Ok(self.engine.get(SPACE, key)?),
+            None => Ok(self.engine.get(KEYSPACE, key)?),
         }
     }
 
     pub(super) fn put(&mut self, batch: &mut Batch, key: Vec<u8>, value: impl Into<Bytes>) {
         let key = Bytes::from(key);
         let value = value.into();
-        batch.put(SPACE, key.clone(), value.clone());
+        batch.put(KEYSPACE, key.clone(), value.clone());
         self.changed.insert(key, Some(value));
     }
 
     pub(super) fn delete(&mut self, batch: &mut Batch, key: Vec<u8>) {
         let key = Bytes::from(key);
-        batch.delete(SPACE, key.clone());
+        batch.delete(KEYSPACE, key.clone());
         self.changed.insert(key, None);
     }
 
@@ -48,7 +48,7 @@ impl Rows {
         let range = (Included(from), Excluded(to));
         let added = self.changed.range::<[u8], _>(range).filter(|(_, value)| value.is_some());
         let mut keys: Vec<Bytes> = added.map(|(key, _)| key.clone()).take(limit).collect();
-        let mut cursor = self.engine.cursor(SPACE)?;
+        let mut cursor = self.engine.cursor(KEYSPACE)?;
         let mut stored = 0;
         cursor.seek(from);
         while stored < limit

@@ -6,7 +6,7 @@ use engine::Batch;
 use types::SpiffeId;
 
 use super::{
-    CheckError, Labels, Ledger, LedgerError, LedgerView, Rejection, SPACE,
+    CheckError, KEYSPACE, Labels, Ledger, LedgerError, LedgerView, Rejection,
     command::DeleteToken,
     record::{Token, key},
 };
@@ -69,7 +69,7 @@ impl LedgerView {
         let engine = self.engine();
         let mut found = Vec::new();
         let mut rows = 0;
-        let mut cursor = engine.cursor(SPACE)?;
+        let mut cursor = engine.cursor(KEYSPACE)?;
         cursor.seek(&after.map_or_else(|| vec![key::TOKEN], |after| key::after_token(&after.0)));
         while let Some((row_key, row)) = cursor.entry().filter(|(row_key, _)| row_key[0] == key::TOKEN) {
             let hash = row_key[1..].try_into().map_err(|_| DecodeError("token key"))?;
@@ -91,7 +91,7 @@ impl LedgerView {
     /// The hash of the token with this ID, and its identity; `None` if there is none.
     pub(crate) fn token_by_id(&self, id: TokenId) -> Result<Option<([u8; 32], SpiffeId)>, LedgerError> {
         let engine = self.engine();
-        let mut cursor = engine.cursor(SPACE)?;
+        let mut cursor = engine.cursor(KEYSPACE)?;
         let prefix = [&[key::TOKEN], &id.0[..]].concat();
         cursor.seek(&prefix);
         let found = cursor.entry().filter(|(found, _)| found.starts_with(&prefix));

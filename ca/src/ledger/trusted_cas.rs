@@ -13,7 +13,7 @@ use bytes::Bytes;
 use engine::Batch;
 
 use super::{
-    CheckError, Ledger, LedgerError, LedgerView, Position, Rejection, SPACE,
+    CheckError, KEYSPACE, Ledger, LedgerError, LedgerView, Position, Rejection,
     command::{AdvanceRotation, CaInit, PublishCa, RotationStep},
     is_server,
     listing::{Issued, IssuedQuery},
@@ -89,7 +89,7 @@ impl LedgerView {
     /// [`LedgerError`] if the ledger cannot be read.
     pub fn trusted_cas(&self) -> Result<Vec<TrustedCa>, LedgerError> {
         let engine = self.engine();
-        match engine.get(SPACE, key::TRUSTED_CAS)? {
+        match engine.get(KEYSPACE, key::TRUSTED_CAS)? {
             Some(row) => Ok(decode(&row)?),
             None => Ok(super::view::ca_init(&engine)?.iter().map(first).collect()),
         }

@@ -9,7 +9,7 @@ use engine::Engine;
 use tokio::sync::watch;
 
 use super::{
-    LedgerError, MemberToken, SPACE,
+    KEYSPACE, LedgerError, MemberToken,
     command::CaInit,
     merkle::TreeHead,
     record::{Head, IssuedRecord, LeafIndex, Token, key},
@@ -55,7 +55,7 @@ impl LedgerView {
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), LedgerError>,
     ) -> Result<(), LedgerError> {
         let engine = self.engine();
-        let mut cursor = engine.cursor(SPACE)?;
+        let mut cursor = engine.cursor(KEYSPACE)?;
         cursor.seek(&[kind]);
         while let Some((found, row)) = cursor.entry().filter(|(found, _)| found[0] == kind) {
             visit(found, row)?;
@@ -81,19 +81,19 @@ impl LedgerView {
 
     /// The certificate that an entry issued; `None` if it issued none, or if the record was deleted after it expired.
     pub fn issued(&self, leaf_index: LeafIndex) -> Result<Option<IssuedRecord>, LedgerError> {
-        Ok(self.engine().get(SPACE, &key::issued(leaf_index))?.as_deref().map(IssuedRecord::decode).transpose()?)
+        Ok(self.engine().get(KEYSPACE, &key::issued(leaf_index))?.as_deref().map(IssuedRecord::decode).transpose()?)
     }
 
     /// The identity that a join token is for; `None` if the token is unknown or has expired. Used tokens count, since a
     /// repeated request gets the same certificate again.
     pub(crate) fn token_identity(&self, hash: &[u8; 32], now: Time) -> Result<Option<types::SpiffeId>, LedgerError> {
-        let token = self.engine().get(SPACE, &key::token(hash))?.as_deref().map(Token::decode).transpose()?;
+        let token = self.engine().get(KEYSPACE, &key::token(hash))?.as_deref().map(Token::decode).transpose()?;
         Ok(token.filter(|token| token.used || token.expires > now).map(|token| token.spiffe_id))
     }
 
     /// The member token whose secret has this hash; `None` if there is none, or if it was deleted after it expired.
     pub fn member_token(&self, hash: &[u8; 32]) -> Result<Option<MemberToken>, LedgerError> {
-        let row = self.engine().get(SPACE, &key::member_token(hash))?;
+        let row = self.engine().get(KEYSPACE, &key::member_token(hash))?;
         Ok(row.as_deref().map(MemberToken::decode).transpose()?)
     }
 
@@ -114,10 +114,10 @@ impl LedgerView {
 }
 
 pub(super) fn ca_init(engine: &Engine) -> Result<Option<CaInit>, LedgerError> {
-    Ok(engine.get(SPACE, key::CA_INIT)?.as_deref().map(CaInit::decode).transpose()?)
+    Ok(engine.get(KEYSPACE, key::CA_INIT)?.as_deref().map(CaInit::decode).transpose()?)
 }
 
 pub(super) fn head(engine: &Engine) -> Result<Head, LedgerError> {
-    let row = engine.get(SPACE, key::HEAD)?;
+    let row = engine.get(KEYSPACE, key::HEAD)?;
     Ok(row.as_deref().map(Head::decode).transpose()?.unwrap_or_else(Head::empty))
 }

@@ -1,4 +1,4 @@
-// The peer clusters of a federation, and the link to each.
+// The peer clusters of a federation, and the peering with each.
 import type { Peer } from "./api.generated";
 import { duration } from "./format";
 import { type Column, Table } from "./parts/table";

@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 use types::UserRole;
 
 use crate::{
-    Config, Statuses, confirmation, dial, error::VerifyError, ledger, peering_token, status::LinkStatus, unavailable,
+    Config, Statuses, confirmation, dial, error::VerifyError, ledger, peering_token, status::PeeringStatus, unavailable,
 };
 
 pub(crate) struct AdminService(pub(crate) Arc<Config>);
@@ -68,7 +68,7 @@ async fn verify(config: &Config, request: &VerifyRequest) -> Result<VerifyRespon
     let peer = peer.ok_or_else(|| VerifyError::UnknownPeer(Box::new(id.clone())))?;
     let roots = peer.bundle()?;
     roots.verify_chain(&chain, SystemTime::now())?;
-    let known = LinkStatus::read(&config.store, &peer).await?.ledger;
+    let known = PeeringStatus::read(&config.store, &peer).await?.ledger;
     let serial = proof::serial(&chain[0])?;
     let mut client = ProofsClient::new(dial::peer(config, &peer, peer.learned().servers).await?);
     let proofs = dial::response_of(client.prove(ProveRequest { serial, first_tree_size: known.size })).await?;

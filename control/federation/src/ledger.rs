@@ -22,7 +22,8 @@ pub(crate) struct VerifiedTreeHead {
     pub(crate) size: u64,
     root: [u8; 32],
     /// The last time that a tree was inconsistent with the previous one.
-    pub(crate) problem: String,
+    #[serde(rename = "problem")]
+    pub(crate) last_error: String,
 }
 
 impl VerifiedTreeHead {
@@ -38,11 +39,11 @@ impl VerifiedTreeHead {
             response => response.map_err(|status| PeerCallError::Status(dial::reason(&status)))?,
         };
         let head = signed_head(&proofs, roots)?;
-        let problem = match self.check_consistent(&head, &proofs) {
-            Ok(()) => self.problem.clone(),
+        let last_error = match self.check_consistent(&head, &proofs) {
+            Ok(()) => self.last_error.clone(),
             Err(error) => format!("at {}, {error}", Time::now().rfc3339()),
         };
-        Ok(Self { size: head.size, root: head.root, problem })
+        Ok(Self { size: head.size, root: head.root, last_error })
     }
 
     fn check_consistent(&self, head: &TreeHead, proofs: &ProveResponse) -> Result<(), ProofError> {

@@ -4,7 +4,7 @@
 //! In:   the configuration's peers and exports; the own ledger; what peers send.
 //! Out:  the resources `PeerState` and `ServiceImport` in the local store, from which the control plane configures the proxies.
 //!
-//! - Only an update from the peer or an administrator removes something that was learned. A broken link removes
+//! - Only an update from the peer or an administrator removes something that was learned. A broken peering stream removes
 //!   nothing.
 //! - A peer is authoritative for itself only. Nothing that it sends is forwarded, so trust is not transitive.
 //! - Everything from a peer is checked and bounded before it is stored.
@@ -15,8 +15,8 @@ mod dial;
 mod error;
 mod feed;
 mod ledger;
-mod link;
 mod peering;
+mod peering_stream;
 mod peering_token;
 mod status;
 mod supervisor;
@@ -113,7 +113,7 @@ impl Federation {
         // Without this task, the mesh port would continue accepting a removed or revoked peer.
         tasks.spawn("federation-trust", supervisor::trust_peers(self.0.clone()));
         let config = self.0.clone();
-        tasks.spawn_restarting("federation-links", move || supervisor::run_links_as_leader(config.clone()));
+        tasks.spawn_restarting("federation-links", move || supervisor::run_peerings_as_leader(config.clone()));
     }
 
     /// The clients that the mesh port accepts: all identities of this cluster, and the servers of peers.

@@ -1,6 +1,6 @@
-//! The status of the links, as administrators see it.
+//! The status of the peerings, as administrators see it.
 //!
-//! - A link writes its status when something changes, never for a heartbeat. So an idle federation adds nothing to the log.
+//! - A peering writes its status when something changes, never for a heartbeat. So an idle federation adds nothing to the log.
 
 use std::time::SystemTime;
 
@@ -12,21 +12,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::{KEY_PREFIX, ledger::VerifiedTreeHead};
 
-/// The status of the link to a peer, stored for all members.
+/// The status of the peering with a cluster, stored for all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct LinkStatus {
+pub(crate) struct PeeringStatus {
     /// Distinguishes the status from that of an earlier peer with the same name.
     trust_domain: String,
     pub(crate) connected: bool,
-    pub(crate) problem: String,
+    #[serde(rename = "problem")]
+    pub(crate) last_error: String,
     /// When the last update before this status arrived, in Unix seconds.
     #[serde(rename = "heard_at")]
     pub(crate) last_update_at: Option<u64>,
     pub(crate) ledger: VerifiedTreeHead,
 }
 
-impl LinkStatus {
+impl PeeringStatus {
     pub(crate) fn key(peer: &str) -> String {
         format!("{KEY_PREFIX}links/{peer}")
     }
@@ -63,19 +64,19 @@ impl Statuses {
         let view = self.configuration.clone().current().await;
         let mut peers = Vec::new();
         for peer in view.peers() {
-            let LinkStatus { trust_domain, connected, problem, last_update_at, ledger } =
-                LinkStatus::read(&self.store, &peer).await?;
+            let PeeringStatus { trust_domain, connected, last_error, last_update_at, ledger } =
+                PeeringStatus::read(&self.store, &peer).await?;
             peers.push(PeerStatus {
                 name: peer.name().to_owned(),
                 trust_domain,
                 connected,
-                problem,
+                problem: last_error,
                 lag_seconds: last_update_at.map(|at| if connected { 0 } else { now().saturating_sub(at) }),
                 gateways: peer.learned().gateways,
                 imports: view.imports(&peer).into_iter().map(|import| import.host).collect(),
                 exports: view.export_names(&peer),
                 ledger_size: ledger.size,
-                ledger_problem: ledger.problem,
+                ledger_problem: ledger.last_error,
             });
         }
         Ok(ListPeersResponse { peers, gateways: view.gateways() })

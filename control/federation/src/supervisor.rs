@@ -1,6 +1,6 @@
 //! Watches the list of peers: every member trusts their roots, and one member runs the peering streams to them.
 //!
-//! - That member holds a lock in the store. The lock fences each write of a link, so a former holder changes nothing.
+//! - That member holds a lock in the store. The lock fences each write of a peering, so a former holder changes nothing.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use resources::Author;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use crate::{Config, KEY_PREFIX, link, status::LinkStatus};
+use crate::{Config, KEY_PREFIX, peering_stream, status::PeeringStatus};
 
 /// Another member takes over this long after the holder of the lock has failed.
 const LOCK_TTL: Duration = Duration::from_secs(3);
@@ -37,8 +37,8 @@ pub(crate) async fn trust_peers(config: Arc<Config>) {
     }
 }
 
-/// Runs the links while there are peers and this member is their leader.
-pub(crate) async fn run_links_as_leader(config: Arc<Config>) {
+/// Runs the peerings while there are peers and this member is their leader.
+pub(crate) async fn run_peerings_as_leader(config: Arc<Config>) {
     let needed = || async {
         let mut configuration = config.configuration.clone();
         while !has_work(&configuration.current().await) {
@@ -46,18 +46,18 @@ pub(crate) async fn run_links_as_leader(config: Arc<Config>) {
         }
     };
     let lock = format!("{KEY_PREFIX}lock");
-    config.store.run_as_leader(&lock, LOCK_TTL, needed, |fence| run_links(&config, fence)).await;
+    config.store.run_as_leader(&lock, LOCK_TTL, needed, |fence| run_peerings(&config, fence)).await;
 }
 
 fn has_work(view: &FederationView) -> bool {
     !view.peers().is_empty() || !view.orphaned_peers().is_empty()
 }
 
-/// Runs one link for each peer, until there are no peers and no orphaned peer resources.
-async fn run_links(config: &Arc<Config>, fence: Comparison) -> Result<(), ClientError> {
+/// Runs one peering for each peer, until there are no peers and no orphaned peer resources.
+async fn run_peerings(config: &Arc<Config>, fence: Comparison) -> Result<(), ClientError> {
     info!("this member runs the peering streams to peer clusters");
     let mut configuration = config.configuration.clone();
-    let mut links = BTreeMap::new();
+    let mut peerings = BTreeMap::new();
     loop {
         let view = configuration.current().await;
         if !has_work(&view) {
@@ -65,14 +65,15 @@ async fn run_links(config: &Arc<Config>, fence: Comparison) -> Result<(), Client
         }
         let keep_or_start = |peer: Peer| {
             let version = (peer.name().to_owned(), peer.declared_at());
-            let start = || AbortOnDropHandle::new(tokio::spawn(link::run(config.clone(), peer, fence.clone())));
-            let link = links.remove(&version).unwrap_or_else(start);
-            (version, link)
+            let start =
+                || AbortOnDropHandle::new(tokio::spawn(peering_stream::run(config.clone(), peer, fence.clone())));
+            let peering = peerings.remove(&version).unwrap_or_else(start);
+            (version, peering)
         };
-        links = view.peers().into_iter().map(keep_or_start).collect();
+        peerings = view.peers().into_iter().map(keep_or_start).collect();
         for OrphanedPeer { peer, is_removed, deletions } in view.orphaned_peers() {
             let delete_status =
-                Txn::new().when(fence.clone()).when(is_removed.clone()).then(Op::delete(LinkStatus::key(&peer)));
+                Txn::new().when(fence.clone()).when(is_removed.clone()).then(Op::delete(PeeringStatus::key(&peer)));
             config.store.txn(delete_status).await?;
             config
                 .editor
@@ -81,7 +82,7 @@ async fn run_links(config: &Arc<Config>, fence: Comparison) -> Result<(), Client
         }
         tokio::select! {
             () = configuration.changed() => {}
-            () = tasks::propagate_failure(links.values_mut().collect()) => {}
+            () = tasks::propagate_failure(peerings.values_mut().collect()) => {}
         }
     }
 }

@@ -77,7 +77,7 @@ pub enum Author {
     Rollback(String),
     /// A proxy that registers its workload, by SPIFFE ID.
     Workload(String),
-    /// The link to another cluster, by the name of that cluster.
+    /// The peering with another cluster, by the name of that cluster.
     Peer(String),
     /// A controller that mirrors another system, by its name.
     Controller(String),
@@ -95,7 +95,7 @@ pub enum Owner {
     /// The proxies that register workloads.
     #[display("registration")]
     Registration,
-    /// The links to other clusters.
+    /// The peerings with other clusters.
     #[display("federation")]
     Federation,
     /// The controller with this name.

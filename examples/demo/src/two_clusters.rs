@@ -85,7 +85,7 @@ fn print_suggestions(clusters: [(&str, &Bookinfo); 2], terminal: Terminal) {
         terminal.heading(&format!("Cluster {name}"));
         terminal.line(&format!("  page       {}", page_url(cluster)));
         terminal.line(&format!("  dashboard  {}", dashboard_url(cluster)));
-        terminal.line(&format!("  link       meshstore federation status {flags}"));
+        terminal.line(&format!("  peering    meshstore federation status {flags}"));
     }
     terminal.line("\n  The page shows which cluster has served its reviews. Press Ctrl-C to stop.");
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use engine::{Batch, Durability, Engine, Space};
+use engine::{Batch, Durability, Engine, Keyspace};
 use openraft::{AsyncRuntime, EntryPayload, log_id::LogIdOptionExt, type_config::alias::AsyncRuntimeOf};
 use rand::RngExt;
 use tracing::warn;
@@ -19,11 +19,11 @@ use crate::{
     types::{COUNT_MAX, Entry, LogId, StoredMembership, Types, Vote, log_id},
 };
 
-/// The key spaces of a member's log.
-pub(crate) const SPACES: &[Space] = &[ENTRIES, META];
+/// The keyspaces of a member's log.
+pub(crate) const KEYSPACES: &[Keyspace] = &[ENTRIES, META];
 
-const ENTRIES: Space = Space::new("raft_log");
-const META: Space = Space::new("raft_meta");
+const ENTRIES: Keyspace = Keyspace::new("raft_log");
+const META: Keyspace = Keyspace::new("raft_meta");
 
 const IDENTITY: &str = "identity";
 const BOOT_IDS: &str = "sessions";
@@ -93,7 +93,7 @@ pub(crate) fn recover(engine: &Engine, config: &Config, applied: Option<&LogId>)
     }
     let known = known_peers(engine)?;
     let (disk, boot_ids) = count_start(engine, config, vote.is_none() && last.is_none())?;
-    // After a crash a checkpoint may be installed while the log still ends before it.
+    // After a crash a snapshot may be installed while the log still ends before it.
     let log_end = last.max(applied.copied()).unwrap_or(log_id(0, 0));
     let own = StartHistory { disk, boot_ids, log_end: Some(log_end) };
     Ok(Recovered { own, known, vote, committed, purged, last, membership, cache })

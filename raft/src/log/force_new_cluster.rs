@@ -79,7 +79,7 @@ fn is_alone(membership: &StoredMembership, member: MemberId) -> bool {
     membership.nodes().all(|(id, _)| *id == member.0) && membership.voter_ids().eq([member.0])
 }
 
-/// After a crash a checkpoint may be installed while the log still ends before it: starts the log after the checkpoint.
+/// After a crash a snapshot may be installed while the log still ends before it: starts the log after the snapshot.
 fn close_log_gap(
     batch: &mut Batch,
     config: &Config,
@@ -140,7 +140,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        log::{SPACES, recover, tests},
+        log::{KEYSPACES, recover, tests},
         membership::MemberSet,
     };
 
@@ -223,7 +223,7 @@ mod tests {
                 let first = entries.len() as u64;
                 entries.extend((first..first + more).map(|index| tests::entry(term, index)));
             }
-            let engine = Engine::in_memory(SPACES);
+            let engine = Engine::in_memory(KEYSPACES);
             write(&engine, &entries, &Vote::new(voted.max(term), 2));
             let at = usize::try_from(applied_part * (entries.len() as u64 - 1) / 100).unwrap();
             let in_effect = entries[..=at].iter().rev().find_map(|entry| match &entry.payload {
@@ -253,8 +253,8 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_ends_before_an_installed_checkpoint_continues_after_it() {
-        let engine = Engine::in_memory(SPACES);
+    fn a_log_that_ends_before_an_installed_snapshot_continues_after_it() {
+        let engine = Engine::in_memory(KEYSPACES);
         write(&engine, &[changed(1, 0, membership(&[&[2]], &[2])), tests::entry(1, 1)], &Vote::new(1, 2));
         let members = StoredMembership::new(Some(log_id(2, 30)), membership(&[&[2, 3]], &[1, 2, 3]));
         let record = applied(log_id(2, 40), members.clone());
@@ -262,7 +262,7 @@ mod tests {
         assert_eq!(entries.iter().map(|entry| entry.log_id).collect::<Vec<_>>(), [log_id(3, 41)]);
         assert_eq!(now, alone());
 
-        let engine = Engine::in_memory(SPACES);
+        let engine = Engine::in_memory(KEYSPACES);
         write(&engine, &[changed(1, 0, membership(&[&[1]], &[1])), tests::entry(1, 1)], &Vote::new(1, 2));
         let conflicting = started(&engine, &forced(), &applied(log_id(2, 1), members));
         assert!(matches!(conflicting, Err(RaftError::Corrupt { .. })), "{conflicting:?}");
@@ -270,7 +270,7 @@ mod tests {
 
     #[test]
     fn force_new_cluster_fails_if_the_member_is_not_in_the_log() {
-        let engine = Engine::in_memory(SPACES);
+        let engine = Engine::in_memory(KEYSPACES);
         assert!(rejection(&engine, &Record::default()).contains("does not list it as a member"));
         let entries = [changed(1, 0, membership(&[&[1, 2]], &[1, 2])), changed(1, 1, membership(&[&[2]], &[2]))];
         write(&engine, &entries, &Vote::new(1, 2));
@@ -283,7 +283,7 @@ mod tests {
         for entries in
             [vec![changed(1, 0, membership(&[&[1, 2]], &[1, 2]))], vec![changed(1, 0, membership(&[&[1]], &[1]))]]
         {
-            let engine = Engine::in_memory(SPACES);
+            let engine = Engine::in_memory(KEYSPACES);
             let record = Record::default();
             write(&engine, &entries, &Vote::new(1, 1));
             let (mut entries, ..) = started(&engine, &forced(), &record).unwrap();
@@ -311,7 +311,7 @@ mod tests {
     fn the_change_is_crash_atomic() {
         let dir = tempfile::tempdir().unwrap();
         let [before, after] = ["before", "after"].map(|name| dir.path().join(name));
-        let open = |at: &Path| Engine::journal(at, SPACES).unwrap();
+        let open = |at: &Path| Engine::journal(at, KEYSPACES).unwrap();
         let entries = [changed(1, 0, membership(&[&[1, 2, 3]], &[1, 2, 3])), tests::entry(1, 1)];
         let engine = open(&before);
         write(&engine, &entries, &Vote::new(1, 2));

@@ -64,9 +64,9 @@ impl suite::StoreBuilder<Types, LogStore, ApplyHandle, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, ApplyHandle), StorageError<Types>> {
         let dir = tempfile::tempdir().unwrap();
         let fatal = Fatal::new();
-        let engine = Engine::open(dir.path(), SPACES, &engine::Options::default()).unwrap();
+        let engine = Engine::open(dir.path(), KEYSPACES, &engine::Options::default()).unwrap();
         let (store, _) = open(engine, fatal.clone());
-        let machine = Journal::new(Engine::in_memory(journal::SPACES));
+        let machine = Journal::new(Engine::in_memory(journal::KEYSPACES));
         let pending = Arc::new(PendingProposals::new(1, 1));
         let (apply_handle, applier, _) = apply::new_apply_thread(machine, Record::default(), pending, &config(), fatal);
         on_a_thread(applier.run(WorkLoop::default()));
@@ -75,7 +75,7 @@ impl suite::StoreBuilder<Types, LogStore, ApplyHandle, TempDir> for Builder {
 }
 
 /// openraft's own test suite for storages, except for the transfer of snapshots: it assumes that a snapshot goes from
-/// one state machine to another without a checkpoint.
+/// one state machine to another without a snapshot.
 macro_rules! openraft_suite {
     ($($name:ident),* $(,)?) => {$(
         #[tokio::test(flavor = "multi_thread")]
@@ -137,7 +137,7 @@ openraft_suite!(
 #[tokio::test(flavor = "multi_thread")]
 async fn the_whole_log_is_there_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let start = || open(Engine::open(dir.path(), SPACES, &engine::Options::default()).unwrap(), Fatal::new());
+    let start = || open(Engine::open(dir.path(), KEYSPACES, &engine::Options::default()).unwrap(), Fatal::new());
     let (mut store, closed) = start();
     store.save_vote(&Vote::new_committed(2, 1)).await.unwrap();
     append(&mut store, (0..20).map(|index| entry(1, index))).await.unwrap();
@@ -164,7 +164,7 @@ async fn the_whole_log_is_there_after_a_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_that_starts_at_a_purged_entry_returns_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut store, _) = open(Engine::open(dir.path(), SPACES, &engine::Options::default()).unwrap(), Fatal::new());
+    let (mut store, _) = open(Engine::open(dir.path(), KEYSPACES, &engine::Options::default()).unwrap(), Fatal::new());
     append(&mut store, (0..20).map(|index| entry(1, index))).await.unwrap();
     let purged = store.purged();
     assert!(!purged.is_after(None), "nothing is gone");
@@ -191,7 +191,7 @@ fn out_of_range_numbers_in_the_log_are_corruption() {
         (5, codec::encode_entry(&entry(1, u64::MAX))),
     ];
     for (what, record) in records {
-        let engine = Engine::in_memory(SPACES);
+        let engine = Engine::in_memory(KEYSPACES);
         let mut batch = Batch::new();
         put_record(&mut batch, what, record);
         engine.write(batch, Durability::Buffered).unwrap();
@@ -202,10 +202,10 @@ fn out_of_range_numbers_in_the_log_are_corruption() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_write_stops_the_log_permanently() {
-    let engine = Engine::in_memory(SPACES);
+    let engine = Engine::in_memory(KEYSPACES);
     let recovered = recover(&engine, &config(), None).unwrap();
     let fatal = Fatal::new();
-    // An engine without the log's spaces fails every write.
+    // An engine without the log's keyspaces fails every write.
     let (mut store, writer, _) = LogStore::new(Engine::in_memory(&[]), recovered, usize::MAX, fatal.clone());
     let writer = on_a_thread(writer.run(WorkLoop::default()));
     assert!(append(&mut store, [entry(1, 0)]).await.is_err());

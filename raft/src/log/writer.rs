@@ -203,12 +203,12 @@ mod tests {
     use super::*;
     use crate::{
         fatal::Fatal,
-        log::{LogStore, SPACES, recover, tests},
+        log::{KEYSPACES, LogStore, recover, tests},
     };
 
     #[tokio::test]
     async fn queued_operations_are_written_together() {
-        let engine = Engine::in_memory(SPACES);
+        let engine = Engine::in_memory(KEYSPACES);
         let recovered = recover(&engine, &tests::config(), None).unwrap();
         let (mut store, mut writer, _) = LogStore::new(engine, recovered, usize::MAX, Fatal::new());
         for index in 0..50 {

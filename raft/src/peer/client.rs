@@ -35,14 +35,14 @@ pub(crate) fn message_bytes_max(config: &Config) -> usize {
     const OVERHEAD_BYTES: usize = 1 << 20;
     let entries = config.append_bytes_max.max(config.entry_bytes_max + config.command_bytes_max);
     let commands = config.entry_commands_max * size_of::<u32>();
-    entries.max(Config::CHECKPOINT_CHUNK_BYTES_MAX) + commands + OVERHEAD_BYTES
+    entries.max(Config::SNAPSHOT_CHUNK_BYTES_MAX) + commands + OVERHEAD_BYTES
 }
 
 /// Calls to the other members. Shared.
 pub(crate) struct Peers {
     pub(crate) known: Arc<KnownPeers>,
     pub(crate) config: Config,
-    /// Where checkpoints are read and written.
+    /// Where snapshots are read and written.
     pub(crate) execution_mode: ExecutionMode,
     dialer: Arc<dyn Dialer>,
     channels: Mutex<BTreeMap<(u64, ConnectionClass), DialedChannel>>,

@@ -2,7 +2,7 @@
 //!
 //! - Entries are sent on one pipelined stream for each session. openraft gets the outcomes in order.
 //! - If a member does not respond for two election timeouts, it counts as unreachable, and a new stream is opened.
-//! - If the next entries of a stream are purged, the stream is closed, and the member gets a checkpoint. openraft may
+//! - If the next entries of a stream are purged, the stream is closed, and the member gets a snapshot. openraft may
 //!   otherwise wait for a stream that it has already abandoned.
 //! - A member that lost entries which it had acknowledged to the leader of this term also counts as unreachable. It
 //!   cannot be trusted with further entries, and openraft assumes that this never happens.
@@ -30,8 +30,8 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    checkpoint_sender::CheckpointSender,
     client::{CallError, Peers, invalid},
+    snapshot_sender::SnapshotSender,
     wire,
 };
 use crate::{
@@ -96,8 +96,8 @@ impl Network {
     fn link(&self, target: u64, node: &Node, class: ConnectionClass) -> Link {
         let peers = Arc::clone(&self.peers);
         let acknowledged = Arc::clone(&self.acknowledged);
-        let checkpoints = CheckpointSender::new(self.apply_handle.clone());
-        Link { peers, acknowledged, purged: self.purged.clone(), target, node: node.clone(), class, checkpoints }
+        let snapshot_sender = SnapshotSender::new(self.apply_handle.clone());
+        Link { peers, acknowledged, purged: self.purged.clone(), target, node: node.clone(), class, snapshot_sender }
     }
 }
 
@@ -113,7 +113,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &Node) -> Link {
-        self.link(target, node, ConnectionClass::Checkpoints)
+        self.link(target, node, ConnectionClass::Snapshots)
     }
 }
 
@@ -125,7 +125,7 @@ pub(crate) struct Link {
     target: u64,
     node: Node,
     class: ConnectionClass,
-    checkpoints: CheckpointSender,
+    snapshot_sender: SnapshotSender,
 }
 
 impl Link {
@@ -273,11 +273,11 @@ impl RaftNetworkV2<Types> for Link {
         async move { Ok(outcomes.boxed()) }.boxed()
     }
 
-    /// Entries are retried after a heartbeat interval. Checkpoints are retried with exponential backoff: a member that
-    /// cannot take a checkpoint can rarely do so a moment later.
+    /// Entries are retried after a heartbeat interval. Snapshots are retried with exponential backoff: a member that
+    /// cannot take a snapshot can rarely do so a moment later.
     fn backoff(&self) -> Option<Backoff> {
         let heartbeat = self.peers.config.heartbeat;
-        let doublings_max = if self.class == ConnectionClass::Checkpoints { 5 } else { 0 };
+        let doublings_max = if self.class == ConnectionClass::Snapshots { 5 } else { 0 };
         Some(Backoff::new((0..).map(move |failures: u32| heartbeat * (1 << failures.min(doublings_max)))))
     }
 
@@ -306,13 +306,13 @@ impl RaftNetworkV2<Types> for Link {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let sending = self.checkpoints.send(&self.peers, (self.target, &self.node), vote);
+        let sending = self.snapshot_sender.send(&self.peers, (self.target, &self.node), vote);
         tokio::select! {
             closed = cancel => Err(closed.into()),
             sent = sending => match sent {
                 Ok(vote) => Ok(SnapshotResponse::new(vote)),
                 Err(error) => {
-                    tracing::warn!(member = %MemberId(self.target), %error, "cannot send a checkpoint");
+                    tracing::warn!(member = %MemberId(self.target), %error, "cannot send a snapshot");
                     Err(Unreachable::new(&error).into())
                 }
             },

@@ -76,7 +76,7 @@ impl Cluster {
     ) -> Result<Raft<Journal>, RaftError> {
         let config = Config { member: MemberId(member), initial_state, ..self.config.clone() };
         let dialer = self.net.dialer(&config);
-        let machine = Journal::new(disk.state.clone()).receiving_checkpoints_in(disk.partial_checkpoints.clone());
+        let machine = Journal::new(disk.state.clone()).receiving_snapshots_in(disk.partial_snapshots.clone());
         Raft::start(config, disk.log.clone(), machine, dialer).await
     }
 

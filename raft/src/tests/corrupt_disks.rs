@@ -4,7 +4,7 @@ use bytes::Bytes;
 use engine::{Batch, Durability};
 
 use super::{Disk, command, config};
-use crate::{ClusterId, Config, MemberId, RaftError, SPACES};
+use crate::{ClusterId, Config, KEYSPACES, MemberId, RaftError};
 
 const ENTRIES: usize = 0;
 const META: usize = 1;
@@ -20,19 +20,19 @@ async fn used_disk() -> Disk {
     disk
 }
 
-fn record(disk: &Disk, space: usize, key: &[u8]) -> Bytes {
-    disk.log.get(SPACES[space], key).unwrap().unwrap()
+fn record(disk: &Disk, keyspace: usize, key: &[u8]) -> Bytes {
+    disk.log.get(KEYSPACES[keyspace], key).unwrap().unwrap()
 }
 
-fn put(disk: &Disk, space: usize, key: &[u8], value: Bytes) {
+fn put(disk: &Disk, keyspace: usize, key: &[u8], value: Bytes) {
     let mut batch = Batch::new();
-    batch.put(SPACES[space], Bytes::copy_from_slice(key), value);
+    batch.put(KEYSPACES[keyspace], Bytes::copy_from_slice(key), value);
     disk.log.write(batch, Durability::Synced).unwrap();
 }
 
-fn delete(disk: &Disk, space: usize, key: &[u8]) {
+fn delete(disk: &Disk, keyspace: usize, key: &[u8]) {
     let mut batch = Batch::new();
-    batch.delete(SPACES[space], Bytes::copy_from_slice(key));
+    batch.delete(KEYSPACES[keyspace], Bytes::copy_from_slice(key));
     disk.log.write(batch, Durability::Synced).unwrap();
 }
 
@@ -63,13 +63,13 @@ async fn a_corrupt_record_is_named_and_left_in_place() {
         (META, b"identity".to_vec(), "identity"),
     ];
     let disk = used_disk().await;
-    for (space, key, name) in cases {
-        let good = record(&disk, space, &key);
+    for (keyspace, key, name) in cases {
+        let good = record(&disk, keyspace, &key);
         let bad = flip_a_bit(&good);
-        put(&disk, space, &key, bad.clone());
+        put(&disk, keyspace, &key, bad.clone());
         assert_eq!(rejected(&disk).await, name);
-        assert_eq!(record(&disk, space, &key), bad);
-        put(&disk, space, &key, good);
+        assert_eq!(record(&disk, keyspace, &key), bad);
+        put(&disk, keyspace, &key, good);
     }
     disk.start(config()).await.unwrap().shutdown().await.unwrap();
 }
@@ -88,11 +88,11 @@ async fn a_missing_record_is_detected() {
         ((META, b"vote".to_vec()), "vote"),
         ((META, b"identity".to_vec()), "identity"),
     ];
-    for ((space, key), name) in cases {
-        let good = record(&disk, space, &key);
-        delete(&disk, space, &key);
+    for ((keyspace, key), name) in cases {
+        let good = record(&disk, keyspace, &key);
+        delete(&disk, keyspace, &key);
         assert_eq!(rejected(&disk).await, name);
-        put(&disk, space, &key, good);
+        put(&disk, keyspace, &key, good);
     }
 }
 

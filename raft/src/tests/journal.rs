@@ -11,23 +11,23 @@ use std::{
 };
 
 use bytes::{Buf, BufMut, Bytes};
-use engine::{Batch, Durability, Engine, Read, Space};
+use engine::{Batch, Durability, Engine, Keyspace, Read};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use types::Release;
 
-use crate::{Checkpoint, CheckpointPart, CheckpointReceiver, CommittedEntry, MachineError, StateMachine};
+use crate::{CommittedEntry, MachineError, SnapshotPart, SnapshotReceiver, StateMachine, StateSnapshot};
 
-const JOURNAL: Space = Space::new("journal");
-const RECORD: Space = Space::new("record");
-pub(crate) const SPACES: &[Space] = &[JOURNAL, RECORD];
+const JOURNAL: Keyspace = Keyspace::new("journal");
+const RECORD: Keyspace = Keyspace::new("record");
+pub(crate) const KEYSPACES: &[Keyspace] = &[JOURNAL, RECORD];
 
 /// A command's position in the journal, and the command.
 pub(crate) type Response = (u64, Bytes);
 
 pub(crate) struct Journal {
     engine: Engine,
-    partial_checkpoints: PartialCheckpoints,
+    partial_snapshots: PartialSnapshots,
     next: u64,
     version: Option<Release>,
     pub(crate) syncs: Arc<AtomicU64>,
@@ -53,15 +53,15 @@ impl Journal {
     pub(crate) fn new(engine: Engine) -> Self {
         let next = read(&engine).len() as u64;
         let version = version_in(&read(&engine));
-        let partial_checkpoints = PartialCheckpoints::default();
+        let partial_snapshots = PartialSnapshots::default();
         let syncs = Arc::default();
         let stall = Arc::default();
-        Self { engine, partial_checkpoints, next, version, syncs, stall, gate: None, fails_at: None }
+        Self { engine, partial_snapshots, next, version, syncs, stall, gate: None, fails_at: None }
     }
 
-    /// Stores partially received checkpoints in `partial_checkpoints`.
-    pub(crate) fn receiving_checkpoints_in(self, partial_checkpoints: PartialCheckpoints) -> Self {
-        Self { partial_checkpoints, ..self }
+    /// Stores partially received snapshots in `partial_snapshots`.
+    pub(crate) fn receiving_snapshots_in(self, partial_snapshots: PartialSnapshots) -> Self {
+        Self { partial_snapshots, ..self }
     }
 
     pub(crate) fn gated(mut self) -> (Self, GateControl) {
@@ -130,8 +130,8 @@ impl StateMachine for Journal {
         }
     }
 
-    fn checkpoint(&mut self) -> Result<Arc<dyn Checkpoint>, MachineError> {
-        static CHECKPOINTS: AtomicU64 = AtomicU64::new(0);
+    fn snapshot(&mut self) -> Result<Arc<dyn StateSnapshot>, MachineError> {
+        static SNAPSHOTS: AtomicU64 = AtomicU64::new(0);
         let mut commands = Vec::new();
         for command in read(&self.engine) {
             commands.put_u64(command.len() as u64);
@@ -139,23 +139,23 @@ impl StateMachine for Journal {
         }
         let parts = [("record", self.record()?.unwrap_or_default()), ("commands", commands.into())];
         let parts =
-            parts.map(|(name, bytes)| (CheckpointPart { name: name.to_owned(), bytes: bytes.len() as u64 }, bytes));
+            parts.map(|(name, bytes)| (SnapshotPart { name: name.to_owned(), bytes: bytes.len() as u64 }, bytes));
         let (parts, bytes) = parts.into_iter().unzip();
-        Ok(Arc::new(JournalCheckpoint {
-            id: format!("checkpoint {}", CHECKPOINTS.fetch_add(1, Ordering::Relaxed)),
+        Ok(Arc::new(JournalSnapshot {
+            id: format!("snapshot {}", SNAPSHOTS.fetch_add(1, Ordering::Relaxed)),
             parts,
             bytes,
         }))
     }
 
-    fn receive_checkpoint(&mut self, id: &str) -> Result<Box<dyn CheckpointReceiver>, MachineError> {
-        let mut of_checkpoints = self.partial_checkpoints.of_checkpoints.lock();
-        of_checkpoints.retain(|received, _| received == id);
-        let parts = Arc::clone(of_checkpoints.entry(id.to_owned()).or_default());
-        Ok(Box::new(JournalReceiver { parts, written: Arc::clone(&self.partial_checkpoints.written) }))
+    fn receive_snapshot(&mut self, id: &str) -> Result<Box<dyn SnapshotReceiver>, MachineError> {
+        let mut by_id = self.partial_snapshots.by_id.lock();
+        by_id.retain(|received, _| received == id);
+        let parts = Arc::clone(by_id.entry(id.to_owned()).or_default());
+        Ok(Box::new(JournalReceiver { parts, written: Arc::clone(&self.partial_snapshots.written) }))
     }
 
-    fn install(&mut self, received: Box<dyn CheckpointReceiver>) -> Result<(), MachineError> {
+    fn install(&mut self, received: Box<dyn SnapshotReceiver>) -> Result<(), MachineError> {
         let received: Box<dyn Any> = received;
         let received =
             received.downcast::<JournalReceiver>().map_err(|_| MachineError::new("a receiver of another type"))?;
@@ -188,28 +188,28 @@ fn version_in(commands: &[Bytes]) -> Option<Release> {
     commands.iter().filter_map(number).map(Release::from_number).max()
 }
 
-/// Checkpoints that are not completely received yet.
+/// Snapshots that are not completely received yet.
 #[derive(Clone, Default)]
-pub(crate) struct PartialCheckpoints {
-    of_checkpoints: Arc<Mutex<BTreeMap<String, Parts>>>,
+pub(crate) struct PartialSnapshots {
+    by_id: Arc<Mutex<BTreeMap<String, Parts>>>,
     /// Total bytes received.
     pub(crate) written: Arc<AtomicU64>,
 }
 
 type Parts = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 
-struct JournalCheckpoint {
+struct JournalSnapshot {
     id: String,
-    parts: Vec<CheckpointPart>,
+    parts: Vec<SnapshotPart>,
     bytes: Vec<Bytes>,
 }
 
-impl Checkpoint for JournalCheckpoint {
+impl StateSnapshot for JournalSnapshot {
     fn id(&self) -> &str {
         &self.id
     }
 
-    fn parts(&self) -> &[CheckpointPart] {
+    fn parts(&self) -> &[SnapshotPart] {
         &self.parts
     }
 
@@ -225,19 +225,19 @@ struct JournalReceiver {
     written: Arc<AtomicU64>,
 }
 
-impl CheckpointReceiver for JournalReceiver {
-    fn received_bytes(&self, part: &CheckpointPart) -> u64 {
+impl SnapshotReceiver for JournalReceiver {
+    fn received_bytes(&self, part: &SnapshotPart) -> u64 {
         self.parts.lock().get(&part.name).map_or(0, |bytes| bytes.len() as u64)
     }
 
-    fn write(&mut self, part: &CheckpointPart, offset: u64, data: Bytes) -> Result<(), MachineError> {
+    fn write(&mut self, part: &SnapshotPart, offset: u64, data: Bytes) -> Result<(), MachineError> {
         assert_eq!(offset, self.received_bytes(part));
         self.written.fetch_add(data.len() as u64, Ordering::Relaxed);
         self.parts.lock().entry(part.name.clone()).or_default().extend_from_slice(&data);
         Ok(())
     }
 
-    fn finish(&mut self, parts: &[CheckpointPart]) -> Result<(), MachineError> {
+    fn finish(&mut self, parts: &[SnapshotPart]) -> Result<(), MachineError> {
         assert!(parts.iter().all(|part| self.received_bytes(part) == part.bytes));
         Ok(())
     }

@@ -35,7 +35,7 @@ struct Rules {
     partitioned: BTreeSet<(u64, u64)>,
     delay: Duration,
     /// Connections that carry snapshots break after this many bytes.
-    checkpoint_bytes_max: Option<u64>,
+    snapshot_bytes_max: Option<u64>,
     /// How many times each member stopped. Its connections close with it.
     generation: BTreeMap<u64, u64>,
 }
@@ -89,8 +89,8 @@ impl Net {
         self.0.rules.send_modify(|rules| rules.delay = delay);
     }
 
-    pub(super) fn break_checkpoint_transfers_after(&self, bytes: Option<u64>) {
-        self.0.rules.send_modify(|rules| rules.checkpoint_bytes_max = bytes);
+    pub(super) fn break_snapshot_transfers_after(&self, bytes: Option<u64>) {
+        self.0.rules.send_modify(|rules| rules.snapshot_bytes_max = bytes);
     }
 
     pub(super) fn dialer(&self, config: &Config) -> Arc<dyn Dialer> {
@@ -141,7 +141,7 @@ impl Net {
             near_read,
             far_write,
             ((from, to), generation),
-            class == ConnectionClass::Checkpoints,
+            class == ConnectionClass::Snapshots,
             broken.clone(),
         ));
         tokio::spawn(self.pump(far_read, near_write, ((to, from), generation), false, broken));
@@ -153,7 +153,7 @@ impl Net {
         mut from: ReadHalf<DuplexStream>,
         mut to: WriteHalf<DuplexStream>,
         (direction, generation): ((u64, u64), u64),
-        carries_checkpoints: bool,
+        carries_snapshots: bool,
         broken: CancellationToken,
     ) {
         let _breaks_both = broken.clone().drop_guard();
@@ -171,8 +171,8 @@ impl Net {
                     tokio::time::sleep(delay).await;
                 }
                 carried += bytes as u64;
-                let breaks = carries_checkpoints
-                    && rules.borrow().checkpoint_bytes_max.is_some_and(|bytes_max| carried > bytes_max);
+                let breaks =
+                    carries_snapshots && rules.borrow().snapshot_bytes_max.is_some_and(|bytes_max| carried > bytes_max);
                 if breaks || to.write_all(&buffer[..bytes]).await.is_err() {
                     return;
                 }

@@ -11,7 +11,7 @@ use futures_util::{future::join_all, poll};
 use tokio::{task::JoinSet, time::Instant};
 
 use super::{Disk, Journal, command, config, journal};
-use crate::{Config, Leadership, MemberId, NoPeers, ProposeError, Raft, ReadError, SPACES};
+use crate::{Config, KEYSPACES, Leadership, MemberId, NoPeers, ProposeError, Raft, ReadError};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_of_thousands_of_callers_gets_its_own_result() {
@@ -289,5 +289,5 @@ async fn entries_are_applied_while_the_state_is_made_durable() {
 }
 
 fn entries_on_disk(disk: &Disk) -> usize {
-    disk.log.rows(SPACES[0]).unwrap().len()
+    disk.log.rows(KEYSPACES[0]).unwrap().len()
 }

@@ -9,7 +9,7 @@ use super::{
     command, config,
     journal::{Journal, version},
 };
-use crate::{Config, InitialClusterState, MemberId, Raft, RaftError, SPACES, codec};
+use crate::{Config, InitialClusterState, KEYSPACES, MemberId, Raft, RaftError, codec};
 
 const FIRST: Release = Release::FIRST;
 const CURRENT: Release = Release::CURRENT;
@@ -118,12 +118,12 @@ async fn a_record_in_a_newer_format_is_not_reported_as_corruption() {
     let raft = disk.start(config()).await.unwrap();
     raft.propose(command(1)).await.unwrap();
     raft.shutdown().await.unwrap();
-    let [entries, meta] = [SPACES[0], SPACES[1]];
-    for (space, key, name) in [(entries, &1_u64.to_be_bytes()[..], "entry 1"), (meta, b"vote", "vote")] {
-        let good = disk.log.get(space, key).unwrap().unwrap();
+    let [entries, meta] = [KEYSPACES[0], KEYSPACES[1]];
+    for (keyspace, key, name) in [(entries, &1_u64.to_be_bytes()[..], "entry 1"), (meta, b"vote", "vote")] {
+        let good = disk.log.get(keyspace, key).unwrap().unwrap();
         let put = |record| {
             let mut batch = engine::Batch::new();
-            batch.put(space, Bytes::copy_from_slice(key), record);
+            batch.put(keyspace, Bytes::copy_from_slice(key), record);
             disk.log.write(batch, engine::Durability::Synced).unwrap();
         };
         put(in_a_later_format(good.to_vec()));

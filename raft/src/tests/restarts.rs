@@ -29,7 +29,7 @@ async fn a_restart_applies_exactly_the_missing_entries() {
         raft.shutdown().await.unwrap();
     }
     // A state machine that lost its state gets all of it back from the log, in order.
-    let lost = Disk { state: Engine::in_memory(journal::SPACES), ..Disk::open(dir.path()) };
+    let lost = Disk { state: Engine::in_memory(journal::KEYSPACES), ..Disk::open(dir.path()) };
     let raft = lost.start(config()).await.unwrap();
     assert_eq!(journal::read(&lost.state), expected);
     raft.shutdown().await.unwrap();
@@ -78,7 +78,7 @@ async fn a_state_machine_that_panics_stops_the_member() {
             std::future::ready(Ok(()))
         }
     }
-    let raft = Raft::start(config(), Engine::in_memory(crate::SPACES), Panics, Arc::new(NoPeers)).await.unwrap();
+    let raft = Raft::start(config(), Engine::in_memory(crate::KEYSPACES), Panics, Arc::new(NoPeers)).await.unwrap();
     assert_eq!(raft.propose(command(0)).await, Err(ProposeError::Unknown));
     assert!(matches!(raft.fatal().await, RaftError::Stopped { .. }));
     assert!(raft.shutdown().await.is_err());

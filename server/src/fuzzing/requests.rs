@@ -41,7 +41,7 @@ struct InMemory {
 
 impl InMemory {
     fn new() -> Self {
-        let engine = Engine::in_memory(Store::SPACES);
+        let engine = Engine::in_memory(Store::KEYSPACES);
         let limits = Limits::default();
         let (store, view) = Store::open(engine.clone(), limits.clone()).expect("memory does not fail");
         Self { engine, store, view, limits }

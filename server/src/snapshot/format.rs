@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::Space;
+use engine::Keyspace;
 use prost::Message;
 use proto::{etcdserverpb::AlarmMember, mvccpb};
 use store::{Alarm, Change, KeyValue, KeyWrite, Lease};
@@ -47,12 +47,12 @@ pub(crate) mod meta {
     pub(crate) const FINISHED: &str = "finishedCompactRev";
 }
 
-/// The prefix of our own buckets. Each holds one key space.
+/// The prefix of our own buckets. Each holds one keyspace.
 const OURS: &str = "meshstore.";
 
-/// The bucket of a key space that etcd does not have.
-pub(crate) fn own_bucket(space: Space) -> String {
-    format!("{OURS}{}", space.name())
+/// The bucket of a keyspace that etcd does not have.
+pub(crate) fn own_bucket(keyspace: Keyspace) -> String {
+    format!("{OURS}{}", keyspace.name())
 }
 
 pub(crate) fn is_own_bucket(bucket: &[u8]) -> bool {

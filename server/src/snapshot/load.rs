@@ -86,7 +86,7 @@ impl UnvalidatedKeys {
 
 /// Rejects a file with buckets that only a newer version knows.
 fn check_buckets(source: &SnapshotFile) -> Result<(), SnapshotError> {
-    let known: Vec<String> = Ledger::SPACES.iter().map(|&space| own_bucket(space)).collect();
+    let known: Vec<String> = Ledger::KEYSPACES.iter().map(|&keyspace| own_bucket(keyspace)).collect();
     let newer = |name: &Vec<u8>| is_own_bucket(name) && !known.iter().any(|known| known.as_bytes() == name);
     match source.buckets()?.into_iter().find(newer) {
         Some(name) => Err(SnapshotError::Newer(String::from_utf8_lossy(&name).into_owned())),
@@ -126,15 +126,15 @@ fn load_keys(
     Ok(last)
 }
 
-/// Copies the key spaces that etcd does not have. Returns whether there is anything in them, and thus a mesh.
+/// Copies the keyspaces that etcd does not have. Returns whether there is anything in them, and thus a mesh.
 fn load_own_buckets(source: &SnapshotFile, state: &Engine) -> Result<bool, SnapshotError> {
     const BATCH_BYTES_MAX: usize = 4 << 20;
     let mut has_mesh = false;
-    for &space in Ledger::SPACES {
+    for &keyspace in Ledger::KEYSPACES {
         let mut batch = Batch::new();
-        source.visit_values(&own_bucket(space), |key, value| {
+        source.visit_values(&own_bucket(keyspace), |key, value| {
             has_mesh = true;
-            batch.put(space, owned(key), owned(value));
+            batch.put(keyspace, owned(key), owned(value));
             if batch.bytes() > BATCH_BYTES_MAX {
                 state.write(std::mem::take(&mut batch), Durability::Buffered)?;
             }

@@ -175,11 +175,11 @@ pub(super) fn write_bucket(
     Ok(bucket.finish()?)
 }
 
-/// Copies the key spaces that etcd does not have.
+/// Copies the keyspaces that etcd does not have.
 fn write_own_buckets(pinned: &Snapshot<'_>, writer: &mut Writer<File>) -> Result<(), SnapshotError> {
-    for &space in Ledger::SPACES {
-        let mut bucket = writer.bucket(format::own_bucket(space).as_bytes())?;
-        pinned.walk(space, |key, value| bucket.put(key, value).map_err(SnapshotError::from))?;
+    for &keyspace in Ledger::KEYSPACES {
+        let mut bucket = writer.bucket(format::own_bucket(keyspace).as_bytes())?;
+        pinned.walk(keyspace, |key, value| bucket.put(key, value).map_err(SnapshotError::from))?;
         bucket.finish()?;
     }
     Ok(())

@@ -19,9 +19,9 @@ use std::{
 
 use bytes::Bytes;
 use ca::Ledger;
-use engine::{Batch, Durability, Engine, EngineDir, EngineError, Read, Space};
+use engine::{Batch, Durability, Engine, EngineDir, EngineError, Keyspace, Read};
 use parking_lot::Mutex;
-use raft::{Checkpoint, CheckpointReceiver, CommittedEntry, MachineError};
+use raft::{CommittedEntry, MachineError, SnapshotReceiver, StateSnapshot};
 use store::{AuthCommand, Entry, Lessor, Rejection, Store};
 use tracing::info;
 use types::{Bug, Release};
@@ -33,8 +33,8 @@ use crate::{
     telemetry::Metrics,
 };
 
-/// The key space with raft's record and the cluster's version.
-pub(crate) const RAFT: Space = Space::new("raft");
+/// The keyspace with raft's record and the cluster's version.
+pub(crate) const RAFT: Keyspace = Keyspace::new("raft");
 const RECORD: &[u8] = b"applied";
 /// The cluster's version, 4 bytes.
 const VERSION: &[u8] = b"version";
@@ -252,22 +252,22 @@ impl raft::StateMachine for StateMachine {
         }
     }
 
-    fn checkpoint(&mut self) -> Result<Arc<dyn Checkpoint>, MachineError> {
+    fn snapshot(&mut self) -> Result<Arc<dyn StateSnapshot>, MachineError> {
         let started = Instant::now();
-        let checkpoint = state_transfer::create_checkpoint(&self.engine_dir)?;
+        let snapshot = state_transfer::create_snapshot(&self.engine_dir)?;
         info!(
-            checkpoint = checkpoint.id(),
+            snapshot = snapshot.id(),
             elapsed_ms = started.elapsed().as_millis(),
-            "created a checkpoint for another member"
+            "created a snapshot for another member"
         );
-        Ok(checkpoint)
+        Ok(snapshot)
     }
 
-    fn receive_checkpoint(&mut self, id: &str) -> Result<Box<dyn CheckpointReceiver>, MachineError> {
+    fn receive_snapshot(&mut self, id: &str) -> Result<Box<dyn SnapshotReceiver>, MachineError> {
         state_transfer::receive(&self.engine_dir, id)
     }
 
-    fn install(&mut self, receiver: Box<dyn CheckpointReceiver>) -> Result<(), MachineError> {
+    fn install(&mut self, receiver: Box<dyn SnapshotReceiver>) -> Result<(), MachineError> {
         let started = Instant::now();
         let incoming = state_transfer::received(receiver)?;
         self.state = self.engine_dir.install_checkpoint(&incoming).map_err(MachineError::new)?;
@@ -281,7 +281,7 @@ impl raft::StateMachine for StateMachine {
         self.ledger.reopen(self.state.clone()).map_err(MachineError::new)?;
         self.has_trust_domain.store(self.ledger.has_ca(), Ordering::Relaxed);
         self.metrics.installed.record(started.elapsed());
-        info!(elapsed_ms = started.elapsed().as_millis(), "installed a checkpoint from another member");
+        info!(elapsed_ms = started.elapsed().as_millis(), "installed a snapshot from another member");
         Ok(())
     }
 }

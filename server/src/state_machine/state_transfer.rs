@@ -1,5 +1,5 @@
 //! Raft's `InstallSnapshot`: sends the state to a member that is too far behind the log, and receives it there. The snapshot is a
-//! RocksDB checkpoint, and has that name here to distinguish it from the snapshot files of `meshstore snapshot`.
+//! RocksDB checkpoint, unlike the snapshot files of `meshstore snapshot`.
 //!
 //! - Store, ledger and raft's record are in one database, so the checkpoint is consistent.
 
@@ -7,45 +7,45 @@ use std::{any::Any, sync::Arc};
 
 use bytes::Bytes;
 use engine::{Checkpoint, EngineDir, IncomingCheckpoint};
-use raft::{CheckpointPart, CheckpointReceiver, MachineError};
+use raft::{MachineError, SnapshotPart, SnapshotReceiver};
 
-/// A checkpoint of this member's state, for raft to send.
-struct OutgoingState {
+/// A snapshot of this member's state, for raft to send.
+struct OutgoingSnapshot {
     checkpoint: Checkpoint,
-    parts: Vec<CheckpointPart>,
+    parts: Vec<SnapshotPart>,
 }
 
-/// A checkpoint of another member's state, as raft receives it.
-struct IncomingState(IncomingCheckpoint);
+/// A snapshot of another member's state, as raft receives it.
+struct IncomingSnapshot(IncomingCheckpoint);
 
-/// Creates a checkpoint of the applied state.
-pub(crate) fn create_checkpoint(engine_dir: &EngineDir) -> Result<Arc<dyn raft::Checkpoint>, MachineError> {
+/// Creates a snapshot of the applied state.
+pub(crate) fn create_snapshot(engine_dir: &EngineDir) -> Result<Arc<dyn raft::StateSnapshot>, MachineError> {
     let checkpoint = engine_dir.create_checkpoint().map_err(MachineError::new)?;
     let parts =
-        checkpoint.parts().iter().map(|part| CheckpointPart { name: part.name.clone(), bytes: part.bytes }).collect();
-    Ok(Arc::new(OutgoingState { checkpoint, parts }))
+        checkpoint.parts().iter().map(|part| SnapshotPart { name: part.name.clone(), bytes: part.bytes }).collect();
+    Ok(Arc::new(OutgoingSnapshot { checkpoint, parts }))
 }
 
 /// Prepares to receive another member's state.
-pub(crate) fn receive(engine_dir: &EngineDir, id: &str) -> Result<Box<dyn CheckpointReceiver>, MachineError> {
-    Ok(Box::new(IncomingState(engine_dir.receive_checkpoint(id).map_err(MachineError::new)?)))
+pub(crate) fn receive(engine_dir: &EngineDir, id: &str) -> Result<Box<dyn SnapshotReceiver>, MachineError> {
+    Ok(Box::new(IncomingSnapshot(engine_dir.receive_checkpoint(id).map_err(MachineError::new)?)))
 }
 
 /// The received state.
-pub(crate) fn received(receiver: Box<dyn CheckpointReceiver>) -> Result<IncomingCheckpoint, MachineError> {
+pub(crate) fn received(receiver: Box<dyn SnapshotReceiver>) -> Result<IncomingCheckpoint, MachineError> {
     let receiver: Box<dyn Any> = receiver;
-    match receiver.downcast::<IncomingState>() {
+    match receiver.downcast::<IncomingSnapshot>() {
         Ok(incoming) => Ok(incoming.0),
-        Err(_) => Err(MachineError::new("the received checkpoint belongs to another kind of state machine")),
+        Err(_) => Err(MachineError::new("the received snapshot belongs to another kind of state machine")),
     }
 }
 
-impl raft::Checkpoint for OutgoingState {
+impl raft::StateSnapshot for OutgoingSnapshot {
     fn id(&self) -> &str {
         self.checkpoint.id()
     }
 
-    fn parts(&self) -> &[CheckpointPart] {
+    fn parts(&self) -> &[SnapshotPart] {
         &self.parts
     }
 
@@ -54,21 +54,21 @@ impl raft::Checkpoint for OutgoingState {
     }
 }
 
-impl CheckpointReceiver for IncomingState {
-    fn received_bytes(&self, part: &CheckpointPart) -> u64 {
+impl SnapshotReceiver for IncomingSnapshot {
+    fn received_bytes(&self, part: &SnapshotPart) -> u64 {
         self.0.received_bytes(&of(part))
     }
 
-    fn write(&mut self, part: &CheckpointPart, offset: u64, data: Bytes) -> Result<(), MachineError> {
+    fn write(&mut self, part: &SnapshotPart, offset: u64, data: Bytes) -> Result<(), MachineError> {
         self.0.write(&of(part), offset, &data).map_err(MachineError::new)
     }
 
-    fn finish(&mut self, parts: &[CheckpointPart]) -> Result<(), MachineError> {
+    fn finish(&mut self, parts: &[SnapshotPart]) -> Result<(), MachineError> {
         let parts: Vec<engine::Part> = parts.iter().map(of).collect();
         self.0.finish(&parts).map_err(MachineError::new)
     }
 }
 
-fn of(part: &CheckpointPart) -> engine::Part {
+fn of(part: &SnapshotPart) -> engine::Part {
     engine::Part { name: part.name.clone(), bytes: part.bytes }
 }

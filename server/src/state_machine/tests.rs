@@ -86,16 +86,16 @@ impl Fixture {
     }
 
     /// Installs the state of another state machine.
-    fn install(&mut self, checkpoint: &dyn Checkpoint) {
-        let mut receiver = self.machine.receive_checkpoint(checkpoint.id()).expect("an id");
-        for (number, part) in checkpoint.parts().iter().enumerate() {
+    fn install(&mut self, snapshot: &dyn StateSnapshot) {
+        let mut receiver = self.machine.receive_snapshot(snapshot.id()).expect("an id");
+        for (number, part) in snapshot.parts().iter().enumerate() {
             while receiver.received_bytes(part) < part.bytes {
                 let received_bytes = receiver.received_bytes(part);
-                let chunk = checkpoint.read(number, received_bytes, 4096).expect("readable");
+                let chunk = snapshot.read(number, received_bytes, 4096).expect("readable");
                 receiver.write(part, received_bytes, chunk).expect("writable");
             }
         }
-        receiver.finish(checkpoint.parts()).expect("it is complete");
+        receiver.finish(snapshot.parts()).expect("it is complete");
         self.machine.install(receiver).expect("installed");
     }
 }
@@ -128,11 +128,11 @@ async fn readers_and_watchers_continue_while_the_state_is_replaced() {
     let ca_init = key_store.create(&TrustDomain::parse("cluster.local").expect("a name"), ca::Time::now());
     let ca_init = LedgerCommand::CaInit(ca_init.expect("created"));
     from.apply(vec![Proposal::ledger(&ca_init).into_bytes()]);
-    let checkpoint = from.machine.checkpoint().expect("made");
+    let snapshot = from.machine.snapshot().expect("made");
     from.put("a", "later");
 
     let has_trust_domain = to.machine.has_trust_domain();
-    to.install(&*checkpoint);
+    to.install(&*snapshot);
     assert_eq!(to.machine.record().expect("readable"), Some(record(4)));
     assert_eq!((to.get("a"), to.get("b")), (Some("2".into()), Some("1".into())));
     assert_eq!(to.ledger.tree_head().expect("readable"), from.ledger.tree_head().expect("readable"));
@@ -151,7 +151,7 @@ async fn readers_and_watchers_continue_while_the_state_is_replaced() {
         store::Change::Delete { .. } => panic!("nothing was deleted"),
     });
     assert!(reported.eq([(3, &b"a"[..]), (4, b"b"), (5, b"c")]));
-    drop((watch, checkpoint));
+    drop((watch, snapshot));
     let to = to.reopen();
     assert_eq!(to.machine.record().expect("readable"), Some(record(5)));
     assert_eq!((to.get("a"), to.get("c")), (Some("2".into()), Some("1".into())));
@@ -166,8 +166,8 @@ fn replacing_the_state_stops_lease_timers_and_invalidates_tokens() {
     let (prefix, digest) = new_prefix();
     to.tokens.apply(TokenChange::Issued { digest, index: 3, user: "u".into() });
     from.store(&Command::LeaseGrant(LeaseGrant { id, ttl }));
-    let checkpoint = from.machine.checkpoint().expect("made");
-    to.install(&*checkpoint);
+    let snapshot = from.machine.snapshot().expect("made");
+    to.install(&*snapshot);
     assert_eq!(to.lessor.lock().renew(id, Duration::ZERO), Renewal::NotLeader);
     assert_eq!(to.tokens.find(&format!("{prefix}.3")), Lookup::Unknown { index: 3 });
     assert_eq!(to.view.lease(id).expect("it is in the state").ttl, ttl);
@@ -176,14 +176,14 @@ fn replacing_the_state_stops_lease_timers_and_invalidates_tokens() {
 #[test]
 fn state_from_another_kind_of_machine_is_rejected() {
     struct Other;
-    impl CheckpointReceiver for Other {
-        fn received_bytes(&self, _part: &raft::CheckpointPart) -> u64 {
+    impl SnapshotReceiver for Other {
+        fn received_bytes(&self, _part: &raft::SnapshotPart) -> u64 {
             0
         }
-        fn write(&mut self, _part: &raft::CheckpointPart, _offset: u64, _data: Bytes) -> Result<(), MachineError> {
+        fn write(&mut self, _part: &raft::SnapshotPart, _offset: u64, _data: Bytes) -> Result<(), MachineError> {
             Ok(())
         }
-        fn finish(&mut self, _parts: &[raft::CheckpointPart]) -> Result<(), MachineError> {
+        fn finish(&mut self, _parts: &[raft::SnapshotPart]) -> Result<(), MachineError> {
             Ok(())
         }
     }
@@ -204,9 +204,9 @@ fn the_version_survives_restarts_and_never_decreases() {
     let mut fixture = fixture.reopen();
     assert_eq!(fixture.machine.version(), Some(Release::CURRENT));
 
-    let checkpoint = fixture.machine.checkpoint().expect("made");
+    let snapshot = fixture.machine.snapshot().expect("made");
     let mut other = Fixture::new();
-    other.install(&*checkpoint);
+    other.install(&*snapshot);
     assert_eq!(other.machine.version(), Some(Release::CURRENT));
 }
 

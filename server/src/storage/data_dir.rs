@@ -16,19 +16,19 @@ use crate::{error::ServerError, state_machine};
 /// The directory with the member's state.
 pub(crate) const STATE: &str = "state";
 
-/// The key spaces of the member's state.
-pub(crate) fn state_spaces() -> Vec<engine::Space> {
-    [Store::SPACES, Ledger::SPACES, &[state_machine::RAFT]].concat()
+/// The keyspaces of the member's state.
+pub(crate) fn state_keyspaces() -> Vec<engine::Keyspace> {
+    [Store::KEYSPACES, Ledger::KEYSPACES, &[state_machine::RAFT]].concat()
 }
 
 /// Opens the database with the member's state.
 pub(crate) fn open_state(path: PathBuf) -> Result<EngineDir, ServerError> {
-    let spaces = state_spaces();
-    EngineDir::open(&path, &spaces, &Options::default()).map_err(|source| ServerError::Engine { path, source })
+    let keyspaces = state_keyspaces();
+    EngineDir::open(&path, &keyspaces, &Options::default()).map_err(|source| ServerError::Engine { path, source })
 }
 
 pub(crate) fn open_log(path: PathBuf) -> Result<Engine, ServerError> {
-    Engine::journal(&path, raft::SPACES).map_err(|source| ServerError::Engine { path, source })
+    Engine::journal(&path, raft::KEYSPACES).map_err(|source| ServerError::Engine { path, source })
 }
 
 /// Creates a directory with mode 0700. An existing directory stays as it is.

@@ -105,7 +105,7 @@ impl SpaceQuota {
 
     /// Measures the bytes that keys and their history need, and the free space on the disks.
     pub(crate) fn measure(&self) -> Result<u64, EngineError> {
-        let bytes = self.engine_dir.engine().live_bytes(Store::SPACES)?;
+        let bytes = self.engine_dir.engine().live_bytes(Store::KEYSPACES)?;
         let free = self.dirs.iter().filter_map(|dir| {
             free_bytes(dir).inspect_err(|error| warn!(%error, "cannot read the free space of a disk")).ok()
         });
@@ -161,7 +161,7 @@ impl SpaceQuota {
 
     fn compact_database(&self, view: &View) {
         let rows = view.swept_rows();
-        match self.engine_dir.engine().compact_range(Store::SPACES).and_then(|()| self.measure()) {
+        match self.engine_dir.engine().compact_range(Store::KEYSPACES).and_then(|()| self.measure()) {
             Ok(bytes) => info!(bytes, "reclaimed the space of compacted history"),
             Err(error) => warn!(%error, "cannot reclaim the space of compacted history"),
         }
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn the_quota_limits_admitted_and_stored_bytes() {
-        let space = |quota| SpaceQuota::new(EngineDir::in_memory(Store::SPACES), vec![], quota).expect("an engine");
+        let space = |quota| SpaceQuota::new(EngineDir::in_memory(Store::KEYSPACES), vec![], quota).expect("an engine");
         let one = Command::Put(put(741));
         let bounded = space(2500);
         assert!(bounded.has_space_for(&one).expect("the size is known"));

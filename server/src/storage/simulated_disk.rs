@@ -2,7 +2,7 @@
 
 use engine::{DiskLatency, Engine, EngineDir};
 
-use crate::storage::data_dir::state_spaces;
+use crate::storage::data_dir::state_keyspaces;
 
 /// The disk of a simulated member. It outlives the member. Clones share it.
 #[derive(Clone, Debug)]
@@ -14,8 +14,8 @@ pub struct SimulatedDisk {
 impl SimulatedDisk {
     /// An empty disk. `latency` determines its speed.
     pub fn new(latency: &DiskLatency) -> Self {
-        let state = EngineDir::simulated(&state_spaces(), latency.clone());
-        Self { state, log: Engine::simulated(raft::SPACES, latency.clone()) }
+        let state = EngineDir::simulated(&state_keyspaces(), latency.clone());
+        Self { state, log: Engine::simulated(raft::KEYSPACES, latency.clone()) }
     }
 
     /// Simulates a power failure while no member uses the disk. Writes that were not synced are lost, except for the

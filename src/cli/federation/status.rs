@@ -59,7 +59,7 @@ pub(super) fn services(all: &ListPeersResponse, out: &mut dyn Write) -> io::Resu
 }
 
 /// One row for each peer, and then the problems.
-pub(super) fn links(all: &ListPeersResponse, out: &mut dyn Write) -> io::Result<()> {
+pub(super) fn peerings(all: &ListPeersResponse, out: &mut dyn Write) -> io::Result<()> {
     let peers: Vec<_> = all.peers.iter().cloned().map(PeerDescription::from).collect();
     let row = |peer: &PeerDescription| {
         vec![

@@ -184,7 +184,7 @@ default/ratings   4b       1970-01-12T13:46:40Z   1970-01-13T13:46:40Z (23 h)   
         assert!(printed(Output::Wide).contains("spiffe://cluster.local/ns/default/sa/ratings"));
         let value: Value = serde_json::from_str(&printed(Output::Json)).unwrap();
         assert_eq!(value["certificates"][0]["usedBy"], json!(["default/v1.reviews"]));
-        assert_eq!(value["certificates"][0]["evidence"], json!({"joinToken": "ab"}));
+        assert_eq!(value["certificates"][0]["attestation"], json!({"joinToken": "ab"}));
         assert_eq!(value["certificates"][1]["notAfter"], "1970-01-13T13:46:40Z");
     }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::Space;
+use crate::Keyspace;
 
 /// Writes that are applied atomically and in order. A later write of the same key wins.
 #[derive(Clone, Debug, Default)]
@@ -13,9 +13,9 @@ pub struct Batch {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Write {
-    Put(Space, Bytes, Bytes),
-    Delete(Space, Bytes),
-    DeleteRange(Space, Bytes, Bytes),
+    Put(Keyspace, Bytes, Bytes),
+    Delete(Keyspace, Bytes),
+    DeleteRange(Keyspace, Bytes, Bytes),
 }
 
 impl Batch {
@@ -25,27 +25,27 @@ impl Batch {
     }
 
     /// Sets the value of a key.
-    pub fn put(&mut self, space: Space, key: impl Into<Bytes>, value: impl Into<Bytes>) {
+    pub fn put(&mut self, keyspace: Keyspace, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         let key = key.into();
         let value = value.into();
         self.bytes += key.len() + value.len();
-        self.writes.push(Write::Put(space, key, value));
+        self.writes.push(Write::Put(keyspace, key, value));
     }
 
     /// Deletes a key. A missing key is no error.
-    pub fn delete(&mut self, space: Space, key: impl Into<Bytes>) {
+    pub fn delete(&mut self, keyspace: Keyspace, key: impl Into<Bytes>) {
         let key = key.into();
         self.bytes += key.len();
-        self.writes.push(Write::Delete(space, key));
+        self.writes.push(Write::Delete(keyspace, key));
     }
 
     /// Deletes the keys from `from` (inclusive) to `to` (exclusive). Does nothing if `from` is not below `to`.
-    pub fn delete_range(&mut self, space: Space, from: impl Into<Bytes>, to: impl Into<Bytes>) {
+    pub fn delete_range(&mut self, keyspace: Keyspace, from: impl Into<Bytes>, to: impl Into<Bytes>) {
         let from = from.into();
         let to = to.into();
         if from < to {
             self.bytes += from.len() + to.len();
-            self.writes.push(Write::DeleteRange(space, from, to));
+            self.writes.push(Write::DeleteRange(keyspace, from, to));
         }
     }
 

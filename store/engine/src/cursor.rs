@@ -1,8 +1,8 @@
-//! Cursors over the rows of a key space.
+//! Cursors over the rows of a keyspace.
 
 use crate::{EngineError, error::rocksdb_error, journal::JournalCursor, memory::MemoryCursor, rocks::RocksCursor};
 
-/// A position in a key space. It does not see writes that are made after its creation.
+/// A position in a keyspace. It does not see writes that are made after its creation.
 #[derive(Debug)]
 pub struct Cursor<'engine>(pub(crate) CursorKind<'engine>);
 

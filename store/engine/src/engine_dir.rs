@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use rand::RngExt;
 
 use crate::{
-    Checkpoint, DiskLatency, Engine, EngineError, IncomingCheckpoint, Kind, Options, Space,
+    Checkpoint, DiskLatency, Engine, EngineError, IncomingCheckpoint, Keyspace, Kind, Options,
     checkpoint::{CHECKSUMS, OwnedDir, Source},
     directory::{create_dir, lock_dir, sync_dir},
     error::io_error,
@@ -44,7 +44,7 @@ pub struct EngineDir(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     engine: ArcSwap<Engine>,
-    spaces: Arc<[Space]>,
+    keyspaces: Arc<[Keyspace]>,
     options: Options,
     location: Location,
 }
@@ -69,18 +69,18 @@ type Parts = Arc<Mutex<BTreeMap<String, Vec<u8>>>>;
 static MEMORY_CHECKPOINTS: AtomicU64 = AtomicU64::new(0);
 
 impl EngineDir {
-    /// Opens or creates the directory `dir` with these key spaces. Only one process can have it open.
+    /// Opens or creates the directory `dir` with these keyspaces. Only one process can have it open.
     ///
     /// # Errors
     /// Those of [`Engine::open`]; [`EngineError::Layout`] if `dir` itself holds a database.
-    pub fn open(dir: &Path, spaces: &[Space], options: &Options) -> Result<Self, EngineError> {
+    pub fn open(dir: &Path, keyspaces: &[Keyspace], options: &Options) -> Result<Self, EngineError> {
         if dir.join(ROCKSDB_FILE).exists() {
             return Err(EngineError::Layout(dir.to_owned()));
         }
         create_dir(dir)?;
         let lock = lock_dir(dir)?;
         let number = database_numbers(dir)?.into_iter().max().unwrap_or(1);
-        let engine = Engine::open(&dir.join(database_name(number)), spaces, options)?;
+        let engine = Engine::open(&dir.join(database_name(number)), keyspaces, options)?;
         sync_dir(dir)?;
         for old in database_numbers(dir)?.into_iter().filter(|old| *old != number) {
             remove_dir(&dir.join(database_name(old)))?;
@@ -88,26 +88,26 @@ impl EngineDir {
         remove_dir(&dir.join(CHECKPOINTS))?;
         Ok(Self(Arc::new(Inner {
             engine: ArcSwap::from_pointee(engine),
-            spaces: spaces.into(),
+            keyspaces: keyspaces.into(),
             options: options.clone(),
             location: Location::Directory { path: dir.to_owned(), number: Mutex::new(number), _lock: lock },
         })))
     }
 
     /// Creates an engine in memory, for simulation and tests.
-    pub fn in_memory(spaces: &[Space]) -> Self {
-        Self::new(Engine::in_memory(spaces), spaces)
+    pub fn in_memory(keyspaces: &[Keyspace]) -> Self {
+        Self::new(Engine::in_memory(keyspaces), keyspaces)
     }
 
     /// Creates an engine in memory whose disk a simulation controls.
-    pub fn simulated(spaces: &[Space], latency: DiskLatency) -> Self {
-        Self::new(Engine::simulated(spaces, latency), spaces)
+    pub fn simulated(keyspaces: &[Keyspace], latency: DiskLatency) -> Self {
+        Self::new(Engine::simulated(keyspaces, latency), keyspaces)
     }
 
-    fn new(engine: Engine, spaces: &[Space]) -> Self {
+    fn new(engine: Engine, keyspaces: &[Keyspace]) -> Self {
         Self(Arc::new(Inner {
             engine: ArcSwap::from_pointee(engine),
-            spaces: spaces.into(),
+            keyspaces: keyspaces.into(),
             options: Options::default(),
             location: Location::Memory { incoming: Mutex::default() },
         }))
@@ -170,7 +170,7 @@ impl EngineDir {
                 Target::Memory(Arc::clone(&incoming.1))
             }
         };
-        Ok(IncomingCheckpoint::new(target, Arc::clone(&self.0.spaces), self.0.options.clone()))
+        Ok(IncomingCheckpoint::new(target, Arc::clone(&self.0.keyspaces), self.0.options.clone()))
     }
 
     /// Replaces the current engine by a received checkpoint, atomically even if the process crashes. Returns the new
@@ -192,12 +192,12 @@ impl EngineDir {
                 fs::rename(dir, &next).map_err(io_error(dir))?;
                 sync_dir(path)?;
                 *number += 1;
-                Engine::open(&next, &self.0.spaces, &self.0.options)?
+                Engine::open(&next, &self.0.keyspaces, &self.0.options)?
             }
             (Target::Memory(parts), Location::Memory { .. }) => {
                 let parts = std::mem::take(&mut *parts.lock());
                 let dump = parts.into_iter().find(|(name, _)| name != CHECKSUMS).map(|(_, bytes)| Bytes::from(bytes));
-                let memory = Memory::load(&dump.unwrap_or_default(), &self.0.spaces)?;
+                let memory = Memory::load(&dump.unwrap_or_default(), &self.0.keyspaces)?;
                 let latency = match &self.engine().0 {
                     Kind::Memory(before) => before.latency().cloned(),
                     Kind::Rocks(_) | Kind::Journal(_) => None,

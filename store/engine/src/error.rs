@@ -7,7 +7,7 @@ use std::{
 
 use rocksdb::ErrorKind;
 
-use crate::Space;
+use crate::Keyspace;
 
 /// Part of RocksDB's error message for a full disk.
 const NO_SPACE: &str = "No space left on device";
@@ -39,9 +39,9 @@ pub enum EngineError {
     /// The directory itself holds a database, where [`EngineDir`](crate::EngineDir) expects subdirectories.
     #[error("directory {} has the layout of an earlier version, which this version cannot read", .0.display())]
     Layout(PathBuf),
-    /// The key space was not named when the engine was opened. This is a bug.
-    #[error("key space {:?} was not opened", .0.name())]
-    UnknownSpace(Space),
+    /// The keyspace was not named when the engine was opened. This is a bug.
+    #[error("keyspace {:?} was not opened", .0.name())]
+    UnknownKeyspace(Keyspace),
     /// A received checkpoint is incomplete or corrupt.
     #[error("invalid checkpoint, part {part:?}: {what}")]
     Checkpoint {

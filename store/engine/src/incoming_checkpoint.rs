@@ -21,7 +21,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::{
-    EngineError, Options, Part, Space,
+    EngineError, Keyspace, Options, Part,
     checkpoint::{CHECKSUMS, checksum_line, file_checksum},
     directory::sync_dir,
     error::io_error,
@@ -35,7 +35,7 @@ const NAME_BYTES_MAX: usize = 128;
 #[derive(Debug)]
 pub struct IncomingCheckpoint {
     pub(crate) target: Target,
-    spaces: Arc<[Space]>,
+    keyspaces: Arc<[Keyspace]>,
     options: Options,
     is_verified: bool,
 }
@@ -53,8 +53,8 @@ pub(crate) fn is_valid_name(name: &str) -> bool {
 }
 
 impl IncomingCheckpoint {
-    pub(crate) fn new(target: Target, spaces: Arc<[Space]>, options: Options) -> Self {
-        Self { target, spaces, options, is_verified: false }
+    pub(crate) fn new(target: Target, keyspaces: Arc<[Keyspace]>, options: Options) -> Self {
+        Self { target, keyspaces, options, is_verified: false }
     }
 
     /// How many bytes of a part were received. The sender continues there.
@@ -131,7 +131,7 @@ impl IncomingCheckpoint {
         }
         if let Target::Directory(dir) = &self.target {
             sync_parts(dir, parts)?;
-            if let Err(error) = Rocks::verify(dir, &self.spaces, &self.options) {
+            if let Err(error) = Rocks::verify(dir, &self.keyspaces, &self.options) {
                 parts.iter().filter(|part| part.name != CHECKSUMS).try_for_each(|part| self.delete(part))?;
                 // The sender's disk is corrupt, not this member's.
                 return Err(if let EngineError::Corrupt(what) = error {

@@ -32,7 +32,7 @@ use self::{
     segment::{FrameReader, ReadError, Segment},
 };
 use crate::{
-    Batch, EngineError, Space,
+    Batch, EngineError, Keyspace,
     batch::Write,
     directory::{create_dir, lock_dir},
     rocks::ROCKSDB_FILE,
@@ -46,7 +46,7 @@ const PREALLOCATED_BYTES: usize = 1 << 20;
 const LIVE_BYTES_MIN: u64 = 64 << 10;
 
 type Index = BTreeMap<Bytes, Location>;
-type Spaces = BTreeMap<Space, Arc<Index>>;
+type Keyspaces = BTreeMap<Keyspace, Arc<Index>>;
 
 /// Where a value is on disk.
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ pub(crate) struct Journal(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    spaces: RwLock<Spaces>,
+    keyspaces: RwLock<Keyspaces>,
     writer: Mutex<Writer>,
     /// Keeps other processes out.
     _lock: File,
@@ -77,49 +77,51 @@ struct Inner {
 
 impl Journal {
     /// Opens or creates the journal in the directory `dir`. Reads all of it.
-    pub(crate) fn open(dir: &Path, spaces: &[Space]) -> Result<Self, EngineError> {
-        Self::with_segments(dir, spaces, SEGMENT_BYTES)
+    pub(crate) fn open(dir: &Path, keyspaces: &[Keyspace]) -> Result<Self, EngineError> {
+        Self::with_segments(dir, keyspaces, SEGMENT_BYTES)
     }
 
-    fn with_segments(dir: &Path, spaces: &[Space], segment_bytes: u64) -> Result<Self, EngineError> {
+    fn with_segments(dir: &Path, keyspaces: &[Keyspace], segment_bytes: u64) -> Result<Self, EngineError> {
         if dir.join(ROCKSDB_FILE).exists() {
             return Err(EngineError::Layout(dir.to_owned()));
         }
         create_dir(dir)?;
         let lock = lock_dir(dir)?;
-        let mut spaces: Spaces = spaces.iter().map(|&space| (space, Arc::default())).collect();
-        let writer = Writer::recover(dir, segment_bytes, &mut spaces)?;
-        Ok(Self(Arc::new(Inner { spaces: RwLock::new(spaces), writer: Mutex::new(writer), _lock: lock })))
+        let mut keyspaces: Keyspaces = keyspaces.iter().map(|&keyspace| (keyspace, Arc::default())).collect();
+        let writer = Writer::recover(dir, segment_bytes, &mut keyspaces)?;
+        Ok(Self(Arc::new(Inner { keyspaces: RwLock::new(keyspaces), writer: Mutex::new(writer), _lock: lock })))
     }
 
-    pub(crate) fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        get(&self.0.spaces.read(), space, key)?.map(|location| location.read().map_err(EngineError::from)).transpose()
+    pub(crate) fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        get(&self.0.keyspaces.read(), keyspace, key)?
+            .map(|location| location.read().map_err(EngineError::from))
+            .transpose()
     }
 
-    pub(crate) fn cursor(&self, space: Space) -> Result<JournalCursor, EngineError> {
-        cursor(&self.0.spaces.read(), space)
+    pub(crate) fn cursor(&self, keyspace: Keyspace) -> Result<JournalCursor, EngineError> {
+        cursor(&self.0.keyspaces.read(), keyspace)
     }
 
     pub(crate) fn snapshot(&self) -> JournalSnapshot {
-        JournalSnapshot(self.0.spaces.read().clone())
+        JournalSnapshot(self.0.keyspaces.read().clone())
     }
 
     pub(crate) fn write(&self, batch: Batch) -> Result<(), EngineError> {
         let mut writer = self.0.writer.lock();
         let unknown = {
-            let spaces = self.0.spaces.read();
-            batch.writes.iter().map(Write::space).find(|space| !spaces.contains_key(space))
+            let keyspaces = self.0.keyspaces.read();
+            batch.writes.iter().map(Write::keyspace).find(|keyspace| !keyspaces.contains_key(keyspace))
         };
-        if let Some(space) = unknown {
-            return Err(EngineError::UnknownSpace(space));
+        if let Some(keyspace) = unknown {
+            return Err(EngineError::UnknownKeyspace(keyspace));
         }
         if batch.is_empty() {
             return Ok(());
         }
-        writer.write(batch.writes, &self.0.spaces)?;
-        while let Some(rows) = writer.rows_to_copy(&self.0.spaces)? {
+        writer.write(batch.writes, &self.0.keyspaces)?;
+        while let Some(rows) = writer.rows_to_copy(&self.0.keyspaces)? {
             if !rows.is_empty() {
-                writer.write(rows, &self.0.spaces)?;
+                writer.write(rows, &self.0.keyspaces)?;
             }
             writer.remove_oldest()?;
         }
@@ -130,15 +132,15 @@ impl Journal {
         self.0.writer.lock().segments.iter().map(|usage| usage.file_bytes).sum()
     }
 
-    pub(crate) fn bytes_of(&self, of: &[Space]) -> u64 {
-        let spaces = self.0.spaces.read();
-        let index = of.iter().filter_map(|space| spaces.get(space)).flat_map(|index| index.iter());
+    pub(crate) fn bytes_of(&self, of: &[Keyspace]) -> u64 {
+        let keyspaces = self.0.keyspaces.read();
+        let index = of.iter().filter_map(|keyspace| keyspaces.get(keyspace)).flat_map(|index| index.iter());
         index.map(|(key, location)| row_bytes(key, location)).sum()
     }
 
-    pub(crate) fn key_count(&self, space: Space) -> Result<u64, EngineError> {
-        let spaces = self.0.spaces.read();
-        Ok(spaces.get(&space).ok_or(EngineError::UnknownSpace(space))?.len() as u64)
+    pub(crate) fn key_count(&self, keyspace: Keyspace) -> Result<u64, EngineError> {
+        let keyspaces = self.0.keyspaces.read();
+        Ok(keyspaces.get(&keyspace).ok_or(EngineError::UnknownKeyspace(keyspace))?.len() as u64)
     }
 }
 
@@ -146,12 +148,12 @@ fn row_bytes(key: &Bytes, location: &Location) -> u64 {
     (key.len() + location.bytes) as u64
 }
 
-fn get(spaces: &Spaces, space: Space, key: &[u8]) -> Result<Option<Location>, EngineError> {
-    Ok(spaces.get(&space).ok_or(EngineError::UnknownSpace(space))?.get(key).cloned())
+fn get(keyspaces: &Keyspaces, keyspace: Keyspace, key: &[u8]) -> Result<Option<Location>, EngineError> {
+    Ok(keyspaces.get(&keyspace).ok_or(EngineError::UnknownKeyspace(keyspace))?.get(key).cloned())
 }
 
-fn cursor(spaces: &Spaces, space: Space) -> Result<JournalCursor, EngineError> {
-    let index = spaces.get(&space).cloned().ok_or(EngineError::UnknownSpace(space))?;
+fn cursor(keyspaces: &Keyspaces, keyspace: Keyspace) -> Result<JournalCursor, EngineError> {
+    let index = keyspaces.get(&keyspace).cloned().ok_or(EngineError::UnknownKeyspace(keyspace))?;
     Ok(JournalCursor { index, current: None, error: None })
 }
 
@@ -181,8 +183,8 @@ struct Writer {
 }
 
 impl Writer {
-    /// Reads all segments, fills the index `spaces`, and truncates a torn last write.
-    fn recover(dir: &Path, segment_bytes: u64, spaces: &mut Spaces) -> Result<Self, EngineError> {
+    /// Reads all segments, fills the index `keyspaces`, and truncates a torn last write.
+    fn recover(dir: &Path, segment_bytes: u64, keyspaces: &mut Keyspaces) -> Result<Self, EngineError> {
         let mut writer = Self {
             dir: dir.to_owned(),
             segment_bytes,
@@ -207,7 +209,7 @@ impl Writer {
             writer.sequence = segment.first();
             writer.segments.push_back(SegmentUsage { segment: Arc::clone(&segment), live: 0, file_bytes: 0 });
             while let Some(frame) = frames.next(writer.sequence)? {
-                writer.replay(&segment, &frame, spaces)?;
+                writer.replay(&segment, &frame, keyspaces)?;
                 writer.sequence += 1;
             }
             writer.at = frames.at();
@@ -233,14 +235,16 @@ impl Writer {
         Ok(frames.at())
     }
 
-    fn replay(&mut self, segment: &Arc<Segment>, frame: &Frame, spaces: &mut Spaces) -> Result<(), EngineError> {
+    fn replay(&mut self, segment: &Arc<Segment>, frame: &Frame, keyspaces: &mut Keyspaces) -> Result<(), EngineError> {
         let rows = frame.rows().ok_or_else(|| segment.corrupt(format!("frame {} cannot be decoded", self.sequence)))?;
         for row in rows {
-            // Rows of unknown key spaces are dropped.
-            let Some(space) = spaces.keys().find(|space| space.name().as_bytes() == row.space()).copied() else {
+            // Rows of unknown keyspaces are dropped.
+            let Some(keyspace) =
+                keyspaces.keys().find(|keyspace| keyspace.name().as_bytes() == row.keyspace()).copied()
+            else {
                 continue;
             };
-            let Some(index) = spaces.get_mut(&space).map(Arc::make_mut) else { continue };
+            let Some(index) = keyspaces.get_mut(&keyspace).map(Arc::make_mut) else { continue };
             match row {
                 Row::Put { key, offset, value, .. } => {
                     let offset = frame.offset() + offset;
@@ -256,7 +260,7 @@ impl Writer {
     }
 
     /// Appends a frame, syncs it, and then updates the index.
-    fn write(&mut self, writes: Vec<Write>, spaces: &RwLock<Spaces>) -> Result<(), EngineError> {
+    fn write(&mut self, writes: Vec<Write>, keyspaces: &RwLock<Keyspaces>) -> Result<(), EngineError> {
         if self.has_failed {
             return Err(EngineError::Storage("an earlier write to the journal failed, restart the member".to_owned()));
         }
@@ -268,9 +272,9 @@ impl Writer {
         let offsets = self.append(&writes)?;
         self.has_failed = false;
         let Some(segment) = self.segments.back().map(|usage| Arc::clone(&usage.segment)) else { return Ok(()) };
-        let mut spaces = spaces.write();
+        let mut keyspaces = keyspaces.write();
         for (write, offset) in writes.into_iter().zip(offsets) {
-            let Some(index) = spaces.get_mut(&write.space()).map(Arc::make_mut) else { continue };
+            let Some(index) = keyspaces.get_mut(&write.keyspace()).map(Arc::make_mut) else { continue };
             match write {
                 Write::Put(_, key, value) => {
                     let bytes = value.len();
@@ -315,18 +319,18 @@ impl Writer {
     }
 
     /// The live rows of the oldest segment, if they are few enough to delete the segment. Never the current segment.
-    fn rows_to_copy(&self, spaces: &RwLock<Spaces>) -> Result<Option<Vec<Write>>, EngineError> {
+    fn rows_to_copy(&self, keyspaces: &RwLock<Keyspaces>) -> Result<Option<Vec<Write>>, EngineError> {
         let Some(oldest) = self.segments.front().filter(|_| self.segments.len() > 1) else { return Ok(None) };
         if oldest.live > LIVE_BYTES_MIN.min(self.segment_bytes / 8) {
             return Ok(None);
         }
         let mut rows = Vec::new();
         if oldest.live > 0 {
-            for (&space, index) in &*spaces.read() {
+            for (&keyspace, index) in &*keyspaces.read() {
                 for (key, location) in
                     index.iter().filter(|(_, location)| location.segment.number() == oldest.segment.number())
                 {
-                    rows.push(Write::Put(space, key.clone(), location.read()?));
+                    rows.push(Write::Put(keyspace, key.clone(), location.read()?));
                 }
             }
         }
@@ -380,15 +384,15 @@ impl Writer {
 
 /// The index at one point in time.
 #[derive(Debug)]
-pub(crate) struct JournalSnapshot(Spaces);
+pub(crate) struct JournalSnapshot(Keyspaces);
 
 impl JournalSnapshot {
-    pub(crate) fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        get(&self.0, space, key)?.map(|location| location.read().map_err(EngineError::from)).transpose()
+    pub(crate) fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        get(&self.0, keyspace, key)?.map(|location| location.read().map_err(EngineError::from)).transpose()
     }
 
-    pub(crate) fn cursor(&self, space: Space) -> Result<JournalCursor, EngineError> {
-        cursor(&self.0, space)
+    pub(crate) fn cursor(&self, keyspace: Keyspace) -> Result<JournalCursor, EngineError> {
+        cursor(&self.0, keyspace)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Storage engines: ordered key spaces of bytes, written in atomic batches.
+//! Storage engines: ordered keyspaces of bytes, written in atomic batches.
 //!
 //! Owns: the files of a data directory, or the same data in memory. The only crate that uses `rocksdb`.
 //! In:   atomic batches; checkpoints of other members.
@@ -48,12 +48,12 @@ pub use snapshot::{Read, Row, Snapshot};
 
 use crate::{cursor::CursorKind, journal::Journal, memory::Memory, rocks::Rocks};
 
-/// A named, ordered key space of an engine; in RocksDB, a column family.
+/// A named, ordered keyspace of an engine; in RocksDB, a column family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Space(&'static str);
+pub struct Keyspace(&'static str);
 
-impl Space {
-    /// Creates a key space. Equal names are equal spaces.
+impl Keyspace {
+    /// Creates a keyspace. Equal names are equal keyspaces.
     pub const fn new(name: &'static str) -> Self {
         Self(name)
     }
@@ -78,7 +78,7 @@ pub enum Durability {
 pub struct Options {
     /// Size of the block cache, in bytes. Default 64 MiB.
     pub cache_bytes: usize,
-    /// Size of each key space's write buffers, in bytes. Default 32 MiB.
+    /// Size of each keyspace's write buffers, in bytes. Default 32 MiB.
     pub write_buffer_bytes: usize,
     /// Whether files have a bloom filter for point lookups. Default true.
     pub bloom_filter: bool,
@@ -102,13 +102,13 @@ enum Kind {
 }
 
 impl Engine {
-    /// Opens or creates a RocksDB engine in the directory `dir` with these key spaces. Only one process can have it
+    /// Opens or creates a RocksDB engine in the directory `dir` with these keyspaces. Only one process can have it
     /// open.
     ///
     /// # Errors
     /// [`EngineError::Corrupt`]; [`EngineError::Storage`] if the directory cannot be used or is in use.
-    pub fn open(dir: &Path, spaces: &[Space], options: &Options) -> Result<Self, EngineError> {
-        Rocks::open(dir, spaces, options).map(|rocks| Self(Kind::Rocks(rocks)))
+    pub fn open(dir: &Path, keyspaces: &[Keyspace], options: &Options) -> Result<Self, EngineError> {
+        Rocks::open(dir, keyspaces, options).map(|rocks| Self(Kind::Rocks(rocks)))
     }
 
     /// Opens or creates a journal in the directory `dir`: an engine for rows that are written once, rarely read, and
@@ -117,18 +117,18 @@ impl Engine {
     /// # Errors
     /// [`EngineError::Corrupt`]; [`EngineError::Layout`] if the directory holds a RocksDB database;
     /// [`EngineError::InUse`] if another process has it open; I/O errors.
-    pub fn journal(dir: &Path, spaces: &[Space]) -> Result<Self, EngineError> {
-        Journal::open(dir, spaces).map(|journal| Self(Kind::Journal(journal)))
+    pub fn journal(dir: &Path, keyspaces: &[Keyspace]) -> Result<Self, EngineError> {
+        Journal::open(dir, keyspaces).map(|journal| Self(Kind::Journal(journal)))
     }
 
     /// Creates an engine in memory, for simulation and tests.
-    pub fn in_memory(spaces: &[Space]) -> Self {
-        Self(Kind::Memory(Memory::new(spaces)))
+    pub fn in_memory(keyspaces: &[Keyspace]) -> Self {
+        Self(Kind::Memory(Memory::new(keyspaces)))
     }
 
     /// Creates an engine in memory that a simulation can crash ([`Engine::crash`]) and slow down (`latency`).
-    pub fn simulated(spaces: &[Space], latency: DiskLatency) -> Self {
-        Self(Kind::Memory(Memory::simulated(spaces, latency)))
+    pub fn simulated(keyspaces: &[Keyspace], latency: DiskLatency) -> Self {
+        Self(Kind::Memory(Memory::simulated(keyspaces, latency)))
     }
 
     /// Simulates a power loss: keeps all synced batches and the first `kept` unsynced ones. Does nothing if the engine
@@ -166,27 +166,27 @@ impl Engine {
     }
 
     /// Reads the value of `key`.
-    pub fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    pub fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         match &self.0 {
-            Kind::Rocks(rocks) => rocks.get(space, key),
-            Kind::Journal(journal) => journal.get(space, key),
-            Kind::Memory(memory) => memory.get(space, key),
+            Kind::Rocks(rocks) => rocks.get(keyspace, key),
+            Kind::Journal(journal) => journal.get(keyspace, key),
+            Kind::Memory(memory) => memory.get(keyspace, key),
         }
     }
 
-    /// Creates a cursor over the current rows of a key space. It has no position until the first seek.
+    /// Creates a cursor over the current rows of a keyspace. It has no position until the first seek.
     ///
     /// # Errors
-    /// [`EngineError::UnknownSpace`]. [`Cursor::status`] reports I/O errors.
-    pub fn cursor(&self, space: Space) -> Result<Cursor<'_>, EngineError> {
+    /// [`EngineError::UnknownKeyspace`]. [`Cursor::status`] reports I/O errors.
+    pub fn cursor(&self, keyspace: Keyspace) -> Result<Cursor<'_>, EngineError> {
         match &self.0 {
-            Kind::Rocks(rocks) => rocks.cursor(space).map(CursorKind::Rocks).map(Cursor),
-            Kind::Journal(journal) => journal.cursor(space).map(CursorKind::Journal).map(Cursor),
-            Kind::Memory(memory) => memory.cursor(space).map(CursorKind::Memory).map(Cursor),
+            Kind::Rocks(rocks) => rocks.cursor(keyspace).map(CursorKind::Rocks).map(Cursor),
+            Kind::Journal(journal) => journal.cursor(keyspace).map(CursorKind::Journal).map(Cursor),
+            Kind::Memory(memory) => memory.cursor(keyspace).map(CursorKind::Memory).map(Cursor),
         }
     }
 
-    /// Creates a snapshot of all key spaces.
+    /// Creates a snapshot of all keyspaces.
     pub fn snapshot(&self) -> Snapshot<'_> {
         Snapshot(match &self.0 {
             Kind::Rocks(rocks) => snapshot::Kind::Rocks(rocks.snapshot()),
@@ -225,31 +225,31 @@ impl Engine {
         }
     }
 
-    /// Size of these key spaces: files, including overwritten and deleted rows that are not compacted yet, and write
+    /// Size of these keyspaces: files, including overwritten and deleted rows that are not compacted yet, and write
     /// buffers. Takes a lock of the engine, so do not call it for every request.
-    pub fn live_bytes(&self, spaces: &[Space]) -> Result<u64, EngineError> {
+    pub fn live_bytes(&self, keyspaces: &[Keyspace]) -> Result<u64, EngineError> {
         match &self.0 {
-            Kind::Rocks(rocks) => rocks.live_bytes(spaces),
-            Kind::Journal(journal) => Ok(journal.bytes_of(spaces)),
-            Kind::Memory(memory) => Ok(memory.bytes_of(spaces)),
+            Kind::Rocks(rocks) => rocks.live_bytes(keyspaces),
+            Kind::Journal(journal) => Ok(journal.bytes_of(keyspaces)),
+            Kind::Memory(memory) => Ok(memory.bytes_of(keyspaces)),
         }
     }
 
-    /// Compacts these key spaces, which frees the space of overwritten and deleted rows. Blocks until it is done; reads
+    /// Compacts these keyspaces, which frees the space of overwritten and deleted rows. Blocks until it is done; reads
     /// and writes continue.
-    pub fn compact_range(&self, spaces: &[Space]) -> Result<(), EngineError> {
+    pub fn compact_range(&self, keyspaces: &[Keyspace]) -> Result<(), EngineError> {
         match &self.0 {
-            Kind::Rocks(rocks) => rocks.compact_range(spaces),
+            Kind::Rocks(rocks) => rocks.compact_range(keyspaces),
             Kind::Journal(_) | Kind::Memory(_) => Ok(()),
         }
     }
 
-    /// The approximate number of keys in a key space.
-    pub fn key_count(&self, space: Space) -> Result<u64, EngineError> {
+    /// The approximate number of keys in a keyspace.
+    pub fn key_count(&self, keyspace: Keyspace) -> Result<u64, EngineError> {
         match &self.0 {
-            Kind::Rocks(rocks) => rocks.key_count(space),
-            Kind::Journal(journal) => journal.key_count(space),
-            Kind::Memory(memory) => memory.key_count(space),
+            Kind::Rocks(rocks) => rocks.key_count(keyspace),
+            Kind::Journal(journal) => journal.key_count(keyspace),
+            Kind::Memory(memory) => memory.key_count(keyspace),
         }
     }
 

@@ -14,25 +14,25 @@ use parking_lot::RwLock;
 
 pub use self::simulated_disk::DiskLatency;
 use self::simulated_disk::SimulatedDisk;
-use crate::{Batch, Durability, EngineError, Space, batch::Write};
+use crate::{Batch, Durability, EngineError, Keyspace, batch::Write};
 
 pub(crate) type Keys = BTreeMap<Bytes, Bytes>;
 
 /// The maps are copy-on-write: cursors and snapshots keep those of their creation.
 #[derive(Clone, Debug)]
 pub(crate) struct Memory {
-    spaces: Arc<RwLock<BTreeMap<Space, Arc<Keys>>>>,
+    keyspaces: Arc<RwLock<BTreeMap<Keyspace, Arc<Keys>>>>,
     /// The simulated disk; `None` outside of a simulation.
     disk: Option<Arc<SimulatedDisk>>,
 }
 
 impl Memory {
-    pub(crate) fn new(spaces: &[Space]) -> Self {
-        Self::of(spaces.iter().map(|&space| (space, Arc::default())).collect())
+    pub(crate) fn new(keyspaces: &[Keyspace]) -> Self {
+        Self::of(keyspaces.iter().map(|&keyspace| (keyspace, Arc::default())).collect())
     }
 
-    pub(crate) fn simulated(spaces: &[Space], latency: DiskLatency) -> Self {
-        Self::new(spaces).on_disk(latency)
+    pub(crate) fn simulated(keyspaces: &[Keyspace], latency: DiskLatency) -> Self {
+        Self::new(keyspaces).on_disk(latency)
     }
 
     /// Puts the engine on a simulated disk. Its current content is synced.
@@ -47,7 +47,7 @@ impl Memory {
 
     pub(crate) fn crash(&self, kept: usize) {
         if let Some(disk) = &self.disk {
-            *self.spaces.write() = disk.crash(kept);
+            *self.keyspaces.write() = disk.crash(kept);
         }
     }
 
@@ -61,24 +61,24 @@ impl Memory {
         }
     }
 
-    pub(crate) fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let spaces = self.spaces.read();
-        Ok(spaces.get(&space).ok_or(EngineError::UnknownSpace(space))?.get(key).cloned())
+    pub(crate) fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        let keyspaces = self.keyspaces.read();
+        Ok(keyspaces.get(&keyspace).ok_or(EngineError::UnknownKeyspace(keyspace))?.get(key).cloned())
     }
 
-    pub(crate) fn cursor(&self, space: Space) -> Result<MemoryCursor, EngineError> {
-        let keys = self.spaces.read().get(&space).cloned().ok_or(EngineError::UnknownSpace(space))?;
+    pub(crate) fn cursor(&self, keyspace: Keyspace) -> Result<MemoryCursor, EngineError> {
+        let keys = self.keyspaces.read().get(&keyspace).cloned().ok_or(EngineError::UnknownKeyspace(keyspace))?;
         Ok(MemoryCursor { keys, current: None })
     }
 
     /// The current maps.
-    pub(crate) fn all(&self) -> BTreeMap<Space, Arc<Keys>> {
-        self.spaces.read().clone()
+    pub(crate) fn all(&self) -> BTreeMap<Keyspace, Arc<Keys>> {
+        self.keyspaces.read().clone()
     }
 
     /// Creates an engine with this content.
-    pub(crate) fn of(spaces: BTreeMap<Space, Arc<Keys>>) -> Self {
-        Self { spaces: Arc::new(RwLock::new(spaces)), disk: None }
+    pub(crate) fn of(keyspaces: BTreeMap<Keyspace, Arc<Keys>>) -> Self {
+        Self { keyspaces: Arc::new(RwLock::new(keyspaces)), disk: None }
     }
 
     pub(crate) fn snapshot(&self) -> MemorySnapshot {
@@ -86,16 +86,16 @@ impl Memory {
     }
 
     pub(crate) fn write(&self, batch: Batch, durability: Durability) -> Result<(), EngineError> {
-        let mut spaces = self.spaces.write();
-        let unknown = batch.writes.iter().map(Write::space).find(|space| !spaces.contains_key(space));
-        if let Some(space) = unknown {
-            return Err(EngineError::UnknownSpace(space));
+        let mut keyspaces = self.keyspaces.write();
+        let unknown = batch.writes.iter().map(Write::keyspace).find(|keyspace| !keyspaces.contains_key(keyspace));
+        if let Some(keyspace) = unknown {
+            return Err(EngineError::UnknownKeyspace(keyspace));
         }
         if let Some(disk) = &self.disk {
             disk.write(batch.clone(), durability);
         }
         for write in batch.writes {
-            if let Some(keys) = spaces.get_mut(&write.space()) {
+            if let Some(keys) = keyspaces.get_mut(&write.keyspace()) {
                 write.perform(Arc::make_mut(keys));
             }
         }
@@ -103,17 +103,17 @@ impl Memory {
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.spaces.read().values().map(bytes).sum()
+        self.keyspaces.read().values().map(bytes).sum()
     }
 
-    pub(crate) fn bytes_of(&self, of: &[Space]) -> u64 {
-        let spaces = self.spaces.read();
-        of.iter().filter_map(|space| spaces.get(space)).map(bytes).sum()
+    pub(crate) fn bytes_of(&self, of: &[Keyspace]) -> u64 {
+        let keyspaces = self.keyspaces.read();
+        of.iter().filter_map(|keyspace| keyspaces.get(keyspace)).map(bytes).sum()
     }
 
-    pub(crate) fn key_count(&self, space: Space) -> Result<u64, EngineError> {
-        let spaces = self.spaces.read();
-        Ok(spaces.get(&space).ok_or(EngineError::UnknownSpace(space))?.len() as u64)
+    pub(crate) fn key_count(&self, keyspace: Keyspace) -> Result<u64, EngineError> {
+        let keyspaces = self.keyspaces.read();
+        Ok(keyspaces.get(&keyspace).ok_or(EngineError::UnknownKeyspace(keyspace))?.len() as u64)
     }
 }
 
@@ -122,9 +122,9 @@ fn bytes(keys: &Arc<Keys>) -> u64 {
 }
 
 impl Write {
-    pub(crate) fn space(&self) -> Space {
+    pub(crate) fn keyspace(&self) -> Keyspace {
         match self {
-            Self::Put(space, ..) | Self::Delete(space, _) | Self::DeleteRange(space, ..) => *space,
+            Self::Put(keyspace, ..) | Self::Delete(keyspace, _) | Self::DeleteRange(keyspace, ..) => *keyspace,
         }
     }
 
@@ -143,19 +143,19 @@ impl Write {
 
 /// The maps at one point in time.
 #[derive(Debug)]
-pub(crate) struct MemorySnapshot(BTreeMap<Space, Arc<Keys>>);
+pub(crate) struct MemorySnapshot(BTreeMap<Keyspace, Arc<Keys>>);
 
 impl MemorySnapshot {
-    pub(crate) fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        Ok(self.keys(space)?.get(key).cloned())
+    pub(crate) fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        Ok(self.keys(keyspace)?.get(key).cloned())
     }
 
-    pub(crate) fn cursor(&self, space: Space) -> Result<MemoryCursor, EngineError> {
-        Ok(MemoryCursor { keys: Arc::clone(self.keys(space)?), current: None })
+    pub(crate) fn cursor(&self, keyspace: Keyspace) -> Result<MemoryCursor, EngineError> {
+        Ok(MemoryCursor { keys: Arc::clone(self.keys(keyspace)?), current: None })
     }
 
-    fn keys(&self, space: Space) -> Result<&Arc<Keys>, EngineError> {
-        self.0.get(&space).ok_or(EngineError::UnknownSpace(space))
+    fn keys(&self, keyspace: Keyspace) -> Result<&Arc<Keys>, EngineError> {
+        self.0.get(&keyspace).ok_or(EngineError::UnknownKeyspace(keyspace))
     }
 }
 

@@ -18,7 +18,7 @@ use rocksdb::{
 };
 use tracing::warn;
 
-use crate::{Batch, Durability, EngineError, Options, Space, batch::Write, error::rocksdb_error};
+use crate::{Batch, Durability, EngineError, Keyspace, Options, batch::Write, error::rocksdb_error};
 
 /// Threads for flushes and compactions.
 const BACKGROUND_JOBS: i32 = 2;
@@ -29,7 +29,7 @@ const BLOCK_BYTES: usize = 16 << 10;
 /// Memtables that are merged into one file. Each memtable is then small enough to stay in the CPU cache, which
 /// makes inserts fast.
 const MEMTABLES_PER_FILE: i32 = 8;
-/// Size limit of the write-ahead log, in write buffers. Without it, a rarely written key space would keep the whole
+/// Size limit of the write-ahead log, in write buffers. Without it, a rarely written keyspace would keep the whole
 /// log.
 const WAL_BUFFERS_MAX: usize = 2;
 /// Files are written to disk in steps of this size. Otherwise a sync has to write much at once, and other syncs wait
@@ -78,34 +78,36 @@ impl fmt::Debug for Rocks {
 }
 
 impl Rocks {
-    pub(crate) fn open(dir: &Path, spaces: &[Space], options: &Options) -> Result<Self, EngineError> {
-        let columns = columns(spaces.iter().map(|space| space.name()), options);
-        let db = DB::open_cf_descriptors(&database_options(options), dir, columns);
+    pub(crate) fn open(dir: &Path, keyspaces: &[Keyspace], options: &Options) -> Result<Self, EngineError> {
+        let column_families = column_families(keyspaces.iter().map(|keyspace| keyspace.name()), options);
+        let db = DB::open_cf_descriptors(&database_options(options), dir, column_families);
         let db = db.map_err(|error| with_wal_files(rocksdb_error(error), dir))?;
         let dir = DatabaseDir { path: dir.to_owned(), is_replaced: AtomicBool::new(false) };
         Ok(Self(Arc::new(Open { db, dir })))
     }
 
-    /// Reads all of a database without changing it. The database may come from a version with fewer key spaces.
-    pub(crate) fn verify(dir: &Path, spaces: &[Space], options: &Options) -> Result<(), EngineError> {
+    /// Reads all of a database without changing it. The database may come from a version with fewer keyspaces.
+    pub(crate) fn verify(dir: &Path, keyspaces: &[Keyspace], options: &Options) -> Result<(), EngineError> {
         let database_options = database_options(options);
         let names = DB::list_cf(&database_options, dir).map_err(rocksdb_error)?;
-        let is_known =
-            |name: &&String| **name == DEFAULT_COLUMN_FAMILY || spaces.iter().any(|space| space.name() == **name);
+        let is_known = |name: &&String| {
+            **name == DEFAULT_COLUMN_FAMILY || keyspaces.iter().any(|keyspace| keyspace.name() == **name)
+        };
         if let Some(unknown) = names.iter().find(|name| !is_known(name)) {
             return Err(EngineError::checkpoint(
                 "",
-                format!("unknown key space {unknown:?}: the checkpoint comes from a newer version"),
+                format!("unknown keyspace {unknown:?}: the checkpoint comes from a newer version"),
             ));
         }
-        let columns = columns(names.iter().map(String::as_str), options);
-        let db = DB::open_cf_descriptors_read_only(&database_options, dir, columns, false).map_err(rocksdb_error)?;
+        let column_families = column_families(names.iter().map(String::as_str), options);
+        let db =
+            DB::open_cf_descriptors_read_only(&database_options, dir, column_families, false).map_err(rocksdb_error)?;
         for name in &names {
-            let Some(column) = db.cf_handle(name) else { continue };
+            let Some(column_family) = db.cf_handle(name) else { continue };
             let mut read = ReadOptions::default();
             read.fill_cache(false);
             read.set_readahead_size(READ_AHEAD_BYTES);
-            let mut cursor = db.raw_iterator_cf_opt(column, read);
+            let mut cursor = db.raw_iterator_cf_opt(column_family, read);
             cursor.seek_to_first();
             while cursor.valid() {
                 cursor.next();
@@ -125,13 +127,13 @@ impl Rocks {
         self.0.dir.is_replaced.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let value = self.0.db.get_cf(self.column(space)?, key).map_err(rocksdb_error)?;
+    pub(crate) fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        let value = self.0.db.get_cf(self.column_family(keyspace)?, key).map_err(rocksdb_error)?;
         Ok(value.map(Bytes::from))
     }
 
-    pub(crate) fn cursor(&self, space: Space) -> Result<RocksCursor<'_>, EngineError> {
-        Ok(self.0.db.raw_iterator_cf(self.column(space)?))
+    pub(crate) fn cursor(&self, keyspace: Keyspace) -> Result<RocksCursor<'_>, EngineError> {
+        Ok(self.0.db.raw_iterator_cf(self.column_family(keyspace)?))
     }
 
     pub(crate) fn snapshot(&self) -> RocksSnapshot<'_> {
@@ -142,9 +144,11 @@ impl Rocks {
         let mut writes = WriteBatch::with_capacity_bytes(batch.bytes() + batch.len() * WRITE_OVERHEAD_BYTES);
         for write in &batch.writes {
             match write {
-                Write::Put(space, key, value) => writes.put_cf(self.column(*space)?, key, value),
-                Write::Delete(space, key) => writes.delete_cf(self.column(*space)?, key),
-                Write::DeleteRange(space, from, to) => writes.delete_range_cf(self.column(*space)?, from, to),
+                Write::Put(keyspace, key, value) => writes.put_cf(self.column_family(*keyspace)?, key, value),
+                Write::Delete(keyspace, key) => writes.delete_cf(self.column_family(*keyspace)?, key),
+                Write::DeleteRange(keyspace, from, to) => {
+                    writes.delete_range_cf(self.column_family(*keyspace)?, from, to)
+                }
             }
         }
         let mut options = WriteOptions::default();
@@ -162,33 +166,34 @@ impl Rocks {
         Ok(files.iter().map(|file| file.size as u64).sum::<u64>() + log.unwrap_or(0))
     }
 
-    pub(crate) fn live_bytes(&self, spaces: &[Space]) -> Result<u64, EngineError> {
+    pub(crate) fn live_bytes(&self, keyspaces: &[Keyspace]) -> Result<u64, EngineError> {
         let mut bytes = 0;
-        for space in spaces {
-            let column = self.column(*space)?;
+        for keyspace in keyspaces {
+            let column_family = self.column_family(*keyspace)?;
             // RocksDB's estimate of live data ignores overwritten rows on other levels.
             for property in [LIVE_SST_FILES_SIZE, CUR_SIZE_ALL_MEM_TABLES] {
-                let value = self.0.db.property_int_value_cf(column, property).map_err(rocksdb_error)?;
+                let value = self.0.db.property_int_value_cf(column_family, property).map_err(rocksdb_error)?;
                 bytes += value.unwrap_or(0);
             }
         }
         Ok(bytes)
     }
 
-    pub(crate) fn compact_range(&self, spaces: &[Space]) -> Result<(), EngineError> {
+    pub(crate) fn compact_range(&self, keyspaces: &[Keyspace]) -> Result<(), EngineError> {
         let mut options = CompactOptions::default();
         // Allow other compactions to run at the same time.
         options.set_exclusive_manual_compaction(false);
-        for space in spaces {
-            let column = self.column(*space)?;
-            self.0.db.flush_cf(column).map_err(rocksdb_error)?;
-            self.0.db.compact_range_cf_opt(column, None::<&[u8]>, None::<&[u8]>, &options);
+        for keyspace in keyspaces {
+            let column_family = self.column_family(*keyspace)?;
+            self.0.db.flush_cf(column_family).map_err(rocksdb_error)?;
+            self.0.db.compact_range_cf_opt(column_family, None::<&[u8]>, None::<&[u8]>, &options);
         }
         Ok(())
     }
 
-    pub(crate) fn key_count(&self, space: Space) -> Result<u64, EngineError> {
-        let keys = self.0.db.property_int_value_cf(self.column(space)?, ESTIMATE_NUM_KEYS).map_err(rocksdb_error)?;
+    pub(crate) fn key_count(&self, keyspace: Keyspace) -> Result<u64, EngineError> {
+        let keys =
+            self.0.db.property_int_value_cf(self.column_family(keyspace)?, ESTIMATE_NUM_KEYS).map_err(rocksdb_error)?;
         Ok(keys.unwrap_or(0))
     }
 
@@ -196,8 +201,8 @@ impl Rocks {
         self.0.db.cancel_all_background_work(false);
     }
 
-    fn column(&self, space: Space) -> Result<&ColumnFamily, EngineError> {
-        self.0.db.cf_handle(space.name()).ok_or(EngineError::UnknownSpace(space))
+    fn column_family(&self, keyspace: Keyspace) -> Result<&ColumnFamily, EngineError> {
+        self.0.db.cf_handle(keyspace.name()).ok_or(EngineError::UnknownKeyspace(keyspace))
     }
 }
 
@@ -214,16 +219,16 @@ impl fmt::Debug for RocksSnapshot<'_> {
 }
 
 impl RocksSnapshot<'_> {
-    pub(crate) fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        let value = self.snapshot.get_cf(self.rocks.column(space)?, key).map_err(rocksdb_error)?;
+    pub(crate) fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        let value = self.snapshot.get_cf(self.rocks.column_family(keyspace)?, key).map_err(rocksdb_error)?;
         Ok(value.map(Bytes::from))
     }
 
-    /// Does not fill the cache: a scan of a whole key space would evict what others read.
-    pub(crate) fn cursor(&self, space: Space) -> Result<RocksCursor<'_>, EngineError> {
+    /// Does not fill the cache: a scan of a whole keyspace would evict what others read.
+    pub(crate) fn cursor(&self, keyspace: Keyspace) -> Result<RocksCursor<'_>, EngineError> {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
-        Ok(self.snapshot.raw_iterator_cf_opt(self.rocks.column(space)?, options))
+        Ok(self.snapshot.raw_iterator_cf_opt(self.rocks.column_family(keyspace)?, options))
     }
 }
 
@@ -246,7 +251,7 @@ fn with_wal_files(error: EngineError, dir: &Path) -> EngineError {
 /// The column family that every RocksDB database has. It stays empty.
 const DEFAULT_COLUMN_FAMILY: &str = "default";
 
-fn columns<'a>(
+fn column_families<'a>(
     names: impl Iterator<Item = &'a str>,
     options: &Options,
 ) -> impl Iterator<Item = ColumnFamilyDescriptor> {
@@ -275,14 +280,14 @@ fn column_family_options(options: &Options, cache: &Cache) -> rocksdb::Options {
     if options.bloom_filter {
         blocks.set_bloom_filter(FILTER_BITS_PER_KEY, false);
     }
-    let mut column = rocksdb::Options::default();
-    column.set_block_based_table_factory(&blocks);
-    column.set_write_buffer_size(options.write_buffer_bytes / MEMTABLES_PER_FILE as usize);
-    column.set_min_write_buffer_number_to_merge(MEMTABLES_PER_FILE);
+    let mut column_family = rocksdb::Options::default();
+    column_family.set_block_based_table_factory(&blocks);
+    column_family.set_write_buffer_size(options.write_buffer_bytes / MEMTABLES_PER_FILE as usize);
+    column_family.set_min_write_buffer_number_to_merge(MEMTABLES_PER_FILE);
     // New writes go to as many memtables again while a flush merges the full ones.
-    column.set_max_write_buffer_number(2 * MEMTABLES_PER_FILE);
-    column.set_compression_type(DBCompressionType::Lz4);
-    column.set_bottommost_compression_type(DBCompressionType::Zstd);
-    column.set_level_compaction_dynamic_level_bytes(true);
-    column
+    column_family.set_max_write_buffer_number(2 * MEMTABLES_PER_FILE);
+    column_family.set_compression_type(DBCompressionType::Lz4);
+    column_family.set_bottommost_compression_type(DBCompressionType::Zstd);
+    column_family.set_level_compaction_dynamic_level_bytes(true);
+    column_family
 }

@@ -3,37 +3,37 @@
 use bytes::Bytes;
 
 use crate::{
-    Cursor, Engine, EngineError, Space, cursor::CursorKind, journal::JournalSnapshot, memory::MemorySnapshot,
+    Cursor, Engine, EngineError, Keyspace, cursor::CursorKind, journal::JournalSnapshot, memory::MemorySnapshot,
     rocks::RocksSnapshot,
 };
 
 /// A key and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
 
-/// Read access to key spaces.
+/// Read access to keyspaces.
 pub trait Read {
     /// Reads the value of `key`.
     ///
     /// # Errors
-    /// I/O errors; [`EngineError::UnknownSpace`].
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
+    /// I/O errors; [`EngineError::UnknownKeyspace`].
+    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
-    /// Creates a cursor over a key space. It has no position until the first seek.
+    /// Creates a cursor over a keyspace. It has no position until the first seek.
     ///
     /// # Errors
-    /// [`EngineError::UnknownSpace`]. [`Cursor::status`] reports I/O errors.
-    fn cursor(&self, space: Space) -> Result<Cursor<'_>, EngineError>;
+    /// [`EngineError::UnknownKeyspace`]. [`Cursor::status`] reports I/O errors.
+    fn cursor(&self, keyspace: Keyspace) -> Result<Cursor<'_>, EngineError>;
 
-    /// Calls `visit` for every row of a key space, in order, and stops at its first error.
+    /// Calls `visit` for every row of a keyspace, in order, and stops at its first error.
     ///
     /// # Errors
-    /// Those of `visit`; I/O errors; [`EngineError::UnknownSpace`].
+    /// Those of `visit`; I/O errors; [`EngineError::UnknownKeyspace`].
     fn walk<E: From<EngineError>>(
         &self,
-        space: Space,
+        keyspace: Keyspace,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut cursor = self.cursor(space)?;
+        let mut cursor = self.cursor(keyspace)?;
         cursor.seek(&[]);
         while let Some((key, value)) = cursor.entry() {
             visit(key, value)?;
@@ -42,13 +42,13 @@ pub trait Read {
         Ok(cursor.status()?)
     }
 
-    /// Reads all rows of a key space, in order, into memory.
+    /// Reads all rows of a keyspace, in order, into memory.
     ///
     /// # Errors
-    /// I/O errors; [`EngineError::UnknownSpace`].
-    fn rows(&self, space: Space) -> Result<Vec<Row>, EngineError> {
+    /// I/O errors; [`EngineError::UnknownKeyspace`].
+    fn rows(&self, keyspace: Keyspace) -> Result<Vec<Row>, EngineError> {
         let mut rows = Vec::new();
-        self.walk(space, |key, value| {
+        self.walk(keyspace, |key, value| {
             rows.push((key.to_vec(), value.to_vec()));
             Ok::<_, EngineError>(())
         })?;
@@ -57,16 +57,16 @@ pub trait Read {
 }
 
 impl Read for Engine {
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        Self::get(self, space, key)
+    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        Self::get(self, keyspace, key)
     }
 
-    fn cursor(&self, space: Space) -> Result<Cursor<'_>, EngineError> {
-        Self::cursor(self, space)
+    fn cursor(&self, keyspace: Keyspace) -> Result<Cursor<'_>, EngineError> {
+        Self::cursor(self, keyspace)
     }
 }
 
-/// All key spaces at one point in time. It sees each batch completely or not at all. Overwritten rows take up space
+/// All keyspaces at one point in time. It sees each batch completely or not at all. Overwritten rows take up space
 /// until the snapshot is dropped.
 #[derive(Debug)]
 pub struct Snapshot<'engine>(pub(crate) Kind<'engine>);
@@ -79,19 +79,19 @@ pub(crate) enum Kind<'engine> {
 }
 
 impl Read for Snapshot<'_> {
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         match &self.0 {
-            Kind::Rocks(rocks) => rocks.get(space, key),
-            Kind::Journal(journal) => journal.get(space, key),
-            Kind::Memory(memory) => memory.get(space, key),
+            Kind::Rocks(rocks) => rocks.get(keyspace, key),
+            Kind::Journal(journal) => journal.get(keyspace, key),
+            Kind::Memory(memory) => memory.get(keyspace, key),
         }
     }
 
-    fn cursor(&self, space: Space) -> Result<Cursor<'_>, EngineError> {
+    fn cursor(&self, keyspace: Keyspace) -> Result<Cursor<'_>, EngineError> {
         match &self.0 {
-            Kind::Rocks(rocks) => rocks.cursor(space).map(CursorKind::Rocks).map(Cursor),
-            Kind::Journal(journal) => journal.cursor(space).map(CursorKind::Journal).map(Cursor),
-            Kind::Memory(memory) => memory.cursor(space).map(CursorKind::Memory).map(Cursor),
+            Kind::Rocks(rocks) => rocks.cursor(keyspace).map(CursorKind::Rocks).map(Cursor),
+            Kind::Journal(journal) => journal.cursor(keyspace).map(CursorKind::Journal).map(Cursor),
+            Kind::Memory(memory) => memory.cursor(keyspace).map(CursorKind::Memory).map(Cursor),
         }
     }
 }

@@ -7,8 +7,8 @@ use proptest::{collection::vec, prelude::*};
 
 use super::*;
 
-const A: Space = Space::new("a");
-const B: Space = Space::new("b");
+const A: Keyspace = Keyspace::new("a");
+const B: Keyspace = Keyspace::new("b");
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -20,23 +20,23 @@ enum Step {
 
 fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        6 => any::<(bool, u8, u8)>().prop_map(|(space, key, value)| Step::Put(space, key, value)),
-        2 => any::<(bool, u8)>().prop_map(|(space, key)| Step::Delete(space, key)),
-        1 => any::<(bool, u8, u8)>().prop_map(|(space, from, to)| Step::DeleteRange(space, from, to)),
+        6 => any::<(bool, u8, u8)>().prop_map(|(keyspace, key, value)| Step::Put(keyspace, key, value)),
+        2 => any::<(bool, u8)>().prop_map(|(keyspace, key)| Step::Delete(keyspace, key)),
+        1 => any::<(bool, u8, u8)>().prop_map(|(keyspace, from, to)| Step::DeleteRange(keyspace, from, to)),
         1 => Just(Step::Reopen),
     ]
 }
 
-fn space(first: bool) -> Space {
+fn keyspace(first: bool) -> Keyspace {
     if first { A } else { B }
 }
 
 fn batch(step: &Step) -> Batch {
     let mut batch = Batch::new();
     match *step {
-        Step::Put(first, key, value) => batch.put(space(first), vec![key], vec![value]),
-        Step::Delete(first, key) => batch.delete(space(first), vec![key]),
-        Step::DeleteRange(first, from, to) => batch.delete_range(space(first), vec![from], vec![to]),
+        Step::Put(first, key, value) => batch.put(keyspace(first), vec![key], vec![value]),
+        Step::Delete(first, key) => batch.delete(keyspace(first), vec![key]),
+        Step::DeleteRange(first, from, to) => batch.delete_range(keyspace(first), vec![from], vec![to]),
         Step::Reopen => {}
     }
     batch
@@ -50,8 +50,8 @@ fn journal(dir: &Path) -> Engine {
     Engine::journal(dir, &[A, B]).expect("a fresh directory opens")
 }
 
-fn forward(engine: &Engine, space: Space, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut cursor = engine.cursor(space).expect("the space exists");
+fn forward(engine: &Engine, keyspace: Keyspace, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut cursor = engine.cursor(keyspace).expect("the keyspace exists");
     let mut entries = Vec::new();
     cursor.seek(from);
     while let Some((key, value)) = cursor.entry() {
@@ -62,8 +62,8 @@ fn forward(engine: &Engine, space: Space, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)
     entries
 }
 
-fn backward(engine: &Engine, space: Space, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut cursor = engine.cursor(space).expect("the space exists");
+fn backward(engine: &Engine, keyspace: Keyspace, from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut cursor = engine.cursor(keyspace).expect("the keyspace exists");
     let mut entries = Vec::new();
     cursor.seek_for_prev(from);
     while let Some((key, value)) = cursor.entry() {
@@ -91,10 +91,10 @@ proptest! {
                 engine.write(batch(step), Durability::Buffered).expect("written");
             }
         }
-        for (space, engine) in [(A, &disk), (B, &disk), (A, &logged), (B, &logged)] {
-            prop_assert_eq!(forward(engine, space, &[from]), forward(&memory, space, &[from]));
-            prop_assert_eq!(backward(engine, space, &[from]), backward(&memory, space, &[from]));
-            prop_assert_eq!(engine.get(space, &[from]).expect("read"), memory.get(space, &[from]).expect("read"));
+        for (keyspace, engine) in [(A, &disk), (B, &disk), (A, &logged), (B, &logged)] {
+            prop_assert_eq!(forward(engine, keyspace, &[from]), forward(&memory, keyspace, &[from]));
+            prop_assert_eq!(backward(engine, keyspace, &[from]), backward(&memory, keyspace, &[from]));
+            prop_assert_eq!(engine.get(keyspace, &[from]).expect("read"), memory.get(keyspace, &[from]).expect("read"));
         }
     }
 }
@@ -104,7 +104,7 @@ fn a_cursor_keeps_the_view_of_its_start() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     for engine in [open(dir.path()), journal(&dir.path().join("journal")), Engine::in_memory(&[A, B])] {
         engine.write(batch(&Step::Put(true, 1, 1)), Durability::Synced).expect("written");
-        let mut cursor = engine.cursor(A).expect("the space exists");
+        let mut cursor = engine.cursor(A).expect("the keyspace exists");
         engine.write(batch(&Step::Put(true, 1, 2)), Durability::Synced).expect("written");
         cursor.seek(&[]);
         assert_eq!(cursor.entry(), Some((&[1][..], &[1][..])));
@@ -115,36 +115,36 @@ fn a_cursor_keeps_the_view_of_its_start() {
 }
 
 #[test]
-fn a_batch_of_an_unknown_space_changes_nothing() {
+fn a_batch_of_an_unknown_keyspace_changes_nothing() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     for engine in [open(dir.path()), journal(&dir.path().join("journal")), Engine::in_memory(&[A, B])] {
         let mut batch = batch(&Step::Put(true, 1, 1));
-        batch.put(Space::new("elsewhere"), "k", "v");
-        assert!(matches!(engine.write(batch, Durability::Buffered), Err(EngineError::UnknownSpace(_))));
+        batch.put(Keyspace::new("elsewhere"), "k", "v");
+        assert!(matches!(engine.write(batch, Durability::Buffered), Err(EngineError::UnknownKeyspace(_))));
         assert_eq!(engine.get(A, &[1]).expect("read"), None);
     }
 }
 
 #[test]
-fn a_snapshot_is_consistent_across_spaces() {
+fn a_snapshot_is_consistent_across_keyspaces() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     for engine in [open(dir.path()), journal(&dir.path().join("journal")), Engine::in_memory(&[A, B])] {
         let set = |value: u8| {
             let mut batch = Batch::new();
-            for space in [A, B] {
-                batch.put(space, vec![1], vec![value]);
+            for keyspace in [A, B] {
+                batch.put(keyspace, vec![1], vec![value]);
             }
             engine.write(batch, Durability::Buffered).expect("written");
         };
         set(1);
         let pinned = engine.snapshot();
         set(2);
-        for space in [A, B] {
-            assert_eq!(pinned.get(space, &[1]).expect("read").as_deref(), Some(&[1][..]));
-            let mut cursor = pinned.cursor(space).expect("the space exists");
+        for keyspace in [A, B] {
+            assert_eq!(pinned.get(keyspace, &[1]).expect("read").as_deref(), Some(&[1][..]));
+            let mut cursor = pinned.cursor(keyspace).expect("the keyspace exists");
             cursor.seek(&[]);
             assert_eq!(cursor.entry(), Some((&[1][..], &[1][..])));
-            assert_eq!(engine.get(space, &[1]).expect("read").as_deref(), Some(&[2][..]));
+            assert_eq!(engine.get(keyspace, &[1]).expect("read").as_deref(), Some(&[2][..]));
         }
     }
 }

@@ -20,7 +20,7 @@ mod write;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engine::{Batch, Space};
+use engine::{Batch, Keyspace};
 use types::Revision;
 
 use self::overlay::Overlay;
@@ -55,8 +55,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// The key spaces that the engine must be opened with.
-    pub const SPACES: &'static [Space] = &[
+    /// The keyspaces that the engine must be opened with.
+    pub const KEYSPACES: &'static [Keyspace] = &[
         layout::KEYS,
         layout::HISTORY,
         layout::LEASES,
@@ -64,7 +64,7 @@ impl Store {
         layout::ALARMS,
         layout::LEASE_CLEANUPS,
         layout::META,
-        auth::SPACE,
+        auth::KEYSPACE,
     ];
 
     /// Applies a committed entry. Adds its rows to `batch`, which the caller writes.

@@ -26,7 +26,7 @@ pub(super) struct Version {
     /// The prefix of the key's rows: see [`key_prefix`](layout::key_prefix).
     pub(super) prefix: Bytes,
     pub(super) revision: Revision,
-    /// The row in the space `keys`.
+    /// The row in the keyspace `keys`.
     pub(super) row: (Bytes, Bytes),
     /// The key's latest version after this write; `None` if the key was deleted.
     pub(super) newest: Option<LatestVersion>,
@@ -47,7 +47,7 @@ pub(super) struct Overlay {
 }
 
 impl Overlay {
-    /// The written versions as rows of the space `keys`.
+    /// The written versions as rows of the keyspace `keys`.
     pub(super) fn rows(&self) -> &BTreeMap<Bytes, Bytes> {
         let rows = || self.written.iter().map(|version| version.row.clone()).collect();
         self.rows.get_or_init(rows)

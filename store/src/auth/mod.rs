@@ -23,4 +23,4 @@ pub use principal::{Entry, Principal};
 pub use state::Auth;
 
 pub(crate) use edit::Edit;
-pub(crate) use rows::{SPACE, load};
+pub(crate) use rows::{KEYSPACE, load};

@@ -8,14 +8,14 @@
 //! | `p` and a role's name | permissions: kind, key, range end as on the wire |
 
 use bytes::Bytes;
-use engine::{Batch, Read, Space};
+use engine::{Batch, Keyspace, Read};
 use types::KeyRange;
 
 use super::{Auth, state::Account};
 use crate::{PasswordHash, Permission, PermissionKind, Role, StoreError, User, layout::corrupt, varint};
 
 /// Users, roles and permissions.
-pub(crate) const SPACE: Space = Space::new("store-auth");
+pub(crate) const KEYSPACE: Keyspace = Keyspace::new("store-auth");
 
 const ENABLED: &[u8] = b"e";
 const REVISION: &[u8] = b"r";
@@ -24,20 +24,20 @@ const ROLE: u8 = b'p';
 
 /// Reads users and roles from an engine. An empty engine has none.
 pub(crate) fn load(engine: &impl Read) -> Result<Auth, StoreError> {
-    let malformed = |what| move || corrupt(SPACE, what);
+    let malformed = |what| move || corrupt(KEYSPACE, what);
     let mut auth = Auth::default();
     let mut users = Vec::new();
     let mut roles = Vec::new();
-    engine.walk(SPACE, |key, value| {
+    engine.walk(KEYSPACE, |key, value| {
         match key {
             ENABLED => auth.enabled = true,
             REVISION => {
-                let revision = value.try_into().map_err(|_| corrupt(SPACE, "malformed auth revision"))?;
+                let revision = value.try_into().map_err(|_| corrupt(KEYSPACE, "malformed auth revision"))?;
                 auth.revision = u64::from_be_bytes(revision);
             }
             [USER, name @ ..] => users.push(read_user(name, value).ok_or_else(malformed("malformed user"))?),
             [ROLE, name @ ..] => roles.push(read_role(name, value).ok_or_else(malformed("malformed role"))?),
-            _ => return Err(corrupt(SPACE, "unknown kind of row")),
+            _ => return Err(corrupt(KEYSPACE, "unknown kind of row")),
         }
         Ok(())
     })?;
@@ -60,14 +60,14 @@ impl Auth {
 
 pub(super) fn put_enabled(batch: &mut Batch, enabled: bool) {
     if enabled {
-        batch.put(SPACE, ENABLED, Bytes::new());
+        batch.put(KEYSPACE, ENABLED, Bytes::new());
     } else {
-        batch.delete(SPACE, ENABLED);
+        batch.delete(KEYSPACE, ENABLED);
     }
 }
 
 pub(super) fn put_revision(batch: &mut Batch, revision: u64) {
-    batch.put(SPACE, REVISION, Bytes::copy_from_slice(&revision.to_be_bytes()));
+    batch.put(KEYSPACE, REVISION, Bytes::copy_from_slice(&revision.to_be_bytes()));
 }
 
 pub(super) fn put_user(batch: &mut Batch, account: &Account) {
@@ -77,11 +77,11 @@ pub(super) fn put_user(batch: &mut Batch, account: &Account) {
     row.push(u8::from(user.no_password));
     put_bytes(&mut row, user.password_hash.as_bytes());
     user.roles.iter().for_each(|role| put_bytes(&mut row, role.as_bytes()));
-    batch.put(SPACE, named(USER, &user.name), row);
+    batch.put(KEYSPACE, named(USER, &user.name), row);
 }
 
 pub(super) fn delete_user(batch: &mut Batch, name: &str) {
-    batch.delete(SPACE, named(USER, name));
+    batch.delete(KEYSPACE, named(USER, name));
 }
 
 pub(super) fn put_role(batch: &mut Batch, role: &Role) {
@@ -96,11 +96,11 @@ pub(super) fn put_role(batch: &mut Batch, role: &Role) {
         put_bytes(&mut row, &key);
         put_bytes(&mut row, &end);
     }
-    batch.put(SPACE, named(ROLE, &role.name), row);
+    batch.put(KEYSPACE, named(ROLE, &role.name), row);
 }
 
 pub(super) fn delete_role(batch: &mut Batch, name: &str) {
-    batch.delete(SPACE, named(ROLE, name));
+    batch.delete(KEYSPACE, named(ROLE, name));
 }
 
 fn named(kind: u8, name: &str) -> Vec<u8> {

@@ -81,10 +81,10 @@ pub enum StoreError {
     #[error("storage engine failed")]
     Engine(#[from] engine::EngineError),
     /// A row cannot be decoded. The disk is corrupt, or a newer version wrote the row.
-    #[error("invalid row in key space {space}: {what}")]
+    #[error("invalid row in keyspace {keyspace}: {what}")]
     Corrupt {
-        /// The key space.
-        space: &'static str,
+        /// The keyspace.
+        keyspace: &'static str,
         /// What is wrong. Never contains data of the row.
         what: &'static str,
     },

@@ -1,4 +1,4 @@
-//! Row keys of the space `keys`: a user key and a revision.
+//! Row keys of the keyspace `keys`: a user key and a revision.
 //!
 //! Owns: the escaping that keeps the order of user keys.
 //!

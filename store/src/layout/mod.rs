@@ -1,8 +1,8 @@
-//! The storage format: the store's key spaces on the engine.
+//! The storage format: the store's keyspaces on the engine.
 //!
-//! Owns: the key spaces, the order of their keys, and their encoding.
+//! Owns: the keyspaces, the order of their keys, and their encoding.
 //!
-//! | space | key | value |
+//! | keyspace | key | value |
 //! |---|---|---|
 //! | keys | escaped user key; revision, descending | metadata and value: see [`Row`] |
 //! | history | revision; sub-revision | the written key and the superseded version: see [`HistoryRow`] |
@@ -12,7 +12,7 @@
 //! | cleanups | revision; lease id | progress of deleting the keys of a revoked lease: see [`LeaseCleanup`] |
 //! | meta | name | the applied compaction; the swept compaction |
 //!
-//! Users and roles have their own key space: see [`crate::auth`].
+//! Users and roles have their own keyspace: see [`crate::auth`].
 //!
 //! - All versions of a key are adjacent, newest first. So a read at any revision is one seek.
 //! - A key has at most one version per revision.
@@ -24,7 +24,7 @@ mod row;
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use engine::{Engine, Read, Space};
+use engine::{Engine, Keyspace, Read};
 use types::{LeaseId, Revision};
 
 pub(crate) use key::{
@@ -39,13 +39,13 @@ use crate::{
     varint,
 };
 
-pub(crate) const KEYS: Space = Space::new("store-keys");
-pub(crate) const HISTORY: Space = Space::new("store-history");
-pub(crate) const LEASES: Space = Space::new("store-leases");
-pub(crate) const ATTACHED: Space = Space::new("store-attached");
-pub(crate) const ALARMS: Space = Space::new("store-alarms");
-pub(crate) const LEASE_CLEANUPS: Space = Space::new("store-endings");
-pub(crate) const META: Space = Space::new("store-meta");
+pub(crate) const KEYS: Keyspace = Keyspace::new("store-keys");
+pub(crate) const HISTORY: Keyspace = Keyspace::new("store-history");
+pub(crate) const LEASES: Keyspace = Keyspace::new("store-leases");
+pub(crate) const ATTACHED: Keyspace = Keyspace::new("store-attached");
+pub(crate) const ALARMS: Keyspace = Keyspace::new("store-alarms");
+pub(crate) const LEASE_CLEANUPS: Keyspace = Keyspace::new("store-endings");
+pub(crate) const META: Keyspace = Keyspace::new("store-meta");
 
 pub(crate) const COMPACTED_KEY: &[u8] = b"compacted";
 pub(crate) const SWEPT_KEY: &[u8] = b"swept";
@@ -69,8 +69,8 @@ impl Compacted {
 }
 
 /// Creates the error for an invalid row.
-pub(crate) fn corrupt(space: Space, what: &'static str) -> StoreError {
-    StoreError::Corrupt { space: space.name(), what }
+pub(crate) fn corrupt(keyspace: Keyspace, what: &'static str) -> StoreError {
+    StoreError::Corrupt { keyspace: keyspace.name(), what }
 }
 
 /// The store's revision. It is that of the last write, unless the store was loaded from an export that was compacted at

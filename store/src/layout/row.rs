@@ -1,4 +1,4 @@
-//! The values of rows in the spaces `keys` and `history`.
+//! The values of rows in the keyspaces `keys` and `history`.
 //!
 //! Owns: the binary format of these values.
 //!
@@ -60,7 +60,7 @@ impl Meta {
     }
 }
 
-/// A value in the space `keys`: one version of a key.
+/// A value in the keyspace `keys`: one version of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Row<'a> {
     Put(Meta, &'a [u8]),
@@ -105,7 +105,7 @@ impl<'a> Row<'a> {
     }
 }
 
-/// A value in the space `history`: a key was put or deleted.
+/// A value in the keyspace `history`: a key was put or deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HistoryRow<'a> {
     pub(crate) key: &'a [u8],
@@ -147,14 +147,14 @@ impl<'a> HistoryRow<'a> {
 /// The two rows of one write, in a single buffer.
 #[derive(Debug)]
 pub(crate) struct EncodedWrite {
-    /// Key and value in the space `history`.
+    /// Key and value in the keyspace `history`.
     pub(crate) history: (Bytes, Bytes),
-    /// Key and value in the space `keys`.
+    /// Key and value in the keyspace `keys`.
     pub(crate) version: (Bytes, Bytes),
 }
 
 impl EncodedWrite {
-    /// Encodes the row key in the space `keys`, with capacity for the rest. Callers use it to look up the previous
+    /// Encodes the row key in the keyspace `keys`, with capacity for the rest. Callers use it to look up the previous
     /// version first.
     pub(crate) fn version_key(key: &[u8], revision: Revision, value_bytes: usize) -> Vec<u8> {
         // Enough unless the numbers are very large.

@@ -93,8 +93,8 @@ fn a_rejected_command_writes_nothing() {
         assert_eq!(fixture.run(Command::Txn(txn(vec![put_in("a"), op]))), Err(rejection));
     }
     assert_eq!(fixture.view().revision(), revision(1));
-    for &space in Store::SPACES {
-        assert_eq!(fixture.rows(space), [], "{}", space.name());
+    for &keyspace in Store::KEYSPACES {
+        assert_eq!(fixture.rows(keyspace), [], "{}", keyspace.name());
     }
 }
 

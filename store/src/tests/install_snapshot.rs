@@ -56,8 +56,8 @@ proptest! {
         prop_assert_eq!(fixture.hash_all().expect("readable"), other.hash_all().expect("readable"));
         fixture.sweep_all();
         other.sweep_all();
-        for &space in Store::SPACES {
-            prop_assert_eq!(fixture.rows(space), other.rows(space), "{}", space.name());
+        for &keyspace in Store::KEYSPACES {
+            prop_assert_eq!(fixture.rows(keyspace), other.rows(keyspace), "{}", keyspace.name());
         }
     }
 }

@@ -148,8 +148,8 @@ fn deleting_in_batches_leaves_the_same_rows_as_one_step() {
     slow.apply_without_cleanup(vec![Command::CleanUpLeases]);
     slow.apply_without_cleanup(vec![Command::CleanUpLeases, Command::CleanUpLeases]);
     slow.clean_up_leases();
-    for space in Store::SPACES {
-        assert_eq!(slow.rows(*space), quick.rows(*space), "{space:?}");
+    for keyspace in Store::KEYSPACES {
+        assert_eq!(slow.rows(*keyspace), quick.rows(*keyspace), "{keyspace:?}");
     }
     let deletes = quick
         .rows(layout::HISTORY)

@@ -22,7 +22,7 @@ mod sweeping;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{Batch, Durability, Engine, Options, Read, Space};
+use engine::{Batch, Durability, Engine, Keyspace, Options, Read};
 use tempfile::TempDir;
 use types::{KeyRange, LeaseId, Revision};
 
@@ -48,7 +48,7 @@ impl Fixture {
     }
 
     pub(crate) fn with_limits(limits: Limits) -> Self {
-        let parts = Parts::open(Engine::in_memory(Store::SPACES), &limits);
+        let parts = Parts::open(Engine::in_memory(Store::KEYSPACES), &limits);
         Self { dir: None, parts: Some(parts), limits }
     }
 
@@ -154,9 +154,9 @@ impl Fixture {
         while self.sweep() == Sweep::More {}
     }
 
-    /// All rows of a key space.
-    pub(crate) fn rows(&mut self, space: Space) -> Vec<(Vec<u8>, Vec<u8>)> {
-        self.parts().engine.rows(space).expect("readable")
+    /// All rows of a keyspace.
+    pub(crate) fn rows(&mut self, keyspace: Keyspace) -> Vec<(Vec<u8>, Vec<u8>)> {
+        self.parts().engine.rows(keyspace).expect("readable")
     }
 
     /// The current keys of a range, as `key=value`.
@@ -197,10 +197,10 @@ impl Fixture {
     /// Copies all rows to a new engine.
     pub(crate) fn copy_engine(&self) -> Engine {
         let from = self.engine();
-        let copy = Engine::in_memory(Store::SPACES);
+        let copy = Engine::in_memory(Store::KEYSPACES);
         let mut batch = Batch::new();
-        for &space in Store::SPACES {
-            from.rows(space).expect("readable").into_iter().for_each(|(key, value)| batch.put(space, key, value));
+        for &keyspace in Store::KEYSPACES {
+            from.rows(keyspace).expect("readable").into_iter().for_each(|(key, value)| batch.put(keyspace, key, value));
         }
         copy.write(batch, Durability::Buffered).expect("the engine works");
         copy
@@ -221,7 +221,7 @@ impl Parts {
 }
 
 fn open(dir: &TempDir) -> Engine {
-    Engine::open(dir.path(), Store::SPACES, &Options::default()).expect("the directory is free")
+    Engine::open(dir.path(), Store::KEYSPACES, &Options::default()).expect("the directory is free")
 }
 
 pub(crate) fn text(kv: &KeyValue) -> String {

@@ -42,8 +42,8 @@ proptest! {
             }
         }
         for _ in 0..2 {
-            for &space in Store::SPACES {
-                prop_assert_eq!(one.rows(space), other.rows(space), "{}", space.name());
+            for &keyspace in Store::KEYSPACES {
+                prop_assert_eq!(one.rows(keyspace), other.rows(keyspace), "{}", keyspace.name());
             }
             one.sweep_all();
             other.sweep_all();

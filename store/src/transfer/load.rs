@@ -87,13 +87,13 @@ impl std::fmt::Debug for Load<'_> {
 }
 
 impl<'a> Load<'a> {
-    /// Starts loading into an engine whose key spaces of the store are all empty.
+    /// Starts loading into an engine whose keyspaces of the store are all empty.
     ///
     /// # Errors
     /// [`LoadError::NotEmpty`]; [`LoadError::Store`] if the engine fails.
     pub fn new(engine: &'a Engine) -> Result<Self, LoadError> {
-        for &space in crate::Store::SPACES {
-            let mut cursor = engine.cursor(space)?;
+        for &keyspace in crate::Store::KEYSPACES {
+            let mut cursor = engine.cursor(keyspace)?;
             cursor.seek(&[]);
             if cursor.entry().is_some() {
                 return Err(LoadError::NotEmpty);

@@ -20,7 +20,7 @@ fn revision(value: i64) -> Revision {
 
 fn moved(from: &Engine) -> (Engine, Loaded) {
     let pinned = from.snapshot();
-    let to = Engine::in_memory(Store::SPACES);
+    let to = Engine::in_memory(Store::KEYSPACES);
     let export = Export::new(&pinned).expect("readable");
     let mut load = Load::new(&to).expect("empty");
     for lease in export.leases().expect("readable") {
@@ -88,8 +88,8 @@ proptest! {
             fixture.run(command).ok();
         }
         let mut moved = Fixture::on(moved(&fixture.engine()).0);
-        for &space in Store::SPACES {
-            prop_assert_eq!(moved.rows(space), fixture.rows(space), "{}", space.name());
+        for &keyspace in Store::KEYSPACES {
+            prop_assert_eq!(moved.rows(keyspace), fixture.rows(keyspace), "{}", keyspace.name());
         }
     }
 }
@@ -111,7 +111,7 @@ fn delete(key: &'static str, at: i64, sub_revision: u32) -> KeyWrite {
 }
 
 fn loaded(key_writes: &[KeyWrite], compacted: Option<i64>) -> Result<(Engine, Loaded), LoadError> {
-    let engine = Engine::in_memory(Store::SPACES);
+    let engine = Engine::in_memory(Store::KEYSPACES);
     let mut load = Load::new(&engine)?;
     let ttl = std::time::Duration::from_secs(9);
     load.lease(&crate::Lease { id: LeaseId::new(1).expect("not 0"), ttl, remaining: None })?;

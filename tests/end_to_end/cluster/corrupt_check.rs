@@ -4,22 +4,22 @@ use std::path::Path;
 
 use ca::Ledger;
 use client::{Get, Put};
-use engine::{Batch, Durability, EngineDir, Options, Read, Space};
+use engine::{Batch, Durability, EngineDir, Keyspace, Options, Read};
 use harness::{Cluster, eventually};
 use store::Store;
 
 /// Replaces `from` by `to`, of equal length, in all keys and values of a stopped member. The checksums stay right.
 pub(super) fn rewrite(data: &Path, from: &[u8], to: &[u8]) {
-    let spaces = [Store::SPACES, Ledger::SPACES, &[Space::new("raft")]].concat();
-    let engine_dir = EngineDir::open(&data.join("state"), &spaces, &Options::default()).unwrap();
+    let keyspaces = [Store::KEYSPACES, Ledger::KEYSPACES, &[Keyspace::new("raft")]].concat();
+    let engine_dir = EngineDir::open(&data.join("state"), &keyspaces, &Options::default()).unwrap();
     let engine = engine_dir.engine();
     let mut batch = Batch::new();
     let mut rewritten = 0;
-    for &space in Store::SPACES {
-        for (key, mut value) in engine.rows(space).unwrap() {
+    for &keyspace in Store::KEYSPACES {
+        for (key, mut value) in engine.rows(keyspace).unwrap() {
             if let Some(at) = value.windows(from.len()).position(|part| part == from) {
                 value[at..at + to.len()].copy_from_slice(to);
-                batch.put(space, key, value);
+                batch.put(keyspace, key, value);
                 rewritten += 1;
             }
         }

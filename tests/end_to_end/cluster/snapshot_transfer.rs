@@ -13,7 +13,7 @@ const STATE_BYTES: u64 = (KEYS * VALUE_BYTES) as u64;
 /// How often the receiver is killed during the transfer.
 const KILLS: usize = 3;
 
-/// Bytes received of an incomplete checkpoint.
+/// Bytes received of an incomplete snapshot.
 fn incoming_bytes(data: &Path) -> u64 {
     let Ok(snapshots) = fs::read_dir(data.join("state/incoming")) else { return 0 };
     let files = snapshots.flatten().filter_map(|snapshot| fs::read_dir(snapshot.path()).ok()).flatten().flatten();
@@ -41,13 +41,13 @@ async fn a_killed_receiver_resumes_the_snapshot_transfer_after_a_restart() {
     for kill in 0..KILLS {
         cluster.spawn(receiver);
         let more = || async { Some(incoming_bytes(&data)).filter(|bytes| *bytes > kept) };
-        kept = eventually(&format!("more than {kept} bytes of the checkpoint"), more).await;
+        kept = eventually(&format!("more than {kept} bytes of the snapshot"), more).await;
         cluster.kill(receiver);
         let left = incoming_bytes(&data);
         assert!(left >= kept, "{left} of {kept} bytes were kept after kill {kill}");
         kept = left;
     }
-    assert!(kept < STATE_BYTES, "the checkpoint was complete before the last kill: {kept} bytes");
+    assert!(kept < STATE_BYTES, "the snapshot was complete before the last kill: {kept} bytes");
     cluster.start(receiver).await;
     let same = || async {
         let mut hashes = Vec::new();
@@ -58,5 +58,5 @@ async fn a_killed_receiver_resumes_the_snapshot_transfer_after_a_restart() {
     };
     eventually("equal hashes", same).await;
     let log = cluster.member_mut(receiver).process().unwrap().log();
-    assert!(log.contains("installed a checkpoint from another member"), "{log}");
+    assert!(log.contains("installed a snapshot from another member"), "{log}");
 }

@@ -8,7 +8,7 @@ use proto::envoy::{
         listener::v3::Listener,
     },
     extensions::{
-        filters::listener::proxy_protocol::v3::ProxyProtocol as HeaderFilter,
+        filters::listener::proxy_protocol::v3::ProxyProtocol,
         transport_sockets::proxy_protocol::v3::ProxyProtocolUpstreamTransport,
     },
 };
@@ -22,7 +22,7 @@ use super::{
 
 /// Makes a listener parse the header before anything else.
 pub(super) fn expect(listener: &mut Listener) {
-    let filter = listener_filter("envoy.filters.listener.proxy_protocol", any(&HeaderFilter::default()));
+    let filter = listener_filter("envoy.filters.listener.proxy_protocol", any(&ProxyProtocol::default()));
     listener.listener_filters.insert(0, filter);
 }
 

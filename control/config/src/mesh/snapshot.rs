@@ -45,7 +45,7 @@ pub struct Snapshot {
     /// The stored resources that cannot be decoded. `kinds` has their substitutes.
     unreadable: Arc<BTreeMap<Key, Unreadable>>,
     /// What members of earlier releases cannot decode, by their IDs.
-    pub schema_gaps: Arc<BTreeMap<String, SchemaSkew>>,
+    pub schema_skews: Arc<BTreeMap<String, SchemaSkew>>,
     /// The `MeshConfig`, from one of its resources.
     pub mesh_config: Arc<MeshConfig>,
 }
@@ -61,7 +61,7 @@ impl Snapshot {
             jwks: Arc::default(),
             domain: ClusterDomain::default(),
             unreadable: Arc::default(),
-            schema_gaps: Arc::default(),
+            schema_skews: Arc::default(),
             mesh_config: Arc::default(),
         }
     }

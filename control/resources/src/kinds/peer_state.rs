@@ -44,6 +44,6 @@ impl ConfigKind for PeerState {
 
     const IS_IMPORTED: bool = true;
 
-    /// The link checks what a peer sends before it stores it.
+    /// The peering stream checks what a peer sends before it stores it.
     fn validate(&self, _check: &mut Check) {}
 }

@@ -24,7 +24,7 @@ struct TestMember {
 }
 
 fn disk() -> Engine {
-    Engine::in_memory(log::SPACES)
+    Engine::in_memory(log::KEYSPACES)
 }
 
 impl TestMember {
@@ -87,7 +87,7 @@ async fn one_and_a_copy() -> (TestMember, TestMember, Engine) {
     let one = TestMember::start(1, &disk());
     let right = disk();
     TestMember::start(2, &right).shutdown().await;
-    let older = copy(&right, log::SPACES);
+    let older = copy(&right, log::KEYSPACES);
     let two = TestMember::start(2, &right);
     two.call(&one).await.unwrap();
     two.shutdown().await;

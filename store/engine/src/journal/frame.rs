@@ -7,7 +7,7 @@
 //! crc      4  CRC-32C of the rows
 //! check    4  CRC-32C of the four fields above
 //! zeros    4
-//! rows        each: kind (1 byte), then length-prefixed: name of the key space, key, and the fields of that kind
+//! rows        each: kind (1 byte), then length-prefixed: name of the keyspace, key, and the fields of that kind
 //! zeros       padding to a multiple of 32, so that a header never crosses a sector boundary
 //! ```
 //! Numbers are little-endian.
@@ -39,26 +39,26 @@ pub(super) struct Frame<'a> {
 pub(super) enum Row<'a> {
     /// `offset` is the value's position, relative to [`Frame::offset`].
     Put {
-        space: &'a [u8],
+        keyspace: &'a [u8],
         key: &'a [u8],
         value: &'a [u8],
         offset: u64,
     },
     Delete {
-        space: &'a [u8],
+        keyspace: &'a [u8],
         key: &'a [u8],
     },
     DeleteRange {
-        space: &'a [u8],
+        keyspace: &'a [u8],
         from: &'a [u8],
         to: &'a [u8],
     },
 }
 
 impl Row<'_> {
-    pub(super) fn space(&self) -> &[u8] {
+    pub(super) fn keyspace(&self) -> &[u8] {
         match self {
-            Self::Put { space, .. } | Self::Delete { space, .. } | Self::DeleteRange { space, .. } => space,
+            Self::Put { keyspace, .. } | Self::Delete { keyspace, .. } | Self::DeleteRange { keyspace, .. } => keyspace,
         }
     }
 }
@@ -123,7 +123,7 @@ pub(super) fn encode(
             Write::Delete(_, key) => (DELETE, key, None),
             Write::DeleteRange(_, from, to) => (DELETE_RANGE, from, Some(to)),
         };
-        let name = write.space().name().as_bytes();
+        let name = write.keyspace().name().as_bytes();
         buffer.put_u8(kind);
         buffer.put_u8(u8::try_from(name.len()).map_err(|_| too_large())?);
         buffer.put_slice(name);
@@ -180,18 +180,18 @@ impl<'a> Frame<'a> {
         let mut rest = self.rows;
         while !rest.is_empty() {
             let (&[kind, name], after) = rest.split_first_chunk()?;
-            let (space, after) = after.split_at_checked(name.into())?;
+            let (keyspace, after) = after.split_at_checked(name.into())?;
             let (key, after) = take(after)?;
             let (row, after) = match kind {
                 PUT => {
                     let (value, after) = take(after)?;
                     let offset = (self.rows.len() - after.len() - value.len()) as u64;
-                    (Row::Put { space, key, value, offset }, after)
+                    (Row::Put { keyspace, key, value, offset }, after)
                 }
-                DELETE => (Row::Delete { space, key }, after),
+                DELETE => (Row::Delete { keyspace, key }, after),
                 DELETE_RANGE => {
                     let (to, after) = take(after)?;
-                    (Row::DeleteRange { space, from: key, to }, after)
+                    (Row::DeleteRange { keyspace, from: key, to }, after)
                 }
                 _ => return None,
             };

@@ -4,14 +4,14 @@ use std::{fs, sync::LazyLock};
 
 use super::*;
 
-const LOG: Space = Space::new("log");
-const META: Space = Space::new("meta");
+const LOG: Keyspace = Keyspace::new("log");
+const META: Keyspace = Keyspace::new("meta");
 /// Small, so that the sample has several segments.
 const SEGMENT_BYTES: u64 = 512;
 /// Bytes of one mutation: two for the position, one for the new value.
 const MUTATION_BYTES: usize = 3;
 
-type Rows = Vec<(Space, Vec<u8>, Vec<u8>)>;
+type Rows = Vec<(Keyspace, Vec<u8>, Vec<u8>)>;
 
 /// The files of a journal with puts, overwrites, deletes and range deletes.
 static SAMPLE: LazyLock<Vec<(String, Vec<u8>)>> = LazyLock::new(|| {
@@ -87,11 +87,11 @@ pub fn journal(bytes: &[u8]) {
 
 fn rows(journal: &Journal) -> Rows {
     let mut rows = Vec::new();
-    for space in [LOG, META] {
-        let mut cursor = journal.cursor(space).expect("the space exists");
+    for keyspace in [LOG, META] {
+        let mut cursor = journal.cursor(keyspace).expect("the keyspace exists");
         cursor.seek(&[]);
         while let Some((key, value)) = cursor.entry() {
-            rows.push((space, key.to_vec(), value.to_vec()));
+            rows.push((keyspace, key.to_vec(), value.to_vec()));
             cursor.next();
         }
         cursor.status().expect("an opened journal is intact");

@@ -12,17 +12,17 @@ use proptest::{collection::vec, prelude::*};
 
 use super::*;
 
-const LOG: Space = Space::new("log");
-const META: Space = Space::new("meta");
+const LOG: Keyspace = Keyspace::new("log");
+const META: Keyspace = Keyspace::new("meta");
 const SMALL_BYTES: u64 = 4096;
 
 fn open(dir: &Path) -> Result<Journal, EngineError> {
     Journal::with_segments(dir, &[LOG, META], SMALL_BYTES)
 }
 
-fn put(journal: &Journal, space: Space, key: u64, value: &[u8]) {
+fn put(journal: &Journal, keyspace: Keyspace, key: u64, value: &[u8]) {
     let mut batch = Batch::new();
-    batch.put(space, key.to_be_bytes().to_vec(), value.to_vec());
+    batch.put(keyspace, key.to_be_bytes().to_vec(), value.to_vec());
     journal.write(batch).expect("written");
 }
 
@@ -32,8 +32,8 @@ fn purge(journal: &Journal, to: u64) {
     journal.write(batch).expect("written");
 }
 
-fn keys(journal: &Journal, space: Space) -> Vec<u64> {
-    let mut cursor = journal.cursor(space).expect("the space exists");
+fn keys(journal: &Journal, keyspace: Keyspace) -> Vec<u64> {
+    let mut cursor = journal.cursor(keyspace).expect("the keyspace exists");
     let mut keys = Vec::new();
     cursor.seek(&[]);
     while let Some((key, _)) = cursor.entry() {
@@ -196,7 +196,7 @@ fn a_value_corrupted_while_the_journal_is_open_is_not_returned() {
     file.write_all_at(b"x", 1000).expect("corrupted");
     let error = journal.get(LOG, &0_u64.to_be_bytes()).expect_err("corrupt");
     assert!(error.is_corruption(), "{error}");
-    let mut cursor = journal.cursor(LOG).expect("the space exists");
+    let mut cursor = journal.cursor(LOG).expect("the keyspace exists");
     cursor.seek(&[]);
     assert_eq!(cursor.entry(), None);
     assert!(cursor.status().expect_err("corrupt").is_corruption());

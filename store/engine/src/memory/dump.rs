@@ -1,6 +1,6 @@
 //! The content of an in-memory engine as bytes, for a checkpoint.
 //!
-//! For each key space: its name, its number of keys, and each key with its value. Lengths and counts are 4 bytes,
+//! For each keyspace: its name, its number of keys, and each key with its value. Lengths and counts are 4 bytes,
 //! big-endian.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -10,14 +10,14 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::{Keys, Memory};
 use types::Bug;
 
-use crate::{EngineError, Space};
+use crate::{EngineError, Keyspace};
 
 impl Memory {
     /// Encodes the current content.
     pub(crate) fn dump(&self) -> Bytes {
         let mut out = BytesMut::new();
-        for (space, keys) in self.all() {
-            put(&mut out, space.name().as_bytes());
+        for (keyspace, keys) in self.all() {
+            put(&mut out, keyspace.name().as_bytes());
             out.put_u32(length(keys.len()));
             for (key, value) in &*keys {
                 put(&mut out, key);
@@ -27,23 +27,24 @@ impl Memory {
         out.freeze()
     }
 
-    /// Creates an engine with these key spaces from encoded content.
-    pub(crate) fn load(dump: &Bytes, spaces: &[Space]) -> Result<Self, EngineError> {
+    /// Creates an engine with these keyspaces from encoded content.
+    pub(crate) fn load(dump: &Bytes, keyspaces: &[Keyspace]) -> Result<Self, EngineError> {
         let truncated = || EngineError::checkpoint("memory", "the data is truncated");
-        let mut loaded: BTreeMap<Space, Arc<Keys>> = spaces.iter().map(|&space| (space, Arc::default())).collect();
+        let mut loaded: BTreeMap<Keyspace, Arc<Keys>> =
+            keyspaces.iter().map(|&keyspace| (keyspace, Arc::default())).collect();
         let mut rest = dump.clone();
         while rest.has_remaining() {
             let name = take(&mut rest).ok_or_else(truncated)?;
-            let space = spaces.iter().find(|space| space.name().as_bytes() == name);
-            let space = *space.ok_or_else(|| EngineError::checkpoint("memory", "unknown key space"))?;
+            let keyspace = keyspaces.iter().find(|keyspace| keyspace.name().as_bytes() == name);
+            let keyspace = *keyspace.ok_or_else(|| EngineError::checkpoint("memory", "unknown keyspace"))?;
             let mut keys = Keys::new();
             for _ in 0..rest.try_get_u32().map_err(|_| truncated())? {
                 let key = take(&mut rest).ok_or_else(truncated)?;
                 keys.insert(key, take(&mut rest).ok_or_else(truncated)?);
             }
-            loaded.insert(space, Arc::new(keys));
-            if Bug::SnapshotTruncated.is_injected() && space.name().ends_with("history") {
-                loaded.insert(space, Arc::default());
+            loaded.insert(keyspace, Arc::new(keys));
+            if Bug::SnapshotTruncated.is_injected() && keyspace.name().ends_with("history") {
+                loaded.insert(keyspace, Arc::default());
             }
         }
         Ok(Self::of(loaded))

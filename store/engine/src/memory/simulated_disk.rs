@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, fmt, future::Future, pin::Pin, sync::Arc};
 use parking_lot::Mutex;
 
 use super::Keys;
-use crate::{Batch, Durability, Space};
+use crate::{Batch, Durability, Keyspace};
 
 type Wait = dyn Fn() -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync;
 
@@ -43,12 +43,12 @@ pub(crate) struct SimulatedDisk {
 
 #[derive(Debug)]
 struct DiskState {
-    synced: BTreeMap<Space, Arc<Keys>>,
+    synced: BTreeMap<Keyspace, Arc<Keys>>,
     since: Vec<Batch>,
 }
 
 impl SimulatedDisk {
-    pub(crate) fn new(synced: BTreeMap<Space, Arc<Keys>>, latency: DiskLatency) -> Self {
+    pub(crate) fn new(synced: BTreeMap<Keyspace, Arc<Keys>>, latency: DiskLatency) -> Self {
         Self { latency, state: Mutex::new(DiskState { synced, since: Vec::new() }) }
     }
 
@@ -73,7 +73,7 @@ impl SimulatedDisk {
     }
 
     /// Simulates a power loss that keeps the first `kept` unsynced batches. Returns what is left.
-    pub(crate) fn crash(&self, kept: usize) -> BTreeMap<Space, Arc<Keys>> {
+    pub(crate) fn crash(&self, kept: usize) -> BTreeMap<Keyspace, Arc<Keys>> {
         let mut state = self.state.lock();
         state.sync(kept);
         state.since.clear();
@@ -86,7 +86,7 @@ impl DiskState {
     fn sync(&mut self, count: usize) {
         let count = count.min(self.since.len());
         for write in self.since.drain(..count).flat_map(|batch| batch.writes) {
-            if let Some(keys) = self.synced.get_mut(&write.space()) {
+            if let Some(keys) = self.synced.get_mut(&write.keyspace()) {
                 write.perform(Arc::make_mut(keys));
             }
         }
@@ -98,11 +98,11 @@ mod tests {
     use crate::{
         Batch, DiskLatency,
         Durability::{self, Buffered, Synced},
-        Engine, ExecutionMode, Read, Space,
+        Engine, ExecutionMode, Keyspace, Read,
     };
 
-    const A: Space = Space::new("a");
-    const B: Space = Space::new("b");
+    const A: Keyspace = Keyspace::new("a");
+    const B: Keyspace = Keyspace::new("b");
 
     fn engine() -> Engine {
         Engine::simulated(&[A, B], DiskLatency::new(|| Box::pin(async {})))
@@ -115,9 +115,9 @@ mod tests {
         engine.write(batch, durability).unwrap();
     }
 
-    /// The keys of both spaces, which must be equal.
+    /// The keys of both keyspaces, which must be equal.
     fn keys(engine: &Engine) -> Vec<Vec<u8>> {
-        let keys = |space| engine.rows(space).unwrap().into_iter().map(|(key, _)| key).collect::<Vec<_>>();
+        let keys = |keyspace| engine.rows(keyspace).unwrap().into_iter().map(|(key, _)| key).collect::<Vec<_>>();
         let [a, b] = [A, B].map(keys);
         assert_eq!(a, b);
         a

@@ -98,7 +98,7 @@ fn a_checkpoint_replaces_the_state_while_existing_readers_continue() {
 
         let before = to.dir.engine();
         put(&before, 7, 7);
-        let mut cursor = before.cursor(A).expect("the space exists");
+        let mut cursor = before.cursor(A).expect("the keyspace exists");
         let installed = to.dir.install_checkpoint(&receive_all(&checkpoint, &to.dir)).expect("installed");
         assert_eq!((value(&installed, 1), value(&installed, 7)), (Some(vec![1].into()), None));
         assert_eq!(value(&to.dir.engine(), 1), Some(vec![1].into()));
@@ -266,7 +266,8 @@ fn an_engine_dir_is_locked_by_one_process_and_is_not_itself_a_database() {
 #[test]
 fn a_checkpoint_of_a_newer_version_is_rejected_and_one_of_an_older_is_not() {
     let (dir, older) = (tempfile::tempdir().expect("a temporary directory"), tempfile::tempdir().expect("another"));
-    let newer = EngineDir::open(dir.path(), &[A, B, Space::new("c")], &Options::default()).expect("a free directory");
+    let newer =
+        EngineDir::open(dir.path(), &[A, B, Keyspace::new("c")], &Options::default()).expect("a free directory");
     let older = EngineDir::open(older.path(), &[A], &Options::default()).expect("a free directory");
     let test_dir = TestDir::on_disk();
     let checkpoint = newer.create_checkpoint().expect("made");
@@ -278,7 +279,7 @@ fn a_checkpoint_of_a_newer_version_is_rejected_and_one_of_an_older_is_not() {
         .dir
         .install_checkpoint(&receive_all(&older.create_checkpoint().expect("made"), &test_dir.dir))
         .expect("installed");
-    installed.write(batch(&Step::Put(false, 1, 1)), Durability::Buffered).expect("space b was made");
+    installed.write(batch(&Step::Put(false, 1, 1)), Durability::Buffered).expect("keyspace b was made");
 }
 
 /// A part that is an SST file.
@@ -296,7 +297,7 @@ pub(super) fn flip(path: &Path, at: u64) {
 }
 
 fn contents(engine: &Engine) -> [Vec<(Vec<u8>, Vec<u8>)>; 2] {
-    [A, B].map(|space| forward(engine, space, &[]))
+    [A, B].map(|keyspace| forward(engine, keyspace, &[]))
 }
 
 proptest! {

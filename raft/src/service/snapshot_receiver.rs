@@ -1,9 +1,9 @@
-//! Receives checkpoints of the state from other members.
+//! Receives snapshots of the state from other members.
 //!
-//! - One checkpoint is received at a time. A new offer cancels the previous transfer, whose sender may be gone. An
+//! - One snapshot is received at a time. A new offer cancels the previous transfer, whose sender may be gone. An
 //!   invalid chunk ends the transfer too. What was received before stays for the next attempt.
-//! - Checkpoints are written without blocking the async threads.
-//! - openraft decides whether a complete checkpoint is still needed. An older one changes nothing.
+//! - Snapshots are written without blocking the async threads.
+//! - openraft decides whether a complete snapshot is still needed. An older one changes nothing.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,10 +18,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
 use crate::{
-    CheckpointPart, CheckpointReceiver, Config,
+    Config, SnapshotPart, SnapshotReceiver,
     codec::Record,
     peer::{Rejection, wire},
-    types::{ReceivedCheckpoint, Snapshot, SnapshotContent, SnapshotMeta, Vote},
+    types::{ReceivedSnapshot, Snapshot, SnapshotContent, SnapshotMeta, Vote},
 };
 
 /// Limits for the number of parts in an offer, and for the length of their names.
@@ -31,21 +31,21 @@ const NAME_BYTES_MAX: usize = 1_024;
 /// Without a chunk for this long, the sender counts as gone.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Ensures that only one checkpoint is received at a time.
-pub(crate) struct CheckpointSlot {
+/// Ensures that only one snapshot is received at a time.
+pub(crate) struct SnapshotSlot {
     semaphore: Arc<Semaphore>,
     /// Cancels the current transfer.
     end: Mutex<CancellationToken>,
-    /// Where checkpoints are written.
+    /// Where snapshots are written.
     pub(super) execution_mode: ExecutionMode,
 }
 
-impl CheckpointSlot {
+impl SnapshotSlot {
     pub(crate) fn new(execution_mode: ExecutionMode) -> Self {
         Self { semaphore: Arc::new(Semaphore::new(1)), end: Mutex::default(), execution_mode }
     }
 
-    /// Cancels the current transfer, and waits until the slot is free. Fails if the other checkpoint is being installed.
+    /// Cancels the current transfer, and waits until the slot is free. Fails if the other snapshot is being installed.
     /// The new transfer must end when the token is cancelled.
     pub(super) async fn acquire(
         &self,
@@ -55,25 +55,25 @@ impl CheckpointSlot {
         std::mem::replace(&mut *self.end.lock(), token.clone()).cancel();
         match timeout(request_timeout, Arc::clone(&self.semaphore).acquire_owned()).await {
             Ok(Ok(permit)) => Ok((permit, token)),
-            Ok(Err(_)) | Err(_) => Err(Status::unavailable("another checkpoint is being installed")),
+            Ok(Err(_)) | Err(_) => Err(Status::unavailable("another snapshot is being installed")),
         }
     }
 }
 
 /// What another member offers to send.
-pub(crate) struct CheckpointOffer {
+pub(crate) struct SnapshotOffer {
     pub(super) vote: Vote,
     pub(super) record: Record,
     pub(super) id: String,
-    pub(super) parts: Vec<CheckpointPart>,
+    pub(super) parts: Vec<SnapshotPart>,
 }
 
-impl CheckpointOffer {
+impl SnapshotOffer {
     pub(crate) fn read(offer: pb::SnapshotOffer) -> Result<Self, Rejection> {
         let vote = wire::vote_from_wire(offer.vote)?;
         let record = wire::record_from_wire(offer.record)?;
         let parts: Vec<_> =
-            offer.parts.into_iter().map(|part| CheckpointPart { name: part.name, bytes: part.bytes }).collect();
+            offer.parts.into_iter().map(|part| SnapshotPart { name: part.name, bytes: part.bytes }).collect();
         let names = parts.iter().map(|part| &part.name).chain([&offer.id]);
         if parts.len() > PARTS_MAX || names.into_iter().any(|name| name.is_empty() || name.len() > NAME_BYTES_MAX) {
             return Err(Rejection::Invalid(wire::InvalidMessage::Inconsistent("parts")));
@@ -88,29 +88,29 @@ impl CheckpointOffer {
         Ok(Self { vote, record, id: offer.id, parts })
     }
 
-    /// The received checkpoint as a snapshot for openraft.
-    pub(super) fn snapshot(self, received: ReceivedCheckpoint) -> (Vote, Snapshot) {
+    /// The received snapshot in openraft's types.
+    pub(super) fn snapshot(self, received: ReceivedSnapshot) -> (Vote, Snapshot) {
         let meta = SnapshotMeta {
             last_log_id: self.record.applied,
             last_membership: self.record.member_set.membership.clone(),
         };
-        (self.vote, Snapshot { meta, snapshot: SnapshotContent::Checkpoint(received) })
+        (self.vote, Snapshot { meta, snapshot: SnapshotContent::Received(received) })
     }
 }
 
-/// Receives all chunks, and checks that the checkpoint is complete.
+/// Receives all chunks, and checks that the snapshot is complete.
 pub(super) async fn receive_chunks(
-    parts: &[CheckpointPart],
-    mut received: ReceivedCheckpoint,
+    parts: &[SnapshotPart],
+    mut received: ReceivedSnapshot,
     requests: &mut Streaming<pb::InstallSnapshotRequest>,
     end: &CancellationToken,
-) -> Result<ReceivedCheckpoint, Status> {
+) -> Result<ReceivedSnapshot, Status> {
     use pb::install_snapshot_request::Step;
     loop {
         let request = end.run_until_cancelled(timeout(IDLE_TIMEOUT, requests.message())).await;
-        let request = request.ok_or_else(|| Status::aborted("another checkpoint transfer has started"))?;
-        let request = request.map_err(|_| Status::deadline_exceeded("the transfer of the checkpoint stalled"))??;
-        let request = request.ok_or_else(|| Status::aborted("the transfer of the checkpoint ended prematurely"))?;
+        let request = request.ok_or_else(|| Status::aborted("another snapshot transfer has started"))?;
+        let request = request.map_err(|_| Status::deadline_exceeded("the transfer of the snapshot stalled"))??;
+        let request = request.ok_or_else(|| Status::aborted("the transfer of the snapshot ended prematurely"))?;
         match request.step {
             Some(Step::Chunk(chunk)) => received = write_chunk(parts, received, chunk).await?,
             Some(Step::End(pb::SnapshotEnd {})) => return finish(parts.to_vec(), received).await,
@@ -122,14 +122,14 @@ pub(super) async fn receive_chunks(
 }
 
 async fn write_chunk(
-    parts: &[CheckpointPart],
-    received: ReceivedCheckpoint,
+    parts: &[SnapshotPart],
+    received: ReceivedSnapshot,
     chunk: pb::SnapshotChunk,
-) -> Result<ReceivedCheckpoint, Status> {
+) -> Result<ReceivedSnapshot, Status> {
     let invalid = |what| Rejection::Invalid(wire::InvalidMessage::Inconsistent(what)).status();
     let part = parts.get(chunk.part as usize).ok_or_else(|| invalid("part"))?.clone();
     let ends_at = chunk.offset.checked_add(chunk.data.len() as u64);
-    if chunk.data.is_empty() || chunk.data.len() > Config::CHECKPOINT_CHUNK_BYTES_MAX || ends_at > Some(part.bytes) {
+    if chunk.data.is_empty() || chunk.data.len() > Config::SNAPSHOT_CHUNK_BYTES_MAX || ends_at > Some(part.bytes) {
         return Err(invalid("chunk"));
     }
     if crc32fast::hash(&chunk.data) != chunk.checksum {
@@ -144,7 +144,7 @@ async fn write_chunk(
     .await
 }
 
-async fn finish(parts: Vec<CheckpointPart>, received: ReceivedCheckpoint) -> Result<ReceivedCheckpoint, Status> {
+async fn finish(parts: Vec<SnapshotPart>, received: ReceivedSnapshot) -> Result<ReceivedSnapshot, Status> {
     run_blocking(received, move |receiver| {
         if let Some(short) = parts.iter().find(|part| receiver.received_bytes(part) != part.bytes) {
             return Err(Status::aborted(format!("part {} is not complete", short.name)));
@@ -155,9 +155,9 @@ async fn finish(parts: Vec<CheckpointPart>, received: ReceivedCheckpoint) -> Res
 }
 
 async fn run_blocking(
-    mut received: ReceivedCheckpoint,
-    work: impl FnOnce(&mut dyn CheckpointReceiver) -> Result<(), Status> + Send + 'static,
-) -> Result<ReceivedCheckpoint, Status> {
+    mut received: ReceivedSnapshot,
+    work: impl FnOnce(&mut dyn SnapshotReceiver) -> Result<(), Status> + Send + 'static,
+) -> Result<ReceivedSnapshot, Status> {
     let done = received.execution_mode.run_blocking(move || {
         work(&mut *received.receiver)?;
         Ok(received)
@@ -167,9 +167,9 @@ async fn run_blocking(
 
 /// How much of each part is already there.
 pub(super) async fn received_bytes(
-    parts: Vec<CheckpointPart>,
-    received: ReceivedCheckpoint,
-) -> Result<(Vec<u64>, ReceivedCheckpoint), Status> {
+    parts: Vec<SnapshotPart>,
+    received: ReceivedSnapshot,
+) -> Result<(Vec<u64>, ReceivedSnapshot), Status> {
     let counted = received.execution_mode.run_blocking(move || {
         let received_bytes = parts.iter().map(|part| received.receiver.received_bytes(part).min(part.bytes)).collect();
         (received_bytes, received)

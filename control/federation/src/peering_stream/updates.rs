@@ -27,7 +27,7 @@ use tonic::{Streaming, body::Body, codegen::http};
 use tower::util::MapResponse;
 use tracing::{info, warn};
 
-use super::{Link, LinkError, change};
+use super::{Peering, PeeringError, change};
 use crate::{
     HEARTBEAT, MESSAGE_BYTES_MAX, dial,
     error::{PeerCallError, UpdateRejection},
@@ -49,7 +49,7 @@ const REJECTIONS_MAX: usize = 16;
 const DECODE_LIMIT: DecodeLimit = DecodeLimit::of::<Update, ExportedService>(64 << 20);
 
 struct UpdateReceiver<'a> {
-    link: &'a Link<'a>,
+    peering: &'a Peering<'a>,
     /// By `NAMESPACE/NAME`.
     imports: BTreeMap<String, Import>,
     /// The sum of their [`Import::items`].
@@ -59,25 +59,28 @@ struct UpdateReceiver<'a> {
 }
 
 /// Watches the peer, and reconnects whenever the stream ends.
-pub(super) async fn follow(link: &Link<'_>) -> Result<Infallible, LinkError> {
-    let imports = read_imports(link.peer, &link.config.editor).await?;
+pub(super) async fn follow(peering: &Peering<'_>) -> Result<Infallible, PeeringError> {
+    let imports = read_imports(peering.peer, &peering.config.editor).await?;
     let items = imports.iter().map(|import| import.items).sum();
     let imports = imports.into_iter().map(|import| (import.service.clone(), import)).collect();
-    let mut receiver = UpdateReceiver { link, imports, items, rejections: BTreeMap::new() };
+    let mut receiver = UpdateReceiver { peering, imports, items, rejections: BTreeMap::new() };
     let mut backoff = RECONNECT;
     let mut failures = 0;
     let mut next_reason = Instant::now();
     loop {
         let reason = receiver.receive().await?;
-        if link.record.borrow().connected {
-            warn!(peer = link.peer.name(), reason, "lost the link to a peer cluster, keeping its last state");
+        if peering.status.borrow().connected {
+            warn!(
+                peer = peering.peer.name(),
+                reason, "lost the peering stream to a peer cluster, keeping its last state"
+            );
             backoff.reset();
             failures = 0;
         }
         // The errors of the first reconnects are more useful than that of the closed stream.
         if failures < FIRST_FAILURES || next_reason <= Instant::now() {
             next_reason = Instant::now() + REASON_INTERVAL;
-            change(&link.record, |record| (record.connected, record.problem) = (false, reason));
+            change(&peering.status, |status| (status.connected, status.last_error) = (false, reason));
         }
         failures += 1;
         backoff.sleep().await;
@@ -86,7 +89,7 @@ pub(super) async fn follow(link: &Link<'_>) -> Result<Infallible, LinkError> {
 
 impl UpdateReceiver<'_> {
     /// Reads one stream. Returns why it has ended.
-    async fn receive(&mut self) -> Result<String, LinkError> {
+    async fn receive(&mut self) -> Result<String, PeeringError> {
         let mut updates = match self.open().await {
             Ok(updates) => updates,
             Err(error) => return Ok(error.to_string()),
@@ -104,9 +107,9 @@ impl UpdateReceiver<'_> {
 
     async fn open(&self) -> Result<Streaming<Update>, PeerCallError> {
         let limit = |response: http::Response<Body>| response.map(|body| LimitedMessages::new(body, DECODE_LIMIT));
-        let mut client = PeeringClient::new(MapResponse::new(self.link.connect().await?, limit))
+        let mut client = PeeringClient::new(MapResponse::new(self.peering.connect().await?, limit))
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let trust = self.link.learned.borrow().trust.digest.clone();
+        let trust = self.peering.learned.borrow().trust.digest.clone();
         let services = self.imports.iter().map(|(name, import)| (name.clone(), import.digest.clone())).collect();
         dial::response_of(client.watch_updates(WatchUpdatesRequest { trust, services })).await
     }
@@ -114,11 +117,11 @@ impl UpdateReceiver<'_> {
     async fn apply(
         &mut self,
         Update { trust, topology, services, removed, ledger_size }: Update,
-    ) -> Result<(), LinkError> {
-        let link = self.link;
-        if !link.record.borrow().connected {
+    ) -> Result<(), PeeringError> {
+        let peering = self.peering;
+        if !peering.status.borrow().connected {
             info!(
-                peer = link.peer.name(),
+                peer = peering.peer.name(),
                 changed_services = services.len() + removed.len(),
                 "connected to a peer cluster"
             );
@@ -127,28 +130,31 @@ impl UpdateReceiver<'_> {
             let outcome = self.apply_trust(trust);
             if outcome.is_err() {
                 // Without a digest, the next stream gets them again.
-                change(&link.learned, |learned| (learned.suspended, learned.trust.digest) = (true, String::new()));
+                change(&peering.learned, |learned| (learned.suspended, learned.trust.digest) = (true, String::new()));
             }
             self.record_outcome("roots", outcome);
         }
         if let Some(topology) = topology {
             self.apply_topology(topology);
         }
-        link.commit(self.remove_services(&removed)).await?;
-        link.commit(self.apply_services(services)).await?;
-        change(&link.ledger_size, |size| *size = ledger_size);
+        peering.commit(self.remove_services(&removed)).await?;
+        peering.commit(self.apply_services(services)).await?;
+        change(&peering.ledger_size, |size| *size = ledger_size);
         // The time is stored with the next change only.
-        link.record.send_if_modified(|record| {
-            record.last_update_at = Some(now());
+        peering.status.send_if_modified(|status| {
+            status.last_update_at = Some(now());
             false
         });
-        let problem = self.rejections.first_key_value().map(|(part, reason)| format!("rejected its {part}: {reason}"));
-        change(&link.record, |record| (record.connected, record.problem) = (true, problem.unwrap_or_default()));
+        let last_error =
+            self.rejections.first_key_value().map(|(part, reason)| format!("rejected its {part}: {reason}"));
+        change(&peering.status, |status| {
+            (status.connected, status.last_error) = (true, last_error.unwrap_or_default())
+        });
         Ok(())
     }
 
     fn apply_trust(&self, trust: PeerTrust) -> Result<(), UpdateRejection> {
-        let Link { config, peer, learned, .. } = self.link;
+        let Peering { config, peer, learned, .. } = self.peering;
         if trust.encoded_len() > config.limits.peer_trust_bytes_max {
             return Err(UpdateRejection::TrustTooLarge);
         }
@@ -163,10 +169,10 @@ impl UpdateReceiver<'_> {
         let servers: Vec<_> = servers.into_iter().filter(|server| is_host_port(server)).take(ADDRESSES_MAX).collect();
         // A member that has just started does not know the servers yet.
         if !servers.is_empty() {
-            change(&self.link.learned, |learned| learned.servers = servers);
+            change(&self.peering.learned, |learned| learned.servers = servers);
         }
         let gateways = gateways.into_iter().filter(|gateway| is_host_port(&gateway.address)).take(ADDRESSES_MAX);
-        change(&self.link.advertised, |advertised| *advertised = gateways.collect());
+        change(&self.peering.advertised, |advertised| *advertised = gateways.collect());
     }
 
     fn remove_services(&mut self, names: &[String]) -> Vec<Change> {
@@ -194,12 +200,12 @@ impl UpdateReceiver<'_> {
     }
 
     fn apply_service(&mut self, name: &str, service: ExportedService) -> Result<Change, UpdateRejection> {
-        if !self.imports.contains_key(name) && self.imports.len() >= self.link.config.limits.peer_services_max {
+        if !self.imports.contains_key(name) && self.imports.len() >= self.peering.config.limits.peer_services_max {
             return Err(UpdateRejection::TooManyServices);
         }
-        let (import, put) = put_import(self.link.peer, service)?;
+        let (import, put) = put_import(self.peering.peer, service)?;
         let items = self.items - self.imports.get(name).map_or(0, |replaced| replaced.items) + import.items;
-        if items > self.items.max(self.link.config.limits.peer_service_items_max) {
+        if items > self.items.max(self.peering.config.limits.peer_service_items_max) {
             return Err(UpdateRejection::TooManyItems);
         }
         self.items = items;

@@ -16,7 +16,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Link, change};
+use super::{Peering, change};
 use crate::excerpt;
 
 /// Together, these mark an unreachable gateway within 1.5 s.
@@ -28,22 +28,22 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The locality of each gateway.
 type Resolved = BTreeMap<SocketAddr, String>;
 
-/// Keeps the gateways in the link's state up to date.
-pub(super) async fn probe_loop(link: &Link<'_>) -> Infallible {
+/// Keeps the gateways in the peering's state up to date.
+pub(super) async fn probe_loop(peering: &Peering<'_>) -> Infallible {
     let stored = |gateway: &Gateway| Some((gateway.address.parse().ok()?, gateway.locality.clone()));
     let (publish, mut resolved) =
-        watch::channel::<Resolved>(link.learned.borrow().gateways.iter().filter_map(stored).collect());
+        watch::channel::<Resolved>(peering.learned.borrow().gateways.iter().filter_map(stored).collect());
     let probing = async {
         loop {
             let addresses = resolved.borrow_and_update().clone();
             let gateways = join_all(addresses.into_iter().map(probe)).await;
-            change(&link.learned, |learned| learned.gateways = gateways);
+            change(&peering.learned, |learned| learned.gateways = gateways);
             let _either = timeout(PROBE_INTERVAL, resolved.changed()).await;
         }
     };
     tokio::select! {
         never = probing => never,
-        never = resolve_loop(link, &publish) => never,
+        never = resolve_loop(peering, &publish) => never,
     }
 }
 
@@ -52,9 +52,9 @@ async fn probe((address, locality): (SocketAddr, String)) -> Gateway {
     Gateway { address: address.to_string(), locality, unreachable: !matches!(connected, Ok(Ok(_))) }
 }
 
-async fn resolve_loop(link: &Link<'_>, publish: &watch::Sender<Resolved>) -> Infallible {
-    let declared = link.peer.addresses();
-    let mut advertised = link.advertised.subscribe();
+async fn resolve_loop(peering: &Peering<'_>, publish: &watch::Sender<Resolved>) -> Infallible {
+    let declared = peering.peer.addresses();
+    let mut advertised = peering.advertised.subscribe();
     let is_on_this_host = declared.servers.iter().all(|server| is_loopback(server));
     loop {
         let mut gateways = advertised.borrow_and_update().clone();

@@ -1,8 +1,8 @@
-//! The link to one peer: watches its updates, probes its gateways, checks its ledger, and stores the results.
+//! The peering with one cluster: watches its updates, probes its gateways, checks its ledger, and stores the results.
 //!
 //! - These parts run concurrently and share state by watch channels. So gateways are probed while the peer's servers
 //!   are down.
-//! - After a failure of the local store, the link restarts from the stored state.
+//! - After a failure of the local store, the peering restarts from the stored state.
 
 mod gateways;
 mod updates;
@@ -26,7 +26,7 @@ use tonic::transport::Channel;
 use tracing::{debug, error, warn};
 use types::RateLimiter;
 
-use crate::{Config, dial, error::PeerCallError, ledger::VerifiedTreeHead, status::LinkStatus};
+use crate::{Config, dial, error::PeerCallError, ledger::VerifiedTreeHead, status::PeeringStatus};
 
 /// The backoff after a failure of the store.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(2));
@@ -39,9 +39,9 @@ const AUDIT_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// A ledger of unchanged size is checked after this time, since its content may have changed.
 const AUDIT_INTERVAL: Duration = Duration::from_mins(10);
 
-/// Why a link has to restart.
+/// Why a peering has to restart.
 #[derive(Debug, thiserror::Error)]
-enum LinkError {
+enum PeeringError {
     #[error(transparent)]
     Store(#[from] ClientError),
     #[error("the peer was changed, or another member acquired the lock")]
@@ -50,21 +50,21 @@ enum LinkError {
     Rejected(Box<Problem>),
 }
 
-struct Link<'a> {
+struct Peering<'a> {
     config: &'a Config,
     peer: &'a Peer,
     fencing_condition: &'a Comparison,
-    /// The bytes that the link may still write.
+    /// The bytes that the peering may still write.
     budget: &'a Mutex<RateLimiter<()>>,
     learned: watch::Sender<Learned>,
-    record: watch::Sender<LinkStatus>,
+    status: watch::Sender<PeeringStatus>,
     /// The gateways that the peer advertised last.
     advertised: watch::Sender<Vec<Gateway>>,
     /// The size that the peer advertised last.
     ledger_size: watch::Sender<u64>,
 }
 
-/// Runs the link until it is dropped. `fencing_condition`: fences all its writes.
+/// Runs the peering until it is dropped. `fencing_condition`: fences all its writes.
 pub(crate) async fn run(config: Arc<Config>, peer: Peer, fencing_condition: Comparison) {
     let budget = Mutex::new(RateLimiter::new(config.limits.peer_written_bytes_max, Duration::from_hours(1), 1));
     let mut backoff = RETRY;
@@ -82,34 +82,34 @@ async fn run_once(
     peer: &Peer,
     fencing_condition: &Comparison,
     budget: &Mutex<RateLimiter<()>>,
-) -> Result<Infallible, LinkError> {
+) -> Result<Infallible, PeeringError> {
     // The store may be ahead of this member's configuration.
     let state = config.editor.get(&peer.state_id(), None).await?;
     let learned = peer.with_state(state.and_then(resources::Record::into_stored).map(Arc::new)).learned();
-    let link = Link {
+    let peering = Peering {
         config,
         peer,
         fencing_condition,
         budget,
         advertised: watch::Sender::new(learned.gateways.clone()),
         learned: watch::Sender::new(learned.clone()),
-        record: watch::Sender::new(LinkStatus::read(&config.store, peer).await?),
+        status: watch::Sender::new(PeeringStatus::read(&config.store, peer).await?),
         ledger_size: watch::Sender::new(0),
     };
     if learned.trust.digest.is_empty() {
         // The `PeerState` is written before all other keys, since the cleanup of a removed peer looks for it.
-        link.store_learned(learned).await?;
+        peering.store_learned(learned).await?;
     }
     tokio::select! {
-        failed = store_on_change(link.learned.subscribe(), |learned| link.store_learned(learned)) => failed,
-        failed = store_on_change(link.record.subscribe(), |record| link.store_status(record)) => failed,
-        failed = updates::follow(&link) => failed,
-        never = gateways::probe_loop(&link) => Ok(never),
-        never = link.audit_loop() => Ok(never),
+        failed = store_on_change(peering.learned.subscribe(), |learned| peering.store_learned(learned)) => failed,
+        failed = store_on_change(peering.status.subscribe(), |status| peering.store_status(status)) => failed,
+        failed = updates::follow(&peering) => failed,
+        never = gateways::probe_loop(&peering) => Ok(never),
+        never = peering.audit_loop() => Ok(never),
     }
 }
 
-impl Link<'_> {
+impl Peering<'_> {
     async fn connect(&self) -> Result<Channel, PeerCallError> {
         let servers = self.learned.borrow().servers.clone();
         dial::peer(self.config, self.peer, servers).await
@@ -123,26 +123,26 @@ impl Link<'_> {
         ]
     }
 
-    async fn store_learned(&self, learned: Learned) -> Result<(), LinkError> {
+    async fn store_learned(&self, learned: Learned) -> Result<(), PeeringError> {
         self.commit(vec![Change::put(self.peer.state_with(learned))]).await
     }
 
-    async fn store_status(&self, record: LinkStatus) -> Result<(), LinkError> {
-        let key = LinkStatus::key(self.peer.name());
-        let value = serde_json::json!(record).to_string();
+    async fn store_status(&self, status: PeeringStatus) -> Result<(), PeeringError> {
+        let key = PeeringStatus::key(self.peer.name());
+        let value = serde_json::json!(status).to_string();
         self.throttle((key.len() + value.len()) as u64).await;
         let txn = self.fence().into_iter().fold(Txn::new(), Txn::when).then(Op::put(key, value));
-        if self.config.store.txn(txn).await?.succeeded { Ok(()) } else { Err(LinkError::Replaced) }
+        if self.config.store.txn(txn).await?.succeeded { Ok(()) } else { Err(PeeringError::Replaced) }
     }
 
-    async fn commit(&self, changes: Vec<Change>) -> Result<(), LinkError> {
+    async fn commit(&self, changes: Vec<Change>) -> Result<(), PeeringError> {
         for changes in changes.chunks(CHANGES_MAX) {
             self.throttle(changes.iter().map(Change::bytes).sum::<usize>() as u64).await;
             let author = Author::Peer(self.peer.name().to_owned());
             let outcome =
                 self.config.editor.commit(changes.to_vec(), author, Mode::PerObject { fence: self.fence() }).await?;
             if let Some(problem) = outcome.problems.into_iter().next() {
-                return Err(LinkError::Rejected(Box::new(problem)));
+                return Err(PeeringError::Rejected(Box::new(problem)));
             }
         }
         Ok(())
@@ -164,21 +164,21 @@ impl Link<'_> {
     async fn audit_loop(&self) -> Infallible {
         let mut sizes = self.ledger_size.subscribe();
         loop {
-            let known = self.record.borrow().ledger.clone();
+            let known = self.status.borrow().ledger.clone();
             let differs = async { sizes.wait_for(|size| ![0, known.size].contains(size)).await.is_ok() };
             let _either = tokio::time::timeout(AUDIT_INTERVAL, differs).await;
             match self.audit(&known).await {
                 Ok(ledger) => {
-                    if ledger.problem != known.problem {
+                    if ledger.last_error != known.last_error {
                         error!(
                             peer = self.peer.name(),
-                            problem = ledger.problem,
+                            error = ledger.last_error,
                             "a peer's ledger failed its consistency proof"
                         );
                     }
-                    change(&self.record, |record| record.ledger = ledger);
+                    change(&self.status, |status| status.ledger = ledger);
                 }
-                Err(error) if self.record.borrow().connected => {
+                Err(error) if self.status.borrow().connected => {
                     warn!(peer = self.peer.name(), %error, "cannot check a peer's ledger");
                 }
                 Err(error) => debug!(peer = self.peer.name(), %error, "cannot check a peer's ledger"),
@@ -194,12 +194,12 @@ impl Link<'_> {
 }
 
 /// Stores each new value of `state`.
-async fn store_on_change<T: Clone, F: Future<Output = Result<(), LinkError>>>(
+async fn store_on_change<T: Clone, F: Future<Output = Result<(), PeeringError>>>(
     mut state: watch::Receiver<T>,
     store: impl Fn(T) -> F,
-) -> Result<Infallible, LinkError> {
+) -> Result<Infallible, PeeringError> {
     loop {
-        state.changed().await.expect("the link has the sender");
+        state.changed().await.expect("the peering has the sender");
         let newest = state.borrow_and_update().clone();
         store(newest).await?;
     }

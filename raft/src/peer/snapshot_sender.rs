@@ -1,9 +1,9 @@
-//! Sends checkpoints of the state to other members.
+//! Sends snapshots of the state to other members.
 //!
-//! - The sender keeps a checkpoint until it is delivered, so that an interrupted transfer resumes where it stopped.
-//!   Concurrent transfers share one checkpoint.
-//! - The checkpoint is read in chunks, without blocking the async threads, and no faster than
-//!   [`crate::Config::checkpoint_bytes_per_second`].
+//! - The sender keeps a snapshot until it is delivered, so that an interrupted transfer resumes where it stopped.
+//!   Concurrent transfers share one snapshot.
+//! - The snapshot is read in chunks, without blocking the async threads, and no faster than
+//!   [`crate::Config::snapshot_bytes_per_second`].
 
 use std::{sync::Arc, time::Duration};
 
@@ -21,45 +21,50 @@ use super::{
 };
 use crate::{
     ConnectionClass, MachineError, MemberId, Node,
-    apply::{ApplyHandle, SharedCheckpoint},
+    apply::{ApplyHandle, SharedSnapshot},
     codec,
     types::Vote,
 };
 
-/// Sends this member's checkpoint to one other member.
-pub(super) struct CheckpointSender {
+/// Sends this member's snapshot to one other member.
+pub(super) struct SnapshotSender {
     apply_handle: ApplyHandle,
-    /// The checkpoint that is being sent, until it is delivered.
-    checkpoint: Option<Arc<SharedCheckpoint>>,
+    /// The snapshot that is being sent, until it is delivered.
+    snapshot: Option<Arc<SharedSnapshot>>,
 }
 
-/// Why a checkpoint was not sent.
+/// Why a snapshot was not sent.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CheckpointError {
+pub(super) enum SendSnapshotError {
     #[error(transparent)]
     Call(#[from] CallError),
     #[error(transparent)]
     StateMachine(#[from] MachineError),
-    #[error("no checkpoint: {0}")]
+    #[error("no snapshot: {0}")]
     Stopped(std::io::Error),
     #[error("{0}")]
     Interrupted(String),
 }
 
-impl CheckpointSender {
+impl SnapshotSender {
     pub(super) fn new(apply_handle: ApplyHandle) -> Self {
-        Self { apply_handle, checkpoint: None }
+        Self { apply_handle, snapshot: None }
     }
 
-    /// Sends the missing parts, and returns the receiver's vote after it has installed the checkpoint.
-    pub(super) async fn send(&mut self, peers: &Peers, to: (u64, &Node), vote: Vote) -> Result<Vote, CheckpointError> {
-        let checkpoint = match self.checkpoint.take().filter(|checkpoint| checkpoint.is_recent()) {
-            Some(checkpoint) => checkpoint,
-            None => self.apply_handle.checkpoint().await.map_err(CheckpointError::Stopped)?,
+    /// Sends the missing parts, and returns the receiver's vote after it has installed the snapshot.
+    pub(super) async fn send(
+        &mut self,
+        peers: &Peers,
+        to: (u64, &Node),
+        vote: Vote,
+    ) -> Result<Vote, SendSnapshotError> {
+        let snapshot = match self.snapshot.take().filter(|snapshot| snapshot.is_recent()) {
+            Some(snapshot) => snapshot,
+            None => self.apply_handle.snapshot().await.map_err(SendSnapshotError::Stopped)?,
         };
-        self.checkpoint = Some(Arc::clone(&checkpoint));
-        let vote = transfer(peers, to, vote, &checkpoint).await?;
-        self.checkpoint = None;
+        self.snapshot = Some(Arc::clone(&snapshot));
+        let vote = transfer(peers, to, vote, &snapshot).await?;
+        self.snapshot = None;
         Ok(vote)
     }
 }
@@ -68,16 +73,16 @@ async fn transfer(
     peers: &Peers,
     (member, node): (u64, &Node),
     vote: Vote,
-    checkpoint: &Arc<SharedCheckpoint>,
-) -> Result<Vote, CheckpointError> {
-    let mut client = peers.client(member, Some(node), ConnectionClass::Checkpoints)?;
+    snapshot: &Arc<SharedSnapshot>,
+) -> Result<Vote, SendSnapshotError> {
+    let mut client = peers.client(member, Some(node), ConnectionClass::Snapshots)?;
     let (requests, queue) = mpsc::channel(2);
     let offer = pb::SnapshotOffer {
         header: Some(peers.header(member)),
         vote: Some(wire::vote_to_wire(&vote)),
-        record: codec::encode_record(&checkpoint.record),
-        id: checkpoint.data.id().to_owned(),
-        parts: checkpoint
+        record: codec::encode_record(&snapshot.record),
+        id: snapshot.data.id().to_owned(),
+        parts: snapshot
             .data
             .parts()
             .iter()
@@ -100,7 +105,7 @@ async fn transfer(
         return Err(invalid(member, &wire::InvalidMessage::Missing("response")).into());
     };
     let started = Instant::now();
-    let chunks = Chunks { peers, checkpoint, requests };
+    let chunks = Chunks { peers, snapshot, requests };
     let sending = chunks.send(&progress.bytes);
     tokio::pin!(sending);
     let early = tokio::select! {
@@ -113,21 +118,21 @@ async fn transfer(
     if let Some(early) = early {
         let reason =
             early.err().map_or_else(|| "the receiver aborted the transfer".to_owned(), |status| status.to_string());
-        return Err(CheckpointError::Interrupted(reason));
+        return Err(SendSnapshotError::Interrupted(reason));
     }
-    // Syncing and installing a checkpoint can take long.
+    // Syncing and installing a snapshot can take long.
     let Some(install_snapshot_response::Step::Installed(vote)) =
         next(peers, member, INSTALL_MAX, &mut responses).await?
     else {
         return Err(invalid(member, &wire::InvalidMessage::Missing("vote")).into());
     };
     let member = MemberId(member);
-    let bytes = checkpoint.data.parts().iter().map(|part| part.bytes).sum::<u64>();
-    info!(%member, bytes, elapsed_ms = started.elapsed().as_millis(), "sent a checkpoint");
+    let bytes = snapshot.data.parts().iter().map(|part| part.bytes).sum::<u64>();
+    info!(%member, bytes, elapsed_ms = started.elapsed().as_millis(), "sent a snapshot");
     wire::vote_from_wire(Some(vote)).map_err(|error| invalid(member.0, &error).into())
 }
 
-/// Longest time for a receiver to install a checkpoint.
+/// Longest time for a receiver to install a snapshot.
 const INSTALL_MAX: Duration = Duration::from_mins(10);
 
 async fn next(
@@ -146,24 +151,23 @@ async fn next(
 /// Everything that follows the offer.
 struct Chunks<'a> {
     peers: &'a Peers,
-    checkpoint: &'a Arc<SharedCheckpoint>,
+    snapshot: &'a Arc<SharedSnapshot>,
     requests: mpsc::Sender<Step>,
 }
 
 impl Chunks<'_> {
     /// Sends the rest of each part. `offsets` is how much of each part the receiver has.
-    async fn send(self, offsets: &[u64]) -> Result<(), CheckpointError> {
-        let (chunk_bytes, rate) =
-            (self.peers.config.checkpoint_chunk_bytes, self.peers.config.checkpoint_bytes_per_second);
+    async fn send(self, offsets: &[u64]) -> Result<(), SendSnapshotError> {
+        let (chunk_bytes, rate) = (self.peers.config.snapshot_chunk_bytes, self.peers.config.snapshot_bytes_per_second);
         let started = Instant::now();
         let mut sent = 0_u64;
-        for (part, described) in self.checkpoint.data.parts().iter().enumerate() {
+        for (part, described) in self.snapshot.data.parts().iter().enumerate() {
             let mut offset = offsets.get(part).copied().unwrap_or(0);
             while offset < described.bytes {
                 let data = self.read(part, offset, chunk_bytes).await?;
                 if data.is_empty() {
                     return Err(
-                        MachineError::new(format!("part {} of the checkpoint is truncated", described.name)).into()
+                        MachineError::new(format!("part {} of the snapshot is truncated", described.name)).into()
                     );
                 }
                 let bytes = data.len() as u64;
@@ -178,14 +182,14 @@ impl Chunks<'_> {
         self.push(Step::End(pb::SnapshotEnd {})).await
     }
 
-    async fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<bytes::Bytes, CheckpointError> {
-        let checkpoint = Arc::clone(&self.checkpoint.data);
-        let read = self.peers.execution_mode.run_blocking(move || checkpoint.read(part, offset, bytes)).await;
-        Ok(read.map_err(|error| CheckpointError::Interrupted(error.to_string()))??)
+    async fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<bytes::Bytes, SendSnapshotError> {
+        let snapshot = Arc::clone(&self.snapshot.data);
+        let read = self.peers.execution_mode.run_blocking(move || snapshot.read(part, offset, bytes)).await;
+        Ok(read.map_err(|error| SendSnapshotError::Interrupted(error.to_string()))??)
     }
 
-    async fn push(&self, step: Step) -> Result<(), CheckpointError> {
-        let ended = |_| CheckpointError::Interrupted("the connection was closed".to_owned());
+    async fn push(&self, step: Step) -> Result<(), SendSnapshotError> {
+        let ended = |_| SendSnapshotError::Interrupted("the connection was closed".to_owned());
         self.requests.send(step).await.map_err(ended)
     }
 }
