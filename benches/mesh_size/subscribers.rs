@@ -66,7 +66,7 @@ impl Subscribers {
         Ok(all)
     }
 
-    /// Waits until all have got changed routes. Returns when each did.
+    /// Waits until all have received changed routes. Returns when each did.
     pub(crate) async fn next_routes(&mut self) -> anyhow::Result<Vec<Instant>> {
         let mut times = Vec::new();
         while times.len() < self.tasks.len() {

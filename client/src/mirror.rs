@@ -78,7 +78,7 @@ impl Mirror {
     ///
     /// # Errors
     /// Errors of the source or the destination. [`ClientError::Compacted`] if `from` is compacted: copy all keys again.
-    pub async fn follow(&self, from: Revision, mut report: impl FnMut(Mirrored)) -> Result<(), ClientError> {
+    pub async fn watch(&self, from: Revision, mut report: impl FnMut(Mirrored)) -> Result<(), ClientError> {
         let options = WatchOptions { start: Some(from), progress: true, ..WatchOptions::default() };
         let mut watch = self.source.watch(KeyRange::prefix(self.prefix.clone()), options).await?;
         while let Some(batch) = watch.next().await {

@@ -107,7 +107,7 @@ impl Directory {
 }
 
 /// Starts the task that reads the directory each second, and keeps this member in it.
-pub(crate) fn follow(client: Client, own: Option<OwnServer>, tasks: &TaskGroup) -> Directory {
+pub(crate) fn watch(client: Client, own: Option<OwnServer>, tasks: &TaskGroup) -> Directory {
     let (publish, state) = watch::channel(DirectoryState { servers: BTreeMap::new(), has_leader: true });
     tasks.spawn_restarting("mesh-directory", move || {
         DirectoryTask { client: client.clone(), own: own.clone(), renewed: None, publish: publish.clone() }.run()
@@ -210,8 +210,8 @@ mod tests {
     async fn members_find_one_another() {
         let store = Store::new();
         let tasks = tasks::Supervisor::default().group(tokio_util::sync::CancellationToken::new());
-        let mut first = follow(store.client(), Some(own("a", 1)), &tasks);
-        let second = follow(store.client(), Some(own("b", 2)), &tasks);
+        let mut first = watch(store.client(), Some(own("a", 1)), &tasks);
+        let second = watch(store.client(), Some(own("b", 2)), &tasks);
         let expected: BTreeMap<_, _> = [own("a", 1), own("b", 2)].map(|own| (own.member, own.server)).into();
         while first.servers() != expected || second.servers() != expected {
             sleep(INTERVAL / 10).await;

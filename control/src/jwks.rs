@@ -51,7 +51,7 @@ pub(crate) fn url_of_key(key: &[u8]) -> Option<&str> {
 }
 
 /// Keeps the JWKS of all issuers in the store up to date.
-pub(crate) async fn follow(client: Client, compiled: watch::Receiver<Option<Arc<Compiled>>>, limits: Limits) {
+pub(crate) async fn watch(client: Client, compiled: watch::Receiver<Option<Arc<Compiled>>>, limits: Limits) {
     let needed = || async {
         while snapshot_with_issuers(&compiled).is_none() {
             sleep(INTERVAL).await;

@@ -199,19 +199,19 @@ impl Control {
         if let Some(hosts) = hosts.clone() {
             let compiled = compiled.clone();
             let trust = trust.clone();
-            tasks.spawn_restarting("eviction", move || hosts.clone().follow(compiled.clone(), trust.clone()));
+            tasks.spawn_restarting("eviction", move || hosts.clone().watch(compiled.clone(), trust.clone()));
         }
-        tasks.spawn_restarting("config-watch", move || source.clone().follow());
-        let directory = directory::follow(client.clone(), own_server, &tasks);
+        tasks.spawn_restarting("config-watch", move || source.clone().watch());
+        let directory = directory::watch(client.clone(), own_server, &tasks);
         tasks.spawn_restarting("jwks-refresh", {
             let client = client.clone();
             let compiled = compiled.clone();
             let limits = limits.clone();
-            move || jwks::follow(client.clone(), compiled.clone(), limits.clone())
+            move || jwks::watch(client.clone(), compiled.clone(), limits.clone())
         });
         let (settings, telemetry) = watch::channel(Arc::default());
         let followed = compiled.clone();
-        tasks.spawn_restarting("telemetry-settings", move || telemetry::follow(followed.clone(), settings.clone()));
+        tasks.spawn_restarting("telemetry-settings", move || telemetry::watch(followed.clone(), settings.clone()));
         let newest = compiled.clone();
         let log = LogLimiter::new(&limits);
         Self {

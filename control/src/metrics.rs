@@ -16,7 +16,7 @@ use std::{
 use config::ResourceType;
 use parking_lot::Mutex;
 use resources::Id;
-use types::{DurationHistogram, prometheus::Page};
+use types::{DurationHistogram, prometheus::Exposition};
 
 use crate::registry::Registry;
 
@@ -69,8 +69,8 @@ impl ByType {
         self.0[resource_type as usize].fetch_add(1, Relaxed);
     }
 
-    fn write(&self, name: &str, help: &str, page: &mut Page) {
-        let mut family = page.counter(name, help);
+    fn write(&self, name: &str, help: &str, exposition: &mut Exposition) {
+        let mut family = exposition.counter(name, help);
         for resource_type in ResourceType::all() {
             let count = self.0[resource_type as usize].load(Relaxed);
             family.with(&[("type", resource_type.short_name())], count);
@@ -136,48 +136,54 @@ impl Metrics {
         count.fetch_add(1, Relaxed);
     }
 
-    /// Adds the control plane's metrics to a member's page.
-    pub fn write(&self, page: &mut Page) {
+    /// Adds the control plane's metrics to a member's exposition.
+    pub fn write(&self, exposition: &mut Exposition) {
         let counts = &*self.counts;
-        page.gauge("istio_build", "The version of the control plane, as a label.")
+        exposition
+            .gauge("istio_build", "The version of the control plane, as a label.")
             .with(&[("component", "pilot"), ("tag", env!("CARGO_PKG_VERSION"))], 1);
-        page.gauge(
-            "meshstore_config_unreadable_resources",
-            "Stored resources that this member cannot decode. They fail closed.",
-        )
-        .is(counts.unreadable.load(Relaxed));
+        exposition
+            .gauge(
+                "meshstore_config_unreadable_resources",
+                "Stored resources that this member cannot decode. They fail closed.",
+            )
+            .set(counts.unreadable.load(Relaxed));
         let proxies = self.registry.list().len();
-        page.gauge("pilot_xds", "Proxies that get their configuration from this member.").is(proxies);
-        counts.pushes.write("pilot_xds_pushes", "xDS responses pushed to proxies.", page);
-        counts.rejections.write("pilot_total_xds_rejects", "xDS responses that proxies rejected (NACK).", page);
-        page.counter("pilot_total_xds_internal_errors", "Revisions that could not be compiled.")
-            .is(counts.failures.load(Relaxed));
-        page.histogram("pilot_xds_push_time", "Seconds to compile a proxy's configuration.")
+        exposition.gauge("pilot_xds", "Proxies that get their configuration from this member.").set(proxies);
+        counts.pushes.write("pilot_xds_pushes", "xDS responses pushed to proxies.", exposition);
+        counts.rejections.write("pilot_total_xds_rejects", "xDS responses that proxies rejected (NACK).", exposition);
+        exposition
+            .counter("pilot_total_xds_internal_errors", "Revisions that could not be compiled.")
+            .set(counts.failures.load(Relaxed));
+        exposition
+            .histogram("pilot_xds_push_time", "Seconds to compile a proxy's configuration.")
             .durations(&[], &counts.compiled);
         let sizes = *counts.sizes.lock();
         let buckets = SIZES.into_iter().map(as_float).zip(sizes.buckets);
-        page.histogram("pilot_xds_config_size_bytes", "Sizes of xDS responses, in bytes.").distribution(
+        exposition.histogram("pilot_xds_config_size_bytes", "Sizes of xDS responses, in bytes.").distribution(
             &[],
             buckets,
             as_float(sizes.sum),
             sizes.count,
         );
-        self.write_events(page);
-        page.counter("galley_validation_passed", "Configuration changes that passed validation.")
-            .is(counts.valid.load(Relaxed));
-        page.counter("galley_validation_failed", "Configuration changes that failed validation.")
-            .is(counts.invalid.load(Relaxed));
+        self.write_events(exposition);
+        exposition
+            .counter("galley_validation_passed", "Configuration changes that passed validation.")
+            .set(counts.valid.load(Relaxed));
+        exposition
+            .counter("galley_validation_failed", "Configuration changes that failed validation.")
+            .set(counts.invalid.load(Relaxed));
     }
 
     /// Istio counts workloads apart from other configuration. Each change triggers a push.
-    fn write_events(&self, page: &mut Page) {
+    fn write_events(&self, exposition: &mut Exposition) {
         let events = self.counts.events.lock().clone();
         let is_workload = |kind: &str| matches!(kind, "WorkloadEntry" | "Service");
         for (name, help, workloads) in [
             ("pilot_k8s_reg_events", "Changes of services and workloads.", true),
             ("pilot_k8s_cfg_events", "Changes of other configuration.", false),
         ] {
-            let mut family = page.counter(name, help);
+            let mut family = exposition.counter(name, help);
             for ((kind, event), count) in events.iter().filter(|((kind, _), _)| is_workload(kind) == workloads) {
                 let event = match event {
                     Change::Add => "add",
@@ -191,7 +197,7 @@ impl Metrics {
         for ((kind, _), count) in &events {
             *triggers.entry(if is_workload(kind) { "endpoint" } else { "config" }).or_default() += count;
         }
-        let mut family = page.counter("pilot_push_triggers", "Changes that triggered an xDS push.");
+        let mut family = exposition.counter("pilot_push_triggers", "Changes that triggered an xDS push.");
         for (kind, count) in triggers {
             family.with(&[("type", kind)], count);
         }
@@ -210,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_has_what_istios_dashboard_queries() {
+    fn the_exposition_has_what_istios_dashboard_queries() {
         let metrics = Metrics::default();
         metrics.pushed(ResourceType::Cluster, 20_000);
         metrics.rejected(ResourceType::Listener);
@@ -218,9 +224,9 @@ mod tests {
         metrics.changed(&id(Kind::VirtualService), Change::Add);
         metrics.changed(&id(Kind::WorkloadEntry), Change::Delete);
         metrics.validated(false);
-        let mut page = Page::default();
-        metrics.write(&mut page);
-        let page = page.into_text();
+        let mut exposition = Exposition::default();
+        metrics.write(&mut exposition);
+        let exposition = exposition.into_text();
         for line in [
             "pilot_xds 0",
             "pilot_xds_pushes{type=\"cds\"} 1",
@@ -232,7 +238,7 @@ mod tests {
             "pilot_push_triggers{type=\"endpoint\"} 1",
             "galley_validation_failed 1",
         ] {
-            assert!(page.lines().any(|one| one == line), "{line} is not in\n{page}");
+            assert!(exposition.lines().any(|one| one == line), "{line} is not in\n{exposition}");
         }
     }
 }

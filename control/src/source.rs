@@ -59,7 +59,7 @@ pub(crate) struct Source {
 
 impl Source {
     /// Publishes each revision of the configuration. While the store is unavailable, the last revision stays.
-    pub(crate) async fn follow(self) {
+    pub(crate) async fn watch(self) {
         let mut backoff = RETRY;
         loop {
             let started = Instant::now();

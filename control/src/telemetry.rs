@@ -6,7 +6,7 @@ use config::{Compiled, TelemetrySettings};
 use tokio::sync::watch;
 
 /// Publishes the settings whenever they change.
-pub(crate) async fn follow(
+pub(crate) async fn watch(
     mut compiled: watch::Receiver<Option<Arc<Compiled>>>,
     publish: watch::Sender<Arc<TelemetrySettings>>,
 ) {

@@ -15,10 +15,10 @@
 //! - If the proxy deregisters, the workload is removed at once.
 
 mod address;
-mod follow;
 mod own_service;
 mod owner;
 mod registrations;
+mod watch_stream;
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
@@ -186,7 +186,7 @@ impl workloads_server::Workloads for Workloads {
         request: Request<RegistrationEntriesRequest>,
     ) -> Result<Response<Self::RegistrationEntriesStream>, Status> {
         let open = self.0.identities.open(&request)?;
-        Ok(Response::new(registrations::follow(&self.0.config, open)))
+        Ok(Response::new(registrations::watch(&self.0.config, open)))
     }
 
     async fn probes(&self, request: Request<ProbesRequest>) -> Result<Response<Self::ProbesStream>, Status> {
@@ -199,7 +199,7 @@ impl workloads_server::Workloads for Workloads {
         if let Some(certificate) = certificate_of(self.0.config.ledger.as_ref(), &open).await? {
             check_claims(&certificate, &self.0.config.newest().await?.snapshot, &labels, false)?;
         }
-        Ok(Response::new(follow::follow(&self.0.config, open, move |compiled, proxy| {
+        Ok(Response::new(watch_stream::watch(&self.0.config, open, move |compiled, proxy| {
             let probe = proxy.account().and_then(|(namespace, account)| {
                 config::probe_of(compiled, namespace.as_str(), account.as_str(), &labels)
             });

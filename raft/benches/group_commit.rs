@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use engine::{Batch, Durability, Engine, Keyspace, Options};
 use meshstore_raft::{
-    ClusterId, CommittedEntry, Config, KEYSPACES, MachineError, MemberId, NoPeers, Raft, StateMachine,
+    ClusterId, CommittedEntry, Config, KEYSPACES, MemberId, NoPeers, Raft, StateMachine, StateMachineError,
 };
 use tokio::task::JoinSet;
 
@@ -30,11 +30,15 @@ struct Store {
 impl StateMachine for Store {
     type Response = u64;
 
-    fn record(&self) -> Result<Option<Bytes>, MachineError> {
-        self.engine.get(STATE, b"record").map_err(MachineError::new)
+    fn applied_state(&self) -> Result<Option<Bytes>, StateMachineError> {
+        self.engine.get(STATE, b"record").map_err(StateMachineError::new)
     }
 
-    fn apply(&mut self, entries: Vec<CommittedEntry>, record: Bytes) -> Result<Vec<Vec<u64>>, MachineError> {
+    fn apply(
+        &mut self,
+        entries: Vec<CommittedEntry>,
+        applied_state: Bytes,
+    ) -> Result<Vec<Vec<u64>>, StateMachineError> {
         let mut batch = Batch::new();
         let mut responses = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -45,19 +49,19 @@ impl StateMachine for Store {
             }
             responses.push((first..self.next).collect());
         }
-        batch.put(STATE, "record", record);
-        self.engine.write(batch, Durability::Buffered).map_err(MachineError::new)?;
+        batch.put(STATE, "record", applied_state);
+        self.engine.write(batch, Durability::Buffered).map_err(StateMachineError::new)?;
         Ok(responses)
     }
 
-    fn sync(&self) -> impl Future<Output = Result<(), MachineError>> + Send + 'static {
+    fn sync(&self) -> impl Future<Output = Result<(), StateMachineError>> + Send + 'static {
         let (engine, execution_mode) = (self.engine.clone(), self.engine.execution_mode());
         async move {
             execution_mode
                 .run_blocking(move || engine.sync())
                 .await
-                .map_err(MachineError::new)?
-                .map_err(MachineError::new)
+                .map_err(StateMachineError::new)?
+                .map_err(StateMachineError::new)
         }
     }
 }

@@ -30,8 +30,8 @@ use tracing::info;
 use types::Release;
 
 use crate::{
-    CommittedEntry, Config, MachineError, ProposeError, RaftError, SnapshotReceiver, StateMachine, StateSnapshot,
-    codec::{self, Record, payload_bytes},
+    CommittedEntry, Config, ProposeError, RaftError, SnapshotReceiver, StateMachine, StateMachineError, StateSnapshot,
+    codec::{self, AppliedState, payload_bytes},
     fatal::Fatal,
     membership::MemberSet,
     pending_proposals::PendingProposals,
@@ -55,28 +55,28 @@ enum Request {
 
 enum Query {
     /// Queries the applied state.
-    AppliedState(oneshot::Sender<Record>),
+    AppliedState(oneshot::Sender<AppliedState>),
     /// Starts a snapshot: returns its metadata, and the future that makes it durable.
     Sync(oneshot::Sender<(SnapshotMeta, Syncing)>),
     /// Completes a snapshot: it is durable now, or the member stops.
-    Synced(SnapshotMeta, Result<(), MachineError>, oneshot::Sender<()>),
+    Synced(SnapshotMeta, Result<(), StateMachineError>, oneshot::Sender<()>),
     /// Queries the last snapshot's metadata.
     LastSnapshot(oneshot::Sender<Option<SnapshotMeta>>),
     /// Requests a snapshot of the applied state, to send to another member.
     OutgoingSnapshot(oneshot::Sender<Arc<SharedSnapshot>>),
     /// Starts to receive another member's snapshot of this name.
-    ReceiveSnapshot(String, oneshot::Sender<Result<Box<dyn SnapshotReceiver>, MachineError>>),
+    ReceiveSnapshot(String, oneshot::Sender<Result<Box<dyn SnapshotReceiver>, StateMachineError>>),
     /// Replaces the state by a received snapshot.
     Install(Box<SnapshotMeta>, ReceivedSnapshot, oneshot::Sender<()>),
 }
 
 /// Resolves when everything that was applied is on stable storage.
-type Syncing = BoxFuture<'static, Result<(), MachineError>>;
+type Syncing = BoxFuture<'static, Result<(), StateMachineError>>;
 
 /// A snapshot, shared by all transfers that send it.
 pub(crate) struct SharedSnapshot {
     /// The snapshot's metadata.
-    pub(crate) record: Record,
+    pub(crate) applied_state: AppliedState,
     pub(crate) data: Arc<dyn StateSnapshot>,
     /// The log no longer keeps the entries that follow the snapshot.
     is_stale: AtomicBool,
@@ -109,7 +109,7 @@ impl WeakApplyHandle {
 /// The state machine and everything that the apply thread needs.
 pub(crate) struct ApplyThread<M: StateMachine> {
     machine: M,
-    record: Record,
+    applied_state: AppliedState,
     last_snapshot: Option<SnapshotMeta>,
     /// The snapshot that is being sent, if any.
     outgoing_snapshot: Weak<SharedSnapshot>,
@@ -137,20 +137,20 @@ pub(crate) struct Progress {
 /// Creates the apply thread's body, the handle to it, and what it publishes.
 pub(crate) fn new_apply_thread<M: StateMachine>(
     machine: M,
-    record: Record,
+    applied_state: AppliedState,
     pending: Arc<PendingProposals<M::Response>>,
     config: &Config,
     fatal: Fatal,
 ) -> (ApplyHandle, ApplyThread<M>, Progress) {
     let (sender, requests) = mpsc::channel(REQUESTS_MAX);
-    let (applied, position) = watch::channel(record.applied);
-    let (member_set, members) = watch::channel(Arc::new(record.member_set.clone()));
+    let (applied, position) = watch::channel(applied_state.applied);
+    let (member_set, members) = watch::channel(Arc::new(applied_state.member_set.clone()));
     let (version, agreed) = watch::channel(machine.version());
     let transfer_lag_entries_max =
         config.snapshot_count.saturating_mul(10).saturating_add(config.snapshot_catchup_entries);
     let thread = ApplyThread {
         machine,
-        record,
+        applied_state,
         last_snapshot: None,
         outgoing_snapshot: Weak::new(),
         transfer_lag_entries_max,
@@ -218,10 +218,10 @@ impl<M: StateMachine> ApplyThread<M> {
             tags.push(tag);
         }
         let expected: Vec<usize> = committed.iter().map(|entry| entry.commands.len()).collect();
-        let responses = self.machine.apply(committed, codec::encode_record(&self.record))?;
+        let responses = self.machine.apply(committed, codec::encode_applied_state(&self.applied_state))?;
         self.check_version()?;
         if !responses.iter().map(Vec::len).eq(expected) {
-            return Err(MachineError::new("it did not return one result for each command").into());
+            return Err(StateMachineError::new("it did not return one result for each command").into());
         }
         let before = self.publish();
         for (tag, responses) in tags.into_iter().zip(responses) {
@@ -230,7 +230,7 @@ impl<M: StateMachine> ApplyThread<M> {
             }
         }
         let term = |applied: Option<LogId>| applied.map(|applied| applied.leader_id.term);
-        if let Some(now) = term(self.record.applied).filter(|now| Some(*now) != term(before)) {
+        if let Some(now) = term(self.applied_state.applied).filter(|now| Some(*now) != term(before)) {
             self.pending.mark_lost_before(now);
         }
         Ok(())
@@ -238,7 +238,7 @@ impl<M: StateMachine> ApplyThread<M> {
 
     /// Publishes the new applied log ID, and returns the previous one.
     fn publish(&self) -> Option<LogId> {
-        let member_set = &self.record.member_set;
+        let member_set = &self.applied_state.member_set;
         self.member_set.send_if_modified(|before| {
             let changed = before.membership.log_id() != member_set.membership.log_id();
             if changed {
@@ -248,7 +248,7 @@ impl<M: StateMachine> ApplyThread<M> {
         });
         let version = self.machine.version();
         self.version.send_if_modified(|before| std::mem::replace(before, version) != version);
-        self.applied.send_replace(self.record.applied)
+        self.applied.send_replace(self.applied_state.applied)
     }
 
     /// Fails if this member's release is too old for the cluster's version.
@@ -256,19 +256,19 @@ impl<M: StateMachine> ApplyThread<M> {
         self.machine.version().map_or(Ok(()), |version| check_not_too_old(self.release, version))
     }
 
-    /// Moves the record past `entry`, and returns what the state machine gets.
+    /// Moves the applied state past `entry`, and returns what the state machine gets.
     fn advance(&mut self, entry: Entry) -> Result<(CommittedEntry, Option<Tag>), RaftError> {
         let Entry { log_id, payload } = entry;
-        if self.record.applied.is_some_and(|applied| applied.index >= log_id.index) {
+        if self.applied_state.applied.is_some_and(|applied| applied.index >= log_id.index) {
             let reason = format!("entry {} was already applied", log_id.index);
             return Err(RaftError::Stopped { reason });
         }
-        self.record.applied = Some(log_id);
+        self.applied_state.applied = Some(log_id);
         let (tag, commands) = match payload {
             EntryPayload::Blank => (None, Vec::new()),
             EntryPayload::Normal(proposal) => (Some(proposal.tag), proposal.commands.to_vec()),
             EntryPayload::Membership(membership) => {
-                self.record.member_set = self.record.member_set.next(log_id, membership);
+                self.applied_state.member_set = self.applied_state.member_set.next(log_id, membership);
                 (None, Vec::new())
             }
         };
@@ -278,11 +278,14 @@ impl<M: StateMachine> ApplyThread<M> {
     /// Handles a query. If the caller is gone, the response is dropped.
     fn run_query(&mut self, query: Query) -> Result<(), RaftError> {
         match query {
-            Query::AppliedState(reply_to) => drop(reply_to.send(self.record.clone())),
+            Query::AppliedState(reply_to) => drop(reply_to.send(self.applied_state.clone())),
             Query::LastSnapshot(reply_to) => drop(reply_to.send(self.last_snapshot.clone())),
             Query::Sync(reply_to) => {
-                let meta =
-                    meta(self.current_outgoing_snapshot().as_deref().map_or(&self.record, |snapshot| &snapshot.record));
+                let meta = meta(
+                    self.current_outgoing_snapshot()
+                        .as_deref()
+                        .map_or(&self.applied_state, |snapshot| &snapshot.applied_state),
+                );
                 drop(reply_to.send((meta, self.machine.sync().boxed())));
             }
             Query::Synced(meta, synced, reply_to) => {
@@ -311,18 +314,18 @@ impl<M: StateMachine> ApplyThread<M> {
 
     /// The snapshot that is being sent, unless it is too far behind the log.
     fn current_outgoing_snapshot(&self) -> Option<Arc<SharedSnapshot>> {
-        let index = |record: &Record| record.applied.map_or(0, |applied| applied.index);
+        let index = |applied_state: &AppliedState| applied_state.applied.map_or(0, |applied| applied.index);
         let snapshot = self.outgoing_snapshot.upgrade()?;
-        if index(&self.record) - index(&snapshot.record) > self.transfer_lag_entries_max {
+        if index(&self.applied_state) - index(&snapshot.applied_state) > self.transfer_lag_entries_max {
             snapshot.is_stale.store(true, Ordering::Relaxed);
         }
         Some(snapshot).filter(|snapshot| snapshot.is_recent())
     }
 
     fn new_outgoing_snapshot(&mut self) -> Result<Arc<SharedSnapshot>, RaftError> {
-        let record = self.record.clone();
+        let applied_state = self.applied_state.clone();
         let snapshot = self.machine.snapshot()?;
-        let snapshot = Arc::new(SharedSnapshot { record, data: snapshot, is_stale: AtomicBool::new(false) });
+        let snapshot = Arc::new(SharedSnapshot { applied_state, data: snapshot, is_stale: AtomicBool::new(false) });
         self.outgoing_snapshot = Arc::downgrade(&snapshot);
         Ok(snapshot)
     }
@@ -332,15 +335,15 @@ impl<M: StateMachine> ApplyThread<M> {
         let ReceivedSnapshot { receiver, permit, .. } = received;
         self.machine.install(receiver)?;
         drop(permit);
-        let record = read_record(&self.machine)?;
-        let holds = (record.applied, record.member_set.membership.log_id());
+        let applied_state = read_applied_state(&self.machine)?;
+        let holds = (applied_state.applied, applied_state.member_set.membership.log_id());
         if holds != (meta.last_log_id, meta.last_membership.log_id()) {
-            let reason = format!("it ends at {:?}, but {:?} was offered", record.applied, meta.last_log_id);
+            let reason = format!("it ends at {:?}, but {:?} was offered", applied_state.applied, meta.last_log_id);
             return Err(RaftError::Corrupt { what: "snapshot".to_owned(), reason });
         }
         self.check_version()?;
-        info!(index = record.applied.map_or(0, |applied| applied.index), "installed a snapshot from the leader");
-        self.record = record;
+        info!(index = applied_state.applied.map_or(0, |applied| applied.index), "installed a snapshot from the leader");
+        self.applied_state = applied_state;
         self.last_snapshot = Some(meta.clone());
         self.pending.fail_all(&ProposeError::Unknown);
         self.publish();
@@ -348,8 +351,8 @@ impl<M: StateMachine> ApplyThread<M> {
     }
 }
 
-fn meta(record: &Record) -> SnapshotMeta {
-    SnapshotMeta { last_log_id: record.applied, last_membership: record.member_set.membership.clone() }
+fn meta(applied_state: &AppliedState) -> SnapshotMeta {
+    SnapshotMeta { last_log_id: applied_state.applied, last_membership: applied_state.member_set.membership.clone() }
 }
 
 /// However the thread exits, all callers get a response or an error: nothing can be queued after the queue is closed.
@@ -360,10 +363,10 @@ impl<M: StateMachine> Drop for ApplyThread<M> {
     }
 }
 
-/// Decodes the record that the state machine stored with its state.
-pub(crate) fn read_record<M: StateMachine>(machine: &M) -> Result<Record, RaftError> {
-    let Some(bytes) = machine.record()? else { return Ok(Record::default()) };
-    codec::decode_record(bytes).map_err(|error| error.of("state machine's record"))
+/// Decodes the last applied log id and membership that the state machine stored.
+pub(crate) fn read_applied_state<M: StateMachine>(machine: &M) -> Result<AppliedState, RaftError> {
+    let Some(bytes) = machine.applied_state()? else { return Ok(AppliedState::default()) };
+    codec::decode_applied_state(bytes).map_err(|error| error.of("state machine's applied state"))
 }
 
 impl ApplyHandle {
@@ -396,8 +399,8 @@ impl RaftStateMachine<Types> for ApplyHandle {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let record = self.query(Query::AppliedState).await?;
-        Ok((record.applied, record.member_set.membership))
+        let applied_state = self.query(Query::AppliedState).await?;
+        Ok((applied_state.applied, applied_state.member_set.membership))
     }
 
     async fn apply<S>(&mut self, entries: S) -> io::Result<()>

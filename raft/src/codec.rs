@@ -1,6 +1,6 @@
 //! The binary format of the log.
 //!
-//! Owns: the encoding of entries, votes, log ids, the member's identity and the state machine's record. It does not
+//! Owns: the encoding of entries, votes, log ids, the member's identity and the state machine's applied state. It does not
 //!       depend on the version of any library.
 //!
 //! - A record is a format version byte, its fields, and a CRC-32 of both. Integers are big-endian.
@@ -82,7 +82,7 @@ pub(crate) struct BootIds {
 
 /// What the state machine stores together with the effects of the entries that it applied.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Record {
+pub(crate) struct AppliedState {
     pub(crate) applied: Option<LogId>,
     pub(crate) member_set: MemberSet,
 }
@@ -239,23 +239,23 @@ pub(crate) fn decode_last_seen(bytes: Bytes) -> Result<LastSeen, DecodeError> {
     })
 }
 
-pub(crate) fn encode_record(record: &Record) -> Bytes {
-    let MemberSet { membership, removed } = &record.member_set;
+pub(crate) fn encode_applied_state(state: &AppliedState) -> Bytes {
+    let MemberSet { membership, removed } = &state.member_set;
     with_checksum(256, |out| {
-        put_optional_log_id(out, record.applied.as_ref());
+        put_optional_log_id(out, state.applied.as_ref());
         put_optional_log_id(out, membership.log_id().as_ref());
         put_membership(out, membership.membership());
         put_members(out, removed);
     })
 }
 
-pub(crate) fn decode_record(bytes: Bytes) -> Result<Record, DecodeError> {
+pub(crate) fn decode_applied_state(bytes: Bytes) -> Result<AppliedState, DecodeError> {
     open(bytes, |fields| {
         let applied = fields.optional_log_id()?;
         let changed_at = fields.optional_log_id()?;
         let membership = StoredMembership::new(changed_at, fields.membership()?);
         let removed = if fields.format > 1 { fields.members()? } else { BTreeSet::new() };
-        Ok(Record { applied, member_set: MemberSet { membership, removed } })
+        Ok(AppliedState { applied, member_set: MemberSet { membership, removed } })
     })
 }
 

@@ -98,7 +98,7 @@ pub enum RaftError {
     Log(#[source] Arc<engine::EngineError>),
     /// The state machine failed.
     #[error(transparent)]
-    StateMachine(#[from] MachineError),
+    StateMachine(#[from] StateMachineError),
     /// A thread or task of the member exited unexpectedly.
     #[error("raft stopped: {reason}")]
     Stopped {
@@ -116,9 +116,9 @@ impl From<engine::EngineError> for RaftError {
 /// The state machine failed, so this member cannot continue.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("state machine failed: {0}")]
-pub struct MachineError(#[source] Arc<dyn Error + Send + Sync>);
+pub struct StateMachineError(#[source] Arc<dyn Error + Send + Sync>);
 
-impl MachineError {
+impl StateMachineError {
     /// Wraps the state machine's error.
     pub fn new(source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self(Arc::from(source.into()))

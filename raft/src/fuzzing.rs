@@ -38,7 +38,7 @@ pub fn records(bytes: &[u8]) {
     same(&record, codec::decode_boot_ids, codec::encode_boot_ids);
     same(&record, codec::decode_disk, codec::encode_disk);
     same(&record, codec::decode_last_seen, codec::encode_last_seen);
-    same(&record, codec::decode_record, codec::encode_record);
+    same(&record, codec::decode_applied_state, codec::encode_applied_state);
 }
 
 fn same<T: Debug + PartialEq>(record: &Bytes, decode: fn(Bytes) -> Result<T, DecodeError>, encode: fn(&T) -> Bytes) {

@@ -10,7 +10,7 @@
 //!
 //! - Nothing is acknowledged before a quorum has it on stable storage, the local disk included.
 //! - Each committed entry is applied exactly once and in log order, also after a crash: the state machine stores the
-//!   applied index (`record`) in the same atomic write as the effects.
+//!   applied index (`applied_state`) in the same atomic write as the effects.
 //! - A command is applied at most once, even if the leader changes while it is forwarded.
 //! - A failed write or sync of the log stops the member ([`Raft::fatal`]). It is never retried.
 //! - A corrupt record is an error that names it. It is never skipped, and the log is never truncated there.
@@ -48,7 +48,7 @@ use engine::Keyspace;
 
 pub use config::{Config, InitialClusterState};
 pub use dialer::{ConnectionClass, DialError, Dialer, NoPeers, tune_endpoint};
-pub use error::{ChangeError, MachineError, ProposeError, RaftError, ReadError};
+pub use error::{ChangeError, ProposeError, RaftError, ReadError, StateMachineError};
 pub use identity::{ClusterId, MemberId, Node};
 pub use member::Raft;
 pub use membership::{Member, Role};

@@ -14,7 +14,7 @@
 //! - No caller waits longer than [`Config::request_timeout`]. It then gets [`ProposeError::NoLeader`], or
 //!   [`ProposeError::Unknown`] if the entry was sent.
 
-mod leader_link;
+mod leader_connection;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -37,7 +37,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use types::Bug;
 
-use self::leader_link::{LeaderLink, SendOutcome};
+use self::leader_connection::{LeaderConnection, SendOutcome};
 use crate::{
     Config, Leadership, ProposeError,
     apply::Openraft,
@@ -96,7 +96,7 @@ pub(crate) struct Batcher<A> {
     member_state: Arc<MemberState>,
     limits: Limits,
     slots: Arc<Semaphore>,
-    leader_link: LeaderLink,
+    leader_connection: LeaderConnection,
     /// Number of the next entry.
     sequence: u64,
     /// Entries that may have to be sent again, with the time when they were batched, by sequence.
@@ -173,7 +173,11 @@ impl<A: Send + 'static> Batcher<A> {
             member_state,
             limits,
             slots: Arc::new(Semaphore::new(limits.entries_in_flight_max as usize)),
-            leader_link: LeaderLink::new(peers, limits.entries_in_flight_max as usize * 2, config.heartbeat),
+            leader_connection: LeaderConnection::new(
+                peers,
+                limits.entries_in_flight_max as usize * 2,
+                config.heartbeat,
+            ),
             sequence: 0,
             in_flight: BTreeMap::new(),
             retries: VecDeque::new(),
@@ -194,13 +198,13 @@ impl<A: Send + 'static> Batcher<A> {
                 Some(result) = self.write_results.next() => self.on_write_result(&result),
                 Ok(()) = self.leadership.changed() => self.follow_leader(),
                 () = self.pending.lost() => self.retry_lost(),
-                outcome = self.leader_link.next() => self.on_forward_outcome(outcome),
+                outcome = self.leader_connection.next() => self.on_forward_outcome(outcome),
                 _ = overdue_check.tick() => self.fail_overdue(),
-                () = tokio::time::sleep_until(self.retry_at), if self.leader_link.is_connected() && !self.retries.is_empty() => {
+                () = tokio::time::sleep_until(self.retry_at), if self.leader_connection.is_connected() && !self.retries.is_empty() => {
                     self.send_retries().await;
                 }
                 entry = next_entry(&mut self.first_queued, &mut self.queue, &self.slots, self.limits),
-                    if self.leader_link.is_connected() =>
+                    if self.leader_connection.is_connected() =>
                 {
                     match entry {
                         Some(entry) => self.submit(entry).await,
@@ -233,13 +237,13 @@ impl<A: Send + 'static> Batcher<A> {
     /// Sends an entry to the leader, or keeps it for later if there is no leader.
     async fn send(&mut self, sequence: u64) {
         let Some((proposal, _)) = self.in_flight.get(&sequence) else { return };
-        let Some(term) = self.leader_link.term() else { return self.retries.push_back(sequence) };
+        let Some(term) = self.leader_connection.term() else { return self.retries.push_back(sequence) };
         match self.pending.send(sequence, term) {
             EntryState::Sent(_) => {}
             EntryState::Unsent => return self.retry_later(sequence),
             EntryState::Completed => return drop(self.in_flight.remove(&sequence)),
         }
-        match self.leader_link.send(proposal, || self.pending.deadline(sequence)) {
+        match self.leader_connection.send(proposal, || self.pending.deadline(sequence)) {
             SendOutcome::Forwarded => {}
             SendOutcome::Local => self.write(sequence, proposal.clone(), term).await,
             SendOutcome::Failed => self.on_rejected(sequence, term),
@@ -267,7 +271,7 @@ impl<A: Send + 'static> Batcher<A> {
 
     /// Handles what the leader, another member, reports about an entry.
     fn on_forward_outcome(&mut self, outcome: Option<(u64, ForwardOutcome)>) {
-        if let (Some((sequence, ForwardOutcome::Refused)), Some(term)) = (outcome, self.leader_link.term()) {
+        if let (Some((sequence, ForwardOutcome::Refused)), Some(term)) = (outcome, self.leader_connection.term()) {
             self.on_rejected(sequence, term);
         }
         if Bug::ForwardedTwice.is_injected() && outcome.is_none() {
@@ -317,7 +321,7 @@ impl<A: Send + 'static> Batcher<A> {
     /// Connects to the current leader.
     fn follow_leader(&mut self) {
         let now = *self.leadership.borrow_and_update();
-        if self.leader_link.follow(now, self.member_state.member()) {
+        if self.leader_connection.follow(now, self.member_state.member()) {
             self.retry_at = Instant::now();
         }
     }
@@ -339,7 +343,7 @@ impl<A: Send + 'static> Batcher<A> {
         self.remove_completed();
         let in_flight = &self.in_flight;
         self.retries.retain(|sequence| in_flight.contains_key(sequence));
-        if !self.leader_link.is_connected() {
+        if !self.leader_connection.is_connected() {
             self.fail_expired_in_queue();
         }
     }
@@ -372,7 +376,7 @@ impl<A: Send + 'static> Batcher<A> {
             tokio::select! {
                 biased;
                 Some(result) = self.write_results.next() => self.on_write_result(&result),
-                outcome = self.leader_link.next() => self.on_forward_outcome(outcome),
+                outcome = self.leader_connection.next() => self.on_forward_outcome(outcome),
                 () = self.pending.lost() => self.retry_lost(),
                 _ = &mut idle => return,
             }

@@ -5,19 +5,19 @@ use std::{any::Any, sync::Arc};
 use bytes::Bytes;
 use types::Release;
 
-use crate::MachineError;
+use crate::StateMachineError;
 
 /// A deterministic state machine: the same entries in the same order give the same state and results on every member.
 pub trait StateMachine: Send + 'static {
     /// The result of one command, rejections included. Returned to the caller that proposed it.
     type Response: Send + 'static;
 
-    /// The record that the last [`StateMachine::apply`] or [`StateMachine::install`] stored with the state. `None` if
+    /// Raft's last applied log id and membership, as the last [`StateMachine::apply`] or [`StateMachine::install`] stored them. `None` if
     /// nothing was ever applied.
     ///
     /// # Errors
     /// A disk error. The member does not start, or stops.
-    fn record(&self) -> Result<Option<Bytes>, MachineError>;
+    fn applied_state(&self) -> Result<Option<Bytes>, StateMachineError>;
 
     /// The cluster's version as of the last applied entry. All members are of this release or a later one, so from here
     /// on the log may contain commands and formats of this release. `None` until the cluster has agreed on a version,
@@ -26,7 +26,7 @@ pub trait StateMachine: Send + 'static {
         None
     }
 
-    /// Applies committed entries in order, and stores `record`, which is opaque to the state machine, in the same
+    /// Applies committed entries in order, and stores `applied_state`, which is opaque to the state machine, in the same
     /// atomic write. Returns the responses of each entry, one for each command.
     ///
     /// Called only on the apply thread. The write need not be synced: until [`StateMachine::sync`] the log can restore
@@ -35,16 +35,20 @@ pub trait StateMachine: Send + 'static {
     /// # Errors
     /// Only failures that do not depend on the state, such as a failed disk or an undecodable command. The member
     /// stops.
-    fn apply(&mut self, entries: Vec<CommittedEntry>, record: Bytes) -> Result<Vec<Vec<Self::Response>>, MachineError>;
+    fn apply(
+        &mut self,
+        entries: Vec<CommittedEntry>,
+        applied_state: Bytes,
+    ) -> Result<Vec<Vec<Self::Response>>, StateMachineError>;
 
     /// Makes everything durable that was applied before the call, so that the log up to there can be purged. Called
     /// only on the apply thread. The returned future is awaited in an async task, so it must not block.
     ///
     /// # Errors
     /// A disk error. The member stops.
-    fn sync(&self) -> impl Future<Output = Result<(), MachineError>> + Send + 'static;
+    fn sync(&self) -> impl Future<Output = Result<(), StateMachineError>> + Send + 'static;
 
-    /// Makes a snapshot of the applied state, record included. The snapshot is on stable storage, and later applies
+    /// Creates a snapshot of the state, with its [`StateMachine::applied_state`]. The snapshot is on stable storage, and later applies
     /// do not change it. It is dropped when no member needs it any more, and must then free its space.
     ///
     /// Called only on the apply thread, which waits for it: it must not copy large amounts of data.
@@ -52,8 +56,8 @@ pub trait StateMachine: Send + 'static {
     /// # Errors
     /// A disk error. The member stops. The default, which makes no snapshots, suits a member that is alone in its
     /// cluster.
-    fn snapshot(&mut self) -> Result<Arc<dyn StateSnapshot>, MachineError> {
-        Err(MachineError::new("this state machine does not create snapshots"))
+    fn snapshot(&mut self) -> Result<Arc<dyn StateSnapshot>, StateMachineError> {
+        Err(StateMachineError::new("this state machine does not create snapshots"))
     }
 
     /// Starts or resumes receiving another member's snapshot, beside the current state. If the same snapshot was
@@ -64,18 +68,18 @@ pub trait StateMachine: Send + 'static {
     ///
     /// # Errors
     /// A disk error. The snapshot is not received, and the member continues.
-    fn receive_snapshot(&mut self, id: &str) -> Result<Box<dyn SnapshotReceiver>, MachineError> {
-        Err(MachineError::new(format!("this state machine does not accept snapshots, and rejects {id:?}")))
+    fn receive_snapshot(&mut self, id: &str) -> Result<Box<dyn SnapshotReceiver>, StateMachineError> {
+        Err(StateMachineError::new(format!("this state machine does not accept snapshots, and rejects {id:?}")))
     }
 
-    /// Atomically replaces the whole state by a received and finished snapshot. [`StateMachine::record`] then returns
-    /// the snapshot's record. Called only on the apply thread.
+    /// Atomically replaces the whole state by a received and finished snapshot. [`StateMachine::applied_state`] then returns
+    /// the snapshot's applied state. Called only on the apply thread.
     ///
     /// # Errors
     /// Any error stops the member.
-    fn install(&mut self, received: Box<dyn SnapshotReceiver>) -> Result<(), MachineError> {
+    fn install(&mut self, received: Box<dyn SnapshotReceiver>) -> Result<(), StateMachineError> {
         drop(received);
-        Err(MachineError::new("this state machine does not accept snapshots"))
+        Err(StateMachineError::new("this state machine does not accept snapshots"))
     }
 }
 
@@ -102,7 +106,7 @@ pub trait StateSnapshot: Send + Sync + 'static {
     ///
     /// # Errors
     /// On a disk error, or if the part is corrupt.
-    fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<Bytes, MachineError>;
+    fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<Bytes, StateMachineError>;
 }
 
 /// Receives another member's snapshot. [`StateMachine::install`] gets it back, and can downcast it to its own type.
@@ -115,13 +119,13 @@ pub trait SnapshotReceiver: Any + Send {
     ///
     /// # Errors
     /// On a disk error, or if no snapshot of this state machine has such a part.
-    fn write(&mut self, part: &SnapshotPart, offset: u64, data: Bytes) -> Result<(), MachineError>;
+    fn write(&mut self, part: &SnapshotPart, offset: u64, data: Bytes) -> Result<(), StateMachineError>;
 
     /// All of `parts` were received: makes them durable, and checks that they are a complete snapshot.
     ///
     /// # Errors
     /// On a disk error, or if the snapshot is invalid. Nothing of it is kept then.
-    fn finish(&mut self, parts: &[SnapshotPart]) -> Result<(), MachineError>;
+    fn finish(&mut self, parts: &[SnapshotPart]) -> Result<(), StateMachineError>;
 }
 
 /// An entry of the log that a quorum has on stable storage.

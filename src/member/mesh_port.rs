@@ -102,7 +102,7 @@ impl MeshPort {
     /// The metrics of the control plane.
     pub(super) fn metrics(&self) -> MetricsCollector {
         let metrics = self.metrics.clone();
-        MetricsCollector::new(move |page| metrics.write(page))
+        MetricsCollector::new(move |exposition| metrics.write(exposition))
     }
 
     /// Serves until `stop`, then finishes the open connections. `site` opens with the port.

@@ -12,7 +12,6 @@
 
 mod any_order;
 mod attacks;
-mod beside_envoy;
 mod book;
 mod bootstrap;
 mod certificates;
@@ -26,6 +25,7 @@ mod demo;
 mod differential;
 mod disk;
 mod envoy;
+mod envoy_parity;
 mod etcdctl;
 mod federation;
 mod files;

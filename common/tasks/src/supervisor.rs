@@ -17,7 +17,7 @@ use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::TaskTracker,
 };
-use types::prometheus::Page;
+use types::prometheus::Exposition;
 
 use crate::Backoff;
 
@@ -92,14 +92,15 @@ impl Supervisor {
     }
 
     /// Writes `meshstore_task_up` and `meshstore_task_failures_total`.
-    pub fn write_metrics(&self, page: &mut Page) {
+    pub fn write_metrics(&self, exposition: &mut Exposition) {
         let tasks = self.tasks.lock();
-        let mut up = page.gauge("meshstore_task_up", "0 while a long-running task is down after a failure, else 1.");
+        let mut up =
+            exposition.gauge("meshstore_task_up", "0 while a long-running task is down after a failure, else 1.");
         for (name, status) in tasks.iter() {
             up.with(&[("task", name)], u8::from(status.down == 0));
         }
         let help = "Times that a long-running task panicked or exited early.";
-        let mut failures = page.counter("meshstore_task_failures_total", help);
+        let mut failures = exposition.counter("meshstore_task_failures_total", help);
         for (name, status) in tasks.iter() {
             failures.with(&[("task", name)], status.failures);
         }
@@ -254,9 +255,9 @@ mod tests {
     use super::*;
 
     fn metrics(supervisor: &Supervisor) -> String {
-        let mut page = Page::default();
-        supervisor.write_metrics(&mut page);
-        page.into_text()
+        let mut exposition = Exposition::default();
+        supervisor.write_metrics(&mut exposition);
+        exposition.into_text()
     }
 
     #[tokio::test]

@@ -6,27 +6,27 @@ use crate::DurationHistogram;
 
 /// A metrics exposition, by default in the Prometheus text format.
 #[derive(Debug, Default)]
-pub struct Page {
+pub struct Exposition {
     text: String,
     is_open_metrics: bool,
 }
 
 /// A metric family.
 pub struct Family<'a> {
-    page: &'a mut String,
+    exposition: &'a mut String,
     name: &'a str,
 }
 
 /// Names and values of labels.
 pub type Labels<'a> = &'a [(&'a str, &'a str)];
 
-impl Page {
-    /// A page in the `OpenMetrics` format.
+impl Exposition {
+    /// An exposition in the `OpenMetrics` format.
     pub fn open_metrics() -> Self {
         Self { text: String::new(), is_open_metrics: true }
     }
 
-    /// The page as text.
+    /// The exposition as text.
     pub fn into_text(self) -> String {
         if self.is_open_metrics { self.text + "# EOF\n" } else { self.text }
     }
@@ -51,13 +51,13 @@ impl Page {
         let family = name.strip_suffix("_total").filter(|_| self.is_open_metrics && kind == "counter").unwrap_or(name);
         // Writing to a string does not fail, here and below.
         let _ = write!(self.text, "# HELP {family} {help}\n# TYPE {family} {kind}\n");
-        Family { page: &mut self.text, name }
+        Family { exposition: &mut self.text, name }
     }
 }
 
 impl Family<'_> {
     /// Writes the only sample, without labels.
-    pub fn is(mut self, value: impl Display) {
+    pub fn set(mut self, value: impl Display) {
         self.with(&[], value);
     }
 
@@ -93,29 +93,29 @@ impl Family<'_> {
     }
 
     fn sample(&mut self, suffix: &str, labels: Labels<'_>, bound: Option<&str>, value: impl Display) {
-        self.page.push_str(self.name);
-        self.page.push_str(suffix);
+        self.exposition.push_str(self.name);
+        self.exposition.push_str(suffix);
         let mut before = '{';
         for (name, value) in labels.iter().copied().chain(bound.map(|bound| ("le", bound))) {
-            let _ = write!(self.page, "{before}{name}=\"");
-            escape(value, self.page);
-            self.page.push('"');
+            let _ = write!(self.exposition, "{before}{name}=\"");
+            escape(value, self.exposition);
+            self.exposition.push('"');
             before = ',';
         }
         if before == ',' {
-            self.page.push('}');
+            self.exposition.push('}');
         }
-        let _ = writeln!(self.page, " {value}");
+        let _ = writeln!(self.exposition, " {value}");
     }
 }
 
-fn escape(value: &str, page: &mut String) {
+fn escape(value: &str, exposition: &mut String) {
     for letter in value.chars() {
         match letter {
-            '\\' => page.push_str("\\\\"),
-            '"' => page.push_str("\\\""),
-            '\n' => page.push_str("\\n"),
-            other => page.push(other),
+            '\\' => exposition.push_str("\\\\"),
+            '"' => exposition.push_str("\\\""),
+            '\n' => exposition.push_str("\\n"),
+            other => exposition.push(other),
         }
     }
 }
@@ -129,17 +129,17 @@ mod tests {
     #[test]
     fn families_are_described_once_and_labels_escaped() {
         const BOUNDS: &[Duration] = &[Duration::from_millis(1), Duration::from_secs(2)];
-        let mut page = Page::default();
-        page.gauge("a", "What a is.").is(1.5);
-        page.counter("b_total", "What b is.").with(&[("x", "1"), ("y", "\"\\\n")], 2).with(&[], 3);
+        let mut exposition = Exposition::default();
+        exposition.gauge("a", "What a is.").set(1.5);
+        exposition.counter("b_total", "What b is.").with(&[("x", "1"), ("y", "\"\\\n")], 2).with(&[], 3);
         let durations = DurationHistogram::new(BOUNDS);
         durations.record(Duration::from_secs(1));
-        page.histogram("c_seconds", "What c is.").durations(&[("x", "1")], &durations);
+        exposition.histogram("c_seconds", "What c is.").durations(&[("x", "1")], &durations);
         let expected = "# HELP a What a is.\n# TYPE a gauge\na 1.5\n\
             # HELP b_total What b is.\n# TYPE b_total counter\nb_total{x=\"1\",y=\"\\\"\\\\\\n\"} 2\nb_total 3\n\
             # HELP c_seconds What c is.\n# TYPE c_seconds histogram\n\
             c_seconds_bucket{x=\"1\",le=\"0.001\"} 0\nc_seconds_bucket{x=\"1\",le=\"2\"} 1\nc_seconds_bucket{x=\"1\",le=\"+Inf\"} 1\n\
             c_seconds_sum{x=\"1\"} 1\nc_seconds_count{x=\"1\"} 1\n";
-        assert_eq!(page.into_text(), expected);
+        assert_eq!(exposition.into_text(), expected);
     }
 }

@@ -10,7 +10,7 @@ use http::{HeaderMap, Version};
 
 use super::{ConnectionInfo, Direction, PeerLabels, ResponseFlags};
 
-/// What is known of a request or TCP connection when it is over.
+/// What is known of a request or TCP connection when it has completed.
 #[derive(Clone, Debug)]
 pub struct Record {
     /// When it began.

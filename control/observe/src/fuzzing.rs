@@ -37,7 +37,7 @@ pub fn telemetry(bytes: &[u8]) -> usize {
     }
     let totals = history.totals(|_| true).edges;
     let series = metrics::series(&deduplicate(totals, &BTreeSet::new()), account.trust_domain());
-    let _page = metrics::page(&series);
+    let _exposition = metrics::exposition(&series);
     series.len()
 }
 

@@ -7,7 +7,7 @@ use proto::mesh::{Edge, ObservedMember, ProxiesResponse, Responses, Traffic, Tra
 use types::{
     DurationHistogram, TrustDomain,
     istio_labels::{self, UNKNOWN, or_unknown},
-    prometheus::Page,
+    prometheus::Exposition,
 };
 
 use crate::{
@@ -145,14 +145,14 @@ fn peer_labels(labels: &mut Labels, names: [&'static str; 8], peer: &TrafficPeer
 }
 
 /// Prometheus' text exposition format. The series of a metric family must be adjacent.
-pub(crate) fn page(all: &[Series]) -> String {
-    let mut page = Page::default();
+pub(crate) fn exposition(all: &[Series]) -> String {
+    let mut exposition = Exposition::default();
     for family in all.chunk_by(|left, right| left.name == right.name) {
         let Some(Series { name, help, value, .. }) = family.first() else { continue };
         let mut written = match value {
-            Sample::Counter(_) => page.counter(name, help),
-            Sample::Gauge(_) => page.gauge(name, help),
-            Sample::Histogram(_) => page.histogram(name, help),
+            Sample::Counter(_) => exposition.counter(name, help),
+            Sample::Gauge(_) => exposition.gauge(name, help),
+            Sample::Histogram(_) => exposition.histogram(name, help),
         };
         for series in family {
             let labels: Vec<_> = series.labels.iter().map(|(name, value)| (*name, value.as_str())).collect();
@@ -165,7 +165,7 @@ pub(crate) fn page(all: &[Series]) -> String {
             };
         }
     }
-    page.into_text()
+    exposition.into_text()
 }
 
 /// A group of targets in the format of Prometheus' HTTP service discovery.
@@ -216,7 +216,7 @@ pub(crate) fn scrape(totals: &TrafficResponse, more: Vec<Series>, domain: &Trust
     all.extend(more);
     // Prometheus wants all series of a metric together.
     all.sort_by_key(|series| series.name);
-    page(&all)
+    exposition(&all)
 }
 
 #[cfg(test)]

@@ -56,7 +56,7 @@ impl Fixture {
         let metrics = Metrics::default();
         let stop = CancellationToken::new();
         let directory =
-            directory::follow(Store::new().client(), None, &tasks::Supervisor::default().group(stop.clone()));
+            directory::watch(Store::new().client(), None, &tasks::Supervisor::default().group(stop.clone()));
         let log = LogLimiter::new(&limits);
         let trust = watch::channel(TrustBundleSecret::default()).1;
         let registry = metrics.registry.clone();

@@ -243,7 +243,7 @@ impl Editor {
         let trust_domain = self.trust_domain.clone();
         let followed = blocking(move || match earlier {
             Some(mut dependents) => {
-                dependents.follow(Mesh::clone(&compiled));
+                dependents.advance_to(Mesh::clone(&compiled));
                 dependents
             }
             None => Dependents::new(Mesh::clone(&compiled), &trust_domain),

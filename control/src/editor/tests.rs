@@ -11,7 +11,7 @@ fn start() -> (Store, Editor) {
     let store = Store::new();
     let source = store.source();
     let editor = Editor::new(&source, 128);
-    tokio::spawn(source.follow());
+    tokio::spawn(source.watch());
     (store, editor)
 }
 

@@ -31,7 +31,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl Hosts {
     /// Watches revocations and grants. Runs until it is dropped.
-    pub(crate) async fn follow(
+    pub(crate) async fn watch(
         self,
         mut compiled: watch::Receiver<Option<Arc<Compiled>>>,
         mut trust: watch::Receiver<TrustBundleSecret>,

@@ -19,7 +19,7 @@ async fn publishes_each_revision_and_keeps_unreadable_resources() {
     let loaded = client.txn(txn.clone()).await.expect("stored").revision;
     let source = store.source();
     let mut compiled = source.publish.subscribe();
-    tokio::spawn(source.follow());
+    tokio::spawn(source.watch());
     let mut reach = async |revision| {
         let is_there =
             |compiled: &Option<Arc<Compiled>>| compiled.as_ref().is_some_and(|now| now.revision() >= revision);

@@ -19,11 +19,11 @@ async fn serve(store: &Store, caller: &str, stop: &CancellationToken) -> String 
 
 async fn serve_with(store: &Store, caller: &str, stop: &CancellationToken, limits: Limits) -> String {
     let tasks = tasks::Supervisor::default().group(stop.clone());
-    let directory = directory::follow(store.client(), None, &tasks);
+    let directory = directory::watch(store.client(), None, &tasks);
     let source = store.source();
     let editor = Editor::new(&source, 128);
     let compiled = source.publish.subscribe();
-    tasks.spawn("watch", source.follow());
+    tasks.spawn("watch", source.watch());
     let workloads = Workloads::new(Config {
         client: store.client(),
         editor,

@@ -104,7 +104,7 @@ impl Outgoing {
         if !empty {
             self.length(length);
         } else if let Some(length) = head.headers.get(CONTENT_LENGTH)
-            // The length of the body that a plain GET would have got (RFC 9110, section 8.6).
+            // The length of the body that a plain GET would have received (RFC 9110, section 8.6).
             && (to.method == Method::HEAD || head.status == StatusCode::NOT_MODIFIED)
         {
             self.header(&CONTENT_LENGTH, length.as_bytes());
@@ -123,7 +123,7 @@ impl Outgoing {
         keep_alive
     }
 
-    /// Leaves out the first bytes of the head, which the peer has got in advance.
+    /// Leaves out the first bytes of the head, which the peer has received in advance.
     pub fn skip(&mut self, bytes: usize) {
         self.head.advance(bytes.min(self.head.len()));
     }

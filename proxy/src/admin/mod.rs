@@ -25,7 +25,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use types::prometheus::Page;
+use types::prometheus::Exposition;
 
 use self::cross_origin::is_from_web_page;
 use crate::{ads::Resources, telemetry::SharedFlag, worker::ProxyShared};
@@ -137,12 +137,12 @@ impl AdminState {
         let is_open_metrics = |accepted: &HeaderValue| {
             memchr::memmem::find(accepted.as_bytes(), b"application/openmetrics-text").is_some()
         };
-        let (page, kind) = if headers.get(ACCEPT).is_none_or(is_open_metrics) {
-            (Page::open_metrics(), "application/openmetrics-text; version=1.0.0; charset=utf-8")
+        let (exposition, kind) = if headers.get(ACCEPT).is_none_or(is_open_metrics) {
+            (Exposition::open_metrics(), "application/openmetrics-text; version=1.0.0; charset=utf-8")
         } else {
-            (Page::default(), "text/plain; version=0.0.4; charset=utf-8")
+            (Exposition::default(), "text/plain; version=0.0.4; charset=utf-8")
         };
-        text(StatusCode::OK, kind, self.shared.telemetry.render(page))
+        text(StatusCode::OK, kind, self.shared.telemetry.render(exposition))
     }
 
     fn config_dump(&self) -> Value {

@@ -22,7 +22,7 @@ pub enum Handshake {
     Accept,
     /// It is refused.
     Refuse,
-    /// The host has no route to the server, or has got an ICMP error.
+    /// The host has no route to the server, or has received an ICMP error.
     Unreachable(Unreachable),
     /// The server has not responded. The application tries again, until its own timeout.
     Ignore,
@@ -40,7 +40,7 @@ pub enum Unreachable {
 }
 
 impl Unreachable {
-    /// The ICMP error that gives an application the same error as the proxy's socket has got.
+    /// The ICMP error that gives an application the same error as the proxy's socket has received.
     pub fn of(error: &io::Error) -> Option<Self> {
         match error.kind() {
             io::ErrorKind::NetworkUnreachable => Some(Self::Network),

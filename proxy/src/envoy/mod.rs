@@ -69,7 +69,7 @@ pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) 
     }
     let mut envoy = start(binary, &path)?;
 
-    tasks.spawn("envoy-failover", follow_connection(connections.clone(), dir.clone()));
+    tasks.spawn("envoy-failover", watch_connection(connections.clone(), dir.clone()));
     tasks.spawn("envoy-roots", roots::watch(node, trust, connections));
     let (publish, open) = watch::channel(BTreeSet::new());
     tasks.spawn("envoy-listeners", watch_listeners(config.inbound.clone(), publish));
@@ -112,7 +112,7 @@ fn start(binary: &Path, dir: &Path) -> Result<Child, ProxyError> {
 }
 
 /// Points Envoy to each member that this process fails over to. Envoy knows neither the other members, nor which of them have a leader.
-async fn follow_connection(mut connections: ServerConnections, dir: StateDir) {
+async fn watch_connection(mut connections: ServerConnections, dir: StateDir) {
     loop {
         let connection = connections.next().await;
         while !connection.lost.is_cancelled() {

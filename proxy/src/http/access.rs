@@ -28,7 +28,7 @@ pub(super) struct RequestAuthorization {
 pub(super) struct AuthorizedRequest {
     /// Normalized, and not yet changed by a filter.
     pub(super) head: Parts,
-    /// Whether the endpoint has got a path that differs from the normalized one.
+    /// Whether the endpoint has received a path that differs from the normalized one.
     pub(super) has_original_path: bool,
     pub(super) route: Option<Arc<Route>>,
     pub(super) has_body: bool,
@@ -52,7 +52,7 @@ impl RequestAuthorization {
         self.versions.borrow_and_update().clone()
     }
 
-    /// Records that the filters have passed the request, or with `None` that it is over.
+    /// Records that the filters have passed the request, or with `None` that it has completed.
     pub(super) fn set(&mut self, authorized: Option<AuthorizedRequest>) {
         self.authorized = authorized;
     }

@@ -234,7 +234,7 @@ impl Server {
         self.respond(response, &to, keep_alive, access).await
     }
 
-    /// Whether the client has got the start of its final response.
+    /// Whether the client has received the start of its final response.
     fn is_probed(&self) -> bool {
         matches!(&self.fin, ClientFin::Arrived(probe) if probe.is_sent())
     }

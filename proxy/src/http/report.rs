@@ -1,4 +1,4 @@
-//! Records a request in metrics, logs and traces, when it is over.
+//! Records a request in metrics, logs and traces, when it has completed.
 
 use std::{sync::Arc, time::Instant};
 

@@ -140,7 +140,7 @@ impl Telemetry {
         self.logs.has_own() || self.taps.is_active()
     }
 
-    /// Logs a request or connection that is over, in its listener's logs and for open taps.
+    /// Logs a request or connection that has completed, in its listener's logs and for open taps.
     pub(crate) fn log(&self, record: &Record, logs: &[LogConfig]) {
         self.logs.write_own(record);
         let mut backends = Vec::new();

@@ -166,7 +166,7 @@ impl Client {
 }
 
 impl H2Upload {
-    /// Sends what it can, and removes an upload that is over. An endpoint that stops reading is not an error, because it
+    /// Sends what it can, and removes an upload that has completed. An endpoint that stops reading is not an error, because it
     /// may still respond.
     pub(crate) fn progress(upload: &mut Option<Box<Self>>, cx: &mut Context<'_>) -> Result<(), BodyError> {
         let Some(Self { outgoing, body }) = upload.as_deref_mut() else { return Ok(()) };

@@ -52,9 +52,9 @@ fn any_entry() -> impl Strategy<Value = Entry> {
     (any_log_id(), payload).prop_map(|(log_id, payload)| Entry { log_id, payload })
 }
 
-fn any_record() -> impl Strategy<Value = Record> {
+fn any_applied_state() -> impl Strategy<Value = AppliedState> {
     let log_ids = (proptest::option::of(any_log_id()), proptest::option::of(any_log_id()));
-    (log_ids, any_membership(), any_members()).prop_map(|((applied, changed_at), membership, removed)| Record {
+    (log_ids, any_membership(), any_members()).prop_map(|((applied, changed_at), membership, removed)| AppliedState {
         applied,
         member_set: MemberSet { membership: StoredMembership::new(changed_at, membership), removed },
     })
@@ -67,7 +67,7 @@ fn any_checksummed() -> impl Strategy<Value = Bytes> {
 
 proptest! {
     #[test]
-    fn values_round_trip(entry in any_entry(), record in any_record(), at in any_log_id(), ids in any::<[u64; 2]>(), flag: bool) {
+    fn values_round_trip(entry in any_entry(), record in any_applied_state(), at in any_log_id(), ids in any::<[u64; 2]>(), flag: bool) {
         let term = at.leader_id.term;
         let vote = if flag { Vote::new_committed(term, ids[1]) } else { Vote::new(term, ids[1]) };
         let disk = Disk { incarnation: ids[0], starts: at.index };
@@ -82,7 +82,7 @@ proptest! {
         prop_assert_eq!(decode_disk(encode_disk(&disk)), Ok(disk));
         prop_assert_eq!(decode_last_seen(encode_last_seen(&known)), Ok(known));
         prop_assert_eq!(decode_boot_ids(encode_boot_ids(&boot_ids)), Ok(boot_ids));
-        prop_assert_eq!(decode_record(encode_record(&record)), Ok(record));
+        prop_assert_eq!(decode_applied_state(encode_applied_state(&record)), Ok(record));
         prop_assert_eq!(decode_vote(encode_vote(&vote)), Ok(vote));
         prop_assert_eq!(decode_identity(encode_identity(&identity)), Ok(identity));
         prop_assert_eq!(decode_log_id(encode_log_id(&at)), Ok(at));
@@ -111,8 +111,8 @@ proptest! {
         if let Ok(entry) = decode_entry(bytes.clone()) {
             prop_assert_eq!(encode_entry(&entry), bytes.clone());
         }
-        if let Ok(record) = decode_record(bytes.clone()) {
-            prop_assert_eq!(encode_record(&record), bytes.clone());
+        if let Ok(record) = decode_applied_state(bytes.clone()) {
+            prop_assert_eq!(encode_applied_state(&record), bytes.clone());
         }
         if let Ok(vote) = decode_vote(bytes.clone()) {
             prop_assert_eq!(encode_vote(&vote), bytes.clone());
@@ -165,8 +165,8 @@ fn out_of_range_numbers_are_rejected() {
         assert_eq!(decode_vote(encode_vote(&Vote::new(far, 1))), Err(DecodeError::Value("term")));
         let identity = Identity { cluster: 1, member: 1, disk: Disk { incarnation: 1, starts: far } };
         assert_eq!(decode_identity(encode_identity(&identity)), Err(DecodeError::Value("starts")));
-        let applied = Record { applied: Some(log_id(1, far)), ..Record::default() };
-        assert_eq!(decode_record(encode_record(&applied)), Err(DecodeError::Value("index")));
+        let applied = AppliedState { applied: Some(log_id(1, far)), ..AppliedState::default() };
+        assert_eq!(decode_applied_state(encode_applied_state(&applied)), Err(DecodeError::Value("index")));
     }
 }
 
@@ -191,7 +191,7 @@ fn the_first_format_is_still_decoded() {
     put_count(&mut fields, 1);
     put_members(&mut fields, &BTreeSet::from([7]));
     put_members(&mut fields, &BTreeSet::from([7]));
-    let record = decode_record(checksummed_as(1, &fields)).unwrap();
+    let record = decode_applied_state(checksummed_as(1, &fields)).unwrap();
     assert_eq!(record.applied, Some(log_id(3, 9)));
     assert_eq!(record.member_set.membership.voter_ids().collect::<Vec<_>>(), [7]);
     assert_eq!(record.member_set.membership.get_node(&7), Some(&Node::default()));

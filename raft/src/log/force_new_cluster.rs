@@ -19,11 +19,11 @@ use super::{
 };
 use crate::{
     Config, MemberId, Node, RaftError,
-    codec::Record,
+    codec::AppliedState,
     types::{Entry, LogId, Membership, StoredMembership, Vote, log_id},
 };
 
-/// Makes this member the only one, if `config` says so. `record` is what the state machine has applied.
+/// Makes this member the only one, if `config` says so. `applied_state` is what the state machine has applied.
 ///
 /// # Errors
 /// [`RaftError::ForceNewCluster`] if this member is not in the membership that it has, or if the last start did this
@@ -31,7 +31,7 @@ use crate::{
 pub(crate) fn force_new_cluster(
     engine: &Engine,
     config: &Config,
-    record: &Record,
+    applied_state: &AppliedState,
     recovered: &mut Recovered,
 ) -> Result<(), RaftError> {
     let was_forced = disk::was_forced(engine)?;
@@ -39,16 +39,16 @@ pub(crate) fn force_new_cluster(
     disk::put_forced(&mut batch, config.force_new_cluster);
     if config.force_new_cluster {
         let member = config.member;
-        let before = latest(recovered, record);
+        let before = latest(recovered, applied_state);
         let own = before.get_node(&member.0).cloned().ok_or_else(|| rejected(NOT_A_MEMBER))?;
         if !is_alone(&before, member) {
             if was_forced {
                 return Err(rejected(ALREADY_FORCED));
             }
-            close_log_gap(&mut batch, config, record, recovered)?;
+            close_log_gap(&mut batch, config, applied_state, recovered)?;
             remove_others(&mut batch, member, own, recovered)?;
             engine.write(batch, Durability::Synced)?;
-            log_removed(member, &before, record, recovered);
+            log_removed(member, &before, applied_state, recovered);
             return Ok(());
         }
         info!(%member, "this member is already the only one of its cluster: --force-new-cluster has no effect");
@@ -69,8 +69,8 @@ fn rejected(reason: &str) -> RaftError {
 }
 
 /// The latest membership, committed or not.
-fn latest(recovered: &Recovered, record: &Record) -> StoredMembership {
-    let applied = &record.member_set.membership;
+fn latest(recovered: &Recovered, applied_state: &AppliedState) -> StoredMembership {
+    let applied = &applied_state.member_set.membership;
     let in_log = recovered.membership.as_ref().filter(|in_log| in_log.log_id() > applied.log_id());
     in_log.unwrap_or(applied).clone()
 }
@@ -83,10 +83,10 @@ fn is_alone(membership: &StoredMembership, member: MemberId) -> bool {
 fn close_log_gap(
     batch: &mut Batch,
     config: &Config,
-    record: &Record,
+    applied_state: &AppliedState,
     recovered: &mut Recovered,
 ) -> Result<(), RaftError> {
-    let Some(applied) = record.applied.filter(|applied| Some(*applied) > recovered.last) else { return Ok(()) };
+    let Some(applied) = applied_state.applied.filter(|applied| Some(*applied) > recovered.last) else { return Ok(()) };
     if recovered.last.next_index() > applied.index {
         let reason = format!("it is of an older term than what is applied, which ends at entry {}", applied.index);
         return Err(disk::corrupt("log", reason));
@@ -116,11 +116,11 @@ fn remove_others(batch: &mut Batch, member: MemberId, own: Node, recovered: &mut
     Ok(())
 }
 
-fn log_removed(member: MemberId, before: &StoredMembership, record: &Record, recovered: &Recovered) {
+fn log_removed(member: MemberId, before: &StoredMembership, applied_state: &AppliedState, recovered: &Recovered) {
     let others = before.nodes().filter(|(id, _)| **id != member.0);
     let removed: Vec<_> = others.map(|(id, node)| format!("{} ({})", MemberId(*id), node.name)).collect();
     let log_end = recovered.last.map_or(0, |last| last.index);
-    let committed = recovered.committed.max(record.applied).map_or(0, |committed: LogId| committed.index);
+    let committed = recovered.committed.max(applied_state.applied).map_or(0, |committed: LogId| committed.index);
     warn!(
         %member,
         removed = removed.join(", "),
@@ -169,8 +169,8 @@ mod tests {
         Membership::new(vec![BTreeSet::from([ME])], BTreeMap::from([(ME, own)])).unwrap()
     }
 
-    fn applied(log_id: LogId, membership: StoredMembership) -> Record {
-        Record { applied: Some(log_id), member_set: MemberSet { membership, ..MemberSet::default() } }
+    fn applied(log_id: LogId, membership: StoredMembership) -> AppliedState {
+        AppliedState { applied: Some(log_id), member_set: MemberSet { membership, ..MemberSet::default() } }
     }
 
     /// Writes a log that belongs to this member.
@@ -185,18 +185,22 @@ mod tests {
     }
 
     /// What is there after a start: the entries, the latest membership, and the vote.
-    fn started(engine: &Engine, config: &Config, record: &Record) -> Result<(Vec<Entry>, Membership, Vote), RaftError> {
-        let mut recovered = recover(engine, config, record.applied.as_ref())?;
-        force_new_cluster(engine, config, record, &mut recovered)?;
-        let again = recover(engine, config, record.applied.as_ref())?;
+    fn started(
+        engine: &Engine,
+        config: &Config,
+        applied_state: &AppliedState,
+    ) -> Result<(Vec<Entry>, Membership, Vote), RaftError> {
+        let mut recovered = recover(engine, config, applied_state.applied.as_ref())?;
+        force_new_cluster(engine, config, applied_state, &mut recovered)?;
+        let again = recover(engine, config, applied_state.applied.as_ref())?;
         let ends = |recovered: &Recovered| (recovered.purged, recovered.last, recovered.vote);
         assert_eq!(ends(&recovered), ends(&again), "memory and disk agree");
         let entries = disk::read(engine, super::super::cache::IndexRange { start: 0, end: u64::MAX }, usize::MAX)?;
-        Ok((entries, latest(&again, record).membership().clone(), recovered.vote.unwrap()))
+        Ok((entries, latest(&again, applied_state).membership().clone(), recovered.vote.unwrap()))
     }
 
-    fn rejection(engine: &Engine, record: &Record) -> String {
-        match started(engine, &forced(), record) {
+    fn rejection(engine: &Engine, applied_state: &AppliedState) -> String {
+        match started(engine, &forced(), applied_state) {
             Err(RaftError::ForceNewCluster { reason }) => reason,
             other => panic!("{other:?}"),
         }
@@ -230,7 +234,7 @@ mod tests {
                 EntryPayload::Membership(one) => Some(StoredMembership::new(Some(entry.log_id), one.clone())),
                 _ => None,
             });
-            let record = applied(entries[at].log_id, in_effect.unwrap());
+            let applied_state = applied(entries[at].log_id, in_effect.unwrap());
             let kept = if purges {
                 let mut batch = Batch::new();
                 disk::purge(&mut batch, &entries[at].log_id);
@@ -240,15 +244,15 @@ mod tests {
                 entries
             };
 
-            let (now, members, vote) = started(&engine, &forced(), &record).unwrap();
+            let (now, members, vote) = started(&engine, &forced(), &applied_state).unwrap();
             prop_assert_eq!(&now[..kept.len()], &kept[..]);
             prop_assert_eq!(now.len(), kept.len() + 1);
             prop_assert_eq!(&members, &alone());
             let led = now.last().unwrap().log_id.leader_id.term;
             prop_assert!(led > term && led > voted && vote == Vote::new_committed(led, ME));
-            let again = started(&engine, &forced(), &record).unwrap();
+            let again = started(&engine, &forced(), &applied_state).unwrap();
             prop_assert_eq!(&again.0, &now, "it is done once");
-            prop_assert_eq!(&started(&engine, &tests::config(), &record).unwrap().0, &now);
+            prop_assert_eq!(&started(&engine, &tests::config(), &applied_state).unwrap().0, &now);
         }
     }
 
@@ -257,8 +261,8 @@ mod tests {
         let engine = Engine::in_memory(KEYSPACES);
         write(&engine, &[changed(1, 0, membership(&[&[2]], &[2])), tests::entry(1, 1)], &Vote::new(1, 2));
         let members = StoredMembership::new(Some(log_id(2, 30)), membership(&[&[2, 3]], &[1, 2, 3]));
-        let record = applied(log_id(2, 40), members.clone());
-        let (entries, now, _) = started(&engine, &forced(), &record).unwrap();
+        let applied_state = applied(log_id(2, 40), members.clone());
+        let (entries, now, _) = started(&engine, &forced(), &applied_state).unwrap();
         assert_eq!(entries.iter().map(|entry| entry.log_id).collect::<Vec<_>>(), [log_id(3, 41)]);
         assert_eq!(now, alone());
 
@@ -271,11 +275,11 @@ mod tests {
     #[test]
     fn force_new_cluster_fails_if_the_member_is_not_in_the_log() {
         let engine = Engine::in_memory(KEYSPACES);
-        assert!(rejection(&engine, &Record::default()).contains("does not list it as a member"));
+        assert!(rejection(&engine, &AppliedState::default()).contains("does not list it as a member"));
         let entries = [changed(1, 0, membership(&[&[1, 2]], &[1, 2])), changed(1, 1, membership(&[&[2]], &[2]))];
         write(&engine, &entries, &Vote::new(1, 2));
-        assert!(rejection(&engine, &Record::default()).contains("does not list it as a member"));
-        assert_eq!(started(&engine, &tests::config(), &Record::default()).unwrap().0, entries);
+        assert!(rejection(&engine, &AppliedState::default()).contains("does not list it as a member"));
+        assert_eq!(started(&engine, &tests::config(), &AppliedState::default()).unwrap().0, entries);
     }
 
     #[test]
@@ -284,17 +288,17 @@ mod tests {
             [vec![changed(1, 0, membership(&[&[1, 2]], &[1, 2]))], vec![changed(1, 0, membership(&[&[1]], &[1]))]]
         {
             let engine = Engine::in_memory(KEYSPACES);
-            let record = Record::default();
+            let applied_state = AppliedState::default();
             write(&engine, &entries, &Vote::new(1, 1));
-            let (mut entries, ..) = started(&engine, &forced(), &record).unwrap();
+            let (mut entries, ..) = started(&engine, &forced(), &applied_state).unwrap();
             let vote = Vote::new_committed(9, 1);
             entries.push(changed(9, entries.len() as u64, membership(&[&[1, 3]], &[1, 3])));
             write(&engine, &entries, &vote);
             for _ in 0..2 {
-                assert!(rejection(&engine, &record).contains("others have joined since"));
+                assert!(rejection(&engine, &applied_state).contains("others have joined since"));
             }
-            assert_eq!(started(&engine, &tests::config(), &record).unwrap().0, entries);
-            assert_eq!(started(&engine, &forced(), &record).unwrap().1, alone());
+            assert_eq!(started(&engine, &tests::config(), &applied_state).unwrap().0, entries);
+            assert_eq!(started(&engine, &forced(), &applied_state).unwrap().1, alone());
         }
     }
 
@@ -318,7 +322,7 @@ mod tests {
         let mut recovered = recover(&engine, &forced(), None).unwrap();
         drop(engine);
         copy(&before, &after);
-        force_new_cluster(&open(&after), &forced(), &Record::default(), &mut recovered).unwrap();
+        force_new_cluster(&open(&after), &forced(), &AppliedState::default(), &mut recovered).unwrap();
         let name = fs::read_dir(&before).unwrap().map(|file| file.unwrap().file_name());
         let name = name.filter(|name| Path::new(name).extension().is_some_and(|is| is == "journal")).max().unwrap();
         let [mut old, new] = [&before, &after].map(|dir| fs::read(dir.join(&name)).unwrap());
@@ -334,7 +338,7 @@ mod tests {
             let torn = dir.path().join(format!("torn-{sector}"));
             copy(&before, &torn);
             fs::write(torn.join(&name), [&new[..cut], &old[cut..]].concat()).unwrap();
-            let (now, members, _) = started(&open(&torn), &tests::config(), &Record::default()).unwrap();
+            let (now, members, _) = started(&open(&torn), &tests::config(), &AppliedState::default()).unwrap();
             assert_eq!(now[..2], entries);
             assert_eq!(members == alone(), now.len() == 3, "{members:?}");
             seen.insert(now.len());

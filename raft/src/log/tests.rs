@@ -10,7 +10,7 @@ use super::*;
 use crate::{
     ClusterId, Config, MemberId,
     apply::{self, ApplyHandle},
-    codec::{self, Identity, Record},
+    codec::{self, AppliedState, Identity},
     pending_proposals::PendingProposals,
     start_history::Disk,
     tests::journal::{self, Journal},
@@ -68,7 +68,8 @@ impl suite::StoreBuilder<Types, LogStore, ApplyHandle, TempDir> for Builder {
         let (store, _) = open(engine, fatal.clone());
         let machine = Journal::new(Engine::in_memory(journal::KEYSPACES));
         let pending = Arc::new(PendingProposals::new(1, 1));
-        let (apply_handle, applier, _) = apply::new_apply_thread(machine, Record::default(), pending, &config(), fatal);
+        let (apply_handle, applier, _) =
+            apply::new_apply_thread(machine, AppliedState::default(), pending, &config(), fatal);
         on_a_thread(applier.run(WorkLoop::default()));
         Ok((dir, store, apply_handle))
     }

@@ -10,7 +10,7 @@ use types::DurationHistogram;
 use crate::{
     Config, Dialer, RaftError, StateMachine,
     apply::{self, ApplyHandle, Openraft},
-    codec::Record,
+    codec::AppliedState,
     fatal::Fatal,
     log::{self, Closed, DiskStall, LastVote, LogStore, Recovered},
     peer::{KnownPeers, Peers},
@@ -50,11 +50,11 @@ pub(super) async fn prepare<M: StateMachine>(
     if let Some(version) = machine.version() {
         check_not_too_old(config.release, version)?;
     }
-    let (machine, record, recovered) = recover(&config, log.clone(), machine).await?;
+    let (machine, applied_state, recovered) = recover(&config, log.clone(), machine).await?;
     let pending = Arc::new(PendingProposals::new(config.member.0, recovered.own.boot_id()));
     let starts = (recovered.own.clone(), recovered.known.clone());
     let (apply_handle, apply_thread, progress) =
-        apply::new_apply_thread(machine, record, Arc::clone(&pending), &config, fatal.clone());
+        apply::new_apply_thread(machine, applied_state, Arc::clone(&pending), &config, fatal.clone());
     let (store, writer, closed) = LogStore::new(log, recovered, config.append_bytes_max, fatal.clone());
     let releases = Releases::new(config.release, progress.version.clone());
     let known_peers = {
@@ -89,13 +89,13 @@ async fn recover<M: StateMachine>(
     config: &Config,
     log: Engine,
     machine: M,
-) -> Result<(M, Record, Recovered), RaftError> {
+) -> Result<(M, AppliedState, Recovered), RaftError> {
     let config = config.clone();
     let recovery = log.execution_mode().run_blocking(move || {
-        let record = apply::read_record(&machine)?;
-        let mut recovered = log::recover(&log, &config, record.applied.as_ref())?;
-        log::force_new_cluster(&log, &config, &record, &mut recovered)?;
-        Ok((machine, record, recovered))
+        let applied_state = apply::read_applied_state(&machine)?;
+        let mut recovered = log::recover(&log, &config, applied_state.applied.as_ref())?;
+        log::force_new_cluster(&log, &config, &applied_state, &mut recovered)?;
+        Ok((machine, applied_state, recovered))
     });
     recovery.await.map_err(|error| stopped(&error))?
 }

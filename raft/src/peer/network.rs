@@ -46,7 +46,7 @@ use crate::{
 type Outcome = (u64, StreamAppendResult<Types>);
 type Outcomes<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
 
-/// Creates the links to members.
+/// Creates the connections to members.
 pub(crate) struct Network {
     peers: Arc<Peers>,
     apply_handle: ApplyHandle,
@@ -93,32 +93,40 @@ impl Network {
         Self { peers, apply_handle, acknowledged: Arc::default(), purged }
     }
 
-    fn link(&self, target: u64, node: &Node, class: ConnectionClass) -> Link {
+    fn connection(&self, target: u64, node: &Node, class: ConnectionClass) -> MemberConnection {
         let peers = Arc::clone(&self.peers);
         let acknowledged = Arc::clone(&self.acknowledged);
         let snapshot_sender = SnapshotSender::new(self.apply_handle.clone());
-        Link { peers, acknowledged, purged: self.purged.clone(), target, node: node.clone(), class, snapshot_sender }
+        MemberConnection {
+            peers,
+            acknowledged,
+            purged: self.purged.clone(),
+            target,
+            node: node.clone(),
+            class,
+            snapshot_sender,
+        }
     }
 }
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Link;
+    type Network = MemberConnection;
 
-    async fn new_client(&mut self, target: u64, node: &Node) -> Link {
-        self.link(target, node, ConnectionClass::Log)
+    async fn new_client(&mut self, target: u64, node: &Node) -> MemberConnection {
+        self.connection(target, node, ConnectionClass::Log)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, node: &Node) -> Link {
-        self.link(target, node, ConnectionClass::Heartbeat)
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Node) -> MemberConnection {
+        self.connection(target, node, ConnectionClass::Heartbeat)
     }
 
-    async fn new_snapshot_client(&mut self, target: u64, node: &Node) -> Link {
-        self.link(target, node, ConnectionClass::Snapshots)
+    async fn new_snapshot_client(&mut self, target: u64, node: &Node) -> MemberConnection {
+        self.connection(target, node, ConnectionClass::Snapshots)
     }
 }
 
 /// The connection to one member on one connection class.
-pub(crate) struct Link {
+pub(crate) struct MemberConnection {
     peers: Arc<Peers>,
     acknowledged: Arc<Acknowledged>,
     purged: Purged,
@@ -128,7 +136,7 @@ pub(crate) struct Link {
     snapshot_sender: SnapshotSender,
 }
 
-impl Link {
+impl MemberConnection {
     /// Records what the member has acknowledged. If it lost some of that, openraft sees an unreachable member.
     fn check_outcome(
         &self,
@@ -247,7 +255,7 @@ fn rpc_error(error: &CallError) -> RPCError<Types> {
     }
 }
 
-impl RaftNetworkV2<Types> for Link {
+impl RaftNetworkV2<Types> for MemberConnection {
     type SnapshotData = SnapshotContent;
 
     async fn append_entries(
@@ -265,10 +273,10 @@ impl RaftNetworkV2<Types> for Link {
         if self.class != ConnectionClass::Heartbeat {
             return self.checked_stream(input).boxed();
         }
-        let link = &*self;
+        let connection = &*self;
         let outcomes = input.then(move |request| {
             let option = option.clone();
-            async move { link.append_once(request, option).await }
+            async move { connection.append_once(request, option).await }
         });
         async move { Ok(outcomes.boxed()) }.boxed()
     }
@@ -330,7 +338,7 @@ impl RaftNetworkV2<Types> for Link {
     }
 }
 
-impl Link {
+impl MemberConnection {
     /// A stream whose outcomes are checked against what the member acknowledged in the same term.
     ///
     /// It is opened with its first request. After a failure openraft delays only requests, not the opening of streams.

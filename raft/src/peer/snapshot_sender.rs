@@ -20,7 +20,7 @@ use super::{
     wire,
 };
 use crate::{
-    ConnectionClass, MachineError, MemberId, Node,
+    ConnectionClass, MemberId, Node, StateMachineError,
     apply::{ApplyHandle, SharedSnapshot},
     codec,
     types::Vote,
@@ -39,7 +39,7 @@ pub(super) enum SendSnapshotError {
     #[error(transparent)]
     Call(#[from] CallError),
     #[error(transparent)]
-    StateMachine(#[from] MachineError),
+    StateMachine(#[from] StateMachineError),
     #[error("no snapshot: {0}")]
     Stopped(std::io::Error),
     #[error("{0}")]
@@ -80,7 +80,7 @@ async fn transfer(
     let offer = pb::SnapshotOffer {
         header: Some(peers.header(member)),
         vote: Some(wire::vote_to_wire(&vote)),
-        record: codec::encode_record(&snapshot.record),
+        record: codec::encode_applied_state(&snapshot.applied_state),
         id: snapshot.data.id().to_owned(),
         parts: snapshot
             .data
@@ -166,9 +166,11 @@ impl Chunks<'_> {
             while offset < described.bytes {
                 let data = self.read(part, offset, chunk_bytes).await?;
                 if data.is_empty() {
-                    return Err(
-                        MachineError::new(format!("part {} of the snapshot is truncated", described.name)).into()
-                    );
+                    return Err(StateMachineError::new(format!(
+                        "part {} of the snapshot is truncated",
+                        described.name
+                    ))
+                    .into());
                 }
                 let bytes = data.len() as u64;
                 let checksum = crc32fast::hash(&data);

@@ -223,8 +223,8 @@ pub(crate) fn node_from_wire(node: pb::Node) -> Node {
     Node { name, peer_urls, client_urls, auto_promote }
 }
 
-pub(crate) fn record_from_wire(record: Bytes) -> Result<codec::Record, InvalidMessage> {
-    codec::decode_record(record).map_err(|error| InvalidMessage::Corrupt("record", error))
+pub(crate) fn applied_state_from_wire(bytes: Bytes) -> Result<codec::AppliedState, InvalidMessage> {
+    codec::decode_applied_state(bytes).map_err(|error| InvalidMessage::Corrupt("record", error))
 }
 
 pub(crate) fn rejection_to_wire(error: &ChangeError) -> pb::ChangeRejection {

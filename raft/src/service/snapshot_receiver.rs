@@ -19,7 +19,7 @@ use tonic::{Status, Streaming};
 
 use crate::{
     Config, SnapshotPart, SnapshotReceiver,
-    codec::Record,
+    codec::AppliedState,
     peer::{Rejection, wire},
     types::{ReceivedSnapshot, Snapshot, SnapshotContent, SnapshotMeta, Vote},
 };
@@ -63,7 +63,7 @@ impl SnapshotSlot {
 /// What another member offers to send.
 pub(crate) struct SnapshotOffer {
     pub(super) vote: Vote,
-    pub(super) record: Record,
+    pub(super) applied_state: AppliedState,
     pub(super) id: String,
     pub(super) parts: Vec<SnapshotPart>,
 }
@@ -71,28 +71,28 @@ pub(crate) struct SnapshotOffer {
 impl SnapshotOffer {
     pub(crate) fn read(offer: pb::SnapshotOffer) -> Result<Self, Rejection> {
         let vote = wire::vote_from_wire(offer.vote)?;
-        let record = wire::record_from_wire(offer.record)?;
+        let applied_state = wire::applied_state_from_wire(offer.record)?;
         let parts: Vec<_> =
             offer.parts.into_iter().map(|part| SnapshotPart { name: part.name, bytes: part.bytes }).collect();
         let names = parts.iter().map(|part| &part.name).chain([&offer.id]);
         if parts.len() > PARTS_MAX || names.into_iter().any(|name| name.is_empty() || name.len() > NAME_BYTES_MAX) {
             return Err(Rejection::Invalid(wire::InvalidMessage::Inconsistent("parts")));
         }
-        let fits = record.applied.is_some_and(|applied| {
-            let changed_at = record.member_set.membership.log_id();
+        let fits = applied_state.applied.is_some_and(|applied| {
+            let changed_at = applied_state.member_set.membership.log_id();
             *changed_at <= Some(applied) && applied.leader_id.term <= vote.leader_id.term
         });
         if !fits || !vote.committed {
             return Err(Rejection::Invalid(wire::InvalidMessage::Inconsistent("record")));
         }
-        Ok(Self { vote, record, id: offer.id, parts })
+        Ok(Self { vote, applied_state, id: offer.id, parts })
     }
 
     /// The received snapshot in openraft's types.
     pub(super) fn snapshot(self, received: ReceivedSnapshot) -> (Vote, Snapshot) {
         let meta = SnapshotMeta {
-            last_log_id: self.record.applied,
-            last_membership: self.record.member_set.membership.clone(),
+            last_log_id: self.applied_state.applied,
+            last_membership: self.applied_state.member_set.membership.clone(),
         };
         (self.vote, Snapshot { meta, snapshot: SnapshotContent::Received(received) })
     }

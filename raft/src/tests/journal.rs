@@ -16,11 +16,11 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use types::Release;
 
-use crate::{CommittedEntry, MachineError, SnapshotPart, SnapshotReceiver, StateMachine, StateSnapshot};
+use crate::{CommittedEntry, SnapshotPart, SnapshotReceiver, StateMachine, StateMachineError, StateSnapshot};
 
 const JOURNAL: Keyspace = Keyspace::new("journal");
-const RECORD: Keyspace = Keyspace::new("record");
-pub(crate) const KEYSPACES: &[Keyspace] = &[JOURNAL, RECORD];
+const APPLIED_STATE: Keyspace = Keyspace::new("applied_state");
+pub(crate) const KEYSPACES: &[Keyspace] = &[JOURNAL, APPLIED_STATE];
 
 /// A command's position in the journal, and the command.
 pub(crate) type Response = (u64, Bytes);
@@ -88,15 +88,19 @@ impl Journal {
 impl StateMachine for Journal {
     type Response = Response;
 
-    fn record(&self) -> Result<Option<Bytes>, MachineError> {
-        self.engine.get(RECORD, b"").map_err(MachineError::new)
+    fn applied_state(&self) -> Result<Option<Bytes>, StateMachineError> {
+        self.engine.get(APPLIED_STATE, b"").map_err(StateMachineError::new)
     }
 
     fn version(&self) -> Option<Release> {
         self.version
     }
 
-    fn apply(&mut self, entries: Vec<CommittedEntry>, record: Bytes) -> Result<Vec<Vec<Response>>, MachineError> {
+    fn apply(
+        &mut self,
+        entries: Vec<CommittedEntry>,
+        applied_state: Bytes,
+    ) -> Result<Vec<Vec<Response>>, StateMachineError> {
         if entries.iter().any(|entry| !entry.commands.is_empty()) {
             self.wait_at_gate();
         }
@@ -106,7 +110,7 @@ impl StateMachine for Journal {
             let mut echoed = Vec::new();
             for command in entry.commands {
                 if self.fails_at.as_ref() == Some(&command) {
-                    return Err(MachineError::new("injected failure"));
+                    return Err(StateMachineError::new("injected failure"));
                 }
                 batch.put(JOURNAL, Bytes::copy_from_slice(&self.next.to_be_bytes()), command.clone());
                 self.version = self.version.max(version_in(std::slice::from_ref(&command)));
@@ -115,14 +119,14 @@ impl StateMachine for Journal {
             }
             responses.push(echoed);
         }
-        batch.put(RECORD, Bytes::new(), record);
-        self.engine.write(batch, Durability::Buffered).map_err(MachineError::new)?;
+        batch.put(APPLIED_STATE, Bytes::new(), applied_state);
+        self.engine.write(batch, Durability::Buffered).map_err(StateMachineError::new)?;
         Ok(responses)
     }
 
-    fn sync(&self) -> impl Future<Output = Result<(), MachineError>> + Send + 'static {
+    fn sync(&self) -> impl Future<Output = Result<(), StateMachineError>> + Send + 'static {
         self.syncs.fetch_add(1, Ordering::Relaxed);
-        let synced = self.engine.sync().map_err(MachineError::new);
+        let synced = self.engine.sync().map_err(StateMachineError::new);
         let stall = Arc::clone(&self.stall);
         async move {
             drop(stall.lock().await);
@@ -130,14 +134,14 @@ impl StateMachine for Journal {
         }
     }
 
-    fn snapshot(&mut self) -> Result<Arc<dyn StateSnapshot>, MachineError> {
+    fn snapshot(&mut self) -> Result<Arc<dyn StateSnapshot>, StateMachineError> {
         static SNAPSHOTS: AtomicU64 = AtomicU64::new(0);
         let mut commands = Vec::new();
         for command in read(&self.engine) {
             commands.put_u64(command.len() as u64);
             commands.put_slice(&command);
         }
-        let parts = [("record", self.record()?.unwrap_or_default()), ("commands", commands.into())];
+        let parts = [("applied_state", self.applied_state()?.unwrap_or_default()), ("commands", commands.into())];
         let parts =
             parts.map(|(name, bytes)| (SnapshotPart { name: name.to_owned(), bytes: bytes.len() as u64 }, bytes));
         let (parts, bytes) = parts.into_iter().unzip();
@@ -148,17 +152,17 @@ impl StateMachine for Journal {
         }))
     }
 
-    fn receive_snapshot(&mut self, id: &str) -> Result<Box<dyn SnapshotReceiver>, MachineError> {
+    fn receive_snapshot(&mut self, id: &str) -> Result<Box<dyn SnapshotReceiver>, StateMachineError> {
         let mut by_id = self.partial_snapshots.by_id.lock();
         by_id.retain(|received, _| received == id);
         let parts = Arc::clone(by_id.entry(id.to_owned()).or_default());
         Ok(Box::new(JournalReceiver { parts, written: Arc::clone(&self.partial_snapshots.written) }))
     }
 
-    fn install(&mut self, received: Box<dyn SnapshotReceiver>) -> Result<(), MachineError> {
+    fn install(&mut self, received: Box<dyn SnapshotReceiver>) -> Result<(), StateMachineError> {
         let received: Box<dyn Any> = received;
         let received =
-            received.downcast::<JournalReceiver>().map_err(|_| MachineError::new("a receiver of another type"))?;
+            received.downcast::<JournalReceiver>().map_err(|_| StateMachineError::new("a receiver of another type"))?;
         let mut parts = received.parts.lock();
         let mut batch = Batch::new();
         batch.delete_range(JOURNAL, Bytes::new(), Bytes::from_static(&[u8::MAX; 9]));
@@ -169,9 +173,9 @@ impl StateMachine for Journal {
             batch.put(JOURNAL, Bytes::copy_from_slice(&next.to_be_bytes()), commands.split_to(bytes));
             next += 1;
         }
-        batch.put(RECORD, Bytes::new(), parts.remove("record").unwrap());
+        batch.put(APPLIED_STATE, Bytes::new(), parts.remove("applied_state").unwrap());
         self.next = next;
-        self.engine.write(batch, Durability::Synced).map_err(MachineError::new)?;
+        self.engine.write(batch, Durability::Synced).map_err(StateMachineError::new)?;
         self.version = version_in(&read(&self.engine));
         Ok(())
     }
@@ -213,7 +217,7 @@ impl StateSnapshot for JournalSnapshot {
         &self.parts
     }
 
-    fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<Bytes, MachineError> {
+    fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<Bytes, StateMachineError> {
         let all = &self.bytes[part];
         let offset = usize::try_from(offset).unwrap();
         Ok(all.slice(offset..all.len().min(offset + bytes)))
@@ -230,14 +234,14 @@ impl SnapshotReceiver for JournalReceiver {
         self.parts.lock().get(&part.name).map_or(0, |bytes| bytes.len() as u64)
     }
 
-    fn write(&mut self, part: &SnapshotPart, offset: u64, data: Bytes) -> Result<(), MachineError> {
+    fn write(&mut self, part: &SnapshotPart, offset: u64, data: Bytes) -> Result<(), StateMachineError> {
         assert_eq!(offset, self.received_bytes(part));
         self.written.fetch_add(data.len() as u64, Ordering::Relaxed);
         self.parts.lock().entry(part.name.clone()).or_default().extend_from_slice(&data);
         Ok(())
     }
 
-    fn finish(&mut self, parts: &[SnapshotPart]) -> Result<(), MachineError> {
+    fn finish(&mut self, parts: &[SnapshotPart]) -> Result<(), StateMachineError> {
         assert!(parts.iter().all(|part| self.received_bytes(part) == part.bytes));
         Ok(())
     }

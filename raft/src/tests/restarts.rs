@@ -63,18 +63,18 @@ async fn a_state_machine_that_panics_stops_the_member() {
     struct Panics;
     impl crate::StateMachine for Panics {
         type Response = ();
-        fn record(&self) -> Result<Option<Bytes>, crate::MachineError> {
+        fn applied_state(&self) -> Result<Option<Bytes>, crate::StateMachineError> {
             Ok(None)
         }
         fn apply(
             &mut self,
             entries: Vec<crate::CommittedEntry>,
             _: Bytes,
-        ) -> Result<Vec<Vec<()>>, crate::MachineError> {
+        ) -> Result<Vec<Vec<()>>, crate::StateMachineError> {
             assert!(entries.iter().all(|entry| entry.commands.is_empty()), "a bug");
             Ok(entries.iter().map(|_| Vec::new()).collect())
         }
-        fn sync(&self) -> impl Future<Output = Result<(), crate::MachineError>> + Send + 'static {
+        fn sync(&self) -> impl Future<Output = Result<(), crate::StateMachineError>> + Send + 'static {
             std::future::ready(Ok(()))
         }
     }

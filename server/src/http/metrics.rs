@@ -12,7 +12,7 @@ use http::HeaderValue;
 use proto::etcdserverpb as pb;
 use raft::MemberId;
 use tracing::warn;
-use types::{DurationHistogram, prometheus::Page};
+use types::{DurationHistogram, prometheus::Exposition};
 
 use crate::{
     core::Core,
@@ -24,65 +24,80 @@ use crate::{
     },
 };
 
-/// The content type of the page.
+/// The content type of the exposition.
 pub(crate) const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 
-/// The page. Reads the size of the disk, so call it on the blocking pool.
-pub(crate) fn page(core: &Core) -> Page {
-    let mut page = Page::default();
-    write_member(core, &mut page);
-    write_round_trips(&core.raft.round_trips(), &mut page);
-    write_traffic(&core.metrics.traffic, &mut page);
-    write_disk(core, &mut page);
-    write_store(core, &mut page);
-    core.metrics.health.write(&mut page);
-    core.calls.write(&mut page);
-    core.supervisor.write_metrics(&mut page);
-    process::write(&mut page);
-    page
+/// The exposition. Reads the size of the disk, so call it on the blocking pool.
+pub(crate) fn exposition(core: &Core) -> Exposition {
+    let mut exposition = Exposition::default();
+    write_member(core, &mut exposition);
+    write_round_trips(&core.raft.round_trips(), &mut exposition);
+    write_traffic(&core.metrics.traffic, &mut exposition);
+    write_disk(core, &mut exposition);
+    write_store(core, &mut exposition);
+    core.metrics.health.write(&mut exposition);
+    core.calls.write(&mut exposition);
+    core.supervisor.write_metrics(&mut exposition);
+    process::write(&mut exposition);
+    exposition
 }
 
-fn write_member(core: &Core, page: &mut Page) {
+fn write_member(core: &Core, exposition: &mut Exposition) {
     let status = core.raft.status();
     let metrics = &core.metrics;
     let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
     let id = status.member.to_string();
-    page.gauge("etcd_server_id", "The member's ID, as a label.").with(&[("server_id", &id)], 1);
-    page.gauge("etcd_server_version", "The version of etcd's API, as a label.")
+    exposition.gauge("etcd_server_id", "The member's ID, as a label.").with(&[("server_id", &id)], 1);
+    exposition
+        .gauge("etcd_server_version", "The version of etcd's API, as a label.")
         .with(&[("server_version", etcd_api(core.config.release))], 1);
-    page.gauge("etcd_cluster_version", "The version of the cluster's API, as a label.")
+    exposition
+        .gauge("etcd_cluster_version", "The version of the cluster's API, as a label.")
         .with(&[("cluster_version", etcd_minor(core.version()))], 1);
-    page.gauge("meshstore_build_info", "The version of meshstore, as a label.")
+    exposition
+        .gauge("meshstore_build_info", "The version of meshstore, as a label.")
         .with(&[("version", &binary_version(core.config.release))], 1);
-    page.gauge("meshstore_cluster_version", "The cluster's version, as a label: the oldest release of any member.")
+    exposition
+        .gauge("meshstore_cluster_version", "The cluster's version, as a label: the oldest release of any member.")
         .with(&[("cluster_version", &core.version().to_string())], 1);
-    page.gauge("etcd_server_has_leader", "Whether this member knows of a leader.")
-        .is(u8::from(status.leader.is_some()));
-    page.gauge("etcd_server_is_leader", "Whether this member is the leader.")
-        .is(u8::from(status.leader == Some(status.member)));
-    page.gauge("etcd_server_is_learner", "Whether this member is a learner.").is(u8::from(core.raft.is_learner()));
-    page.counter("etcd_server_leader_changes_seen_total", "Changes of the leader.").is(count(&metrics.leader_changes));
-    page.gauge("etcd_server_proposals_committed_total", "Index of the last committed log entry.")
-        .is(status.commit_index);
-    page.gauge("etcd_server_proposals_applied_total", "Index of the last applied log entry.").is(status.applied_index);
-    page.gauge("etcd_server_proposals_pending", "Writes in progress.").is(count(&metrics.proposals_pending));
-    page.counter("etcd_server_proposals_failed_total", "Writes that failed.").is(count(&metrics.proposals_failed));
+    exposition
+        .gauge("etcd_server_has_leader", "Whether this member knows of a leader.")
+        .set(u8::from(status.leader.is_some()));
+    exposition
+        .gauge("etcd_server_is_leader", "Whether this member is the leader.")
+        .set(u8::from(status.leader == Some(status.member)));
+    exposition
+        .gauge("etcd_server_is_learner", "Whether this member is a learner.")
+        .set(u8::from(core.raft.is_learner()));
+    exposition
+        .counter("etcd_server_leader_changes_seen_total", "Changes of the leader.")
+        .set(count(&metrics.leader_changes));
+    exposition
+        .gauge("etcd_server_proposals_committed_total", "Index of the last committed log entry.")
+        .set(status.commit_index);
+    exposition
+        .gauge("etcd_server_proposals_applied_total", "Index of the last applied log entry.")
+        .set(status.applied_index);
+    exposition.gauge("etcd_server_proposals_pending", "Writes in progress.").set(count(&metrics.proposals_pending));
+    exposition
+        .counter("etcd_server_proposals_failed_total", "Writes that failed.")
+        .set(count(&metrics.proposals_failed));
 }
 
 /// The label's upper case is etcd's.
-fn write_round_trips(measured: &[(MemberId, Arc<DurationHistogram>)], page: &mut Page) {
+fn write_round_trips(measured: &[(MemberId, Arc<DurationHistogram>)], exposition: &mut Exposition) {
     let name = "etcd_network_peer_round_trip_time_seconds";
-    let mut family = page.histogram(name, "Round-trip time to other members.");
+    let mut family = exposition.histogram(name, "Round-trip time to other members.");
     for (member, measured) in measured {
         family.durations(&[("To", &member.to_string())], measured);
     }
 }
 
 /// The labels' upper case is etcd's.
-fn write_traffic(traffic: &Traffic, page: &mut Page) {
+fn write_traffic(traffic: &Traffic, exposition: &mut Exposition) {
     let all: Vec<_> = traffic.all().into_iter().map(|(member, counts)| (member.to_string(), counts)).collect();
     let mut write = |name: &str, help: &str, label: &'static str, count: fn(&Counts) -> &AtomicU64| {
-        let mut family = page.counter(name, help);
+        let mut family = exposition.counter(name, help);
         for (member, counts) in &all {
             family.with(&[(label, member)], count(counts).load(Ordering::Relaxed));
         }
@@ -96,43 +111,50 @@ fn write_traffic(traffic: &Traffic, page: &mut Page) {
     });
 }
 
-fn write_disk(core: &Core, page: &mut Page) {
-    page.histogram("etcd_disk_wal_fsync_duration_seconds", "Duration of writing and syncing the log.")
+fn write_disk(core: &Core, exposition: &mut Exposition) {
+    exposition
+        .histogram("etcd_disk_wal_fsync_duration_seconds", "Duration of writing and syncing the log.")
         .durations(&[], core.raft.log_fsync_durations());
-    page.histogram("etcd_disk_backend_commit_duration_seconds", "Duration of writing applied entries.")
+    exposition
+        .histogram("etcd_disk_backend_commit_duration_seconds", "Duration of writing applied entries.")
         .durations(&[], &core.metrics.commits);
-    page.histogram("etcd_snap_db_save_total_duration_seconds", "Duration of installing a Raft snapshot.")
+    exposition
+        .histogram("etcd_snap_db_save_total_duration_seconds", "Duration of installing a Raft snapshot.")
         .durations(&[], &core.metrics.installed);
     // -1 without a quota, as in etcd: alerts divide by this value.
     let quota = core.space.quota_bytes().map_or(-1, u64::cast_signed);
-    page.gauge("etcd_server_quota_backend_bytes", "The space quota; -1: none.").is(quota);
+    exposition.gauge("etcd_server_quota_backend_bytes", "The space quota; -1: none.").set(quota);
     match core.space.disk_bytes().and_then(|measured| Ok((measured, core.space.measure()?))) {
         Ok((measured, needed)) => {
             let measured = measured.max(needed);
-            page.gauge("etcd_mvcc_db_total_size_in_bytes", "Disk space of the database.").is(measured);
-            page.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Disk space of keys and history.").is(needed);
+            exposition.gauge("etcd_mvcc_db_total_size_in_bytes", "Disk space of the database.").set(measured);
+            exposition.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Disk space of keys and history.").set(needed);
         }
         Err(error) => warn!(%error, "cannot measure the disk space of the state"),
     }
 }
 
-fn write_store(core: &Core, page: &mut Page) {
+fn write_store(core: &Core, exposition: &mut Exposition) {
     let view = &core.view;
     let watches = core.view.watches().load();
-    page.gauge("etcd_debugging_mvcc_current_revision", "The store's revision.").is(view.revision().get());
+    exposition.gauge("etcd_debugging_mvcc_current_revision", "The store's revision.").set(view.revision().get());
     let compacted = view.compacted().map_or(0, types::Revision::get);
-    page.gauge("etcd_debugging_mvcc_compact_revision", "The compacted revision.").is(compacted);
+    exposition.gauge("etcd_debugging_mvcc_compact_revision", "The compacted revision.").set(compacted);
     if let Some(keys) = keys(core) {
-        page.gauge("etcd_debugging_mvcc_keys_total", "Number of keys.").is(keys);
+        exposition.gauge("etcd_debugging_mvcc_keys_total", "Number of keys.").set(keys);
     }
-    page.gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.").is(watches.streams);
-    page.gauge("etcd_debugging_mvcc_watcher_total", "Open watches.").is(watches.watchers);
-    page.gauge("etcd_debugging_mvcc_slow_watcher_total", "Slow watches, which read from history.").is(watches.lagging);
-    page.gauge("etcd_debugging_mvcc_pending_events_total", "Events not yet sent to watchers.")
-        .is(watches.pending_events);
-    page.gauge("etcd_debugging_auth_revision", "The auth revision: changes of users and roles.")
-        .is(view.auth_revision());
-    page.gauge("etcd_debugging_lease_total", "Number of leases.").is(view.leases().len());
+    exposition.gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.").set(watches.streams);
+    exposition.gauge("etcd_debugging_mvcc_watcher_total", "Open watches.").set(watches.watchers);
+    exposition
+        .gauge("etcd_debugging_mvcc_slow_watcher_total", "Slow watches, which read from history.")
+        .set(watches.lagging);
+    exposition
+        .gauge("etcd_debugging_mvcc_pending_events_total", "Events not yet sent to watchers.")
+        .set(watches.pending_events);
+    exposition
+        .gauge("etcd_debugging_auth_revision", "The auth revision: changes of users and roles.")
+        .set(view.auth_revision());
+    exposition.gauge("etcd_debugging_lease_total", "Number of leases.").set(view.leases().len());
 }
 
 /// The number of keys. Counting does not read them.
@@ -153,9 +175,9 @@ mod tests {
     fn round_trip_times_have_etcds_metric_name() {
         let measured = Arc::new(DurationHistogram::new(DurationHistogram::NETWORK));
         measured.record(Duration::from_micros(150));
-        let mut page = Page::default();
-        write_round_trips(&[(MemberId(0xb2), measured)], &mut page);
-        let page = page.into_text();
+        let mut exposition = Exposition::default();
+        write_round_trips(&[(MemberId(0xb2), measured)], &mut exposition);
+        let exposition = exposition.into_text();
         let name = "etcd_network_peer_round_trip_time_seconds";
         for line in [
             format!("# TYPE {name} histogram"),
@@ -165,7 +187,7 @@ mod tests {
             format!("{name}_sum{{To=\"b2\"}} 0.00015"),
             format!("{name}_count{{To=\"b2\"}} 1"),
         ] {
-            assert!(page.lines().any(|one| one == line), "{line} is not in\n{page}");
+            assert!(exposition.lines().any(|one| one == line), "{line} is not in\n{exposition}");
         }
     }
 }

@@ -19,7 +19,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use serde_json::json;
 use tls::PeerInfo;
 use tonic::body::Body;
-use types::prometheus::Page;
+use types::prometheus::Exposition;
 
 use crate::{
     core::Core,
@@ -70,11 +70,11 @@ pub struct HttpService {
 
 /// Adds the metrics of other components of the process to `/metrics`.
 #[derive(Clone, derive_more::Debug)]
-pub struct MetricsCollector(#[debug(skip)] Arc<dyn Fn(&mut Page) + Send + Sync>);
+pub struct MetricsCollector(#[debug(skip)] Arc<dyn Fn(&mut Exposition) + Send + Sync>);
 
 impl MetricsCollector {
     /// `write` is called for each request.
-    pub fn new(write: impl Fn(&mut Page) + Send + Sync + 'static) -> Self {
+    pub fn new(write: impl Fn(&mut Exposition) + Send + Sync + 'static) -> Self {
         Self(Arc::new(write))
     }
 }
@@ -181,11 +181,11 @@ impl HttpService {
         let core = Arc::clone(&self.core);
         let collector = self.metrics_collector.clone();
         let write = move || {
-            let mut page = metrics::page(&core);
+            let mut exposition = metrics::exposition(&core);
             if let Some(MetricsCollector(write)) = collector {
-                write(&mut page);
+                write(&mut exposition);
             }
-            page.into_text()
+            exposition.into_text()
         };
         match tokio::task::spawn_blocking(write).await {
             Ok(text) => response::full(StatusCode::OK, metrics::CONTENT_TYPE, text),

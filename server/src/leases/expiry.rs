@@ -25,7 +25,7 @@ const LEASES_PER_COMMAND: usize = 1000;
 pub(crate) async fn run(core: Arc<Core>) {
     let mut leadership = core.raft.leadership();
     loop {
-        follow_leadership(&core, &mut leadership).await;
+        watch_leadership(&core, &mut leadership).await;
         if leadership.changed().await.is_err() {
             return;
         }
@@ -33,7 +33,7 @@ pub(crate) async fn run(core: Arc<Core>) {
 }
 
 /// Promotes or demotes the lessor, and expires leases as long as the leadership does not change.
-async fn follow_leadership(core: &Arc<Core>, leadership: &mut watch::Receiver<Leadership>) {
+async fn watch_leadership(core: &Arc<Core>, leadership: &mut watch::Receiver<Leadership>) {
     let Leadership { term, acting, .. } = *leadership.borrow_and_update();
     if !acting {
         core.lessor.lock().demote();

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use ca::Ledger;
 use engine::{Batch, Durability, Engine, EngineDir, EngineError, Keyspace, Read};
 use parking_lot::Mutex;
-use raft::{CommittedEntry, MachineError, SnapshotReceiver, StateSnapshot};
+use raft::{CommittedEntry, SnapshotReceiver, StateMachineError, StateSnapshot};
 use store::{AuthCommand, Entry, Lessor, Rejection, Store};
 use tracing::info;
 use types::{Bug, Release};
@@ -33,9 +33,9 @@ use crate::{
     telemetry::Metrics,
 };
 
-/// The keyspace with raft's record and the cluster's version.
+/// The keyspace with raft's applied state and the cluster's version.
 pub(crate) const RAFT: Keyspace = Keyspace::new("raft");
-const RECORD: &[u8] = b"applied";
+const APPLIED_STATE: &[u8] = b"applied";
 /// The cluster's version, 4 bytes.
 const VERSION: &[u8] = b"version";
 
@@ -72,7 +72,7 @@ pub(crate) fn version_of(state: &impl Read) -> Result<Option<Release>, EngineErr
 
 /// Whether nothing was ever applied to a state.
 pub(crate) fn is_new(state: &impl Read) -> Result<bool, EngineError> {
-    Ok(state.get(RAFT, RECORD)?.is_none())
+    Ok(state.get(RAFT, APPLIED_STATE)?.is_none())
 }
 
 /// Applies committed log entries.
@@ -134,13 +134,13 @@ impl StateMachine {
         batch: &mut Batch,
         (index, term): (u64, u64),
         command: &Bytes,
-    ) -> Result<ApplyResult, MachineError> {
-        match Command::decode(command, self.release).map_err(MachineError::new)? {
+    ) -> Result<ApplyResult, StateMachineError> {
+        match Command::decode(command, self.release).map_err(StateMachineError::new)? {
             Command::Store(entry) => self.run_store(batch, index, entry),
             Command::StoreInTerm(their_term, entry) if their_term == term => self.run_store(batch, index, entry),
             Command::StoreInTerm(..) => Ok(ApplyResult::StaleTerm),
             Command::Ledger(command) => {
-                self.ledger.apply(batch, index, command).map(ApplyResult::Ledger).map_err(MachineError::new)
+                self.ledger.apply(batch, index, command).map(ApplyResult::Ledger).map_err(StateMachineError::new)
             }
             Command::Cluster(command) => Ok(self.run_cluster(batch, index, command)),
         }
@@ -158,10 +158,10 @@ impl StateMachine {
         ApplyResult::Cluster { index, version: self.version.unwrap_or(Release::FIRST) }
     }
 
-    fn run_store(&mut self, batch: &mut Batch, index: u64, entry: Entry) -> Result<ApplyResult, MachineError> {
+    fn run_store(&mut self, batch: &mut Batch, index: u64, entry: Entry) -> Result<ApplyResult, StateMachineError> {
         let is_login = matches!(entry.command, store::Command::Auth(AuthCommand::Authenticate { .. }));
         let token_changes = TokenChange::of(&entry.command, index);
-        let outcome = self.store.apply(batch, entry).map_err(MachineError::new)?;
+        let outcome = self.store.apply(batch, entry).map_err(StateMachineError::new)?;
         self.token_changes.extend(token_changes.filter(|_| outcome.is_ok()));
         Ok(if is_login && outcome.is_ok() { ApplyResult::Login { index } } else { ApplyResult::Store(outcome) })
     }
@@ -196,15 +196,19 @@ impl StateMachine {
 impl raft::StateMachine for StateMachine {
     type Response = ApplyResult;
 
-    fn record(&self) -> Result<Option<Bytes>, MachineError> {
-        self.state.get(RAFT, RECORD).map_err(MachineError::new)
+    fn applied_state(&self) -> Result<Option<Bytes>, StateMachineError> {
+        self.state.get(RAFT, APPLIED_STATE).map_err(StateMachineError::new)
     }
 
     fn version(&self) -> Option<Release> {
         self.version
     }
 
-    fn apply(&mut self, entries: Vec<CommittedEntry>, record: Bytes) -> Result<Vec<Vec<ApplyResult>>, MachineError> {
+    fn apply(
+        &mut self,
+        entries: Vec<CommittedEntry>,
+        applied_state: Bytes,
+    ) -> Result<Vec<Vec<ApplyResult>>, StateMachineError> {
         let mut batch = Batch::new();
         let mut results = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -218,10 +222,10 @@ impl raft::StateMachine for StateMachine {
         }
         let started = Instant::now();
         if Bug::AppliedIndexNotAtomic.is_injected() {
-            self.state.write(std::mem::take(&mut batch), Durability::Buffered).map_err(MachineError::new)?;
+            self.state.write(std::mem::take(&mut batch), Durability::Buffered).map_err(StateMachineError::new)?;
         }
-        batch.put(RAFT, RECORD, record);
-        self.state.write(batch, Durability::Buffered).map_err(MachineError::new)?;
+        batch.put(RAFT, APPLIED_STATE, applied_state);
+        self.state.write(batch, Durability::Buffered).map_err(StateMachineError::new)?;
         self.metrics.commits.record(started.elapsed());
         // Tokens are revoked before the revision that revokes them is published. So a caller who is authenticated at that revision
         // has no revoked token.
@@ -238,7 +242,7 @@ impl raft::StateMachine for StateMachine {
         Ok(results)
     }
 
-    fn sync(&self) -> impl Future<Output = Result<(), MachineError>> + Send + 'static {
+    fn sync(&self) -> impl Future<Output = Result<(), StateMachineError>> + Send + 'static {
         let (state, execution_mode) = (self.state.clone(), self.state.execution_mode());
         async move {
             if Bug::StateNotSynced.is_injected() {
@@ -247,12 +251,12 @@ impl raft::StateMachine for StateMachine {
             execution_mode
                 .run_blocking(move || state.sync())
                 .await
-                .map_err(MachineError::new)?
-                .map_err(MachineError::new)
+                .map_err(StateMachineError::new)?
+                .map_err(StateMachineError::new)
         }
     }
 
-    fn snapshot(&mut self) -> Result<Arc<dyn StateSnapshot>, MachineError> {
+    fn snapshot(&mut self) -> Result<Arc<dyn StateSnapshot>, StateMachineError> {
         let started = Instant::now();
         let snapshot = state_transfer::create_snapshot(&self.engine_dir)?;
         info!(
@@ -263,22 +267,22 @@ impl raft::StateMachine for StateMachine {
         Ok(snapshot)
     }
 
-    fn receive_snapshot(&mut self, id: &str) -> Result<Box<dyn SnapshotReceiver>, MachineError> {
+    fn receive_snapshot(&mut self, id: &str) -> Result<Box<dyn SnapshotReceiver>, StateMachineError> {
         state_transfer::receive(&self.engine_dir, id)
     }
 
-    fn install(&mut self, receiver: Box<dyn SnapshotReceiver>) -> Result<(), MachineError> {
+    fn install(&mut self, receiver: Box<dyn SnapshotReceiver>) -> Result<(), StateMachineError> {
         let started = Instant::now();
         let incoming = state_transfer::received(receiver)?;
-        self.state = self.engine_dir.install_checkpoint(&incoming).map_err(MachineError::new)?;
-        self.version = version_of(&self.state).map_err(MachineError::new)?;
+        self.state = self.engine_dir.install_checkpoint(&incoming).map_err(StateMachineError::new)?;
+        self.version = version_of(&self.state).map_err(StateMachineError::new)?;
         // The state does not contain tokens, and the skipped entries may have revoked some of them.
         self.token_changes.clear();
         self.tokens.apply(TokenChange::AllRevoked);
         // Only a follower receives another member's state.
         self.lessor.lock().demote();
-        self.store.reopen(self.state.clone()).map_err(MachineError::new)?;
-        self.ledger.reopen(self.state.clone()).map_err(MachineError::new)?;
+        self.store.reopen(self.state.clone()).map_err(StateMachineError::new)?;
+        self.ledger.reopen(self.state.clone()).map_err(StateMachineError::new)?;
         self.has_trust_domain.store(self.ledger.has_ca(), Ordering::Relaxed);
         self.metrics.installed.record(started.elapsed());
         info!(elapsed_ms = started.elapsed().as_millis(), "installed a snapshot from another member");

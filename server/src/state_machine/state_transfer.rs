@@ -1,13 +1,13 @@
 //! Raft's `InstallSnapshot`: sends the state to a member that is too far behind the log, and receives it there. The snapshot is a
 //! RocksDB checkpoint, unlike the snapshot files of `meshstore snapshot`.
 //!
-//! - Store, ledger and raft's record are in one database, so the checkpoint is consistent.
+//! - Store, ledger and raft's applied state are in one database, so the checkpoint is consistent.
 
 use std::{any::Any, sync::Arc};
 
 use bytes::Bytes;
 use engine::{Checkpoint, EngineDir, IncomingCheckpoint};
-use raft::{MachineError, SnapshotPart, SnapshotReceiver};
+use raft::{SnapshotPart, SnapshotReceiver, StateMachineError};
 
 /// A snapshot of this member's state, for raft to send.
 struct OutgoingSnapshot {
@@ -19,24 +19,24 @@ struct OutgoingSnapshot {
 struct IncomingSnapshot(IncomingCheckpoint);
 
 /// Creates a snapshot of the applied state.
-pub(crate) fn create_snapshot(engine_dir: &EngineDir) -> Result<Arc<dyn raft::StateSnapshot>, MachineError> {
-    let checkpoint = engine_dir.create_checkpoint().map_err(MachineError::new)?;
+pub(crate) fn create_snapshot(engine_dir: &EngineDir) -> Result<Arc<dyn raft::StateSnapshot>, StateMachineError> {
+    let checkpoint = engine_dir.create_checkpoint().map_err(StateMachineError::new)?;
     let parts =
         checkpoint.parts().iter().map(|part| SnapshotPart { name: part.name.clone(), bytes: part.bytes }).collect();
     Ok(Arc::new(OutgoingSnapshot { checkpoint, parts }))
 }
 
 /// Prepares to receive another member's state.
-pub(crate) fn receive(engine_dir: &EngineDir, id: &str) -> Result<Box<dyn SnapshotReceiver>, MachineError> {
-    Ok(Box::new(IncomingSnapshot(engine_dir.receive_checkpoint(id).map_err(MachineError::new)?)))
+pub(crate) fn receive(engine_dir: &EngineDir, id: &str) -> Result<Box<dyn SnapshotReceiver>, StateMachineError> {
+    Ok(Box::new(IncomingSnapshot(engine_dir.receive_checkpoint(id).map_err(StateMachineError::new)?)))
 }
 
 /// The received state.
-pub(crate) fn received(receiver: Box<dyn SnapshotReceiver>) -> Result<IncomingCheckpoint, MachineError> {
+pub(crate) fn received(receiver: Box<dyn SnapshotReceiver>) -> Result<IncomingCheckpoint, StateMachineError> {
     let receiver: Box<dyn Any> = receiver;
     match receiver.downcast::<IncomingSnapshot>() {
         Ok(incoming) => Ok(incoming.0),
-        Err(_) => Err(MachineError::new("the received snapshot belongs to another kind of state machine")),
+        Err(_) => Err(StateMachineError::new("the received snapshot belongs to another kind of state machine")),
     }
 }
 
@@ -49,8 +49,8 @@ impl raft::StateSnapshot for OutgoingSnapshot {
         &self.parts
     }
 
-    fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<Bytes, MachineError> {
-        self.checkpoint.read(part, offset, bytes).map_err(MachineError::new)
+    fn read(&self, part: usize, offset: u64, bytes: usize) -> Result<Bytes, StateMachineError> {
+        self.checkpoint.read(part, offset, bytes).map_err(StateMachineError::new)
     }
 }
 
@@ -59,13 +59,13 @@ impl SnapshotReceiver for IncomingSnapshot {
         self.0.received_bytes(&of(part))
     }
 
-    fn write(&mut self, part: &SnapshotPart, offset: u64, data: Bytes) -> Result<(), MachineError> {
-        self.0.write(&of(part), offset, &data).map_err(MachineError::new)
+    fn write(&mut self, part: &SnapshotPart, offset: u64, data: Bytes) -> Result<(), StateMachineError> {
+        self.0.write(&of(part), offset, &data).map_err(StateMachineError::new)
     }
 
-    fn finish(&mut self, parts: &[SnapshotPart]) -> Result<(), MachineError> {
+    fn finish(&mut self, parts: &[SnapshotPart]) -> Result<(), StateMachineError> {
         let parts: Vec<engine::Part> = parts.iter().map(of).collect();
-        self.0.finish(&parts).map_err(MachineError::new)
+        self.0.finish(&parts).map_err(StateMachineError::new)
     }
 }
 

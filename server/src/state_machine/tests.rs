@@ -63,7 +63,7 @@ impl Fixture {
     fn apply(&mut self, commands: Vec<Bytes>) {
         self.index += 1;
         let entry = CommittedEntry { index: self.index, term: 1, commands };
-        self.machine.apply(vec![entry], record(self.index)).expect("applied");
+        self.machine.apply(vec![entry], applied_state(self.index)).expect("applied");
     }
 
     fn put(&mut self, key: &str, value: &str) {
@@ -106,7 +106,7 @@ fn put(key: &str, value: &str) -> Command {
     Command::Put(Put { key, value, lease: PutLease::Set(None), prev_kv: false })
 }
 
-fn record(index: u64) -> Bytes {
+fn applied_state(index: u64) -> Bytes {
     format!("record {index}").into()
 }
 
@@ -133,7 +133,7 @@ async fn readers_and_watchers_continue_while_the_state_is_replaced() {
 
     let has_trust_domain = to.machine.has_trust_domain();
     to.install(&*snapshot);
-    assert_eq!(to.machine.record().expect("readable"), Some(record(4)));
+    assert_eq!(to.machine.applied_state().expect("readable"), Some(applied_state(4)));
     assert_eq!((to.get("a"), to.get("b")), (Some("2".into()), Some("1".into())));
     assert_eq!(to.ledger.tree_head().expect("readable"), from.ledger.tree_head().expect("readable"));
     assert!(to.ledger.ca_init().expect("readable").is_some() && has_trust_domain.load(Ordering::Relaxed));
@@ -153,7 +153,7 @@ async fn readers_and_watchers_continue_while_the_state_is_replaced() {
     assert!(reported.eq([(3, &b"a"[..]), (4, b"b"), (5, b"c")]));
     drop((watch, snapshot));
     let to = to.reopen();
-    assert_eq!(to.machine.record().expect("readable"), Some(record(5)));
+    assert_eq!(to.machine.applied_state().expect("readable"), Some(applied_state(5)));
     assert_eq!((to.get("a"), to.get("c")), (Some("2".into()), Some("1".into())));
 }
 
@@ -180,10 +180,10 @@ fn state_from_another_kind_of_machine_is_rejected() {
         fn received_bytes(&self, _part: &raft::SnapshotPart) -> u64 {
             0
         }
-        fn write(&mut self, _part: &raft::SnapshotPart, _offset: u64, _data: Bytes) -> Result<(), MachineError> {
+        fn write(&mut self, _part: &raft::SnapshotPart, _offset: u64, _data: Bytes) -> Result<(), StateMachineError> {
             Ok(())
         }
-        fn finish(&mut self, _parts: &[raft::SnapshotPart]) -> Result<(), MachineError> {
+        fn finish(&mut self, _parts: &[raft::SnapshotPart]) -> Result<(), StateMachineError> {
             Ok(())
         }
     }
@@ -217,7 +217,7 @@ fn an_old_member_stops_before_a_command_that_it_cannot_decode() {
     fixture.put("a", "1");
     let put = Proposal::store(&put("a", "2"), &Principal::Anonymous).into_bytes();
     let commands = vec![put, Proposal::cluster(ClusterCommand::Version(Release::CURRENT)).into_bytes()];
-    let outcome = fixture.machine.apply(vec![CommittedEntry { index: 2, term: 1, commands }], record(2));
+    let outcome = fixture.machine.apply(vec![CommittedEntry { index: 2, term: 1, commands }], applied_state(2));
     let error = outcome.map(drop).expect_err("it cannot be decoded");
     let reported = std::error::Error::source(&error).expect("why").to_string();
     assert!(
@@ -229,7 +229,7 @@ fn an_old_member_stops_before_a_command_that_it_cannot_decode() {
         (Some("1".into()), None),
         "nothing of the entry was done"
     );
-    assert_eq!(fixture.machine.record().expect("readable"), Some(record(1)));
+    assert_eq!(fixture.machine.applied_state().expect("readable"), Some(applied_state(1)));
 }
 
 #[tokio::test]

@@ -96,7 +96,7 @@ fn is_corruption(error: &(dyn Error + 'static)) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use raft::MachineError;
+    use raft::StateMachineError;
 
     use super::*;
 
@@ -112,11 +112,11 @@ mod tests {
             (ServerError::Store(corrupt().into()), true),
             (ServerError::Ledger(corrupt().into()), true),
             (ServerError::Raft(corrupt().into()), true),
-            (ServerError::Raft(MachineError::new(corrupt()).into()), true),
-            (ServerError::Raft(MachineError::new(StoreError::from(corrupt())).into()), true),
-            (ServerError::Raft(MachineError::new(LedgerError::from(corrupt())).into()), true),
+            (ServerError::Raft(StateMachineError::new(corrupt()).into()), true),
+            (ServerError::Raft(StateMachineError::new(StoreError::from(corrupt())).into()), true),
+            (ServerError::Raft(StateMachineError::new(LedgerError::from(corrupt())).into()), true),
             (ServerError::Engine { path: "/data/state".into(), source: full() }, false),
-            (ServerError::Raft(MachineError::new(StoreError::from(full())).into()), false),
+            (ServerError::Raft(StateMachineError::new(StoreError::from(full())).into()), false),
             (ServerError::NotInLog, false),
         ];
         for (error, expected) in cases {

@@ -20,7 +20,7 @@ use std::{
 use http::HeaderMap;
 use parking_lot::Mutex;
 use prost_reflect::DescriptorPool;
-use types::{DurationHistogram, names::GRPC_CODES, prometheus::Page};
+use types::{DurationHistogram, names::GRPC_CODES, prometheus::Exposition};
 
 use crate::telemetry::traces::{Span, Traces};
 
@@ -133,17 +133,17 @@ impl Calls {
     }
 
     /// Writes the sums over all threads. Codes that never occurred are left out, except `OK`.
-    pub(crate) fn write(&self, page: &mut Page) {
+    pub(crate) fn write(&self, exposition: &mut Exposition) {
         let threads = self.threads.lock().clone();
         let methods = &Methods::all().labels;
         let sum = |pick: &dyn Fn(&Counters) -> &AtomicU64| -> u64 {
             threads.iter().map(|counters| pick(counters).load(Ordering::Relaxed)).sum()
         };
-        let mut started = page.counter("grpc_server_started_total", "Started RPCs.");
+        let mut started = exposition.counter("grpc_server_started_total", "Started RPCs.");
         for (at, method) in methods.iter().enumerate() {
             started.with(&labels(method), sum(&|counters| &counters.started[at]));
         }
-        let mut handled = page.counter("grpc_server_handled_total", "Completed RPCs, by status.");
+        let mut handled = exposition.counter("grpc_server_handled_total", "Completed RPCs, by status.");
         for (at, method) in methods.iter().enumerate() {
             for (code, name) in GRPC_CODES.iter().enumerate() {
                 let count = sum(&|counters| &counters.handled[at * GRPC_CODES.len() + code]);
@@ -153,18 +153,20 @@ impl Calls {
                 }
             }
         }
-        page.counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from gRPC clients.")
-            .is(sum(&|counters| &counters.received_bytes));
-        page.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients.")
-            .is(sum(&|counters| &counters.sent_bytes));
+        exposition
+            .counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from gRPC clients.")
+            .set(sum(&|counters| &counters.received_bytes));
+        exposition
+            .counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients.")
+            .set(sum(&|counters| &counters.sent_bytes));
         if self.timed {
-            write_seconds(&threads, methods, page);
+            write_seconds(&threads, methods, exposition);
         }
     }
 }
 
-fn write_seconds(threads: &[Arc<Counters>], methods: &[[String; 3]], page: &mut Page) {
-    let mut family = page.histogram("grpc_server_handling_seconds", "Duration of RPCs.");
+fn write_seconds(threads: &[Arc<Counters>], methods: &[[String; 3]], exposition: &mut Exposition) {
+    let mut family = exposition.histogram("grpc_server_handling_seconds", "Duration of RPCs.");
     for (at, method) in methods.iter().enumerate() {
         let total = DurationHistogram::new(DurationHistogram::REQUEST);
         threads.iter().filter_map(|counters| counters.seconds.as_ref()).for_each(|seconds| total.add(&seconds[at]));

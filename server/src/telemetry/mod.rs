@@ -17,7 +17,7 @@ use std::{
 use parking_lot::Mutex;
 use raft::Leadership;
 use tokio::sync::watch;
-use types::{DurationHistogram, prometheus::Page};
+use types::{DurationHistogram, prometheus::Exposition};
 
 use crate::peers::traffic::Traffic;
 
@@ -111,16 +111,16 @@ impl Health {
         *(if healthy { successes } else { failures }) += 1;
     }
 
-    pub(crate) fn write(&self, page: &mut Page) {
+    pub(crate) fn write(&self, exposition: &mut Exposition) {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        page.counter("etcd_server_health_success", "Successful health requests.").is(count(&self.healthy));
-        page.counter("etcd_server_health_failures", "Failed health requests.").is(count(&self.unhealthy));
+        exposition.counter("etcd_server_health_success", "Successful health requests.").set(count(&self.healthy));
+        exposition.counter("etcd_server_health_failures", "Failed health requests.").set(count(&self.unhealthy));
         let checks = self.checks.lock();
-        let mut family = page.gauge("etcd_server_healthcheck", "Whether the last run of each check succeeded.");
+        let mut family = exposition.gauge("etcd_server_healthcheck", "Whether the last run of each check succeeded.");
         for ((group, check), (last, ..)) in &*checks {
             family.with(&[("type", group), ("name", check)], u8::from(*last));
         }
-        let mut family = page.counter("etcd_server_healthchecks_total", "Health checks, by result.");
+        let mut family = exposition.counter("etcd_server_healthchecks_total", "Health checks, by result.");
         for ((group, check), (_, successes, failures)) in &*checks {
             for (status, count) in [("success", successes), ("error", failures)] {
                 family.with(&[("type", group), ("name", check), ("status", status)], count);

@@ -4,7 +4,7 @@
 
 use std::fs;
 
-use types::prometheus::Page;
+use types::prometheus::Exposition;
 
 /// Positions in `/proc/self/stat`, counted from the field after the command's name.
 const USER_TICKS: usize = 11;
@@ -14,22 +14,25 @@ const VIRTUAL_BYTES: usize = 20;
 const RESIDENT_PAGES: usize = 21;
 
 /// Adds the values that can be read.
-pub(crate) fn write(page: &mut Page) {
+pub(crate) fn write(exposition: &mut Exposition) {
     if let Some(stat) = fs::read_to_string("/proc/self/stat").ok().as_deref().and_then(Stat::parse) {
-        page.counter("process_cpu_seconds_total", "CPU time of the process, user and system.").is(stat.cpu_seconds);
-        page.gauge("process_resident_memory_bytes", "Resident memory of the process.").is(stat.resident_bytes);
-        page.gauge("process_virtual_memory_bytes", "Virtual memory of the process.").is(stat.virtual_bytes);
+        exposition
+            .counter("process_cpu_seconds_total", "CPU time of the process, user and system.")
+            .set(stat.cpu_seconds);
+        exposition.gauge("process_resident_memory_bytes", "Resident memory of the process.").set(stat.resident_bytes);
+        exposition.gauge("process_virtual_memory_bytes", "Virtual memory of the process.").set(stat.virtual_bytes);
         if let Some(boot) = fs::read_to_string("/proc/stat").ok().as_deref().and_then(boot_time) {
-            page.gauge("process_start_time_seconds", "Start time of the process, seconds since the Unix epoch.")
-                .is(boot + stat.start_seconds);
+            exposition
+                .gauge("process_start_time_seconds", "Start time of the process, seconds since the Unix epoch.")
+                .set(boot + stat.start_seconds);
         }
     }
     if let Ok(open) = fs::read_dir("/proc/self/fd") {
         // Listing the directory opens one more.
-        page.gauge("process_open_fds", "Open file descriptors.").is(open.count().saturating_sub(1));
+        exposition.gauge("process_open_fds", "Open file descriptors.").set(open.count().saturating_sub(1));
     }
     if let Some(max) = fs::read_to_string("/proc/self/limits").ok().as_deref().and_then(max_fds) {
-        page.gauge("process_max_fds", "Limit of open file descriptors.").is(max);
+        exposition.gauge("process_max_fds", "Limit of open file descriptors.").set(max);
     }
 }
 

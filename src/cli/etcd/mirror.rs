@@ -117,7 +117,7 @@ impl MirrorArgs {
         signals::until_stopped(|stop| async move {
             let outcome = tokio::select! {
                 () = stop.cancelled() => Ok(()),
-                failure = follow(&mirror, from, &progress) => Err(failure),
+                failure = watch(&mirror, from, &progress) => Err(failure),
                 failure = progress.report() => Err(failure),
             };
             match (outcome, progress.next()) {
@@ -170,11 +170,11 @@ impl Progress {
 }
 
 /// Copies the existing keys if there is no start revision, then follows the changes. Reconnects and resumes after lost connections.
-async fn follow(mirror: &Mirror, from: Option<Revision>, progress: &Progress) -> Failure {
+async fn watch(mirror: &Mirror, from: Option<Revision>, progress: &Progress) -> Failure {
     let mut backoff = RETRY;
     loop {
         let outcome = match progress.next().or(from) {
-            Some(next) => mirror.follow(next, |mirrored| progress.complete(mirrored)).await,
+            Some(next) => mirror.watch(next, |mirrored| progress.complete(mirrored)).await,
             None => mirror.copy(|mirrored| progress.add_keys(mirrored)).await.map(|revision| {
                 progress.complete(Mirrored { revision, keys: 0 });
             }),

@@ -64,7 +64,7 @@ async fn the_reference_lists_the_metrics_that_are_exposed() {
     assert!(listed == generated, "docs/{PAGE} is out of date, first at {difference:?}. Run {UPDATE}");
 }
 
-/// A table row for each metric of a page in Prometheus' text format, by name.
+/// A table row for each metric of an exposition in Prometheus' text format, by name.
 fn rows(exposed: &str) -> Vec<String> {
     let comments = |prefix: &str| -> BTreeMap<&str, &str> {
         exposed.lines().filter_map(|line| line.strip_prefix(prefix)?.split_once(' ')).collect()

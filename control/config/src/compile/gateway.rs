@@ -35,7 +35,7 @@ use resources::{
 
 use super::{
     Authorization, Compiled,
-    listener::{self, Routes, Side},
+    listener::{self, ListenerClass, Routes},
     names,
     routes::{Context, WeightedClusters, http_routes, is_catch_all, tcp_clusters},
 };
@@ -172,9 +172,9 @@ impl GatewayPort<'_> {
         let Gateways { compiled, proxy } = self.gateways;
         let trusted_proxies = proxy.trusted_proxies.unwrap_or_else(|| compiled.snapshot.mesh_config.trusted_proxies());
         let grpc_web = servers.iter().any(|(_, server)| server.protocol() == GatewayProtocol::GrpcWeb);
-        let side = Side::Gateway { trusted_proxies, grpc_web };
+        let class = ListenerClass::Gateway { trusted_proxies, grpc_web };
         let stats = listener::stat_prefix("gateway", self.address(), self.port, Protocol::Http);
-        vec![listener::http(&stats, Routes::Named(routes), side, authorization.http(&[self.port]), &compiled.snapshot)]
+        vec![listener::http(&stats, Routes::Named(routes), class, authorization.http(&[self.port]), &compiled.snapshot)]
     }
 
     fn tcp(self, servers: &PortServers<'_>, authorization: &Authorization) -> Option<Vec<Filter>> {

@@ -15,7 +15,7 @@ use proto::{
 };
 use resources::kinds::config_map::MeshConfig;
 
-use super::{cluster::dns_cache, listener::Side, wire::any};
+use super::{cluster::dns_cache, listener::ListenerClass, wire::any};
 
 /// The fault injection filter. It has per-route configuration.
 pub(crate) const FAULT: &str = "envoy.filters.http.fault";
@@ -26,25 +26,27 @@ const GRPC_WEB: &str = "envoy.filters.http.grpc_web";
 const FORWARD: &str = "envoy.filters.http.dynamic_forward_proxy";
 const ROUTER: &str = "envoy.filters.http.router";
 
-/// Creates a filter's configuration. `None` leaves the filter out on this side.
-type Configure = fn(Side) -> Option<Any>;
+/// Creates a filter's configuration. `None` leaves the filter out for this listener class.
+type Configure = fn(ListenerClass) -> Option<Any>;
 
 /// The filters before the router, in the order in which requests pass them.
 const FILTERS: &[(&str, Configure)] = &[
-    (GRPC_WEB, |side| match side {
-        Side::Inbound { grpc_web } | Side::Gateway { grpc_web, .. } => grpc_web.then(|| any(&GrpcWeb::default())),
-        Side::Outbound => None,
+    (GRPC_WEB, |class| match class {
+        ListenerClass::Inbound { grpc_web } | ListenerClass::Gateway { grpc_web, .. } => {
+            grpc_web.then(|| any(&GrpcWeb::default()))
+        }
+        ListenerClass::Outbound => None,
     }),
-    (FAULT, |side| side.routes().then(|| any(&HttpFault::default()))),
-    (CORS, |side| side.routes().then(|| any(&Cors::default()))),
-    (FORWARD, |side| side.routes().then(|| any(&forward()))),
+    (FAULT, |class| class.routes().then(|| any(&HttpFault::default()))),
+    (CORS, |class| class.routes().then(|| any(&Cors::default()))),
+    (FORWARD, |class| class.routes().then(|| any(&forward()))),
 ];
 
 /// The filters of a connection manager. The `authorization` filters come first, so that a denied request has no effect.
-pub(super) fn http_filters(side: Side, authorization: Vec<HttpFilter>, mesh: &MeshConfig) -> Vec<HttpFilter> {
+pub(super) fn http_filters(class: ListenerClass, authorization: Vec<HttpFilter>, mesh: &MeshConfig) -> Vec<HttpFilter> {
     let suppress_envoy_headers = mesh.proxy_headers().envoy_debug_headers.is_some_and(|headers| headers.disabled);
     let router = filter(ROUTER, any(&Router { suppress_envoy_headers, ..Default::default() }));
-    let filters = FILTERS.iter().filter_map(|(name, configure)| Some((name, configure(side)?)));
+    let filters = FILTERS.iter().filter_map(|(name, configure)| Some((name, configure(class)?)));
     authorization.into_iter().chain(filters.map(|(name, config)| filter(name, config))).chain([router]).collect()
 }
 

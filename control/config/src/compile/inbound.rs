@@ -24,7 +24,7 @@ use resources::{
 use super::{
     Authorization, Compiled, cluster,
     east_west::admit_peers,
-    listener::{self, Routes, Side},
+    listener::{self, ListenerClass, Routes},
     names::inbound_cluster,
     outbound::forwarded_connect,
     protocol_detection::{self, AcceptedTransports},
@@ -81,8 +81,8 @@ pub(super) fn listeners(compiled: &Compiled, proxy: &Proxy, authorization: &Auth
             let filters = if served.is_http() {
                 let routes = Routes::Inline(Box::new(routes(&name, inbound.app_port)));
                 let mut declared = serving(registry, proxy, inbound).map(|(_, port)| port.protocol).chain([protocol]);
-                let side = Side::Inbound { grpc_web: declared.any(|protocol| protocol == Protocol::GrpcWeb) };
-                let mut http = listener::http(&stats, routes, side, authorization.http(&ports), snapshot);
+                let class = ListenerClass::Inbound { grpc_web: declared.any(|protocol| protocol == Protocol::GrpcWeb) };
+                let mut http = listener::http(&stats, routes, class, authorization.http(&ports), snapshot);
                 if proxy.is_envoy {
                     listener::set_max_connection_duration(&mut http);
                 } else if protocol == Protocol::Unknown {
@@ -110,7 +110,13 @@ pub(crate) fn connection_manager(
     ports: &[u16],
 ) -> HttpConnectionManager {
     let routes = Routes::Inline(Box::default());
-    listener::connection_manager("", routes, Side::Inbound { grpc_web: false }, authorization.http(ports), snapshot)
+    listener::connection_manager(
+        "",
+        routes,
+        ListenerClass::Inbound { grpc_web: false },
+        authorization.http(ports),
+        snapshot,
+    )
 }
 
 /// The inbound clusters.

@@ -53,9 +53,9 @@ pub(super) enum Routes {
     Inline(Box<RouteConfiguration>),
 }
 
-/// Where the requests of a connection manager come from. `grpc_web`: it translates calls of gRPC-Web.
+/// Where the requests of a connection manager come from, as in Istio. `grpc_web`: it translates calls of gRPC-Web.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Side {
+pub(super) enum ListenerClass {
     /// From the proxy's own workload, which may open tunnels.
     Outbound,
     /// From other workloads of the mesh.
@@ -64,7 +64,7 @@ pub(super) enum Side {
     Gateway { trusted_proxies: u32, grpc_web: bool },
 }
 
-impl Side {
+impl ListenerClass {
     /// Whether requests are routed to hosts, rather than handed to the proxy's own workload.
     pub(super) fn routes(self) -> bool {
         !matches!(self, Self::Inbound { .. })
@@ -122,11 +122,11 @@ pub(super) fn listener_filter(name: &str, config: Any) -> ListenerFilter {
 pub(super) fn http(
     stat_prefix: &str,
     routes: Routes,
-    side: Side,
+    class: ListenerClass,
     authorization: Vec<HttpFilter>,
     snapshot: &Snapshot,
 ) -> Filter {
-    let manager = connection_manager(stat_prefix, routes, side, authorization, snapshot);
+    let manager = connection_manager(stat_prefix, routes, class, authorization, snapshot);
     network_filter("envoy.filters.network.http_connection_manager", any(&manager))
 }
 
@@ -147,7 +147,7 @@ pub(super) fn set_max_connection_duration(filter: &mut Filter) {
 pub(super) fn connection_manager(
     stat_prefix: &str,
     routes: Routes,
-    side: Side,
+    class: ListenerClass,
     authorization: Vec<HttpFilter>,
     snapshot: &Snapshot,
 ) -> HttpConnectionManager {
@@ -159,7 +159,7 @@ pub(super) fn connection_manager(
     };
     let upgrade =
         |name: &str| http_connection_manager::UpgradeConfig { upgrade_type: name.to_owned(), ..Default::default() };
-    let tunnels = side == Side::Outbound;
+    let tunnels = class == ListenerClass::Outbound;
     let normalization = snapshot.mesh_config.normalization();
     let decodes = normalization == Normalization::DecodeAndMergeSlashes;
     let escaped_slashes = if decodes {
@@ -170,31 +170,32 @@ pub(super) fn connection_manager(
     HttpConnectionManager {
         codec_type: http_connection_manager::CodecType::Auto.into(),
         stat_prefix: stat_prefix.to_owned(),
-        http_filters: http_filters(side, authorization, &snapshot.mesh_config),
+        http_filters: http_filters(class, authorization, &snapshot.mesh_config),
         route_specifier: Some(route_specifier),
-        use_remote_address: boolean(matches!(side, Side::Gateway { .. })),
-        xff_num_trusted_hops: match side {
-            Side::Gateway { trusted_proxies, .. } => trusted_proxies,
-            Side::Inbound { .. } | Side::Outbound => 0,
+        use_remote_address: boolean(matches!(class, ListenerClass::Gateway { .. })),
+        xff_num_trusted_hops: match class {
+            ListenerClass::Gateway { trusted_proxies, .. } => trusted_proxies,
+            ListenerClass::Inbound { .. } | ListenerClass::Outbound => 0,
         },
         normalize_path: boolean(normalization != Normalization::None),
         // Istio always forwards the normalized path, which breaks signed URLs. So does Envoy, which ignores this field.
-        path_normalization_options: (normalization == Normalization::Default && !matches!(side, Side::Gateway { .. }))
-            .then(|| http_connection_manager::PathNormalizationOptions {
-                forwarding_transformation: Some(PathTransformation::default()),
-                http_filter_transformation: None,
-            }),
+        path_normalization_options: (normalization == Normalization::Default
+            && !matches!(class, ListenerClass::Gateway { .. }))
+        .then(|| http_connection_manager::PathNormalizationOptions {
+            forwarding_transformation: Some(PathTransformation::default()),
+            http_filter_transformation: None,
+        }),
         // As in Istio, the server decides whether the client sends its body.
         proxy_100_continue: true,
         merge_slashes: decodes || normalization == Normalization::MergeSlashes,
         path_with_escaped_slashes_action: escaped_slashes.into(),
         upgrade_configs: std::iter::once("websocket").chain(tunnels.then_some("CONNECT")).map(upgrade).collect(),
         // WebSockets between proxies. At a gateway, browsers would use it too, and Envoy would forward them without a key.
-        http2_protocol_options: (!matches!(side, Side::Gateway { .. }))
+        http2_protocol_options: (!matches!(class, ListenerClass::Gateway { .. }))
             .then(|| Http2ProtocolOptions { allow_connect: true, ..Default::default() }),
         // Routes have timeouts for requests. As in Istio, idle streams have none.
         stream_idle_timeout: Some(Duration::default()),
-        ..proxy_headers::manager(side, &snapshot.mesh_config)
+        ..proxy_headers::manager(class, &snapshot.mesh_config)
     }
 }
 

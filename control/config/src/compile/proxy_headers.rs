@@ -18,13 +18,13 @@ use types::{
 };
 
 use super::{
-    listener::Side,
+    listener::ListenerClass,
     wire::{boolean, fields, text},
 };
 use crate::mesh::Mesh;
 
 /// A connection manager that has only these settings.
-pub(super) fn manager(side: Side, settings: &MeshConfig) -> HttpConnectionManager {
+pub(super) fn manager(class: ListenerClass, settings: &MeshConfig) -> HttpConnectionManager {
     let headers = settings.proxy_headers();
     let server_name = headers.server.filter(|server| !server.disabled).unwrap_or_default().value;
     let server = if server_name.is_empty() {
@@ -32,7 +32,7 @@ pub(super) fn manager(side: Side, settings: &MeshConfig) -> HttpConnectionManage
     } else {
         ServerHeaderTransformation::Overwrite
     };
-    let mode = client_cert_mode(side, settings);
+    let mode = client_cert_mode(class, settings);
     let adds_entry = matches!(mode, Mode::SanitizeSet | Mode::AppendForward);
     HttpConnectionManager {
         server_name,
@@ -40,9 +40,9 @@ pub(super) fn manager(side: Side, settings: &MeshConfig) -> HttpConnectionManage
         generate_request_id: headers.request_id.and_then(|id| boolean(!id.disabled)),
         // The port of an outbound listener means nothing to the destination.
         append_x_forwarded_port: headers.x_forwarded_port.is_some_and(|port| port.enabled)
-            && !matches!(side, Side::Outbound),
+            && !matches!(class, ListenerClass::Outbound),
         forward_client_cert_details: mode.into(),
-        set_current_client_cert_details: adds_entry.then(|| client_cert_details(side, settings)),
+        set_current_client_cert_details: adds_entry.then(|| client_cert_details(class, settings)),
         ..Default::default()
     }
 }
@@ -59,13 +59,13 @@ pub(super) fn trust_gateways(listeners: &mut [Listener], mesh: &Mesh, trust_doma
     }
 }
 
-fn client_cert_mode(side: Side, settings: &MeshConfig) -> Mode {
+fn client_cert_mode(class: ListenerClass, settings: &MeshConfig) -> Mode {
     let of_gateways = mode(settings.gateway_client_cert());
     let of_all = mode(settings.proxy_headers().forwarded_client_cert);
-    match side {
-        Side::Outbound => Mode::Sanitize,
-        Side::Gateway { .. } => of_gateways.or(of_all).unwrap_or(Mode::SanitizeSet),
-        Side::Inbound { .. } => of_all.unwrap_or(match of_gateways {
+    match class {
+        ListenerClass::Outbound => Mode::Sanitize,
+        ListenerClass::Gateway { .. } => of_gateways.or(of_all).unwrap_or(Mode::SanitizeSet),
+        ListenerClass::Inbound { .. } => of_all.unwrap_or(match of_gateways {
             None | Some(Mode::Sanitize) => Mode::SanitizeSet,
             Some(_) => Mode::AppendForward,
         }),
@@ -83,11 +83,11 @@ fn mode(chosen: ForwardClientCert) -> Option<Mode> {
     })
 }
 
-fn client_cert_details(side: Side, settings: &MeshConfig) -> SetCurrentClientCertDetails {
+fn client_cert_details(class: ListenerClass, settings: &MeshConfig) -> SetCurrentClientCertDetails {
     let chosen = settings.proxy_headers().set_current_client_cert_details.unwrap_or_default();
     // Istio's gateways set subject, cert, DNS and URI (`pilot/pkg/networking/core/gateway.go`). A mesh certificate has
     // only a URI, so sidecars set only that.
-    let at_gateway = matches!(side, Side::Gateway { .. });
+    let at_gateway = matches!(class, ListenerClass::Gateway { .. });
     SetCurrentClientCertDetails {
         subject: chosen.subject.or(at_gateway.then_some(true)).and_then(boolean),
         cert: chosen.cert.unwrap_or(at_gateway),

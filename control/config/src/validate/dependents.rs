@@ -31,7 +31,7 @@ impl Dependents {
     }
 
     /// Advances to `later`, which was [made](Mesh::new) from this configuration in any number of steps.
-    pub fn follow(&mut self, later: Mesh) {
+    pub fn advance_to(&mut self, later: Mesh) {
         let affected = self.affected(&later);
         self.mesh = later;
         self.record(affected);

@@ -103,7 +103,7 @@ async fn run_once(
     tokio::select! {
         failed = store_on_change(peering.learned.subscribe(), |learned| peering.store_learned(learned)) => failed,
         failed = store_on_change(peering.status.subscribe(), |status| peering.store_status(status)) => failed,
-        failed = updates::follow(&peering) => failed,
+        failed = updates::watch(&peering) => failed,
         never = gateways::probe_loop(&peering) => Ok(never),
         never = peering.audit_loop() => Ok(never),
     }

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     ObserveState,
     counts::sum,
-    metrics::{page, scrape, targets},
+    metrics::{exposition, scrape, targets},
     objectives,
     report::unix_time,
 };
@@ -164,6 +164,6 @@ pub(super) async fn prometheus_objectives(
     State(shared): State<Arc<ObserveState>>,
     api_query: ApiQuery,
 ) -> HandlerResult {
-    let write = async { Ok(CachedBody::metrics(page(&objectives::series(&shared.objectives().await)))?) };
+    let write = async { Ok(CachedBody::metrics(exposition(&objectives::series(&shared.objectives().await)))?) };
     shared.response_cache.documents.respond_with(api_query, write).await
 }

@@ -90,7 +90,7 @@ impl ProgramProcess {
         }
     }
 
-    /// Sends a signal, unless the program has exited, or has got it from the terminal.
+    /// Sends a signal, unless the program has exited, or has received it from the terminal.
     pub(super) fn signal(&self, signal: Signal) {
         let child = self.child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
         let daemons = self.netns.iter().filter(|_| child.is_none()).flat_map(|netns| daemons(netns));

@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use agent::IssuanceCounters;
-use types::prometheus::Page;
+use types::prometheus::Exposition;
 
 use crate::telemetry::{Counter, SharedFlag, Telemetry};
 
@@ -21,7 +21,7 @@ pub(crate) struct Gauges {
 
 impl Telemetry {
     /// Writes the metrics of the proxy itself.
-    pub(super) fn write_gauges(&self, page: &mut Page) {
+    pub(super) fn write_gauges(&self, exposition: &mut Exposition) {
         let gauges = &self.gauges;
         for (name, help, value) in [
             ("meshstore_xds_accepted_total", "xDS resources accepted.", gauges.xds_accepted.get()),
@@ -55,13 +55,15 @@ impl Telemetry {
                 self.spans.dropped(),
             ),
         ] {
-            page.counter(name, help).is(value);
+            exposition.counter(name, help).set(value);
         }
-        page.gauge("meshstore_dns_unresolved", "DNS names that did not resolve at the last lookup.")
-            .is(self.dns_failures.count());
-        page.gauge("meshstore_xds_connected", "1 while connected to the control plane.")
-            .is(u8::from(gauges.xds_connected.get()));
+        exposition
+            .gauge("meshstore_dns_unresolved", "DNS names that did not resolve at the last lookup.")
+            .set(self.dns_failures.count());
+        exposition
+            .gauge("meshstore_xds_connected", "1 while connected to the control plane.")
+            .set(u8::from(gauges.xds_connected.get()));
         let build = [("component", "proxy"), ("tag", env!("CARGO_PKG_VERSION"))];
-        page.gauge("istio_build", "Release of the proxy.").with(&build, 1);
+        exposition.gauge("istio_build", "Release of the proxy.").with(&build, 1);
     }
 }

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use types::prometheus::Page;
+use types::prometheus::Exposition;
 use xds::{Labels, Metric};
 
 use super::{Counts, Histogram, RequestCounts, RequestKey, RequestProtocol, TcpCounts, TcpKey};
@@ -48,28 +48,28 @@ impl<C: Counts> Series<C> {
 }
 
 impl Telemetry {
-    /// All metrics, in the format of `page`.
-    pub(crate) fn render(&self, mut page: Page) -> String {
+    /// All metrics, in the format of `exposition`.
+    pub(crate) fn render(&self, mut exposition: Exposition) -> String {
         let labelled = |(key, counts): (RequestKey, _)| (self.tags_with(key.tags), self.request_labels(key), counts);
         let requests = self.requests();
         let grpc = requests.iter().filter(|(key, _)| key.protocol == RequestProtocol::Grpc);
         let grpc = Series::new(grpc.map(|(key, counts)| labelled((*key, counts.clone()))));
         let requests = Series::new(requests.into_iter().map(labelled));
         for (metric, name, help, value) in REQUEST_FAMILIES {
-            family(&mut page, name, help, &requests.of(metric), value);
+            family(&mut exposition, name, help, &requests.of(metric), value);
         }
         for (metric, name, help, value) in GRPC_FAMILIES {
-            family(&mut page, name, help, &grpc.of(metric), value);
+            family(&mut exposition, name, help, &grpc.of(metric), value);
         }
         let connections = self.connections().into_iter();
         let connections =
             Series::new(connections.map(|(key, counts)| (self.tags_with(key.tags), self.tcp_labels(key), counts)));
         for (metric, name, help, value) in TCP_FAMILIES {
-            family(&mut page, name, help, &connections.of(metric), value);
+            family(&mut exposition, name, help, &connections.of(metric), value);
         }
-        self.write_gauges(&mut page);
-        self.supervisor.write_metrics(&mut page);
-        page.into_text()
+        self.write_gauges(&mut exposition);
+        self.supervisor.write_metrics(&mut exposition);
+        exposition.into_text()
     }
 
     fn requests(&self) -> HashMap<RequestKey, RequestCounts> {
@@ -132,11 +132,17 @@ const TCP_FAMILIES: [Family<TcpCounts>; 4] = [
 ];
 
 /// Writes nothing for a metric without series.
-fn family<C>(page: &mut Page, name: &str, help: &str, series: &BTreeMap<Labels, C>, value: fn(&C) -> Sample<'_>) {
+fn family<C>(
+    exposition: &mut Exposition,
+    name: &str,
+    help: &str,
+    series: &BTreeMap<Labels, C>,
+    value: fn(&C) -> Sample<'_>,
+) {
     let mut family = match series.values().next().map(value) {
         None => return,
-        Some(Sample::Counter(_)) => page.counter(name, help),
-        Some(Sample::Histogram(_)) => page.histogram(name, help),
+        Some(Sample::Counter(_)) => exposition.counter(name, help),
+        Some(Sample::Histogram(_)) => exposition.histogram(name, help),
     };
     for (labels, counts) in series {
         let labels: Vec<_> = labels.iter().map(|(name, value)| (&**name, value.as_str())).collect();
@@ -177,7 +183,7 @@ mod tests {
 
     #[test]
     fn the_last_bucket_has_no_upper_bound() {
-        let text = telemetry().render(Page::open_metrics());
+        let text = telemetry().render(Exposition::open_metrics());
         let bucket = text.lines().rfind(|line| line.starts_with("istio_request_duration_milliseconds_bucket"));
         assert!(bucket.is_some_and(|line| line.contains("le=\"+Inf\"") && line.ends_with(" 1")), "{bucket:?}");
         assert!(text.contains(",le=\"1.0\"} 0\n"), "{text}");
@@ -185,10 +191,11 @@ mod tests {
 
     #[test]
     fn counters_are_named_as_the_format_requires() {
-        for (page, name, end) in
-            [(Page::default(), "istio_request_messages_total", 0), (Page::open_metrics(), "istio_request_messages", 1)]
-        {
-            let text = telemetry().render(page);
+        for (exposition, name, end) in [
+            (Exposition::default(), "istio_request_messages_total", 0),
+            (Exposition::open_metrics(), "istio_request_messages", 1),
+        ] {
+            let text = telemetry().render(exposition);
             assert!(text.contains(&format!("# TYPE {name} counter\n")), "{text}");
             assert!(text.contains("\nistio_request_messages_total{reporter=\"destination\""), "{text}");
             assert_eq!(text.lines().filter(|line| *line == "# EOF").count(), end);

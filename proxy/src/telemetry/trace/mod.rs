@@ -89,7 +89,7 @@ fn span_kinds(tracing: &Tracing, config: &HttpConfig) -> (bool, bool) {
 }
 
 impl Telemetry {
-    /// Queues the spans of a request that is over.
+    /// Queues the spans of a request that has completed.
     pub(crate) fn trace(&self, tracing: &Tracing, record: &Record, trace: &Trace, sent: Option<&ClientSpans>) {
         let Some(http) = &record.http else { return };
         for span in (SpanBuilder { record, http, tracing, trace }).spans(sent) {

@@ -1,5 +1,5 @@
 //! The properties of clusters that end-to-end requests cannot show. The tables in
-//! `tests/end_to_end/beside_envoy/cases/` have the rest.
+//! `tests/end_to_end/envoy_parity/cases/` have the rest.
 
 use std::sync::Arc;
 

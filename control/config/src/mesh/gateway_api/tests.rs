@@ -1,4 +1,4 @@
-//! Validation and status conditions. The tables in `tests/end_to_end/beside_envoy/` test the traffic.
+//! Validation and status conditions. The tables in `tests/end_to_end/envoy_parity/` test the traffic.
 
 use resources::kinds::gateway_api::GROUP;
 use serde_json::{Value, json};

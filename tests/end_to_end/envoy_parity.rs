@@ -1,8 +1,8 @@
 //! The same configuration and the same requests for our proxy and for an unmodified Envoy. Both must have the same
 //! outcome: status, headers, chosen backend, and what each backend received.
 //!
-//! The cases are tables in `beside_envoy/cases/`. `beside_envoy/case.rs` describes their format.
-//! `BESIDE_ENVOY=NAME cargo test --test end_to_end beside_envoy` runs one file, or several with commas between their
+//! The cases are tables in `envoy_parity/cases/`. `envoy_parity/case.rs` describes their format.
+//! `ENVOY_PARITY=NAME cargo test --test end_to_end envoy_parity` runs one file, or several with commas between their
 //! names.
 
 mod backends;
@@ -42,8 +42,8 @@ struct Proxy {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_have_the_same_outcome() {
-    let only = env::var("BESIDE_ENVOY").ok();
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/end_to_end/beside_envoy/cases");
+    let only = env::var("ENVOY_PARITY").ok();
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/end_to_end/envoy_parity/cases");
     let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let is_selected = |path: &std::path::PathBuf| {
         only.as_ref().is_none_or(|only| only.split(',').any(|name| path.file_stem().unwrap() == name))
@@ -112,7 +112,7 @@ async fn failures_of(files: &mut [File]) -> Vec<String> {
 
 /// Applies the configuration of all files in one call.
 async fn apply(mesh: &Mesh, backends: &Backends, proxies: &[Proxy], files: &[File]) {
-    let shared = include_str!("beside_envoy/shared.yaml");
+    let shared = include_str!("envoy_parity/shared.yaml");
     let mut args = vec!["apply".to_owned()];
     for (name, text) in files.iter().map(|file| (&*file.name, &*file.config)).chain([("shared", shared)]) {
         let path = mesh.path(&format!("{name}.yaml"));

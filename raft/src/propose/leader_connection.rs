@@ -15,16 +15,16 @@ use crate::{
 };
 
 /// The connection to the leader of one term.
-pub(super) struct LeaderLink {
+pub(super) struct LeaderConnection {
     peers: Arc<Peers>,
     /// Capacity of the stream, in entries.
     entries_max: usize,
     /// Backoff before the stream is reopened.
     retry_backoff: Duration,
-    state: LinkState,
+    state: ConnectionState,
 }
 
-enum LinkState {
+enum ConnectionState {
     /// No leader is known.
     NoLeader,
     /// This member leads.
@@ -45,32 +45,32 @@ pub(super) enum SendOutcome {
     Failed,
 }
 
-impl LeaderLink {
+impl LeaderConnection {
     pub(super) fn new(peers: Arc<Peers>, entries_max: usize, retry_backoff: Duration) -> Self {
-        Self { peers, entries_max, retry_backoff, state: LinkState::NoLeader }
+        Self { peers, entries_max, retry_backoff, state: ConnectionState::NoLeader }
     }
 
     /// Connects to the current leader if it has changed, and returns whether it has.
     pub(super) fn follow(&mut self, now: Leadership, me: MemberId) -> bool {
         let before = match &self.state {
-            LinkState::NoLeader => None,
-            LinkState::Local { term } => Some((me, *term)),
-            LinkState::Connecting { leader, term, .. } => Some((*leader, *term)),
-            LinkState::Connected { leader, proposal_stream } => Some((*leader, proposal_stream.term)),
+            ConnectionState::NoLeader => None,
+            ConnectionState::Local { term } => Some((me, *term)),
+            ConnectionState::Connecting { leader, term, .. } => Some((*leader, *term)),
+            ConnectionState::Connected { leader, proposal_stream } => Some((*leader, proposal_stream.term)),
         };
         let leader = now.leader.map(|leader| (leader, now.term));
         if before == leader {
             return false;
         }
         self.state = match leader {
-            None => LinkState::NoLeader,
-            Some((leader, term)) if leader == me => LinkState::Local { term },
+            None => ConnectionState::NoLeader,
+            Some((leader, term)) if leader == me => ConnectionState::Local { term },
             Some((leader, term)) => self.connect(leader, term, Duration::ZERO),
         };
         true
     }
 
-    fn connect(&self, leader: MemberId, term: u64, after: Duration) -> LinkState {
+    fn connect(&self, leader: MemberId, term: u64, after: Duration) -> ConnectionState {
         let peers = Arc::clone(&self.peers);
         let entries_max = self.entries_max;
         let connecting = async move {
@@ -78,48 +78,50 @@ impl LeaderLink {
             let connected = peers.forward(leader, term, entries_max).await;
             connected.inspect_err(|error| debug!(%error, "cannot forward proposals")).ok().map(Box::new)
         };
-        LinkState::Connecting { leader, term, connecting: Box::pin(connecting) }
+        ConnectionState::Connecting { leader, term, connecting: Box::pin(connecting) }
     }
 
     /// Whether entries can be sent now.
     pub(super) fn is_connected(&self) -> bool {
-        matches!(self.state, LinkState::Local { .. } | LinkState::Connected { .. })
+        matches!(self.state, ConnectionState::Local { .. } | ConnectionState::Connected { .. })
     }
 
     /// The term in which the leader appends what is sent now.
     pub(super) fn term(&self) -> Option<u64> {
         match &self.state {
-            LinkState::Local { term } => Some(*term),
-            LinkState::Connected { proposal_stream, .. } => Some(proposal_stream.term),
-            LinkState::NoLeader | LinkState::Connecting { .. } => None,
+            ConnectionState::Local { term } => Some(*term),
+            ConnectionState::Connected { proposal_stream, .. } => Some(proposal_stream.term),
+            ConnectionState::NoLeader | ConnectionState::Connecting { .. } => None,
         }
     }
 
     /// Sends an entry. The leader does not append it after `deadline`.
     pub(super) fn send(&self, proposal: &Proposal, deadline: impl FnOnce() -> Option<Instant>) -> SendOutcome {
         match &self.state {
-            LinkState::Local { .. } => SendOutcome::Local,
-            LinkState::Connected { proposal_stream, .. } if proposal_stream.send(proposal, deadline()) => {
+            ConnectionState::Local { .. } => SendOutcome::Local,
+            ConnectionState::Connected { proposal_stream, .. } if proposal_stream.send(proposal, deadline()) => {
                 SendOutcome::Forwarded
             }
-            LinkState::NoLeader | LinkState::Connecting { .. } | LinkState::Connected { .. } => SendOutcome::Failed,
+            ConnectionState::NoLeader | ConnectionState::Connecting { .. } | ConnectionState::Connected { .. } => {
+                SendOutcome::Failed
+            }
         }
     }
 
     /// The next outcome that the leader reports. `None` when the stream was opened or broke. Cancel-safe.
     pub(super) async fn next(&mut self) -> Option<(u64, ForwardOutcome)> {
         match &mut self.state {
-            LinkState::NoLeader | LinkState::Local { .. } => pending().await,
-            LinkState::Connecting { leader, term, connecting } => {
+            ConnectionState::NoLeader | ConnectionState::Local { .. } => pending().await,
+            ConnectionState::Connecting { leader, term, connecting } => {
                 let leader = *leader;
                 let term = *term;
                 self.state = match connecting.await {
-                    Some(proposal_stream) => LinkState::Connected { leader, proposal_stream },
+                    Some(proposal_stream) => ConnectionState::Connected { leader, proposal_stream },
                     None => self.connect(leader, term, self.retry_backoff),
                 };
                 None
             }
-            LinkState::Connected { leader, proposal_stream } => {
+            ConnectionState::Connected { leader, proposal_stream } => {
                 let leader = *leader;
                 let term = proposal_stream.term;
                 let outcome = proposal_stream.next().await;

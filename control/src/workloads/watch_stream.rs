@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The result of `read` for the stream's proxy: at once, and again after each change.
-pub(super) fn follow<T: Clone + PartialEq + Send + 'static>(
+pub(super) fn watch<T: Clone + PartialEq + Send + 'static>(
     config: &Config,
     open: OpenStream,
     read: impl Fn(&Compiled, &SpiffeId) -> T + Send + 'static,
