@@ -206,7 +206,7 @@ async fn write_tokens(issuer: &Issuer, settings: &Settings) -> anyhow::Result<Ve
         for path in free.by_ref().take(*count) {
             let (token, ..) =
                 issuer.create_token(namespace.clone(), account.clone(), ca::Labels::new(), Some(TOKEN_TTL)).await?;
-            write_private(&path, token.reveal().as_bytes())?;
+            write_private(&path, token.expose_secret().as_bytes())?;
             written.push(path);
         }
     }

@@ -79,9 +79,9 @@ fn main() -> anyhow::Result<()> {
 
 async fn compare(args: Args) -> anyhow::Result<()> {
     let groups = match args.slow_follower {
-        Some(ms) => slowed(&args.etcd, Duration::from_millis(ms)).await?,
+        Some(ms) => clusters_with_slow_disks(&args.etcd, Duration::from_millis(ms)).await?,
         None if args.cluster => vec![clusters(&args.etcd).await?],
-        None => vec![singles(&args.etcd).await?],
+        None => vec![single_members(&args.etcd).await?],
     };
     println!(
         "{:18} {:10} {:>9} {:>6} {:>8} {:>8} {:>9} {:>9}",
@@ -96,7 +96,7 @@ async fn compare(args: Args) -> anyhow::Result<()> {
 }
 
 /// All servers, etcd first: the ratios refer to it.
-async fn singles(etcd: &str) -> anyhow::Result<Vec<Server>> {
+async fn single_members(etcd: &str) -> anyhow::Result<Vec<Server>> {
     let mut servers = vec![Server::meshstore().await?, Server::echo().await?];
     match Server::etcd(etcd).await {
         Ok(etcd) => servers.insert(0, etcd),
@@ -114,7 +114,7 @@ async fn clusters(etcd: &str) -> anyhow::Result<Vec<Server>> {
 }
 
 /// Two clusters of each implementation, without and with a slow disk.
-async fn slowed(etcd: &str, sync_delay: Duration) -> anyhow::Result<Vec<Vec<Server>>> {
+async fn clusters_with_slow_disks(etcd: &str, sync_delay: Duration) -> anyhow::Result<Vec<Vec<Server>>> {
     let mut ours = Vec::new();
     let mut theirs = Vec::new();
     for sync_delay in [Duration::from_micros(1), sync_delay] {

@@ -147,7 +147,7 @@ impl CertificateAuthority for CaAdminService {
         let created = self.0.create_token(namespace, service_account, labels.into_iter().collect(), ttl).await;
         let (token, spiffe_id, expires) = created.map_err(status)?;
         Ok(Response::new(CreateJoinTokenResponse {
-            token: token.reveal().to_owned(),
+            token: token.expose_secret().to_owned(),
             spiffe_id: spiffe_id.to_string(),
             expires_at: expires.to_wire(),
         }))

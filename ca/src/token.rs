@@ -38,7 +38,7 @@ impl JoinToken {
     }
 
     /// The secret.
-    pub fn reveal(&self) -> &str {
+    pub fn expose_secret(&self) -> &str {
         &self.0
     }
 
@@ -61,10 +61,10 @@ mod tests {
     fn a_token_is_long_random_and_hidden() {
         let one = JoinToken::random().unwrap();
         let other = JoinToken::random().unwrap();
-        assert_ne!(one.reveal(), other.reveal());
-        assert_eq!(one.reveal().len(), PREFIX.len() + 43);
-        assert_eq!(JoinToken::parse(one.reveal()).unwrap().hash(), one.hash());
-        assert!(!format!("{one:?}").contains(&one.reveal()[PREFIX.len()..]));
+        assert_ne!(one.expose_secret(), other.expose_secret());
+        assert_eq!(one.expose_secret().len(), PREFIX.len() + 43);
+        assert_eq!(JoinToken::parse(one.expose_secret()).unwrap().hash(), one.hash());
+        assert!(!format!("{one:?}").contains(&one.expose_secret()[PREFIX.len()..]));
         assert!(JoinToken::parse("x").is_none());
         assert!(JoinToken::parse(&(PREFIX.to_owned() + &"a".repeat(TOKEN_BYTES_MAX))).is_none());
     }

@@ -108,7 +108,7 @@ impl Client {
     pub async fn user_add(&self, name: &str, password: Option<&Password>) -> Acknowledged {
         let request = pb::AuthUserAddRequest {
             name: name.to_owned(),
-            password: password.map(Password::reveal).unwrap_or_default(),
+            password: password.map(Password::expose_secret).unwrap_or_default(),
             options: Some(authpb::UserAddOptions { no_password: password.is_none() }),
             hashed_password: String::new(),
         };
@@ -152,7 +152,7 @@ impl Client {
     pub async fn user_change_password(&self, name: &str, password: &Password) -> Acknowledged {
         let request = pb::AuthUserChangePasswordRequest {
             name: name.to_owned(),
-            password: password.reveal(),
+            password: password.expose_secret(),
             hashed_password: String::new(),
         };
         Header::with_revision(rpc!(self, Retry::IfUnsent, AuthClient::user_change_password(request))?.header, None)

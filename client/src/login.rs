@@ -39,7 +39,7 @@ impl Password {
     }
 
     /// The password as text, for requests only.
-    pub(crate) fn reveal(&self) -> String {
+    pub(crate) fn expose_secret(&self) -> String {
         self.0.to_string()
     }
 }
@@ -102,7 +102,8 @@ impl Login {
         if !matches!(*state, LoginState::LoggedOut) {
             return Ok(SentLogin(state));
         }
-        let request = AuthenticateRequest { name: self.user.name.clone(), password: self.user.password.reveal() };
+        let request =
+            AuthenticateRequest { name: self.user.name.clone(), password: self.user.password.expose_secret() };
         let state = Arc::new(self.state_after(authenticate(request).await)?);
         self.state.store(state.clone());
         Ok(SentLogin(state))

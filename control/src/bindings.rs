@@ -86,15 +86,13 @@ impl Claim<'_> {
         if let Some((key, value)) = token_labels.iter().find(|(key, value)| labels.get(*key) != Some(value)) {
             return Err(format!(
                 "this workload's join token binds the label {key}={value}: give the proxy --labels {key}={value}, or {}",
-                self.remedy(&restricted)
+                self.hint(&restricted)
             ));
         }
         let bound = grant.map_or(token_labels, |(_, grant)| &grant.labels);
         if let Some((key, value)) = restricted.iter().find(|(key, value)| bound.get(*key) != Some(value)) {
-            let remedy = self.remedy(&restricted);
-            return Err(format!(
-                "no administrator has bound the label {key}={value} to {namespace}/{account}: {remedy}"
-            ));
+            let hint = self.hint(&restricted);
+            return Err(format!("no administrator has bound the label {key}={value} to {namespace}/{account}: {hint}"));
         }
         let is_gateway = is_router || labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == GATEWAY_TLS_MODE);
         if is_gateway
@@ -104,14 +102,14 @@ impl Claim<'_> {
             return Err(format!(
                 "no administrator has made {namespace}/{account} a gateway: give the proxy a label such as --labels \
                  istio=ingressgateway, and {}",
-                self.remedy(&[("istio".to_owned(), "ingressgateway".to_owned())].into())
+                self.hint(&[("istio".to_owned(), "ingressgateway".to_owned())].into())
             ));
         }
         Ok(())
     }
 
     /// The command that binds `wanted`.
-    fn remedy(&self, wanted: &Labels) -> String {
+    fn hint(&self, wanted: &Labels) -> String {
         let Self { namespace, account, grant, .. } = self;
         let Some((host, grant)) = grant else {
             return format!(

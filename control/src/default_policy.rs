@@ -8,7 +8,7 @@ use resources::{Author, Parsed, ROOT_NAMESPACE, SourceText};
 use tokio::sync::watch;
 use types::{SpiffeId, TrustDomain};
 
-use crate::{Change, Cipher, Editor, Metrics, Mode, source::Source};
+use crate::{Change, Cipher, ConfigStore, Metrics, Mode, source::Source};
 
 const DOCUMENT: &str = "
 apiVersion: security.istio.io/v1
@@ -60,7 +60,7 @@ async fn commit(change: Change, client: Client, trust_domain: &TrustDomain) -> R
     };
     let author = Author::Administrator(SpiffeId::admin(trust_domain.clone()).to_string());
     // There is no other resource to validate it against.
-    let outcome = Editor::new(&source, 1).commit(vec![change], author, Mode::PER_OBJECT).await?;
+    let outcome = ConfigStore::new(&source, 1).commit(vec![change], author, Mode::PER_OBJECT).await?;
     let refused =
         |problem: &resources::Problem| ClientError::Rejected { code: Code::Internal, text: problem.message.clone() };
     outcome.problems.first().map(refused).map_or(Ok(()), Err)

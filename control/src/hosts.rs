@@ -22,7 +22,7 @@ use types::{HOSTS_NAMESPACE, SpiffeId, TrustDomain};
 
 use crate::{
     certificates::{Revoke, SharedLedger},
-    editor::{Change, Editor, Mode},
+    config_store::{Change, ConfigStore, Mode},
     peer,
     status::status,
     workloads::HOST,
@@ -32,7 +32,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct Hosts {
     pub(crate) client: Client,
-    pub(crate) editor: Editor,
+    pub(crate) config_store: ConfigStore,
     pub(crate) ledger: SharedLedger,
     pub(crate) trust_domain: TrustDomain,
 }
@@ -41,7 +41,7 @@ pub struct Hosts {
 impl hosts_server::Hosts for Hosts {
     async fn list_hosts(&self, request: Request<ListHostsRequest>) -> Result<Response<ListHostsResponse>, Status> {
         peer::require_role(&request, types::UserRole::Administrator)?;
-        let compiled = self.editor.newest().await.map_err(|error| status(&error))?;
+        let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
         let certificates = self.ledger.of_hosts().await?;
         let mut hosts = BTreeMap::<&str, JoinedHost>::new();
         for (stored, grant) in compiled.snapshot.all::<HostGrant>() {
@@ -110,11 +110,11 @@ impl Hosts {
     async fn grants(&self) -> Result<Vec<Record>, Status> {
         let key = Id::new(Kind::HostGrant, "", "").key();
         let prefix = format!("{}/", key.trim_end_matches('/'));
-        self.editor.read(Get::prefix(prefix)).await.map_err(|error| status(&error))
+        self.config_store.read(Get::prefix(prefix)).await.map_err(|error| status(&error))
     }
 
     async fn workloads_of(&self, name: &str) -> Result<Vec<String>, Status> {
-        let compiled = self.editor.newest().await.map_err(|error| status(&error))?;
+        let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
         Ok(workloads(&compiled.snapshot).filter(|(host, _)| *host == name).map(|(_, workload)| workload).collect())
     }
 
@@ -122,11 +122,11 @@ impl Hosts {
     async fn commit(&self, changes: Vec<Change>, administrator: &SpiffeId) -> Result<(), Status> {
         let author = Author::Administrator(administrator.to_string());
         let mode = Mode::Strict { dry_run: false, require_references: false };
-        let outcome = self.editor.commit(changes, author, mode).await.map_err(|error| status(&error))?;
+        let outcome = self.config_store.commit(changes, author, mode).await.map_err(|error| status(&error))?;
         if let Some(problem) = outcome.problems.first() {
             return Err(Status::aborted(problem.message.clone()));
         }
-        let compiled = self.editor.newest().await.map_err(|error| status(&error))?;
+        let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
         self.evict(&compiled.snapshot).await
     }
 }

@@ -1,6 +1,6 @@
 //! The control plane of one member: watches the configuration in the store, and serves it to proxies and administrators.
 //!
-//! Owns: the one write path of the configuration ([`Editor`]), the watch that compiles each revision, and three gRPC services:
+//! Owns: the one write path of the configuration ([`ConfigStore`]), the watch that compiles each revision, and three gRPC services:
 //! xDS for proxies, the mesh API for administrators, and the registration of workloads.
 //! In:   an etcd v3 client for the store, in this process or over the network.
 //! Out:  [`Control`], whose services a server offers on its mesh port.
@@ -15,10 +15,10 @@ mod api;
 mod bindings;
 mod certificates;
 mod cipher;
+mod config_store;
 mod decode_limits;
 mod default_policy;
 mod directory;
-mod editor;
 pub mod federation;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -57,10 +57,10 @@ pub use ads::Ads;
 pub use api::{ConnectedProxies, MeshApi};
 pub use certificates::{CertificateLedger, IssuedCertificate, Revoke, SharedLedger};
 pub use cipher::Cipher;
+pub use config_store::{Change, ConfigStore, Mode, Outcome};
 pub use decode_limits::decode_limit;
 pub use default_policy::DefaultPolicy;
 pub use directory::{Directory, OwnServer, ServerEntry};
-pub use editor::{Change, Editor, Mode, Outcome};
 use federation::FederationWatch;
 pub use hosts::Hosts;
 pub use metrics::Metrics;
@@ -189,10 +189,10 @@ impl Control {
         let (publish, compiled) = watch::channel(None);
         let source =
             Source { client: client.clone(), cipher: cipher.clone(), trust_domain, metrics: metrics.clone(), publish };
-        let editor = Editor::new(&source, txn_ops_max);
+        let config_store = ConfigStore::new(&source, txn_ops_max);
         let hosts = ledger.clone().map(|ledger| Hosts {
             client: client.clone(),
-            editor: editor.clone(),
+            config_store: config_store.clone(),
             ledger,
             trust_domain: source.trust_domain.clone(),
         });
@@ -233,13 +233,13 @@ impl Control {
                 client: client.clone(),
                 cipher,
                 metrics,
-                editor: editor.clone(),
+                config_store: config_store.clone(),
                 budgets: api::WriteBudgets::new(&limits),
                 admission: api::Admission::default(),
             },
             workloads: Workloads::new(workloads::Config {
                 client,
-                editor,
+                config_store,
                 limits: limits.clone(),
                 compiled,
                 directory: directory.clone(),
@@ -269,8 +269,8 @@ impl Control {
     }
 
     /// The write path of the configuration, for the authors in this process.
-    pub fn editor(&self) -> Editor {
-        self.mesh.editor.clone()
+    pub fn config_store(&self) -> ConfigStore {
+        self.mesh.config_store.clone()
     }
 
     /// The registration of workloads. Callers need the certificate of their workload.

@@ -27,7 +27,7 @@ use tracing::{error, info, warn};
 
 use crate::{
     auth::{authenticator::Authenticator, simple_tokens::SimpleTokens},
-    background::{announce_member, auto_compaction, cluster_version, corruption_check, disk_space, learner_promotion},
+    background::{auto_compaction, cluster_version, corruption_check, disk_space, learner_promotion, publish_member},
     clock::Clock,
     config::Config,
     core::{
@@ -151,7 +151,7 @@ impl Member {
         let (member, BackgroundParts { identity, sweeper }) = Self::open(resources, config, false).await?;
         let core = &member.core;
         if core.raft.leadership().borrow().acting {
-            announce_member::announce(core, &identity)
+            publish_member::publish(core, &identity)
                 .await
                 .map_err(|error| error.map_or(ServerError::NotInLog, Into::into))?;
             // A new cluster of one member has its release at once.
@@ -166,9 +166,9 @@ impl Member {
 
     /// A stateless task is restarted. Without any other, the member stops.
     fn start_background_tasks(&self, identity: Identity, sweeper: &Sweeper) {
-        let announcing = announce_member::run(Arc::clone(&self.core), identity);
+        let publishing = publish_member::run(Arc::clone(&self.core), identity);
         // It is the only task that completes.
-        self.background.spawn("announce-member", announcing.then(|()| pending()));
+        self.background.spawn("announce-member", publishing.then(|()| pending()));
         self.background.spawn("lease-expiry", expiry::run(Arc::clone(&self.core)));
         self.spawn_restarting("lease-cleanup", key_cleanup::run);
         self.spawn_restarting("learner-promotion", learner_promotion::run);
@@ -388,7 +388,7 @@ impl Member {
             // Tasks exit when the log has stopped: its error is the cause.
             biased;
             error = self.core.raft.fatal() => corruption::with_advice(error.into()),
-            what = self.core.corruption.found() => ServerError::Corrupt(corruption::advise(&what)),
+            what = self.core.corruption.found() => ServerError::Corrupt(corruption::recovery_advice(&what)),
             error = self.core.name_rejected.wait() => ServerError::Rejected(error.clone()),
             failure = self.core.supervisor.fatal() => failure.into(),
         }

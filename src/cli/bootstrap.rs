@@ -74,8 +74,12 @@ impl Args {
         )?;
         for (name, token) in &done.member_tokens {
             let ca_cert_hash = done.ca_cert_hash.to_string();
-            let line =
-                cluster::JoinCommand { endpoint: &endpoint, name, token: token.reveal(), ca_cert_hash: &ca_cert_hash };
+            let line = cluster::JoinCommand {
+                endpoint: &endpoint,
+                name,
+                token: token.expose_secret(),
+                ca_cert_hash: &ca_cert_hash,
+            };
             writeln!(stdout, "{line}")?;
         }
         Ok(())

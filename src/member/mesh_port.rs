@@ -126,7 +126,7 @@ impl MeshPort {
             ..control::Config::new(identity.issuer.trust_domain()?)
         };
         let control = Control::start(client.clone(), config, &supervisor);
-        let clients = observe::Clients { store: client.clone(), editor: control.editor() };
+        let clients = observe::Clients { store: client.clone(), config_store: control.config_store() };
         let observe = observe::service(observe::Config {
             own_server,
             connected: control.connected.clone(),
@@ -148,7 +148,7 @@ impl MeshPort {
         site.open(observe.dashboard());
         let federation = Federation::new(federation::Config {
             store: client,
-            editor: control.editor(),
+            config_store: control.config_store(),
             configuration: control.federation.clone(),
             directory: control.directory.clone(),
             issuer: Arc::clone(&identity.issuer),

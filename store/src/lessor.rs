@@ -38,7 +38,7 @@ pub enum Renewal {
 
 /// The deadlines of all leases while this member is the leader.
 ///
-/// The caller must confirm its leadership with the other members before it calls [`Lessor::due`] or [`Lessor::renew`].
+/// The caller must confirm its leadership with the other members before it calls [`Lessor::expired`] or [`Lessor::renew`].
 /// A member that was suspended may have been replaced without knowing.
 #[derive(Debug)]
 pub struct Lessor {
@@ -151,7 +151,7 @@ impl Lessor {
     }
 
     /// Returns up to `max` expired leases to revoke with one command, in order of expiry.
-    pub fn due(&mut self, now: Duration, max: usize) -> Vec<LeaseId> {
+    pub fn expired(&mut self, now: Duration, max: usize) -> Vec<LeaseId> {
         let Some(deadlines) = &mut self.leading else { return Vec::new() };
         let due: Vec<LeaseId> =
             deadlines.queue.iter().take_while(|(at, _)| *at <= now).take(max).map(|&(_, id)| id).collect();
@@ -170,7 +170,7 @@ impl Lessor {
         due
     }
 
-    /// The earliest time at which [`Lessor::due`] returns something.
+    /// The earliest time at which [`Lessor::expired`] returns something.
     pub fn next_due(&self) -> Option<Duration> {
         self.leading.as_ref()?.queue.first().map(|&(at, _)| at)
     }
@@ -278,9 +278,9 @@ mod tests {
     #[test]
     fn a_lease_is_due_at_its_deadline_and_never_before() {
         let mut lessor = leader(&[1]);
-        assert_eq!(lessor.due(Duration::from_nanos(9_999_999_999), 10), []);
+        assert_eq!(lessor.expired(Duration::from_nanos(9_999_999_999), 10), []);
         assert_eq!(lessor.next_due(), Some(TTL));
-        assert_eq!(lessor.due(TTL, 10), [lease(1)]);
+        assert_eq!(lessor.expired(TTL, 10), [lease(1)]);
     }
 
     #[test]
@@ -288,15 +288,15 @@ mod tests {
         let mut lessor = leader(&[1]);
         assert_eq!(lessor.renew(lease(1), 9 * SECOND), Renewal::Renewed(TTL));
         assert_eq!(lessor.remaining(lease(1), 10 * SECOND), Some(9 * SECOND));
-        assert_eq!(lessor.due(18 * SECOND, 10), []);
-        assert_eq!(lessor.due(19 * SECOND, 10), [lease(1)]);
+        assert_eq!(lessor.expired(18 * SECOND, 10), []);
+        assert_eq!(lessor.expired(19 * SECOND, 10), [lease(1)]);
     }
 
     #[test]
     fn a_late_renewal_counts_until_the_lease_is_reported_as_expired() {
         let mut lessor = leader(&[1]);
         assert_eq!(lessor.renew(lease(1), 11 * SECOND), Renewal::Renewed(TTL));
-        assert_eq!(lessor.due(21 * SECOND, 10), [lease(1)]);
+        assert_eq!(lessor.expired(21 * SECOND, 10), [lease(1)]);
         assert_eq!(lessor.renew(lease(1), 21 * SECOND), Renewal::NotFound);
         assert_eq!(lessor.remaining(lease(1), 21 * SECOND), Some(Duration::ZERO));
     }
@@ -305,11 +305,11 @@ mod tests {
     fn expired_leases_are_returned_in_batches_oldest_first_and_retried_after_a_delay() {
         let mut lessor = leader(&[1, 2]);
         lessor.granted(lease(3), SECOND, Duration::ZERO);
-        assert_eq!(lessor.due(TTL, 2), [lease(3), lease(1)]);
-        assert_eq!(lessor.due(TTL, 2), [lease(2)]);
-        assert_eq!(lessor.due(TTL, 2), []);
+        assert_eq!(lessor.expired(TTL, 2), [lease(3), lease(1)]);
+        assert_eq!(lessor.expired(TTL, 2), [lease(2)]);
+        assert_eq!(lessor.expired(TTL, 2), []);
         lessor.revoked(lease(3));
-        assert_eq!(lessor.due(TTL + RETRY, 9), [lease(1), lease(2)]);
+        assert_eq!(lessor.expired(TTL + RETRY, 9), [lease(1), lease(2)]);
     }
 
     #[test]
@@ -317,12 +317,12 @@ mod tests {
         let mut lessor = Lessor::new(4 * SECOND);
         lessor.granted(lease(1), TTL, Duration::ZERO);
         assert_eq!(lessor.renew(lease(1), SECOND), Renewal::NotLeader);
-        assert_eq!(lessor.due(100 * SECOND, 10), []);
+        assert_eq!(lessor.expired(100 * SECOND, 10), []);
         lessor.promote(100 * SECOND, [granted(1)], SECOND);
         assert_eq!(lessor.remaining(lease(1), 100 * SECOND), Some(11 * SECOND));
-        assert_eq!(lessor.due(110 * SECOND, 10), []);
+        assert_eq!(lessor.expired(110 * SECOND, 10), []);
         lessor.demote();
-        assert_eq!(lessor.due(200 * SECOND, 10), []);
+        assert_eq!(lessor.expired(200 * SECOND, 10), []);
         assert_eq!(lessor.remaining(lease(1), 200 * SECOND), None);
     }
 
@@ -362,7 +362,7 @@ mod tests {
         lessor.promote(Duration::ZERO, [Lease { remaining: Some(5 * SECOND), ..granted(1) }], SECOND);
         assert_eq!(lessor.remaining(lease(1), Duration::ZERO), Some(6 * SECOND));
         assert_eq!(lessor.persisted([lease(1)]), [lease(1)]);
-        assert_eq!(lessor.due(6 * SECOND, 10), [lease(1)]);
+        assert_eq!(lessor.expired(6 * SECOND, 10), [lease(1)]);
         assert_eq!(lessor.checkpoints(6 * SECOND, 10), [], "it is being revoked");
     }
 }

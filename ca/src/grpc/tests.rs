@@ -149,7 +149,7 @@ async fn an_unauthenticated_caller_is_rejected() {
         (certificate_request(csr(), None), Code::Unauthenticated),
         (certificate_request(csr(), Some("")), Code::Unauthenticated),
         (certificate_request(csr(), Some("guess")), Code::Unauthenticated),
-        (certificate_request(csr(), Some(JoinToken::random().unwrap().reveal())), Code::Unauthenticated),
+        (certificate_request(csr(), Some(JoinToken::random().unwrap().expose_secret())), Code::Unauthenticated),
         (certificate_request(csr(), Some(&token)), Code::Unauthenticated),
         (certificate_request(huge, Some(&fresh)), Code::InvalidArgument),
         (certificate_request(" ".repeat(MESSAGE_BYTES_MAX), Some(&fresh)), Code::OutOfRange),

@@ -195,7 +195,7 @@ fn expression(filter: ExtensionFilter) -> Result<Expression, XdsError> {
 impl Comparison {
     fn compile(wire: Option<ComparisonFilter>) -> Result<Self, XdsError> {
         let wire = wire.ok_or(XdsError::Missing("comparison"))?;
-        let op = Op::try_from(wire.op).map_err(|error| XdsError::bad("op", error))?;
+        let op = Op::try_from(wire.op).map_err(|error| XdsError::invalid("op", error))?;
         // A runtime could change the value. The proxy has none.
         Ok(Self(op, wire.value.ok_or(XdsError::Missing("value"))?.default_value))
     }

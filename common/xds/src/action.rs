@@ -232,7 +232,7 @@ pub(crate) fn forward(
         0 => StatusCode::SERVICE_UNAVAILABLE,
         1 => StatusCode::NOT_FOUND,
         2 => StatusCode::INTERNAL_SERVER_ERROR,
-        other => return Err(XdsError::bad("cluster_not_found_response_code", other)),
+        other => return Err(XdsError::invalid("cluster_not_found_response_code", other)),
     };
     reject_max_stream_duration(wire.max_stream_duration.take())?;
     let forwards_connect =
@@ -285,7 +285,7 @@ fn weighted_targets(mut wire: WeightedCluster) -> Result<Targets, XdsError> {
     }
     // Deprecated in Envoy, where it must equal the sum.
     if number(wire.total_weight.take()).is_some_and(|stated| u64::from(stated) != total) || total == 0 {
-        return Err(XdsError::bad("total_weight", "is 0, or differs from the sum of the weights"));
+        return Err(XdsError::invalid("total_weight", "is 0, or differs from the sum of the weights"));
     }
     wire.runtime_key_prefix.clear();
     reject_unread_fields(&wire)?;
@@ -293,7 +293,7 @@ fn weighted_targets(mut wire: WeightedCluster) -> Result<Targets, XdsError> {
 }
 
 fn host_value(host: &str) -> Result<HeaderValue, XdsError> {
-    HeaderValue::from_str(host).map_err(|error| XdsError::bad("host_rewrite_literal", error))
+    HeaderValue::from_str(host).map_err(|error| XdsError::invalid("host_rewrite_literal", error))
 }
 
 /// Accepts only zeros, which Istio writes and which mean no limit.
@@ -317,14 +317,14 @@ fn path_rewrite(
         (true, None) => Ok(None),
         (false, None) => Ok(Some(PathRewrite::Prefix { by: matched.clone(), to: prefix.into() })),
         (true, Some(regex)) => Ok(Some(regex_rewrite(regex)?)),
-        (false, Some(_)) => Err(XdsError::bad("regex_rewrite", "cannot be combined with a prefix rewrite")),
+        (false, Some(_)) => Err(XdsError::invalid("regex_rewrite", "cannot be combined with a prefix rewrite")),
     }
 }
 
 fn regex_rewrite(wire: RegexMatchAndSubstitute) -> Result<PathRewrite, XdsError> {
     let pattern = wire.pattern.ok_or(XdsError::Missing("pattern"))?;
     let substitution = Substitution::new(&pattern.regex, &wire.substitution);
-    substitution.map(PathRewrite::Regex).map_err(|error| XdsError::bad("regex_rewrite", error))
+    substitution.map(PathRewrite::Regex).map_err(|error| XdsError::invalid("regex_rewrite", error))
 }
 
 /// Parses a redirect.
@@ -335,7 +335,7 @@ pub(crate) fn redirect(mut wire: RedirectAction, matched: &PathMatch) -> Result<
         2 => StatusCode::SEE_OTHER,
         3 => StatusCode::TEMPORARY_REDIRECT,
         4 => StatusCode::PERMANENT_REDIRECT,
-        other => return Err(XdsError::bad("response_code", other)),
+        other => return Err(XdsError::invalid("response_code", other)),
     };
     let scheme: Option<Box<str>> = match wire.scheme_rewrite_specifier.take() {
         Some(SchemeRewriteSpecifier::HttpsRedirect(true)) => Some("https".into()),
@@ -357,7 +357,7 @@ pub(crate) fn redirect(mut wire: RedirectAction, matched: &PathMatch) -> Result<
         host: Some(mem::take(&mut wire.host_redirect)).filter(|host| !host.is_empty()).map(Into::into),
         port: match mem::take(&mut wire.port_redirect) {
             0 => None,
-            port => Some(u16::try_from(port).map_err(|error| XdsError::bad("port_redirect", error))?),
+            port => Some(u16::try_from(port).map_err(|error| XdsError::invalid("port_redirect", error))?),
         },
         path,
         strip_query: mem::take(&mut wire.strip_query),
@@ -371,7 +371,7 @@ pub(crate) fn direct(mut wire: DirectResponseAction, body_bytes_max: usize) -> R
     let status = status_code("status", mem::take(&mut wire.status))?;
     let body = inline("body", wire.body.take())?;
     if body.len() > body_bytes_max {
-        return Err(XdsError::bad("body", format!("is longer than {body_bytes_max} bytes")));
+        return Err(XdsError::invalid("body", format!("is longer than {body_bytes_max} bytes")));
     }
     reject_unread_fields(&wire)?;
     Ok(Action::DirectResponse(DirectResponse { status, body }))

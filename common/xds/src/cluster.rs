@@ -344,7 +344,7 @@ fn keepalive(wire: Option<UpstreamConnectionOptions>) -> Result<Option<Keepalive
     reject_unread_fields(&options)?;
     let Some(wire) = keepalive else { return Ok(None) };
     let within = |field, value: Option<UInt32Value>, max| match number(value) {
-        Some(value) if value > max => Err(XdsError::bad(field, format!("is over {max}"))),
+        Some(value) if value > max => Err(XdsError::invalid(field, format!("is over {max}"))),
         value => Ok(value),
     };
     let probes = within("keepalive_probes", wire.keepalive_probes, KEEPALIVE_PROBES_MAX)?;
@@ -422,7 +422,8 @@ fn endpoint_config<A>(
     let Some(HostIdentifier::Endpoint(endpoint)) = wire.host_identifier else {
         return Err(XdsError::Missing("endpoint"));
     };
-    let health = HealthStatus::try_from(wire.health_status).map_err(|error| XdsError::bad("health_status", error))?;
+    let health =
+        HealthStatus::try_from(wire.health_status).map_err(|error| XdsError::invalid("health_status", error))?;
     let metadata = wire.metadata.as_ref();
     let mut discovery = metadata_strings(metadata, DISCOVERY_METADATA);
     Ok(EndpointConfig {

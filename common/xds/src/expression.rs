@@ -62,8 +62,9 @@ impl Hash for Expression {
 
 impl Expression {
     pub(crate) fn compile(source: &str) -> Result<Self, XdsError> {
-        let program =
-            ENVIRONMENT.compile(source).map_err(|error| XdsError::bad("expression", format!("{source:?}: {error}")))?;
+        let program = ENVIRONMENT
+            .compile(source)
+            .map_err(|error| XdsError::invalid("expression", format!("{source:?}: {error}")))?;
         let position = |name: &str| ROOTS.iter().position(|(root, _)| *root == name);
         let unknown = |name| XdsError::Unsupported(format!("the attribute {name:?} in {source:?}"));
         let used = program.references();

@@ -21,7 +21,7 @@ impl HostIndex {
     /// Adds a domain of virtual host `at`. A domain can be added once.
     pub(crate) fn add(&mut self, domain: &str, at: usize) -> Result<(), XdsError> {
         let domain = domain.to_ascii_lowercase();
-        let taken = || XdsError::bad("domains", format!("{domain:?} is listed twice"));
+        let taken = || XdsError::invalid("domains", format!("{domain:?} is listed twice"));
         if domain == "*" {
             return if self.any.replace(at).is_some() { Err(taken()) } else { Ok(()) };
         }

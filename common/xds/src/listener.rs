@@ -384,12 +384,12 @@ fn chain_match(wire: Option<FilterChainMatch>) -> Result<ChainMatch, XdsError> {
         "" => None,
         "tls" => Some(TransportProtocol::Tls),
         "raw_buffer" => Some(TransportProtocol::Raw),
-        other => return Err(XdsError::bad("transport_protocol", other)),
+        other => return Err(XdsError::invalid("transport_protocol", other)),
     };
     let server_names = mem::take(&mut wire.server_names);
     let is_valid = |name: &String| !name.is_empty() && !name.trim_start_matches("*.").contains('*');
     if let Some(name) = server_names.iter().find(|name| !is_valid(name)) {
-        return Err(XdsError::bad("server_names", name));
+        return Err(XdsError::invalid("server_names", name));
     }
     let application_protocols = mem::take(&mut wire.application_protocols);
     reject_unread_fields(&wire)?;
@@ -558,7 +558,7 @@ impl TcpConfig {
             }
         }
         if targets.last().is_none_or(|(sum, _)| *sum == 0) {
-            return Err(XdsError::bad("weighted_clusters", "weights sum to 0"));
+            return Err(XdsError::invalid("weighted_clusters", "weights sum to 0"));
         }
         let config = Self {
             targets,

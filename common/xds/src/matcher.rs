@@ -139,7 +139,7 @@ impl StringMatcher {
 
 /// Compiles a regular expression that must match the whole string.
 pub(crate) fn full_match_regex(matcher: &RegexMatcher) -> Result<Regex, XdsError> {
-    types::full_match_regex(&matcher.regex).map_err(|error| XdsError::bad("regex", error))
+    types::full_match_regex(&matcher.regex).map_err(|error| XdsError::invalid("regex", error))
 }
 
 /// Matches a header or pseudo-header.
@@ -189,7 +189,7 @@ impl HeaderMatch {
             ":scheme" => Source::Scheme,
             ":authority" | "host" | "Host" => Source::Authority,
             ":path" => Source::Path,
-            name => Source::Header(name.parse().map_err(|error| XdsError::bad("name", error))?),
+            name => Source::Header(name.parse().map_err(|error| XdsError::invalid("name", error))?),
         };
         Ok(Self { of, test, invert: matcher.invert_match, missing_is_empty: matcher.treat_missing_header_as_empty })
     }
@@ -297,7 +297,7 @@ impl Fraction {
             0 => 10_000,
             1 => 100,
             2 => 1,
-            other => return Err(XdsError::bad("denominator", other)),
+            other => return Err(XdsError::invalid("denominator", other)),
         };
         Ok(Self(percent.numerator.saturating_mul(unit).min(Self::WHOLE)))
     }

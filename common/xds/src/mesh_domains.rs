@@ -27,7 +27,7 @@ impl MeshDomains {
         let Some(settings) = metadata.and_then(|metadata| metadata.filter_metadata.get(METADATA)) else {
             return Ok(None);
         };
-        let malformed = || XdsError::bad(METADATA, "domains is not a list of names");
+        let malformed = || XdsError::invalid(METADATA, "domains is not a list of names");
         let Some(Kind::ListValue(list)) = settings.fields.get("domains").and_then(|value| value.kind.as_ref()) else {
             return Err(malformed());
         };

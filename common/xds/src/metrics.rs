@@ -109,12 +109,12 @@ impl MetricOverrides {
     fn value(&mut self, tag: &str, value: &Value) -> Result<Option<usize>, XdsError> {
         let is_label = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
         if tag == "le" || tag.is_empty() || tag.as_bytes()[0].is_ascii_digit() || !tag.bytes().all(is_label) {
-            return Err(XdsError::bad("tags", "a label has letters, digits and underscores, and is not \"le\""));
+            return Err(XdsError::invalid("tags", "a label has letters, digits and underscores, and is not \"le\""));
         }
         let source = match &value.kind {
             None | Some(Kind::NullValue(_)) => return Ok(None),
             Some(Kind::StringValue(source)) => source,
-            Some(_) => return Err(XdsError::bad("tags", "the value is not an expression")),
+            Some(_) => return Err(XdsError::invalid("tags", "the value is not an expression")),
         };
         let expression = Expression::compile(source)?;
         let known = self.expressions.iter().position(|known| *known == expression);

@@ -62,7 +62,7 @@ impl Mutations {
     fn push(&mut self, option: HeaderValueOption) -> Result<(), XdsError> {
         let (name, value, action, keep_empty) = header_option(option)?;
         let format = Format::compile(&value)?;
-        let action = HeaderAppendAction::try_from(action).map_err(|error| XdsError::bad("append_action", error))?;
+        let action = HeaderAppendAction::try_from(action).map_err(|error| XdsError::invalid("append_action", error))?;
         match format.as_literal() {
             Some("") if !keep_empty => {}
             Some(text) => self.add(&name, text.as_bytes(), action)?,
@@ -73,7 +73,7 @@ impl Mutations {
 
     /// Adds a change whose value is sent as it is.
     pub(crate) fn add(&mut self, name: &str, value: &[u8], action: HeaderAppendAction) -> Result<(), XdsError> {
-        let value = HeaderValue::from_bytes(value).map_err(|error| XdsError::bad("header value", error))?;
+        let value = HeaderValue::from_bytes(value).map_err(|error| XdsError::invalid("header value", error))?;
         if name.eq_ignore_ascii_case(":authority") || name.eq_ignore_ascii_case("host") {
             self.host = Some(value);
         } else {
@@ -147,9 +147,9 @@ impl Mutations {
 }
 
 fn header_name(name: &str) -> Result<HeaderName, XdsError> {
-    let parsed: HeaderName = name.parse().map_err(|error| XdsError::bad("header name", error))?;
+    let parsed: HeaderName = name.parse().map_err(|error| XdsError::invalid("header name", error))?;
     if parsed == HOST {
-        return Err(XdsError::bad("header name", "host can be set, but not removed or appended to"));
+        return Err(XdsError::invalid("header name", "host can be set, but not removed or appended to"));
     }
     Ok(parsed)
 }

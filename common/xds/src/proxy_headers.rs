@@ -62,7 +62,7 @@ impl ClientCertHeader {
         let rest =
             SetCurrentClientCertDetails { subject: None, cert: false, chain: false, dns: false, uri: false, ..details };
         reject_unread_fields(&rest)?;
-        Ok(Self { mode: mode.map_err(|error| XdsError::bad("forward_client_cert_details", error))?, details })
+        Ok(Self { mode: mode.map_err(|error| XdsError::invalid("forward_client_cert_details", error))?, details })
     }
 
     /// The entry for the client of a connection, in Envoy's format. `None` without a certificate.

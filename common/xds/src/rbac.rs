@@ -124,7 +124,7 @@ impl fmt::Display for Denied {
 
 impl Rules {
     pub(crate) fn compile(mut wire: Rbac) -> Result<Self, XdsError> {
-        let action = rbac::Action::try_from(wire.action).map_err(|error| XdsError::bad("action", error))?;
+        let action = rbac::Action::try_from(wire.action).map_err(|error| XdsError::invalid("action", error))?;
         wire.action = 0;
         let policies = mem::take(&mut wire.policies).into_iter().map(|(name, policy)| {
             let policy = Policy::compile(policy).within(|| format!("policy {name:?}"))?;
@@ -243,7 +243,7 @@ fn permission(wire: Permission) -> Result<Condition, XdsError> {
         Rule::UrlPath(matcher) => Condition::Path(path(matcher)?),
         Rule::DestinationIp(range) => Condition::LocalIp(network(&range)?),
         Rule::DestinationPort(port) => {
-            Condition::LocalPort(u16::try_from(port).map_err(|error| XdsError::bad("destination_port", error))?)
+            Condition::LocalPort(u16::try_from(port).map_err(|error| XdsError::invalid("destination_port", error))?)
         }
         Rule::RequestedServerName(name) => Condition::ServerName(StringMatcher::compile(name)?),
         Rule::DestinationPortRange(_) => return unsupported("destination_port_range"),
@@ -287,10 +287,10 @@ fn path(matcher: PathMatcher) -> Result<StringMatcher, XdsError> {
 }
 
 fn network(range: &CidrRange) -> Result<IpNet, XdsError> {
-    let address: IpAddr = range.address_prefix.parse().map_err(|error| XdsError::bad("address_prefix", error))?;
+    let address: IpAddr = range.address_prefix.parse().map_err(|error| XdsError::invalid("address_prefix", error))?;
     let length = u8::try_from(number(range.prefix_len).unwrap_or_default());
     let net = length.ok().and_then(|length| IpNet::new(address, length).ok());
-    net.ok_or_else(|| XdsError::bad("prefix_len", "too long"))
+    net.ok_or_else(|| XdsError::invalid("prefix_len", "too long"))
 }
 
 impl Condition {

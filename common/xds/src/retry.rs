@@ -153,7 +153,7 @@ impl RetryOn {
                 "internal" => on.grpc |= 1 << 13,
                 "unavailable" => on.grpc |= 1 << 14,
                 number if number.bytes().all(|byte| byte.is_ascii_digit()) => {
-                    let code = number.parse().map_err(|error| XdsError::bad("retry_on", error))?;
+                    let code = number.parse().map_err(|error| XdsError::invalid("retry_on", error))?;
                     statuses.push(status_code("status code", code)?);
                     on.retriable_status_codes = true;
                 }
@@ -167,7 +167,7 @@ impl RetryOn {
 fn attempts_per_priority(wire: RetryPriority) -> Result<NonZeroU32, XdsError> {
     let ConfigType::TypedConfig(config) = wire.config_type.ok_or(XdsError::Missing("retry_priority.typed_config"))?;
     let attempts = u32::try_from(unpack::<PreviousPrioritiesConfig>(&config)?.update_frequency).ok();
-    attempts.and_then(NonZeroU32::new).ok_or_else(|| XdsError::bad("update_frequency", "must be positive"))
+    attempts.and_then(NonZeroU32::new).ok_or_else(|| XdsError::invalid("update_frequency", "must be positive"))
 }
 
 fn host_selection_attempts(wire: &mut WireRetry) -> Result<Option<u32>, XdsError> {
@@ -177,7 +177,7 @@ fn host_selection_attempts(wire: &mut WireRetry) -> Result<Option<u32>, XdsError
         if predicate.name != PREVIOUS_HOSTS {
             return Err(XdsError::Unsupported(format!("retry_host_predicate {:?}", predicate.name)));
         }
-        avoid = Some(u32::try_from(attempts.max(1)).map_err(|error| XdsError::bad("attempts", error))?);
+        avoid = Some(u32::try_from(attempts.max(1)).map_err(|error| XdsError::invalid("attempts", error))?);
     }
     Ok(avoid)
 }

@@ -68,11 +68,11 @@ impl Secret {
     /// Parses an SDS resource.
     pub fn compile(mut wire: WireSecret) -> Result<Self, XdsError> {
         if let Some(domain) = federated_domain(&wire.name) {
-            let domain = TrustDomain::parse(domain).map_err(|error| XdsError::bad("name", error))?;
+            let domain = TrustDomain::parse(domain).map_err(|error| XdsError::invalid("name", error))?;
             let name = wire.name.as_str().into();
             let MeshRoots { roots, crls } = MeshRoots::compile(wire)?;
-            let bundle =
-                TrustBundle::federated(&domain, &roots, &crls).map_err(|error| XdsError::bad("trusted_ca", error))?;
+            let bundle = TrustBundle::federated(&domain, &roots, &crls)
+                .map_err(|error| XdsError::invalid("trusted_ca", error))?;
             return Ok(Self { name, content: SecretContent::Federated(bundle) });
         }
         let content = match wire.r#type.take() {
@@ -106,12 +106,12 @@ impl SecretContent {
         let lists = CertificateRevocationListDer::pem_slice_iter(crls.unwrap_or_default());
         let lists = lists.collect::<Result<Vec<_>, _>>().unwrap_or_default();
         if crls.is_some() && lists.is_empty() {
-            return Err(XdsError::bad("crl", "is not a PEM revocation list"));
+            return Err(XdsError::invalid("crl", "is not a PEM revocation list"));
         }
-        let roots = tls::web::ca_certificates(roots).map_err(|error| XdsError::bad("trusted_ca", error))?;
+        let roots = tls::web::ca_certificates(roots).map_err(|error| XdsError::invalid("trusted_ca", error))?;
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), tls::provider());
         let verifier = verifier.with_crls(lists).enforce_revocation_expiration().build();
-        verifier.map(Self::CaCertificates).map_err(|error| XdsError::bad("trusted_ca", error))
+        verifier.map(Self::CaCertificates).map_err(|error| XdsError::invalid("trusted_ca", error))
     }
 
     fn certificate(mut certificate: TlsCertificate) -> Result<Self, XdsError> {
@@ -125,11 +125,11 @@ impl SecretContent {
     pub fn certificate_of_pem(chain: &[u8], key: &[u8]) -> Result<Self, XdsError> {
         let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<Vec<_>, _>>();
         let chain = chain.ok().filter(|chain| !chain.is_empty());
-        let chain = chain.ok_or_else(|| XdsError::bad("certificate_chain", "is not a PEM certificate chain"))?;
+        let chain = chain.ok_or_else(|| XdsError::invalid("certificate_chain", "is not a PEM certificate chain"))?;
         let key = PrivateKeyDer::from_pem_slice(key);
-        let key = key.map_err(|_| XdsError::bad("private_key", "is not a PEM private key"))?;
+        let key = key.map_err(|_| XdsError::invalid("private_key", "is not a PEM private key"))?;
         let certificate = CertifiedKey::from_der(chain, key, &tls::provider());
-        let certificate = certificate.map_err(|error| XdsError::bad("private_key", error))?;
+        let certificate = certificate.map_err(|error| XdsError::invalid("private_key", error))?;
         Ok(Self::Certificate(Arc::new(certificate)))
     }
 }

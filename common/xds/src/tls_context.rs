@@ -386,7 +386,7 @@ fn peers(mut wire: CertificateValidationContext) -> Result<Peers, XdsError> {
         match pattern.filter(|_| name.san_type == i32::from(SanType::Uri)) {
             Some(MatchPattern::Exact(uri)) => {
                 let id =
-                    SpiffeId::parse(&uri).map_err(|error| XdsError::bad("match_typed_subject_alt_names", error))?;
+                    SpiffeId::parse(&uri).map_err(|error| XdsError::invalid("match_typed_subject_alt_names", error))?;
                 exact.push(id);
             }
             Some(MatchPattern::Prefix(prefix)) => prefixes.push(prefix),

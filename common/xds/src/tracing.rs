@@ -127,7 +127,7 @@ pub(super) fn member_service(mut wire: GrpcService) -> Result<Vec<(String, Strin
     wire.timeout = None;
     let pair = |header: WireHeader| {
         let valid = header.key.parse::<HeaderName>().is_ok() && HeaderValue::from_str(&header.value).is_ok();
-        if valid { Ok((header.key, header.value)) } else { Err(XdsError::bad("initial_metadata", header.key)) }
+        if valid { Ok((header.key, header.value)) } else { Err(XdsError::invalid("initial_metadata", header.key)) }
     };
     let metadata = take_all(&mut wire.initial_metadata, pair)?;
     reject_unread_fields(&wire)?;

@@ -33,7 +33,7 @@ pub enum XdsError {
     Missing(&'static str),
     /// A field has an invalid value.
     #[error("{field}: {reason}")]
-    Bad {
+    Invalid {
         /// Its name.
         field: &'static str,
         /// What is wrong.
@@ -59,8 +59,8 @@ pub enum XdsError {
 
 impl XdsError {
     /// An invalid value of `field`.
-    pub fn bad(field: &'static str, reason: impl fmt::Display) -> Self {
-        Self::Bad { field, reason: format!("{reason}") }
+    pub fn invalid(field: &'static str, reason: impl fmt::Display) -> Self {
+        Self::Invalid { field, reason: format!("{reason}") }
     }
 
     pub(crate) fn within(self, within: impl Into<String>) -> Self {
@@ -103,7 +103,8 @@ pub fn unpack<M: Message + Default + Name>(any: &Any) -> Result<M, XdsError> {
     if any.type_url != M::type_url() {
         return Err(XdsError::Type { expected: M::full_name(), got: any.type_url.clone() });
     }
-    M::decode(any.value.as_slice()).map_err(|error| XdsError::Bad { field: "typed_config", reason: error.to_string() })
+    M::decode(any.value.as_slice())
+        .map_err(|error| XdsError::Invalid { field: "typed_config", reason: error.to_string() })
 }
 
 /// Longest duration, seconds. Source: `google.protobuf.Duration`.
@@ -111,7 +112,7 @@ const SECONDS_MAX: u64 = 315_576_000_000;
 
 /// Parses a duration, which must not be negative.
 pub(crate) fn duration(field: &'static str, wire: WireDuration) -> Result<Duration, XdsError> {
-    let negative = || XdsError::bad(field, "is negative or out of range");
+    let negative = || XdsError::invalid(field, "is negative or out of range");
     let seconds = u64::try_from(wire.seconds).map_err(|_| negative())?;
     let nanos = u32::try_from(wire.nanos).map_err(|_| negative())?;
     if nanos >= 1_000_000_000 || seconds > SECONDS_MAX {
@@ -134,8 +135,8 @@ pub(crate) fn take_all<W, T>(
 }
 
 pub(crate) fn status_code(field: &'static str, code: u32) -> Result<StatusCode, XdsError> {
-    let code = u16::try_from(code).map_err(|error| XdsError::bad(field, error))?;
-    StatusCode::from_u16(code).map_err(|error| XdsError::bad(field, error))
+    let code = u16::try_from(code).map_err(|error| XdsError::invalid(field, error))?;
+    StatusCode::from_u16(code).map_err(|error| XdsError::invalid(field, error))
 }
 
 pub(crate) fn number(wire: Option<UInt32Value>) -> Option<u32> {
@@ -154,7 +155,7 @@ pub(crate) fn enabled(wire: Option<BoolValue>) -> bool {
 /// Parses an IP address and a TCP port.
 pub(crate) fn socket_address(wire: Option<Address>) -> Result<SocketAddr, XdsError> {
     let (host, port) = host_port(wire)?;
-    let ip = host.parse().map_err(|_| XdsError::bad("address", format!("{host:?} is not an IP address")))?;
+    let ip = host.parse().map_err(|_| XdsError::invalid("address", format!("{host:?} is not an IP address")))?;
     Ok(SocketAddr::new(ip, port))
 }
 
@@ -164,7 +165,9 @@ pub(crate) fn host_port(wire: Option<Address>) -> Result<(String, u16), XdsError
         return Err(XdsError::Unsupported("an address other than socket_address".to_owned()));
     };
     let port = match address.port_specifier {
-        Some(PortSpecifier::PortValue(port)) => u16::try_from(port).map_err(|error| XdsError::bad("port", error))?,
+        Some(PortSpecifier::PortValue(port)) => {
+            u16::try_from(port).map_err(|error| XdsError::invalid("port", error))?
+        }
         _ => return Err(XdsError::Missing("port_value")),
     };
     if address.protocol != 0 {
@@ -202,7 +205,7 @@ pub(crate) fn inline(field: &'static str, source: Option<DataSource>) -> Result<
 
 /// Takes the value of a header out of a field. `None` if it is empty.
 pub(crate) fn optional_header_value(field: &'static str, text: &mut String) -> Result<Option<HeaderValue>, XdsError> {
-    let value = HeaderValue::try_from(std::mem::take(text)).map_err(|error| XdsError::bad(field, error))?;
+    let value = HeaderValue::try_from(std::mem::take(text)).map_err(|error| XdsError::invalid(field, error))?;
     Ok(Some(value).filter(|value| !value.is_empty()))
 }
 

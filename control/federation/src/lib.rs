@@ -26,7 +26,7 @@ use std::{fmt::Display, sync::Arc, time::Duration};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use ca::{CaPhase, Issuer, LaggingProxies, LaggingUnknown, Time};
 use client::{Client, Get};
-use control::{Directory, Editor, StreamLimiter, federation::FederationWatch};
+use control::{ConfigStore, Directory, StreamLimiter, federation::FederationWatch};
 use futures_util::future::BoxFuture;
 use proto::{
     federation::{
@@ -79,7 +79,7 @@ pub struct Config {
     /// The local store.
     pub store: Client,
     /// The write path of the local configuration.
-    pub editor: Editor,
+    pub config_store: ConfigStore,
     /// The peers and the exports.
     pub configuration: FederationWatch,
     /// The mesh ports of this cluster.

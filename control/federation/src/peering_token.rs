@@ -181,7 +181,7 @@ async fn commit_peer(
         ClusterPeer { trust_domain: remote.trust_domain.clone(), roots: remote.roots.clone(), servers, gateways };
     let change = Change::put(Resource::new(Id::new(Kind::ClusterPeer, PEERS_NAMESPACE, name), Spec::ClusterPeer(peer)));
     let outcome =
-        config.editor.commit(vec![change], Author::Peering(name.to_owned()), mode).await.map_err(unavailable)?;
+        config.config_store.commit(vec![change], Author::Peering(name.to_owned()), mode).await.map_err(unavailable)?;
     match outcome.problems.first() {
         Some(problem) => Err(Status::invalid_argument(excerpt(&format!("{}: {}", problem.field, problem.message)))),
         None => Ok(outcome.revision),

@@ -76,7 +76,7 @@ async fn run_peerings(config: &Arc<Config>, fence: Comparison) -> Result<(), Cli
                 Txn::new().when(fence.clone()).when(is_removed.clone()).then(Op::delete(PeeringStatus::key(&peer)));
             config.store.txn(delete_status).await?;
             config
-                .editor
+                .config_store
                 .commit(deletions, Author::Peer(peer), Mode::PerObject { fence: vec![fence.clone(), is_removed] })
                 .await?;
         }

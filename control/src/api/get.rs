@@ -11,13 +11,13 @@ use tonic::Status;
 use types::{KeyRange, Revision};
 
 use super::{MeshApi, wire};
-use crate::{editor::blocking, status::status};
+use crate::{config_store::blocking, status::status};
 
 /// Maximum number of unreadable resources that one response reports.
 const UNREADABLE_MAX: usize = 100;
 
 pub(super) async fn get(api: &MeshApi, request: GetRequest) -> Result<GetResponse, Status> {
-    let compiled = api.editor.newest().await.map_err(|error| status(&error))?;
+    let compiled = api.config_store.newest().await.map_err(|error| status(&error))?;
     let mut revision = Revision::new(request.revision);
     let mut values: Vec<KeyValue> = Vec::new();
     for range in ranges(&request, &compiled)? {

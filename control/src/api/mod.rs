@@ -1,6 +1,6 @@
 //! The mesh API: users read and change the configuration.
 //!
-//! - Each change is one strict commit of the [`Editor`].
+//! - Each change is one strict commit of the [`ConfigStore`].
 
 mod admission;
 mod check;
@@ -21,7 +21,7 @@ use types::{Revision, SpiffeId, UserRole};
 
 use crate::{
     cipher::Cipher,
-    editor::{Change, Editor, Mode, Outcome, blocking},
+    config_store::{Change, ConfigStore, Mode, Outcome, blocking},
     metrics::Metrics,
     peer,
     status::status,
@@ -40,7 +40,7 @@ pub struct MeshApi {
     pub(crate) client: Client,
     pub(crate) cipher: Cipher,
     pub(crate) metrics: Metrics,
-    pub(crate) editor: Editor,
+    pub(crate) config_store: ConfigStore,
     pub(crate) budgets: WriteBudgets,
     pub(crate) admission: Admission,
 }
@@ -121,7 +121,7 @@ impl MeshApi {
     }
 
     async fn analyze(self, request: CheckRequest) -> Result<CheckResponse, Status> {
-        let compiled = self.editor.newest().await.map_err(|error| status(&error))?;
+        let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
         let checked = blocking(move || check::check(&compiled, &request)).await;
         checked.map_err(|error| status(&error))?
     }
@@ -142,7 +142,7 @@ impl MeshApi {
                 return Ok(Outcome { problems, ..Outcome::default() });
             }
             let fetched_bytes = if bytes_max == 0 { 0 } else { self.new_jwks_bytes(&changes).await? };
-            let outcome = self.editor.commit(changes, Author::Administrator(author.to_string()), mode).await;
+            let outcome = self.config_store.commit(changes, Author::Administrator(author.to_string()), mode).await;
             let mut outcome = outcome.map_err(|error| status(&error))?;
             if outcome.written_bytes > 0 {
                 outcome.written_bytes += fetched_bytes;
@@ -163,7 +163,7 @@ impl MeshApi {
                 reject("resources are deleted by kind and name: add the kind".to_owned(), String::new())
             }
             Err(unknown) => {
-                let compiled = self.editor.newest().await.map_err(|error| status(&error))?;
+                let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
                 let is_named = |key: &&Key| {
                     key.kind.eq_ignore_ascii_case(&name.kind)
                         && key.name == name.name

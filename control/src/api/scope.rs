@@ -19,7 +19,7 @@ use types::{RateLimiter, SpiffeId, UserRole};
 use super::MeshApi;
 use crate::{
     Limits,
-    editor::{Change, Outcome},
+    config_store::{Change, Outcome},
     status::status,
     stream_limiter::{KEYS_MAX, rate_limited},
 };
@@ -85,7 +85,7 @@ impl MeshApi {
     pub(super) async fn new_jwks_bytes(&self, changes: &[Change]) -> Result<usize, Status> {
         let mut urls: BTreeSet<_> = changes.iter().filter_map(Change::resource).flat_map(jwks_urls).collect();
         if !urls.is_empty() {
-            let compiled = self.editor.newest().await.map_err(|error| status(&error))?;
+            let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
             urls.retain(|url| !compiled.snapshot.jwks.contains_key(url));
         }
         Ok(urls.len() * self.budgets.jwks_bytes_max)
@@ -94,7 +94,7 @@ impl MeshApi {
     /// The changes that `author` may not make.
     pub(super) async fn outside_scope(&self, author: &SpiffeId, changes: &[Change]) -> Result<Vec<Problem>, Status> {
         let Some((UserRole::Editor, name)) = author.user() else { return Ok(Vec::new()) };
-        let compiled = self.editor.newest().await.map_err(|error| status(&error))?;
+        let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
         let grants = compiled.snapshot.all::<EditorGrant>().filter(|(stored, _)| stored.id().name == name);
         let grants: Vec<_> = grants.map(|(stored, grant)| (stored.id().namespace.as_str(), grant)).collect();
         let scope = EditorScope::new(grants.iter().copied(), &compiled.snapshot.domain);

@@ -71,7 +71,7 @@ impl Fixture {
     async fn put_raw(&self, key: &str, value: &str) {
         let written =
             self.store.client().put(client::Put::new(key.to_owned(), value.to_owned())).await.expect("stored");
-        while self.api.editor.newest().await.expect("compiled").revision() < written.revision {
+        while self.api.config_store.newest().await.expect("compiled").revision() < written.revision {
             tokio::task::yield_now().await;
         }
     }
@@ -225,7 +225,7 @@ async fn a_change_that_exceeds_a_transaction_stores_routes_after_their_services(
 async fn a_member_that_compiles_nothing_validates_against_the_store() {
     let mut fixture = Fixture::new();
     fixture.apply(BOOKINFO, false).await;
-    fixture.api.editor = Editor::new(&fixture.store.source(), 128);
+    fixture.api.config_store = ConfigStore::new(&fixture.store.source(), 128);
     assert_eq!(fixture.delete_strictly("svc", "reviews").await.revision, 0);
     assert_eq!(fixture.delete_strictly("svc", "details").await.revision, 3);
 }

@@ -8,7 +8,7 @@ use resources::{
     kinds::service_import::{ImportedInstance, ImportedPort, ImportedSubset, ServiceImport},
 };
 
-use crate::editor::{Change, Editor};
+use crate::config_store::{Change, ConfigStore};
 
 /// Maximum number of bytes of one import.
 const BYTES_MAX: usize = 256 << 10;
@@ -70,9 +70,9 @@ fn instance(ExportedInstance { id, labels, locality, weight, ports }: ExportedIn
 }
 
 /// The services of `peer` in the store, which may be ahead of this member's configuration.
-pub async fn read_imports(peer: &Peer, editor: &Editor) -> Result<Vec<Import>, ClientError> {
+pub async fn read_imports(peer: &Peer, config_store: &ConfigStore) -> Result<Vec<Import>, ClientError> {
     let prefix = format!("{KEY_PREFIX}{}/{}/", Kind::ServiceImport.key_group(), Kind::ServiceImport.name());
-    let all = editor.read(Get::prefix(prefix)).await?;
+    let all = config_store.read(Get::prefix(prefix)).await?;
     Ok(all.iter().filter_map(|record| Import::of(record.content.as_ref().ok()?, peer.name())).collect())
 }
 

@@ -21,7 +21,7 @@ use resources::{
 use tokio::sync::watch;
 use types::Revision;
 
-use crate::editor::Change;
+use crate::config_store::Change;
 
 pub use imports::{Import, ImportError, put_import, read_imports};
 

@@ -94,7 +94,7 @@ impl Hosts {
         let ids: Vec<_> = entries.map(|(stored, _)| stored.id().clone()).collect();
         for id in ids {
             // The workload may have registered again, with another certificate.
-            let record = self.editor.get(&id, None).await.map_err(|error| status(&error))?;
+            let record = self.config_store.get(&id, None).await.map_err(|error| status(&error))?;
             let record = record.filter(|record| record.content.as_ref().is_ok_and(must_evict));
             let Some(lease) = record.and_then(|record| record.version.lease) else { continue };
             match self.client.lease_revoke(lease).await {

@@ -21,12 +21,12 @@ async fn serve_with(store: &Store, caller: &str, stop: &CancellationToken, limit
     let tasks = tasks::Supervisor::default().group(stop.clone());
     let directory = directory::watch(store.client(), None, &tasks);
     let source = store.source();
-    let editor = Editor::new(&source, 128);
+    let config_store = ConfigStore::new(&source, 128);
     let compiled = source.publish.subscribe();
     tasks.spawn("watch", source.watch());
     let workloads = Workloads::new(Config {
         client: store.client(),
-        editor,
+        config_store,
         log: LogLimiter::new(&limits),
         limits,
         compiled,

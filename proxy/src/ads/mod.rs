@@ -199,5 +199,5 @@ impl Client {
 /// Applies the secret [`ROOTS_SECRET`], and saves it.
 pub(crate) fn accept_roots(trust: &TrustStore, any: &Any) -> Result<(), XdsError> {
     let MeshRoots { roots, crls } = MeshRoots::compile(unpack(any)?)?;
-    trust.replace(&roots, &crls).map_err(|error| XdsError::bad(ROOTS_SECRET, error))
+    trust.replace(&roots, &crls).map_err(|error| XdsError::invalid(ROOTS_SECRET, error))
 }

@@ -269,7 +269,11 @@ fn is_accepted<T>(accepted: &Accepted<T>, name: &str, resource: &Arc<T>) -> bool
 
 /// Rejects a resource whose content has another name than its envelope.
 fn same_name(envelope: &str, content: &str) -> Result<(), XdsError> {
-    if envelope == content { Ok(()) } else { Err(XdsError::bad("name", format!("is {content:?}, not {envelope:?}"))) }
+    if envelope == content {
+        Ok(())
+    } else {
+        Err(XdsError::invalid("name", format!("is {content:?}, not {envelope:?}")))
+    }
 }
 
 /// What clusters are built from.

@@ -107,7 +107,7 @@ impl Membership for JoinService {
         let ca_cert_hash = CaCertHash::of(&oldest_ca.issuing).to_string();
         let (token, expires) =
             self.issuer.create_member_token(name, learner, ttl).await.map_err(|error| token_error(&error))?;
-        let token = token.reveal().to_owned();
+        let token = token.expose_secret().to_owned();
         let expires_at = expires.to_wire();
         Ok(Response::new(pb::CreateMemberTokenResponse { token, expires_at, ca_cert_hash }))
     }

@@ -58,7 +58,7 @@ fn promote_lessor(core: &Core, term: u64) {
 async fn expire_due(core: &Core, term: u64) {
     let is_due = |core: &Core| core.lessor.lock().next_due().is_some_and(|due| due <= core.clock.now());
     while is_due(core) && core.wait_for_read_index().await.is_ok() {
-        let mut ids = core.lessor.lock().due(core.clock.now(), LEASES_PER_COMMAND);
+        let mut ids = core.lessor.lock().expired(core.clock.now(), LEASES_PER_COMMAND);
         while !ids.is_empty() {
             match revoke(core, ids, term).await {
                 Ok(left) => ids = left,

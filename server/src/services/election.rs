@@ -119,11 +119,11 @@ struct Candidate {
 }
 
 /// The header of the response, and the create revision of the candidate's key.
-type Won = (ResponseHeader, i64);
+type Elected = (ResponseHeader, i64);
 
 impl Candidate {
     /// Returns when the candidate leads. It resigns if the client disconnects before.
-    async fn win(self) -> Result<Won, Status> {
+    async fn win(self) -> Result<Elected, Status> {
         let (won, outcome) = oneshot::channel();
         let core = self.session.core();
         let stop = core.stop.clone();
@@ -131,7 +131,7 @@ impl Candidate {
         outcome.await.map_err(|_stopped| server_stopped())?
     }
 
-    async fn campaign(self, mut won: oneshot::Sender<Result<Won, Status>>) {
+    async fn campaign(self, mut won: oneshot::Sender<Result<Elected, Status>>) {
         let (header, created) = match self.enter().await {
             Ok(existing) => existing,
             // Ignored if the client has disconnected.
@@ -148,7 +148,7 @@ impl Candidate {
     }
 
     /// Creates the candidate's key, or finds the one that the same lease has already.
-    async fn enter(&self) -> Result<Won, Status> {
+    async fn enter(&self) -> Result<Elected, Status> {
         let Self { session, key, lease, value, .. } = self;
         let outcome = session.txn(TxnRequest {
             compare: vec![has_create_revision(key.clone(), 0)],

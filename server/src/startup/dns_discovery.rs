@@ -2,7 +2,7 @@
 //!
 //! Source: RFC 2782; etcd `client/pkg/srv`, which defines the names of the services.
 //!
-//! - All members must get the same list. A member is named by its address until it announces its own name.
+//! - All members must get the same list. A member is named by its address until it publishes its own name.
 //! - Only a member with an empty data directory queries DNS.
 
 use hickory_resolver::{

@@ -56,11 +56,11 @@ impl CorruptionMonitor {
 
 /// Adds advice to an error, if corruption on the disk is the reason.
 pub(crate) fn with_advice(error: ServerError) -> ServerError {
-    if is_corruption(&error) { ServerError::Corrupt(advise(&error_chain(&error))) } else { error }
+    if is_corruption(&error) { ServerError::Corrupt(recovery_advice(&error_chain(&error))) } else { error }
 }
 
 /// A description of the corruption, with advice.
-pub(crate) fn advise(what: &str) -> String {
+pub(crate) fn recovery_advice(what: &str) -> String {
     format!("{what}; {ADVICE}")
 }
 

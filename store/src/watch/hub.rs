@@ -269,7 +269,7 @@ impl WatchHub {
     }
 
     /// Removes a stream with its remaining ranges and watchers.
-    pub(super) fn leave(&self, inbox: &Inbox, ranges: Vec<KeyRange>, prev_kv_watchers: usize) {
+    pub(super) fn remove_stream(&self, inbox: &Inbox, ranges: Vec<KeyRange>, prev_kv_watchers: usize) {
         self.core.prev_kv_watchers.fetch_sub(prev_kv_watchers, Ordering::Relaxed);
         let mut registry = self.core.registry.lock();
         for keys in ranges {

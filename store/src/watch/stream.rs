@@ -150,7 +150,7 @@ impl WatchStream {
     }
 
     /// Removes a watcher from its group. Returns whether the stream does not watch the range any more.
-    fn leave(&mut self, wanted: &GroupKey, id: WatchId) -> bool {
+    fn leave_group(&mut self, wanted: &GroupKey, id: WatchId) -> bool {
         let Some(&group_id) = self.group_ids.get(wanted) else { return false };
         let Some(group) = self.groups.get_mut(&group_id) else { return false };
         group.watchers.remove(&id);
@@ -345,7 +345,7 @@ impl WatchStream {
     fn remove(&mut self, id: WatchId) -> bool {
         let Some(Watcher { wanted, .. }) = self.watchers.remove(&id) else { return false };
         self.lagging.remove(&id);
-        let last_of_range = self.leave(&wanted, id).then_some(&wanted.0);
+        let last_of_range = self.leave_group(&wanted, id).then_some(&wanted.0);
         self.hub.unsubscribe(&self.inbox, last_of_range, wanted.2);
         true
     }
@@ -354,7 +354,7 @@ impl WatchStream {
 impl Drop for WatchStream {
     fn drop(&mut self) {
         let prev_kv_watchers = self.watchers.values().filter(|watcher| watcher.wanted.2).count();
-        self.hub.leave(&self.inbox, self.interest.ranges(), prev_kv_watchers);
+        self.hub.remove_stream(&self.inbox, self.interest.ranges(), prev_kv_watchers);
     }
 }
 

@@ -127,21 +127,21 @@ fn ring(mut wire: RingHashLbConfig) -> Result<Algorithm, XdsError> {
 fn maglev(wire: MaglevLbConfig) -> Result<Algorithm, XdsError> {
     let size = size("table_size", wire.table_size.map_or(TABLE_SIZE, |size| size.value), TABLE_SIZE_MAX)?;
     if size == 1 || (2..=size.isqrt()).any(|divisor| size.is_multiple_of(divisor)) {
-        return Err(XdsError::bad("table_size", "is not a prime number"));
+        return Err(XdsError::invalid("table_size", "is not a prime number"));
     }
     Ok(Algorithm::Hash(ConsistentHash::Maglev { size }))
 }
 
 fn size(field: &'static str, size: u64, max: u32) -> Result<u32, XdsError> {
     let size = u32::try_from(size).ok().filter(|size| (1..=max).contains(size));
-    size.ok_or_else(|| XdsError::bad(field, format!("is not from 1 to {max}")))
+    size.ok_or_else(|| XdsError::invalid(field, format!("is not from 1 to {max}")))
 }
 
 impl SlowStart {
     fn compile(wire: SlowStartConfig) -> Result<Option<Self>, XdsError> {
         let aggression = wire.aggression.map_or(1.0, |aggression| aggression.default_value);
         if !aggression.is_finite() || aggression <= 0.0 {
-            return Err(XdsError::bad("aggression", "is not above 0"));
+            return Err(XdsError::invalid("aggression", "is not above 0"));
         }
         let min_weight_percent = wire.min_weight_percent.map_or(10.0, |percent| percent.value);
         let window = optional_duration("slow_start_window", wire.slow_start_window)?;

@@ -84,12 +84,12 @@ impl Dns {
         let endpoints = endpoints_at(wire.load_assignment.take().unwrap_or_default(), |address| {
             let (host, port) = host_port(address)?;
             if host.is_empty() || host.len() > NAME_BYTES_MAX {
-                return Err(XdsError::bad("address", format!("{host:?} is neither an IP address nor a DNS name")));
+                return Err(XdsError::invalid("address", format!("{host:?} is neither an IP address nor a DNS name")));
             }
             Ok(HostPort { host: host.into(), port })
         })?;
         if kind == DnsType::Logical && endpoints.len() != 1 {
-            return Err(XdsError::bad("load_assignment", "LOGICAL_DNS needs exactly one endpoint"));
+            return Err(XdsError::invalid("load_assignment", "LOGICAL_DNS needs exactly one endpoint"));
         }
         let family = family(std::mem::take(&mut wire.dns_lookup_family))?;
         Ok(Self { kind, family, refresh: Refresh::compile(wire)?, endpoints })
@@ -104,7 +104,7 @@ pub(super) fn family(wire: i32) -> Result<Family, XdsError> {
         Ok(DnsLookupFamily::V6Only) => Ok(Family::V6),
         Ok(DnsLookupFamily::V4Preferred) => Ok(Family::V4Preferred),
         Ok(DnsLookupFamily::All) => Ok(Family::All),
-        Err(error) => Err(XdsError::bad("dns_lookup_family", error)),
+        Err(error) => Err(XdsError::invalid("dns_lookup_family", error)),
     }
 }
 
@@ -113,7 +113,7 @@ impl Refresh {
     fn compile(wire: &mut Cluster) -> Result<Self, XdsError> {
         let rate = optional_duration("dns_refresh_rate", wire.dns_refresh_rate.take())?.unwrap_or(RATE);
         if rate < RATE_MIN {
-            return Err(XdsError::bad("dns_refresh_rate", "is shorter than 1 ms"));
+            return Err(XdsError::invalid("dns_refresh_rate", "is shorter than 1 ms"));
         }
         Ok(Self {
             rate,
@@ -131,7 +131,7 @@ fn failure(mut wire: RefreshRate) -> Result<(Duration, Duration), XdsError> {
     reject_unread_fields(&wire)?;
     let max = max.unwrap_or_else(|| base.saturating_mul(FAILURE_FACTOR));
     if max < base {
-        return Err(XdsError::bad("max_interval", "is shorter than base_interval"));
+        return Err(XdsError::invalid("max_interval", "is shorter than base_interval"));
     }
     Ok((base, max))
 }
@@ -186,7 +186,7 @@ mod tests {
     fn dns(wire: Cluster) -> Result<Arc<Dns>, XdsError> {
         match ClusterConfig::compile(wire)?.discovery {
             Discovery::Dns(dns) => Ok(dns),
-            other => Err(XdsError::bad("type", format!("{other:?}"))),
+            other => Err(XdsError::invalid("type", format!("{other:?}"))),
         }
     }
 

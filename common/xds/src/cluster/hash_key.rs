@@ -55,7 +55,7 @@ impl HashKey {
                 ":authority" => Self::Header(HOST),
                 ":method" => Self::Method,
                 ":path" => Self::Path,
-                name => Self::Header(name.parse().map_err(|error| XdsError::bad("header_name", error))?),
+                name => Self::Header(name.parse().map_err(|error| XdsError::invalid("header_name", error))?),
             },
             Some(PolicySpecifier::Cookie(cookie)) => {
                 Self::Cookie { attributes: attributes(&cookie), name: cookie.name }

@@ -110,7 +110,7 @@ impl CheckMethod {
             HealthChecker::HttpHealthCheck(http) => HttpCheck::compile(http).map(Self::Http),
             HealthChecker::GrpcHealthCheck(mut grpc) => {
                 let authority =
-                    mem::take(&mut grpc.authority).parse().map_err(|error| XdsError::bad("authority", error))?;
+                    mem::take(&mut grpc.authority).parse().map_err(|error| XdsError::invalid("authority", error))?;
                 let service = mem::take(&mut grpc.service_name);
                 reject_unread_fields(&grpc)?;
                 Ok(Self::Grpc { authority, service })
@@ -141,7 +141,7 @@ impl HttpCheck {
         let mut headers = HeaderMap::new();
         for option in mem::take(&mut wire.request_headers_to_add) {
             let (name, value, ..) = header_option(option)?;
-            let bad = || XdsError::bad("request_headers_to_add", format!("header {name:?} cannot be sent"));
+            let bad = || XdsError::invalid("request_headers_to_add", format!("header {name:?} cannot be sent"));
             let value = value.replace("%%", "%").parse().map_err(|_| bad())?;
             headers.try_insert(name.parse::<HeaderName>().map_err(|_| bad())?, value).map_err(|_| bad())?;
         }
@@ -153,8 +153,8 @@ impl HttpCheck {
             wire.codec_client_type = 0;
         }
         let check = Self {
-            authority: mem::take(&mut wire.host).parse().map_err(|error| XdsError::bad("host", error))?,
-            path: mem::take(&mut wire.path).parse().map_err(|error| XdsError::bad("path", error))?,
+            authority: mem::take(&mut wire.host).parse().map_err(|error| XdsError::invalid("host", error))?,
+            path: mem::take(&mut wire.path).parse().map_err(|error| XdsError::invalid("path", error))?,
             headers,
             is_http2,
             expected: ranges(&mut wire.expected_statuses),
@@ -182,7 +182,7 @@ fn bytes(wire: Option<Payload>) -> Result<Vec<u8>, XdsError> {
         None => Ok(Vec::new()),
         Some(payload::Payload::Binary(bytes)) => Ok(bytes),
         Some(payload::Payload::Text(hex)) => {
-            const_hex::decode(hex).map_err(|_| XdsError::bad("text", "is not hexadecimal"))
+            const_hex::decode(hex).map_err(|_| XdsError::invalid("text", "is not hexadecimal"))
         }
     }
 }

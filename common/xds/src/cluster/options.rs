@@ -187,7 +187,7 @@ impl TcpOptions {
         let tunnel = wire.tunneling_config.take().map(|mut tunnel| {
             let target = mem::take(&mut tunnel.hostname);
             reject_unread_fields(&tunnel)?;
-            target.parse().map_err(|error| XdsError::bad("tunneling_config.hostname", error))
+            target.parse().map_err(|error| XdsError::invalid("tunneling_config.hostname", error))
         });
         let by_source =
             wire.hash_policy.pop_if(|policy| matches!(policy.policy_specifier, Some(PolicySpecifier::SourceIp(_))));

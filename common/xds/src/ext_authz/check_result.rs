@@ -37,15 +37,15 @@ impl Changes {
         }
         let target =
             Uri::try_from(value).ok().filter(|target| target.path().starts_with('/') && target.host().is_none());
-        self.target = Some(target.ok_or_else(|| XdsError::bad("header", "an invalid :path"))?);
+        self.target = Some(target.ok_or_else(|| XdsError::invalid("header", "an invalid :path"))?);
         Ok(())
     }
 
     /// Adds a value to those that a header of the request has. As in Envoy, a request without the header stays so.
     pub(super) fn join(&mut self, name: &str, value: &[u8]) -> Result<(), XdsError> {
-        let name = name.parse().map_err(|error| XdsError::bad("header name", error))?;
+        let name = name.parse().map_err(|error| XdsError::invalid("header name", error))?;
         if name == HOST {
-            return Err(XdsError::bad("header name", "host has one value"));
+            return Err(XdsError::invalid("header name", "host has one value"));
         }
         self.joined.push((name, header_value(value)?));
         Ok(())
@@ -54,7 +54,7 @@ impl Changes {
     /// Removes a header of the request. A request keeps those without which it is malformed.
     pub(super) fn remove(&mut self, name: &str) -> Result<(), XdsError> {
         if !name.starts_with(':') {
-            let name = name.parse().map_err(|error| XdsError::bad("header name", error))?;
+            let name = name.parse().map_err(|error| XdsError::invalid("header name", error))?;
             self.remove.extend(Some(name).filter(|name| *name != HOST));
         }
         Ok(())
@@ -93,7 +93,7 @@ impl Changes {
         if !self.removed_parameters.is_empty() {
             let removed: Vec<_> = self.removed_parameters.iter().map(String::as_str).collect();
             head.uri = with_parameters(&head.uri, &removed, &self.parameters)
-                .ok_or_else(|| XdsError::bad("query_parameters_to_set", "not valid in a target"))?;
+                .ok_or_else(|| XdsError::invalid("query_parameters_to_set", "not valid in a target"))?;
         }
         Ok(is_changed)
     }
@@ -111,7 +111,7 @@ pub(super) struct Header {
 pub(super) fn header(option: HeaderValueOption) -> Result<Header, XdsError> {
     #[expect(deprecated, reason = "most services still use it")]
     let append = option.append.map(|append| append.value);
-    let action = option.append_action.try_into().map_err(|error| XdsError::bad("append_action", error))?;
+    let action = option.append_action.try_into().map_err(|error| XdsError::invalid("append_action", error))?;
     let header = option.header.ok_or(XdsError::Missing("header"))?;
     let value = if header.value.is_empty() { header.raw_value } else { header.value.into_bytes() };
     Ok(Header { name: header.key, value, append, action })
@@ -119,11 +119,11 @@ pub(super) fn header(option: HeaderValueOption) -> Result<Header, XdsError> {
 
 /// Adds a header to a denied response.
 pub(super) fn append(headers: &mut HeaderMap, name: &str, value: &[u8]) -> Result<(), XdsError> {
-    let name: HeaderName = name.parse().map_err(|error| XdsError::bad("header name", error))?;
+    let name: HeaderName = name.parse().map_err(|error| XdsError::invalid("header name", error))?;
     headers.append(name, header_value(value)?);
     Ok(())
 }
 
 fn header_value(value: &[u8]) -> Result<HeaderValue, XdsError> {
-    HeaderValue::from_bytes(value).map_err(|error| XdsError::bad("header value", error))
+    HeaderValue::from_bytes(value).map_err(|error| XdsError::invalid("header value", error))
 }

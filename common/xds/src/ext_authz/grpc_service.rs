@@ -46,7 +46,7 @@ impl GrpcService {
         let authority = mem::take(&mut target.authority);
         reject_unread_fields(&target)?;
         let authority = if authority.is_empty() { &cluster } else { &authority };
-        let authority = HeaderValue::try_from(authority).map_err(|error| XdsError::bad("authority", error))?;
+        let authority = HeaderValue::try_from(authority).map_err(|error| XdsError::invalid("authority", error))?;
         Ok((Self { authority }, AuthzCluster { name: cluster.into(), timeout }))
     }
 
@@ -128,6 +128,6 @@ fn denied(response: DeniedHttpResponse) -> Result<CheckResult, XdsError> {
         let Header { name, value, .. } = check_result::header(option)?;
         check_result::append(&mut headers, &name, &value)?;
     }
-    let status = status.ok_or_else(|| XdsError::bad("status", code))?;
+    let status = status.ok_or_else(|| XdsError::invalid("status", code))?;
     Ok(CheckResult::Denied { status, headers, body: response.body.into_bytes() })
 }

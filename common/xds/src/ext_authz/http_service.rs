@@ -55,7 +55,7 @@ impl HttpService {
         };
         let path_prefix = mem::take(&mut wire.path_prefix);
         if !path_prefix.is_empty() && !path_prefix.starts_with('/') {
-            return Err(XdsError::bad("path_prefix", "must begin with /"));
+            return Err(XdsError::invalid("path_prefix", "must begin with /"));
         }
         let mut request = wire.authorization_request.take().unwrap_or_default();
         let overwrite = |header| HeaderValueOption {

@@ -190,7 +190,7 @@ impl BufferConfig {
 fn status_on_error(wire: Option<HttpStatus>) -> Result<StatusCode, XdsError> {
     let Some(code) = wire.map(|status| status.code).filter(|code| *code != 0) else { return Ok(StatusCode::FORBIDDEN) };
     let status = u16::try_from(code).ok().and_then(|code| StatusCode::from_u16(code).ok());
-    status.ok_or_else(|| XdsError::bad("status_on_error", code))
+    status.ok_or_else(|| XdsError::invalid("status_on_error", code))
 }
 
 fn denial(status: StatusCode, body: Bytes, details: String) -> LocalReply {

@@ -59,7 +59,7 @@ impl Format {
                 continue;
             }
             let malformed = || format!("%{after:?} is not a command operator; write %% for a percent sign");
-            let (command, after) = Command::parse(after).ok_or_else(|| XdsError::bad("format", malformed()))?;
+            let (command, after) = Command::parse(after).ok_or_else(|| XdsError::invalid("format", malformed()))?;
             parts.push(Part::Operator(Operator::compile(command.name, command.arguments)?, command.length));
             rest = after;
         }
@@ -198,7 +198,7 @@ impl LineFormat {
             Wire::JsonFormat(fields) => Self::json(fields)?,
             Wire::TextFormatSource(source) => {
                 let text = inline("text_format_source", Some(source))?;
-                Self::text(std::str::from_utf8(&text).map_err(|error| XdsError::bad("text_format_source", error))?)?
+                Self::text(std::str::from_utf8(&text).map_err(|error| XdsError::invalid("text_format_source", error))?)?
             }
         };
         let omit_empty = std::mem::take(&mut wire.omit_empty_values);

@@ -195,7 +195,7 @@ fn names(given: &str) -> Result<Vec<Name>, XdsError> {
             ":authority" | "host" => Name::Authority,
             ":scheme" => Name::Scheme,
             header => {
-                Name::Header(header.parse().map_err(|error| XdsError::bad("format", format!("{name:?}: {error}")))?)
+                Name::Header(header.parse().map_err(|error| XdsError::invalid("format", format!("{name:?}: {error}")))?)
             }
         })
     };

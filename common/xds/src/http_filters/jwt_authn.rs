@@ -130,7 +130,7 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let mut filter =
         JwtAuthn { allows_missing: required.iter().any(Option::is_none), bypasses_preflight, ..JwtAuthn::default() };
     for name in required.into_iter().flatten() {
-        let provider = wire.providers.remove(&name).ok_or_else(|| XdsError::bad("provider_name", &name))?;
+        let provider = wire.providers.remove(&name).ok_or_else(|| XdsError::invalid("provider_name", &name))?;
         filter.add(provider).within(|| format!("provider {name:?}"))?;
     }
     reject_unread_fields(&wire)?;
@@ -318,10 +318,10 @@ impl Provider {
             Some(JwksSourceSpecifier::LocalJwks(source)) => inline("local_jwks", Some(source))?,
             _ => return Err(XdsError::Unsupported("JwtProvider without local_jwks".to_owned())),
         };
-        let keys: JwkSet = serde_json::from_slice(&keys).map_err(|error| XdsError::bad("local_jwks", error))?;
+        let keys: JwkSet = serde_json::from_slice(&keys).map_err(|error| XdsError::invalid("local_jwks", error))?;
         let audiences = mem::take(&mut wire.audiences);
         let leeway = mem::take(&mut wire.clock_skew_seconds);
-        let header = |name: String| name.parse::<HeaderName>().map_err(|error| XdsError::bad("header", error));
+        let header = |name: String| name.parse::<HeaderName>().map_err(|error| XdsError::invalid("header", error));
         let claim_headers = mem::take(&mut wire.claim_to_headers).into_iter().map(|mut output| {
             let name = header(mem::take(&mut output.header_name))?;
             let path = mem::take(&mut output.claim_name).split('.').map(str::to_owned).collect();

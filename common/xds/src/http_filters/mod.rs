@@ -135,7 +135,7 @@ impl HttpFilters {
     pub(crate) fn compile(mut wire: Vec<WireFilter>) -> Result<Self, XdsError> {
         let router = wire.pop().and_then(|last| typed_config(last).ok()?);
         let Some(Ok(router)) = router.as_ref().map(unpack::<Router>) else {
-            return Err(XdsError::bad("http_filters", "the last filter must be the router"));
+            return Err(XdsError::invalid("http_filters", "the last filter must be the router"));
         };
         let mut filters = Vec::new();
         for filter in wire {

@@ -59,7 +59,7 @@ use types::{Revision, TrustDomain};
 
 use crate::{
     mesh::{
-        Changes, Mesh, Peer, Read, Reads, Snapshot, complete_proxy,
+        Changes, Mesh, Peer, Read, ReadSet, Snapshot, complete_proxy,
         destination_rules::Caller,
         mutual_tls::PeerAuthentications,
         recording,
@@ -129,14 +129,14 @@ impl ProxyConfig {
 /// What something was compiled from, and in which generation.
 #[derive(Clone, Debug)]
 struct Provenance {
-    reads: Reads,
+    reads: ReadSet,
     at: u64,
     /// The last generation in which it was found current. So only the first of many proxies compares the reads.
     confirmed: Arc<AtomicU64>,
 }
 
 impl Provenance {
-    fn new(reads: Reads, changes: &Changes) -> Self {
+    fn new(reads: ReadSet, changes: &Changes) -> Self {
         Self { reads, at: changes.generation(), confirmed: Arc::new(changes.generation().into()) }
     }
 

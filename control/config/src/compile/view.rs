@@ -23,7 +23,7 @@ use super::{
     resource::replaced,
 };
 use crate::mesh::{
-    Changes, Host, Mesh, OrderedMap, Port, Read, Reads,
+    Changes, Host, Mesh, OrderedMap, Port, Read, ReadSet,
     destination_rules::{Caller, MergedRules},
     recording,
 };
@@ -116,7 +116,7 @@ impl CachedHosts {
 }
 
 /// The host `name` as `caller` sees it, with what it was compiled from.
-pub(super) fn host(caller: &Caller, name: &str, inputs: &Compiled) -> (Option<Arc<CompiledHost>>, Reads) {
+pub(super) fn host(caller: &Caller, name: &str, inputs: &Compiled) -> (Option<Arc<CompiledHost>>, ReadSet) {
     recording(|| {
         let Mesh { snapshot, registry, destination_rules, .. } = &inputs.mesh;
         let host = registry.find(name, &caller.namespace)?;
@@ -214,7 +214,7 @@ impl View {
 }
 
 /// Adds what a host was compiled from, besides itself.
-fn add_common(common: &mut BTreeSet<Read>, host: &str, reads: &Reads) {
+fn add_common(common: &mut BTreeSet<Read>, host: &str, reads: &ReadSet) {
     let is_own = |read: &&Read| matches!(read, Read::Host(name) | Read::Workloads(name) if name == host);
     for read in reads.iter().filter(|read| !is_own(read)) {
         if !common.contains(read) {

@@ -33,7 +33,7 @@ pub(crate) use ordered_map::OrderedMap;
 pub(crate) use peer::export_of;
 pub use peer::{Learned, Peer};
 pub(crate) use providers::provider_host;
-pub(crate) use reads::{Changes, Read, Reads, record_read, recording};
+pub(crate) use reads::{Changes, Read, ReadSet, record_read, recording};
 pub(crate) use service_registry::{Host, Port, ServiceRegistry, Source, Target};
 pub(crate) use snapshot::ChangedResource;
 pub use snapshot::Snapshot;

@@ -3,7 +3,7 @@
 //!
 //! Owns: the read set of the running computation, one for each thread.
 //! In:   [`record_read`], which all lookups of [`Snapshot`](super::Snapshot), [`ServiceRegistry`](super::ServiceRegistry) and the other indexes call.
-//! Out:  [`recording`], which returns a result together with its [`Reads`]; [`Changes`], which says whether it is still
+//! Out:  [`recording`], which returns a result together with its [`ReadSet`]; [`Changes`], which says whether it is still
 //!       current.
 //!
 //! - That way, nothing has to declare what it depends on, and no dependency can be forgotten.
@@ -57,7 +57,7 @@ thread_local! {
 
 /// Everything that a computation has read.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Reads(Arc<BTreeSet<Read>>);
+pub(crate) struct ReadSet(Arc<BTreeSet<Read>>);
 
 /// Records that the running computation reads something.
 pub(crate) fn record_read(read: impl FnOnce() -> Read) {
@@ -69,7 +69,7 @@ pub(crate) fn record_read(read: impl FnOnce() -> Read) {
 }
 
 /// Computes something, and records what that reads. An outer computation has read it, too.
-pub(crate) fn recording<T>(compute: impl FnOnce() -> T) -> (T, Reads) {
+pub(crate) fn recording<T>(compute: impl FnOnce() -> T) -> (T, ReadSet) {
     /// Restores the outer read set, also after a panic.
     struct Outer(Option<BTreeSet<Read>>);
     impl Drop for Outer {
@@ -79,13 +79,13 @@ pub(crate) fn recording<T>(compute: impl FnOnce() -> T) -> (T, Reads) {
     }
     let outer = Outer(RECORD.replace(Some(BTreeSet::new())));
     let result = compute();
-    let reads = Reads(Arc::new(RECORD.take().unwrap_or_default()));
+    let reads = ReadSet(Arc::new(RECORD.take().unwrap_or_default()));
     drop(outer);
     reads.record_read();
     (result, reads)
 }
 
-impl Reads {
+impl ReadSet {
     /// Adds these reads to those of the running computation, which uses their result.
     pub(crate) fn record_read(&self) {
         RECORD.with_borrow_mut(|record| {
@@ -150,7 +150,7 @@ impl Changes {
     }
 
     /// Whether nothing of `reads` has changed after `since`.
-    pub(crate) fn are_current(&self, reads: &Reads, since: u64) -> bool {
+    pub(crate) fn are_current(&self, reads: &ReadSet, since: u64) -> bool {
         since >= self.all && reads.0.iter().all(|read| self.last(read) <= since)
     }
 

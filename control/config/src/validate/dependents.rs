@@ -8,7 +8,7 @@ use resources::covers;
 use types::TrustDomain;
 
 use super::references::{CheckTarget, References};
-use crate::mesh::{Mesh, Read, Reads, recording};
+use crate::mesh::{Mesh, Read, ReadSet, recording};
 
 /// A configuration, and which checks depend on each of its parts.
 #[derive(Debug)]
@@ -16,7 +16,7 @@ pub struct Dependents {
     /// The configuration.
     pub mesh: Mesh,
     pub(super) trust_domain: TrustDomain,
-    reads: HashMap<CheckTarget, Reads>,
+    reads: HashMap<CheckTarget, ReadSet>,
     readers: HashMap<Read, BTreeSet<CheckTarget>>,
 }
 

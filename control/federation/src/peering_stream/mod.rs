@@ -84,7 +84,7 @@ async fn run_once(
     budget: &Mutex<RateLimiter<()>>,
 ) -> Result<Infallible, PeeringError> {
     // The store may be ahead of this member's configuration.
-    let state = config.editor.get(&peer.state_id(), None).await?;
+    let state = config.config_store.get(&peer.state_id(), None).await?;
     let learned = peer.with_state(state.and_then(resources::Record::into_stored).map(Arc::new)).learned();
     let peering = Peering {
         config,
@@ -139,8 +139,11 @@ impl Peering<'_> {
         for changes in changes.chunks(CHANGES_MAX) {
             self.throttle(changes.iter().map(Change::bytes).sum::<usize>() as u64).await;
             let author = Author::Peer(self.peer.name().to_owned());
-            let outcome =
-                self.config.editor.commit(changes.to_vec(), author, Mode::PerObject { fence: self.fence() }).await?;
+            let outcome = self
+                .config
+                .config_store
+                .commit(changes.to_vec(), author, Mode::PerObject { fence: self.fence() })
+                .await?;
             if let Some(problem) = outcome.problems.into_iter().next() {
                 return Err(PeeringError::Rejected(Box::new(problem)));
             }

@@ -60,7 +60,7 @@ struct UpdateReceiver<'a> {
 
 /// Watches the peer, and reconnects whenever the stream ends.
 pub(super) async fn watch(peering: &Peering<'_>) -> Result<Infallible, PeeringError> {
-    let imports = read_imports(peering.peer, &peering.config.editor).await?;
+    let imports = read_imports(peering.peer, &peering.config.config_store).await?;
     let items = imports.iter().map(|import| import.items).sum();
     let imports = imports.into_iter().map(|import| (import.service.clone(), import)).collect();
     let mut receiver = UpdateReceiver { peering, imports, items, rejections: BTreeMap::new() };

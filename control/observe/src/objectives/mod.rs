@@ -33,7 +33,7 @@ pub struct Clients {
     /// The store. It may write `/mesh/objectives/`.
     pub store: Client,
     /// The write path of the configuration, for rollbacks.
-    pub editor: control::Editor,
+    pub config_store: control::ConfigStore,
 }
 
 /// The states of all SLOs, if this member computes them.

@@ -11,7 +11,7 @@
 use std::{collections::BTreeMap, ops::RangeBounds};
 
 use client::ClientError;
-use control::{Change, Editor, Mode};
+use control::{Change, ConfigStore, Mode};
 use resources::{Author, Id, Kind, Version, kinds::objective::SloSettings};
 use tracing::{debug, error, warn};
 use types::Revision;
@@ -54,12 +54,12 @@ pub(super) async fn evaluate(
     now: u64,
 ) -> bool {
     let Some((namespace, name)) = &settings.rollback else { return false };
-    let editor = &observe.clients.editor;
+    let config_store = &observe.clients.config_store;
     let route = Id::new(Kind::VirtualService, namespace, name);
-    let Some(current) = stored_version(editor, &route).await else { return false };
+    let Some(current) = stored_version(config_store, &route).await else { return false };
     let before = record.clone();
     if record.route_revision == 0 {
-        let Some(objective) = stored_version(editor, &Id::new(Kind::Objective, &slo.0, &slo.1)).await else {
+        let Some(objective) = stored_version(config_store, &Id::new(Kind::Objective, &slo.0, &slo.1)).await else {
             return false;
         };
         // The SLO guards a change that was applied together with it, but no earlier one.
@@ -75,13 +75,13 @@ pub(super) async fn evaluate(
             .await
             .agree(reports, |reports| is_regression(settings, record, &sli::by_time(reports, settings, 1)))
     {
-        roll_back(editor, Author::Rollback(format!("{}/{}", slo.0, slo.1)), &route, current, record, now).await;
+        roll_back(config_store, Author::Rollback(format!("{}/{}", slo.0, slo.1)), &route, current, record, now).await;
     }
     *record != before
 }
 
-async fn stored_version(editor: &Editor, id: &Id) -> Option<Version> {
-    let found = editor.get(id, None).await;
+async fn stored_version(config_store: &ConfigStore, id: &Id) -> Option<Version> {
+    let found = config_store.get(id, None).await;
     let found = found.inspect_err(|error| debug!(%error, resource = %id, "cannot read a resource, will try again"));
     Some(found.ok()??.version)
 }
@@ -121,9 +121,16 @@ fn sum(requests: &BTreeMap<u64, SliCounts>, seconds: &impl RangeBounds<u64>) -> 
     total
 }
 
-async fn roll_back(editor: &Editor, author: Author, route: &Id, current: Version, record: &mut Record, now: u64) {
+async fn roll_back(
+    config_store: &ConfigStore,
+    author: Author,
+    route: &Id,
+    current: Version,
+    record: &mut Record,
+    now: u64,
+) {
     let changed = current.modified.get();
-    record.rollout = match apply_previous_revision(editor, author, route, current).await {
+    record.rollout = match apply_previous_revision(config_store, author, route, current).await {
         Ok(Some(revision)) => {
             record_change(record, revision, now);
             record.decided = revision;
@@ -149,16 +156,16 @@ async fn roll_back(editor: &Editor, author: Author, route: &Id, current: Version
 
 /// Applies the resource as it was before its last change. Returns the new revision; `None` if it did not exist.
 async fn apply_previous_revision(
-    editor: &Editor,
+    config_store: &ConfigStore,
     author: Author,
     route: &Id,
     current: Version,
 ) -> Result<Option<i64>, RollbackError> {
-    let earlier = editor.get(route, Revision::new(current.modified.get() - 1)).await?;
+    let earlier = config_store.get(route, Revision::new(current.modified.get() - 1)).await?;
     let Some(Ok(earlier)) = earlier.map(|record| record.content) else { return Ok(None) };
     // An edit that was made meanwhile is not overwritten.
     let change = Change::put(earlier).if_revision(Some(current.modified));
-    let outcome = editor.commit(vec![change], author, Mode::STRICT).await?;
+    let outcome = config_store.commit(vec![change], author, Mode::STRICT).await?;
     match outcome.problems.into_iter().next() {
         Some(problem) => Err(RollbackError::Rejected(problem.message)),
         None => Ok(Some(outcome.revision.unwrap_or(current.modified).get())),
@@ -235,11 +242,11 @@ mod tests {
         record_change(&mut record, 12, 2000);
         let failing = client::Client::in_process(tonic::service::Routes::default());
         let config = control::Config::new(types::TrustDomain::parse("cluster.local").unwrap());
-        let editor = control::Control::start(failing, config, &tasks::Supervisor::default()).editor();
+        let config_store = control::Control::start(failing, config, &tasks::Supervisor::default()).config_store();
         let [created, modified] = [10, 12].map(|revision| Revision::new(revision).unwrap());
         let current = Version { created, modified, generation: 2, lease: None };
         let route = Id::new(Kind::VirtualService, "default", "reviews");
-        roll_back(&editor, Author::Rollback("default/slo".to_owned()), &route, current, &mut record, 2100).await;
+        roll_back(&config_store, Author::Rollback("default/slo".to_owned()), &route, current, &mut record, 2100).await;
         assert!(record.rollout.contains("could not be"), "{}", record.rollout);
         assert!(is_candidate(&record, 2100));
     }

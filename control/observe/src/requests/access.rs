@@ -57,7 +57,7 @@ impl TapAccess {
         let Some((UserRole::Editor, name)) = self.user.as_ref().and_then(SpiffeId::user) else { return Ok(()) };
         let denied = || Status::permission_denied("an editor can tap only a Service of its namespaces: name one");
         let (_, namespace) = service_of_host(&self.service).ok_or_else(denied)?;
-        let grant = self.shared.clients.editor.get(&Id::new(Kind::EditorGrant, namespace, name), None).await;
+        let grant = self.shared.clients.config_store.get(&Id::new(Kind::EditorGrant, namespace, name), None).await;
         let grant = grant.map_err(|error| Status::unavailable(error.to_string()))?;
         grant.filter(|grant| grant.content.is_ok()).map(drop).ok_or_else(denied)
     }

@@ -383,7 +383,7 @@ impl Identity {
             .file()
             .filter(|file| file.is_file())
             .and_then(|file| JoinToken::from_file(file).ok())
-            .filter(|new| !new.reveal().is_empty());
+            .filter(|new| !new.expose_secret().is_empty());
         match request(&servers, &id, key, Attestation::Token(token.as_ref().unwrap_or(given))).await {
             Err(IdentityError::Rejected(status)) if status.code() == Code::Unauthenticated => {
                 Err(IdentityError::TokenRejected { file: given.file().map(ToOwned::to_owned), id: Box::new(id) })

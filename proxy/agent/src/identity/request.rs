@@ -62,7 +62,7 @@ pub(super) async fn request_reissue(
     let mut request = tonic::Request::new(IstioCertificateRequest { csr, metadata, validity_duration: 0 });
     if let Attestation::Token(token) = attestation {
         let mut bearer: MetadataValue<Ascii> =
-            format!("Bearer {}", token.reveal()).parse().map_err(|_| IdentityError::Token)?;
+            format!("Bearer {}", token.expose_secret()).parse().map_err(|_| IdentityError::Token)?;
         bearer.set_sensitive(true);
         request.metadata_mut().insert("authorization", bearer);
     }

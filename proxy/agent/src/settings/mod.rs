@@ -89,7 +89,7 @@ impl JoinToken {
         Ok(Self { file: Some(path.to_owned()), ..Self::new(&fs::read_to_string(path)?) })
     }
 
-    pub(crate) fn reveal(&self) -> &str {
+    pub(crate) fn expose_secret(&self) -> &str {
         &self.secret
     }
 
@@ -500,7 +500,7 @@ mod tests {
     fn a_token_is_never_printed() {
         let config = Config { token: Some(JoinToken::new(" s3cret\n")), ..Config::default() };
         assert!(!format!("{config:?}").contains("s3cret"));
-        assert_eq!(config.token.expect("set").reveal(), "s3cret");
+        assert_eq!(config.token.expect("set").expose_secret(), "s3cret");
     }
 
     #[test]

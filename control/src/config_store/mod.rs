@@ -1,4 +1,4 @@
-//! The one write path of the configuration: [`Editor::commit`].
+//! The one write path of the configuration: [`ConfigStore::commit`].
 //!
 //! Owns: every write below `/mesh/config/`, for administrators, registration, federation and rollbacks alike.
 //! In:   typed changes, their author, and a [`Mode`].
@@ -86,7 +86,7 @@ pub struct Outcome {
 
 /// Validates and stores changes of the configuration. Clones share one queue of strict commits.
 #[derive(Clone, Debug)]
-pub struct Editor {
+pub struct ConfigStore {
     client: Client,
     cipher: Cipher,
     /// Maximum number of comparisons, and of operations, in one transaction of the store.
@@ -97,7 +97,7 @@ pub struct Editor {
     known: Arc<Mutex<Option<Arc<Dependents>>>>,
 }
 
-impl Editor {
+impl ConfigStore {
     pub(crate) fn new(source: &source::Source, txn_ops_max: usize) -> Self {
         Self {
             client: source.client.clone(),

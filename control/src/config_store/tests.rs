@@ -7,12 +7,12 @@ use resources::{Owner, Resource};
 use super::*;
 use crate::testing::Store;
 
-fn start() -> (Store, Editor) {
+fn start() -> (Store, ConfigStore) {
     let store = Store::new();
     let source = store.source();
-    let editor = Editor::new(&source, 128);
+    let config_store = ConfigStore::new(&source, 128);
     tokio::spawn(source.watch());
-    (store, editor)
+    (store, config_store)
 }
 
 fn controller() -> Author {
@@ -30,43 +30,43 @@ fn route(name: &str, status: u32) -> Resource {
         .resource
 }
 
-async fn put(editor: &Editor, resource: &Resource, author: Author, mode: Mode) -> Outcome {
-    editor.commit(vec![Change::put(resource.clone())], author, mode).await.expect("the store responds")
+async fn put(config_store: &ConfigStore, resource: &Resource, author: Author, mode: Mode) -> Outcome {
+    config_store.commit(vec![Change::put(resource.clone())], author, mode).await.expect("the store responds")
 }
 
-async fn stored(editor: &Editor, resource: &Resource) -> Record {
-    editor.get(&resource.id, None).await.expect("the store responds").expect("it exists")
+async fn stored(config_store: &ConfigStore, resource: &Resource) -> Record {
+    config_store.get(&resource.id, None).await.expect("the store responds").expect("it exists")
 }
 
 #[tokio::test]
 async fn an_invalid_object_is_marked_and_keeps_its_last_valid_version() {
-    let (store, editor) = start();
+    let (store, config_store) = start();
     let valid = route("a", 200);
-    put(&editor, &valid, controller(), Mode::PER_OBJECT).await;
+    put(&config_store, &valid, controller(), Mode::PER_OBJECT).await;
 
     let changes = vec![Change::put(route("a", 7)), Change::put(route("b", 200))];
-    let outcome = editor.commit(changes.clone(), controller(), Mode::PER_OBJECT).await.unwrap();
+    let outcome = config_store.commit(changes.clone(), controller(), Mode::PER_OBJECT).await.unwrap();
     assert_eq!((outcome.problems.len(), outcome.changes.len()), (1, 1), "the other object is stored: {outcome:?}");
-    let marked = stored(&editor, &valid).await;
+    let marked = stored(&config_store, &valid).await;
     assert!(marked.status.rejected[0].starts_with("spec.http[0].directResponse.status"), "{marked:?}");
     assert_eq!((marked.content.unwrap(), marked.version.generation), (valid.clone(), 2));
 
     let revision = store.revision();
-    editor.commit(changes, controller(), Mode::PER_OBJECT).await.unwrap();
+    config_store.commit(changes, controller(), Mode::PER_OBJECT).await.unwrap();
     assert_eq!(store.revision(), revision, "an idle controller writes nothing");
-    put(&editor, &valid, controller(), Mode::PER_OBJECT).await;
-    assert!(stored(&editor, &valid).await.status.rejected.is_empty());
+    put(&config_store, &valid, controller(), Mode::PER_OBJECT).await;
+    assert!(stored(&config_store, &valid).await.status.rejected.is_empty());
 }
 
 #[tokio::test]
 async fn of_objects_that_were_never_valid_only_policies_fail_closed() {
-    let (_, editor) = start();
+    let (_, config_store) = start();
     let policy = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: p}, \
                   spec: {action: DENY, rules: [{from: [{source: {ipBlocks: [nonsense]}}]}]}}";
     for (resource, is_enforced) in [(read(policy).remove(0).resource, true), (route("a", 7), false)] {
-        let revision = put(&editor, &resource, controller(), Mode::PER_OBJECT).await.revision;
-        assert!(stored(&editor, &resource).await.content.is_err());
-        let compiled = editor.compiled_at(revision).await.expect("compiled");
+        let revision = put(&config_store, &resource, controller(), Mode::PER_OBJECT).await.revision;
+        assert!(stored(&config_store, &resource).await.content.is_err());
+        let compiled = config_store.compiled_at(revision).await.expect("compiled");
         let enforced = compiled.snapshot.get(&resource.id);
         assert_eq!(enforced.is_some(), is_enforced, "{}", resource.id);
         assert!(enforced.is_none_or(|enforced| enforced.resource != resource));
@@ -75,7 +75,7 @@ async fn of_objects_that_were_never_valid_only_policies_fail_closed() {
 
 #[tokio::test]
 async fn no_author_overwrites_what_another_owns() {
-    let (_, editor) = start();
+    let (_, config_store) = start();
     let workload = Author::Workload("spiffe://cluster.local/ns/default/sa/a".to_owned());
     for (name, first, second, is_allowed) in [
         ("a", controller(), administrator(), false),
@@ -84,39 +84,40 @@ async fn no_author_overwrites_what_another_owns() {
         ("d", workload, administrator(), true),
         ("e", administrator(), Author::Rollback("default/slo".to_owned()), true),
     ] {
-        put(&editor, &route(name, 200), first.clone(), Mode::PER_OBJECT).await;
+        put(&config_store, &route(name, 200), first.clone(), Mode::PER_OBJECT).await;
         assert_eq!(
-            put(&editor, &route(name, 201), second.clone(), Mode::STRICT).await.problems.is_empty(),
+            put(&config_store, &route(name, 201), second.clone(), Mode::STRICT).await.problems.is_empty(),
             is_allowed,
             "{name}"
         );
         let owner: Owner = if is_allowed { second.owner() } else { first.owner() };
-        assert_eq!(stored(&editor, &route(name, 200)).await.owner(), owner, "{name}");
-        let deleted = editor.commit(vec![Change::delete(&route(name, 200).id)], second, Mode::STRICT).await.unwrap();
+        assert_eq!(stored(&config_store, &route(name, 200)).await.owner(), owner, "{name}");
+        let deleted =
+            config_store.commit(vec![Change::delete(&route(name, 200).id)], second, Mode::STRICT).await.unwrap();
         assert_eq!(deleted.problems.is_empty(), is_allowed, "{name}");
     }
 }
 
 #[tokio::test]
 async fn a_change_of_a_stale_revision_is_rejected() {
-    let (_, editor) = start();
-    let seen = put(&editor, &route("a", 200), administrator(), Mode::STRICT).await.revision;
-    put(&editor, &route("a", 201), administrator(), Mode::STRICT).await;
+    let (_, config_store) = start();
+    let seen = put(&config_store, &route("a", 200), administrator(), Mode::STRICT).await.revision;
+    put(&config_store, &route("a", 201), administrator(), Mode::STRICT).await;
     for expected in [seen, None] {
         let change = Change::put(route("a", 202)).if_revision(expected);
-        let outcome = editor.commit(vec![change], administrator(), Mode::STRICT).await.unwrap();
+        let outcome = config_store.commit(vec![change], administrator(), Mode::STRICT).await.unwrap();
         assert_eq!((outcome.revision, &*outcome.problems[0].field), (None, "metadata.resourceVersion"));
     }
 }
 
 #[tokio::test]
 async fn a_deposed_leader_changes_nothing() {
-    let (store, editor) = start();
+    let (store, config_store) = start();
     let locked = store.client().put(Put::new("/lock", "")).await.unwrap().revision;
     let mode = Mode::PerObject { fence: vec![Compare::mod_revision("/lock").equal(locked.get())] };
-    assert!(put(&editor, &route("a", 200), controller(), mode.clone()).await.revision.is_some());
+    assert!(put(&config_store, &route("a", 200), controller(), mode.clone()).await.revision.is_some());
     store.client().put(Put::new("/lock", "")).await.unwrap();
-    let rejected = editor.commit(vec![Change::put(route("a", 201))], controller(), mode).await;
+    let rejected = config_store.commit(vec![Change::put(route("a", 201))], controller(), mode).await;
     assert!(matches!(rejected, Err(ClientError::Rejected { code: Code::FailedPrecondition, .. })), "{rejected:?}");
-    assert_eq!(stored(&editor, &route("a", 200)).await.content.unwrap(), route("a", 200));
+    assert_eq!(stored(&config_store, &route("a", 200)).await.content.unwrap(), route("a", 200));
 }

@@ -22,7 +22,7 @@ pub(crate) async fn run(core: Arc<Core>, identity: Identity) {
     loop {
         // The applied state may be older than the last change of this member's record.
         let outcome =
-            if core.wait_for_read_index().await.is_ok() { announce(&core, &identity).await } else { Err(None) };
+            if core.wait_for_read_index().await.is_ok() { publish(&core, &identity).await } else { Err(None) };
         match outcome {
             Ok(()) => return,
             Err(Some(error @ ChangeError::NameTaken { .. })) => {
@@ -41,7 +41,7 @@ pub(crate) async fn run(core: Arc<Core>, identity: Identity) {
 }
 
 /// Updates this member's record if it differs. The error is `None` if this member is not in the applied membership.
-pub(crate) async fn announce(core: &Core, identity: &Identity) -> Result<(), Option<ChangeError>> {
+pub(crate) async fn publish(core: &Core, identity: &Identity) -> Result<(), Option<ChangeError>> {
     let members = core.raft.members();
     let known = members.iter().find(|member| member.id == core.member).ok_or(None)?;
     let node = current_node(core, identity, &known.node);
