@@ -114,6 +114,7 @@ pub(crate) async fn run() -> ExitCode {
         Err(failure) => {
             // If standard error is closed, only the exit code is left.
             let _ = write!(io::stderr(), "{failure}");
+            failure.exit.raise_signal();
             ExitCode::from(failure.exit.code())
         }
     }

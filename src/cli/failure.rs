@@ -1,6 +1,7 @@
 //! How a command fails: the error, a hint what to do, and etcdctl's exit code.
 
 use client::ClientError;
+use rustix::process::{DumpableBehavior, getpid, set_dumpable_behavior};
 use std::{fmt, io, path::Path};
 
 /// etcdctl's exit codes.
@@ -22,6 +23,8 @@ pub(crate) enum Exit {
     BadArgs,
     /// The exit code of a command that was run, such as by `lock`.
     Command(u8),
+    /// This signal has killed the program of `run`.
+    Signal(u8),
 }
 
 impl Exit {
@@ -36,6 +39,20 @@ impl Exit {
             Self::Io => 6,
             Self::BadArgs => 128,
             Self::Command(code) => code,
+            // As in a shell.
+            Self::Signal(number) => number.saturating_add(128),
+        }
+    }
+
+    /// Kills this process by the signal that has killed its program. Only then does Ctrl-C end a shell's loop, and only then is SIGTERM
+    /// a clean stop for systemd. It returns for any other exit, for a real-time signal, and in an init process, which cannot kill itself.
+    pub(crate) fn raise_signal(self) {
+        if let Self::Signal(number) = self
+            && !getpid().is_init()
+            // A core dump would contain the sidecar's key.
+            && set_dumpable_behavior(DumpableBehavior::NotDumpable).is_ok()
+        {
+            let _unknown = signal_hook::low_level::emulate_default_handler(number.into());
         }
     }
 }

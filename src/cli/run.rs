@@ -73,6 +73,12 @@ pub(crate) struct Args {
     /// Let callers also reach a --port that the program binds to 127.0.0.1 only
     #[arg(long)]
     publish_loopback: bool,
+    /// TCP and UDP ports on this host's 127.0.0.1 that the program may reach, such as that of a local database
+    #[arg(long, value_name = "PORT,…", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
+    allow_host_loopback: Vec<u16>,
+    /// If the program daemonizes, run until the daemon exits [default: only with a --port or --udp-port]
+    #[arg(long)]
+    wait_for_daemon: bool,
     /// Protocol of the ports; auto takes that of the Service, or else uses protocol detection
     #[arg(long, default_value = "auto", value_parser = InboundPort::PROTOCOLS)]
     protocol: String,
@@ -197,15 +203,22 @@ impl Args {
         let mut variables = if has_namespace { Vec::new() } else { proxy_variables(http_outbound) };
         variables.extend(with_api.map(|network| ("SPIFFE_ENDPOINT_SOCKET", network.workload_api_endpoint())));
         let start_timeout = Some(self.start_timeout).filter(|limit| !limit.is_zero());
-        let launch = Launch { command: &self.command, variables: &variables, start_timeout };
+        let launch = Launch {
+            command: &self.command,
+            variables: &variables,
+            start_timeout,
+            waits_for_daemon: self.wait_for_daemon,
+        };
         let status = Box::pin(host::renewing(host, capture::run(config, launch, network))).await;
         match status.map_err(|error| Failure::error(types::error_chain(error.as_ref())))? {
             Some(status) if status.success() => Ok(()),
-            // As in a shell.
             Some(status) => {
-                let code = status.code().or(status.signal().map(|signal| 128 + signal));
-                let code = code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX);
-                Err(Failure::already_printed(Exit::Command(code)))
+                let byte = |number: i32| u8::try_from(number).unwrap_or(u8::MAX);
+                let exit = match status.signal() {
+                    Some(signal) => Exit::Signal(byte(signal)),
+                    None => Exit::Command(status.code().map_or(u8::MAX, byte)),
+                };
+                Err(Failure::already_printed(exit))
             }
             None => Err(Failure::new(Exit::Interrupted, "stopped before the program was started")),
         }
@@ -308,6 +321,7 @@ impl Args {
             workers,
             preferred_addresses: &preferred,
             hidden: &hidden,
+            host_loopback_ports: &self.allow_host_loopback,
         };
         match NetworkNamespace::open(&settings).await {
             Ok(mut network) => {

@@ -96,8 +96,11 @@ impl Workload {
             }
         };
         let source = IpAddr::from(source.unwrap_or(route.source));
-        let public = [&route.destination].into_iter().chain(&route.other_destinations).map(|ip| (source, (*ip).into()));
-        let public: Vec<_> = public.chain(route.ipv6.map(|v6| (v6.source.into(), v6.destination.into()))).collect();
+        let with_source = |destination: IpAddr| {
+            Some((if destination.is_ipv4() { source } else { route.ipv6?.source.into() }, destination))
+        };
+        let public = [route.destination.into()].into_iter().chain(route.other_destinations.iter().copied());
+        let public: Vec<_> = public.chain(route.ipv6.map(|v6| v6.destination.into())).filter_map(with_source).collect();
         match self.connect_to_any(&public, port, route.mark).await {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
             connected => return connected,

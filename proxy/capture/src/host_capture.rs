@@ -161,7 +161,13 @@ fn open_outbound(config: &mut Config, uid: u32) -> anyhow::Result<Outbound> {
     udp.set_nonblocking(true)?;
     tcp.set_nonblocking(true)?;
     let outbound = Outbound { uid, port, dns_udp: udp.local_addr()?.port(), dns_tcp: tcp.local_addr()?.port() };
-    config.capture = Some(Arc::new(Capture { connections, dns_udp: Some(udp), dns_tcp: tcp, sockets: None }));
+    config.capture = Some(Arc::new(Capture {
+        connections,
+        dns_udp: Some(udp),
+        dns_tcp: tcp,
+        sockets: None,
+        host_loopback_ports: Vec::new(),
+    }));
     Ok(outbound)
 }
 

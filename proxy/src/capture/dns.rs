@@ -157,7 +157,8 @@ fn local_response(
     response.to_vec().ok()
 }
 
-/// Sends a query to `server`. Without one, or for an address of the application's own namespace, to the system's servers.
+/// Sends a query to `server`. Without one, for an address of the application's own namespace, and for a server that resolv.conf no longer
+/// names, to the system's servers.
 async fn forward(
     egress: &Egress,
     query: &[u8],
@@ -173,10 +174,11 @@ async fn forward(
             DnsTransport::Tcp => query_tcp(server, query).await,
         }
     };
-    let system = egress.state.resolver.servers();
+    let resolver = &egress.state.resolver;
+    let system = resolver.servers();
     let servers = match server {
         Some(server) if system.contains(&server) => vec![server],
-        Some(server) if !server.ip().is_loopback() && server.ip() != NAME_SERVER => {
+        Some(server) if !server.ip().is_loopback() && server.ip() != NAME_SERVER && !resolver.was_server(server) => {
             let client = (Ipv4Addr::UNSPECIFIED, 0).into();
             let allowed = Box::pin(egress.datagram_target(client, server, None)).await;
             return send_to(allowed.ok_or(io::ErrorKind::PermissionDenied)?, Duration::ZERO).await;

@@ -9,7 +9,7 @@
 
 use std::{
     collections::HashSet,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -55,6 +55,8 @@ pub(crate) struct DynamicForwardProxy {
     resolver: Resolver,
     builder: ClusterBuilder,
     allows_loopback: bool,
+    /// The ports of 127.0.0.1 that are allowed in any case.
+    loopback_ports: Vec<u16>,
     /// By cluster, authority, and whether the request may reach loopback.
     known: Cache<(Arc<str>, String, bool), CachedHost>,
     /// The hosts that telemetry names.
@@ -73,7 +75,9 @@ struct CachedHost {
 impl DynamicForwardProxy {
     pub(crate) fn new(resolver: Resolver, builder: ClusterBuilder, config: &Config) -> Self {
         let known = Cache::new(config.limits.requested_hosts_max);
-        Self { resolver, builder, allows_loopback: config.passes_through_to_loopback(), known, named: Mutex::default() }
+        let allows_loopback = config.passes_through_to_loopback();
+        let loopback_ports = config.capture.iter().flat_map(|capture| capture.host_loopback_ports.clone()).collect();
+        Self { resolver, builder, allows_loopback, loopback_ports, known, named: Mutex::default() }
     }
 
     /// The cluster of the host that `authority` names. `own` is the address where the proxy received the request.
@@ -107,7 +111,9 @@ impl DynamicForwardProxy {
         if endpoints.iter().any(|endpoint| is_own(endpoint.address, own)) {
             return Err(HostFailure::Loop(own));
         }
-        if !allows_loopback && endpoints.iter().any(|endpoint| is_on_loopback(endpoint.address.ip())) {
+        let is_named = |ip: IpAddr| ip == Ipv4Addr::LOCALHOST && self.loopback_ports.contains(&port);
+        let mut addresses = endpoints.iter().map(|endpoint| endpoint.address.ip());
+        if !allows_loopback && addresses.any(|ip| is_on_loopback(ip) && !is_named(ip)) {
             return Err(HostFailure::Loopback(host.to_owned()));
         }
         let named = ClusterConfig {

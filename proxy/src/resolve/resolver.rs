@@ -2,12 +2,14 @@
 //!
 //! - Only NXDOMAIN or an empty response means that a name has no address. Every other problem is a failure.
 //! - Short names are expanded as the system does it, by `search` and `ndots` of resolv.conf.
+//! - A change of resolv.conf takes effect within a second.
 //! - Nothing is cached here. The caller decides how long it caches a response.
 
 use std::{
+    fs,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use hickory_resolver::{
@@ -18,8 +20,9 @@ use hickory_resolver::{
         ProtoError,
         rr::{Name, RecordType},
     },
-    system_conf::read_system_conf,
+    system_conf::{parse_resolv_conf, read_system_conf},
 };
+use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::timeout};
 use xds::Family;
 
@@ -27,17 +30,36 @@ use xds::Family;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Concurrent lookups of all clusters; more wait.
 const LOOKUPS_MAX: usize = 32;
+const RESOLV_CONF: &str = "/etc/resolv.conf";
+/// How often a resolver in use reads that file.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Looks up DNS names. Clones share one resolver.
 #[derive(Clone)]
 pub(crate) struct Resolver(Arc<Inner>);
 
 struct Inner {
+    current: Mutex<LoadedConfig>,
+    /// Whether it follows resolv.conf.
+    is_system: bool,
+    /// The DNS servers at the start.
+    initial_servers: Vec<SocketAddr>,
+    slots: Semaphore,
+}
+
+struct LoadedConfig {
+    stub: Arc<StubResolver>,
+    /// The content of resolv.conf, and when it was read.
+    text: Vec<u8>,
+    read_at: Instant,
+}
+
+/// A resolver with one configuration.
+struct StubResolver {
     dns: TokioResolver,
     search: Vec<Name>,
     /// A name with at least this many dots is tried unchanged first.
     ndots: usize,
-    slots: Semaphore,
     /// The DNS servers, in order.
     servers: Vec<SocketAddr>,
 }
@@ -65,12 +87,12 @@ pub(super) enum LookupFailure {
 type Lookup = Result<DnsResponse, LookupFailure>;
 
 impl Resolver {
-    /// Uses `server`, or the servers of the system's resolv.conf, which is read once.
+    /// Uses `server`, or the servers of the system's resolv.conf.
     ///
     /// # Errors
     /// The resolver cannot be created.
     pub(crate) fn new(server: Option<SocketAddr>) -> Result<Self, NetError> {
-        let (config, mut options) = match server {
+        let (config, options) = match server {
             Some(server) => (only(server), ResolverOpts::default()),
             None => read_system_conf().unwrap_or_else(|error| {
                 // The C library does the same.
@@ -78,18 +100,41 @@ impl Resolver {
                 (only(SocketAddr::from((Ipv4Addr::LOCALHOST, 53))), ResolverOpts::default())
             }),
         };
-        options.cache_size = 0;
-        let search = config.search().to_vec();
-        let ndots = options.ndots;
-        let servers = config.name_servers().iter().filter_map(address).collect();
-        let provider = TokioRuntimeProvider::default();
-        let dns = TokioResolver::builder_with_config(config, provider).with_options(options).build()?;
-        Ok(Self(Arc::new(Inner { dns, search, ndots, slots: Semaphore::new(LOOKUPS_MAX), servers })))
+        let stub = Arc::new(StubResolver::new(config, options)?);
+        Ok(Self(Arc::new(Inner {
+            initial_servers: stub.servers.clone(),
+            current: Mutex::new(LoadedConfig { stub, text: Vec::new(), read_at: Instant::now() }),
+            is_system: server.is_none(),
+            slots: Semaphore::new(LOOKUPS_MAX),
+        })))
+    }
+
+    /// The resolver of the latest valid resolv.conf.
+    fn stub(&self) -> Arc<StubResolver> {
+        let mut current = self.0.current.lock();
+        if self.0.is_system && current.read_at.elapsed() >= RELOAD_INTERVAL {
+            current.read_at = Instant::now();
+            if let Ok(text) = fs::read(RESOLV_CONF)
+                && text != current.text
+                && let Ok((config, options)) = parse_resolv_conf(&text)
+                && !config.name_servers().is_empty()
+                && let Ok(stub) = StubResolver::new(config, options)
+            {
+                current.stub = Arc::new(stub);
+                current.text = text;
+            }
+        }
+        current.stub.clone()
     }
 
     /// The DNS servers that are queried, in order.
     pub(crate) fn servers(&self) -> Vec<SocketAddr> {
-        self.0.servers.clone()
+        self.stub().servers.clone()
+    }
+
+    /// Whether it was one of the servers when the proxy started. An application's copy of resolv.conf may still name it.
+    pub(crate) fn was_server(&self, address: SocketAddr) -> bool {
+        self.0.initial_servers.contains(&address)
     }
 
     /// Whether a name has this address now.
@@ -101,11 +146,23 @@ impl Resolver {
     /// Looks up the addresses of a name. The timeout starts when the lookup does.
     pub(super) async fn lookup(&self, host: &str, family: Family) -> Lookup {
         let _slot = self.0.slots.acquire().await;
-        timeout(LOOKUP_TIMEOUT, self.search(host, family)).await.map_err(|_| LookupFailure::Timeout)?
+        timeout(LOOKUP_TIMEOUT, self.stub().search(host, family)).await.map_err(|_| LookupFailure::Timeout)?
+    }
+}
+
+impl StubResolver {
+    fn new(config: ResolverConfig, mut options: ResolverOpts) -> Result<Self, NetError> {
+        options.cache_size = 0;
+        let search = config.search().to_vec();
+        let ndots = options.ndots;
+        let servers = config.name_servers().iter().filter_map(address).collect();
+        let provider = TokioRuntimeProvider::default();
+        let dns = TokioResolver::builder_with_config(config, provider).with_options(options).build()?;
+        Ok(Self { dns, search, ndots, servers })
     }
 
     async fn search(&self, host: &str, family: Family) -> Lookup {
-        for name in candidates(host, &self.0.search, self.0.ndots)? {
+        for name in candidates(host, &self.search, self.ndots)? {
             match self.family(&name, family).await? {
                 DnsResponse::NoRecords => {}
                 found @ DnsResponse::Addresses(..) => return Ok(found),
@@ -136,7 +193,7 @@ impl Resolver {
     }
 
     async fn query(&self, name: &Name, kind: RecordType) -> Lookup {
-        let lookup = match self.0.dns.lookup(name.clone(), kind).await {
+        let lookup = match self.dns.lookup(name.clone(), kind).await {
             Ok(lookup) => lookup,
             Err(NetError::Dns(DnsError::NoRecordsFound(_))) => return Ok(DnsResponse::NoRecords),
             Err(error) => return Err(error.into()),

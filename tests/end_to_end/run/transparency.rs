@@ -254,6 +254,97 @@ async fn a_program_has_the_address_of_its_host_and_all_ports() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_binds_and_pings_ipv4_and_ipv6_addresses() {
+    let Some([mut host, other]) = Host::several(User::Root) else { return };
+    host.start("server", "meshstore server");
+    let add =
+        |address| format!("ip address add {address}/64 dev $(ip -o route show 10.0.0.0/24 | cut -d' ' -f3) nodad");
+    let has_ipv6 = host.run(&add("fd00::1")).await.is_ok() && other.run(&add("fd00::2")).await.is_ok();
+    let ping = |address: &str, seconds: u8| {
+        format!("meshstore run --service shop -- busybox ping -c 1 -W {seconds} {address} > /dev/null; echo $?")
+    };
+    host.expect(&ping("10.0.0.2", 10), "0").await;
+    assert_eq!(host.run(&ping("10.0.0.3", 1)).await.unwrap().trim(), "1");
+    if has_ipv6 {
+        host.expect(&ping("fd00::2", 10), "0").await;
+        assert_eq!(host.run(&ping("fd00::3", 1)).await.unwrap().trim(), "1");
+        host.serve("six", "--port 8002 -- python3 -m http.server --bind fd00::1 8002").await;
+        host.expect("meshstore run --service shop -- curl -so /dev/null -w '%{http_code}' http://six:8002/", "200")
+            .await;
+    }
+    host.apply(REGISTRY_ONLY).await;
+    host.expect(&ping("10.0.0.2", 1), "1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_reaches_only_the_allowed_ports_of_its_hosts_loopback() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.start("outside", "python3 transparency.py serve");
+    let call = "python3 transparency.py call 127.0.0.1 addresses server_resets half_close refused datagrams";
+    host.expect(&format!("{call} | wc -l"), "5").await;
+    let run = "meshstore run --service shop --allow-host-loopback 7001,7003,7004 --";
+    host.expect(&format!("{run} {call}"), host.run(call).await.unwrap().trim()).await;
+    assert_eq!(host.run(&format!("{run} curl -s 127.0.0.1:7002; echo $?")).await.unwrap().trim(), "7");
+}
+
+/// Prints how its command has ended, and the first notification on an abstract socket.
+const PARENT: &str = "import os, socket, subprocess, sys
+notifications = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+notifications.bind('\\0notify')
+child = subprocess.Popen(sys.argv[1:], env={**os.environ, 'NOTIFY_SOCKET': '@notify'})
+print(child.wait(), notifications.recv(99, socket.MSG_DONTWAIT).decode())
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_supervisor_sees_the_signal_and_the_daemon_of_a_program() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.write("parent.py", PARENT);
+    let run = "python3 parent.py meshstore run --service shop";
+    host.expect(&format!("{run} -- sh -c 'sleep 1; kill -TERM $$'"), "-15 READY=1").await;
+    let daemonize = "setsid --fork sh -c 'sleep 2; echo finished'";
+    host.expect(&format!("{run} --wait-for-daemon -- {daemonize}"), "finished\n0 READY=1").await;
+}
+
+const REGISTRY_ONLY: &str = "{apiVersion: networking.istio.io/v1, kind: Sidecar, metadata: {name: default},
+ spec: {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}}";
+
+/// Responds to each query with this address, at port 53 of the same.
+const NAME_SERVER: &str = "import socket, sys
+udp = socket.socket(type=socket.SOCK_DGRAM)
+udp.bind((sys.argv[1], 53))
+while True:
+    query, client = udp.recvfrom(512)
+    record = bytes.fromhex('c00c00010001000000000004') + socket.inet_aton(sys.argv[1])
+    udp.sendto(query[:2] + bytes.fromhex('81800001000100000000') + query[12:] + record, client)
+";
+
+/// Changes the host's DNS server after its first lookup, and waits until it gets the response of the new one.
+const CHANGES_RESOLV_CONF: &str = "import socket, time
+print(socket.gethostbyname('www.example.'))
+open('resolv.conf', 'w').write('nameserver 10.0.0.2')
+while (address := socket.gethostbyname('www.example.')) != '10.0.0.2':
+    time.sleep(0.1)
+print(address)
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_follows_a_change_of_the_hosts_dns_server() {
+    let Some(mut hosts) = Host::several::<2>(User::Root) else { return };
+    for (host, address) in hosts.iter_mut().zip(["10.0.0.1", "10.0.0.2"]) {
+        host.write("name_server.py", NAME_SERVER);
+        host.start("dns", &format!("python3 name_server.py {address}"));
+    }
+    let [host, _] = &mut hosts;
+    host.start("server", "meshstore server");
+    host.write("change.py", CHANGES_RESOLV_CONF);
+    let configure = "echo nameserver 10.0.0.1 > resolv.conf && mount --bind resolv.conf /etc/resolv.conf";
+    let run = format!("unshare --mount sh -c '{configure} && meshstore run --service shop -- python3 change.py'");
+    host.expect(&run, "10.0.0.1\n10.0.0.2").await;
+}
+
 /// Sends datagrams, and prints when the first gets a response and when none does any more.
 const DATAGRAMS: &str = "import socket, time
 udp = socket.socket(type=socket.SOCK_DGRAM)
@@ -277,7 +368,7 @@ async fn the_egress_policy_ends_a_udp_flow() {
     host.write("datagrams.py", DATAGRAMS);
     host.start("sender", "meshstore run --service shop -- python3 datagrams.py");
     harness::eventually("a response", || async { host.log("sender").contains("passes").then_some(()) }).await;
-    host.apply("{apiVersion: networking.istio.io/v1, kind: Sidecar, metadata: {name: default}, spec: {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}}").await;
+    host.apply(REGISTRY_ONLY).await;
     harness::eventually("no response", || async { host.log("sender").contains("blocked").then_some(()) }).await;
 }
 

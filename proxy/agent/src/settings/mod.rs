@@ -158,6 +158,8 @@ pub struct Capture {
     pub dns_tcp: StdListener,
     /// Gives sockets for connections to an application that has its own network namespace.
     pub sockets: Option<mpsc::Sender<SocketRequest>>,
+    /// The ports of the host's 127.0.0.1 that such an application may reach.
+    pub host_loopback_ports: Vec<u16>,
 }
 
 /// How the proxy reaches an application that does not know of it, so that callers look as remote as they are.
@@ -168,7 +170,7 @@ pub struct AppRoute {
     /// An address of the application's network namespace, other than 127.0.0.1.
     pub destination: Ipv4Addr,
     /// More addresses on which the application may listen instead.
-    pub other_destinations: Vec<Ipv4Addr>,
+    pub other_destinations: Vec<IpAddr>,
     /// For an application that listens on IPv6 only.
     pub ipv6: Option<AppRouteV6>,
     /// The packet mark by which capture rules recognize these connections.

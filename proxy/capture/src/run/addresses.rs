@@ -1,7 +1,10 @@
 //! The addresses of an application's network namespace. They are those of the host, so that the application can listen where it would
 //! without the mesh, and advertise an address that others can reach.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
 
 use nix::ifaddrs::getifaddrs;
 
@@ -26,6 +29,15 @@ pub(super) fn of_host(preferred: &[IpAddr]) -> Vec<Ipv4Addr> {
     addresses.dedup();
     addresses.truncate(ADDRESSES_MAX);
     if addresses.is_empty() { vec![FALLBACK] } else { addresses }
+}
+
+/// The host's IPv6 addresses of global scope. With one, it reaches at least its own networks, also without a default route.
+pub(super) fn ipv6_of_host() -> Vec<Ipv6Addr> {
+    let interfaces = getifaddrs().into_iter().flatten();
+    let all = interfaces.filter_map(|interface| Some(interface.address?.as_sockaddr_in6()?.ip()));
+    let is_global = |address: &Ipv6Addr| !address.is_loopback() && !address.is_unicast_link_local();
+    let distinct: BTreeSet<_> = all.filter(|address| is_global(address) && *address != OWN_V6).collect();
+    distinct.into_iter().take(ADDRESSES_MAX).collect()
 }
 
 /// An `/etc/hosts` in which the hostname has the address `own`. `None` unless the name is an alias of loopback, such as Debian's

@@ -1,12 +1,12 @@
 //! Holds back the SYN of each connection of an application until the proxy has connected to the server. So `connect` succeeds, fails or
 //! hangs as it would without the mesh.
 //!
-//! In:   SYN packets, which the kernel delivers by NFLOG and then drops.
+//! In:   SYN packets, which the kernel delivers by NFLOG and then drops. ICMP echo requests take the same path.
 //! Out:  the same SYN, marked so that it reaches the proxy's listener; or a reset, or an ICMP error.
 
 use std::{collections::HashSet, io, net::SocketAddr, os::fd::OwnedFd, sync::Arc};
 
-use etherparse::{NetSlice, SlicedPacket, TcpHeader, TransportSlice};
+use etherparse::{SlicedPacket, TcpHeader, TransportSlice};
 use proxy::{Egress, Handshake};
 use rustix::{
     io::Errno,
@@ -14,10 +14,16 @@ use rustix::{
 };
 use tokio::{net::UdpSocket, task::JoinSet};
 
-use super::{packets::PacketWriter, rules::LOG_GROUP};
+use super::{
+    echo::EchoRequest,
+    packets::{PacketWriter, addresses},
+    rules::LOG_GROUP,
+};
 
 /// Handshakes that wait for their server. More are accepted at once.
 const PENDING_MAX: usize = 4_096;
+/// Echo requests that wait for their reply. More are dropped.
+const ECHOES_MAX: usize = 512;
 /// A SYN may carry data (TCP Fast Open).
 const MESSAGE_BYTES_MAX: usize = 128 << 10;
 
@@ -58,7 +64,7 @@ pub(super) fn open_nflog() -> io::Result<OwnedFd> {
     }
 }
 
-/// Accepts, resets or drops each SYN.
+/// Accepts, resets or drops each SYN, and relays echo requests.
 ///
 /// # Errors
 /// The NFLOG socket cannot be read.
@@ -68,8 +74,10 @@ pub(super) async fn serve(log: OwnedFd, packets: Arc<PacketWriter>, egress: Egre
     let mut buffer = vec![0; MESSAGE_BYTES_MAX];
     let mut pending = HashSet::new();
     let mut decisions = JoinSet::<(Syn, Handshake)>::new();
+    let mut echoes = JoinSet::new();
     loop {
         tokio::select! {
+            Some(relayed) = echoes.join_next() => relayed?,
             Some(decided) = decisions.join_next() => {
                 let (syn, handshake) = decided?;
                 pending.remove(&(syn.client, syn.server));
@@ -81,6 +89,10 @@ pub(super) async fn serve(log: OwnedFd, packets: Arc<PacketWriter>, egress: Egre
                     Err(error) if Errno::from_io_error(&error) == Some(Errno::NOBUFS) => continue,
                     received => received?,
                 };
+                let requests = logged_packets(&buffer[..length]).filter_map(EchoRequest::parse);
+                for request in requests.take(ECHOES_MAX - echoes.len()) {
+                    echoes.spawn(request.relay(packets.clone(), egress.clone()));
+                }
                 for syn in logged_packets(&buffer[..length]).filter_map(Syn::parse) {
                     if pending.len() >= PENDING_MAX {
                         syn.finish(Handshake::Accept, &packets);
@@ -109,11 +121,7 @@ struct Syn {
 impl Syn {
     fn parse(packet: &[u8]) -> Option<Self> {
         let packet = SlicedPacket::from_ip(packet).ok()?;
-        let (source, destination) = match packet.net? {
-            NetSlice::Ipv4(ip) => (ip.header().source_addr().into(), ip.header().destination_addr().into()),
-            NetSlice::Ipv6(ip) => (ip.header().source_addr().into(), ip.header().destination_addr().into()),
-            NetSlice::Arp(_) => return None,
-        };
+        let (source, destination) = addresses(&packet)?;
         let TransportSlice::Tcp(tcp) = packet.transport? else { return None };
         Some(Self {
             client: SocketAddr::new(source, tcp.source_port()),

@@ -13,6 +13,7 @@
 
 mod addresses;
 mod datagrams;
+mod echo;
 mod handshakes;
 mod namespace_holder;
 mod network;
@@ -68,6 +69,8 @@ pub struct Launch<'a> {
     pub variables: &'a [(&'a str, String)],
     /// How long the proxy may take to get its certificate and its configuration. `None` for no limit.
     pub start_timeout: Option<Duration>,
+    /// Whether a daemon that it forks counts as the program, although it has no port.
+    pub waits_for_daemon: bool,
 }
 
 /// Runs the program with its proxy, until the program exits. With a `network`, the program runs in that namespace. Returns `None` if
@@ -111,8 +114,9 @@ pub async fn run(
                 program.registered.cancel();
             }
             // A client may leave a helper behind, such as a build daemon, that no process waits for.
-            let process =
-                ProgramProcess::new(child, network.as_ref().filter(|_| is_server).map(NetworkNamespace::identity));
+            let has_ports = is_server || network.as_ref().is_some_and(NetworkNamespace::has_udp_ports);
+            let netns = network.as_ref().map(NetworkNamespace::identity);
+            let process = ProgramProcess::new(child, netns, has_ports || launch.waits_for_daemon);
             supervise(process, &mut signals, &mut proxy, network.as_mut(), (&program, &stop)).await.map(Some)
         }
         Ok(None) => Ok(None),

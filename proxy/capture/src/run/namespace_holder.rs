@@ -46,11 +46,12 @@ pub(super) const READY_WITH_IPV6: &str = "ready with IPv6";
 pub(super) const IPV6_SOCKETS: &str = "IPv6 sockets";
 
 /// The `net.*` sysctls that operators tune for servers. A new network namespace starts with the kernel's defaults.
-const INHERITED_SYSCTLS: [&str; 8] = [
+const INHERITED_SYSCTLS: [&str; 9] = [
     "core/somaxconn",
     "ipv4/ip_local_port_range",
     "ipv4/ip_local_reserved_ports",
     "ipv4/ip_unprivileged_port_start",
+    "ipv4/ping_group_range",
     "ipv4/tcp_keepalive_intvl",
     "ipv4/tcp_keepalive_probes",
     "ipv4/tcp_keepalive_time",
@@ -82,9 +83,12 @@ pub struct Args {
     /// An empty directory for the socket of the Workload API, which the holder removes
     #[arg(long)]
     api_directory: PathBuf,
-    /// The host has IPv6 connectivity
-    #[arg(long)]
-    ipv6: bool,
+    /// An IPv6 address of the namespace, if the host has IPv6 connectivity
+    #[arg(long = "ipv6-address")]
+    ipv6_addresses: Vec<Ipv6Addr>,
+    /// A port of the host's loopback that the application may reach
+    #[arg(long = "host-loopback-port")]
+    host_loopback_ports: Vec<u16>,
     /// A file or directory that the application must not read
     #[arg(long)]
     hide: Vec<PathBuf>,
@@ -132,19 +136,29 @@ fn transparent_socket(domain: Domain) -> io::Result<Socket> {
 
 /// Sets up the namespace. Returns the first message, with the file descriptors in the order in which `NetworkNamespace` takes them.
 fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
+    // A user namespace rejects the host's range, of which it has only this group.
+    let group = rustix::process::getgid().as_raw();
+    let _default = fs::write("/proc/sys/net/ipv4/ping_group_range", format!("{group} {group}"));
     for (path, value) in args.sysctl.iter().filter_map(|sysctl| sysctl.split_once('=')) {
         // In a container, `/proc/sys` may be read-only.
         let _default = fs::write(path, value);
     }
     let has_interface = run_with_input("ip", &["-batch", "-"], rules::INTERFACE_COMMANDS).is_ok();
     run_with_input("ip", &["-batch", "-"], &rules::ipv4_commands(&args.addresses, has_interface))?;
-    let has_ipv6 = match run_with_input("ip", &["-6", "-batch", "-"], &rules::ipv6_commands(args.ipv6)) {
-        Err(error) if args.ipv6 => return Err(error),
+    let has_ipv6_route = !args.ipv6_addresses.is_empty();
+    let has_ipv6 = match run_with_input("ip", &["-6", "-batch", "-"], &rules::ipv6_commands(&args.ipv6_addresses)) {
+        Err(error) if has_ipv6_route => return Err(error),
         added => added.is_ok(),
     };
     let name_servers = use_own_dns(&args.namespace, &args.cluster_domain)
         .context("cannot bind-mount the application's resolv.conf")?;
-    run_with_input("nft", &["-f", "-"], &rules::table(&args.addresses, &name_servers, args.ipv6))
+    let table = rules::Table {
+        addresses: &args.addresses,
+        ipv6_addresses: &args.ipv6_addresses,
+        name_servers: &name_servers,
+        host_loopback_ports: &args.host_loopback_ports,
+    };
+    run_with_input("nft", &["-f", "-"], &table.rules())
         .context("capture needs the kernel modules nft_tproxy, nft_socket, nft_limit, nft_log and nfnetlink_log")?;
     use_own_hostname(args.addresses[0]).context("cannot bind-mount the application's /etc/hosts")?;
     for path in &args.hide {
@@ -158,7 +172,7 @@ fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
         handshakes::open_nflog().context("cannot open the NFLOG socket")?,
     ];
     files.extend(listeners((Ipv4Addr::LOCALHOST, DNS_LISTENER_PORT).into(), 1)?);
-    let loopback_v6 = args.ipv6.then_some(IpAddr::from(Ipv6Addr::LOCALHOST));
+    let loopback_v6 = has_ipv6_route.then_some(IpAddr::from(Ipv6Addr::LOCALHOST));
     for loopback in [Ipv4Addr::LOCALHOST.into()].into_iter().chain(loopback_v6) {
         let address = SocketAddr::new(loopback, PROXY_PORT);
         let raw = Socket::new(Domain::for_address(address), Type::RAW.nonblocking(), Some(IPPROTO_RAW.into()))?;

@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::{IpAddr, Ipv4Addr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket},
     os::fd::{AsRawFd, OwnedFd},
     path::PathBuf,
     process::Stdio,
@@ -63,6 +63,8 @@ pub struct NetworkSettings<'a> {
     pub preferred_addresses: &'a [IpAddr],
     /// Files and directories that appear empty to the application.
     pub hidden: &'a [PathBuf],
+    /// The ports of the host's 127.0.0.1 that the application may reach.
+    pub host_loopback_ports: &'a [u16],
 }
 
 /// A network namespace without an external interface. Its holder removes it when this process exits.
@@ -77,6 +79,7 @@ pub struct NetworkNamespace {
     /// Whether it also has a user namespace, which an unprivileged user needs.
     has_user_namespace: bool,
     addresses: Vec<Ipv4Addr>,
+    ipv6_addresses: Vec<Ipv6Addr>,
     has_ipv6: bool,
     /// Where the application sees `files.api_directory`. The holder removes it, unless it is killed.
     api_mount_point: TempDir,
@@ -110,7 +113,8 @@ impl NetworkNamespace {
     }
 
     async fn start(settings: &NetworkSettings<'_>, has_user_namespace: bool) -> anyhow::Result<Self> {
-        let NetworkSettings { namespace, domain, workers, preferred_addresses, hidden } = *settings;
+        let NetworkSettings { namespace, domain, workers, preferred_addresses, hidden, host_loopback_ports } =
+            *settings;
         let (socket, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
         let mut command = Command::new("unshare");
         if has_user_namespace {
@@ -137,10 +141,9 @@ impl NetworkNamespace {
         command.args(addresses.iter().map(|address| format!("--address={address}")));
         let api_mount_point = tempfile::Builder::new().prefix("meshstore-run-").tempdir()?;
         command.arg("--api-directory").arg(api_mount_point.path());
-        let has_ipv6_route = has_ipv6_connectivity();
-        if has_ipv6_route {
-            command.arg("--ipv6");
-        }
+        let ipv6_addresses = addresses::ipv6_of_host();
+        command.args(ipv6_addresses.iter().map(|address| format!("--ipv6-address={address}")));
+        command.args(host_loopback_ports.iter().map(|port| format!("--host-loopback-port={port}")));
         // In a process group of its own, Ctrl-C does not reach it.
         command.stdin(theirs).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
         let mut holder = command.spawn().context("unshare, a program of util-linux, cannot be run")?;
@@ -166,8 +169,8 @@ impl NetworkNamespace {
             thread::spawn(move || io::copy(&mut errors, &mut io::stderr()));
         }
         let id = holder.id().context("the namespace holder has exited")?;
-        let files =
-            HolderFds::new(files, has_ipv6_route, requests).context("the namespace holder sent too few sockets")?;
+        let files = HolderFds::new(files, !ipv6_addresses.is_empty(), requests, host_loopback_ports)
+            .context("the namespace holder sent too few sockets")?;
         let identity = processes::netns_of(&id.to_string())?;
         Ok(Self {
             holder,
@@ -176,6 +179,7 @@ impl NetworkNamespace {
             identity,
             has_user_namespace,
             addresses,
+            ipv6_addresses,
             has_ipv6: text == READY_WITH_IPV6,
             api_mount_point,
             files,
@@ -192,6 +196,10 @@ impl NetworkNamespace {
         Ok(())
     }
 
+    pub(super) fn has_udp_ports(&self) -> bool {
+        !self.udp_ports.is_empty()
+    }
+
     /// The sockets for the proxy.
     pub fn capture(&self) -> Arc<Capture> {
         self.files.capture.clone()
@@ -199,10 +207,11 @@ impl NetworkNamespace {
 
     /// The route from the proxy to the application.
     pub fn route(&self, publishes_loopback: bool) -> AppRoute {
+        let other_ipv4 = self.addresses[1..].iter().copied().map(IpAddr::V4);
         AppRoute {
             source: CALLER,
             destination: self.addresses[0],
-            other_destinations: self.addresses[1..].to_vec(),
+            other_destinations: other_ipv4.chain(self.ipv6_addresses.iter().copied().map(IpAddr::V6)).collect(),
             ipv6: self.has_ipv6.then_some(AppRouteV6 { source: CALLER_V6, destination: OWN_V6 }),
             mark: Some(INBOUND_MARK),
             publishes_loopback,
@@ -324,7 +333,12 @@ fn forward_sockets(holder: &OwnedFd, ready: FirstSocketsSender, mut requests: mp
 
 impl HolderFds {
     /// Takes the file descriptors from the namespace holder's first message.
-    fn new(files: Vec<OwnedFd>, has_ipv6_route: bool, sockets: mpsc::Sender<SocketRequest>) -> Option<Self> {
+    fn new(
+        files: Vec<OwnedFd>,
+        has_ipv6_route: bool,
+        sockets: mpsc::Sender<SocketRequest>,
+        host_loopback_ports: &[u16],
+    ) -> Option<Self> {
         let mut files = files.into_iter();
         let directory = files.next()?;
         let api_directory = files.next()?;
@@ -336,8 +350,13 @@ impl HolderFds {
             packets.ipv6 = Some(files.next()?.into());
             datagrams.push(files.next()?.into());
         }
-        let capture =
-            Capture { connections: files.map(Into::into).collect(), dns_udp: None, dns_tcp, sockets: Some(sockets) };
+        let capture = Capture {
+            connections: files.map(Into::into).collect(),
+            dns_udp: None,
+            dns_tcp,
+            sockets: Some(sockets),
+            host_loopback_ports: host_loopback_ports.to_vec(),
+        };
         Some(Self { directory, api_directory, log, packets: Arc::new(packets), datagrams, capture: Arc::new(capture) })
     }
 }
@@ -354,11 +373,4 @@ async fn unshare_error(holder: &mut Child) -> anyhow::Error {
         "{text}: allow user namespaces (sysctl kernel.apparmor_restrict_unprivileged_userns=0 on Ubuntu), or run this \
          command as root"
     )
-}
-
-/// Whether this host has an IPv6 address of global scope.
-fn has_ipv6_connectivity() -> bool {
-    // The fourth column is the scope. A host without a default route still reaches its own networks.
-    let addresses = std::fs::read_to_string("/proc/self/net/if_inet6").unwrap_or_default();
-    addresses.lines().any(|line| line.split_whitespace().nth(3) == Some("00"))
 }

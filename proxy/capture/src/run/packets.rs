@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use etherparse::{
-    Icmpv4Type, Icmpv6Type, IpHeaders, PacketBuilder, PacketBuilderStep, TcpHeader, icmpv4::DestUnreachableHeader,
-    icmpv6::DestUnreachableCode,
+    IcmpEchoHeader, Icmpv4Type, Icmpv6Type, IpHeaders, NetSlice, PacketBuilder, PacketBuilderStep, SlicedPacket,
+    TcpHeader, icmpv4::DestUnreachableHeader, icmpv6::DestUnreachableCode,
 };
 use proxy::Unreachable;
 use socket2::Socket;
@@ -35,6 +35,10 @@ impl PacketWriter {
         }
     }
 
+    pub(super) fn echo_reply(&self, server: IpAddr, client: IpAddr, header: IcmpEchoHeader, payload: &[u8]) {
+        self.icmp(server, client, (Icmpv4Type::EchoReply(header), Icmpv6Type::EchoReply(header)), payload);
+    }
+
     /// Responds to a SYN with an ICMP error.
     pub(super) fn tcp_unreachable(&self, client: IpAddr, server: IpAddr, syn: TcpHeader, what: Unreachable) {
         let mut quoted = Vec::new();
@@ -59,12 +63,17 @@ impl PacketWriter {
             Unreachable::Host => (DestUnreachableHeader::Host, DestUnreachableCode::Address),
             Unreachable::Port => (DestUnreachableHeader::Port, DestUnreachableCode::Port),
         };
+        let message = (Icmpv4Type::DestinationUnreachable(v4), Icmpv6Type::DestinationUnreachable(v6));
+        self.icmp(server, client, message, quoted);
+    }
+
+    fn icmp(&self, server: IpAddr, client: IpAddr, (v4, v6): (Icmpv4Type, Icmpv6Type), payload: &[u8]) {
         let Some(ip) = ip(server, client) else { return };
         let mut packet = Vec::new();
         let written = if client.is_ipv4() {
-            ip.icmpv4(Icmpv4Type::DestinationUnreachable(v4)).write(&mut packet, quoted)
+            ip.icmpv4(v4).write(&mut packet, payload)
         } else {
-            ip.icmpv6(Icmpv6Type::DestinationUnreachable(v6)).write(&mut packet, quoted)
+            ip.icmpv6(v6).write(&mut packet, payload)
         };
         if written.is_ok() {
             self.send(&packet, client);
@@ -77,6 +86,15 @@ impl PacketWriter {
         if let Some(Err(error)) = socket.map(|socket| socket.send_to(packet, &SocketAddr::new(destination, 0).into())) {
             tracing::debug!(%destination, %error, "cannot pass a packet to the application");
         }
+    }
+}
+
+/// The source and the destination of a packet.
+pub(super) fn addresses(packet: &SlicedPacket<'_>) -> Option<(IpAddr, IpAddr)> {
+    match packet.net.as_ref()? {
+        NetSlice::Ipv4(ip) => Some((ip.header().source_addr().into(), ip.header().destination_addr().into())),
+        NetSlice::Ipv6(ip) => Some((ip.header().source_addr().into(), ip.header().destination_addr().into())),
+        NetSlice::Arp(_) => None,
     }
 }
 

@@ -62,21 +62,31 @@ fn members(netns: &Path) -> Vec<Pid> {
 /// The program: the process that was started, and after that has exited, the daemon that it has forked.
 pub(super) struct ProgramProcess {
     child: Child,
-    /// The network namespace, while a daemon there would count as the program.
+    /// The network namespace, while a daemon there matters.
     netns: Option<PathBuf>,
+    /// Whether a daemon counts as the program.
+    waits_for_daemon: bool,
     daemons: Vec<Pid>,
 }
 
 impl ProgramProcess {
     /// `netns`: where to look for a daemon.
-    pub(super) fn new(child: Child, netns: Option<PathBuf>) -> Self {
-        Self { child, netns, daemons: Vec::new() }
+    pub(super) fn new(child: Child, netns: Option<PathBuf>, waits_for_daemon: bool) -> Self {
+        Self { child, netns, waits_for_daemon, daemons: Vec::new() }
     }
 
     /// Waits until the program has exited. A daemon's status is unknown, so it is that of its parent. Cancel-safe.
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = self.child.wait().await?;
         let Some(netns) = self.netns.as_ref().filter(|_| status.success()) else { return Ok(status) };
+        if !self.waits_for_daemon {
+            if !daemons(netns).is_empty() {
+                tracing::warn!(
+                    "the program has exited, so its daemon is terminated: --wait-for-daemon keeps it running"
+                );
+            }
+            return Ok(status);
+        }
         loop {
             // A parent may exit before its child has called `setsid`.
             sleep(DAEMON_INTERVAL).await;
