@@ -111,8 +111,12 @@ function skipToContent(event: Event) {
 }
 
 async function signOut() {
-  await fetchJson("/v1/session", { method: "DELETE" });
-  session.value = null;
+  try {
+    await fetchJson("/v1/session", { method: "DELETE" });
+    session.value = null;
+  } catch (error) {
+    alert(`You are still signed in: ${error instanceof Error ? error.message : error}`);
+  }
 }
 
 const themes: Record<Theme, { next: Theme; icon: IconName; text: string }> = {

@@ -93,7 +93,7 @@ types::limits! {
         pub member_query_timeout: Duration = Duration::from_secs(1),
         /// Distinct dashboard queries per second.
         pub dashboard_queries_max: usize = 200,
-        /// Unused sign-in links, and signed-out sessions, that this member remembers.
+        /// Unused sign-in links that this member remembers.
         pub sessions_max: usize = 1000,
     }
 }
@@ -127,7 +127,7 @@ pub struct Config {
     pub log_streams: StreamLimiter,
     /// Counts the streams of Envoys' access logs: one for each log and thread.
     pub envoy_streams: StreamLimiter,
-    /// The store and the mesh API, for the SLOs.
+    /// The store and the mesh API, for SLOs and sessions.
     pub clients: Clients,
     /// The directory for files with telemetry.
     pub telemetry_directory: PathBuf,
@@ -187,7 +187,6 @@ pub fn service(config: Config) -> ObserveService {
         requests: Requests::new(log_streams, envoy_streams, &limits),
         backends: Backends::new(backends),
         objectives: SloStates::default(),
-        clients,
         others: MemberClients::new(&credentials, limits.member_query_timeout),
         trust_domain: credentials.trust_domain(),
         own_server,
@@ -202,7 +201,8 @@ pub fn service(config: Config) -> ObserveService {
         stop,
         reports: Mutex::new(Reports::new(limits.proxies_max, limits.account_proxies_max)),
         history: Mutex::new(History::new(capacity)),
-        sessions: Sessions::new(config.cipher, credentials, limits.sessions_max),
+        sessions: Sessions::new(config.cipher, credentials, clients.store.clone(), limits.sessions_max),
+        clients,
         response_cache: ResponseCaches::new(limits.dashboard_queries_max),
     }))
 }

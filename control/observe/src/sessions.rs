@@ -5,16 +5,22 @@
 //! - Its token is the session itself, encrypted with the key that all members share. So it works on every member, also after
 //!   a restart, and signing in needs no quorum.
 //! - A link has a random token instead, which the member that issued it exchanges for a session once.
+//! - The store has one key for each user who has signed out. Its size is bounded: beyond that, the user's oldest sessions end, too.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::{Duration, Instant},
+};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use client::{Client, ClientError, Compare, Get, Op, Txn};
 use control::Cipher;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tls::{Credentials, PeerInfo};
+use tokio::time::timeout;
 use tonic::Status;
-use types::SpiffeId;
+use types::{RateLimiter, SpiffeId};
 
 use crate::report::unix_time;
 
@@ -24,14 +30,65 @@ const LINK_TTL: Duration = Duration::from_mins(10);
 pub(crate) const SESSION_TTL: Duration = Duration::from_hours(12);
 /// Domain separation: no other ciphertext decrypts as a session.
 const PURPOSE: &str = "dashboard session";
+const SIGN_OUTS_PREFIX: &str = "/mesh/sign-outs/";
+/// Unexpired sessions of one user that are recorded one by one as ended.
+const SIGN_OUTS_MAX: usize = 100;
+/// How often a user can sign out through one member. Each time is a write to the store.
+const SIGN_OUTS_PER_MINUTE: u64 = 10;
+const SIGN_OUT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a session's token contains.
 #[derive(Serialize, Deserialize)]
 struct Claims {
     user: String,
     serial: [u8; 16],
+    /// Nanoseconds of Unix time. It identifies the session among those of its user.
+    issued: u64,
     /// Seconds of Unix time.
     expires: u64,
+}
+
+impl Claims {
+    fn sign_outs_key(&self) -> String {
+        format!("{SIGN_OUTS_PREFIX}{}", self.user.trim_start_matches("spiffe://"))
+    }
+}
+
+/// The sessions that one user has ended.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct SignOuts {
+    /// All that were issued up to this time have ended.
+    issued_until: u64,
+    /// The expiry of each later one, by [`Claims::issued`].
+    sessions: BTreeMap<u64, u64>,
+}
+
+impl SignOuts {
+    fn contains(&self, issued: u64) -> bool {
+        issued <= self.issued_until || self.sessions.contains_key(&issued)
+    }
+
+    /// `expires` and `now` are seconds of Unix time.
+    fn insert(&mut self, issued: u64, expires: u64, now: u64) {
+        self.sessions.retain(|_, expires| *expires > now);
+        self.sessions.insert(issued, expires);
+        if self.sessions.len() > SIGN_OUTS_MAX
+            && let Some((oldest, _)) = self.sessions.pop_first()
+        {
+            self.issued_until = self.issued_until.max(oldest);
+        }
+    }
+}
+
+/// Why a session continues.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SignOutError {
+    #[error("this user has signed out too often: try again in a minute")]
+    RateLimited,
+    #[error("cannot store the end of the session: {0}")]
+    Store(#[from] ClientError),
+    #[error("cannot store the end of the session: the cluster may have no leader")]
+    Timeout,
 }
 
 /// Starts and verifies sessions.
@@ -40,14 +97,18 @@ pub(crate) struct Sessions {
     /// Knows the revoked certificates.
     credentials: Credentials,
     /// The session of each link.
-    links: Mutex<TtlMap<String>>,
-    signed_out: Mutex<TtlMap<()>>,
+    links: Mutex<Links>,
+    store: Client,
+    /// By user.
+    sign_out_rate: Mutex<RateLimiter<String>>,
 }
 
 impl Sessions {
-    /// `max`: the most unused links, and the most signed-out sessions, that are remembered.
-    pub(crate) fn new(cipher: Cipher, credentials: Credentials, max: usize) -> Self {
-        Self { cipher, credentials, links: Mutex::new(TtlMap::new(max)), signed_out: Mutex::new(TtlMap::new(max)) }
+    /// `max`: the most unused links that are remembered.
+    pub(crate) fn new(cipher: Cipher, credentials: Credentials, store: Client, max: usize) -> Self {
+        let links = Mutex::new(Links { max, entries: HashMap::new() });
+        let sign_out_rate = Mutex::new(RateLimiter::new(SIGN_OUTS_PER_MINUTE, Duration::from_mins(1), max));
+        Self { cipher, credentials, links, store, sign_out_rate }
     }
 
     /// Starts a session for the user with this certificate. Returns its token.
@@ -56,7 +117,9 @@ impl Sessions {
             return Err(Status::unauthenticated("a session requires a client certificate of the mesh"));
         };
         let lifetime = ttl.min(not_after.duration_since(std::time::SystemTime::now()).unwrap_or_default());
-        let claims = Claims { user: user.to_string(), serial, expires: (unix_time() + lifetime).as_secs() };
+        let now = unix_time();
+        let issued = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
+        let claims = Claims { user: user.to_string(), serial, issued, expires: (now + lifetime).as_secs() };
         let claims = serde_json::to_vec(&claims).expect("numbers and strings are written as JSON");
         let token = self.cipher.encrypt(PURPOSE, &claims).map_err(|error| Status::internal(error.to_string()))?;
         Ok(BASE64_URL_SAFE_NO_PAD.encode(token))
@@ -70,26 +133,48 @@ impl Sessions {
     }
 
     /// The session of a link, once.
-    pub(crate) fn redeem(&self, link: &str) -> Option<String> {
+    pub(crate) async fn redeem(&self, link: &str) -> Option<String> {
         let (session, expires) = self.links.lock().entries.remove(link)?;
-        (unix_time().as_secs() < expires && self.user(&session).is_some()).then_some(session)
+        (unix_time().as_secs() < expires && self.user(&session).await.is_some()).then_some(session)
     }
 
-    /// The user of a session; `None` if there is no such session, or it has expired, or was revoked or signed out.
-    pub(crate) fn user(&self, session: &str) -> Option<SpiffeId> {
+    /// The user of a session; `None` if there is no such session, or it has expired, or was revoked or signed out, or if
+    /// this member cannot read its own store.
+    pub(crate) async fn user(&self, session: &str) -> Option<SpiffeId> {
         let claims = self.claims(session)?;
         let user = SpiffeId::parse(&claims.user).ok()?;
         let has_ended = claims.expires <= unix_time().as_secs()
             || self.credentials.watch_revocation_of(user.trust_domain(), claims.serial).is_revoked()
-            || self.signed_out.lock().entries.contains_key(session);
+            || self.sign_outs(&claims, true).await.ok()?.0.contains(claims.issued);
         (!has_ended).then_some(user)
     }
 
-    /// Ends a session on this member.
-    pub(crate) fn end(&self, session: &str) {
-        if let Some(claims) = self.claims(session) {
-            self.signed_out.lock().insert(session.to_owned(), (), claims.expires);
-        }
+    /// Ends a session on all members.
+    pub(crate) async fn end(&self, session: &str) -> Result<(), SignOutError> {
+        let Some(claims) = self.claims(session) else { return Ok(()) };
+        self.sign_out_rate.lock().take(&claims.user, 1, Instant::now()).map_err(|_| SignOutError::RateLimited)?;
+        let stored = async {
+            loop {
+                let (mut sign_outs, revision) = self.sign_outs(&claims, false).await?;
+                sign_outs.insert(claims.issued, claims.expires, unix_time().as_secs());
+                let value = serde_json::to_vec(&sign_outs).expect("numbers are written as JSON");
+                let unchanged = Compare::mod_revision(claims.sign_outs_key()).equal(revision);
+                let txn = Txn::new().when(unchanged).then(Op::put(claims.sign_outs_key(), value));
+                if self.store.txn(txn).await?.succeeded {
+                    return Ok(());
+                }
+            }
+        };
+        timeout(SIGN_OUT_TIMEOUT, stored).await.map_err(|_| SignOutError::Timeout)?
+    }
+
+    /// Those of the session's user, and the revision of their last change, or 0. A `serializable` read needs no quorum.
+    async fn sign_outs(&self, claims: &Claims, serializable: bool) -> Result<(SignOuts, i64), ClientError> {
+        let found = self.store.get(Get { serializable, ..Get::key(claims.sign_outs_key()) }).await?;
+        let Some(stored) = found.kvs.first() else { return Ok((SignOuts::default(), 0)) };
+        // An unreadable record fails closed.
+        let all = || SignOuts { issued_until: u64::MAX, ..SignOuts::default() };
+        Ok((serde_json::from_slice(&stored.value).unwrap_or_else(|_| all()), stored.mod_revision.get()))
     }
 
     fn claims(&self, session: &str) -> Option<Claims> {
@@ -98,23 +183,38 @@ impl Sessions {
     }
 }
 
-/// Values by token, each with its expiry in Unix seconds. When it is full, the one that expires first is evicted.
-struct TtlMap<T> {
+/// Sessions by the token of their link, each with the link's expiry in Unix seconds. When it is full, the one that expires first is evicted.
+struct Links {
     max: usize,
-    entries: HashMap<String, (T, u64)>,
+    entries: HashMap<String, (String, u64)>,
 }
 
-impl<T> TtlMap<T> {
-    fn new(max: usize) -> Self {
-        Self { max, entries: HashMap::new() }
-    }
-
-    fn insert(&mut self, token: String, value: T, expires: u64) {
+impl Links {
+    fn insert(&mut self, token: String, session: String, expires: u64) {
         if self.entries.len() >= self.max
             && let Some((first, _)) = self.entries.iter().min_by_key(|(_, (_, expires))| *expires)
         {
             self.entries.remove(&first.clone());
         }
-        self.entries.insert(token, (value, expires));
+        self.entries.insert(token, (session, expires));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_number_of_sign_outs_revives_a_session() {
+        let mut sign_outs = SignOuts::default();
+        sign_outs.insert(10, 100, 0);
+        assert!(sign_outs.contains(10) && !sign_outs.contains(9));
+        for issued in 11..1_000 {
+            sign_outs.insert(issued, 100, 0);
+        }
+        assert!((10..1_000).all(|issued| sign_outs.contains(issued)) && !sign_outs.contains(1_000));
+        assert_eq!(sign_outs.sessions.len(), SIGN_OUTS_MAX);
+        sign_outs.insert(1_000, 200, 100);
+        assert_eq!(sign_outs.sessions.len(), 1, "the expired ones are pruned");
     }
 }

@@ -156,7 +156,10 @@ async fn each_caller_reaches_only_its_dashboard_paths() {
 async fn a_session_survives_a_restart_and_is_revoked_with_its_credential() {
     let mut mesh = with_users().await;
     let token = run_as(&mesh, "credentials-vera", &["dashboard", "--token"]).await.unwrap();
+    let signed_out = run_as(&mesh, "credentials-vera", &["dashboard", "--token"]).await.unwrap();
+    assert_eq!(request(&mesh, None, "DELETE", "/v1/session", &signed_out).await.0, 204);
     mesh.restart_server().await;
+    assert_eq!(get(&mesh, None, "/v1/session", &signed_out).await.0, 401);
     let (status, mut tap) = get(&mesh, None, "/v1/mesh/tap", &token).await;
     assert_eq!(status, 200);
     let forged = format!("{}A", token.trim());
@@ -299,12 +302,16 @@ async fn call(mesh: &Mesh, credentials: &Credentials, path: &str) -> Option<Code
 
 /// The status of a page of the dashboard, and the connection with the rest of the response.
 async fn get(mesh: &Mesh, from: Option<IpAddr>, path: &str, token: &str) -> (u16, TcpStream) {
+    request(mesh, from, "GET", path, token).await
+}
+
+async fn request(mesh: &Mesh, from: Option<IpAddr>, method: &str, path: &str, token: &str) -> (u16, TcpStream) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind((from.unwrap_or([127, 0, 0, 1].into()), 0).into()).unwrap();
     let mut stream = socket.connect(mesh.client_address()).await.unwrap();
     let token = token.trim();
-    let request =
-        format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nauthorization: Bearer {token}\r\n\r\n");
+    let headers = "host: localhost\r\nconnection: close\r\nx-requested-with: test";
+    let request = format!("{method} {path} HTTP/1.1\r\n{headers}\r\nauthorization: Bearer {token}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut start = [0; "HTTP/1.1 200".len()];
     stream.read_exact(&mut start).await.unwrap();

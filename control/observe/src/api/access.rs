@@ -18,7 +18,10 @@ use tls::PeerInfo;
 use types::SpiffeId;
 
 use super::error::ApiError;
-use crate::{ObserveState, sessions::SESSION_TTL};
+use crate::{
+    ObserveState,
+    sessions::{SESSION_TTL, SignOutError},
+};
 
 /// Whether the request arrived over TLS.
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +50,10 @@ pub(super) async fn require_session(
     mut request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    let Some(signed_in) = shared.signed_in(&request) else {
+    let is_open = shared.dashboard.open_on_loopback && is_from_loopback(&request);
+    let token = session(request.headers(), request.uri()).map(str::to_owned);
+    let signed_in = if is_open { Some(SignedIn::default()) } else { shared.signed_in(token).await };
+    let Some(signed_in) = signed_in else {
         let text =
             "sign in first: 'meshstore dashboard' prints a link, and 'meshstore dashboard --token' a token for scripts";
         return Err(ApiError::new(StatusCode::UNAUTHORIZED, text));
@@ -67,12 +73,8 @@ fn is_csrf_safe(headers: &HeaderMap) -> bool {
 }
 
 impl ObserveState {
-    fn signed_in(&self, request: &Request) -> Option<SignedIn> {
-        if self.dashboard.open_on_loopback && is_from_loopback(request) {
-            return Some(SignedIn::default());
-        }
-        let token = session(request.headers(), request.uri())?;
-        Some(SignedIn { user: Some(self.sessions.user(token)?), session: Some(token.to_owned()) })
+    async fn signed_in(&self, session: Option<String>) -> Option<SignedIn> {
+        Some(SignedIn { user: Some(self.sessions.user(session.as_deref()?).await?), session })
     }
 }
 
@@ -110,7 +112,7 @@ pub(super) async fn sign_in(
     body: Result<Json<SignIn>, JsonRejection>,
 ) -> Result<Response, ApiError> {
     let Json(SignIn { token }) = body?;
-    let accepted = shared.sessions.redeem(&token);
+    let accepted = shared.sessions.redeem(&token).await;
     let session = accepted.ok_or_else(|| {
         let text = "this link was already used or has expired: 'meshstore dashboard' prints a new one";
         ApiError::new(StatusCode::UNAUTHORIZED, text)
@@ -124,12 +126,18 @@ pub(super) async fn sign_out(
     axum::Extension(OverTls(secure)): axum::Extension<OverTls>,
     uri: Uri,
     headers: HeaderMap,
-) -> Response {
+) -> Result<Response, ApiError> {
     if let Some(token) = session(&headers, &uri) {
-        shared.sessions.end(token);
+        shared.sessions.end(token).await.map_err(|error| {
+            let status = match error {
+                SignOutError::RateLimited => StatusCode::TOO_MANY_REQUESTS,
+                SignOutError::Store(_) | SignOutError::Timeout => StatusCode::SERVICE_UNAVAILABLE,
+            };
+            ApiError::new(status, error.to_string())
+        })?;
     }
-    ([(header::SET_COOKIE, cookie(&cookie_name(&headers, &uri), "", 0, secure))], StatusCode::NO_CONTENT)
-        .into_response()
+    let removed = cookie(&cookie_name(&headers, &uri), "", 0, secure);
+    Ok(([(header::SET_COOKIE, removed)], StatusCode::NO_CONTENT).into_response())
 }
 
 fn cookie(name: &str, token: &str, seconds: u64, secure: bool) -> String {

@@ -51,7 +51,9 @@ struct TapAccess {
 
 impl TapAccess {
     async fn check(&self) -> Result<(), Status> {
-        if self.session.as_ref().is_some_and(|session| self.shared.sessions.user(session).is_none()) {
+        if let Some(session) = &self.session
+            && self.shared.sessions.user(session).await.is_none()
+        {
             return Err(Status::unauthenticated("the session has ended"));
         }
         let Some((UserRole::Editor, name)) = self.user.as_ref().and_then(SpiffeId::user) else { return Ok(()) };
