@@ -171,6 +171,10 @@ impl Translation<'_> {
         format!("^(?:{})$", self.text)
     }
 
+    fn source(&self, span: &Span) -> &str {
+        &self.expression[span.start.offset..span.end.offset]
+    }
+
     fn replace(&mut self, span: &Span, by: &str) {
         self.text.push_str(&self.expression[self.copied..span.start.offset]);
         self.text.push_str(by);
@@ -204,10 +208,25 @@ impl Translation<'_> {
                 self.perl(class);
                 Ok(())
             }
-            Ast::ClassBracketed(class) => self.set(&class.kind),
+            Ast::ClassBracketed(class) => {
+                // RE2 reads these as the start of a range, the `regex` crate as two characters.
+                let inside = self.source(&class.span).trim_start_matches('[');
+                let inside = inside.strip_prefix('^').unwrap_or(inside);
+                if ["--", "]-"].iter().any(|start| inside.strip_prefix(start).is_some_and(|rest| rest != "]")) {
+                    return Err(error(r"a range that begins with - or ] must escape it, as \- or \]"));
+                }
+                self.set(&class.kind)
+            }
             Ast::Repetition(repetition) => {
                 if matches!(*repetition.ast, Ast::Repetition(_)) {
                     return Err(error("a repetition cannot be repeated without a group"));
+                }
+                // RE2 takes any other count for literal text.
+                let is_plain = |count: &str| {
+                    count.bytes().all(|byte| byte.is_ascii_digit()) && (count == "0" || !count.starts_with('0'))
+                };
+                if !self.source(&repetition.op.span).split(['{', ',', '}', '?', '*', '+']).all(is_plain) {
+                    return Err(error("a count must be written without spaces and leading zeros"));
                 }
                 let times = match &repetition.op.kind {
                     RepetitionKind::Range(RepetitionRange::Exactly(times) | RepetitionRange::AtLeast(times)) => *times,
@@ -333,6 +352,7 @@ mod tests {
             ("(?i)/ABC.*", "/abcd", true),
             (r"\x41\.", "A.", true),
             ("é{2}", "éé", true),
+            ("[]-][-a]{0,10}?", "-a-", true),
             ("[[:digit:]]a", "7a", true),
         ] {
             let regex = full_match_regex(expression).unwrap_or_else(|error| panic!("{expression}: {error}"));
@@ -357,6 +377,10 @@ mod tests {
             "(?<a>x)",
             "[a&&b]",
             "[a[b]]",
+            "[--+]",
+            "[^]-A]",
+            "a{1, 2}",
+            "a{01}",
             "a{1001}",
             &long,
             "((a{100}){100}){100}",

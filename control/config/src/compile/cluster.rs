@@ -91,7 +91,7 @@ impl Destination<'_> {
 
 /// The cluster of a destination.
 pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
-    let Destination { host, policy, snapshot, .. } = destination;
+    let Destination { host, policy, caller, snapshot, .. } = destination;
     let version = Version::of(destination);
     let protocol = version.protocol().unwrap_or(destination.port.protocol);
     let mut cluster = Cluster {
@@ -99,6 +99,10 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
         health_checks: policy.health_check.iter().map(|check| health_check(check, &host.name, protocol)).collect(),
         // Otherwise Envoy keeps a workload that has deregistered, as long as it passes the checks.
         ignore_health_on_host_removal: policy.health_check.is_some(),
+        // On a shared connection, one client's unread uploads would stall the others, and its cancellations would end their streams.
+        connection_pool_per_downstream_connection: caller.is_envoy
+            && caller.is_gateway
+            && version.protocol().is_none_or(Protocol::is_http2),
         metadata: Some(Metadata {
             typed_filter_metadata: tcp::metadata(policy),
             ..service_metadata(&[host], destination.subset_name())

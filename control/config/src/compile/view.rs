@@ -123,8 +123,10 @@ pub(super) fn host(caller: &Caller, name: &str, inputs: &Compiled) -> (Option<Ar
         let rules = destination_rules.effective(&host.name, host.namespace(), caller);
         // Reducing the client to what these rules depend on lets most hosts be compiled once for all proxies.
         let mut relevant = MergedRules(&rules).relevant(caller, &snapshot.mesh_config);
-        relevant.is_gateway = caller.is_gateway && host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
-        relevant.is_envoy = caller.is_envoy && !super::remote::imports(snapshot, host).is_empty();
+        let has_undeclared_port = || host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
+        relevant.is_gateway = caller.is_gateway && (caller.is_envoy || has_undeclared_port());
+        relevant.is_envoy =
+            caller.is_envoy && (caller.is_gateway || !super::remote::imports(snapshot, host).is_empty());
         // A Gateway may present a certificate of its own to a backend with TLS.
         let has_policy =
             || snapshot.attached_to_host(host).iter().any(|stored| stored.id().kind == Kind::BackendTlsPolicy);

@@ -195,3 +195,13 @@ fn settings_without_effect_get_a_warning() {
         assert!(part.is_none_or(|part| found[0].message.contains(part)), "{found:?}");
     }
 }
+
+#[test]
+fn only_an_envoy_gateway_has_an_http2_pool_for_each_client() {
+    let http2 = policy("connectionPool: {http: {h2UpgradePolicy: UPGRADE}}");
+    let envoy = Proxy { is_envoy: true, ..gateway() };
+    let is_separate =
+        |rule: &str, proxy: &Proxy| cluster(&compiled(rule), proxy).connection_pool_per_downstream_connection;
+    assert!(is_separate(&http2, &envoy));
+    assert!(!is_separate("", &envoy) && !is_separate(&http2, &gateway()));
+}

@@ -12,6 +12,6 @@ pub(crate) struct Caller {
     pub(crate) gets_keys: bool,
     /// A gateway's clients choose their version of HTTP without knowing the server.
     pub(crate) is_gateway: bool,
-    /// Envoy cannot distinguish the instances behind an east-west gateway.
+    /// Envoy cannot distinguish the instances behind an east-west gateway, and does not isolate the clients of a shared connection.
     pub(crate) is_envoy: bool,
 }
