@@ -239,7 +239,7 @@ impl Control {
             },
             workloads: Workloads::new(workloads::Config {
                 client,
-                config_store,
+                store: config_store,
                 limits: limits.clone(),
                 compiled,
                 directory: directory.clone(),

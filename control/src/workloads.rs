@@ -83,7 +83,7 @@ pub struct Workloads(Arc<WorkloadsState>);
 #[derive(Debug)]
 pub(crate) struct Config {
     pub(crate) client: Client,
-    pub(crate) config_store: ConfigStore,
+    pub(crate) store: ConfigStore,
     pub(crate) limits: Limits,
     pub(crate) compiled: watch::Receiver<Option<Arc<Compiled>>>,
     pub(crate) directory: Directory,
@@ -405,17 +405,12 @@ impl Registration {
 
     /// The entry that the store has under the workload's name.
     async fn entry(&self, resource: &Resource) -> Result<Option<Record>, Status> {
-        self.shared.config.config_store.get(&resource.id, None).await.map_err(|error| status(&error))
+        self.shared.config.store.get(&resource.id, None).await.map_err(|error| status(&error))
     }
 
     async fn commit(&self, change: Change) -> Result<Outcome, Status> {
         let author = Author::Workload(self.peer().to_string());
-        self.shared
-            .config
-            .config_store
-            .commit(vec![change], author, Mode::PER_OBJECT)
-            .await
-            .map_err(|error| status(&error))
+        self.shared.config.store.commit(vec![change], author, Mode::PER_OBJECT).await.map_err(|error| status(&error))
     }
 
     /// The lease of the workload's entry, renewed, if the entry exists with the same content.

@@ -26,7 +26,7 @@ async fn serve_with(store: &Store, caller: &str, stop: &CancellationToken, limit
     tasks.spawn("watch", source.watch());
     let workloads = Workloads::new(Config {
         client: store.client(),
-        config_store,
+        store: config_store,
         log: LogLimiter::new(&limits),
         limits,
         compiled,

@@ -147,7 +147,7 @@ impl Rocks {
                 Write::Put(keyspace, key, value) => writes.put_cf(self.column_family(*keyspace)?, key, value),
                 Write::Delete(keyspace, key) => writes.delete_cf(self.column_family(*keyspace)?, key),
                 Write::DeleteRange(keyspace, from, to) => {
-                    writes.delete_range_cf(self.column_family(*keyspace)?, from, to)
+                    writes.delete_range_cf(self.column_family(*keyspace)?, from, to);
                 }
             }
         }

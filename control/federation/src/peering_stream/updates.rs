@@ -148,7 +148,8 @@ impl UpdateReceiver<'_> {
         let last_error =
             self.rejections.first_key_value().map(|(part, reason)| format!("rejected its {part}: {reason}"));
         change(&peering.status, |status| {
-            (status.connected, status.last_error) = (true, last_error.unwrap_or_default())
+            status.connected = true;
+            status.last_error = last_error.unwrap_or_default();
         });
         Ok(())
     }
