@@ -22,6 +22,7 @@ use crate::{
     capture::{self, CaptureState, Egress},
     envoy,
     listener::Listeners,
+    reauthentication::InboundBindings,
     reports::Reporter,
     resolve::{DnsClusters, DynamicForwardProxy, Resolver},
     snapshot::{AwaitedHosts, Snapshot, SnapshotBuilder},
@@ -79,9 +80,10 @@ pub async fn run_captured(
     reporter.spawn(agent.connections.clone(), &tasks);
     tasks
         .spawn_graceful("configuration-cache", ads::persist(dir, client.resources.clone(), tasks.stop_token().clone()));
-    // The ADS client owns the listeners. After it stops, no connection is accepted.
-    let accepting = config.supervisor.group(CancellationToken::new());
-    accepting.spawn_graceful("ads", client.run(agent.connections.clone(), accepting.stop_token().clone()));
+    // The ADS client owns the listeners. It outlasts the drain, since open connections need new policies, CRLs and endpoints.
+    let draining = client.draining.clone();
+    let updates = config.supervisor.group(CancellationToken::new());
+    updates.spawn_graceful("ads", client.run(agent.connections.clone(), updates.stop_token().clone()));
 
     let failure = tokio::select! {
         biased;
@@ -93,12 +95,18 @@ pub async fn run_captured(
         // The child process keeps the workload's entry.
         agent.stop_without_deregistering();
         tasks.stop_token().cancel();
+        // It also has the state directory, to which the ADS client would write the roots.
+        updates.stop_token().cancel();
     } else {
         ready.set(false);
         deregister_and_wait(failure.as_ref(), &mut agent, &config).await;
     }
-    accepting.shutdown().await;
-    let aborted = drain(workers, &upload_backlogs, &config).await;
+    draining.cancel();
+    let aborted = drain(&workers, &upload_backlogs, &config).await;
+    updates.shutdown().await;
+    if let Some(workers) = Arc::into_inner(workers) {
+        workers.stop().await;
+    }
     tasks.shutdown().await;
     tracing::info!(aborted, "stopped");
     // A task may also have failed while the proxy drained.
@@ -141,6 +149,7 @@ impl DataPlane {
             dynamic_forward_proxy: DynamicForwardProxy::new(resolver.clone(), clusters.clone(), config),
             credentials,
             connections: net::ConnectionTable::new("connections-max", limits.client_connections()),
+            bindings: InboundBindings::default(),
             limits: limits.clone(),
             mirrors: MirrorBudget::new(limits),
             upload_backlogs: TaskTracker::new(),
@@ -207,10 +216,9 @@ fn bind_admin(config: &Config) -> Result<Option<(Admin, SocketAddr)>, ProxyError
 }
 
 /// Waits for the open connections, and for the caller's application to exit. Returns how many were aborted.
-async fn drain(workers: Arc<Workers>, upload_backlogs: &TaskTracker, config: &Config) -> usize {
-    let Some(workers) = Arc::into_inner(workers) else { return 0 };
+async fn drain(workers: &Workers, upload_backlogs: &TaskTracker, config: &Config) -> usize {
     let limits = &config.limits;
-    let aborted = if let Some(program) = &config.program {
+    if let Some(program) = &config.program {
         let limit =
             if program.exited.is_cancelled() && !config.has_inbound() { BACKLOG_TIMEOUT } else { limits.drain_timeout };
         // A stream ends only when the application ends it, so the application gets its signal while the streams are open.
@@ -231,9 +239,7 @@ async fn drain(workers: Arc<Workers>, upload_backlogs: &TaskTracker, config: &Co
         aborted
     } else {
         workers.drain(limits.drain_timeout).await
-    };
-    workers.stop().await;
-    aborted
+    }
 }
 
 fn own_workload(config: &Config) -> Workload {

@@ -15,6 +15,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     body::MirrorBudget,
+    reauthentication::InboundBindings,
     resolve::{DynamicForwardProxy, HostFailure},
     snapshot::{AwaitedHosts, Snapshot, host_of_authority},
     telemetry::Telemetry,
@@ -28,6 +29,7 @@ pub(crate) struct ProxyShared {
     pub(crate) credentials: Credentials,
     /// Client connections of all listeners.
     pub(crate) connections: Arc<net::ConnectionTable>,
+    pub(crate) bindings: InboundBindings,
     pub(crate) limits: Limits,
     pub(crate) mirrors: MirrorBudget,
     pub(crate) window_budget: WindowBudget,

@@ -43,10 +43,10 @@ impl<S> Revocable<S> {
         Self { stream, peer, expiry: Expiry::Never }
     }
 
-    /// The connection also fails when the peer's certificate expires.
+    /// The connection also fails when `expired` completes. Reads and writes poll it.
     #[must_use]
-    pub fn with_expiry(self, not_after: Option<SystemTime>) -> Self {
-        Self { expiry: Expiry::Pending(Box::pin(expiry(not_after))), ..self }
+    pub fn with_expiry(self, expired: impl Future<Output = ()> + Send + Sync + 'static) -> Self {
+        Self { expiry: Expiry::Pending(Box::pin(expired)), ..self }
     }
 
     /// The connection itself.
@@ -59,9 +59,14 @@ impl<S> Revocable<S> {
         self.peer.as_ref().is_some_and(RevocationWatch::is_revoked)
     }
 
-    fn check(&self) -> io::Result<()> {
+    fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if let Expiry::Pending(expiry) = &mut self.expiry
+            && expiry.as_mut().poll(cx).is_ready()
+        {
+            self.expiry = Expiry::Expired;
+        }
         if let Expiry::Expired = self.expiry {
-            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the peer's certificate has expired"));
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the peer's certificate is no longer valid"));
         }
         if self.is_revoked() { Err(revoked()) } else { Ok(()) }
     }
@@ -81,12 +86,7 @@ fn revoked() -> io::Error {
 
 impl<S: AsyncRead + Unpin> AsyncRead for Revocable<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if let Expiry::Pending(expiry) = &mut self.expiry
-            && expiry.as_mut().poll(cx).is_ready()
-        {
-            self.expiry = Expiry::Expired;
-        }
-        self.check()?;
+        self.check(cx)?;
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         match &self.peer {
             Some(peer) if read.is_pending() => peer.poll_revoked(cx).map(|()| Err(revoked())),
@@ -97,7 +97,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Revocable<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Revocable<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.check()?;
+        self.check(cx)?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
@@ -106,7 +106,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Revocable<S> {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.check()?;
+        self.check(cx)?;
         Pin::new(&mut self.stream).poll_write_vectored(cx, parts)
     }
 

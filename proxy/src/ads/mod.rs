@@ -48,6 +48,11 @@ pub(crate) struct Client {
     reapply_at: Option<Instant>,
     /// Whether it was logged that no Service uses a port.
     was_unselected: bool,
+    /// When it is cancelled, the listeners close. Updates still apply to the open connections.
+    pub(crate) draining: CancellationToken,
+    is_draining: bool,
+    /// A proxy becomes ready once. It does not again while it stops.
+    was_ready: bool,
 }
 
 impl Client {
@@ -72,6 +77,9 @@ impl Client {
             open: watch::Sender::default(),
             reapply_at: None,
             was_unselected: false,
+            draining: CancellationToken::new(),
+            is_draining: false,
+            was_ready: false,
         }
     }
 
@@ -102,7 +110,7 @@ impl Client {
         tracing::info!("serving the saved configuration");
     }
 
-    /// Applies the control plane's updates until `stop`, then closes the listeners.
+    /// Applies the control plane's updates until `stop`.
     pub(crate) async fn run(mut self, mut connections: ServerConnections, stop: CancellationToken) {
         while let Some(connection) = self.apply_while(connections.next(), &stop).await {
             let end = session::run(&mut self, &connection, &stop).await;
@@ -114,7 +122,6 @@ impl Client {
             }
             connection.lost.cancel();
         }
-        self.listeners.close();
     }
 
     /// Waits for `work`, and applies the configuration whenever it is due meanwhile. `None` after `stop`.
@@ -125,6 +132,10 @@ impl Client {
             tokio::select! {
                 () = stop.cancelled() => return None,
                 done = &mut work => return Some(done),
+                () = self.draining.cancelled(), if !self.is_draining => {
+                    self.is_draining = true;
+                    self.listeners.close();
+                }
                 () = endpoints_changed.notified() => {}
                 Some(()) = OptionFuture::from(self.reapply_at.map(|at| sleep_until(at.into()))) => {}
             }
@@ -184,7 +195,7 @@ impl Client {
         self.reapply_at = built.rebuild_at.into_iter().chain(rebind_at).min();
         let has_listeners = !built.listeners.is_empty() || !self.config.has_ports();
         let complete = self.reapply_at.is_none() && has_listeners;
-        if complete && !self.ready.get() {
+        if complete && !std::mem::replace(&mut self.was_ready, true) {
             self.ready.set(true);
             tracing::info!(listeners = ?self.listeners.names(), "ready");
             self.listeners.close_unused();

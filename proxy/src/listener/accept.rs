@@ -9,9 +9,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use futures_util::future::OptionFuture;
 use net::{Io, Revocable, Slot, expiry};
-use tls::RevocationWatch;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{sleep, timeout},
@@ -31,7 +29,12 @@ use super::{
     proxy_protocol,
     serve::ActiveConnection,
 };
-use crate::{capture::CaptureState, downstream::Downstream, worker::ProxyShared};
+use crate::{
+    capture::CaptureState,
+    downstream::Downstream,
+    reauthentication::{self, BindingGuard, ChannelBinding, PeerCertificate},
+    worker::ProxyShared,
+};
 
 /// Backoff after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
@@ -40,7 +43,6 @@ const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 pub(crate) struct AcceptLoop {
     pub(crate) shared: Arc<ProxyShared>,
     pub(crate) worker: usize,
-
     pub(crate) current: Arc<ArcSwap<ListenerGeneration>>,
     pub(crate) connections: TaskTracker,
     /// Cancelled when the listener accepts no more connections.
@@ -147,8 +149,11 @@ impl AcceptLoop {
             .captured
             .as_ref()
             .and_then(|captured| Some(captured.destination(&self.shared, captured.original_dst(&stream)?)));
-        let SecuredConnection { io, identity, revocation, server_name } =
-            self.secure(&generation, &chain, stream).await?;
+        // Boxed, so that the future of every connection does not grow by the handshake.
+        let secured = Box::pin(self.secure(&generation, &chain, stream)).await?;
+        let Some(SecuredConnection { io, identity, certificate, binding, server_name }) = secured else {
+            return Ok(());
+        };
         // For TLS passthrough, the ClientHello has supplied the SNI.
         let server_name = server_name.or(start.server_name.as_deref().map(Into::into));
         // A later version of the listener may match on what this one has not inspected.
@@ -156,7 +161,6 @@ impl AcceptLoop {
         if identity.is_some() {
             slot.mark_authenticated();
         }
-        let not_after = identity.as_ref().and_then(|_| tls::not_after(io.peer_certificates()));
         let mut downstream =
             Downstream { destination, ..self.downstream((address, local), &io, identity.as_ref(), server_name) };
         self.set_client_principals(&chain, &io, &mut downstream.info);
@@ -176,8 +180,7 @@ impl AcceptLoop {
         };
         tokio::select! {
             biased;
-            Some(()) = OptionFuture::from(revocation.as_ref().map(RevocationWatch::revoked)) => Err(CloseReason::Revoked),
-            reason = self.deadline(&drain, not_after) => Err(reason),
+            reason = self.deadline(&drain, certificate, binding) => Err(reason),
             served = active.serve(io) => served,
         }
     }
@@ -198,56 +201,90 @@ impl AcceptLoop {
         Ok(InspectedConnection { protocol, ..InspectedConnection::default() })
     }
 
-    /// Waits until a connection has drained for too long, or until its client's certificate expires. It begins to drain
-    /// before that, so that the client sends its next requests on a new one.
-    async fn deadline(&self, drain: &CancellationToken, not_after: Option<SystemTime>) -> CloseReason {
+    /// Waits until a connection has drained for too long, or until its client's certificate is revoked or expires. Unless the client has
+    /// reauthenticated it, it begins to drain before the expiry, so that the client sends its next requests on a new one.
+    async fn deadline(
+        &self,
+        drain: &CancellationToken,
+        certificate: Option<PeerCertificate>,
+        binding: Option<BindingGuard<'_>>,
+    ) -> CloseReason {
         let limit = self.shared.limits.drain_timeout;
-        let left = not_after.and_then(|end| end.duration_since(SystemTime::now()).ok()).unwrap_or_default();
-        drain.run_until_cancelled(expiry(not_after.map(|end| end - limit.min(left / 4)))).await;
-        drain.cancel();
-        timeout(limit, expiry(not_after)).await.map_or(CloseReason::Drained, |()| CloseReason::Expired)
+        let Some(mut certificate) = certificate else {
+            drain.cancelled().await;
+            sleep(limit).await;
+            return CloseReason::Drained;
+        };
+        loop {
+            let left = certificate.not_after.duration_since(SystemTime::now()).unwrap_or_default();
+            tokio::select! {
+                biased;
+                () = certificate.revoked() => return CloseReason::Revoked,
+                () = drain.cancelled() => break,
+                () = expiry(Some(certificate.not_after - limit.min(left / 4))) => {}
+            }
+            match binding.as_ref().and_then(|binding| binding.take_renewed(&certificate)) {
+                Some(renewed) => certificate = renewed,
+                None => drain.cancel(),
+            }
+        }
+        tokio::select! {
+            biased;
+            () = certificate.revoked() => CloseReason::Revoked,
+            expired = timeout(limit, expiry(Some(certificate.not_after))) => {
+                expired.map_or(CloseReason::Drained, |()| CloseReason::Expired)
+            }
+        }
     }
 
+    /// Performs the chain's TLS handshake. `None` if the connection only served to reauthenticate another one.
     async fn secure(
         &self,
         generation: &ListenerGeneration,
         chain: &FilterChain,
         stream: TcpStream,
-    ) -> Result<SecuredConnection, CloseReason> {
+    ) -> Result<Option<SecuredConnection<'_>>, CloseReason> {
         let Some(context) = &chain.tls else {
-            return Ok(SecuredConnection {
-                io: Io::Plain(stream),
+            let io = Io::Plain(stream);
+            return Ok(Some(SecuredConnection {
+                io,
                 identity: None,
-                revocation: None,
+                certificate: None,
+                binding: None,
                 server_name: None,
-            });
+            }));
         };
-        let acceptor = &generation.tls.get(context).ok_or(CloseReason::NoChain)?.acceptor;
-        let handshake = timeout(self.shared.limits.tls_handshake_timeout, acceptor.accept(stream)).await;
+        let ProxyShared { credentials, bindings, limits, .. } = &*self.shared;
+        let server = generation.tls.get(context).ok_or(CloseReason::NoChain)?;
+        let handshake = timeout(limits.tls_handshake_timeout, server.accept(stream)).await;
         let stream = handshake.map_err(|_| CloseReason::TlsTimeout)??;
+        let (_, session) = stream.get_ref();
         // Certificates of other CAs prove no identity in the mesh.
         let is_in_mesh = context.peers().is_some();
-        let presented = stream.get_ref().1.peer_certificates().filter(|_| is_in_mesh);
-        let identity = presented.map(tls::peer_id).transpose()?;
+        let presented = session.peer_certificates();
+        let identity = presented.filter(|_| is_in_mesh).map(tls::peer_id).transpose()?;
         if let Some(peer) = identity.as_ref().filter(|peer| !context.peers().is_some_and(|peers| peers.accept(peer))) {
             return Err(tls::PeerError::Unexpected(peer.clone()).into());
         }
-        let revocation = presented.and_then(|presented| self.shared.credentials.watch_revocation(presented));
-        let server_name = stream.get_ref().1.server_name().map(Into::into);
-        Ok(SecuredConnection {
-            io: Io::Tls(Box::new(Revocable::new(stream.into(), None))),
-            identity,
-            revocation,
-            server_name,
-        })
+        if is_in_mesh && session.alpn_protocol() == Some(reauthentication::ALPN) {
+            let exchange = timeout(limits.tls_handshake_timeout, bindings.serve(stream, credentials)).await;
+            exchange.map_err(|_| CloseReason::TlsTimeout)??;
+            return Ok(None);
+        }
+        let verified = presented.filter(|_| is_in_mesh || verifies_edge_clients(chain));
+        let certificate = verified.and_then(|chain| PeerCertificate::new(chain, is_in_mesh.then_some(credentials)));
+        let binding = identity.clone().and_then(|identity| Some(bindings.add(ChannelBinding::of(session)?, identity)));
+        let server_name = session.server_name().map(Into::into);
+        let io = Io::Tls(Box::new(Revocable::new(stream.into(), None)));
+        Ok(Some(SecuredConnection { io, identity, certificate, binding, server_name }))
     }
 
     /// Lets policies match the client certificate that a gateway has verified. An ID of the mesh's own trust domain counts only
     /// if the mesh's CA has issued it.
     fn set_client_principals(&self, chain: &FilterChain, io: &Io, connection: &mut ConnectionInfo) {
-        let Some(xds::DownstreamTls::Edge(edge)) = &chain.tls else { return };
-        let is_verified = edge.clients.as_ref().is_some_and(|rules| !rules.accepts_untrusted);
-        let Some(certificate) = connection.certificate.as_mut().filter(|_| is_verified) else { return };
+        let Some(certificate) = connection.certificate.as_mut().filter(|_| verifies_edge_clients(chain)) else {
+            return;
+        };
         let bundle = self.shared.credentials.bundle();
         let own = format!("spiffe://{}/", bundle.trust_domain());
         let is_in_mesh = || bundle.verify_chain(io.peer_certificates(), SystemTime::now()).is_ok();
@@ -282,13 +319,20 @@ impl AcceptLoop {
 }
 
 /// A connection after its TLS handshake, if there was one.
-struct SecuredConnection {
+struct SecuredConnection<'a> {
     io: Io,
     identity: Option<SpiffeId>,
-    /// Closes the connection when the client's certificate is revoked.
-    revocation: Option<RevocationWatch>,
+    /// The client's, if the handshake has verified it.
+    certificate: Option<PeerCertificate>,
+    binding: Option<BindingGuard<'a>>,
     /// The client's SNI.
     server_name: Option<Arc<str>>,
+}
+
+/// Whether a gateway's chain verifies the certificates of clients outside the mesh.
+fn verifies_edge_clients(chain: &FilterChain) -> bool {
+    let Some(xds::DownstreamTls::Edge(edge)) = &chain.tls else { return false };
+    edge.clients.as_ref().is_some_and(|rules| !rules.accepts_untrusted)
 }
 
 /// Whether a workload's port accepts mutual TLS.

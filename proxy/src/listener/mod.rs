@@ -107,7 +107,6 @@ struct FailedListener {
 /// All listeners.
 pub(crate) struct Listeners {
     shared: Arc<ProxyShared>,
-
     /// Only if the workload is captured.
     captured: Option<Arc<CaptureState>>,
     hot_restart: HotRestart,
@@ -118,13 +117,14 @@ pub(crate) struct Listeners {
     users: Option<LocalUsers>,
     open: HashMap<Arc<str>, OpenListener>,
     failed: HashMap<Arc<str>, FailedListener>,
+    /// After [`Self::close`], no listener opens. The connections of the closed ones still get new configuration.
+    is_closed: bool,
 }
 
 impl Listeners {
     pub(crate) fn new(shared: Arc<ProxyShared>, captured: Option<Arc<CaptureState>>, config: &Config) -> Self {
         Self {
             shared,
-
             captured,
             hot_restart: config.hot_restart.clone(),
             outbound: config.outbound_listener(),
@@ -132,6 +132,7 @@ impl Listeners {
             users: (config.role == Role::Sidecar).then(|| LocalUsers::named(config)),
             open: HashMap::new(),
             failed: HashMap::new(),
+            is_closed: false,
         }
     }
 
@@ -162,6 +163,7 @@ impl Listeners {
                     let old = listener.current.swap(Arc::new(ListenerGeneration::new(config.clone(), &self.shared)));
                     old.replaced.cancel();
                 }
+                None if self.is_closed => {}
                 None if self.failed.get(&config.name).is_some_and(|failed| now < failed.next) => {}
                 None => match self.open(workers, config) {
                     Ok(listener) => {
@@ -222,7 +224,6 @@ impl Listeners {
             let accept = accept::AcceptLoop {
                 shared: self.shared.clone(),
                 worker: index,
-
                 current: listener.current.clone(),
                 connections: if outlives_drain {
                     workers.program_connections.clone()
@@ -253,7 +254,9 @@ impl Listeners {
 
     /// Stops accepting. Connections finish their current requests.
     pub(crate) fn close(&mut self) {
-        for (_, listener) in self.open.drain().filter(|(_, listener)| !listener.outlives_drain) {
+        self.is_closed = true;
+        self.failed.clear();
+        for listener in self.open.values().filter(|listener| !listener.outlives_drain) {
             listener.stop.cancel();
         }
         self.close_unused();
@@ -267,7 +270,7 @@ impl Listeners {
 
     /// The addresses of all open listeners.
     pub(crate) fn addresses(&self) -> BTreeSet<SocketAddr> {
-        self.open.values().map(|listener| listener.address).collect()
+        self.open.values().filter(|listener| !listener.stop.is_cancelled()).map(|listener| listener.address).collect()
     }
 
     /// Names and addresses, for the log.

@@ -1,29 +1,33 @@
 //! Downstream TLS, as a listener's TLS contexts configure it.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
 use tls::ClientAuth;
+use tokio::net::TcpStream;
 use tokio_rustls::{
-    TlsAcceptor,
+    LazyConfigAcceptor,
     rustls::{
         CertificateError, DistinguishedName, Error, ServerConfig, SignatureAlgorithm,
         client::verify_server_name,
         pki_types::{CertificateDer, UnixTime},
         server::{
-            ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert,
+            Acceptor, ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert,
             danger::{ClientCertVerified, ClientCertVerifier},
         },
         sign::CertifiedKey,
     },
+    server::TlsStream,
 };
 use xds::{ClientCertificate, ClientValidation, DownstreamTls, EdgeTls, SecretContent};
 
 use super::current_secret::CurrentSecret;
-use crate::worker::ProxyShared;
+use crate::{reauthentication, worker::ProxyShared};
 
 /// The server side of one TLS context.
 pub(super) struct TlsServer {
-    pub(super) acceptor: TlsAcceptor,
+    config: Arc<ServerConfig>,
+    /// Only with the mesh's mTLS.
+    reauthentication: Option<Arc<ServerConfig>>,
     /// Only if it validates the certificates of clients outside the mesh.
     clients: Option<Arc<EdgeClientVerifier>>,
 }
@@ -35,7 +39,30 @@ impl TlsServer {
             let ca_certificates = CurrentSecret::new(&rules.ca_certificates, shared);
             Arc::new(EdgeClientVerifier { ca_certificates, rules: rules.clone() })
         });
-        Self { acceptor: acceptor(context, clients.clone(), shared), clients }
+        match context {
+            DownstreamTls::Mesh { require_client_certificate, alpn, peers } => {
+                let config = |auth, alpn: &[&[u8]]| {
+                    let expected = tls::ExpectedPeer::Workloads(peers.expect().into());
+                    tls::server_config(&shared.credentials, auth, expected, alpn)
+                };
+                let auth = if *require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
+                let alpn: Vec<&[u8]> = alpn.iter().map(Vec::as_slice).collect();
+                let reauthentication = Some(config(ClientAuth::Required, &[reauthentication::ALPN]));
+                Self { config: config(auth, &alpn), reauthentication, clients }
+            }
+            DownstreamTls::Edge(edge) => {
+                Self { config: Arc::new(edge_config(edge, clients.clone(), shared)), reauthentication: None, clients }
+            }
+        }
+    }
+
+    /// Performs the handshake. Reauthentication has a configuration of its own: a server with any ALPN protocol rejects the clients that offer only others.
+    pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+        let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
+        let is_offered =
+            start.client_hello().alpn().is_some_and(|mut all| all.any(|one| one == reauthentication::ALPN));
+        let config = self.reauthentication.as_ref().filter(|_| is_offered).unwrap_or(&self.config);
+        start.into_stream(config.clone()).await
     }
 
     /// Whether the current CAs and CRLs accept what a client outside the mesh has presented at the time of `handshake`.
@@ -45,22 +72,6 @@ impl TlsServer {
             None => !verifier.rules.is_required,
         })
     }
-}
-
-fn acceptor(
-    context: &DownstreamTls,
-    clients: Option<Arc<EdgeClientVerifier>>,
-    shared: &Arc<ProxyShared>,
-) -> TlsAcceptor {
-    let config = match context {
-        DownstreamTls::Mesh { require_client_certificate, alpn, peers } => {
-            let auth = if *require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
-            let alpn: Vec<&[u8]> = alpn.iter().map(Vec::as_slice).collect();
-            tls::server_config(&shared.credentials, auth, tls::ExpectedPeer::Workloads(peers.expect().into()), &alpn)
-        }
-        DownstreamTls::Edge(edge) => Arc::new(edge_config(edge, clients, shared)),
-    };
-    TlsAcceptor::from(config)
 }
 
 fn edge_config(context: &EdgeTls, clients: Option<Arc<EdgeClientVerifier>>, shared: &Arc<ProxyShared>) -> ServerConfig {

@@ -2,22 +2,27 @@
 
 use std::{
     io,
+    net::SocketAddr,
     pin::pin,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
-use net::{Io, Revocable};
+use net::{Io, Revocable, expiry};
 use socket2::{SockRef, Socket, TcpKeepalive};
-use tokio::time::timeout;
+use tokio::{net::TcpStream, time::timeout};
+use tokio_rustls::{TlsConnector, client::TlsStream};
 use types::SpiffeId;
 use xds::{Keepalive, Transport};
 
 use super::{
     ClientAddresses, Endpoint,
+    endpoint::Connector,
     outlier::{REFUSED_BACKOFF, TIMEOUT_BACKOFF},
     pool::HttpVersion,
     proxy_protocol,
 };
+use crate::reauthentication::{self, ChannelBinding, OutboundBinding};
 
 /// If connecting takes longer than this, other requests prefer other endpoints.
 const SLOW_CONNECT: Duration = Duration::from_secs(1);
@@ -56,7 +61,7 @@ pub(crate) struct Connected {
     pub(super) certificates: Option<CertificateExpiry>,
 }
 
-/// How long the certificates of a mutual TLS connection allow new requests. The connection closes when either expires.
+/// How long the certificates of a mutual TLS connection allow new requests.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CertificateExpiry {
     /// When the certificate that the proxy has presented expires.
@@ -113,21 +118,13 @@ impl Endpoint {
         http: Option<HttpVersion>,
         client: Option<ClientAddresses>,
     ) -> Result<Connected, ConnectFailure> {
-        let mut tcp =
-            self.connector.network.connect(self.address, self.connector.source_for(client)).await.map_err(|error| {
-                if error.kind() == io::ErrorKind::ConnectionRefused && self.address.ip().is_loopback() {
-                    self.telemetry.refused_locally.notify_one();
-                    return ConnectFailure::WorkloadClosed(error);
-                }
-                error.into()
-            })?;
-        tcp.set_nodelay(true)?;
-        let settings = &self.connector.settings;
-        let default = if matches!(settings.transport, Transport::Tls(_)) { MESH_KEEPALIVE } else { SLOW_KEEPALIVE };
-        keep_alive(&SockRef::from(&tcp), &settings.keepalive.unwrap_or(default))?;
-        if let Some(version) = self.connector.settings.proxy_protocol {
-            proxy_protocol::write(&mut tcp, version, client).await?;
-        }
+        let tcp = self.connector.dial(self.address, client).await.map_err(|error| {
+            if error.kind() == io::ErrorKind::ConnectionRefused && self.address.ip().is_loopback() {
+                self.telemetry.refused_locally.notify_one();
+                return ConnectFailure::WorkloadClosed(error);
+            }
+            error.into()
+        })?;
         let tls = self.connector.tls.as_ref();
         let Some((connector, name)) =
             tls.map_err(|reason| ConnectFailure::Tls(io::Error::other(reason.to_string())))?
@@ -135,14 +132,8 @@ impl Endpoint {
             return Ok(Connected { io: Io::Plain(tcp), peer: None, certificates: None });
         };
         let own_not_after = self.connector.credentials.not_after();
-        // A cluster that speaks several protocols has no ALPN in its settings.
-        let handshake = if http.is_some() && connector.config().alpn_protocols.is_empty() {
-            let offered = if http == Some(HttpVersion::H2) { "h2" } else { "http/1.1" };
-            connector.with_alpn(vec![offered.into()]).connect(name.clone(), tcp)
-        } else {
-            connector.connect(name.clone(), tcp)
-        };
-        let tls = handshake.await.map_err(ConnectFailure::Tls)?;
+        let tls = connector.with_alpn(alpn(connector, http)).connect(name.clone(), tcp).await;
+        let tls = tls.map_err(ConnectFailure::Tls)?;
         if let Transport::Origination(_) = self.connector.settings.transport {
             return Ok(Connected {
                 io: Io::Tls(Box::new(Revocable::new(tls.into(), None))),
@@ -160,8 +151,58 @@ impl Endpoint {
         }
         let not_after = tls::not_after(presented);
         let certificates = own_not_after.zip(not_after).map(|(own, peer)| CertificateExpiry::new(own, peer));
-        let io = Io::Tls(Box::new(Revocable::new(tls.into(), revocation).with_expiry(not_after)));
-        Ok(Connected { io, peer: Some(peer), certificates })
+        let binding = self.connector.settings.is_proxy.then(|| ChannelBinding::of(tls.get_ref().1)).flatten();
+        let stream = Revocable::new(tls.into(), revocation);
+        let stream = if let (Some(binding), Some(own_not_after), Some(server_not_after)) =
+            (binding, own_not_after, not_after)
+        {
+            let credentials = self.connector.credentials.clone();
+            let bound = OutboundBinding { binding, server: peer.clone(), credentials, own_not_after, server_not_after };
+            let connector = self.connector.clone();
+            let address = self.address;
+            let connect = move || connector.clone().connect_to_reauthenticate(address, http, client);
+            stream.with_expiry(bound.maintain(connect, self.connector.settings.connect_timeout))
+        } else {
+            stream.with_expiry(expiry(not_after))
+        };
+        Ok(Connected { io: Io::Tls(Box::new(stream)), peer: Some(peer), certificates })
+    }
+}
+
+impl Connector {
+    /// Opens a TCP connection, and sends the PROXY protocol's header if the cluster has that.
+    async fn dial(&self, address: SocketAddr, client: Option<ClientAddresses>) -> io::Result<TcpStream> {
+        let mut tcp = self.network.connect(address, self.source_for(client)).await?;
+        tcp.set_nodelay(true)?;
+        let settings = &self.settings;
+        let default = if matches!(settings.transport, Transport::Tls(_)) { MESH_KEEPALIVE } else { SLOW_KEEPALIVE };
+        keep_alive(&SockRef::from(&tcp), &settings.keepalive.unwrap_or(default))?;
+        if let Some(version) = settings.proxy_protocol {
+            proxy_protocol::write(&mut tcp, version, client).await?;
+        }
+        Ok(tcp)
+    }
+
+    /// It also offers the protocols of the first connection, so that it matches the same filter chains.
+    async fn connect_to_reauthenticate(
+        self: Arc<Self>,
+        address: SocketAddr,
+        http: Option<HttpVersion>,
+        client: Option<ClientAddresses>,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        let Ok(Some((connector, name))) = &self.tls else { return Err(io::ErrorKind::Unsupported.into()) };
+        let tcp = self.dial(address, client).await?;
+        let offered = [alpn(connector, http), vec![reauthentication::ALPN.to_vec()]].concat();
+        connector.with_alpn(offered).connect(name.clone(), tcp).await
+    }
+}
+
+/// The ALPN protocols of a connection. A cluster that speaks several protocols has none in its settings.
+fn alpn(connector: &TlsConnector, http: Option<HttpVersion>) -> Vec<Vec<u8>> {
+    match (&connector.config().alpn_protocols[..], http) {
+        ([], Some(HttpVersion::H2)) => vec![b"h2".into()],
+        ([], Some(_)) => vec![b"http/1.1".into()],
+        (configured, _) => configured.to_vec(),
     }
 }
 
@@ -182,7 +223,7 @@ pub(crate) fn keep_alive(socket: &Socket, keepalive: &Keepalive) -> io::Result<(
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::{TcpListener, TcpStream};
+    use tokio::net::TcpListener;
 
     use super::*;
 

@@ -228,3 +228,27 @@ async fn a_draining_connection_ends_at_the_drain_timeout() {
     timeout(TEST_TIMEOUT, client.task).await.expect("the connection ends").unwrap();
     fixture.proxy.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_draining_proxy_applies_new_policies() {
+    let workload = ProtectedWorkload::start(Mesh::start()).await;
+    let mut denied = Kind::Tcp.open(&workload, "shop").await;
+    let mut allowed = Kind::Tcp.open(&workload, "blog").await;
+    let assert_echoes = async |socket: &mut Socket| {
+        socket.write_all(b"\0ping").await.unwrap();
+        receive(socket, "ping").await.unwrap();
+    };
+    assert_echoes(&mut denied).await;
+    assert_echoes(&mut allowed).await;
+    let denying = workload.listener(&Policies { denied_tcp: vec!["shop"], ..Policies::default() }, "/");
+    let (state, port) = (&workload.mesh.state, workload.port);
+    let deny = async {
+        eventually("the port is closed", async || TcpStream::connect(local(port)).await.is_err()).await;
+        state.put("inbound", &denying);
+        read_until_closed(&mut denied).await;
+        assert_echoes(&mut allowed).await;
+        assert!(TcpStream::connect(local(port)).await.is_err(), "the update does not open the port again");
+        drop(allowed);
+    };
+    tokio::join!(workload.proxy.stop(), deny);
+}

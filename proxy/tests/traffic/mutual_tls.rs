@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use tempfile::{TempDir, tempdir};
+use tokio::{io::AsyncWriteExt, net::TcpStream};
 
 use crate::{
     app::{App, free_port, get, local, send},
     mesh::{Mesh, Proxy, eventually},
+    protected::{receive, streaming_app},
     resources::{
         Mode, assignment, cluster, h2_cluster, http_listener, inbound_listener, manager, mesh_assignment, mesh_cluster,
         route_to, table,
@@ -144,4 +146,29 @@ async fn no_request_fails_while_certificates_expire() {
         pair.stop().await;
     };
     tokio::join!(call_through_three_renewals(false), call_through_three_renewals(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_stream_outlives_the_certificates_of_its_handshake() {
+    let stream_through_renewals = async |h2| {
+        let pair = pair_in(Mesh::with_lifetime(Duration::from_secs(20)), Mode::Strict, &[SERVER], h2).await;
+        let app = streaming_app().await;
+        pair.mesh.state.put_for("server", "local", &assignment("local", &[app.address]));
+        eventually("the endpoint is replaced", async || {
+            get(local(pair.outbound), "/", &[]).await.is_ok_and(|reply| reply.body.is_empty())
+        })
+        .await;
+        let mut upload = TcpStream::connect(local(pair.outbound)).await.unwrap();
+        upload.write_all(b"POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n").await.unwrap();
+        receive(&mut upload, "\r\n\r\n").await.unwrap();
+        // Each proxy renews at half of the lifetime, so its third renewal comes after the first certificate has expired.
+        let mut issued = pair.mesh.state.issued.subscribe();
+        let at_handshake = *issued.borrow();
+        issued.wait_for(|issued| *issued >= at_handshake + 7).await.unwrap();
+        upload.write_all(b"4\r\nping\r\n").await.unwrap();
+        assert!(receive(&mut upload, "ping").await.is_some(), "h2: {h2}");
+        drop(upload);
+        pair.stop().await;
+    };
+    tokio::join!(stream_through_renewals(false), stream_through_renewals(true));
 }

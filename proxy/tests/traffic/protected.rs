@@ -11,7 +11,10 @@ use hyper::body::Frame;
 use hyper_util::rt::TokioIo;
 use proto::{
     envoy::{
-        config::rbac::v3::{Permission, Policy, Principal, Rbac, permission::Rule, principal, rbac::Action},
+        config::{
+            listener::v3::Listener,
+            rbac::v3::{Permission, Policy, Principal, Rbac, permission::Rule, principal, rbac::Action},
+        },
         extensions::filters::{
             http::rbac::v3::Rbac as HttpRbac,
             network::{
@@ -100,12 +103,10 @@ impl ProtectedWorkload {
         this
     }
 
-    /// Waits until new connections get the policies.
-    pub(crate) async fn apply(&mut self, policies: &Policies) {
-        self.changes += 1;
-        let marker = format!("/change-{}", self.changes);
+    /// The listener with these policies. It also denies the path `marker` to the caller `probe`.
+    pub(crate) fn listener(&self, policies: &Policies, marker: &str) -> Listener {
         let requests = policies.denied_requests.iter().map(|(caller, path)| (*caller, Some(*path)));
-        let rules = Some(denying(requests.chain([("probe", Some(&*marker))])));
+        let rules = Some(denying(requests.chain([("probe", Some(marker))])));
         let mut manager = inbound_manager("in");
         let configs = [any(&HttpRbac { rules, ..Default::default() })].into_iter().chain(policies.ext_authz.clone());
         let filter = |config| HttpFilter { config_type: Some(ConfigType::TypedConfig(config)), ..Default::default() };
@@ -123,7 +124,14 @@ impl ProtectedWorkload {
         listener.filter_chains.extend(inbound_with("inbound", self.port, tcp, mode).filter_chains);
         listener.continue_on_listener_filters_timeout = true;
         listener.listener_filters_timeout = millis(1_000);
-        self.mesh.state.put("inbound", &listener);
+        listener
+    }
+
+    /// Waits until new connections get the policies.
+    pub(crate) async fn apply(&mut self, policies: &Policies) {
+        self.changes += 1;
+        let marker = format!("/change-{}", self.changes);
+        self.mesh.state.put("inbound", &self.listener(policies, &marker));
         eventually("the policies apply", async || {
             let Some(mut socket) = self.connect("probe", &[b"http/1.1"]).await else { return false };
             // Only the RBAC filter has this text.

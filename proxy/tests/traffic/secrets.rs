@@ -1,12 +1,15 @@
 //! Secrets that the control plane sends by SDS.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use http::Request;
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
 use proto::envoy::extensions::transport_sockets::tls::v3::Secret;
-use rcgen::{CertifiedKey, KeyPair, generate_simple_self_signed};
+use rcgen::{CertificateParams, CertifiedKey, KeyPair, generate_simple_self_signed};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use tokio_rustls::{
     TlsConnector,
@@ -27,6 +30,13 @@ use crate::{
 
 fn certificate() -> CertifiedKey<KeyPair> {
     generate_simple_self_signed(["shop.example".to_owned()]).unwrap()
+}
+
+fn certificate_for(lifetime: Duration) -> CertifiedKey<KeyPair> {
+    let mut parameters = CertificateParams::new(["shop.example".to_owned()]).unwrap();
+    parameters.not_after = (SystemTime::now() + lifetime).into();
+    let signing_key = KeyPair::generate().unwrap();
+    CertifiedKey { cert: parameters.self_signed(&signing_key).unwrap(), signing_key }
 }
 
 async fn connect(port: u16) -> std::io::Result<TlsStream<TcpStream>> {
@@ -72,14 +82,15 @@ async fn a_listener_presents_the_current_certificate_of_its_secret() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_whose_ca_is_removed_loses_its_connection() {
+async fn a_client_loses_its_connection_when_its_ca_is_removed_or_its_certificate_expires() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let state = &fixture.mesh.state;
     let port = free_port();
     let server = certificate();
     let [kept, removed] = [certificate(), certificate()];
     let trust = |pem: &str| state.put("clients", &Secret { name: "clients".to_owned(), ..roots(pem) });
-    trust(&(kept.cert.pem() + &removed.cert.pem()));
+    let expiring = certificate_for(Duration::from_secs(10));
+    trust(&(kept.cert.pem() + &removed.cert.pem() + &expiring.cert.pem()));
     state.put("shop", &secret("shop", &server.cert.pem(), &server.signing_key.serialize_pem()));
     state.put("https", &https_listener("https", port, "routes", "shop", Some("clients")));
     eventually("the listener is active", async || presents(port, &server).await).await;
@@ -100,8 +111,10 @@ async fn a_client_whose_ca_is_removed_loses_its_connection() {
     };
     let mut of_kept = open(&kept).await;
     let mut of_removed = open(&removed).await;
-    trust(&kept.cert.pem());
+    let mut of_expiring = open(&expiring).await;
+    trust(&(kept.cert.pem() + &expiring.cert.pem()));
     read_until_closed(&mut of_removed).await;
+    read_until_closed(&mut of_expiring).await;
     of_kept.write_all(request).await.unwrap();
     receive(&mut of_kept, "ping").await.unwrap();
     fixture.proxy.stop().await;

@@ -1,0 +1,277 @@
+//! Lets an open mTLS connection outlive the certificates of its handshake. TLS 1.3 has no renegotiation, so a second connection does it.
+//!
+//! Owns: the [`ChannelBinding`] of each inbound connection.
+//!
+//! 1. The client opens another connection to the same endpoint, with the ALPN protocol [`ALPN`]. Both sides present their current certificates.
+//! 2. The client sends its half of the first connection's channel binding, and the server responds with the other half.
+//! 3. Each side now holds the first connection to the peer's new certificate: its expiry, and its revocation.
+//!
+//! - Only the two ends of a connection know its channel binding. So the renewal of a certificate does not extend the connection of an
+//!   attacker who has stolen the old one.
+//! - The SPIFFE ID has to be the same.
+//! - A connection whose peer does not take part, as Envoy does not, ends when a certificate expires.
+
+use std::{
+    collections::HashMap,
+    io,
+    time::{Duration, SystemTime},
+};
+
+use futures_util::future::OptionFuture;
+use net::expiry;
+use parking_lot::Mutex;
+use tls::{Credentials, RevocationWatch};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::TcpStream,
+};
+use tokio_rustls::{
+    client,
+    rustls::{ConnectionCommon, pki_types::CertificateDer},
+    server,
+};
+use types::SpiffeId;
+
+/// The ALPN protocol of the second connection.
+pub(crate) const ALPN: &[u8] = b"meshstore-reauth/1";
+/// The label of the TLS exporter. RFC 5705, section 4, leaves those with this prefix to private use.
+const EXPORTER_LABEL: &[u8] = b"EXPERIMENTAL meshstore reauthentication";
+/// The shortest interval between two attempts.
+const RETRY_MIN: Duration = Duration::from_millis(250);
+
+type Secret = [u8; 32];
+
+/// Keying material that both ends export from one TLS connection (RFC 8446, section 7.5).
+#[derive(Clone, Copy)]
+pub(crate) struct ChannelBinding {
+    client: Secret,
+    server: Secret,
+}
+
+impl ChannelBinding {
+    /// `None` before the end of the handshake.
+    pub(crate) fn of<Side>(connection: &ConnectionCommon<Side>) -> Option<Self> {
+        let both = connection.export_keying_material([0; 2 * size_of::<Secret>()], EXPORTER_LABEL, None).ok()?;
+        Some(Self { client: *both.first_chunk()?, server: *both.last_chunk()? })
+    }
+}
+
+/// The certificate that a connection's peer has last presented.
+pub(crate) struct PeerCertificate {
+    pub(crate) not_after: SystemTime,
+    /// `None` for one that is not of the mesh.
+    revocation: Option<RevocationWatch>,
+}
+
+impl PeerCertificate {
+    /// Of a chain that a handshake has verified. `mesh`: the credentials that have verified it, if any.
+    pub(crate) fn new(chain: &[CertificateDer<'_>], mesh: Option<&Credentials>) -> Option<Self> {
+        let revocation = mesh.and_then(|credentials| credentials.watch_revocation(chain));
+        Some(Self { not_after: tls::not_after(chain)?, revocation })
+    }
+
+    /// Waits until it is revoked.
+    pub(crate) async fn revoked(&self) {
+        match &self.revocation {
+            Some(revocation) => revocation.revoked().await,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+/// The inbound connections that can be reauthenticated, by the client's half of their channel binding.
+#[derive(Default)]
+pub(crate) struct InboundBindings(Mutex<HashMap<Secret, BoundConnection>>);
+
+struct BoundConnection {
+    identity: SpiffeId,
+    response: Secret,
+    renewed: Option<PeerCertificate>,
+}
+
+/// Keeps a connection in [`InboundBindings`] until it is dropped.
+pub(crate) struct BindingGuard<'a> {
+    bindings: &'a InboundBindings,
+    key: Secret,
+}
+
+impl InboundBindings {
+    /// Adds a connection whose client has this identity.
+    pub(crate) fn add(&self, binding: ChannelBinding, identity: SpiffeId) -> BindingGuard<'_> {
+        self.0.lock().insert(binding.client, BoundConnection { identity, response: binding.server, renewed: None });
+        BindingGuard { bindings: self, key: binding.client }
+    }
+
+    /// Serves a connection that has negotiated [`ALPN`].
+    ///
+    /// # Errors
+    /// The client names no open connection of its own identity, or the connection fails.
+    pub(crate) async fn serve(
+        &self,
+        mut stream: server::TlsStream<TcpStream>,
+        credentials: &Credentials,
+    ) -> io::Result<()> {
+        let key = read_secret(&mut stream).await?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let identity = tls::peer_id(chain).map_err(io::Error::other)?;
+        let response = self.renew(&key, &identity, PeerCertificate::new(chain, Some(credentials)));
+        let response =
+            response.ok_or_else(|| io::Error::other("the client has no such connection to reauthenticate"))?;
+        write_secret(&mut stream, &response).await?;
+        stream.shutdown().await
+    }
+
+    fn renew(&self, key: &Secret, identity: &SpiffeId, certificate: Option<PeerCertificate>) -> Option<Secret> {
+        let mut all = self.0.lock();
+        let connection = all.get_mut(key).filter(|connection| connection.identity == *identity)?;
+        connection.renewed = Some(certificate?);
+        Some(connection.response)
+    }
+}
+
+impl BindingGuard<'_> {
+    /// The certificate that the client has presented since the last call, if that outlasts `current`.
+    pub(crate) fn take_renewed(&self, current: &PeerCertificate) -> Option<PeerCertificate> {
+        let renewed = self.bindings.0.lock().get_mut(&self.key)?.renewed.take();
+        renewed.filter(|renewed| renewed.not_after > current.not_after)
+    }
+}
+
+impl Drop for BindingGuard<'_> {
+    fn drop(&mut self) {
+        self.bindings.0.lock().remove(&self.key);
+    }
+}
+
+/// What the client of a connection needs to reauthenticate it.
+pub(crate) struct OutboundBinding {
+    pub(crate) binding: ChannelBinding,
+    pub(crate) server: SpiffeId,
+    pub(crate) credentials: Credentials,
+    /// The expiry of the certificate that this proxy has last presented, and that of the server's.
+    pub(crate) own_not_after: SystemTime,
+    pub(crate) server_not_after: SystemTime,
+}
+
+/// Why a connection was not reauthenticated.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("the server does not support it")]
+    Unsupported,
+    #[error("another server has responded")]
+    OtherServer,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl OutboundBinding {
+    /// Reauthenticates the connection in time, until the server's certificate expires or a renewed one is revoked.
+    ///
+    /// `connect` opens a connection to the same endpoint that offers [`ALPN`]. `limit` is the timeout of one attempt.
+    pub(crate) async fn maintain<Connecting>(mut self, connect: impl Fn() -> Connecting, limit: Duration)
+    where
+        Connecting: Future<Output = io::Result<client::TlsStream<TcpStream>>>,
+    {
+        let mut renewed: Option<PeerCertificate> = None;
+        // Certificates are renewed at half of their lifetime. The server begins to drain in the last quarter.
+        let mut next = self.next_attempt(2);
+        loop {
+            let attempt = async {
+                expiry(next).await;
+                let own_not_after = self.credentials.not_after();
+                // Boxed, so that the future of every connection does not grow by it.
+                let exchanged = Box::pin(tokio::time::timeout(limit, self.exchange(connect()))).await;
+                (own_not_after, exchanged.unwrap_or_else(|elapsed| Err(Failure::Io(elapsed.into()))))
+            };
+            let (own_not_after, outcome) = tokio::select! {
+                biased;
+                Some(()) = OptionFuture::from(renewed.as_ref().map(PeerCertificate::revoked)) => return,
+                () = expiry(Some(self.server_not_after)) => return,
+                attempted = attempt => attempted,
+            };
+            let before = self.not_after();
+            match outcome {
+                Ok(certificate) => {
+                    self.own_not_after = own_not_after.unwrap_or(self.own_not_after);
+                    self.server_not_after = certificate.not_after;
+                    renewed = Some(certificate);
+                }
+                Err(Failure::Unsupported) => {
+                    next = None;
+                    continue;
+                }
+                Err(error) => tracing::debug!(server = %self.server, %error, "cannot reauthenticate a connection"),
+            }
+            next = self.next_attempt(if self.not_after() > before { 2 } else { 4 });
+        }
+    }
+
+    /// When the first of the two certificates expires.
+    fn not_after(&self) -> SystemTime {
+        self.own_not_after.min(self.server_not_after)
+    }
+
+    /// The time after one of `parts` equal parts of what is left. `None` if nothing is.
+    fn next_attempt(&self, parts: u32) -> Option<SystemTime> {
+        let now = SystemTime::now();
+        Some(now + (self.not_after().duration_since(now).ok()? / parts).max(RETRY_MIN))
+    }
+
+    async fn exchange(
+        &self,
+        connecting: impl Future<Output = io::Result<client::TlsStream<TcpStream>>>,
+    ) -> Result<PeerCertificate, Failure> {
+        let mut stream = connecting.await?;
+        let (_, session) = stream.get_ref();
+        if session.alpn_protocol() != Some(ALPN) {
+            return Err(Failure::Unsupported);
+        }
+        let chain = session.peer_certificates().unwrap_or_default();
+        let is_same = tls::peer_id(chain).is_ok_and(|identity| identity == self.server);
+        let certificate = PeerCertificate::new(chain, Some(&self.credentials)).filter(|_| is_same);
+        let certificate = certificate.ok_or(Failure::OtherServer)?;
+        write_secret(&mut stream, &self.binding.client).await?;
+        // Each guess costs a handshake, and only this proxy can start one. So the comparison's timing reveals nothing.
+        if read_secret(&mut stream).await? == self.binding.server { Ok(certificate) } else { Err(Failure::OtherServer) }
+    }
+}
+
+async fn read_secret(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Secret> {
+    let mut secret = Secret::default();
+    stream.read_exact(&mut secret).await?;
+    Ok(secret)
+}
+
+async fn write_secret(stream: &mut (impl AsyncWrite + Unpin), secret: &Secret) -> io::Result<()> {
+    stream.write_all(secret).await?;
+    stream.flush().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn identity(account: &str) -> SpiffeId {
+        SpiffeId::parse(&format!("spiffe://mesh/ns/default/sa/{account}")).expect("valid")
+    }
+
+    fn expiring_at(seconds: u64) -> PeerCertificate {
+        PeerCertificate { not_after: SystemTime::UNIX_EPOCH + Duration::from_secs(seconds), revocation: None }
+    }
+
+    #[test]
+    fn only_the_client_of_a_connection_extends_it() {
+        let bindings = InboundBindings::default();
+        let [own, stolen] = [1, 2]
+            .map(|byte| bindings.add(ChannelBinding { client: [byte; 32], server: [!byte; 32] }, identity("shop")));
+        assert_eq!(bindings.renew(&[1; 32], &identity("blog"), Some(expiring_at(20))), None);
+        assert_eq!(bindings.renew(&[3; 32], &identity("shop"), Some(expiring_at(20))), None);
+        assert!(own.take_renewed(&expiring_at(10)).is_none());
+
+        assert_eq!(bindings.renew(&[1; 32], &identity("shop"), Some(expiring_at(20))), Some([!1; 32]));
+        assert!(stolen.take_renewed(&expiring_at(10)).is_none());
+        assert!(own.take_renewed(&expiring_at(10)).is_some());
+        drop((own, stolen));
+        assert!(bindings.0.lock().is_empty());
+    }
+}
