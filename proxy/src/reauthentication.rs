@@ -14,6 +14,7 @@
 use std::{
     collections::HashMap,
     io,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -24,6 +25,7 @@ use tls::{Credentials, RevocationWatch};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
+    sync::Notify,
 };
 use tokio_rustls::{
     client,
@@ -87,19 +89,24 @@ struct BoundConnection {
     identity: SpiffeId,
     response: Secret,
     renewed: Option<PeerCertificate>,
+    is_renewed: Arc<Notify>,
 }
 
 /// Keeps a connection in [`InboundBindings`] until it is dropped.
 pub(crate) struct BindingGuard<'a> {
     bindings: &'a InboundBindings,
     key: Secret,
+    is_renewed: Arc<Notify>,
 }
 
 impl InboundBindings {
     /// Adds a connection whose client has this identity.
     pub(crate) fn add(&self, binding: ChannelBinding, identity: SpiffeId) -> BindingGuard<'_> {
-        self.0.lock().insert(binding.client, BoundConnection { identity, response: binding.server, renewed: None });
-        BindingGuard { bindings: self, key: binding.client }
+        let is_renewed = Arc::<Notify>::default();
+        let connection =
+            BoundConnection { identity, response: binding.server, renewed: None, is_renewed: is_renewed.clone() };
+        self.0.lock().insert(binding.client, connection);
+        BindingGuard { bindings: self, key: binding.client, is_renewed }
     }
 
     /// Serves a connection that has negotiated [`ALPN`].
@@ -125,15 +132,21 @@ impl InboundBindings {
         let mut all = self.0.lock();
         let connection = all.get_mut(key).filter(|connection| connection.identity == *identity)?;
         connection.renewed = Some(certificate?);
+        connection.is_renewed.notify_one();
         Some(connection.response)
     }
 }
 
 impl BindingGuard<'_> {
-    /// The certificate that the client has presented since the last call, if that outlasts `current`.
-    pub(crate) fn take_renewed(&self, current: &PeerCertificate) -> Option<PeerCertificate> {
-        let renewed = self.bindings.0.lock().get_mut(&self.key)?.renewed.take();
-        renewed.filter(|renewed| renewed.not_after > current.not_after)
+    /// Waits until the client presents a certificate that outlasts `current`. Cancel-safe.
+    pub(crate) async fn renewed(&self, current: &PeerCertificate) -> PeerCertificate {
+        loop {
+            self.is_renewed.notified().await;
+            let renewed = self.bindings.0.lock().get_mut(&self.key).and_then(|connection| connection.renewed.take());
+            if let Some(renewed) = renewed.filter(|renewed| renewed.not_after > current.not_after) {
+                return renewed;
+            }
+        }
     }
 }
 
@@ -249,6 +262,8 @@ async fn write_secret(stream: &mut (impl AsyncWrite + Unpin), secret: &Secret) -
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
 
     fn identity(account: &str) -> SpiffeId {
@@ -266,11 +281,11 @@ mod tests {
             .map(|byte| bindings.add(ChannelBinding { client: [byte; 32], server: [!byte; 32] }, identity("shop")));
         assert_eq!(bindings.renew(&[1; 32], &identity("blog"), Some(expiring_at(20))), None);
         assert_eq!(bindings.renew(&[3; 32], &identity("shop"), Some(expiring_at(20))), None);
-        assert!(own.take_renewed(&expiring_at(10)).is_none());
+        assert!(own.renewed(&expiring_at(10)).now_or_never().is_none());
 
         assert_eq!(bindings.renew(&[1; 32], &identity("shop"), Some(expiring_at(20))), Some([!1; 32]));
-        assert!(stolen.take_renewed(&expiring_at(10)).is_none());
-        assert!(own.take_renewed(&expiring_at(10)).is_some());
+        assert!(stolen.renewed(&expiring_at(10)).now_or_never().is_none());
+        assert!(own.renewed(&expiring_at(10)).now_or_never().is_some());
         drop((own, stolen));
         assert!(bindings.0.lock().is_empty());
     }

@@ -41,7 +41,7 @@ const JSON_STREAMS: [&str; 2] = ["/v3/lease/keepalive", "/v3/watch"];
 pub(super) struct Services {
     pub(super) grpc: Option<GrpcService>,
     pub(super) http: Option<HttpService>,
-    /// For clients of other trust domains, instead of the two above. Those compare service accounts only, and would mistake a peer's server for one of our own.
+    /// For clients of other trust domains, instead of the two above. Those compare service accounts only, and would mistake a server of a federated trust domain for one of our own.
     pub(super) federated: Option<GrpcService>,
     /// Decides whether a peer may call a method of `grpc`, by its path.
     pub(super) authorize: Option<Authorize>,
@@ -73,9 +73,9 @@ impl Router for Services {
         is_federated: bool,
         budget: Option<Arc<ConnectionBudget>>,
     ) -> Dispatcher {
-        let for_peers = || Self { grpc: self.federated.clone(), http: None, authorize: None, ..self.clone() };
+        let for_federated = || Self { grpc: self.federated.clone(), http: None, authorize: None, ..self.clone() };
         Dispatcher {
-            services: if is_federated { for_peers() } else { self.clone() },
+            services: if is_federated { for_federated() } else { self.clone() },
             peer: connection.peer().clone(),
             secure: connection.is_tls(),
             activity: connection.activity(),

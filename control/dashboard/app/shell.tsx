@@ -113,10 +113,10 @@ function skipToContent(event: Event) {
 async function signOut() {
   try {
     await fetchJson("/v1/session", { method: "DELETE" });
-    session.value = null;
   } catch (error) {
-    alert(`You are still signed in: ${error instanceof Error ? error.message : error}`);
+    alert(`The session may still be valid: ${error instanceof Error ? error.message : error}`);
   }
+  session.value = null;
 }
 
 const themes: Record<Theme, { next: Theme; icon: IconName; text: string }> = {

@@ -43,9 +43,15 @@ struct Claims {
     user: String,
     serial: [u8; 16],
     /// Nanoseconds of Unix time. It identifies the session among those of its user.
+    #[serde(default = "before_all_others")]
     issued: u64,
     /// Seconds of Unix time.
     expires: u64,
+}
+
+/// The tokens of earlier builds have no time of issue. They end together.
+fn before_all_others() -> u64 {
+    1
 }
 
 impl Claims {

@@ -194,7 +194,7 @@ impl Client {
         let rebind_at = self.listeners.apply(&self.workers, &built.listeners);
         self.reapply_at = built.rebuild_at.into_iter().chain(rebind_at).min();
         let has_listeners = !built.listeners.is_empty() || !self.config.has_ports();
-        let complete = self.reapply_at.is_none() && has_listeners;
+        let complete = self.reapply_at.is_none() && has_listeners && !self.draining.is_cancelled();
         if complete && !std::mem::replace(&mut self.was_ready, true) {
             self.ready.set(true);
             tracing::info!(listeners = ?self.listeners.names(), "ready");

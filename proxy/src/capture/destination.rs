@@ -4,7 +4,7 @@ use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use http::{Method, Request, header::HOST};
 use tokio::time::{sleep, timeout};
-use types::names::{ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE, DEFAULT_ROUTE};
+use types::names::{ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE, DEFAULT_ROUTE, PASSTHROUGH_CLUSTER};
 use xds::{Action, ConnectionInfo, RequestView, Route, Routes};
 
 use super::CaptureState;
@@ -63,7 +63,7 @@ impl CapturedRoutes<'_> {
 
     /// A Service has only its virtual IP, whatever the upstream DNS returns for its short name.
     fn is_service(self, name: &str) -> bool {
-        self.state.names.find(self.shared.snapshot.load().directory(), name).is_some_and(|name| name.is_service)
+        self.state.names.find(self.shared.snapshot.load().services(), name).is_some_and(|name| name.is_service)
     }
 
     /// Whether the destination is a Service, with a port that neither it nor a route has.
@@ -71,7 +71,7 @@ impl CapturedRoutes<'_> {
         destination.address.is_none()
             && !self.is_known(&destination.authority).await
             && self.is_service(destination.host())
-            && self.shared.snapshot.load().directory().port(destination.host(), destination.port).is_none()
+            && self.shared.snapshot.load().services().port(destination.host(), destination.port).is_none()
     }
 
     /// Whether the destination is a host without endpoints, and without routes that could respond in their place.
@@ -80,7 +80,7 @@ impl CapturedRoutes<'_> {
     /// the service's SLOs.
     pub(super) fn is_down(self, destination: &Destination) -> bool {
         let snapshot = self.shared.snapshot.load();
-        let Some(port) = snapshot.directory().port(destination.host(), destination.port) else { return false };
+        let Some(port) = snapshot.services().port(destination.host(), destination.port) else { return false };
         let table = snapshot.route_table(self.routes, &destination.authority);
         let is_default = |route: &Route| {
             let is_own =
@@ -124,7 +124,7 @@ impl CapturedRoutes<'_> {
         }
         let is_empty = || {
             let snapshot = self.shared.snapshot.load();
-            let declared = snapshot.directory().port(destination.host(), destination.port);
+            let declared = snapshot.services().port(destination.host(), destination.port);
             declared.is_some_and(|port| has_no_endpoints(&port.cluster))
         };
         let served = async {
@@ -153,6 +153,12 @@ impl CapturedRoutes<'_> {
 
     /// It has the route that `CONNECT` would have.
     async fn routed_cluster(self, destination: &Destination) -> Result<Arc<Cluster>, tcp::Failure> {
+        // Such a port is on this host, so neither the egress policy nor an egress proxy applies.
+        let is_allowed = |port| self.state.sockets.host_loopback_ports.contains(&port);
+        if destination.address.is_some_and(|address| address.ip() == Ipv4Addr::LOCALHOST && is_allowed(address.port()))
+        {
+            return tcp::cluster(self.shared, &PASSTHROUGH_CLUSTER.into());
+        }
         let route = self.route(Method::CONNECT, &destination.authority).await?;
         let Some(Action::Forward(forward)) = route.as_ref().map(|route| &route.action) else {
             return Err(tcp::Failure::NoRoute);

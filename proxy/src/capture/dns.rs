@@ -114,7 +114,7 @@ pub(super) async fn respond(
             return own(ResponseCode::ServFail, Vec::new());
         }
     }
-    let records = records::find(&state.names, shared.snapshot.load().directory(), query);
+    let records = records::find(&state.names, shared.snapshot.load().services(), query);
     let without_server = match records {
         MeshRecords::Complete(records) => return own(ResponseCode::NoError, records),
         MeshRecords::NameOnly => Some(ResponseCode::NoError),

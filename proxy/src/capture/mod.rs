@@ -124,16 +124,16 @@ impl CaptureState {
     /// What an address stands for: a name of the mesh, an instance, or itself.
     pub(crate) fn destination(&self, shared: &ProxyShared, address: SocketAddr) -> Destination {
         let snapshot = shared.snapshot.load();
-        let directory = snapshot.directory();
+        let services = snapshot.services();
         if let IpAddr::V4(ip) = address.ip()
-            && let Some(name) = self.names.at(directory, ip)
+            && let Some(name) = self.names.at(services, ip)
         {
             return name.destination(address.port());
         }
         // In a mesh of one host, the sidecars listen on loopback.
         let on_loopback =
             (Some(address.ip()) == self.host_address).then(|| (Ipv4Addr::LOCALHOST, address.port()).into());
-        let instances = [address].into_iter().chain(on_loopback).flat_map(|address| directory.instances_at(address));
+        let instances = [address].into_iter().chain(on_loopback).flat_map(|address| services.instances_at(address));
         // A workload may register any address. That must not divert the connections of other namespaces, nor those to a verified instance.
         let is_trusted = |endpoint: &EndpointConfig| {
             let namespace = &endpoint.workload.namespace;
@@ -160,9 +160,9 @@ impl CaptureState {
     ) -> Option<SocketAddr> {
         let IpAddr::V4(ip) = virtual_ip.ip() else { return None };
         let snapshot = shared.snapshot.load();
-        let name = self.names.at(snapshot.directory(), ip)?;
-        let declared = snapshot.directory().port(&name.host, virtual_ip.port());
-        let port = declared.or_else(|| snapshot.directory().ports(&name.host).first())?;
+        let name = self.names.at(snapshot.services(), ip)?;
+        let declared = snapshot.services().port(&name.host, virtual_ip.port());
+        let port = declared.or_else(|| snapshot.services().ports(&name.host).first())?;
         let is_called = |endpoint: &&EndpointConfig| {
             let has_name = name.instance.as_ref().is_none_or(|instance| endpoint.instance_name() == *instance);
             endpoint.is_proxy() && !endpoint.is_remote_gateway() && has_name
@@ -202,7 +202,7 @@ impl CaptureState {
     pub(crate) fn sweep(&self, shared: &ProxyShared, now: Instant) {
         self.preconnected.lock().retain(|_, (opened, _)| now.duration_since(*opened) < PRECONNECTED_TIMEOUT);
         let snapshot = shared.snapshot.load();
-        for host in snapshot.directory().own_hosts().filter(|host| snapshot.needs_loading(host)) {
+        for host in snapshot.services().own_hosts().filter(|host| snapshot.needs_loading(host)) {
             shared.awaited_hosts.add(host, shared.limits.loaded_hosts_max);
         }
     }

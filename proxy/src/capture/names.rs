@@ -12,7 +12,7 @@ use types::{ClusterDomain, Namespace, names::service_of_host};
 use super::addresses::AddressAllocator;
 use crate::{
     downstream::{Destination, Instance},
-    snapshot::{Directory, HostPort},
+    snapshot::{HostPort, ServiceIndex},
 };
 
 /// Separates an instance from its host in the table of addresses. No DNS name has it.
@@ -67,21 +67,21 @@ impl MeshNames {
     }
 
     /// What a name means, which may be short.
-    pub(super) fn find(&self, directory: &Directory, name: &str) -> Option<MeshName> {
+    pub(super) fn find(&self, services: &ServiceIndex, name: &str) -> Option<MeshName> {
         let instance = || {
             let (instance, service) = name.split_once('.')?;
-            let name = MeshName { instance: Some(instance.to_owned()), ..self.host(directory, service)? };
-            let exists = || instance_names(directory.ports(&name.host)).contains(instance);
-            (name.is_service && (self.is_own(directory, &name) || exists())).then_some(name)
+            let name = MeshName { instance: Some(instance.to_owned()), ..self.host(services, service)? };
+            let exists = || instance_names(services.ports(&name.host)).contains(instance);
+            (name.is_service && (self.is_own(services, &name) || exists())).then_some(name)
         };
         let below_wildcard = || {
-            let has_endpoints = directory.wildcard_ports(name).iter().any(|port| !port.cluster.endpoints.is_empty());
+            let has_endpoints = services.wildcard_ports(name).iter().any(|port| !port.cluster.endpoints.is_empty());
             has_endpoints.then(|| self.of_host(name))
         };
-        self.host(directory, name).or_else(instance).or_else(below_wildcard)
+        self.host(services, name).or_else(instance).or_else(below_wildcard)
     }
 
-    fn host(&self, directory: &Directory, name: &str) -> Option<MeshName> {
+    fn host(&self, services: &ServiceIndex, name: &str) -> Option<MeshName> {
         let Self { namespace, domain, .. } = self;
         let fqdns = [
             name.to_owned(),
@@ -89,7 +89,7 @@ impl MeshNames {
             format!("{name}.svc.{domain}"),
             format!("{name}.{domain}"),
         ];
-        let host = fqdns.into_iter().find(|host| !directory.ports(host).is_empty())?;
+        let host = fqdns.into_iter().find(|host| !services.ports(host).is_empty())?;
         Some(self.of_host(&host))
     }
 
@@ -99,8 +99,8 @@ impl MeshNames {
     }
 
     /// An application may need its own name before it is ready, and so before it is an endpoint.
-    fn is_own(&self, directory: &Directory, name: &MeshName) -> bool {
-        name.instance.as_ref() == Some(&self.own_name) && directory.own_hosts().any(|host| host == name.host)
+    fn is_own(&self, services: &ServiceIndex, name: &MeshName) -> bool {
+        name.instance.as_ref() == Some(&self.own_name) && services.own_hosts().any(|host| host == name.host)
     }
 
     /// The targets of a name on these of its ports: the instances of a headless Service, or else the name itself.
@@ -112,14 +112,14 @@ impl MeshNames {
         instance_names(ports).into_iter().map(named).collect()
     }
 
-    pub(super) fn address(&self, directory: &Directory, name: &MeshName) -> Ipv4Addr {
-        self.own_address.filter(|_| self.is_own(directory, name)).unwrap_or_else(|| self.addresses.of(&name.key()))
+    pub(super) fn address(&self, services: &ServiceIndex, name: &MeshName) -> Ipv4Addr {
+        self.own_address.filter(|_| self.is_own(services, name)).unwrap_or_else(|| self.addresses.of(&name.key()))
     }
 
     /// The name with this virtual IP. The application may have it from a proxy before this one.
-    pub(super) fn at(&self, directory: &Directory, address: Ipv4Addr) -> Option<MeshName> {
-        let known = directory.hosts().flat_map(|host| {
-            let instances = instance_names(directory.ports(host)).into_iter();
+    pub(super) fn at(&self, services: &ServiceIndex, address: Ipv4Addr) -> Option<MeshName> {
+        let known = services.hosts().flat_map(|host| {
+            let instances = instance_names(services.ports(host)).into_iter();
             instances.map(move |instance| format!("{instance}{SEPARATOR}{host}")).chain([host.to_owned()])
         });
         let key = self.addresses.host(address, known)?;

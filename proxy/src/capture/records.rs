@@ -9,7 +9,7 @@ use hickory_resolver::proto::{
 };
 
 use super::names::{MeshName, MeshNames};
-use crate::snapshot::Directory;
+use crate::snapshot::ServiceIndex;
 
 /// Instances are short-lived. Source: the default of the `kubernetes` plugin of `CoreDNS`.
 const TTL_SECONDS: u32 = 5;
@@ -33,20 +33,20 @@ pub(super) fn port_and_host(name: &str) -> Option<(&str, &str)> {
     name.strip_prefix('_')?.split_once("._tcp.")
 }
 
-pub(super) fn find(names: &MeshNames, directory: &Directory, query: &Query) -> MeshRecords {
+pub(super) fn find(names: &MeshNames, services: &ServiceIndex, query: &Query) -> MeshRecords {
     let text = name_of(query);
-    let data = match (query.query_type(), names.find(directory, &text)) {
-        (RecordType::PTR, None) => ptr_record(names, directory, query.name()).map(|data| vec![data]),
+    let data = match (query.query_type(), names.find(services, &text)) {
+        (RecordType::PTR, None) => ptr_record(names, services, query.name()).map(|data| vec![data]),
         (RecordType::SRV, found) if found.as_ref().is_none_or(|name| !name.is_service) => {
-            let (port, name) = port_and_host(&text).map(|(port, host)| (port, names.find(directory, host))).unzip();
-            let records = name.flatten().map(|name| srv_records(directory, &name, port));
+            let (port, name) = port_and_host(&text).map(|(port, host)| (port, names.find(services, host))).unzip();
+            let records = name.flatten().map(|name| srv_records(services, &name, port));
             records.filter(|records| !records.is_empty())
         }
         (_, None) => None,
-        (RecordType::SRV, Some(name)) => Some(srv_records(directory, &name, None)),
+        (RecordType::SRV, Some(name)) => Some(srv_records(services, &name, None)),
         (RecordType::A, Some(name)) => {
-            let targets = MeshNames::targets(&name, directory.ports(&name.host));
-            Some(targets.iter().map(|target| RData::A(names.address(directory, target).into())).collect())
+            let targets = MeshNames::targets(&name, services.ports(&name.host));
+            Some(targets.iter().map(|target| RData::A(names.address(services, target).into())).collect())
         }
         // A real AAAA or CNAME record would bypass the virtual IP.
         (RecordType::AAAA | RecordType::CNAME, Some(_)) => Some(Vec::new()),
@@ -58,8 +58,8 @@ pub(super) fn find(names: &MeshNames, directory: &Directory, query: &Query) -> M
 }
 
 /// The SRV records of a Service's port with this name, or of all its ports.
-fn srv_records(directory: &Directory, name: &MeshName, port_name: Option<&str>) -> Vec<RData> {
-    let ports = directory.ports(&name.host).iter().filter(|_| name.is_service);
+fn srv_records(services: &ServiceIndex, name: &MeshName, port_name: Option<&str>) -> Vec<RData> {
+    let ports = services.ports(&name.host).iter().filter(|_| name.is_service);
     let ports = ports.filter(|port| port_name.is_none_or(|wanted| port.cluster.config.port_name == wanted));
     let records = ports.flat_map(|port| {
         let targets = MeshNames::targets(name, std::slice::from_ref(port)).into_iter();
@@ -69,9 +69,9 @@ fn srv_records(directory: &Directory, name: &MeshName, port_name: Option<&str>) 
 }
 
 /// The PTR record of a virtual IP.
-fn ptr_record(names: &MeshNames, directory: &Directory, name: &Name) -> Option<RData> {
+fn ptr_record(names: &MeshNames, services: &ServiceIndex, name: &Name) -> Option<RData> {
     let std::net::IpAddr::V4(address) = name.parse_arpa_name().ok()?.addr() else { return None };
-    Some(RData::PTR(PTR(dns_name(&names.at(directory, address)?)?)))
+    Some(RData::PTR(PTR(dns_name(&names.at(services, address)?)?)))
 }
 
 fn dns_name(name: &MeshName) -> Option<Name> {

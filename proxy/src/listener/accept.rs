@@ -9,6 +9,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use futures_util::future::OptionFuture;
 use net::{Io, Revocable, Slot, expiry};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -217,16 +218,13 @@ impl AcceptLoop {
         };
         loop {
             let left = certificate.not_after.duration_since(SystemTime::now()).unwrap_or_default();
-            tokio::select! {
+            certificate = tokio::select! {
                 biased;
                 () = certificate.revoked() => return CloseReason::Revoked,
                 () = drain.cancelled() => break,
-                () = expiry(Some(certificate.not_after - limit.min(left / 4))) => {}
-            }
-            match binding.as_ref().and_then(|binding| binding.take_renewed(&certificate)) {
-                Some(renewed) => certificate = renewed,
-                None => drain.cancel(),
-            }
+                Some(renewed) = OptionFuture::from(binding.as_ref().map(|binding| binding.renewed(&certificate))) => renewed,
+                () = expiry(Some(certificate.not_after - limit.min(left / 4))) => break drain.cancel(),
+            };
         }
         tokio::select! {
             biased;

@@ -8,9 +8,9 @@
 //! - That order holds only once a new stream has responded for all types. Until then, tables wait for all of their
 //!   clusters, and none that they name is removed.
 
-mod directory;
 mod on_demand;
 mod resource_type;
+mod service_index;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -33,9 +33,9 @@ use crate::{
 };
 
 pub(crate) use self::{
-    directory::{Directory, HostPort},
     on_demand::{AwaitedHosts, host_of_authority, host_of_table},
     resource_type::{RESOURCE_TYPES, ResourceType},
+    service_index::{HostPort, ServiceIndex},
 };
 
 /// What connections and requests use.
@@ -46,13 +46,13 @@ pub(crate) struct Snapshot {
     pub(crate) secrets: HashMap<Arc<str>, SecretContent>,
     /// `None` if the proxy has all hosts that it can call.
     loaded: Option<LoadedHosts>,
-    directory: OnceLock<Directory>,
+    services: OnceLock<ServiceIndex>,
 }
 
 impl Snapshot {
     /// Its hosts and instances. The first call builds the index.
-    pub(crate) fn directory(&self) -> &Directory {
-        self.directory.get_or_init(|| Directory::new(self.clusters.values()))
+    pub(crate) fn services(&self) -> &ServiceIndex {
+        self.services.get_or_init(|| ServiceIndex::new(self.clusters.values()))
     }
 }
 
@@ -255,7 +255,7 @@ impl SnapshotBuilder {
         });
         let loaded = self.hosts.loaded(&routes);
         self.current =
-            Arc::new(Snapshot { clusters, routes, loaded, secrets: self.secrets.clone(), directory: OnceLock::new() });
+            Arc::new(Snapshot { clusters, routes, loaded, secrets: self.secrets.clone(), services: OnceLock::new() });
         self.current_listeners = listeners;
         let listeners = self.current_listeners.values().cloned().collect();
         BuiltSnapshot { snapshot: self.current.clone(), listeners, rebuild_at }

@@ -8,10 +8,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use futures_util::FutureExt;
 use net::{Io, Revocable, expiry};
 use socket2::{SockRef, Socket, TcpKeepalive};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_util::task::AbortOnDropHandle;
 use types::SpiffeId;
 use xds::{Keepalive, Transport};
 
@@ -161,7 +163,9 @@ impl Endpoint {
             let connector = self.connector.clone();
             let address = self.address;
             let connect = move || connector.clone().connect_to_reauthenticate(address, http, client);
-            stream.with_expiry(bound.maintain(connect, self.connector.settings.connect_timeout))
+            // A task of its own, since a stream is not polled under backpressure or after a half-close.
+            let maintained = tokio::spawn(bound.maintain(connect, self.connector.settings.connect_timeout));
+            stream.with_expiry(AbortOnDropHandle::new(maintained).map(drop))
         } else {
             stream.with_expiry(expiry(not_after))
         };

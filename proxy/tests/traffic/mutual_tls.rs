@@ -155,7 +155,9 @@ async fn a_silent_stream_outlives_the_certificates_of_its_handshake() {
         let app = streaming_app().await;
         pair.mesh.state.put_for("server", "local", &assignment("local", &[app.address]));
         eventually("the endpoint is replaced", async || {
-            get(local(pair.outbound), "/", &[]).await.is_ok_and(|reply| reply.body.is_empty())
+            get(local(pair.outbound), "/", &[])
+                .await
+                .is_ok_and(|reply| reply.status == 200 && !reply.body.contains("x-forwarded"))
         })
         .await;
         let mut upload = TcpStream::connect(local(pair.outbound)).await.unwrap();

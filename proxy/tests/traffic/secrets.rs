@@ -89,7 +89,7 @@ async fn a_client_loses_its_connection_when_its_ca_is_removed_or_its_certificate
     let server = certificate();
     let [kept, removed] = [certificate(), certificate()];
     let trust = |pem: &str| state.put("clients", &Secret { name: "clients".to_owned(), ..roots(pem) });
-    let expiring = certificate_for(Duration::from_secs(10));
+    let expiring = certificate_for(Duration::from_secs(15));
     trust(&(kept.cert.pem() + &removed.cert.pem() + &expiring.cert.pem()));
     state.put("shop", &secret("shop", &server.cert.pem(), &server.signing_key.serialize_pem()));
     state.put("https", &https_listener("https", port, "routes", "shop", Some("clients")));
@@ -109,9 +109,9 @@ async fn a_client_loses_its_connection_when_its_ca_is_removed_or_its_certificate
         receive(&mut stream, "ping").await.unwrap();
         stream
     };
+    let mut of_expiring = open(&expiring).await;
     let mut of_kept = open(&kept).await;
     let mut of_removed = open(&removed).await;
-    let mut of_expiring = open(&expiring).await;
     trust(&(kept.cert.pem() + &expiring.cert.pem()));
     read_until_closed(&mut of_removed).await;
     read_until_closed(&mut of_expiring).await;

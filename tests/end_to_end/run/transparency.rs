@@ -262,19 +262,21 @@ async fn a_program_binds_and_pings_ipv4_and_ipv6_addresses() {
         |address| format!("ip address add {address}/64 dev $(ip -o route show 10.0.0.0/24 | cut -d' ' -f3) nodad");
     let has_ipv6 = host.run(&add("fd00::1")).await.is_ok() && other.run(&add("fd00::2")).await.is_ok();
     let ping = |address: &str, seconds: u8| {
-        format!("meshstore run --service shop -- busybox ping -c 1 -W {seconds} {address} > /dev/null; echo $?")
+        format!(
+            "meshstore run --service shop -- busybox ping -c 1 -W {seconds} {address} | grep -o '[0-9]*% packet loss'"
+        )
     };
-    host.expect(&ping("10.0.0.2", 10), "0").await;
-    assert_eq!(host.run(&ping("10.0.0.3", 1)).await.unwrap().trim(), "1");
+    host.expect(&ping("10.0.0.2", 10), "0% packet loss").await;
+    assert_eq!(host.run(&ping("10.0.0.3", 1)).await.unwrap().trim(), "100% packet loss");
     if has_ipv6 {
-        host.expect(&ping("fd00::2", 10), "0").await;
-        assert_eq!(host.run(&ping("fd00::3", 1)).await.unwrap().trim(), "1");
+        host.expect(&ping("fd00::2", 10), "0% packet loss").await;
+        assert_eq!(host.run(&ping("fd00::3", 1)).await.unwrap().trim(), "100% packet loss");
         host.serve("six", "--port 8002 -- python3 -m http.server --bind fd00::1 8002").await;
         host.expect("meshstore run --service shop -- curl -so /dev/null -w '%{http_code}' http://six:8002/", "200")
             .await;
     }
     host.apply(REGISTRY_ONLY).await;
-    host.expect(&ping("10.0.0.2", 1), "1").await;
+    host.expect(&ping("10.0.0.2", 5), "100% packet loss").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -284,6 +286,8 @@ async fn a_program_reaches_only_the_allowed_ports_of_its_hosts_loopback() {
     host.start("outside", "python3 transparency.py serve");
     let call = "python3 transparency.py call 127.0.0.1 addresses server_resets half_close refused datagrams";
     host.expect(&format!("{call} | wc -l"), "5").await;
+    host.expect("meshstore mesh get services >/dev/null && echo up", "up").await;
+    host.apply(REGISTRY_ONLY).await;
     let run = "meshstore run --service shop --allow-host-loopback 7001,7003,7004 --";
     host.expect(&format!("{run} {call}"), host.run(call).await.unwrap().trim()).await;
     assert_eq!(host.run(&format!("{run} curl -s 127.0.0.1:7002; echo $?")).await.unwrap().trim(), "7");
@@ -321,13 +325,18 @@ while True:
     udp.sendto(query[:2] + bytes.fromhex('81800001000100000000') + query[12:] + record, client)
 ";
 
-/// Changes the host's DNS server after its first lookup, and waits until it gets the response of the new one.
-const CHANGES_RESOLV_CONF: &str = "import socket, time
+/// Changes the host's resolv.conf, first in place and then by a rename, and waits for the effects. Descriptor 9 is the host's mount namespace.
+const CHANGES_RESOLV_CONF: &str = "import socket, subprocess, time
+def on_host(script):
+    subprocess.run(['nsenter', '--mount=/proc/self/fd/9', 'sh', '-c', script], close_fds=False, check=True)
 print(socket.gethostbyname('www.example.'))
-open('resolv.conf', 'w').write('nameserver 10.0.0.2')
+on_host('echo nameserver 10.0.0.2 > /etc/resolv.conf')
 while (address := socket.gethostbyname('www.example.')) != '10.0.0.2':
     time.sleep(0.1)
 print(address)
+on_host('cd /etc && (cat resolv.conf; echo search corp.example) > next && mv next resolv.conf')
+while 'cluster.local corp.example' not in open('/etc/resolv.conf').read():
+    time.sleep(0.1)
 ";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -340,7 +349,8 @@ async fn a_program_follows_a_change_of_the_hosts_dns_server() {
     let [host, _] = &mut hosts;
     host.start("server", "meshstore server");
     host.write("change.py", CHANGES_RESOLV_CONF);
-    let configure = "echo nameserver 10.0.0.1 > resolv.conf && mount --bind resolv.conf /etc/resolv.conf";
+    let configure = "mkdir -p etc && cp -a /etc/alternatives /etc/passwd /etc/ld.so.cache etc && echo nameserver 10.0.0.1 > etc/resolv.conf && \
+                     mount --bind etc /etc && exec 9< /proc/self/ns/mnt";
     let run = format!("unshare --mount sh -c '{configure} && meshstore run --service shop -- python3 change.py'");
     host.expect(&run, "10.0.0.1\n10.0.0.2").await;
 }

@@ -56,6 +56,7 @@ use crate::mesh::{
 };
 use health_check::health_check;
 use http::Version;
+pub(super) use http::isolate_clients;
 
 /// The timeout for new connections. Source: Istio's `connectTimeout`.
 pub(super) const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
@@ -99,16 +100,15 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
         health_checks: policy.health_check.iter().map(|check| health_check(check, &host.name, protocol)).collect(),
         // Otherwise Envoy keeps a workload that has deregistered, as long as it passes the checks.
         ignore_health_on_host_removal: policy.health_check.is_some(),
-        // On a shared connection, one client's unread uploads would stall the others, and its cancellations would end their streams.
-        connection_pool_per_downstream_connection: caller.is_envoy
-            && caller.is_gateway
-            && version.protocol().is_none_or(Protocol::is_http2),
         metadata: Some(Metadata {
             typed_filter_metadata: tcp::metadata(policy),
             ..service_metadata(&[host], destination.subset_name())
         }),
         ..with_pool(destination.name(), version, policy, &snapshot.mesh_config)
     };
+    if caller.is_envoy && caller.is_gateway && version.protocol().is_none_or(Protocol::is_http2) {
+        isolate_clients(&mut cluster);
+    }
     set_dns_records(&mut cluster, destination);
     balancing::set(&mut cluster, destination);
     set_discovery(&mut cluster, destination);

@@ -132,11 +132,11 @@ pub(super) fn clusters(registry: &ServiceRegistry, proxy: &Proxy, sidecar: Optio
             .and_then(|ingress| ingress.connection_pool.clone())
             .or_else(|| sidecar?.inbound_connection_pool.clone());
         let protocol = protocol(registry, proxy, inbound);
-        Cluster {
-            // Otherwise the unread uploads of one caller would use up the flow-control window of all. Our proxy separates them by itself.
-            connection_pool_per_downstream_connection: proxy.is_envoy && protocol.is_http2(),
-            ..cluster::inbound(name, app, protocol, &hosts, &pool.unwrap_or_default())
+        let mut cluster = cluster::inbound(name, app, protocol, &hosts, &pool.unwrap_or_default());
+        if proxy.is_envoy && protocol.is_http2() {
+            cluster::isolate_clients(&mut cluster);
         }
+        cluster
     };
     proxy.inbound.iter().map(one).collect()
 }

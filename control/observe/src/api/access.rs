@@ -126,18 +126,20 @@ pub(super) async fn sign_out(
     axum::Extension(OverTls(secure)): axum::Extension<OverTls>,
     uri: Uri,
     headers: HeaderMap,
-) -> Result<Response, ApiError> {
-    if let Some(token) = session(&headers, &uri) {
-        shared.sessions.end(token).await.map_err(|error| {
-            let status = match error {
-                SignOutError::RateLimited => StatusCode::TOO_MANY_REQUESTS,
-                SignOutError::Store(_) | SignOutError::Timeout => StatusCode::SERVICE_UNAVAILABLE,
-            };
-            ApiError::new(status, error.to_string())
-        })?;
-    }
-    let removed = cookie(&cookie_name(&headers, &uri), "", 0, secure);
-    Ok(([(header::SET_COOKIE, removed)], StatusCode::NO_CONTENT).into_response())
+) -> Response {
+    let ended = match session(&headers, &uri) {
+        Some(token) => shared.sessions.end(token).await,
+        None => Ok(()),
+    };
+    let outcome = ended.map(|()| StatusCode::NO_CONTENT).map_err(|error| {
+        let status = match error {
+            SignOutError::RateLimited => StatusCode::TOO_MANY_REQUESTS,
+            SignOutError::Store(_) | SignOutError::Timeout => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        ApiError::new(status, error.to_string())
+    });
+    // The browser forgets the token in any case.
+    ([(header::SET_COOKIE, cookie(&cookie_name(&headers, &uri), "", 0, secure))], outcome).into_response()
 }
 
 fn cookie(name: &str, token: &str, seconds: u64, secure: bool) -> String {

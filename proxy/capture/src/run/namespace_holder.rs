@@ -16,6 +16,8 @@ use std::{
     },
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    thread,
+    time::Duration,
 };
 
 use anyhow::{Context, bail};
@@ -44,6 +46,9 @@ pub(super) const READY: &str = "ready";
 pub(super) const READY_WITH_IPV6: &str = "ready with IPv6";
 /// The request for sockets of IPv6. Any other message is one for IPv4.
 pub(super) const IPV6_SOCKETS: &str = "IPv6 sockets";
+const RESOLV_CONF: &str = "/etc/resolv.conf";
+/// How often [`FileMounts`] are checked.
+const REMOUNT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The `net.*` sysctls that operators tune for servers. A new network namespace starts with the kernel's defaults.
 const INHERITED_SYSCTLS: [&str; 9] = [
@@ -164,6 +169,14 @@ fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
     for path in &args.hide {
         hide(path).with_context(|| format!("cannot hide {} from the application", path.display()))?;
     }
+    let mounts = FileMounts {
+        namespace: args.namespace.clone(),
+        domain: args.cluster_domain.clone(),
+        name_servers,
+        address: args.addresses[0],
+        hidden: args.hide.iter().filter(|path| !path.is_dir()).cloned().collect(),
+    };
+    thread::Builder::new().name("mounts".to_owned()).spawn(move || mounts.maintain())?;
     // Only this application sees the socket, so no other gets its identity.
     mount("tmpfs", &args.api_directory, "tmpfs", MountFlags::NOSUID, c"mode=0755").context("cannot mount a tmpfs")?;
     let mut files = vec![
@@ -184,6 +197,35 @@ fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
         files.extend(listeners((loopback, PROXY_PORT).into(), 1)?);
     }
     Ok((if has_ipv6 { READY_WITH_IPV6 } else { READY }, files))
+}
+
+/// The files that the application sees differently. When the host replaces one by a rename, the kernel detaches the mount over it.
+struct FileMounts {
+    namespace: String,
+    domain: String,
+    /// Those of the nftables rules. The proxy forwards their queries to the host's current servers.
+    name_servers: Vec<Ipv4Addr>,
+    address: Ipv4Addr,
+    hidden: Vec<PathBuf>,
+}
+
+impl FileMounts {
+    /// Mounts them again, until the process exits. What fails is retried.
+    fn maintain(self) {
+        let search = format!("search {}.svc.{} ", self.namespace, self.domain);
+        loop {
+            thread::sleep(REMOUNT_INTERVAL);
+            if let Some(host) = fs::read_to_string(RESOLV_CONF).ok().filter(|text| !text.contains(&search)) {
+                let own = resolv_conf(&host, &self.name_servers, &self.namespace, &self.domain);
+                let _retried = replace(Path::new(RESOLV_CONF), &own);
+            }
+            let _retried = use_own_hostname(self.address);
+            // A masked file is a device.
+            for path in self.hidden.iter().filter(|path| path.is_file()) {
+                let _retried = hide(path);
+            }
+        }
+    }
 }
 
 /// Listeners that accept connections to any address.
@@ -234,10 +276,10 @@ fn hide(path: &Path) -> io::Result<()> {
 
 /// Redirects the application's DNS queries to the proxy, and returns its servers. Only processes in its mount namespace see these files.
 fn use_own_dns(namespace: &str, domain: &str) -> io::Result<Vec<Ipv4Addr>> {
-    let resolv = Path::new("/etc/resolv.conf");
+    let resolv = Path::new(RESOLV_CONF);
     let host = fs::read_to_string(resolv).ok();
     if let Some(host) = &host {
-        replace(resolv, &resolv_conf(host, namespace, domain))?;
+        replace(resolv, &resolv_conf(host, &name_servers(host), namespace, domain))?;
     }
     let switch = Path::new("/etc/nsswitch.conf");
     if let Some(own) = fs::read_to_string(switch).ok().and_then(|host| nsswitch_conf(&host)) {
@@ -281,13 +323,13 @@ fn name_servers(resolv_conf: &str) -> Vec<Ipv4Addr> {
 }
 
 /// The host's resolv.conf, with names of the mesh first.
-fn resolv_conf(host: &str, namespace: &str, domain: &str) -> String {
+fn resolv_conf(host: &str, servers: &[Ipv4Addr], namespace: &str, domain: &str) -> String {
     let words =
         |key: &str| host.lines().rev().find_map(|line| line.trim().strip_prefix(key)).unwrap_or_default().trim();
     let domains = if words("search").is_empty() { words("domain") } else { words("search") };
     let search = format!("search {namespace}.svc.{domain} svc.{domain} {domain} {domains}");
     let options = host.lines().filter(|line| line.trim().starts_with("options"));
-    let servers = name_servers(host).into_iter().map(|server| format!("nameserver {server}"));
+    let servers = servers.iter().map(|server| format!("nameserver {server}"));
     let lines: Vec<_> = servers.chain([search.trim()].into_iter().chain(options).map(str::to_owned)).collect();
     lines.join("\n") + "\n"
 }
@@ -308,8 +350,8 @@ mod tests {
     fn servers_and_search_domains_are_kept() {
         let host = "# by hand\nnameserver 10.0.0.1\nnameserver fe80::1%eth0\nsearch corp.example\noptions ndots:2\n";
         let own = "nameserver 10.0.0.1\nnameserver 169.254.99.53\nsearch shop.svc.cluster.local svc.cluster.local cluster.local corp.example\noptions ndots:2\n";
-        assert_eq!(resolv_conf(host, "shop", "cluster.local"), own);
-        assert!(resolv_conf("", "shop", "cluster.local").ends_with("svc.cluster.local cluster.local\n"));
+        assert_eq!(resolv_conf(host, &name_servers(host), "shop", "cluster.local"), own);
+        assert!(resolv_conf("", &[], "shop", "cluster.local").ends_with("svc.cluster.local cluster.local\n"));
         let switch = "passwd: files\nhosts: files resolve [!UNAVAIL=return] dns\n";
         assert_eq!(nsswitch_conf(switch).as_deref(), Some("passwd: files\nhosts: files dns\n"));
         assert_eq!(nsswitch_conf("hosts: files dns\n"), None);

@@ -37,11 +37,13 @@ use super::{
     limits::{optional_duration, unless_zero},
 };
 use crate::{
-    compile::wire::{any, edit, match_header, safe_regex_matcher},
+    compile::wire::{any, duration, edit, match_header, safe_regex_matcher},
     mesh::destination_rules::Policy,
 };
 
 const HTTP_OPTIONS: &str = "envoy.extensions.upstreams.http.v3.HttpProtocolOptions";
+/// Envoy keeps the pool of a client that has left until its connections time out, by default for an hour (envoyproxy/envoy#37617).
+const ISOLATED_IDLE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// The upstream HTTP version.
 #[derive(Clone, Copy)]
@@ -105,6 +107,18 @@ pub(super) fn options(version: Version, policy: &Policy) -> HashMap<String, Any>
     }
     options.upstream_protocol_options = Some(protocol_options(version, &http));
     [(HTTP_OPTIONS.to_owned(), any(&options))].into()
+}
+
+/// Gives each client of an Envoy its own connection pool. On a shared HTTP/2 connection, one client's unread uploads would stall the others, and
+/// its cancellations would end their streams. Our proxy separates them by itself.
+pub(in crate::compile) fn isolate_clients(cluster: &mut Cluster) {
+    cluster.connection_pool_per_downstream_connection = true;
+    for options in cluster.typed_extension_protocol_options.values_mut() {
+        edit(options, |options: &mut HttpProtocolOptions| {
+            let common = options.common_http_protocol_options.get_or_insert_default();
+            common.idle_timeout.get_or_insert(duration(ISOLATED_IDLE_TIMEOUT));
+        });
+    }
 }
 
 /// With TLS to a wildcard host, takes the SNI and the expected SAN from each request, unless the rule sets them.

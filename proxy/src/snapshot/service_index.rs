@@ -21,7 +21,7 @@ pub(crate) struct HostPort {
 
 /// The index of one snapshot.
 #[derive(Debug, Default)]
-pub(crate) struct Directory {
+pub(crate) struct ServiceIndex {
     /// The ports of each host, in order.
     hosts: BTreeMap<Arc<str>, Vec<HostPort>>,
     /// The sidecars by their own port, and then by that of their workload. Each with its position among the endpoints.
@@ -29,7 +29,7 @@ pub(crate) struct Directory {
     own_hosts: Vec<String>,
 }
 
-impl Directory {
+impl ServiceIndex {
     pub(super) fn new<'a>(clusters: impl Iterator<Item = &'a Arc<Cluster>>) -> Self {
         let mut hosts = BTreeMap::<Arc<str>, Vec<HostPort>>::new();
         let mut own_hosts = Vec::new();
