@@ -66,6 +66,7 @@ missing_packages() {
   has redis-check-rdb || echo redis-tools
   [ -x /usr/sbin/nats-server ] || echo nats-server
   [ -x /usr/sbin/nginx ] || echo nginx
+  has pebble || echo pebble
   has podman || printf '%s\n' podman crun
   has busybox || echo busybox-static
   has openssl || echo openssl

@@ -5,6 +5,7 @@
 //!   bootstrap` in `crate::bootstrap`. Commands also own their files: credentials, join tokens and proofs.
 //! - Results go to standard output. Errors go to standard error, with a hint where one helps. Exit codes are etcdctl's.
 
+mod api;
 mod bool_flags;
 mod bootstrap;
 mod cluster;
@@ -80,6 +81,8 @@ enum Command {
     Cluster(cluster::Cluster),
     #[command(subcommand)]
     Mesh(mesh::Mesh),
+    #[command(subcommand)]
+    Api(api::Api),
     #[command(subcommand)]
     Identity(identity::Identity),
     #[command(subcommand)]
@@ -224,6 +227,7 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Proxy(proxy) => Box::pin(proxy.run()).await,
         Command::Cluster(cluster) => Box::pin(cluster.run(&cli.flags)).await,
         Command::Mesh(mesh) => mesh.run().await,
+        Command::Api(api) => api.run().await,
         Command::Federation(federation) => federation.run().await,
         Command::Identity(identity) => identity.run().await,
         Command::Dashboard(dashboard) => dashboard.run().await,

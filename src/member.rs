@@ -84,6 +84,7 @@ pub(crate) struct ServerLimits {
     control: control::Limits,
     observe: observe::Limits,
     federation: federation::Limits,
+    rate_limits: ratelimit::Limits,
 }
 
 impl ServerLimits {
@@ -92,7 +93,7 @@ impl ServerLimits {
         HttpServer { limits: self.ports, request_limits: Some(self.requests), ..HttpServer::new(security) }
     }
 
-    pub(crate) fn sets(&mut self) -> [&mut dyn types::Limits; 6] {
+    pub(crate) fn sets(&mut self) -> [&mut dyn types::Limits; 7] {
         [
             &mut self.ports,
             &mut self.requests,
@@ -100,6 +101,7 @@ impl ServerLimits {
             &mut self.control,
             &mut self.observe,
             &mut self.federation,
+            &mut self.rate_limits,
         ]
     }
 }

@@ -25,6 +25,7 @@
 //! # }
 //! ```
 
+pub mod api;
 mod auth;
 pub mod ca;
 mod cluster;

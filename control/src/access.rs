@@ -17,13 +17,14 @@ enum Callers {
     Unauthenticated,
     Workloads,
     WorkloadsAndHosts,
+    WorkloadsAndMembers,
     /// Users with at least this role.
     Users(UserRole),
     /// All users, and the members, which collect each other's telemetry.
     UsersAndMembers,
 }
 
-use Callers::{Unauthenticated, Users, UsersAndMembers, Workloads, WorkloadsAndHosts};
+use Callers::{Unauthenticated, Users, UsersAndMembers, Workloads, WorkloadsAndHosts, WorkloadsAndMembers};
 use UserRole::{Administrator, Editor, Viewer};
 
 /// Services, their methods, and the callers of these.
@@ -41,6 +42,11 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
     ("meshstore.ca.v1.JwtSvids", &["CreateJwtSvid", "GetBundle"], Workloads),
     ("meshstore.mesh.v1.Observe", &["Report", "LogRequests"], Workloads),
     ("meshstore.mesh.v1.Workloads", &["Register", "RegistrationEntries", "Probes", "AwaitProxies"], Workloads),
+    ("envoy.service.auth.v3.Authorization", &["Check"], Workloads),
+    ("envoy.service.ratelimit.v3.RateLimitService", &["ShouldRateLimit"], Workloads),
+    ("meshstore.ratelimit.v1.RateLimits", &["ReportUsage"], Workloads),
+    ("meshstore.ratelimit.v1.RateLimits", &["LeaseTokens"], WorkloadsAndMembers),
+    ("meshstore.ratelimit.v1.RateLimits", &["GetUsage"], Users(Viewer)),
     ("meshstore.mesh.v1.Workloads", &["Servers"], WorkloadsAndHosts),
     ("meshstore.mesh.v1.Observe", &["Proxies", "Traffic", "Services", "Tap", "Objectives"], UsersAndMembers),
     ("meshstore.mesh.v1.Observe", &["SignIn"], Users(Viewer)),
@@ -84,8 +90,8 @@ pub fn authorize(path: &str, peer: &PeerInfo) -> Result<(), Status> {
     match callers {
         Unauthenticated => Ok(()),
         WorkloadsAndHosts if id()?.host().is_some() => Ok(()),
-        Workloads | WorkloadsAndHosts => require_workload(&id()?),
-        UsersAndMembers if id()?.has_account(SYSTEM_NAMESPACE, "server") => Ok(()),
+        UsersAndMembers | WorkloadsAndMembers if id()?.has_account(SYSTEM_NAMESPACE, "server") => Ok(()),
+        Workloads | WorkloadsAndHosts | WorkloadsAndMembers => require_workload(&id()?),
         UsersAndMembers => require_user(&id()?, Viewer),
         Users(min_role) => require_user(&id()?, *min_role),
     }

@@ -1,12 +1,12 @@
 //! The status of the proxies that are connected to this member.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashMap},
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use config::ResourceType;
+use config::{Proxy, ResourceType};
 use parking_lot::Mutex;
 use types::{Revision, SpiffeId};
 
@@ -50,6 +50,8 @@ pub(crate) struct Registry(Arc<Mutex<Connected>>);
 struct Connected {
     last_key: u64,
     proxies: BTreeMap<u64, ProxyStatus>,
+    /// Those whose labels and role are verified, by their identity and their key.
+    verified: HashMap<SpiffeId, BTreeMap<u64, Arc<Proxy>>>,
     /// When the proxies' ACKs were last compared, and the result.
     acked: Option<(Instant, Option<Revision>)>,
 }
@@ -90,6 +92,11 @@ impl Registry {
         self.0.lock().oldest_endpoints().is_none_or(|oldest| oldest >= revision)
     }
 
+    /// Whether a connected proxy of this identity passes the test.
+    pub(crate) fn any(&self, spiffe_id: &SpiffeId, test: impl Fn(&Proxy) -> bool) -> bool {
+        self.0.lock().verified.get(spiffe_id).is_some_and(|proxies| proxies.values().any(|proxy| test(proxy)))
+    }
+
     /// All connected proxies, ordered by node ID.
     pub(crate) fn list(&self) -> Vec<ProxyStatus> {
         let mut all: Vec<_> = self.0.lock().proxies.values().cloned().collect();
@@ -110,6 +117,11 @@ impl Entry {
         if let Some(status) = self.registry.0.lock().proxies.get_mut(&self.key) {
             change(status);
         }
+    }
+
+    /// Records what the proxy has claimed, once that is verified.
+    pub(crate) fn set_verified(&self, spiffe_id: &SpiffeId, proxy: &Proxy) {
+        self.registry.0.lock().verified.entry(spiffe_id.clone()).or_default().insert(self.key, Arc::new(proxy.clone()));
     }
 
     pub(crate) fn set_node(&self, node: &str, client_version: &str) {
@@ -134,6 +146,14 @@ impl Entry {
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        self.registry.0.lock().proxies.remove(&self.key);
+        let Connected { proxies, verified, .. } = &mut *self.registry.0.lock();
+        if let Some(ProxyStatus { spiffe_id, .. }) = proxies.remove(&self.key)
+            && let Some(of_identity) = verified.get_mut(&spiffe_id)
+        {
+            of_identity.remove(&self.key);
+            if of_identity.is_empty() {
+                verified.remove(&spiffe_id);
+            }
+        }
     }
 }

@@ -196,14 +196,19 @@ impl workloads_server::Workloads for Workloads {
             return Err(Status::invalid_argument(format!("the labels take more than {max} bytes")));
         }
         let labels = BTreeMap::from_iter(request.into_inner().labels);
-        if let Some(certificate) = certificate_of(self.0.config.ledger.as_ref(), &open).await? {
-            check_claims(&certificate, &self.0.config.newest().await?.snapshot, &labels, false)?;
+        let certificate = certificate_of(self.0.config.ledger.as_ref(), &open).await?;
+        if let Some(certificate) = &certificate {
+            check_claims(certificate, &self.0.config.newest().await?.snapshot, &labels, false)?;
         }
         Ok(Response::new(watch_stream::watch(&self.0.config, open, move |compiled, proxy| {
+            // This is how a proxy learns that its labels are no longer bound.
+            if let Some(certificate) = &certificate {
+                check_claims(certificate, &compiled.snapshot, &labels, false)?;
+            }
             let probe = proxy.account().and_then(|(namespace, account)| {
                 config::probe_of(compiled, namespace.as_str(), account.as_str(), &labels)
             });
-            ProbesResponse { probe }
+            Ok(ProbesResponse { probe })
         })))
     }
 

@@ -8,11 +8,14 @@
 //! - Only logic that client and server share has methods here: which requests a tap selects, and the classes of responses.
 
 mod traffic;
+mod type_names;
 
 /// Envoy's API v3, as published: `envoy::config::route::v3::RouteConfiguration` and the like.
 pub use envoy_types::pb::envoy;
 /// Google's well-known types and `google.rpc.Status`, as Envoy's messages use them.
 pub use envoy_types::pb::google;
+/// The types that Envoy shares with other xDS clients, such as the generic matcher.
+pub use envoy_types::pb::xds;
 /// OTLP, as published: spans, metrics and logs, and the services that take them.
 pub use opentelemetry_proto::tonic as opentelemetry;
 
@@ -66,6 +69,10 @@ mod generated {
     /// Federation with other clusters.
     pub mod federation {
         include!("gen/meshstore.federation.v1.rs");
+    }
+    /// Rate limits, quotas and API products.
+    pub mod ratelimit {
+        include!("gen/meshstore.ratelimit.v1.rs");
     }
     /// Raft between members.
     pub mod peer {

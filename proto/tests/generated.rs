@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, error::Error, fs, path::Path};
 
 use prost::Message;
 
-const FILES: [&str; 15] = [
+const FILES: [&str; 16] = [
     "etcd/auth.proto",
     "etcd/election.proto",
     "etcd/kv.proto",
@@ -18,6 +18,7 @@ const FILES: [&str; 15] = [
     "meshstore/mesh.proto",
     "meshstore/observe.proto",
     "meshstore/peer.proto",
+    "meshstore/ratelimit.proto",
     "meshstore/upgrade.proto",
     "prometheus/remote_write.proto",
     "spiffe/workload.proto",

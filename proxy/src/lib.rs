@@ -35,6 +35,7 @@ mod envoy;
 pub mod fuzzing;
 mod http;
 mod listener;
+mod rate_limits;
 mod reauthentication;
 mod reports;
 mod resolve;

@@ -10,8 +10,12 @@ use std::{
 use agent::{Agent, AppNetwork, Config, Identity, ProxyError, Role, StateDir, cannot};
 use arc_swap::ArcSwap;
 use futures_util::FutureExt;
+use limiter::{Limiter, UsageCounters};
 use tasks::TaskGroup;
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::{Semaphore, oneshot},
+    time::timeout,
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use xds::Workload;
 
@@ -22,6 +26,7 @@ use crate::{
     capture::{self, CaptureState, Egress},
     envoy,
     listener::Listeners,
+    rate_limits,
     reauthentication::InboundBindings,
     reports::Reporter,
     resolve::{DnsClusters, DynamicForwardProxy, Resolver},
@@ -75,8 +80,9 @@ pub async fn run_captured(
     let telemetry = &shared.telemetry;
     let mut agent = Agent::start(&config, &dir, identity, telemetry.gauges.issuance.clone(), &tasks, &stop).await?;
     agent.register(client.open_listeners(), telemetry.problems.clone(), telemetry.refused_locally.clone())?;
-    let upload_backlogs = shared.upload_backlogs.clone();
-    let reporter = Reporter { config: config.clone(), shared, admin: admin_address, stopping: stop.clone() };
+    rate_limits::spawn(shared.clone(), agent.connections.clone(), &tasks);
+    let reporter =
+        Reporter { config: config.clone(), shared: shared.clone(), admin: admin_address, stopping: stop.clone() };
     reporter.spawn(agent.connections.clone(), &tasks);
     tasks
         .spawn_graceful("configuration-cache", ads::persist(dir, client.resources.clone(), tasks.stop_token().clone()));
@@ -92,6 +98,8 @@ pub async fn run_captured(
         error = agent.failure() => Some(error),
     };
     if config.hot_restart.replaced.is_cancelled() {
+        draining.cancel();
+        rate_limits::flush(&shared, &agent.connections).await;
         // The child process keeps the workload's entry.
         agent.stop_without_deregistering();
         tasks.stop_token().cancel();
@@ -102,7 +110,10 @@ pub async fn run_captured(
         deregister_and_wait(failure.as_ref(), &mut agent, &config).await;
     }
     draining.cancel();
-    let aborted = drain(&workers, &upload_backlogs, &config).await;
+    let aborted = drain(&workers, &shared.upload_backlogs, &config).await;
+    if !tasks.stop_token().is_cancelled() {
+        rate_limits::flush(&shared, &agent.connections).await;
+    }
     updates.shutdown().await;
     if let Some(workers) = Arc::into_inner(workers) {
         workers.stop().await;
@@ -151,7 +162,10 @@ impl DataPlane {
             connections: net::ConnectionTable::new("connections-max", limits.client_connections()),
             bindings: InboundBindings::default(),
             limits: limits.clone(),
+            limiter: Limiter::new(limits.buckets_max),
+            usage: UsageCounters::default(),
             mirrors: MirrorBudget::new(limits),
+            compressions: Arc::new(Semaphore::new(limits.compressed_responses_max.min(Semaphore::MAX_PERMITS))),
             upload_backlogs: TaskTracker::new(),
             window_budget: clusters.window_budget.clone(),
             own_id,

@@ -7,10 +7,11 @@ use std::{io, sync::Arc, thread, time::Duration};
 
 use agent::Limits;
 use arc_swap::ArcSwap;
+use limiter::{Limiter, UsageCounters};
 use net::http2::WindowBudget;
 use tasks::{Supervisor, TaskGroup};
 use tls::Credentials;
-use tokio::{runtime, time::timeout};
+use tokio::{runtime, sync::Semaphore, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
@@ -31,7 +32,11 @@ pub(crate) struct ProxyShared {
     pub(crate) connections: Arc<net::ConnectionTable>,
     pub(crate) bindings: InboundBindings,
     pub(crate) limits: Limits,
+    pub(crate) limiter: Limiter,
+    pub(crate) usage: UsageCounters,
     pub(crate) mirrors: MirrorBudget,
+    /// One permit for each response that is being compressed.
+    pub(crate) compressions: Arc<Semaphore>,
     pub(crate) window_budget: WindowBudget,
     /// TCP connections whose endpoint is slower than their client.
     pub(crate) upload_backlogs: TaskTracker,

@@ -21,6 +21,9 @@ pub(crate) enum Output {
     /// A graph for Graphviz. A command offers it by [`Output::one_of`].
     #[value(skip)]
     Dot,
+    /// Comma-separated values, offered in the same way.
+    #[value(skip)]
+    Csv,
 }
 
 impl Output {
@@ -41,7 +44,7 @@ impl Output {
         match self {
             Self::Json => pretty(document, out),
             Self::Yaml => yaml(std::slice::from_ref(document), out),
-            Self::Table | Self::Wide | Self::Dot => Ok(text(out)?),
+            Self::Table | Self::Wide | Self::Dot | Self::Csv => Ok(text(out)?),
         }
     }
 }

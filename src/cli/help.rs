@@ -18,6 +18,7 @@ Get started:
 Mesh:
   mesh                 Applies configuration; shows traffic, proxies and SLOs
   proxy                Runs a sidecar or a gateway
+  api                  Manages API keys and products; reports their usage
 Identity:
   identity             Lists and revokes certificates; rotates the CA
 Clusters and hosts:

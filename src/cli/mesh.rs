@@ -459,7 +459,17 @@ pub(super) async fn apply_and_print(client: &Client, resource: &serde_json::Valu
 
 /// Deletes a resource for another command, and prints the result.
 pub(super) async fn delete_one(admin: AdminFlags, kind: &str, namespace: &str, name: &str) -> Result<(), Failure> {
-    let names = vec![kind.to_owned(), name.to_owned()];
+    delete_named(admin, kind, namespace, vec![name.to_owned()]).await
+}
+
+/// The same for several resources, all of them or none.
+pub(super) async fn delete_named(
+    admin: AdminFlags,
+    kind: &str,
+    namespace: &str,
+    mut names: Vec<String>,
+) -> Result<(), Failure> {
+    names.insert(0, kind.to_owned());
     let namespace = Some(namespace.to_owned());
     DeleteArgs {
         names,

@@ -53,7 +53,7 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
 On another host than that of the server, run 'meshstore host join' first.")]
 pub(crate) struct Args {
     /// Service of the program, by whose name others call it; created if there is none
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = service_name)]
     service: String,
     /// Name of this instance, by which others call it as NAME.SERVICE [default: SERVICE-VERSION- and random letters]
     #[arg(long, value_parser = instance_name)]
@@ -95,7 +95,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = label)]
     labels: Vec<(String, String)>,
     /// Readiness probe of the program, which gets requests only while it is ready: none, tcp, tcp:PORT, `http:/PATH`,
-    /// `http:PORT/PATH`, grpc or grpc:PORT/SERVICE [default: tcp]
+    /// `http:PORT/PATH`, grpc or grpc:PORT/SERVICE [default: the port is listening]
     #[arg(long, value_name = "CHECK")]
     health: Option<HealthCheck>,
     /// How the program's connections reach its proxy
@@ -147,6 +147,15 @@ enum CaptureMode {
     ProxyVariables,
 }
 
+fn default_health_check(network: Option<&NetworkNamespace>) -> HealthCheck {
+    network.map_or(HealthCheck::Tcp { port: None }, NetworkNamespace::passive_health_check)
+}
+
+fn service_name(name: &str) -> Result<String, &'static str> {
+    let is_valid = resources::kinds::is_dns_label(name);
+    is_valid.then(|| name.to_owned()).ok_or("use at most 63 of a-z, 0-9 and '-'; give a namespace with --namespace")
+}
+
 impl Args {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         self.logging.start()?;
@@ -191,7 +200,7 @@ impl Args {
             service_account: self.account()?,
             address: self.address,
             inbound,
-            health: self.health.clone().unwrap_or(HealthCheck::Tcp { port: None }),
+            health: self.health.clone().unwrap_or_else(|| default_health_check(network.as_ref())),
             http_outbound: Some(http_outbound),
             app_route: Some(app_route),
             capture: network.as_ref().map(NetworkNamespace::capture),

@@ -14,7 +14,7 @@ pub(super) fn lagging_proxies(observe: ObserveService) -> LaggingProxies {
     })
 }
 
-/// The same query for the federation, which looks at the roots of peers.
+/// The same query for the federation, which looks at the roots of peers, and for ACME, which looks at routes.
 pub(super) fn all_proxies(observe: ObserveService) -> federation::AllProxies {
     Box::new(move || {
         let observe = observe.clone();

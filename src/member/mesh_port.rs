@@ -126,6 +126,14 @@ impl MeshPort {
             ..control::Config::new(identity.issuer.trust_domain()?)
         };
         let control = Control::start(client.clone(), config, &supervisor);
+        let rate_limits = ratelimit::Config {
+            store: client.clone(),
+            connected: control.connected.clone(),
+            address: own_server.server.address.clone(),
+            credentials: credentials.clone(),
+            limits: limits.rate_limits,
+        };
+        let rate_limits = ratelimit::RateLimitService::start(rate_limits, &tasks);
         let clients = observe::Clients { store: client.clone(), config_store: control.config_store() };
         let observe = observe::service(observe::Config {
             own_server,
@@ -140,12 +148,17 @@ impl MeshPort {
             clients,
             telemetry_directory: telemetry,
             credentials: credentials.clone(),
-            cipher,
+            cipher: cipher.clone(),
             dashboard,
             limits: limits.observe,
             stop: stop.clone(),
         });
         site.open(observe.dashboard());
+        let proxies = all_proxies(observe.clone());
+        acme::start(
+            acme::Config { store: client.clone(), config_store: control.config_store(), cipher, proxies },
+            &tasks,
+        );
         let federation = Federation::new(federation::Config {
             store: client,
             config_store: control.config_store(),
@@ -159,22 +172,13 @@ impl MeshPort {
             stop: stop.clone(),
         });
         let lagging_proxies = federation.with_lagging_peers(lagging_proxies(observe.clone()));
-        let policy = registration_policy(control.registrations.clone());
-        let hosts = control.hosts().expect("the control plane has a ledger");
-        let tokens = ca::jwt_svid_service(Arc::clone(&identity.issuer), policy.clone());
-        let certificates = ca::certificate_service(Arc::clone(&identity.issuer), policy);
-        let ca_admin = ca::ca_admin_service(Arc::clone(&identity.issuer), Arc::clone(&lagging_proxies));
         // `control::authorize` decides which clients may call which method.
-        let routes = membership
+        let routes = with_control_plane(membership, &control, &identity.issuer, &lagging_proxies)
             .add_service(federation.handshake())
             .add_service(federation.admin_service())
-            .add_service(certificates)
-            .add_service(tokens)
-            .add_service(ca_admin)
-            .add_service(control.ads())
-            .add_service(control.mesh())
-            .add_service(hosts)
-            .add_service(control.workloads())
+            .add_service(rate_limits.server())
+            .add_service(rate_limits.envoy_rate_limits())
+            .add_service(rate_limits.envoy_checks())
             .add_service(observe.server())
             .add_service(observe.access_logs())
             .add_service(observe.spans());
@@ -197,11 +201,24 @@ impl MeshPort {
         stop.cancelled().await;
         // This ends all xDS streams, so that the connections can finish.
         control.shutdown().await;
-        observe.flush(FLUSH_MAX).await;
+        tokio::join!(observe.flush(FLUSH_MAX), rate_limits.flush(FLUSH_MAX));
         tasks.shutdown().await;
         listening.shutdown().await;
         Ok(())
     }
+}
+
+/// Adds the services of the CA and the control plane.
+fn with_control_plane(routes: Routes, control: &Control, issuer: &Arc<Issuer>, lagging: &ca::LaggingProxies) -> Routes {
+    let policy = registration_policy(control.registrations.clone());
+    routes
+        .add_service(ca::certificate_service(Arc::clone(issuer), policy.clone()))
+        .add_service(ca::jwt_svid_service(Arc::clone(issuer), policy))
+        .add_service(ca::ca_admin_service(Arc::clone(issuer), Arc::clone(lagging)))
+        .add_service(control.ads())
+        .add_service(control.mesh())
+        .add_service(control.hosts().expect("the control plane has a ledger"))
+        .add_service(control.workloads())
 }
 
 fn registration_policy(registrations: control::Registrations) -> RegistrationPolicy {

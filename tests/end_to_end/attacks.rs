@@ -4,7 +4,7 @@
 #[path = "attacks/caller.rs"]
 mod caller;
 #[path = "attacks/workload.rs"]
-mod workload;
+pub(crate) mod workload;
 
 use std::{
     fs,

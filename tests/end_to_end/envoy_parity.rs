@@ -132,6 +132,9 @@ async fn run(case: &Case, backends: &Backends, proxies: &[Proxy; 2]) -> Option<S
     let (ours, envoy) = tokio::join!(outcome(case, backends, ours), outcome(case, backends, envoy));
     let mut problems = Vec::new();
     match &case.difference {
+        None if case.varies.is_some() => {
+            problems.extend(envoy.mismatch(&case.expected).map(|problem| format!("envoy: {problem}")));
+        }
         None if ours != envoy => problems.push("the outcomes differ".to_owned()),
         Some(reason) if ours == envoy => {
             problems.push(format!("the outcomes are the same, and should differ: {reason}"));

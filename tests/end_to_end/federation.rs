@@ -5,7 +5,7 @@ mod identity;
 mod instances;
 mod measurements;
 mod policy;
-mod site;
+pub(crate) mod site;
 
 use crate::run::host::{Host, User};
 

@@ -10,6 +10,7 @@
     reason = "a test fails by panicking, and prints diagnostics; all of this is tests"
 )]
 
+mod acme;
 mod any_order;
 mod attacks;
 mod book;
@@ -39,6 +40,7 @@ mod leader;
 #[cfg(target_os = "linux")]
 mod memory;
 mod observe;
+mod rate_limits;
 mod run;
 mod samples;
 mod security;

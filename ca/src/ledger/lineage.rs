@@ -4,10 +4,12 @@
 //!   lineage permanently, without a row for each expired ancestor, and no number of renewals leaves the lineage.
 //! - A certificate that a host or a proxy obtains for a workload starts a new lineage. Its record names the *delegator*, and the
 //!   delegator's delegators. Renewals inherit them, and the join token.
-//! - The descendants of a certificate are the later ones of its lineage, and all that these or itself have delegated. A lineage
-//!   has branches only if two clients hold one key. Then the later certificates of both count.
+//! - A revocation covers the whole lineage, and all that it has delegated. A lineage has branches only if two clients hold one
+//!   key. Either may be the attacker, so both count.
 //! - The key of a certificate with descendants is remembered for [`KEY_LIFETIMES`] times its lifetime. So the rate limit that
 //!   bounds the records bounds these rows, too.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use engine::Batch;
@@ -28,6 +30,9 @@ const LINEAGE_ID_BYTES: usize = 8;
 const DELEGATORS_MAX: usize = 4;
 /// See the module.
 const KEY_LIFETIMES: u32 = 30;
+
+/// What the serial numbers of a lineage have in common.
+pub(super) type LineageId = [u8; LINEAGE_ID_BYTES];
 
 /// The ancestry of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,46 +94,30 @@ impl IssuedRecord {
         self.host().filter(|_| self.delegators().len() == 1)
     }
 
-    /// Whether it is one of the result of [`ancestors`], or descends from one.
-    pub(super) fn descends_from(&self, ancestors: &[Ancestor]) -> bool {
-        let follows = |serial: &Serial, entry: LeafIndex| {
-            let found = ancestors.binary_search_by(|ancestor| lineage_id(&ancestor.serial).cmp(lineage_id(serial)));
-            found.is_ok_and(|index| entry >= ancestors[index].leaf_index)
-        };
+    /// Its lineage, if `target` names its key. [`named_by`] knows only the keys of certificates with descendants.
+    pub(super) fn lineage_with_key(&self, target: &RevocationTarget) -> Option<LineageId> {
+        (*target == RevocationTarget::Key(self.spki_hash)).then(|| lineage_id(&self.serial))
+    }
+
+    /// Whether it belongs to one of `lineages`, or was delegated by one.
+    pub(super) fn descends_from(&self, lineages: &BTreeSet<LineageId>) -> bool {
+        let mut serials = self.delegators().iter().map(|delegator| &delegator.serial).chain([&self.serial]);
         // Earlier profiles have no lineage, and their entries must apply as they always did.
-        self.lineage.is_some()
-            && (follows(&self.serial, self.leaf_index)
-                || self.delegators().iter().any(|delegator| follows(&delegator.serial, delegator.leaf_index)))
+        self.lineage.is_some() && serials.any(|serial| lineages.contains(&lineage_id(serial)))
     }
 }
 
-/// A certificate whose descendants are revoked.
-pub(super) struct Ancestor {
-    serial: Serial,
-    /// 0 if its record is deleted. Then its whole lineage counts.
-    leaf_index: LeafIndex,
-}
-
-/// The certificates that `target` names by serial number or key: the earliest of each lineage, ordered by lineage.
-/// Descendants carry identities and tokens themselves.
-pub(super) fn ancestors(rows: &Rows, target: &RevocationTarget) -> Result<Vec<Ancestor>, LedgerError> {
-    let ancestor = |serial: Serial, row: &[u8]| {
-        let leaf_index = rows.get(row)?.as_deref().map(LeafIndex::decode).transpose()?;
-        Ok(Ancestor { serial, leaf_index: leaf_index.unwrap_or(LeafIndex::new(0)) })
-    };
+/// The lineages that `target` names by serial number or key. Descendants carry identities and tokens themselves.
+pub(super) fn named_by(rows: &Rows, target: &RevocationTarget) -> Result<BTreeSet<LineageId>, LedgerError> {
     match target {
-        RevocationTarget::Serial(serial) => Ok(vec![ancestor(*serial, &key::serial(serial))?]),
+        RevocationTarget::Serial(serial) => Ok([lineage_id(serial)].into()),
         RevocationTarget::Key(hash) => {
             // With a limit, an attacker could hide the first use of the key among many later ones.
             let uses = rows.keys(&key::parent_key(hash, &[0; 16]), &key::parent_key(hash, &[0xff; 16]), usize::MAX)?;
-            let of_row = |row: &Bytes| ancestor(*row.last_chunk().ok_or(DecodeError("key of a parent"))?, row);
-            let mut all = uses.iter().map(of_row).collect::<Result<Vec<Ancestor>, LedgerError>>()?;
-            all.sort_by_key(|one| one.leaf_index);
-            all.sort_by(|one, other| lineage_id(&one.serial).cmp(lineage_id(&other.serial)));
-            all.dedup_by(|later, earlier| same_lineage(&later.serial, &earlier.serial));
-            Ok(all)
+            let of_row = |row: &Bytes| Ok(lineage_id(row.last_chunk().ok_or(DecodeError("key of a parent"))?));
+            uses.iter().map(of_row).collect()
         }
-        RevocationTarget::Identity(_) | RevocationTarget::Token(_) => Ok(Vec::new()),
+        RevocationTarget::Identity(_) | RevocationTarget::Token(_) => Ok(BTreeSet::new()),
     }
 }
 
@@ -138,8 +127,8 @@ pub(crate) fn in_lineage_of(parent: &Serial, mut random: Serial) -> Serial {
     random
 }
 
-fn lineage_id(serial: &Serial) -> &[u8] {
-    &serial[..LINEAGE_ID_BYTES]
+fn lineage_id(serial: &Serial) -> LineageId {
+    std::array::from_fn(|index| serial[index])
 }
 
 fn same_lineage(one: &Serial, other: &Serial) -> bool {

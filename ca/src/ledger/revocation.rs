@@ -2,7 +2,7 @@
 //!
 //! - An entry revokes all certificates that match it and are valid then. Later ones are valid: a workload rejoins with a new
 //!   token.
-//! - The descendants of a matching certificate match, too, also if that has expired: see [`lineage`].
+//! - The lineage of a matching certificate matches, too, also if that has expired: see [`lineage`].
 //! - The unused join tokens of a revoked identity are deleted, so that it needs a new one to rejoin.
 //! - A revoked key never gets a certificate again.
 //! - A revoked certificate does not authenticate its holder: it cannot be renewed.
@@ -11,13 +11,15 @@
 //! - Certificates are found by the proposer, which names where it has searched. Apply checks what it found, and searches the
 //!   rest, so that it does not read a long ledger.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use engine::{Batch, Engine};
 use types::SpiffeId;
 
 use super::{
     CheckError, KEYSPACE, Ledger, LedgerError, LedgerResponse, LedgerView, Rejection, TokenId, is_server,
-    lineage::{self, Ancestor},
+    lineage::{self, LineageId},
     record::{IssuedRecord, LeafIndex, Token, key},
     require_valid,
     rows::Rows,
@@ -66,9 +68,9 @@ pub enum RevocationTarget {
 }
 
 impl RevocationTarget {
-    /// `ancestors`: see [`lineage::ancestors`].
-    fn matches(&self, record: &IssuedRecord, ancestors: &[Ancestor]) -> bool {
-        if record.descends_from(ancestors) {
+    /// `lineages`: see [`lineage::named_by`].
+    fn matches(&self, record: &IssuedRecord, lineages: &BTreeSet<LineageId>) -> bool {
+        if record.descends_from(lineages) {
             return true;
         }
         match self {
@@ -203,7 +205,13 @@ impl LedgerView {
         let engine = self.engine();
         let mut found = Vec::new();
         let end = LeafIndex::new(super::view::head(&engine)?.tree.size());
-        let ancestors = lineage::ancestors(&Rows::new(engine.clone()), target)?;
+        let mut lineages = lineage::named_by(&Rows::new(engine.clone()), target)?;
+        if matches!(target, RevocationTarget::Key(_)) {
+            self.scan(key::ISSUED, |_, row| {
+                lineages.extend(IssuedRecord::decode(row)?.lineage_with_key(target));
+                Ok(())
+            })?;
+        }
         let mut cursor = engine.cursor(KEYSPACE)?;
         cursor.seek(&[key::ISSUED]);
         while let Some((_, row)) = cursor.entry().filter(|(found, _)| found[0] == key::ISSUED) {
@@ -211,7 +219,7 @@ impl LedgerView {
             if found.len() == FOUND_MAX {
                 return Ok((found, record.leaf_index));
             }
-            if record.leaf_index < end && target.matches(&record, &ancestors) {
+            if record.leaf_index < end && target.matches(&record, &lineages) {
                 found.push(record.leaf_index);
             }
             cursor.next();
@@ -241,11 +249,17 @@ impl Ledger {
     /// The valid certificates that the command revokes.
     fn matching(&self, revoke: &Revoke, time: Time) -> Result<Vec<IssuedRecord>, LedgerError> {
         let mut matching = Vec::new();
-        let ancestors = lineage::ancestors(&self.rows, &revoke.target)?;
+        let mut lineages = lineage::named_by(&self.rows, &revoke.target)?;
+        if matches!(revoke.target, RevocationTarget::Key(_)) {
+            for entry in &revoke.found {
+                let record = self.rows.get(&key::issued(*entry))?.as_deref().map(IssuedRecord::decode).transpose()?;
+                lineages.extend(record.and_then(|record| record.lineage_with_key(&revoke.target)));
+            }
+        }
         let mut add = |row: Option<Bytes>| {
             let record = row.as_deref().map(IssuedRecord::decode).transpose()?;
             matching
-                .extend(record.filter(|record| record.not_after > time && revoke.target.matches(record, &ancestors)));
+                .extend(record.filter(|record| record.not_after > time && revoke.target.matches(record, &lineages)));
             Ok::<_, LedgerError>(())
         };
         for entry in revoke.found.iter().filter(|entry| **entry < revoke.searched) {

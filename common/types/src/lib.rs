@@ -19,6 +19,7 @@ pub mod names;
 mod network;
 mod printable;
 pub mod prometheus;
+pub mod rate;
 mod rate_limiter;
 mod re2;
 mod release;

@@ -105,6 +105,26 @@ impl<'a> ClusterName<'a> {
     }
 }
 
+/// The clients and credentials of each namespace are spread over this many SDS secrets, so that a change sends only a part.
+pub const API_SHARDS: u8 = 16;
+/// The headers that name the API client of a request and its product.
+pub const API_HEADERS: [&str; 2] = ["x-api-client", "x-api-product"];
+/// The names of the secrets with clients begin with this.
+pub const API_SHARD_PREFIX: &str = "api-clients:";
+/// The gRPC metadata by which an Envoy names the `RateLimit` of a connection that it checks.
+pub const RATE_LIMIT_METADATA: &str = "x-meshstore-rate-limit";
+/// The keys of an Envoy's rate limit descriptor, besides the attributes of `by`: the ID of the limit, and the index of the rule that matched.
+pub const DESCRIPTOR_KEYS: [&str; 2] = ["limit", "rule"];
+/// The namespace of the dynamic metadata of Envoy's JWT filter, and the key of the claims in it.
+pub const JWT_METADATA: [&str; 2] = ["envoy.filters.http.jwt_authn", "payload"];
+/// The key of the dynamic metadata that has the `ApiClient` of an Envoy's request.
+pub const API_CLIENT_METADATA: &str = "api_client";
+
+/// The secret that has the client or credential whose digest begins with this byte.
+pub fn api_shard(namespace: &str, first_byte: u8) -> String {
+    format!("{API_SHARD_PREFIX}{namespace}:{}", first_byte % API_SHARDS)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

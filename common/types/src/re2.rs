@@ -311,6 +311,10 @@ fn literal(literal: &Literal) -> Result<(), RegexError> {
         LiteralKind::HexFixed(kind) | LiteralKind::HexBrace(kind) if *kind != HexLiteralKind::X => {
             Err(error(r"a character must be written as \x{…}, not with \u"))
         }
+        // Envoy runs RE2 in Latin-1 mode, and rejects the whole resource.
+        LiteralKind::HexBrace(_) if u8::try_from(literal.c).is_err() => {
+            Err(error(r"Envoy supports no escape above \x{FF}: write the character itself"))
+        }
         _ => Ok(()),
     }
 }
@@ -371,6 +375,8 @@ mod tests {
             r"(a)\1",
             r"\u0041",
             r"\u{41}",
+            r"\x{100}",
+            r"[a-\x{D7FF}]",
             "(?x)a # b",
             "(?P<a.b>x)",
             "(?P<a[0]>x)",

@@ -2,7 +2,7 @@
 
 /// A set of flags, as `%RESPONSE_FLAGS%` of Envoy's access log prints them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct ResponseFlags(u16);
+pub struct ResponseFlags(u32);
 
 macro_rules! flags {
     ($($name:ident = $bit:literal, $text:literal;)*) => {
@@ -34,6 +34,8 @@ flags! {
     UPSTREAM_PROTOCOL = 13, "UPE";
     DNS = 14, "DF";
     UNAUTHORIZED = 15, "UAEX";
+    RATE_LIMITED = 16, "RL";
+    RATE_LIMIT_UNAVAILABLE = 17, "RLSE";
 }
 
 impl ResponseFlags {

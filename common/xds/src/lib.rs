@@ -12,6 +12,7 @@
 
 mod access_log;
 mod action;
+mod api_products;
 mod check;
 mod claims;
 mod client_certificate;
@@ -37,6 +38,7 @@ mod peer;
 mod proxy_headers;
 mod proxy_protocol;
 mod query;
+mod rate_limits;
 mod rbac;
 mod record;
 mod request;
@@ -51,6 +53,7 @@ mod wire;
 
 pub use access_log::{LogConfig, LogSink};
 pub use action::{Action, DirectResponse, Forward, Redirect, Target};
+pub use api_products::{ApiClientShard, ApiProducts, Credential, PathTemplate, Secrets, TemplateError};
 pub use check::{CheckError, UnknownName, check_expression, check_log_format};
 pub use client_certificate::ClientCertificate;
 pub use cluster::{
@@ -64,8 +67,12 @@ pub use ext_authz::{
     Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, ConnectionAuthorizer, change_response,
 };
 pub use flags::ResponseFlags;
+pub use format::EXPANDED_BYTES_MAX;
 pub use hosts::without_port;
-pub use http_filters::{AuditedRules, Decision, ExtAuthzCheck, GrpcWebCall, RequestAge, WebEncoding};
+pub use http_filters::{
+    AuditedRules, Compressor, ContentCoding, Decision, ExtAuthzCheck, GrpcWebCall, HeaderMutation, RequestAge,
+    RequestBodyLimit, WebEncoding,
+};
 pub use listener::{
     Codec, FilterChain, HttpConfig, InspectedConnection, ListenerConfig, Routes, TcpConfig, TerminalFilter,
     TransportProtocol,
@@ -76,6 +83,7 @@ pub use network_filters::{Admission, FilterState};
 pub use normalize::{EscapedSlashes, Malformed, OriginalPath, PathRules, RequestRules, URI_BYTES_MAX, normalize};
 pub use peer::PeerLabels;
 pub use proxy_protocol::ProxyProtocol;
+pub use rate_limits::{LimitAttribute, RateLimits, bucket_key, is_route};
 pub use record::{HttpRecord, Record};
 pub use request::{DryRun, FilterRequest, LocalReply};
 pub use retry::RetryPolicy;

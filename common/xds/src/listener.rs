@@ -293,7 +293,9 @@ impl ListenerConfig {
             DownstreamTls::Mesh { peers, .. } => Vec::from_iter(peers.federated_bundle()),
             DownstreamTls::Edge(edge) => edge.secret_names().collect(),
         });
-        named.cloned().collect()
+        let managers = self.chains.iter().chain(&self.default_chain).filter_map(|chain| chain.http());
+        let of_filters = managers.flat_map(|http| http.filters.of_route(None)).flat_map(HttpFilter::secret_names);
+        named.chain(of_filters).cloned().collect()
     }
 
     /// The names of the route tables that it refers to.

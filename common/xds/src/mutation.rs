@@ -110,18 +110,33 @@ impl Mutations {
 
     /// Applies the mutations. Only command operators call `record`, with the headers that they are to see.
     pub fn apply_with<'a>(&self, headers: &mut HeaderMap, record: impl FnOnce(&HeaderMap) -> Option<&'a Record>) {
+        let mut budget = EXPANDED_BYTES_MAX;
+        self.apply_within(headers, &mut budget, record);
+    }
+
+    /// As [`Self::apply_with`], for one of several mutations of a message. `budget`: the bytes that their command
+    /// operators may still copy.
+    pub fn apply_within<'a>(
+        &self,
+        headers: &mut HeaderMap,
+        budget: &mut usize,
+        record: impl FnOnce(&HeaderMap) -> Option<&'a Record>,
+    ) {
         for name in &self.remove {
             headers.remove(name);
         }
-        let record = if self.has_operators() { record(headers) } else { None };
-        let mut budget = EXPANDED_BYTES_MAX;
+        let record = if *budget > 0 && self.has_operators() { record(headers) } else { None };
         for (name, value, action) in &self.add {
             let value = match (value, record) {
                 (Value::Literal(value), _) => Some(value.clone()),
+                (Value::Variable { .. }, None) if *budget == 0 => {
+                    headers.remove(name);
+                    continue;
+                }
                 (Value::Variable { .. }, None) => None,
                 (Value::Variable { format, keep_empty }, Some(record)) => {
-                    let text = format.text_within(record, "", &mut budget);
-                    if budget == 0 {
+                    let text = format.text_within(record, "", budget);
+                    if *budget == 0 {
                         headers.remove(name);
                         continue;
                     }

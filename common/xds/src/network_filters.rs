@@ -12,9 +12,10 @@ use proto::{
     envoy::extensions::filters::network::{ext_authz::v3::ExtAuthz, rbac::v3::Rbac},
     google::protobuf::Any,
 };
+use types::rate::Charge;
 
 use super::{
-    ConnectionInfo,
+    ConnectionInfo, RateLimits,
     ext_authz::ConnectionAuthorizer,
     rbac::{Authorization, Denied, DynamicMetadata, MetadataMatcher, RbacInput},
     wire::{Within, XdsError, reject_unread_fields, unpack},
@@ -24,9 +25,10 @@ use super::{
 type Compile = fn(&Any) -> Result<Arc<dyn NetworkFilter>, XdsError>;
 
 /// The supported filters, by the type of their configuration.
-const FILTERS: [(&str, Compile); 2] = [
+const FILTERS: [(&str, Compile); 3] = [
     ("type.googleapis.com/envoy.extensions.filters.network.ext_authz.v3.ExtAuthz", external_authorization),
     ("type.googleapis.com/envoy.extensions.filters.network.rbac.v3.RBAC", authorization),
+    ("type.googleapis.com/meshstore.ratelimit.v1.RateLimitFilter", |config| Ok(Arc::new(RateLimits::compile(config)?))),
 ];
 
 /// The filter whose shadow rules select the connections for external authorization.
@@ -52,6 +54,8 @@ pub enum Admission {
     Denied,
     /// An external authorization service decides.
     ExtAuthz(Arc<ConnectionAuthorizer>),
+    /// A new connection is admitted if rate limits have these tokens.
+    Charged(Vec<Charge>),
 }
 
 /// The filter state of a connection.
@@ -113,6 +117,12 @@ impl NetworkFilter for Authorization {
                 Admission::Denied
             }
         }
+    }
+}
+
+impl NetworkFilter for RateLimits {
+    fn admits(&self, connection: &ConnectionInfo, _filter_state: &mut FilterState) -> Admission {
+        Admission::Charged(self.of_connection(connection))
     }
 }
 

@@ -151,7 +151,8 @@ impl Rules {
         conditions.any(Condition::reads_path)
     }
 
-    fn matched(&self, subject: RbacInput<'_>) -> Option<Arc<str>> {
+    /// The first policy that matches, in the order of their names.
+    pub(crate) fn matched(&self, subject: RbacInput<'_>) -> Option<Arc<str>> {
         self.policies.iter().find(|(_, policy)| policy.matches(subject)).map(|(name, _)| name.clone())
     }
 }

@@ -11,9 +11,12 @@ use rustls::{
     sign::CertifiedKey,
 };
 use tls::TrustBundle;
-use types::TrustDomain;
+use types::{TrustDomain, names::API_SHARD_PREFIX};
 
-use super::wire::{XdsError, inline, reject_unread_fields};
+use super::{
+    ApiClientShard,
+    wire::{XdsError, inline, reject_unread_fields},
+};
 
 /// The trust domain whose trust bundle a secret of this name holds.
 pub(super) fn federated_domain(secret: &str) -> Option<&str> {
@@ -62,6 +65,8 @@ pub enum SecretContent {
     CaCertificates(Arc<dyn ClientCertVerifier>),
     /// The roots and CRLs of another trust domain.
     Federated(TrustBundle),
+    /// Clients of API products, and the digests of their keys.
+    ApiClients(Arc<ApiClientShard>),
 }
 
 impl Secret {
@@ -78,6 +83,9 @@ impl Secret {
         let content = match wire.r#type.take() {
             Some(Type::TlsCertificate(certificate)) => SecretContent::certificate(certificate)?,
             Some(Type::ValidationContext(context)) => SecretContent::ca_certificates(context)?,
+            Some(Type::GenericSecret(generic)) if wire.name.starts_with(API_SHARD_PREFIX) => {
+                SecretContent::ApiClients(Arc::new(ApiClientShard::decode(&inline("secret", generic.secret)?)?))
+            }
             _ => {
                 return Err(XdsError::Unsupported(
                     "a secret other than a TLS certificate or validation context".to_owned(),

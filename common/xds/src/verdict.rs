@@ -62,7 +62,12 @@ pub fn request_verdict(
             Decision::ExtAuthz(ExtAuthzCheck { authorizer, rule }) if !authorizer.is_dry_run => {
                 ext_authz.push(rule.map_or_else(|| authorizer.cluster.name.to_string(), |rule| rule.to_string()));
             }
-            Decision::ExtAuthz(_) | Decision::Continue | Decision::Delay(..) | Decision::ClearRouteCache => {}
+            Decision::ApiProducts(_)
+            | Decision::RateLimits(_)
+            | Decision::ExtAuthz(_)
+            | Decision::Continue
+            | Decision::Delay(..)
+            | Decision::ClearRouteCache => {}
         }
     }
     let rules = head.extensions.remove::<MatchedRules>().unwrap_or_default().0;
@@ -78,7 +83,7 @@ pub fn connection_verdict(filters: &[Filter], connection: &ConnectionInfo) -> Re
     for filter in filters {
         let Some(ConfigType::TypedConfig(config)) = &filter.config_type else { continue };
         match network_filters::compile(config)?.admits(connection, &mut filter_state) {
-            Admission::Admitted => {}
+            Admission::Admitted | Admission::Charged(_) => {}
             Admission::Denied => break,
             Admission::ExtAuthz(authorizer) => ext_authz.push(authorizer.cluster.name.to_string()),
         }

@@ -27,7 +27,7 @@ mod wire;
 pub use access::{Call, CheckError, check_access};
 pub use analyze::{Level, Message, analyze, declared_resources};
 pub use compile::{
-    Compiled, EncodedResource, ProxyConfig, ResourceMap, ResourceType, Resources, Stage, TLS_MODE_LABEL,
+    ApiConfig, Compiled, EncodedResource, ProxyConfig, ResourceMap, ResourceType, Resources, Stage, TLS_MODE_LABEL,
     east_west::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, exports, gateways},
     hardened_for_envoy, named, roots_secret, with_connection_checks, with_secrets_from,
 };
@@ -35,6 +35,7 @@ pub use describe::{
     DestinationDescription, EndpointDescription, FoundResource, MeshDescription, PortDescription, ResourceDescription,
     ServiceDescription, SplitDescription,
 };
+pub use mesh::acme::{AcmeRequest, acme_requests};
 pub use mesh::{
     Learned, Mesh, Peer, ResolvedEntry, Snapshot, complete_entry, grant_of, granting, policies::jwks_urls, probe_of,
     registered, telemetry::TelemetrySettings,

@@ -245,6 +245,16 @@ responseCode: number, grpcStatus?: number, responseFlags: string,
 details?: string, durationMs: number, route: string, upstream?: string, requestId: string, traceId?: string, };
 
 /**
+ * `GET /v1/mesh/api-usage?from=2030-01-01&to=2030-01-31&by=day,client,product,operation,status`; with `&csv=true` as CSV.
+ */
+export type ApiUsage = { usage: Array<ApiUsageRow>, };
+
+/**
+ * The requests of API clients. A field that `by` does not name is empty or 0.
+ */
+export type ApiUsageRow = { day: string, namespace: string, client: string, product: string, operation: string, status: number, requests: number, };
+
+/**
  * `GET /v1/session`, or 401. `DELETE` signs out. `POST` with `{ "token": string }` signs in and sets the cookie. The token is
  * in the link that `meshstore dashboard` prints: `/dashboard/#token=…`.
  */

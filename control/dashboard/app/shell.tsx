@@ -1,5 +1,6 @@
 // The app shell: navigation, search, the banner of an unreachable member.
 import { useEffect, useErrorBoundary, useState } from "preact/hooks";
+import { ApisPage } from "./apis";
 import { fetchJson, memberFailure, session, unreachableSince } from "./client";
 import { time } from "./format";
 import { MapPage } from "./map/page";
@@ -48,7 +49,7 @@ function PageOrError() {
   );
 }
 
-const titles = { map: "Map", services: "Services", mesh: "Mesh", unknown: "No such page" };
+const titles = { map: "Map", services: "Services", apis: "APIs", mesh: "Mesh", unknown: "No such page" };
 
 function Page({ route }: { route: Route }) {
   document.title = `${route.page === "service" ? route.name : titles[route.page]} – meshstore`;
@@ -59,6 +60,8 @@ function Page({ route }: { route: Route }) {
       return <ServicesPage />;
     case "service":
       return <ServicePage key={`${route.namespace}/${route.name}`} {...route} />;
+    case "apis":
+      return <ApisPage />;
     case "mesh":
       return <MeshPage />;
     case "unknown":
@@ -93,6 +96,7 @@ function Header() {
       <nav aria-label="Pages">
         {link("#/", "Map", page === "map")}
         {link("#/services", "Services", page === "services" || page === "service")}
+        {link("#/apis", "APIs", page === "apis")}
         {link("#/mesh", "Mesh", page === "mesh")}
       </nav>
       <Search />

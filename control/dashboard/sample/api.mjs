@@ -15,6 +15,7 @@ export function respond(mesh, url) {
   if (path[1] === "services")
     return { services: mesh.services.filter(isService).map((one) => summary(mesh, one, until)) };
   if (path[1] === "status") return status(mesh, until);
+  if (path[1] === "api-usage") return { usage: apiUsage(url.searchParams.get("to")) };
   if (path[1] === "search") return { results: search(mesh, url.searchParams.get("q") ?? "") };
   return undefined;
 }
@@ -28,6 +29,19 @@ export function tapped(mesh, name, onlyFailed) {
   const from = onlyFailed ? failing : calls;
   const one = from[Math.floor(Math.random() * from.length)];
   return one && tappedRequest(one, onlyFailed || Math.random() * 100 < one.errors);
+}
+
+/** The last week of two API clients. */
+function apiUsage(to) {
+  const calls = [
+    { client: "acme", product: "paid", operation: "listReviews", status: 200, requests: 9000 },
+    { client: "hobbyist", product: "free", operation: "getReview", status: 200, requests: 700 },
+    { client: "hobbyist", product: "free", operation: "getReview", status: 429, requests: 400 },
+  ];
+  return [0, 1, 2, 3, 4, 5, 6].flatMap((ago) => {
+    const day = new Date(Date.parse(to) - ago * 86_400_000).toISOString().slice(0, 10);
+    return calls.map((one) => ({ ...one, day, namespace: "default", requests: one.requests - ago * 50 }));
+  });
 }
 
 const isService = (one) => one.kind === "service";

@@ -8,7 +8,7 @@ use std::{
 
 use crate::{
     document::{self, Finding, Node, Problem, Value},
-    kinds::{Id, Issue, Kind, Resource, other_kind},
+    kinds::{Id, Issue, Kind, Resource, other_kind, replacements},
 };
 
 /// The text of a file, and its name for error messages.
@@ -162,7 +162,8 @@ impl Parser<'_> {
             let label = label(text("kind"), &document, self.default_namespace);
             let line = document.line_of("kind");
             let message = other.message(&label);
-            let finding = Finding { line, field: "kind".to_owned(), message, ..Finding::default() };
+            let suggestion = replacements(text("kind"), &document);
+            let finding = Finding { line, field: "kind".to_owned(), message, suggestion, ..Finding::default() };
             let list = if other.is_ignored { &mut self.found.skipped } else { &mut self.found.problems };
             return list.push(problem(source, &label, finding));
         }

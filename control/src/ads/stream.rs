@@ -247,6 +247,7 @@ impl<F: XdsVariant> Connection<F> {
             }
         }
         self.entry.set_node(&proxy.id, &client_version(node));
+        self.entry.set_verified(self.peer(), &proxy);
         let secrets = self.trust.borrow_and_update().secrets.clone();
         let config = compiled.for_proxy(&proxy, None).with_shared_secrets(secrets);
         self.state = Some((proxy, Session::new(F::PROTOCOL, Arc::new(config))));

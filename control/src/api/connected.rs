@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use config::Compiled;
+use config::{Compiled, Proxy};
 use proto::mesh::ProxyState;
 use tokio::sync::watch;
-use types::Revision;
+use types::{Revision, SpiffeId};
 
 use super::wire;
 use crate::registry::Registry;
@@ -25,6 +25,16 @@ impl ConnectedProxies {
     /// What each proxy was sent, has acknowledged and has rejected.
     pub fn list(&self) -> Vec<ProxyState> {
         self.registry.list().into_iter().map(wire::proxy).collect()
+    }
+
+    /// Whether a proxy of this identity is connected that passes the test. Its labels and its role are verified.
+    pub fn any(&self, spiffe_id: &SpiffeId, test: impl Fn(&Proxy) -> bool) -> bool {
+        self.registry.any(spiffe_id, test)
+    }
+
+    /// The configuration that they are sent, at each revision. `None` until this member has read it.
+    pub fn configuration(&self) -> watch::Receiver<Option<Arc<Compiled>>> {
+        self.compiled.clone()
     }
 
     /// The last revisions of the configuration, in order. Empty until this member has read it.

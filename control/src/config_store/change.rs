@@ -1,6 +1,9 @@
 //! A change of one resource, and whether its author may make it.
 
-use resources::{Author, Id, Key, Origin, Owner, Parsed, Problem, Record, Resource, kinds::editor_grant::EditorScope};
+use resources::{
+    Author, Id, Key, Kind, Origin, Owner, Parsed, Problem, Record, Resource,
+    kinds::{acme_certificate, editor_grant::EditorScope},
+};
 use types::{LeaseId, Revision};
 
 /// Creates, replaces or deletes one resource.
@@ -83,12 +86,19 @@ impl Change {
         has_content && current.status.rejected.is_empty() && (is_own || is_copy)
     }
 
-    /// Checks the owner. Administrators may take over what a workload has registered, and may delete what cannot be decoded.
+    /// Checks the owner. Administrators may take over what a workload has registered, or a Secret from ACME, and may delete what cannot be decoded.
     pub(super) fn check_owner(&self, current: Option<&Record>, author: &Author) -> Result<(), Box<Problem>> {
-        let is_imported = self.key.id().is_some_and(|id| id.kind.is_imported());
-        let owner = current.map_or_else(|| if is_imported { Owner::Federation } else { author.owner() }, Record::owner);
+        let kind = self.key.id().map(|id| id.kind);
+        let acme = || Owner::Controller(acme_certificate::CONTROLLER.to_owned());
+        let owner = match (current, kind) {
+            (Some(record), _) => record.owner(),
+            (None, Some(Kind::AcmeCertificate)) => acme(),
+            (None, Some(kind)) if kind.is_imported() => Owner::Federation,
+            (None, _) => author.owner(),
+        };
+        let may_take_over = owner == Owner::Registration || (kind == Some(Kind::Secret) && owner == acme());
         let is_repair = self.put.is_none() && current.is_some_and(|record| record.content.is_err());
-        if owner == author.owner() || (author.owner() == Owner::User && (owner == Owner::Registration || is_repair)) {
+        if owner == author.owner() || (author.owner() == Owner::User && (may_take_over || is_repair)) {
             return Ok(());
         }
         let suggestion = match &owner {

@@ -18,7 +18,7 @@ mod transactions;
 use std::{sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Code, Comparison, Get, KeyValue, Txn};
-use config::{Compiled, Dependents, Mesh};
+use config::{Compiled, Dependents, Mesh, Snapshot};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use resources::{Author, Id, Problem, Record};
 use tokio::{
@@ -133,6 +133,11 @@ impl ConfigStore {
     /// The store has failed, or has compacted the revision.
     pub async fn get(&self, id: &Id, revision: Option<Revision>) -> Result<Option<Record>, ClientError> {
         Ok(self.read(Get { revision, ..Get::key(id.key()) }).await?.pop())
+    }
+
+    /// The configuration that this member has compiled last, which may lag behind the store. `None` before the first.
+    pub fn snapshot(&self) -> Option<Snapshot> {
+        self.compiled().map(|compiled| compiled.snapshot.clone())
     }
 
     /// The resources in a range of keys.

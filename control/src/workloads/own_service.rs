@@ -78,6 +78,18 @@ mod tests {
     }
 
     #[test]
+    fn an_account_with_a_dot_gets_no_service() {
+        let labels = [("app", "pay.bank"), (LABEL, "true"), ("app-port.meshstore.io/http", "80")];
+        let entry = WorkloadEntry {
+            service_account: "pay.bank".to_owned(),
+            labels: labels.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
+            ..WorkloadEntry::default()
+        };
+        let workload = Resource::new(Id::new(Kind::WorkloadEntry, "default", "a"), Spec::WorkloadEntry(entry));
+        assert!(wanted(&workload).is_none());
+    }
+
+    #[test]
     fn a_workload_gets_no_name_but_that_of_its_account() {
         for (app, label, expected) in [("shop", LABEL, Some("shop")), ("bank", LABEL, None), ("shop", "other", None)] {
             let labels = [("app", app), (label, "true"), ("app-port.meshstore.io/http", "80")];

@@ -33,8 +33,8 @@ impl Registrations {
 
 /// The entries for one proxy: at once, and again after each change.
 pub(super) fn watch(config: &Config, open: OpenStream) -> Responses<RegistrationEntriesResponse> {
-    super::watch_stream::watch(config, open, |compiled, proxy| RegistrationEntriesResponse {
-        entries: registered(&compiled.snapshot, proxy).iter().map(wire).collect(),
+    super::watch_stream::watch(config, open, |compiled, proxy| {
+        Ok(RegistrationEntriesResponse { entries: registered(&compiled.snapshot, proxy).iter().map(wire).collect() })
     })
 }
 

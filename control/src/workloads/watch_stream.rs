@@ -11,11 +11,11 @@ use crate::{
     stream_limiter::{OpenStream, stopping},
 };
 
-/// The result of `read` for the stream's proxy: at once, and again after each change.
+/// The result of `read` for the stream's proxy: at once, and again after each change. An error ends the stream.
 pub(super) fn watch<T: Clone + PartialEq + Send + 'static>(
     config: &Config,
     open: OpenStream,
-    read: impl Fn(&Compiled, &SpiffeId) -> T + Send + 'static,
+    read: impl Fn(&Compiled, &SpiffeId) -> Result<T, Status> + Send + 'static,
 ) -> Responses<T> {
     let mut compiled = config.compiled.clone();
     let leader_lost = Box::pin(config.directory.clone().leader_lost());
@@ -32,7 +32,10 @@ pub(super) fn watch<T: Clone + PartialEq + Send + 'static>(
                 },
             }
             let current = compiled.borrow_and_update().clone();
-            let current = current.map(|current| read(&current, open.spiffe_id()));
+            let current = match current.map(|current| read(&current, open.spiffe_id())).transpose() {
+                Ok(current) => current,
+                Err(status) => return Some((Err(status), None)),
+            };
             if let Some(current) = current.filter(|current| known.as_ref() != Some(current)) {
                 return Some((Ok(current.clone()), Some((compiled, Some(current), leader_lost, open, read))));
             }

@@ -3,6 +3,7 @@
 //! - Each step is a row of the final table, with its expected and its measured result.
 //! - A step with a wrong result fails, and the tour continues. An error that prevents a measurement ends the tour.
 
+mod api_keys;
 mod authorization;
 mod edge;
 mod failover;
@@ -40,6 +41,8 @@ pub(crate) async fn run(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::
     report.add(mutual_tls::identities(bookinfo).await?);
     report.add(mutual_tls::plaintext_rejected(bookinfo).await?);
     report.add(authorization::unauthorized_denied(bookinfo).await?);
+    // Before the next step, after which the product API needs a JWT.
+    report.add(api_keys::limited_by_plan(bookinfo).await?);
     report.add(edge::jwt_required(bookinfo).await?);
     report.add(edge::https(bookinfo).await?);
     report.add(rotation::under_traffic(bookinfo, &load).await?);

@@ -21,7 +21,7 @@ use crate::{
     health::HealthChecker,
     identity::Identity,
     problems::Problems,
-    register::{Registration, wait_for_denial},
+    register::{Registration, watch_admission},
     servers::{ServerConnections, Servers, keep_connected},
     settings::Config,
     state_dir::StateDir,
@@ -36,6 +36,7 @@ pub struct Agent {
     pub servers: Servers,
     /// The current connection to one of them.
     pub connections: ServerConnections,
+    probes: watch::Receiver<Option<proto::mesh::Probe>>,
     /// The health check and registration tasks. They stop first.
     serving: TaskGroup,
     /// Yields the revision since when the workload has no entry, or 0.
@@ -78,7 +79,8 @@ impl Agent {
                 cause.lock().get_or_insert(error.into());
             });
         }
-        let denied = wait_for_denial(config.clone(), connections.clone());
+        let (publish, probes) = watch::channel(None);
+        let denied = watch_admission(config.clone(), connections.clone(), publish);
         tasks.spawn("admission", {
             let cause = cause.clone();
             async move {
@@ -87,7 +89,16 @@ impl Agent {
             }
         });
         let serving = config.supervisor.group(stop.child_token());
-        Ok(Self { config: config.clone(), dir: dir.clone(), servers, connections, serving, registration: None, cause })
+        Ok(Self {
+            config: config.clone(),
+            dir: dir.clone(),
+            servers,
+            connections,
+            probes,
+            serving,
+            registration: None,
+            cause,
+        })
     }
 
     /// Keeps a workload with inbound ports registered while it is healthy and its listeners are `open`. `refused` signals that a
@@ -111,6 +122,7 @@ impl Agent {
             connections: self.connections.clone(),
             open,
             healthy,
+            probes: self.probes.clone(),
             problems,
         };
         let registered = registration.run(self.serving.stop_token().clone());

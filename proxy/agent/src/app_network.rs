@@ -25,7 +25,7 @@ use crate::settings::{AppRoute, Config, SocketRequest};
 #[error(
     "port {0} is bound to loopback only, so it is not published: let the application listen on 0.0.0.0, or give --publish-loopback"
 )]
-pub(crate) struct LoopbackOnly(u16);
+pub(crate) struct LoopbackOnly(pub(crate) u16);
 
 /// The network path to an endpoint. By default it is not the workload, and the connection is an ordinary one.
 #[derive(Clone, Debug, Default)]

@@ -7,7 +7,7 @@
 
 use std::{
     io,
-    net::{Ipv4Addr, SocketAddr},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     time::Duration,
 };
 
@@ -24,7 +24,7 @@ use xds::{CheckMethod, HttpCheck};
 
 use crate::{
     app_network::{AppNetwork, LoopbackOnly},
-    probe,
+    listening_sockets, probe,
     problems::{ProblemSource, Problems},
     settings::{Config, HealthCheck, InboundPort, Limits},
 };
@@ -146,7 +146,7 @@ impl HealthChecker {
     async fn attempt(&self) -> Result<(), Failure> {
         self.run_check().await?;
         let was_healthy = *self.healthy.borrow();
-        if was_healthy || self.check == (HealthCheck::Tcp { port: None }) {
+        if was_healthy || matches!(self.check, HealthCheck::Tcp { port: None } | HealthCheck::Listening { .. }) {
             Ok(())
         } else {
             self.check_published().await
@@ -157,12 +157,12 @@ impl HealthChecker {
         match &self.check {
             HealthCheck::None => Ok(()),
             HealthCheck::Tcp { port: Some(port) } => connect(&self.app, *port).await.map(drop),
-            HealthCheck::Tcp { port: None } => {
-                for port in &self.app_ports {
-                    self.connect_as_caller(*port).await?;
-                }
-                Ok(())
-            }
+            HealthCheck::Tcp { port: None } => self.connect_to_all().await,
+            HealthCheck::Listening { proc_net } => match listening_sockets::read(proc_net) {
+                Ok(sockets) => self.app_ports.iter().try_for_each(|port| self.check_listening(*port, &sockets)),
+                // A sandbox may hide the tables.
+                Err(_) => self.connect_to_all().await,
+            },
             HealthCheck::Http { port, path } => {
                 let path = path.parse().unwrap_or_else(|_| PathAndQuery::from_static("/"));
                 self.probe(*port, |host| CheckMethod::Http(HttpCheck::readiness(host, path, HeaderMap::new()))).await
@@ -170,6 +170,27 @@ impl HealthChecker {
             HealthCheck::Grpc { port, service } => {
                 self.probe(*port, |authority| CheckMethod::Grpc { authority, service: service.clone() }).await
             }
+        }
+    }
+
+    async fn connect_to_all(&self) -> Result<(), Failure> {
+        for port in &self.app_ports {
+            self.connect_as_caller(*port).await?;
+        }
+        Ok(())
+    }
+
+    /// Fails as a caller's connection would, if the workload has these listening sockets.
+    fn check_listening(&self, port: u16, sockets: &[SocketAddr]) -> Result<(), Failure> {
+        let addresses = || sockets.iter().filter(|socket| socket.port() == port).map(SocketAddr::ip);
+        if addresses().any(|ip| !ip.is_loopback()) {
+            Ok(())
+        } else if !addresses().any(|ip| ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST) {
+            Err(Failure::Refused { port })
+        } else if self.app.hides_loopback(port) {
+            Err(Failure::LoopbackOnly(LoopbackOnly(port)))
+        } else {
+            Ok(())
         }
     }
 

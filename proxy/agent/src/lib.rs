@@ -14,6 +14,7 @@ mod error;
 mod health;
 mod hot_restart;
 mod identity;
+mod listening_sockets;
 mod node;
 pub mod probe;
 mod problems;

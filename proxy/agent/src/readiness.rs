@@ -6,17 +6,16 @@
 //! - A workload is not ready before the control plane has said whether it has a probe. Without one it is ready.
 //! - A new probe, or a lost control plane connection, changes nothing by itself: only results do.
 
-use std::{collections::HashMap, convert::Infallible, io, net::SocketAddr, time::Duration};
+use std::{convert::Infallible, io, net::SocketAddr, time::Duration};
 
 use http::uri::Scheme;
-use proto::mesh::{Probe, ProbesRequest, probe::Request, workloads_client::WorkloadsClient};
+use proto::mesh::{Probe, probe::Request};
 use tls::web::ServerVerification;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 use tokio_rustls::TlsConnector;
-use tonic::{Code, Status};
 use xds::{CheckMethod, HttpCheck};
 
 use crate::{
@@ -24,71 +23,29 @@ use crate::{
     health::authority,
     probe::{self, Failure, ResultStreak},
     problems::{ProblemSource, Problems},
-    servers::{ServerConnection, ServerConnections},
 };
-
-/// The delay before a retry on the same member.
-const RETRY: Duration = Duration::from_secs(1);
 
 /// The readiness of one workload.
 pub(crate) struct Readiness {
-    /// As in the registration.
-    pub(crate) labels: HashMap<String, String>,
     pub(crate) app: AppNetwork,
     pub(crate) problems: Problems,
     pub(crate) ready: watch::Sender<bool>,
 }
 
 impl Readiness {
-    /// Watches the control plane's probes and runs them, forever.
-    pub(crate) async fn run(self, connections: ServerConnections) -> Infallible {
-        let (publish, mut probes) = watch::channel(None);
+    /// Runs the newest of `probes`, forever. Their initial value does not count.
+    pub(crate) async fn run(self, mut probes: watch::Receiver<Option<Probe>>) -> Infallible {
         let start = Instant::now();
-        let probing = async {
-            let mut changed = probes.changed().await;
-            while changed.is_ok() {
-                let probe = probes.borrow_and_update().clone();
-                changed = tokio::select! {
-                    changed = probes.changed() => changed,
-                    never = self.probe_loop(probe, start) => match never {},
-                };
-            }
-        };
-        tokio::join!(self.watch_probes(connections, &publish), probing).0
-    }
-
-    async fn watch_probes(
-        &self,
-        mut connections: ServerConnections,
-        publish: &watch::Sender<Option<Probe>>,
-    ) -> Infallible {
-        loop {
-            let connection = connections.next().await;
-            let on_connection = async {
-                match self.receive(&connection, publish).await.map_err(|status| status.code()) {
-                    // Labels that are rejected here make the registration fail, too.
-                    Err(Code::InvalidArgument) => {
-                        publish.send_replace(None);
-                        std::future::pending::<()>().await;
-                    }
-                    _ => sleep(RETRY).await,
-                }
+        let mut changed = probes.changed().await;
+        while changed.is_ok() {
+            let probe = probes.borrow_and_update().clone();
+            changed = tokio::select! {
+                changed = probes.changed() => changed,
+                never = self.probe_loop(probe, start) => match never {},
             };
-            connection.lost.run_until_cancelled(on_connection).await;
         }
-    }
-
-    async fn receive(
-        &self,
-        connection: &ServerConnection,
-        publish: &watch::Sender<Option<Probe>>,
-    ) -> Result<(), Status> {
-        let request = ProbesRequest { labels: self.labels.clone() };
-        let mut responses = WorkloadsClient::new(connection.channel.clone()).probes(request).await?.into_inner();
-        while let Some(response) = responses.message().await? {
-            publish.send_replace(response.probe);
-        }
-        Ok(())
+        // The proxy is stopping.
+        std::future::pending().await
     }
 
     /// Runs one probe repeatedly. The initial delay counts from `start`.

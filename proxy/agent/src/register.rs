@@ -18,8 +18,8 @@ use std::{
 
 use futures_util::stream;
 use proto::mesh::{
-    Deregister, KeepAlive, ProbesRequest, RegisterRequest, RegisterResponse, Workload, register_request::Request,
-    workloads_client::WorkloadsClient,
+    Deregister, KeepAlive, Probe, ProbesRequest, RegisterRequest, RegisterResponse, Workload,
+    register_request::Request, workloads_client::WorkloadsClient,
 };
 use tasks::Backoff;
 use tokio::{
@@ -53,6 +53,8 @@ pub(crate) struct Registration {
     /// The addresses of the proxy's open listeners.
     pub(crate) open: watch::Receiver<BTreeSet<SocketAddr>>,
     pub(crate) healthy: watch::Receiver<bool>,
+    /// See [`watch_admission`].
+    pub(crate) probes: watch::Receiver<Option<Probe>>,
     pub(crate) problems: Problems,
 }
 
@@ -73,10 +75,10 @@ impl Registration {
     pub(crate) async fn run(self, stop: CancellationToken) -> Result<i64, Status> {
         let (ready, is_ready) = watch::channel(false);
         let app = AppNetwork::new(&self.config);
-        let readiness = Readiness { labels: labels(&self.config), app, problems: self.problems.clone(), ready };
+        let readiness = Readiness { app, problems: self.problems.clone(), ready };
         let role = self.config.role;
         let end = tokio::select! {
-            never = Box::pin(readiness.run(self.connections.clone())) => match never {},
+            never = Box::pin(readiness.run(self.probes.clone())) => match never {},
             end = self.register(&is_ready, stop.clone()) => end,
         };
         if let (Err(rejection), Role::Gateway) = (&end, role) {
@@ -203,16 +205,35 @@ impl Registration {
     }
 }
 
-/// Returns only if the control plane rejects the proxy's labels or role. It then gets no configuration either, so it would
-/// wait forever.
-pub(crate) async fn wait_for_denial(config: Config, mut connections: ServerConnections) -> Status {
+/// Publishes the workload's readiness probe, again after each change.
+///
+/// Returns only if the control plane rejects the proxy's labels or role, at its start or later. It then gets no more
+/// configuration, so it must not serve.
+pub(crate) async fn watch_admission(
+    config: Config,
+    mut connections: ServerConnections,
+    publish: watch::Sender<Option<Probe>>,
+) -> Status {
     let mut backoff = BACKOFF;
     loop {
-        let mut api = WorkloadsClient::new(connections.next().await.channel);
-        match api.probes(ProbesRequest { labels: labels(&config) }).await.map(drop) {
-            Err(status) if status.code() == Code::PermissionDenied => return status,
-            Err(status) if status.code() != Code::Unimplemented => backoff.sleep().await,
-            _ => return std::future::pending().await,
+        let connection = connections.next().await;
+        let receive = async {
+            let request = ProbesRequest { labels: labels(&config) };
+            let mut responses = WorkloadsClient::new(connection.channel.clone()).probes(request).await?.into_inner();
+            while let Some(response) = responses.message().await? {
+                backoff.reset();
+                publish.send_replace(response.probe);
+            }
+            Ok::<_, Status>(())
+        };
+        match connection.lost.run_until_cancelled(receive).await {
+            Some(Err(status)) if status.code() == Code::PermissionDenied => return status,
+            // The registration fails with these labels, too, and reports it.
+            Some(Err(status)) if status.code() == Code::InvalidArgument => {
+                publish.send_replace(None);
+                connection.lost.cancelled().await;
+            }
+            _ => drop(connection.lost.run_until_cancelled(backoff.sleep()).await),
         }
     }
 }

@@ -54,6 +54,8 @@ pub(crate) enum BodyError {
     Malformed(#[from] Malformed),
     #[error("timed out waiting for the request body")]
     Stalled,
+    #[error("the request body exceeds its limit")]
+    TooLarge,
     #[error("the route's timeout has expired")]
     Timeout,
     #[error("a later attempt sends the body now")]
@@ -81,6 +83,7 @@ impl BodyError {
 pub(crate) enum ClientBodyError {
     Malformed = 1,
     Stalled,
+    TooLarge,
 }
 
 impl ClientBodyError {
@@ -88,6 +91,7 @@ impl ClientBodyError {
         match self {
             Self::Malformed => StatusCode::BAD_REQUEST,
             Self::Stalled => StatusCode::REQUEST_TIMEOUT,
+            Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         }
     }
 
@@ -95,6 +99,7 @@ impl ClientBodyError {
         match self {
             Self::Malformed => "bad request: a chunk of the body is malformed",
             Self::Stalled => "timed out waiting for the request body",
+            Self::TooLarge => "Payload Too Large",
         }
     }
 }
@@ -123,7 +128,7 @@ impl BodyStats {
 
     /// What is wrong with the body, if the client caused its end.
     pub(crate) fn client_error(&self) -> Option<ClientBodyError> {
-        [ClientBodyError::Malformed, ClientBodyError::Stalled]
+        [ClientBodyError::Malformed, ClientBodyError::Stalled, ClientBodyError::TooLarge]
             .into_iter()
             .find(|client_error| *client_error as u8 == self.client_error.load(Relaxed))
     }
@@ -197,6 +202,7 @@ pub(crate) struct Upload {
     read_ahead: VecDeque<Frame<Bytes>>,
     ended: bool,
     body_stats: Arc<BodyStats>,
+    bytes_max: u64,
     /// `None`: no timeout.
     idle_timeout: Option<Duration>,
     idle_timer: Option<Pin<Box<Sleep>>>,
@@ -218,12 +224,23 @@ impl Upload {
             read_ahead: VecDeque::new(),
             ended: false,
             body_stats,
+            bytes_max: u64::MAX,
             idle_timeout,
             idle_timer: None,
             messages,
             base64: None,
             mirrors: Vec::new(),
         }
+    }
+
+    /// Ends the body with an error, in place of the frame that exceeds `bytes_max`.
+    pub(crate) fn limit(&mut self, bytes_max: u64) {
+        self.bytes_max = bytes_max;
+    }
+
+    /// It stays true, so that a retry cannot send a truncated body as complete.
+    fn is_too_large(&self) -> bool {
+        self.received() > self.bytes_max
     }
 
     /// Decodes the body from Base64 while it is sent.
@@ -316,6 +333,11 @@ impl Body for Upload {
             None if !this.ended => ready!(this.poll_client(cx)).transpose().inspect_err(|_| this.mirrors.clear())?,
             read_ahead => read_ahead,
         };
+        if this.is_too_large() {
+            this.mirrors.clear();
+            this.body_stats.set_client_error(ClientBodyError::TooLarge);
+            return Poll::Ready(Some(Err(BodyError::TooLarge)));
+        }
         if let Some(decoder) = &mut this.base64 {
             frame =
                 decoder.decode(frame).inspect_err(|_| this.body_stats.set_client_error(ClientBodyError::Malformed))?;
@@ -327,6 +349,7 @@ impl Body for Upload {
 
     fn is_end_stream(&self) -> bool {
         self.read_ahead.is_empty()
+            && !self.is_too_large()
             && (self.ended || self.body.is_end_stream())
             && self.base64.as_deref().is_none_or(Base64Decoder::is_drained)
     }

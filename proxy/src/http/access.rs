@@ -106,6 +106,11 @@ impl AuthorizedRequest {
                 decision = authz_check.decide(&mut request, reply.clone());
                 self.checks.push(ExtAuthzResult { authorizer, reply });
             }
+            if let Decision::ApiProducts(products) = &decision {
+                products
+                    .authorize(request.head, &connection.shared.snapshot.load().secrets)
+                    .map_err(Failure::Filter)?;
+            }
             if let Decision::LocalReply(local_reply) = decision {
                 return Err(Failure::Filter(Box::new(local_reply)));
             }

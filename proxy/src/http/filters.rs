@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use http::{Extensions, Response, StatusCode, header::SERVER, request::Parts};
 use xds::{
-    BufferedBody, Decision, ExtAuthzCheck, FilterRequest, GrpcWebCall, LocalReply, ResponseFlags, Route, RouteTable,
-    change_response,
+    BufferedBody, Decision, EXPANDED_BYTES_MAX, ExtAuthzCheck, FilterRequest, GrpcWebCall, HeaderMutation, LocalReply,
+    RequestBodyLimit, ResponseFlags, Route, RouteTable, change_response,
 };
 
 use super::{
-    access::ExtAuthzResult, connection::HttpConnection, ext_authz::check_request, grpc_web, reply::Failure,
+    access::ExtAuthzResult, connection::HttpConnection, ext_authz::check_request, grpc_web, limits, reply::Failure,
     report::Report, response_body::ResponseBody,
 };
 use crate::{body::RequestBody, upstream::InterimResponses};
@@ -28,9 +28,13 @@ pub(super) async fn run(
     report: &mut Report,
 ) -> Result<Option<Arc<Route>>, Failure> {
     let mut request = connection.filter_request(head);
+    let mut charges = Vec::new();
     for position in 0.. {
         let overrides = route.as_ref().map(|route| &route.filters);
         let Some(filter) = connection.config.filters.of_route(overrides).nth(position) else { break };
+        if let Some(mutation) = filter.header_mutation() {
+            mutate_request(mutation, request.head, report);
+        }
         let mut decision = filter.request(&mut request);
         loop {
             decision = match decision {
@@ -48,6 +52,16 @@ pub(super) async fn run(
                     }
                     decide(connection, &authz_check, &mut request, body, checks).await?
                 }
+                Decision::ApiProducts(products) => {
+                    let secrets = &connection.shared.snapshot.load().secrets;
+                    charges.extend(products.authorize(request.head, secrets).map_err(Failure::Filter)?);
+                    break;
+                }
+                Decision::RateLimits(limits) => {
+                    // Before those of API products, so that a request beyond a rate limit takes no lease of a quota.
+                    charges.splice(..0, limits.of_request(&request, route.as_ref().map_or("", |route| &route.name)));
+                    break;
+                }
                 Decision::ClearRouteCache => {
                     route = table.and_then(|table| connection.route(table, request.head));
                     break;
@@ -55,10 +69,40 @@ pub(super) async fn run(
             }
         }
     }
+    if !charges.is_empty() {
+        limits::charge(&connection.shared, &charges, request.head).await?;
+    }
+    if let (Some(RequestBodyLimit(bytes_max)), RequestBody::Streaming(upload)) = (request.head.extensions.get(), body) {
+        upload.limit(*bytes_max);
+    }
     Ok(route)
 }
 
-/// Applies the header mutations of the filters and of the listener to a response. `filter_state`: the request's filter state.
+/// Removes the credentials from a gateway's request, before anything logs them.
+pub(super) fn take_credentials<B>(connection: &HttpConnection, request: http::Request<B>) -> http::Request<B> {
+    if !connection.config.edge {
+        return request;
+    }
+    let (mut head, body) = request.into_parts();
+    connection.config.filters.of_route(None).for_each(|filter| filter.take_credentials(&mut head));
+    http::Request::from_parts(head, body)
+}
+
+fn mutate_request(mutation: &HeaderMutation, head: &mut Parts, report: &mut Report) {
+    if mutation.has_operators {
+        report.keep_record(head);
+    }
+    let mut budget = EXPANDED_BYTES_MAX;
+    for operation in &mutation.request {
+        operation.apply_within(&mut head.headers, &mut budget, |headers| report.with_request(headers));
+    }
+    if !mutation.request.is_empty() {
+        // As in Envoy, access logs and the operations on the response see the changed request.
+        report.with_request(&head.headers);
+    }
+}
+
+/// Lets the filters change the response to a request that they have seen. `filter_state`: the request's filter state.
 pub(super) fn respond(
     connection: &HttpConnection,
     route: Option<&Route>,
@@ -66,11 +110,26 @@ pub(super) fn respond(
     response: &mut Response<ResponseBody>,
 ) {
     change_response(filter_state, response.headers_mut());
+    if let Some(verdict) = filter_state.get() {
+        limits::add_headers(verdict, response.headers_mut());
+    }
     for filter in connection.config.filters.of_route(route.map(|route| &route.filters)).rev() {
         filter.response(filter_state, response.headers_mut());
     }
     if let Some(call) = filter_state.get::<GrpcWebCall>() {
         grpc_web::translate_response(response, call.response);
+    }
+}
+
+/// Applies the listener's header operations to any response, also to that of a request which no filter has seen.
+pub(super) fn mutate_response(connection: &HttpConnection, response: &mut Response<ResponseBody>, report: &mut Report) {
+    let status = response.status();
+    let mut budget = EXPANDED_BYTES_MAX;
+    for filter in connection.config.filters.of_route(None).rev() {
+        for operation in filter.header_mutation().into_iter().flat_map(|mutation| &mutation.response) {
+            operation
+                .apply_within(response.headers_mut(), &mut budget, |headers| report.with_response(status, headers));
+        }
     }
     if let Some(server) = &connection.config.headers.server {
         response.headers_mut().insert(SERVER, server.clone());

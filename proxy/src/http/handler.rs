@@ -14,6 +14,7 @@ use xds::{
 
 use super::{
     access::{AuthorizedRequest, RequestAuthorization},
+    compression,
     connection::HttpConnection,
     exchange::{AttemptStats, Exchange, Outcome},
     filters, grpc_web,
@@ -23,6 +24,7 @@ use super::{
     },
     http2_server,
     layers::{self, Handle},
+    limits::UsageGuard,
     mirror,
     reply::{Failure, direct_reply, plain},
     report::Report,
@@ -71,9 +73,12 @@ pub(super) async fn handle(
     interim: Arc<InterimResponses>,
 ) -> Response<ResponseBody> {
     let active = connection.activity.begin();
+    let request = filters::take_credentials(&connection, request);
     let mut report = Report::begin(&connection, &request, active);
     let grpc = is_grpc(request.headers());
     let allowed = grpc.then(|| xds::grpc::timeout::parse(request.headers())).flatten();
+    let gets_body = ![Method::HEAD, Method::CONNECT].contains(request.method());
+    let coding = connection.config.filters.accepted_coding(request.headers()).filter(|_| gets_body);
     let outcome = match receive(&connection, request, interim, &mut report) {
         // The deadline is the client's choice, so outlier detection does not learn of it.
         Ok(received) => tokio::select! {
@@ -83,7 +88,9 @@ pub(super) async fn handle(
         },
         Err(failure) => Err(failure),
     };
-    let response = outcome.unwrap_or_else(|failure| reply(&failure, grpc, &mut report));
+    let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc, &mut report));
+    filters::mutate_response(&connection, &mut response, &mut report);
+    compression::compress(&connection, coding, &mut response);
     finish_response(response, report)
 }
 
@@ -91,15 +98,21 @@ pub(super) async fn handle(
 /// target.
 pub(crate) fn reject_malformed(
     connection: &Arc<HttpConnection>,
-    line: (String, String),
+    mut line: (String, String),
     status: StatusCode,
     why: &str,
 ) -> Response<ResponseBody> {
     let active = connection.activity.begin();
     let mut report = Report::begin(connection, &Request::new(()), active);
+    if connection.config.filters.of_route(None).any(|filter| !filter.secret_names().is_empty()) {
+        // The query may have an API key.
+        line.1.truncate(line.1.find('?').unwrap_or(line.1.len()));
+    }
     report.malformed(line);
     report.flag(ResponseFlags::PROTOCOL);
-    finish_response(plain(status, format!("bad request: {why}").into()), report)
+    let mut response = plain(status, format!("bad request: {why}").into());
+    filters::mutate_response(connection, &mut response, &mut report);
+    finish_response(response, report)
 }
 
 fn finish_response(response: Response<ResponseBody>, mut report: Report) -> Response<ResponseBody> {
@@ -206,6 +219,7 @@ async fn serve(
     let passed = filters::run(connection, table, route.clone(), message, &mut checks, report).await;
     let filter_state = received.head.extensions.clone();
     report.record_filter_state(&filter_state);
+    let mut usage = filter_state.get().map(|call| UsageGuard::new(&connection.shared.usage, call));
     let web_call = filter_state.get::<GrpcWebCall>();
     if let Some(call) = web_call {
         grpc_web::translate_request(&mut received.body, call.request);
@@ -239,6 +253,14 @@ async fn serve(
             access.guard(pin!(run_action(connection, last, destination, received, report))).await.flatten()
         }
     };
+    if let Some(usage) = &mut usage {
+        // The local reply to a gRPC call has status 200.
+        usage.status = match &outcome {
+            Ok(response) => response.status().as_u16(),
+            Err(Failure::Filter(local_reply)) => local_reply.status.as_u16(),
+            Err(failure) => failure.reply(false).status().as_u16(),
+        };
+    }
     let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc || web_call.is_some(), report));
     if let Some(last) = &last {
         rewrite_response(&mut response, last, target, report);

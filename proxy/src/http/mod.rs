@@ -10,6 +10,7 @@
 //! - Every request is reported once, whatever its outcome.
 
 mod access;
+mod compression;
 mod connection;
 mod exchange;
 mod ext_authz;
@@ -21,6 +22,7 @@ mod headers;
 mod http1_server;
 mod http2_server;
 mod layers;
+mod limits;
 mod mirror;
 mod reply;
 mod report;

@@ -64,6 +64,7 @@ impl Failure {
 
     pub(crate) fn flags(&self) -> ResponseFlags {
         match self {
+            Self::Body(ClientBodyError::TooLarge) => ResponseFlags::default(),
             Self::Malformed(_) | Self::UpgradeRejected | Self::Body(_) => ResponseFlags::PROTOCOL,
             Self::BadResponse => ResponseFlags::UPSTREAM_PROTOCOL,
             Self::NoRoute | Self::Loop => ResponseFlags::NO_ROUTE,
@@ -83,6 +84,7 @@ impl Failure {
     pub(crate) fn details(&self) -> Option<&str> {
         match self {
             Self::Filter(local_reply) => local_reply.details.as_deref(),
+            Self::Body(ClientBodyError::TooLarge) => Some("request_payload_too_large"),
             _ => None,
         }
     }

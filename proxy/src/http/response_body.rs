@@ -7,11 +7,12 @@ use std::{
 };
 
 use bytes::Bytes;
+use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use net::{ByteStream, http2::Incoming};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::{grpc_web::ResponseEncoder, reply::Failure, report::Report, tunnel::Tunnel};
+use super::{compression::BodyCompressor, grpc_web::ResponseEncoder, reply::Failure, report::Report, tunnel::Tunnel};
 use crate::{
     body::BodyError,
     upstream::{H2Upload, PooledConnection, UpstreamBody},
@@ -29,6 +30,10 @@ pub(crate) struct ResponseBody {
     report: Option<Report>,
     /// Only for a client of gRPC-Web.
     encoder: Option<Box<ResponseEncoder>>,
+    /// Until the end of a compressed body.
+    compressor: Option<Box<BodyCompressor>>,
+    /// They wait for the end of a compressed body.
+    trailers: Option<Box<HeaderMap>>,
 }
 
 enum Inner {
@@ -45,7 +50,17 @@ impl ResponseBody {
     /// A body from the proxy itself.
     pub(crate) fn full(bytes: Bytes) -> Self {
         let inner = if bytes.is_empty() { Inner::Empty } else { Inner::Full(bytes) };
-        Self { inner, pooled: None, upload: None, deadline: None, upload_timer: None, report: None, encoder: None }
+        Self {
+            inner,
+            pooled: None,
+            upload: None,
+            deadline: None,
+            upload_timer: None,
+            report: None,
+            encoder: None,
+            compressor: None,
+            trailers: None,
+        }
     }
 
     /// An endpoint's body. After its end, the connection of `pooled` can serve other requests.
@@ -63,6 +78,8 @@ impl ResponseBody {
             upload_timer: None,
             report: None,
             encoder: None,
+            compressor: None,
+            trailers: None,
         };
         body.release_at_end();
         body
@@ -163,6 +180,11 @@ impl ResponseBody {
         self.encoder = Some(Box::new(encoder));
     }
 
+    /// Compresses the body while it is sent.
+    pub(super) fn compress(&mut self, compressor: BodyCompressor) {
+        self.compressor = Some(Box::new(compressor));
+    }
+
     /// Reports the request when the body has ended.
     pub(crate) fn report(mut self, report: Report) -> Self {
         self.report = Some(report);
@@ -198,6 +220,9 @@ impl ResponseBody {
     }
 
     fn poll_upstream(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        if let Some(trailers) = self.trailers.take() {
+            return Poll::Ready(Some(Ok(Frame::trailers(*trailers))));
+        }
         match &mut self.inner {
             Inner::H2(body) => {
                 H2Upload::progress(&mut self.upload, cx)?;
@@ -210,6 +235,24 @@ impl ResponseBody {
             Inner::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
             Inner::Empty | Inner::Tunnel(_) => Poll::Ready(None),
         }
+    }
+
+    /// The frame that the client gets for one of the endpoint. `None` is the end of the body.
+    fn compressed(&mut self, frame: Option<Frame<Bytes>>) -> Result<Option<Frame<Bytes>>, BodyError> {
+        let Some(mut compressor) = self.compressor.take() else { return Ok(frame) };
+        let data = match frame.map(Frame::into_data) {
+            Some(Ok(data)) if matches!(self.inner, Inner::Empty) => compressor.finish(&data)?,
+            Some(Ok(data)) => {
+                let flushed = compressor.flush(&data)?;
+                self.compressor = Some(compressor);
+                flushed
+            }
+            end => {
+                self.trailers = end.and_then(|frame| frame.err()?.into_trailers().ok()).map(Box::new);
+                compressor.finish(&[])?
+            }
+        };
+        Ok(Some(Frame::data(data)))
     }
 
     fn record_frame(&mut self, frame: &Frame<Bytes>) {
@@ -251,12 +294,14 @@ impl Body for ResponseBody {
         if matches!(this.inner, Inner::Full(_)) {
             this.inner = Inner::Empty;
         }
-        if let Some(frame) = &frame {
-            this.record_frame(frame);
-        } else {
+        if frame.is_none() {
             this.end();
         }
         this.release_at_end();
+        let frame = this.compressed(frame)?;
+        if let Some(frame) = &frame {
+            this.record_frame(frame);
+        }
         if matches!(this.inner, Inner::Empty)
             && let Some(report) = &mut this.report
         {
@@ -269,13 +314,13 @@ impl Body for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        matches!(self.inner, Inner::Empty)
+        matches!(self.inner, Inner::Empty) && self.trailers.is_none()
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.inner {
             Inner::Empty | Inner::Tunnel(_) => SizeHint::with_exact(0),
-            _ if self.encoder.is_some() => SizeHint::default(),
+            _ if self.encoder.is_some() || self.compressor.is_some() => SizeHint::default(),
             Inner::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Inner::H2(body) => body.size_hint(),
             Inner::H1 => self

@@ -48,6 +48,8 @@ pub(crate) struct AcceptLoop {
     pub(crate) connections: TaskTracker,
     /// Cancelled when the listener accepts no more connections.
     pub(crate) closed: CancellationToken,
+    /// Only under `meshstore run`. Cancelled when the listener gets no more configuration.
+    pub(super) removed: Option<CancellationToken>,
     /// Only if the kernel redirects an application's connections to this listener.
     pub(crate) captured: Option<Arc<CaptureState>>,
     /// Only if the listener is for some users of this host.
@@ -176,6 +178,7 @@ impl AcceptLoop {
             generation,
             chain,
             authorizers: Vec::new(),
+            is_charged: false,
             drain: drain.clone(),
             versions: None,
         };
@@ -213,7 +216,7 @@ impl AcceptLoop {
         let limit = self.shared.limits.drain_timeout;
         let Some(mut certificate) = certificate else {
             drain.cancelled().await;
-            sleep(limit).await;
+            self.drain_timeout().await;
             return CloseReason::Drained;
         };
         loop {
@@ -229,9 +232,16 @@ impl AcceptLoop {
         tokio::select! {
             biased;
             () = certificate.revoked() => CloseReason::Revoked,
-            expired = timeout(limit, expiry(Some(certificate.not_after))) => {
-                expired.map_or(CloseReason::Drained, |()| CloseReason::Expired)
-            }
+            () = expiry(Some(certificate.not_after)) => CloseReason::Expired,
+            () = self.drain_timeout() => CloseReason::Drained,
+        }
+    }
+
+    /// Waits for the drain timeout. On shutdown, a program's connections last until it exits, as long as they get new policies.
+    async fn drain_timeout(&self) {
+        sleep(self.shared.limits.drain_timeout).await;
+        if let Some(removed) = self.removed.as_ref().filter(|_| self.closed.is_cancelled()) {
+            removed.cancelled().await;
         }
     }
 

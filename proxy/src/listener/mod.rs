@@ -20,7 +20,7 @@ mod serve;
 mod tls_acceptor;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap},
     io,
     net::{SocketAddr, TcpListener as StdListener},
     sync::Arc,
@@ -32,8 +32,7 @@ use arc_swap::ArcSwap;
 use socket2::{Domain, Socket, Type};
 use tasks::Backoff;
 use tokio::net::TcpListener;
-use tokio_rustls::rustls::server::danger::ClientCertVerifier;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use xds::{Direction, DownstreamTls, ListenerConfig, SecretContent};
 
 use self::{local_users::LocalUsers, rejections::RejectionReporter, tls_acceptor::TlsServer};
@@ -56,35 +55,38 @@ pub(crate) struct ListenerGeneration {
     /// Cancelled when the next version replaces this one.
     replaced: CancellationToken,
     tls: HashMap<DownstreamTls, TlsServer>,
-    client_cas: ClientCas,
+    access_secrets: Vec<SecretContent>,
 }
 
 impl ListenerGeneration {
     fn new(config: Arc<ListenerConfig>, shared: &Arc<ProxyShared>) -> Self {
         let contexts = config.tls_contexts().map(|context| (context.clone(), TlsServer::new(context, shared)));
-        let client_cas = client_cas(&config, shared);
-        Self { tls: contexts.collect(), replaced: CancellationToken::new(), client_cas, config }
+        let access_secrets = access_secrets(&config, shared);
+        Self { tls: contexts.collect(), replaced: CancellationToken::new(), access_secrets, config }
     }
 
     /// Whether `config` and the current secrets admit the same connections.
     fn is_current(&self, config: &Arc<ListenerConfig>, shared: &ProxyShared) -> bool {
-        let now = client_cas(config, shared);
+        let now = access_secrets(config, shared);
+        let is_same = |pair: (&SecretContent, &SecretContent)| match pair {
+            (SecretContent::CaCertificates(now), SecretContent::CaCertificates(before)) => Arc::ptr_eq(now, before),
+            (SecretContent::ApiClients(now), SecretContent::ApiClients(before)) => Arc::ptr_eq(now, before),
+            _ => false,
+        };
         Arc::ptr_eq(&self.config, config)
-            && now.keys().eq(self.client_cas.keys())
-            && now.values().zip(self.client_cas.values()).all(|(now, before)| Arc::ptr_eq(now, before))
+            && now.len() == self.access_secrets.len()
+            && now.iter().zip(&self.access_secrets).all(is_same)
     }
 }
 
-/// The secrets with the CAs and CRLs that validate a listener's clients, by name.
-type ClientCas = BTreeMap<Arc<str>, Arc<dyn ClientCertVerifier>>;
-
-fn client_cas(config: &ListenerConfig, shared: &ProxyShared) -> ClientCas {
+/// The secrets that decide about a listener's clients, in the order of their names: CAs with their CRLs, and API keys.
+fn access_secrets(config: &ListenerConfig, shared: &ProxyShared) -> Vec<SecretContent> {
     let snapshot = shared.snapshot.load();
-    let find = |name: Arc<str>| match snapshot.secrets.get(&name)? {
-        SecretContent::CaCertificates(verifier) => Some((name, verifier.clone())),
-        SecretContent::Certificate(_) | SecretContent::Federated(_) => None,
-    };
-    config.secret_names().into_iter().filter_map(find).collect()
+    let secrets = BTreeSet::from_iter(config.secret_names()).into_iter().filter_map(|name| snapshot.secrets.get(&name));
+    secrets
+        .filter(|secret| matches!(secret, SecretContent::CaCertificates(_) | SecretContent::ApiClients(_)))
+        .cloned()
+        .collect()
 }
 
 /// A listener with open sockets.
@@ -94,6 +96,8 @@ struct OpenListener {
     stop: CancellationToken,
     /// It stays open when the proxy stops accepting.
     outlives_drain: bool,
+    /// Tells its connections that they get no more configuration.
+    _removed: DropGuard,
 }
 
 /// A listener whose port cannot be bound.
@@ -213,11 +217,13 @@ impl Listeners {
             Ok((index, worker, TcpListener::from_std(socket)?))
         });
         let sockets: Vec<_> = sockets.collect::<io::Result<_>>()?;
+        let removed = CancellationToken::new();
         let listener = OpenListener {
             address: config.address,
             current: Arc::new(ArcSwap::from_pointee(ListenerGeneration::new(config.clone(), &self.shared))),
             stop: CancellationToken::new(),
             outlives_drain,
+            _removed: removed.clone().drop_guard(),
         };
         let loops = self.shared.telemetry.supervisor.group(listener.stop.clone());
         for (index, worker, socket) in sockets {
@@ -231,6 +237,7 @@ impl Listeners {
                     worker.connections.clone()
                 },
                 closed: listener.stop.clone(),
+                removed: self.has_program.then(|| removed.clone()),
                 captured: captured.cloned(),
                 users: self.users_of(config, captured),
                 rejections: RejectionReporter::default(),

@@ -51,6 +51,8 @@ pub(super) struct ActiveConnection<'a> {
     pub(super) chain: Arc<FilterChain>,
     /// The external authorization services that have admitted it.
     pub(super) authorizers: Vec<Arc<ConnectionAuthorizer>>,
+    /// Whether it is no longer new, so that no rate limit counts it again.
+    pub(super) is_charged: bool,
     /// Cancelled when the connection should close after its current requests.
     pub(super) drain: CancellationToken,
     /// Passes new configuration to its requests, if it carries HTTP.
@@ -180,6 +182,7 @@ impl ActiveConnection<'_> {
     /// Moves the connection to the listener's current configuration.
     async fn readmit(&mut self) -> Result<(), CloseReason> {
         self.generation = self.listener.current.load_full();
+        self.is_charged = true;
         let chain = self.matching_chain()?;
         self.admit(&chain).await?;
         match (self.chain.http(), chain.http()) {
@@ -236,9 +239,15 @@ impl ActiveConnection<'_> {
         let earlier = std::mem::take(&mut self.authorizers);
         let mut filter_state = FilterState::default();
         for filter in &chain.filters {
+            let mut limited = None;
             let is_admitted = match filter.admits(connection, &mut filter_state) {
                 Admission::Admitted => true,
                 Admission::Denied => false,
+                Admission::Charged(_) if std::mem::replace(&mut self.is_charged, true) => true,
+                Admission::Charged(charges) => {
+                    limited = Box::pin(shared.limiter.charge(&charges)).await.denial;
+                    limited.is_none()
+                }
                 Admission::ExtAuthz(authorizer) => {
                     self.authorizers.push(authorizer.clone());
                     earlier.contains(&authorizer) || {
@@ -251,7 +260,8 @@ impl ActiveConnection<'_> {
                 }
             };
             if !is_admitted {
-                let reason = filter_state.denial().unwrap_or_else(|| "ext_authz_denied".to_owned());
+                let reason = limited.map(|denial| denial.details()).or_else(|| filter_state.denial());
+                let reason = reason.unwrap_or_else(|| "ext_authz_denied".to_owned());
                 rejections.report(shared, &self.generation.config, &self.downstream, reason);
                 return Err(CloseReason::Denied);
             }

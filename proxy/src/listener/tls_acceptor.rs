@@ -102,7 +102,7 @@ impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let all = self.0.iter().filter_map(|secret| match secret.content()? {
             SecretContent::Certificate(certificate) => Some(certificate),
-            SecretContent::CaCertificates(_) | SecretContent::Federated(_) => None,
+            SecretContent::CaCertificates(_) | SecretContent::Federated(_) | SecretContent::ApiClients(_) => None,
         });
         let rank = |certificate: &CertifiedKey| {
             let is_usable = certificate.key.choose_scheme(hello.signature_schemes()).is_some();

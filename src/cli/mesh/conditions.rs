@@ -10,7 +10,8 @@ pub(super) fn summary(json: &str) -> Option<String> {
     let conditions: Vec<_> = parts.chain([status]).flat_map(|part| items(&part["conditions"])).collect();
     let mut reasons = Vec::new();
     // `Programmed` fails only together with one of these, which names the cause.
-    for condition in conditions.iter().filter(|one| one["type"] == "Accepted" || one["type"] == "ResolvedRefs") {
+    let is_cause = |one: &Value| matches!(one["type"].as_str(), Some("Accepted" | "ResolvedRefs" | "Ready"));
+    for condition in conditions.iter().filter(|one| is_cause(one)) {
         let reason = condition["reason"].as_str().filter(|_| condition["status"] != "True");
         reasons.extend(reason.filter(|reason| !reasons.contains(reason) && !reason.starts_with("ListenersNot")));
     }

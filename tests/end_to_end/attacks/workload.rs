@@ -32,7 +32,7 @@ use super::{GROWTH_MAX_BYTES, caller::memory};
 use crate::envoy::obtain;
 
 /// A connection with a certificate of the service account.
-async fn connect(mesh: &Mesh, account: &str) -> Channel {
+pub(crate) async fn connect(mesh: &Mesh, account: &str) -> Channel {
     let token = fs::read_to_string(mesh.token_file(account)).unwrap();
     let files = obtain(mesh.address(), &mesh.trust_bundle(), token.trim()).await;
     let svid = Svid::from_pem(files.chain.as_bytes(), files.key.as_bytes()).unwrap();

@@ -126,7 +126,7 @@ async fn clients_cannot_spoof_internal_headers() {
 }
 
 /// A server that responds with the headers that it gets, one a line.
-pub(super) async fn start_echo() -> SocketAddr {
+pub(crate) async fn start_echo() -> SocketAddr {
     let address = free_port();
     let listener = TcpListener::bind(address).await.unwrap();
     tokio::spawn(async move {

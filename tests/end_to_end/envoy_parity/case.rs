@@ -6,6 +6,7 @@
 //! - gateway POST shop.test/orders x-user:alice => 200 v2 >x-team:blue
 //! - 50x GET shop.test/both => 200 v1|v2
 //! - {request: GET shop.test/a => 404, difference: Why Envoy behaves differently.}
+//! - {request: POST shop.test/b => 413, varies: Why the outcomes are not compared. Both must be as expected.}
 //! ---
 //! apiVersion: networking.istio.io/v1
 //! kind: VirtualService
@@ -77,6 +78,8 @@ pub(super) struct Case {
     pub(super) expected: Expected,
     /// Why Envoy's outcome differs.
     pub(super) difference: Option<String>,
+    /// Why the outcomes may or may not differ.
+    pub(super) varies: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,6 +104,7 @@ struct Table {
 enum Row {
     Request(String),
     Different { request: String, difference: String },
+    Varying { request: String, varies: String },
 }
 
 impl File {
@@ -112,6 +116,7 @@ impl File {
         let case = |row| match row {
             Row::Request(request) => Case::parse(&name, &request, None),
             Row::Different { request, difference } => Case::parse(&name, &request, Some(difference)),
+            Row::Varying { request, varies } => Case { varies: Some(varies), ..Case::parse(&name, &request, None) },
         };
         let [cases, ready] = [table.requests, table.ready].map(|rows| rows.into_iter().map(case).collect());
         Self { cases, ready, is_alone: table.alone, config: config.to_owned(), name }
@@ -155,6 +160,7 @@ impl Case {
             options: options.into_iter().collect(),
             expected: Expected::parse(expected).unwrap_or_else(|problem| panic!("{text}: {problem}")),
             difference,
+            varies: None,
             text,
         }
     }

@@ -1,6 +1,6 @@
 //! Sends a request as a client, on a new connection.
 
-use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, io, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 use http::{Request, Response};
@@ -51,7 +51,14 @@ async fn send(case: &Case, to: &SocketAddr, id: &str) -> Result<ObservedResponse
     let (head, body) = response.map_err(|_| CLOSED)?.into_parts();
     let body = body.collect().await.map_err(|_| "the response is truncated".to_owned())?;
     all.extend(body.trailers().into_iter().chain([&head.headers]).flat_map(headers));
-    let body = String::from_utf8_lossy(&body.to_bytes()).into_owned();
+    let bytes = body.to_bytes();
+    // The encoders of the two proxies write different bytes.
+    let body = match all.get("content-encoding").map(String::as_str) {
+        Some("gzip") => io::read_to_string(flate2::read::GzDecoder::new(&bytes[..])),
+        Some("br") => io::read_to_string(brotli::Decompressor::new(&bytes[..], 4096)),
+        _ => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+    };
+    let body = body.map_err(|error| format!("the body cannot be decoded: {error}"))?;
     Ok(ObservedResponse { status: head.status.as_u16(), headers: all, body })
 }
 

@@ -21,17 +21,17 @@ spec: {host: reviews, subsets: [{name: v1, labels: {version: v1}}]}
 ";
 
 /// The reviews of the first cluster, as its peers call them.
-pub(super) const EAST_REVIEWS: &str = "reviews.default.east.mesh";
+pub(crate) const EAST_REVIEWS: &str = "reviews.default.east.mesh";
 
-pub(super) struct Site {
+pub(crate) struct Site {
     host: Host,
-    pub(super) name: &'static str,
-    pub(super) address: String,
-    pub(super) members: usize,
+    pub(crate) name: &'static str,
+    pub(crate) address: String,
+    pub(crate) members: usize,
     /// Whether proxies that start from now on are Envoys.
-    pub(super) uses_envoy: bool,
+    pub(crate) uses_envoy: bool,
     /// More flags for members that start from now on.
-    pub(super) server_flags: &'static str,
+    pub(crate) server_flags: &'static str,
 }
 
 impl Deref for Site {
@@ -50,7 +50,7 @@ impl DerefMut for Site {
 
 impl Site {
     /// The clusters east, west and north, with so many members each. `None` if the machine does not allow it.
-    pub(super) async fn several<const COUNT: usize>(members: [usize; COUNT]) -> Option<[Self; COUNT]> {
+    pub(crate) async fn several<const COUNT: usize>(members: [usize; COUNT]) -> Option<[Self; COUNT]> {
         let mut specs = ["east", "west", "north"].into_iter().zip(members).zip(1..);
         let mut sites = Host::several::<COUNT>(User::Root)?.map(|host| {
             let ((name, members), last) = specs.next().unwrap();
@@ -75,7 +75,7 @@ impl Site {
         self.apply(REVIEWS).await;
     }
 
-    pub(super) fn start_member(&mut self, at: usize) {
+    pub(crate) fn start_member(&mut self, at: usize) {
         let clients = format!("http://127.0.0.1:{}", 3370 + at);
         let mesh = 15012 + at;
         let command = format!(
@@ -87,22 +87,22 @@ impl Site {
     }
 
     /// Runs `meshstore` as the administrator.
-    pub(super) async fn try_admin(&self, args: &str) -> Result<String, String> {
+    pub(crate) async fn try_admin(&self, args: &str) -> Result<String, String> {
         let servers: Vec<_> = (0..self.members).map(|at| format!("127.0.0.1:{}", 15012 + at)).collect();
         self.run(&format!("MESHSTORE_MESH_ENDPOINT={} meshstore {args}", servers.join(","))).await
     }
 
-    pub(super) async fn admin(&self, args: &str) -> String {
+    pub(crate) async fn admin(&self, args: &str) -> String {
         self.try_admin(args).await.unwrap_or_else(|error| panic!("{}: {args}: {error}", self.name))
     }
 
-    pub(super) async fn federate(&self, other: &Self) {
+    pub(crate) async fn federate(&self, other: &Self) {
         let line = self.admin(&format!("federation generate-token {}", other.name)).await;
         other.admin(&format!("federation join {line}")).await;
     }
 
     /// Starts a proxy. `port` distinguishes it from the others.
-    async fn start_proxy(&mut self, name: &str, account: &str, port: u16, flags: &str) {
+    pub(crate) async fn start_proxy(&mut self, name: &str, account: &str, port: u16, flags: &str) {
         self.admin(&format!("cluster token create {account} > {name}.token")).await;
         let envoy =
             if self.uses_envoy { format!("--envoy {}", tools().join("envoy").display()) } else { String::new() };
@@ -116,12 +116,12 @@ impl Site {
         self.expect(&format!("curl -sf -o /dev/null {admin}/ready && echo ready"), "ready").await;
     }
 
-    pub(super) async fn start_gateway(&mut self, port: u16) {
+    pub(crate) async fn start_gateway(&mut self, port: u16) {
         let flags = format!("gateway --east-west 0.0.0.0:{port}");
         self.start_proxy(&format!("gateway-{port}"), "istio-system/east-west-gateway", port, &flags).await;
     }
 
-    pub(super) async fn start_reviews(&mut self) {
+    pub(crate) async fn start_reviews(&mut self) {
         self.write("index.html", self.name);
         self.start("app", "python3 -m http.server --bind 127.0.0.1 9080");
         let flags =
@@ -129,29 +129,29 @@ impl Site {
         self.start_proxy("reviews", "default/reviews", 19080, flags).await;
     }
 
-    pub(super) async fn start_shop(&mut self) {
+    pub(crate) async fn start_shop(&mut self) {
         self.start_proxy("shop", "default/shop", 15001, "sidecar --service-account shop --http-outbound 15001").await;
     }
 
     /// Starts reviews and a gateway, and exports the service.
-    pub(super) async fn export_reviews(&mut self, flags: &str) {
+    pub(crate) async fn export_reviews(&mut self, flags: &str) {
         self.start_reviews().await;
         self.start_gateway(15443).await;
         self.admin(&format!("federation export reviews {flags}")).await;
     }
 
     /// One request of the shop. Returns the cluster that has responded, or the status of a failure.
-    pub(super) async fn call(&self, host: &str) -> String {
+    pub(crate) async fn call(&self, host: &str) -> String {
         self.run(&request(host)).await.unwrap()
     }
 
     /// Repeats [`call`](Self::call) until it has this result.
-    pub(super) async fn expect_response(&self, host: &str, expected: &str) {
+    pub(crate) async fn expect_response(&self, host: &str, expected: &str) {
         self.expect(&request(host), expected).await;
     }
 
     /// Waits until the status of a peer matches.
-    pub(super) async fn expect_peer_status(&self, peer: &str, what: &str, matches: impl Fn(&Value) -> bool) {
+    pub(crate) async fn expect_peer_status(&self, peer: &str, what: &str, matches: impl Fn(&Value) -> bool) {
         let status = || async {
             let all: Value = serde_json::from_str(&self.try_admin("federation status -o json").await.ok()?).unwrap();
             all["peers"].as_array()?.iter().any(|one| one["name"] == peer && matches(one)).then_some(())
@@ -160,13 +160,13 @@ impl Site {
     }
 
     /// Silently drops all packets from and to other hosts.
-    pub(super) async fn isolate(&self) {
+    pub(crate) async fn isolate(&self) {
         let rules = "table inet partition { chain in { type filter hook input priority 0; iifname eth0 drop; }; \
                      chain out { type filter hook output priority 0; oifname eth0 drop; }; }";
         self.run(&format!("nft '{rules}'")).await.unwrap();
     }
 
-    pub(super) async fn reconnect(&self) {
+    pub(crate) async fn reconnect(&self) {
         self.run("nft delete table inet partition").await.unwrap();
     }
 }

@@ -171,3 +171,41 @@ async fn signals_to_the_process_group_reach_the_program_once() {
     assert!(host.process("web").wait().success());
     assert_eq!(host.log("web"), "RTMIN+3\nABRT\nTERM True\n");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_children_of_a_program_may_finish() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    let run = "meshstore run --service shop -- sh -c";
+    host.expect(&format!("{run} '(sleep 1; echo child) & exit 3'; echo $?"), "child\n3").await;
+    host.start("job", &format!("{run} '(sleep 5; echo child; sleep 1000) &'"));
+    eventually("the child", || async { host.log("job").contains("child\n").then_some(()) }).await;
+    assert_eq!(host.log("job").matches("waiting for its child processes").count(), 1);
+    host.terminate("job").await;
+    host.assert_alone().await;
+}
+
+/// Accepts a single connection, as `nc -l` does. It responds three seconds after SIGTERM.
+const SINGLE_CONNECTION: &str = "import signal, socket, time
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+listener = socket.create_server(('', 8000))
+client = listener.accept()[0]
+print('received', client.recv(1), flush=True)
+signal.sigwait([signal.SIGTERM])
+time.sleep(3)
+client.sendall(b'goodbye')
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_gets_no_probe_and_its_connections_outlast_the_drain_timeout() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.write("single.py", SINGLE_CONNECTION);
+    host.start("server", "meshstore server");
+    host.serve("db", "--protocol tcp --port 8000 --limit drain-timeout=1s -- python3 single.py").await;
+    let client = "import socket; c = socket.create_connection(('db', 8000)); c.send(b'!'); print(c.recv(9))";
+    host.start("client", &format!("meshstore run --service shop -- python3 -c \"{client}\""));
+    eventually("the client is first", || async { host.log("db").contains("received b'!'").then_some(()) }).await;
+    host.terminate("db").await;
+    assert!(host.process("client").wait().success());
+    assert_eq!(host.log("client"), "b'goodbye'\n");
+}

@@ -355,6 +355,26 @@ async fn a_program_follows_a_change_of_the_hosts_dns_server() {
     host.expect(&run, "10.0.0.1\n10.0.0.2").await;
 }
 
+/// Counts the datagrams that its command sends. Option 33 is `SO_RCVBUFFORCE`.
+const DATAGRAM_COUNTER: &str = "import socket, subprocess, sys
+udp = socket.socket(type=socket.SOCK_DGRAM)
+udp.setsockopt(socket.SOL_SOCKET, 33, 16 << 20)
+udp.bind(('', 7550))
+subprocess.run(sys.argv[1:], check=True)
+udp.settimeout(1)
+print(sum(len(udp.recv(1)) for _ in range(5000)))
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_of_datagrams_arrives_completely() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    host.start("server", "meshstore server");
+    host.write("count.py", DATAGRAM_COUNTER);
+    let burst = "import socket, time; udp = socket.socket(type=socket.SOCK_DGRAM); \
+                 [udp.sendto(b'a', ('10.0.0.1', 7550)) for _ in range(5000)]; time.sleep(1)";
+    host.expect(&format!("python3 count.py meshstore run --service shop -- python3 -c \"{burst}\""), "5000").await;
+}
+
 /// Sends datagrams, and prints when the first gets a response and when none does any more.
 const DATAGRAMS: &str = "import socket, time
 udp = socket.socket(type=socket.SOCK_DGRAM)

@@ -278,6 +278,17 @@ async fn a_grant_binds_labels_and_the_limits_count_the_host() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_exits_when_its_label_is_no_longer_bound() {
+    let mesh = Mesh::start(&[]).await;
+    join_host(&mesh, "vm", &["--service-accounts=web", "--labels=tier=gold"]).await;
+    let sidecar = Sidecar::on_host(&mesh, "vm", "web", &["--labels=tier=gold"]);
+    sidecar.logs("workload registered").await;
+    mesh.command("host", &["add", "vm", "--service-accounts=web", "--labels=tier=silver"]).await.unwrap();
+    let log = sidecar.fails().await;
+    assert!(log.contains("refused this proxy: no administrator has bound the label tier=gold"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_expired_certificate_is_reissued_or_the_proxy_exits() {
     let mut mesh = Mesh::start_with(&[], &["--limit", "svid-ttl=1m"]).await;
     join_host(&mesh, "vm", &["--service-accounts=web"]).await;

@@ -22,6 +22,8 @@ use crate::envoy::obtain;
 const METHODS: &[(&str, &str, &str)] = &[
     ("istio.v1.auth.IstioCertificateService", "CreateCertificate", "nwhvea"),
     ("envoy.service.accesslog.v3.AccessLogService", "StreamAccessLogs", "wa"),
+    ("envoy.service.auth.v3.Authorization", "Check", "wa"),
+    ("envoy.service.ratelimit.v3.RateLimitService", "ShouldRateLimit", "wa"),
     (
         "envoy.service.discovery.v3.AggregatedDiscoveryService",
         "DeltaAggregatedResources StreamAggregatedResources",
@@ -51,6 +53,8 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.mesh.v1.Observe", "Proxies Traffic Services Tap SignIn Objectives", "vea"),
     ("meshstore.mesh.v1.Workloads", "Register RegistrationEntries Probes AwaitProxies", "wa"),
     ("meshstore.mesh.v1.Workloads", "Servers", "wha"),
+    ("meshstore.ratelimit.v1.RateLimits", "LeaseTokens ReportUsage", "wa"),
+    ("meshstore.ratelimit.v1.RateLimits", "GetUsage", "vea"),
 ];
 
 /// Which callers get the paths of the dashboard: without a session on `l`oopback or from a `r`emote address, and with the
@@ -60,6 +64,7 @@ const PATHS: &[(&str, &str)] = &[
     ("/dashboard", "lrvea"),
     ("/dashboard/", "lrvea"),
     ("/dashboard/{*path}", "lrvea"),
+    ("/v1/mesh/api-usage", "vea"),
     ("/v1/mesh/graph", "vea"),
     ("/v1/mesh/search", "vea"),
     ("/v1/mesh/services", "vea"),
@@ -81,7 +86,7 @@ fn methods() -> impl Iterator<Item = (String, &'static str)> {
 #[test]
 fn every_method_and_path_has_a_row() {
     let listed: BTreeSet<_> = methods().map(|(path, _)| path).collect();
-    for file in ["ca", "federation", "member", "mesh", "observe"] {
+    for file in ["ca", "federation", "member", "mesh", "observe", "ratelimit"] {
         let text = fs::read_to_string(repository().join(format!("proto/proto/meshstore/{file}.proto"))).unwrap();
         let mut package = "";
         let mut service = "";

@@ -94,11 +94,23 @@ fn a_host_is_revoked_with_its_workloads_and_no_others() {
     assert_eq!(ca.view.record(&nested.1).unwrap().unwrap().host(), Some(&host.0));
 
     let revoked = |certificates| Ok(LedgerResponse::Revoked { certificates, tokens: 0 });
-    assert_eq!(ca.revoke(RevocationTarget::Serial(renewed_host.1)), revoked(4));
-    assert!(ca.is_revoked(&nested) && !ca.is_revoked(&earlier));
-    assert_eq!(ca.revoke(RevocationTarget::Identity(host.0.clone())), revoked(2));
-    assert!(ca.is_revoked(&earlier) && !ca.is_revoked(&elsewhere));
+    assert_eq!(ca.revoke(RevocationTarget::Serial(renewed_host.1)), revoked(6));
+    assert!(ca.is_revoked(&nested) && ca.is_revoked(&earlier) && !ca.is_revoked(&elsewhere));
+    assert_eq!(ca.revoke(RevocationTarget::Identity(other.0)), revoked(2));
+    assert!(ca.is_revoked(&elsewhere));
     assert_eq!(ca.delegator(&host, 9), Err(Rejection::CertificateRevoked));
+}
+
+#[test]
+fn revoking_the_owners_renewal_revokes_the_attackers_earlier_one() {
+    for by_key in [false, true] {
+        let ca = Fixture::new();
+        let stolen = ca.issue(Caller::Admin, id("default", "web"), 1).unwrap();
+        let [attacker, owner] = [2, 3].map(|number| ca.renew(&stolen, number).unwrap());
+        let key = RevocationTarget::Key(Sha256::digest(spki(3)).into());
+        ca.revoke(if by_key { key } else { RevocationTarget::Serial(owner.1) }).unwrap();
+        assert!(ca.is_revoked(&attacker) && ca.is_revoked(&stolen), "by_key={by_key}");
+    }
 }
 
 #[test]

@@ -20,7 +20,7 @@ use super::{
 
 /// The most that one format, one set of header mutations or one rewrite copies from a request. A short format can repeat a long header
 /// thousands of times.
-pub(crate) const EXPANDED_BYTES_MAX: usize = 256 << 10;
+pub const EXPANDED_BYTES_MAX: usize = 256 << 10;
 
 /// A string with operators.
 #[derive(Clone, Debug, Default)]

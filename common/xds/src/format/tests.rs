@@ -98,6 +98,13 @@ fn header_changes_share_one_budget() {
     let mut headers = HeaderMap::new();
     headers.insert("c", "sent".parse().expect("a value"));
     let record = record();
+    let mut budget = EXPANDED_BYTES_MAX;
+    let mut one_by_one = headers.clone();
+    for option in add.iter().chain(&add[..1]) {
+        let operation = crate::mutation::Mutations::compile(vec![option.clone()], Vec::new()).expect("valid");
+        operation.apply_within(&mut one_by_one, &mut budget, |_| Some(&record));
+    }
+    assert_eq!(["a", "b", "c"].map(|name| one_by_one.contains_key(name)), [false, true, false]);
     crate::mutation::Mutations::compile(add.into(), Vec::new())
         .expect("valid")
         .apply_with(&mut headers, |_| Some(&record));

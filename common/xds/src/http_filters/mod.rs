@@ -8,11 +8,15 @@
 //! To add a filter, write a module that parses its configuration and implements [`HttpFilter`], and add one line to
 //! [`FILTERS`]. `fault.rs` is an example.
 
+mod buffer;
+mod compressor;
 mod cors;
 mod ext_authz;
 mod fault;
 mod grpc_web;
+mod header_mutation;
 mod jwt_authn;
+mod limits;
 mod rbac;
 
 use std::{
@@ -38,7 +42,10 @@ use super::{
     wire::{Within, XdsError, unpack},
 };
 
+pub use buffer::RequestBodyLimit;
+pub use compressor::{Compressor, ContentCoding};
 pub use grpc_web::{GrpcWebCall, WebEncoding};
+pub use header_mutation::HeaderMutation;
 pub use jwt_authn::RequestAge;
 pub use rbac::AuditedRules;
 pub(crate) use rbac::MatchedRules;
@@ -48,17 +55,25 @@ type Compile = fn(&Any) -> Result<Arc<dyn HttpFilter>, XdsError>;
 
 /// The supported filters, by the type of their configuration in a listener or a route.
 const FILTERS: &[(&str, Compile)] = &[
+    ("type.googleapis.com/envoy.extensions.filters.http.buffer.v3.Buffer", buffer::compile),
+    ("type.googleapis.com/envoy.extensions.filters.http.compressor.v3.Compressor", compressor::compile),
     ("type.googleapis.com/envoy.extensions.filters.http.cors.v3.Cors", |_| Ok(Arc::new(cors::NoPolicy))),
     ("type.googleapis.com/envoy.extensions.filters.http.cors.v3.CorsPolicy", cors::compile),
     ("type.googleapis.com/envoy.extensions.filters.http.ext_authz.v3.ExtAuthz", ext_authz::compile),
     ("type.googleapis.com/envoy.extensions.filters.http.fault.v3.HTTPFault", fault::compile),
     ("type.googleapis.com/envoy.extensions.filters.http.grpc_web.v3.GrpcWeb", |_| Ok(Arc::new(grpc_web::GrpcWeb))),
+    ("type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation", header_mutation::compile),
     ("type.googleapis.com/envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication", jwt_authn::compile),
     ("type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC", rbac::compile),
+    ("type.googleapis.com/meshstore.ratelimit.v1.ApiProductsFilter", limits::api_products),
+    ("type.googleapis.com/meshstore.ratelimit.v1.RateLimitFilter", limits::rate_limits),
 ];
 
 /// One filter with its configuration.
 pub trait HttpFilter: Debug + Send + Sync {
+    /// Removes from a gateway's request what must not be logged. This comes first, before normalization.
+    fn take_credentials(&self, _head: &mut http::request::Parts) {}
+
     /// Processes a request. It may change the request's head for all that follows.
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision;
 
@@ -66,9 +81,24 @@ pub trait HttpFilter: Debug + Send + Sync {
     /// reverse order. `filter_state` is what the filters left in the request's extensions.
     fn response(&self, _filter_state: &Extensions, _headers: &mut HeaderMap) {}
 
+    /// Its header operations. The proxy applies those for responses after [`Self::response`] of all filters.
+    fn header_mutation(&self) -> Option<&HeaderMutation> {
+        None
+    }
+
+    /// Its settings for response compression, which is the last change to a response.
+    fn compressor(&self) -> Option<&Compressor> {
+        None
+    }
+
     /// The cluster that it calls.
     fn cluster(&self) -> Option<&Arc<str>> {
         None
+    }
+
+    /// The SDS secrets that it needs.
+    fn secret_names(&self) -> &[Arc<str>] {
+        &[]
     }
 
     /// Whether it controls access. After a change of the listener, such a filter also sees the requests in flight.
@@ -93,6 +123,10 @@ pub enum Decision {
     Delay(Duration, Box<Decision>),
     /// An external authorization service decides.
     ExtAuthz(ExtAuthzCheck),
+    /// These products decide, with the clients in the proxy's secrets.
+    ApiProducts(crate::ApiProducts),
+    /// The request is charged to these limits, once it has passed all filters.
+    RateLimits(crate::RateLimits),
     /// The route is chosen again, since the filter has changed the request. Then the next filter sees it.
     ClearRouteCache,
 }

@@ -39,7 +39,7 @@ use crate::{
     mesh::policies::{AppliedPolicy, authorization_policies},
     proxy::Role,
 };
-use condition::PermissionTest;
+use condition::{PermissionTest, RuleConditions};
 
 pub(crate) use condition::{Condition, PrincipalTest};
 pub(crate) use rule::{Port, rule_conditions};
@@ -160,7 +160,7 @@ impl Authorization {
         custom.chain(self.rules(port).chain(deny_tcp).map(filter)).collect()
     }
 
-    fn port<'a>(&'a self, numbers: &'a [u16], is_http: bool) -> Port<'a> {
+    pub(super) fn port<'a>(&'a self, numbers: &'a [u16], is_http: bool) -> Port<'a> {
         Port { numbers, is_http, trust_domains: &self.trust_domains, federated: &self.federated }
     }
 
@@ -214,11 +214,13 @@ fn rules_of(applied: &AppliedPolicy, port: Port<'_>) -> Vec<(String, Policy)> {
     let policy = applied.policy();
     let rules = policy.rules.iter().enumerate().filter_map(|(index, rule)| {
         let conditions = rule_conditions(rule, applied.namespace(), port, policy.action == Action::Allow)?;
-        let permissions = vec![permission(conditions.request)];
-        let principals = vec![principal(conditions.caller)];
-        Some((applied.rule_name(index), Policy { permissions, principals, ..Policy::default() }))
+        Some((applied.rule_name(index), self::policy(conditions)))
     });
     rules.collect()
+}
+
+pub(super) fn policy(RuleConditions { caller, request }: RuleConditions) -> Policy {
+    Policy { permissions: vec![permission(request)], principals: vec![principal(caller)], ..Policy::default() }
 }
 
 fn permission(condition: Condition<PermissionTest>) -> Permission {

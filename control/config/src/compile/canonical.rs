@@ -49,6 +49,7 @@ pub(super) fn canonical(name: &str, message: &[u8]) -> Vec<u8> {
     let map_fields = match name {
         "envoy.config.cluster.v3.Cluster" => &CLUSTER,
         "envoy.config.endpoint.v3.ClusterLoadAssignment" => &ASSIGNMENT,
+        "envoy.config.rbac.v3.RBAC" => &RBAC,
         "envoy.config.route.v3.RouteConfiguration" => &ROUTES,
         "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager" => &CONNECTION_MANAGER,
         "envoy.extensions.filters.http.rbac.v3.RBAC" | "envoy.extensions.filters.network.rbac.v3.RBAC" => &RBAC_FILTER,

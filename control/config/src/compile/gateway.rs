@@ -5,6 +5,7 @@
 //! - If several virtual services route the same host, their routes are joined. Those of the oldest come first. As in
 //!   Istio, catch-all routes come last, so that they shadow none of a newer virtual service.
 
+mod acme;
 mod auto_passthrough;
 mod listeners;
 mod tls;
@@ -204,7 +205,13 @@ impl GatewayPort<'_> {
             hosts.entry(host.to_owned()).or_default();
         }
         let redirects = |host: &str| server_of(servers, host).is_some_and(Server::redirects_to_https);
-        vec![self.table(names::gateway_routes(self.bind, self.port), hosts, redirects)]
+        let has_host = |host: &str| {
+            server_of(servers, host).is_some() || declared.iter().any(|one| covers(one.spec.hostname(), host))
+        };
+        let challenged = acme::challenged_hosts(self.gateways, &hosts, has_host, redirects);
+        hosts.extend(challenged.clone());
+        let requires_tls = |host: &str| redirects(host) && !challenged.contains_key(host);
+        vec![self.table(names::gateway_routes(self.bind, self.port), hosts, requires_tls)]
     }
 
     /// The name of one of the port's route tables for HTTPS: `https.8443.OWNER`.

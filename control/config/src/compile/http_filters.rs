@@ -21,10 +21,10 @@ use super::{cluster::dns_cache, listener::ListenerClass, wire::any};
 pub(crate) const FAULT: &str = "envoy.filters.http.fault";
 /// The CORS filter. It has per-route configuration.
 pub(crate) const CORS: &str = "envoy.filters.http.cors";
-const GRPC_WEB: &str = "envoy.filters.http.grpc_web";
+pub(super) const GRPC_WEB: &str = "envoy.filters.http.grpc_web";
 /// The dynamic forward proxy filter, which resolves hosts outside the service registry. It has an effect only on requests to their cluster.
-const FORWARD: &str = "envoy.filters.http.dynamic_forward_proxy";
-const ROUTER: &str = "envoy.filters.http.router";
+pub(super) const FORWARD: &str = "envoy.filters.http.dynamic_forward_proxy";
+pub(super) const ROUTER: &str = "envoy.filters.http.router";
 
 /// Creates a filter's configuration. `None` leaves the filter out for this listener class.
 type Configure = fn(ListenerClass) -> Option<Any>;

@@ -32,9 +32,9 @@ use super::{http_filters, wire::any};
 use crate::mesh::{Snapshot, policies::jwt_rules};
 
 /// The filter's name, by which policies refer to what it found.
-const JWT_AUTHN: &str = "envoy.filters.http.jwt_authn";
+const JWT_AUTHN: &str = types::names::JWT_METADATA[0];
 /// The dynamic metadata key of the JWT payload.
-const CLAIMS: &str = "payload";
+const CLAIMS: &str = types::names::JWT_METADATA[1];
 /// The JWKS of an issuer whose own is not fetched yet: it verifies no JWT. Envoy would reject a listener with an empty JWKS, and
 /// keep the old listener without the policy. No private key is known for this point: its `x` is the first one on the curve from
 /// the SHA-256 of "meshstore: no JWKS".

@@ -10,6 +10,7 @@
 //!   unchanged bytes is not sent again.
 //! - The cost of an on-demand proxy is proportional to the hosts that its workload calls.
 
+mod api_products;
 pub(crate) mod authorization;
 mod canonical;
 mod cluster;
@@ -32,6 +33,8 @@ mod outbound;
 mod protocol_detection;
 mod proxy_headers;
 mod proxy_protocol;
+mod proxy_settings;
+mod rate_limits;
 pub(crate) mod remote;
 mod resource;
 mod resource_type;
@@ -62,6 +65,7 @@ use crate::{
         Changes, Mesh, Peer, Read, ReadSet, Snapshot, complete_proxy,
         destination_rules::Caller,
         mutual_tls::PeerAuthentications,
+        proxy_settings::AppliedSettings,
         recording,
         sidecars::{selector_labels, sidecar_of},
     },
@@ -73,6 +77,7 @@ use tables::{RouteKey, RoutePart, Tables};
 use view::{HostCache, View};
 use weak_map::WeakMap;
 
+pub use api_products::ApiConfig;
 pub(crate) use authorization::Authorization;
 pub use endpoint::TLS_MODE_LABEL;
 pub(crate) use endpoint::{app_port, own_name};
@@ -169,6 +174,7 @@ pub struct Compiled {
     views: Mutex<BTreeMap<Caller, Arc<View>>>,
     table_cache: Arc<WeakMap<(RoutePart, RouteKey), Tables>>,
     bundle_cache: Arc<WeakMap<(RoutePart, RouteKey, Caller), Bundle>>,
+    api_cache: Arc<api_products::ApiCache>,
     /// The client labels that some rule matches on. Only these distinguish the route tables of sidecars.
     source_labels: Vec<String>,
 }
@@ -212,6 +218,7 @@ impl Compiled {
             host_cache: earlier.map(|earlier| earlier.host_cache.clone()).unwrap_or_default(),
             table_cache: earlier.map(|earlier| earlier.table_cache.clone()).unwrap_or_default(),
             bundle_cache: earlier.map(|earlier| earlier.bundle_cache.clone()).unwrap_or_default(),
+            api_cache: earlier.map(|earlier| earlier.api_cache.clone()).unwrap_or_default(),
             views: Mutex::default(),
         };
         // A view is updated from its predecessor, which only `earlier` has. So views in use are carried over now: left
@@ -311,6 +318,7 @@ impl Compiled {
             .map(|(_, sidecar)| sidecar);
         let proxy = &inbound::with_ingress(proxy, sidecar);
         let authorization = Authorization::of(self, namespace, labels, *role);
+        let settings = AppliedSettings::of(&self.snapshot, namespace, labels);
         let (clusters, mut listeners, mut secrets) = match proxy.role {
             Role::Sidecar => {
                 let mut listeners = outbound::listeners(&self.mesh, proxy);
@@ -318,6 +326,7 @@ impl Compiled {
                 if !proxy.is_envoy {
                     proxy_headers::trust_gateways(&mut inbound_listeners, &self.mesh, &self.trust_domain);
                 }
+                proxy_settings::apply(&mut inbound_listeners, &settings, proxy);
                 listeners.extend(inbound_listeners);
                 let mut clusters = inbound::clusters(&self.registry, proxy, sidecar);
                 let routes_requests = proxy.http_proxy_port.is_some() || sidecar.is_some_and(Sidecar::has_http_egress);
@@ -327,7 +336,9 @@ impl Compiled {
             Role::Gateway => {
                 let gateways = Gateways { compiled: self, proxy };
                 let mut listeners = gateways.listeners(&authorization);
-                if self.mesh.snapshot.mesh_config.expects_proxy_protocol() {
+                proxy_settings::apply(&mut listeners, &settings, proxy);
+                let expects_header = settings.get(|one| one.connection.as_ref()?.proxy_protocol);
+                if expects_header.unwrap_or_else(|| self.mesh.snapshot.mesh_config.expects_proxy_protocol()) {
                     listeners.iter_mut().for_each(proxy_protocol::expect);
                 }
                 let (for_peers, exported) = east_west::gateway(self, proxy).unzip();
@@ -338,10 +349,12 @@ impl Compiled {
         secrets.extend(cluster::transport::secrets(&self.mesh, proxy));
         secrets.extend(Peer::all(&self.snapshot).iter().filter(|peer| peer.is_trusted()).map(tls::peer_bundle_secret));
         cluster::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
+        let api_secrets = rate_limits::add(&mut listeners, proxy, self, &authorization);
         telemetry::add(&mut listeners, proxy, self);
         let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));
         let listeners = self.encode(&listeners, |listener| &listener.name, own(ResourceType::Listener));
-        let secrets = self.encode(&secrets, |secret| &secret.name, own(ResourceType::Secret));
+        let secrets = secrets.iter().map(|secret| EncodedResource::new(&secret.name, secret, self.revision()));
+        let secrets = named(secrets.chain(api_secrets), own(ResourceType::Secret));
         let none = |resource_type| own(resource_type).cloned().unwrap_or_default();
         BTreeMap::from([
             (ResourceType::Cluster, clusters),

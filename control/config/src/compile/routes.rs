@@ -134,7 +134,7 @@ pub(super) fn plain_route(name: &str, matched: RouteMatch, action: route::Action
     Route { name: name.to_owned(), r#match: Some(matched), action: Some(action), ..Default::default() }
 }
 
-fn every_path() -> RouteMatch {
+pub(super) fn every_path() -> RouteMatch {
     RouteMatch { path_specifier: Some(PathSpecifier::Prefix("/".to_owned())), ..Default::default() }
 }
 

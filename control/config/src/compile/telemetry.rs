@@ -210,7 +210,7 @@ fn request_ids() -> RequestIdExtension {
     RequestIdExtension { typed_config: Some(any(&config)) }
 }
 
-fn members() -> GrpcService {
+pub(super) fn members() -> GrpcService {
     let cluster = EnvoyGrpc { cluster_name: MEMBERS.to_owned(), ..EnvoyGrpc::default() };
     GrpcService { target_specifier: Some(TargetSpecifier::EnvoyGrpc(cluster)), ..GrpcService::default() }
 }

@@ -12,6 +12,7 @@ use resources::{
         objective::Objective,
         peer_authentication::{MutualTlsMode, PeerAuthentication},
         policy_scope::Scope,
+        proxy_settings::ProxySettings,
         request_authentication::RequestAuthentication,
         service_export::ServiceExport,
         sidecar::{OutboundTrafficMode, Sidecar},
@@ -59,7 +60,13 @@ impl<'a> DescribedService<'a> {
             Spec::PeerAuthentication(policy) => self.peer_authentication(stored, policy),
             Spec::RequestAuthentication(policy) => self.request_authentication(stored, policy),
             Spec::AuthorizationPolicy(policy) => self.authorization_policy(stored, policy),
+            Spec::RateLimit(limit) => self.applies(stored, limit.targets()).then(|| {
+                let unit = limit.unit.name().to_lowercase();
+                let scope = if limit.enforcement().is_global { "all proxies together" } else { "each proxy" };
+                format!("Limits {unit} to {}, for {scope}.", limit.rate().summary())
+            }),
             Spec::Sidecar(sidecar) => self.sidecar(stored, sidecar),
+            Spec::ProxySettings(settings) => self.proxy_settings(stored, settings),
             Spec::Telemetry(telemetry) => self.telemetry(stored, telemetry),
             Spec::Objective(objective) => self.objective(stored, objective),
             Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
@@ -76,11 +83,16 @@ impl<'a> DescribedService<'a> {
             | Spec::ReferenceGrant(_)
             | Spec::Namespace(_)
             | Spec::Secret(_)
+            | Spec::AcmeIssuer(_)
+            | Spec::AcmeCertificate(_)
             | Spec::ConfigMap(_)
             | Spec::ClusterPeer(_)
             | Spec::PeerState(_)
             | Spec::RegistrationEntry(_)
             | Spec::HostGrant(_)
+            | Spec::ApiProduct(_)
+            | Spec::ApiClient(_)
+            | Spec::ApiKey(_)
             | Spec::EditorGrant(_)
             | Spec::TelemetryBackend(_)
             | Spec::EndpointSlice(_)
@@ -182,6 +194,18 @@ impl<'a> DescribedService<'a> {
         let issuers: Vec<_> = policy.jwt_rules.iter().map(|rule| &*rule.issuer).collect();
         let applies = self.applies(stored, policy.scope()) && !issuers.is_empty();
         applies.then(|| format!("Verifies JWTs from {}, and rejects invalid ones.", issuers.join(", ")))
+    }
+
+    fn proxy_settings(&self, stored: &Stored, settings: &ProxySettings) -> Option<String> {
+        let parts = [
+            settings.headers.is_some().then_some("headers"),
+            settings.compression.is_some().then_some("compression"),
+            settings.max_request_body_bytes.is_some().then_some("the request body limit"),
+            settings.connection.is_some().then_some("connections"),
+        ];
+        let parts: Vec<_> = parts.into_iter().flatten().collect();
+        let applies = self.applies(stored, settings.scope()) && !parts.is_empty();
+        applies.then(|| format!("Configures {} for inbound requests.", parts.join(", ")))
     }
 
     fn authorization_policy(&self, stored: &Stored, policy: &AuthorizationPolicy) -> Option<String> {

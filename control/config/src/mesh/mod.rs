@@ -3,6 +3,7 @@
 //! - Everything here is a pure function of a [`Snapshot`]. Nothing reads a clock or depends on the order of a hash map.
 //! - Of two resources in conflict the older one wins, then the one with the lesser name, then the lesser namespace.
 
+pub(crate) mod acme;
 mod attachments;
 pub(crate) mod destination_rules;
 mod endpoints;
@@ -17,6 +18,7 @@ mod ordered_map;
 mod peer;
 pub(crate) mod policies;
 mod providers;
+pub(crate) mod proxy_settings;
 mod reads;
 mod service_registry;
 pub(crate) mod sidecars;

@@ -1,11 +1,11 @@
 //! The conditions in the `status` of stored resources.
 //!
 //! - They are computed when they are read, so they are always those of the current revision, and cost no write.
-//! - Gateway API kinds have the status that their standard defines. All others have `Accepted` and `ResolvedRefs`.
+//! - Gateway API kinds have the status that their standard defines. An `AcmeCertificate` has `Ready`. All others have `Accepted` and `ResolvedRefs`.
 
 use std::collections::{BTreeSet, HashMap};
 
-use resources::{Id, Issue, Record, kinds::gateway_api::GROUP};
+use resources::{Id, Issue, Record, Spec, kinds::gateway_api::GROUP};
 use serde_json::{Value, json};
 
 use super::references::{CheckTarget, References};
@@ -44,6 +44,14 @@ impl<'a> Conditions<'a> {
                 return json!({"conditions": [condition("Accepted", "Unreadable", &[unreadable.to_string()])]});
             }
         };
+        if let Ok(Spec::AcmeCertificate(certificate)) = record.content.as_ref().map(|resource| &resource.spec) {
+            let (reason, messages) = match (certificate.error.as_str(), certificate.not_after.as_str()) {
+                ("", "") => ("Pending", vec!["the certificate is not issued yet".to_owned()]),
+                ("", _) => ("", Vec::new()),
+                (error, _) => ("OrderFailed", vec![error.to_owned()]),
+            };
+            return json!({"conditions": [condition("Ready", reason, &messages)]});
+        }
         if id.kind.group() == GROUP {
             let stored = self.compiled.snapshot.get(id);
             let status =

@@ -1,5 +1,7 @@
 //! Checks the references between resources.
 
+mod acme;
+mod api;
 mod destination;
 mod destination_rule;
 mod federation;
@@ -46,6 +48,7 @@ impl Mesh {
 
 /// Checks the references of one resource to others. It runs again only when something that it read has changed.
 fn check_resource(stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
+    acme::check(stored, &mesh.snapshot, references);
     match &stored.resource.spec {
         Spec::ServiceEntry(entry) => services::check_service_entry(entry, stored, mesh, references),
         Spec::EndpointSlice(_) | Spec::Endpoints(_) => services::check_endpoints(stored, &mesh.snapshot, references),
@@ -57,7 +60,7 @@ fn check_resource(stored: &Arc<Stored>, mesh: &Mesh, references: &mut References
                 destination::check(stored.id(), "spec.outboundTrafficPolicy.egressProxy", proxy, mesh, references);
             }
         }
-        Spec::Gateway(spec) => gateway::check_secrets(spec, stored.id(), &mesh.snapshot, references),
+        Spec::Gateway(spec) => gateway::check_secrets(spec, stored, &mesh.snapshot, references),
         Spec::DestinationRule(rule) => destination_rule::check(rule, stored, mesh, references),
         Spec::HealthCheck(check) => destination_rule::check_health_check(check, stored, mesh, references),
         Spec::RequestAuthentication(policy) => {
@@ -66,6 +69,12 @@ fn check_resource(stored: &Arc<Stored>, mesh: &Mesh, references: &mut References
         Spec::AuthorizationPolicy(policy) => {
             policies::check_targets(policy.scope(), stored.id(), &mesh.snapshot, references);
             policies::check_deny_rules(stored, policy, mesh, references);
+        }
+        Spec::RateLimit(limit) => policies::check_targets(limit.targets(), stored.id(), &mesh.snapshot, references),
+        Spec::ApiClient(client) => api::check_client(client, stored.id(), &mesh.snapshot, references),
+        Spec::ApiKey(key) => api::check_key(key, stored.id(), &mesh.snapshot, references),
+        Spec::ProxySettings(settings) => {
+            policies::check_targets(settings.scope(), stored.id(), &mesh.snapshot, references);
         }
         Spec::Objective(objective) => telemetry::check_objective(objective, stored, mesh, references),
         Spec::ServiceExport(export) => federation::check_export(export, stored, mesh, references),
@@ -78,6 +87,7 @@ fn check_resource(stored: &Arc<Stored>, mesh: &Mesh, references: &mut References
 fn check_kind(kind: Kind, mesh: &Mesh, trust_domain: &TrustDomain, references: &mut References) {
     match kind {
         Kind::Gateway => gateway::check(mesh, references),
+        Kind::AcmeIssuer => acme::check_hosts(&mesh.snapshot, references),
         Kind::AuthorizationPolicy => policies::check_providers(mesh, references),
         Kind::ConfigMap => mesh_config::check(mesh, trust_domain, references),
         Kind::Telemetry => telemetry::check(mesh, references),

@@ -1,8 +1,9 @@
-// A line or area chart over time.
+// A line, area or bar chart over time.
 import { useEffect, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
 import { time } from "../format";
 import { color, isDark } from "../theme";
+import { DAY_SECONDS, dayOf } from "../usage";
 
 export interface Line {
   label: string;
@@ -18,6 +19,8 @@ interface Properties {
   lines: Line[];
   /** Stacks the series as areas, the first at the bottom. */
   isStacked?: boolean;
+  /** Draws a bar for each day in UTC. */
+  isDaily?: boolean;
   format: (value: number) => string;
   /** The smallest maximum of the y-axis. */
   softMax: number;
@@ -26,8 +29,9 @@ interface Properties {
 const HEIGHT = 168;
 /** Seconds between the ticks of the time axis. */
 const TIME_STEPS = [60, 300, 900, 3600, 10800];
+const DAY_STEPS = [1, 2, 7, 14, 28, 91, 182].map((days) => days * DAY_SECONDS);
 
-export function Chart({ title, times, lines, isStacked = false, format, softMax }: Properties) {
+export function Chart({ title, times, lines, isStacked = false, isDaily = false, format, softMax }: Properties) {
   const box = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot>(undefined);
   const [cursorIndex, setCursorIndex] = useState<number | null>(null);
@@ -38,8 +42,9 @@ export function Chart({ title, times, lines, isStacked = false, format, softMax 
   useEffect(() => {
     const element = box.current!;
     const width = () => element.clientWidth;
+    const options = settings(lines, isStacked, format, softMax, setCursorIndex);
     const chart = new uPlot(
-      { ...settings(lines, isStacked, format, softMax, setCursorIndex), width: width(), height: HEIGHT },
+      { ...(isDaily ? withDailyBars(options) : options), width: width(), height: HEIGHT },
       current.current,
       element,
     );
@@ -65,7 +70,9 @@ export function Chart({ title, times, lines, isStacked = false, format, softMax 
               {line.label} <b>{value(line, at, format)}</b>
             </li>
           ))}
-          {cursorIndex !== null && times[cursorIndex] !== undefined && <li class="at">{time(times[cursorIndex]!)}</li>}
+          {cursorIndex !== null && times[cursorIndex] !== undefined && (
+            <li class="at">{(isDaily ? dayOf : time)(times[cursorIndex]!)}</li>
+          )}
         </ul>
       </figcaption>
       <div ref={box} class="plot" aria-hidden="true" />
@@ -91,13 +98,31 @@ function heights(lines: Line[], isStacked: boolean): (number | null)[][] {
   return stacked.reverse();
 }
 
+type Settings = Omit<uPlot.Options, "width" | "height">;
+
+function withDailyBars({ scales, axes = [], series, ...others }: Settings): Settings {
+  const paths = uPlot.paths.bars?.({ size: [0.7, 48] });
+  // Half a day on each side leaves room for the outer bars.
+  const range = ({ data: [times] }: uPlot): uPlot.Range.MinMax => [
+    times[0]! - DAY_SECONDS / 2,
+    times[times.length - 1]! + DAY_SECONDS / 2,
+  ];
+  return {
+    ...others,
+    // A time scale would put its ticks at local midnight.
+    scales: { ...scales, x: { time: false, range } },
+    axes: [{ ...axes[0], incrs: DAY_STEPS, values: (_, at) => at.map((day) => dayOf(day).slice(5)) }, ...axes.slice(1)],
+    series: series.map((one, at) => (at === 0 ? one : { ...one, paths, width: 0 })),
+  };
+}
+
 function settings(
   lines: Line[],
   isStacked: boolean,
   format: (value: number) => string,
   softMax: number,
   onPoint: (at: number | null) => void,
-): Omit<uPlot.Options, "width" | "height"> {
+): Settings {
   const painted = isStacked ? [...lines].reverse() : lines;
   const axis = {
     stroke: color("ink-soft"),

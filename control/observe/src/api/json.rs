@@ -37,6 +37,11 @@ impl CachedBody {
         Self::new(HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8"), text.into_bytes())
     }
 
+    /// Comma-separated values.
+    pub(super) fn csv(text: String) -> io::Result<Self> {
+        Self::new(HeaderValue::from_static("text/csv; charset=utf-8"), text.into_bytes())
+    }
+
     fn new(content_type: HeaderValue, plain: Vec<u8>) -> io::Result<Self> {
         let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
         gzip.write_all(&plain)?;

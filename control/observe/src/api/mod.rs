@@ -25,6 +25,7 @@ mod status;
 mod tap;
 mod telemetry;
 mod types;
+mod usage;
 mod view;
 
 use std::sync::Arc;
@@ -85,6 +86,7 @@ impl Dashboard {
             .route("/v1/mesh/services/{namespace}/{name}", get(handlers::service))
             .route("/v1/mesh/status", get(handlers::status))
             .route("/v1/mesh/search", get(handlers::search))
+            .route("/v1/mesh/api-usage", get(usage::usage))
             .route("/v1/mesh/tap", get(tap::tap))
             .route("/v1/session", get(handlers::session).delete(access::sign_out))
             .route_layer(middleware::from_fn_with_state(Arc::clone(&shared), access::require_session));

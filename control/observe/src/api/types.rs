@@ -405,6 +405,26 @@ pub(crate) struct TappedRequest {
     pub(crate) trace_id: Option<String>,
 }
 
+/// `GET /v1/mesh/api-usage?from=2030-01-01&to=2030-01-31&by=day,client,product,operation,status`; with `&csv=true` as CSV.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct ApiUsage {
+    pub(crate) usage: Vec<ApiUsageRow>,
+}
+
+/// The requests of API clients. A field that `by` does not name is empty or 0.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct ApiUsageRow {
+    pub(crate) day: String,
+    pub(crate) namespace: String,
+    pub(crate) client: String,
+    pub(crate) product: String,
+    pub(crate) operation: String,
+    pub(crate) status: u32,
+    pub(crate) requests: u64,
+}
+
 /// `GET /v1/session`, or 401. `DELETE` signs out. `POST` with `{ "token": string }` signs in and sets the cookie. The token is
 /// in the link that `meshstore dashboard` prints: `/dashboard/#token=…`.
 #[derive(Debug, Serialize)]
@@ -466,6 +486,8 @@ mod tests {
             declaration::<SearchResult>(),
             declaration::<SearchResultKind>(),
             declaration::<TappedRequest>(),
+            declaration::<ApiUsage>(),
+            declaration::<ApiUsageRow>(),
             declaration::<Session>(),
             declaration::<PeerDescription>(),
         ]

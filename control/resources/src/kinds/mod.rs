@@ -16,6 +16,9 @@
 //!    If dropping an unreadable resource of the kind would fail open, give it a substitute in `record/fail_closed.rs`.
 //! 5. In the crate `config`: check what it refers to in `validate/references.rs`, and compile it in `compile/`.
 
+pub mod acme_certificate;
+pub mod acme_issuer;
+pub mod api;
 pub mod authorization_policy;
 mod check;
 pub mod cluster_peer;
@@ -25,6 +28,7 @@ pub mod destination_rule;
 mod documentation;
 pub mod editor_grant;
 pub mod endpoints;
+mod envoy_filter;
 pub mod gateway;
 pub mod gateway_api;
 pub mod health_check;
@@ -37,6 +41,8 @@ mod other_kinds;
 pub mod peer_authentication;
 pub mod peer_state;
 pub mod policy_scope;
+pub mod proxy_settings;
+pub mod rate_limit;
 pub mod registration_entry;
 pub mod request_authentication;
 mod resource;
@@ -58,6 +64,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::document::{Ignored, Unsupported};
 
 pub use check::{Check, Issue, is_dns_label};
+pub(crate) use envoy_filter::replacements;
 pub use names::KindFilter;
 pub(crate) use names::Names;
 pub(crate) use other_kinds::other_kind;
@@ -86,7 +93,7 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     /// the other kinds are stored first, so that no service appears before its policies.
     const HAS_REFERENCES: bool = true;
 
-    /// Whether the kind's resources come from other clusters. The mesh API does not change them, and `all` does not list them.
+    /// Whether the kind's resources come from other clusters or a CA. The mesh API does not change them, and `all` does not list them.
     const IS_IMPORTED: bool = false;
 
     /// Redacts confidential values.
@@ -129,14 +136,21 @@ table::kinds! {
     gateway_api::BackendTlsPolicy
     namespace::Namespace
     secret::Secret
+    acme_issuer::AcmeIssuer
+    acme_certificate::AcmeCertificate
     peer_authentication::PeerAuthentication
     request_authentication::RequestAuthentication
     authorization_policy::AuthorizationPolicy
     sidecar::Sidecar
+    proxy_settings::ProxySettings
     config_map::ConfigMap
     registration_entry::RegistrationEntry
     host_grant::HostGrant
     editor_grant::EditorGrant
+    rate_limit::RateLimit
+    api::ApiProduct
+    api::ApiClient
+    api::ApiKey
     telemetry::Telemetry
     telemetry_backend::TelemetryBackend
     objective::Objective

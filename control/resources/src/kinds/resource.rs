@@ -97,8 +97,8 @@ message! {
         /// Kubernetes labels. Selectors match those of a `WorkloadEntry` or `Namespace`, and one of them ties an
         /// `EndpointSlice` to its Service.
         labels: BTreeMap<String, String>,
-        /// Free-form metadata. The mesh reads `istio.io/dry-run` on an `AuthorizationPolicy` and
-        /// `networking.istio.io/exportTo` on a Service.
+        /// Free-form metadata. The mesh reads `istio.io/dry-run` on an `AuthorizationPolicy`,
+        /// `networking.istio.io/exportTo` on a Service, and `meshstore.io/acme-issuer` on a Gateway.
         annotations: BTreeMap<String, String>,
     }
 }

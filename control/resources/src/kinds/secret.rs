@@ -26,7 +26,7 @@ message! {
         /// The type. Both may hold a certificate.
         r#type: SecretType,
         /// Base64 values by key. Proxies read `tls.crt` with `tls.key` (or `cert` with `key`), `ca.crt` (or `cacert`),
-        /// and `ca.crl` (or `crl`), all in PEM.
+        /// and `ca.crl` (or `crl`), all in PEM. An `AcmeIssuer` reads `hmac`.
         data: BTreeMap<String, SecretString>,
         /// The same as plain strings. A key here takes precedence over `data`.
         string_data: BTreeMap<String, SecretString>,
@@ -125,7 +125,7 @@ impl ConfigKind for Secret {
         }
         let certificate = self.certificate();
         let ca_certificates = self.ca_certificates();
-        if certificate.is_none() && ca_certificates.is_none() {
+        if certificate.is_none() && ca_certificates.is_none() && self.mac_key().is_none() {
             let suggestion = "proxies read tls.crt with tls.key, and ca.crt";
             check.warn("data", "the mesh does not use this Secret", suggestion);
         }
@@ -158,6 +158,18 @@ pub struct Certificate {
 }
 
 impl Secret {
+    /// A Secret of type `kubernetes.io/tls`. `chain` and `key`: PEM.
+    pub fn tls(chain: String, key: String) -> Self {
+        let encode = |(name, pem): (&str, String)| (name.to_owned(), SecretString(STANDARD.encode(pem)));
+        let data = [("tls.crt", chain), ("tls.key", key)].map(encode).into();
+        Self { r#type: SecretType::Tls, data, ..Self::default() }
+    }
+
+    /// The MAC key for the external account binding of an `AcmeIssuer`, in base64url.
+    pub fn mac_key(&self) -> Option<Vec<u8>> {
+        self.get("hmac")
+    }
+
     /// The value of this key. An empty one counts as missing, since some tools write an empty `ca.crt`.
     fn get(&self, name: &str) -> Option<Vec<u8>> {
         let plain = self.string_data.get(name).map(|SecretString(text)| text.clone().into_bytes());

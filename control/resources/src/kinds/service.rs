@@ -8,7 +8,10 @@ use serde::{
 };
 use types::is_dns_name;
 
-use super::{ConfigKind, Names, check::Check};
+use super::{
+    ConfigKind, Names,
+    check::{Check, is_dns_label},
+};
 use crate::{
     document::{
         Ignored, Unsupported,
@@ -126,6 +129,16 @@ impl ConfigKind for Service {
     ];
 
     fn validate(&self, check: &mut Check) {
+        // The name alone is a host of the Service, so `pay.bank` would take the calls of another namespace.
+        let name = check.id().name.clone();
+        if is_dns_name(&name) && !is_dns_label(&name) {
+            let suggestion = format!("use {:?}, or a ServiceEntry for a host with a domain", name.replace('.', "-"));
+            check.issue(
+                "metadata.name",
+                format!("{name:?} has a dot, but the name of a Service is one DNS label"),
+                suggestion,
+            );
+        }
         super::workload_entry::check_selector(check, "spec.selector", &self.selector);
         if self.cluster_ips().any(|address| address.parse::<IpAddr>().is_err()) {
             check.issue("spec.clusterIP", "clusterIP and clusterIPs must be IP addresses, or None", "");

@@ -40,7 +40,7 @@ macro_rules! kinds {
                 match self { $(Self::$kind => $kind::HAS_REFERENCES,)* }
             }
 
-            /// Whether its resources come from other clusters.
+            /// Whether its resources come from other clusters or a CA.
             pub fn is_imported(self) -> bool {
                 match self { $(Self::$kind => $kind::IS_IMPORTED,)* }
             }

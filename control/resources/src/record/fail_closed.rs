@@ -27,6 +27,8 @@ impl Record {
         if !is_policy && matches!(self.content, Err(UnreadableResource::NeverValid(_))) {
             return None;
         }
+        // Settings may remove headers that the workload trusts, or limit request bodies.
+        let is_policy = is_policy || known.as_ref().is_some_and(|id| id.kind == Kind::ProxySettings);
         let backend = json!([{"name": UNRESOLVABLE, "port": 1}]);
         let unresolvable_route = json!([{"route": [{"destination": {"host": UNRESOLVABLE}}]}]);
         let (kind, scope, spec): (_, &[&str], _) = match known.as_ref().map(|id| id.kind) {
@@ -47,6 +49,8 @@ impl Record {
                 let spec = json!({"egress": [{"hosts": ["~/*"]}], "outboundTrafficPolicy": {"mode": "REGISTRY_ONLY"}});
                 (kind, &["workloadSelector"], spec)
             }
+            // Its hosts would need no API key.
+            Some(kind @ Kind::ApiProduct) => (kind, &["hosts"], json!({"operations": []})),
             Some(kind @ Kind::VirtualService) => (
                 kind,
                 &["hosts", "gateways", "exportTo"],
@@ -147,7 +151,8 @@ mod tests {
         let mut names: Vec<_> = kinds.map(|kind| kind.name()).collect();
         names.sort_unstable();
         let expected = "AuthorizationPolicy BackendTLSPolicy DestinationRule GRPCRoute HTTPRoute PeerAuthentication \
-                        RequestAuthentication Service ServiceEntry Sidecar TCPRoute TLSRoute VirtualService WorkloadGroup";
+                        ProxySettings RequestAuthentication Service ServiceEntry Sidecar TCPRoute TLSRoute \
+                        VirtualService WorkloadGroup";
         assert_eq!(names.join(" "), expected);
     }
 

@@ -386,6 +386,8 @@ types::limits! {
         /// HTTP/2 control frames a second, beyond those that a client's requests and responses need. A client that sends
         /// five times as many at once, or more over time, loses its connection.
         pub h2_control_frames_max: u32 = 2_000,
+        /// Buckets of one `Local` rate limit, and leases of all `Global` ones. Beyond that, the least used are forgotten.
+        pub buckets_max: usize = 50_000,
         /// Timeout for receiving a request's headers.
         pub head_timeout: Duration = Duration::from_secs(10),
         /// Idle timeout of a request body, before the response begins (not for gRPC) and after it has ended.
@@ -423,6 +425,8 @@ types::limits! {
         pub mirrored_bytes_max: usize = 32 << 20,
         /// Timeout of a mirrored request if its route has none.
         pub mirror_timeout: Duration = Duration::from_mins(1),
+        /// Maximum number of responses that are compressed at the same time. Further ones are sent uncompressed.
+        pub compressed_responses_max: usize = 256,
         /// Maximum size of a response from an external authorization service.
         pub ext_authz_response_bytes_max: usize = 1 << 20,
         /// Maximum size of one xDS message.
@@ -466,7 +470,7 @@ types::limits! {
         pub drain_delay: Duration = Duration::from_secs(1),
         /// After `drain-delay`, the program of `meshstore run` gets SIGTERM when its requests have finished, or after this time.
         pub program_signal_delay: Duration = Duration::from_secs(3),
-        /// After `drain-delay`, and when a listener closes, requests in flight have this time to finish.
+        /// After `drain-delay`, and when a listener closes, requests in flight have this time to finish. On shutdown, `meshstore run` waits for its program instead.
         pub drain_timeout: Duration = Duration::from_secs(30),
     }
 }

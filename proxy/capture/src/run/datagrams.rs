@@ -17,7 +17,7 @@ use std::{
 
 use nix::sys::socket::{
     ControlMessageOwned, MsgFlags, SockaddrIn, SockaddrIn6, SockaddrStorage, recvmsg, setsockopt,
-    sockopt::{Ipv4OrigDstAddr, Ipv4RecvErr, Ipv6OrigDstAddr, Ipv6RecvErr},
+    sockopt::{Ipv4OrigDstAddr, Ipv4RecvErr, Ipv6OrigDstAddr, Ipv6RecvErr, RcvBufForce},
 };
 use proxy::{Egress, Unreachable};
 use quick_cache::unsync::Cache;
@@ -25,7 +25,7 @@ use socket2::{Domain, Socket, Type};
 use tokio::{
     io::Interest,
     net::UdpSocket,
-    sync::mpsc,
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     task::JoinSet,
     time::{Instant, interval},
 };
@@ -36,8 +36,12 @@ use super::{packets::PacketWriter, published::PublishedPort, rules::PROXY_PORT};
 const FLOWS_MAX: usize = 1_024;
 /// DNS queries that wait for their response. More are dropped.
 const QUERIES_MAX: usize = 1_024;
-/// Datagrams of one flow that wait to be sent. More are dropped.
-const QUEUE_MAX: usize = 256;
+/// Bytes of one flow that wait to be sent. More are dropped.
+const QUEUE_BYTES_MAX: usize = 4 << 20;
+/// The same for all flows of an address family, and for the socket's receive buffer.
+const TOTAL_BYTES_MAX: usize = 16 << 20;
+/// What a queued datagram costs besides its payload.
+const OVERHEAD_BYTES: usize = 128;
 /// Ports of its server that one flow remembers.
 const PORTS_MAX: usize = 64;
 /// Source: RFC 4787, section 4.3.
@@ -56,6 +60,10 @@ pub(super) fn open(loopback: IpAddr) -> io::Result<Socket> {
     } else {
         setsockopt(&socket, Ipv6OrigDstAddr, &true)?;
     }
+    // The application is not slowed down by a link, so a burst arrives at once. Without root, `net.core.rmem_max` caps the size.
+    if setsockopt(&socket, RcvBufForce, &TOTAL_BYTES_MAX).is_err() {
+        socket.set_recv_buffer_size(TOTAL_BYTES_MAX)?;
+    }
     socket.bind(&address.into())?;
     Ok(socket)
 }
@@ -72,7 +80,8 @@ pub(super) async fn serve(
 ) -> io::Result<()> {
     let socket = UdpSocket::from_std(socket)?;
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
-    let mut queues = Cache::<_, mpsc::Sender<(u16, Vec<u8>)>>::new(FLOWS_MAX);
+    let mut queues = Cache::<_, FlowQueue>::new(FLOWS_MAX);
+    let total = Arc::new(Semaphore::new(TOTAL_BYTES_MAX));
     let mut flows = JoinSet::new();
     let mut queries = JoinSet::new();
     loop {
@@ -92,16 +101,37 @@ pub(super) async fn serve(
             }
             continue;
         }
-        let queue = queues.get(&(client, server.ip())).filter(|queue| !queue.is_closed()).cloned();
-        let datagram = (server.port(), datagram);
-        if let Some(queue) = queue {
-            let _dropped = queue.try_send(datagram);
+        if let Some(queue) = queues.get(&(client, server.ip())).filter(|queue| !queue.sender.is_closed()) {
+            queue.push(server.port(), datagram, &total);
             continue;
         }
-        let (queue, datagrams) = mpsc::channel(QUEUE_MAX);
-        let _is_empty = queue.try_send(datagram);
+        let (sender, datagrams) = mpsc::unbounded_channel();
+        let queue = FlowQueue { sender, budget: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)) };
+        queue.push(server.port(), datagram, &total);
         flows.spawn(flow().run(datagrams));
         queues.insert((client, server.ip()), queue);
+    }
+}
+
+/// The server's port, the datagram, and its bytes in the flow's budget and in the total one.
+type QueuedDatagram = (u16, Vec<u8>, (OwnedSemaphorePermit, OwnedSemaphorePermit));
+
+/// The datagrams of one flow that wait to be sent.
+#[derive(Clone)]
+struct FlowQueue {
+    sender: mpsc::UnboundedSender<QueuedDatagram>,
+    /// One permit for each byte.
+    budget: Arc<Semaphore>,
+}
+
+impl FlowQueue {
+    /// Drops the datagram if the flow's budget or the `total` one is exhausted.
+    fn push(&self, port: u16, datagram: Vec<u8>, total: &Arc<Semaphore>) {
+        let bytes = u32::try_from(datagram.len() + OVERHEAD_BYTES).unwrap_or(u32::MAX);
+        let charge = |budget: &Arc<Semaphore>| budget.clone().try_acquire_many_owned(bytes).ok();
+        if let Some(permits) = charge(&self.budget).zip(charge(total)) {
+            let _ended = self.sender.send((port, datagram, permits));
+        }
     }
 }
 
@@ -149,18 +179,17 @@ impl Flow {
         }
     }
 
-    /// `datagrams` come with the server's port.
-    async fn run(self, datagrams: mpsc::Receiver<(u16, Vec<u8>)>) {
+    async fn run(self, datagrams: mpsc::UnboundedReceiver<QueuedDatagram>) {
         if let Err(error) = self.relay(datagrams).await {
             tracing::debug!(server = %self.server, %error, "datagrams not forwarded");
         }
     }
 
-    async fn relay(&self, mut datagrams: mpsc::Receiver<(u16, Vec<u8>)>) -> io::Result<()> {
+    async fn relay(&self, mut datagrams: mpsc::UnboundedReceiver<QueuedDatagram>) -> io::Result<()> {
         let mut mappings = Vec::new();
         let (port, first, target) = loop {
             // A flow without an allowed port does not wait for one.
-            let Ok((port, datagram)) = datagrams.try_recv() else { return Ok(()) };
+            let Ok((port, datagram, _permits)) = datagrams.try_recv() else { return Ok(()) };
             if let Some(target) = self.target(port, &mut mappings).await {
                 break (port, datagram, target);
             }
@@ -172,7 +201,7 @@ impl Flow {
         loop {
             tokio::select! {
                 datagram = datagrams.recv() => {
-                    let Some((port, datagram)) = datagram else { return Ok(()) };
+                    let Some((port, datagram, _permits)) = datagram else { return Ok(()) };
                     if let Some(target) = self.target(port, &mut mappings).await {
                         self.send(&socket, PortMapping { port, target }, &datagram).await;
                         last_used = Instant::now();

@@ -116,7 +116,8 @@ pub async fn run(
             // A client may leave a helper behind, such as a build daemon, that no process waits for.
             let has_ports = is_server || network.as_ref().is_some_and(NetworkNamespace::has_udp_ports);
             let netns = network.as_ref().map(NetworkNamespace::identity);
-            let process = ProgramProcess::new(child, netns, has_ports || launch.waits_for_daemon);
+            let holder = network.as_ref().and_then(NetworkNamespace::holder_pid);
+            let process = ProgramProcess::new(child, netns, holder, has_ports || launch.waits_for_daemon);
             supervise(process, &mut signals, &mut proxy, network.as_mut(), (&program, &stop)).await.map(Some)
         }
         Ok(None) => Ok(None),

@@ -12,8 +12,11 @@ use std::{
 };
 
 use anyhow::{Context, anyhow};
-use proxy::{AppRoute, AppRouteV6, Capture, Egress, SocketRequest};
-use rustix::net::{AddressFamily, Shutdown, SocketFlags, SocketType, shutdown, socketpair};
+use proxy::{AppRoute, AppRouteV6, Capture, Egress, HealthCheck, SocketRequest};
+use rustix::{
+    net::{AddressFamily, Shutdown, SocketFlags, SocketType, shutdown, socketpair},
+    process::Pid,
+};
 use tasks::TaskGroup;
 use tempfile::TempDir;
 use tokio::{
@@ -259,6 +262,15 @@ impl NetworkNamespace {
     /// The identity of the namespace, by which its processes are found.
     pub(super) fn identity(&self) -> PathBuf {
         self.identity.clone()
+    }
+
+    pub(super) fn holder_pid(&self) -> Option<Pid> {
+        Pid::from_raw(self.holder.id()?.try_into().ok()?)
+    }
+
+    /// The health check that looks for the application's listening sockets.
+    pub fn passive_health_check(&self) -> HealthCheck {
+        HealthCheck::Listening { proc_net: format!("/proc/{}/net", self.holder.id().unwrap_or_default()).into() }
     }
 
     /// A tmpfs directory that only this process can reach. It is removed when the process exits.

@@ -18,8 +18,10 @@ const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// How long killed processes may take to exit.
 const KILL_DEADLINE: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_millis(20);
-/// How often a daemon is checked, which is no child of this process.
-const DAEMON_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the processes that a program has left are checked. They are no children of this process.
+const ORPHAN_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the processes in the program's session may take to finish, after its failure or after SIGTERM.
+const GRACE_PERIOD: Duration = Duration::from_secs(3);
 
 /// The identity of a process's network namespace. `process`: its PID, or `self`.
 pub(super) fn netns_of(process: &str) -> io::Result<PathBuf> {
@@ -59,60 +61,80 @@ fn members(netns: &Path) -> Vec<Pid> {
         .collect()
 }
 
-/// The program: the process that was started, and after that has exited, the daemon that it has forked.
+/// The program: the process that was started, and after that has exited, the rest of its session and the daemon that it has forked.
 pub(super) struct ProgramProcess {
     child: Child,
-    /// The network namespace, while a daemon there matters.
+    /// The network namespace, while the other processes there matter.
     netns: Option<PathBuf>,
+    /// The namespace holder, which is in the same namespace and session.
+    holder: Option<Pid>,
     /// Whether a daemon counts as the program.
     waits_for_daemon: bool,
-    daemons: Vec<Pid>,
+    awaited: Vec<Pid>,
+    /// When the wait for the session ends.
+    deadline: Option<Instant>,
+    has_warned: bool,
 }
 
 impl ProgramProcess {
-    /// `netns`: where to look for a daemon.
-    pub(super) fn new(child: Child, netns: Option<PathBuf>, waits_for_daemon: bool) -> Self {
-        Self { child, netns, waits_for_daemon, daemons: Vec::new() }
+    /// `netns`: where to look for the processes that the program leaves.
+    pub(super) fn new(child: Child, netns: Option<PathBuf>, holder: Option<Pid>, waits_for_daemon: bool) -> Self {
+        Self { child, netns, holder, waits_for_daemon, awaited: Vec::new(), deadline: None, has_warned: false }
     }
 
-    /// Waits until the program has exited. A daemon's status is unknown, so it is that of its parent. Cancel-safe.
+    /// Waits until the program has exited. The status is that of the process that was started. Cancel-safe.
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {
         let status = self.child.wait().await?;
-        let Some(netns) = self.netns.as_ref().filter(|_| status.success()) else { return Ok(status) };
-        if !self.waits_for_daemon {
-            if !daemons(netns).is_empty() {
-                tracing::warn!(
-                    "the program has exited, so its daemon is terminated: --wait-for-daemon keeps it running"
-                );
-            }
-            return Ok(status);
+        let Some(netns) = &self.netns else { return Ok(status) };
+        let grace_end = Instant::now() + GRACE_PERIOD;
+        if !status.success() {
+            self.deadline = self.deadline.or(Some(grace_end));
         }
+        let holder = self.holder;
+        let awaits_daemons = self.waits_for_daemon && status.success();
         loop {
-            // A parent may exit before its child has called `setsid`.
-            sleep(DAEMON_INTERVAL).await;
-            self.daemons.retain(|daemon| is_in(*daemon, netns));
-            if self.daemons.is_empty() {
-                self.daemons = daemons(netns);
+            let awaits_session = self.deadline.is_none_or(|deadline| Instant::now() < deadline);
+            let is_awaited = |process: &Pid| if is_detached(*process) { awaits_daemons } else { awaits_session };
+            self.awaited.retain(|process| is_in(*process, netns) && is_awaited(process));
+            if self.awaited.is_empty() {
+                let left: Vec<_> = members(netns).into_iter().filter(|process| Some(*process) != holder).collect();
+                self.awaited = left.iter().copied().filter(is_awaited).collect();
+                if self.awaited.is_empty() {
+                    if status.success() && left.into_iter().any(is_detached) {
+                        tracing::warn!(
+                            "the program has exited, so its daemon is terminated: --wait-for-daemon keeps it running"
+                        );
+                    }
+                    return Ok(status);
+                }
             }
-            if self.daemons.is_empty() {
-                return Ok(status);
+            if !self.has_warned && self.deadline.is_none() && Instant::now() > grace_end {
+                self.has_warned = true;
+                if !self.awaited.iter().copied().all(is_detached) {
+                    tracing::warn!("the program has exited, waiting for its child processes: SIGTERM terminates them");
+                }
             }
+            sleep(ORPHAN_INTERVAL).await;
         }
     }
 
-    /// Sends a signal, unless the program has exited, or has received it from the terminal.
+    /// Sends a signal to the program, or to the processes that it has left. Skips those that have received it from the terminal.
     pub(super) fn signal(&self, signal: Signal) {
         let child = self.child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
-        let daemons = self.netns.iter().filter(|_| child.is_none()).flat_map(|netns| daemons(netns));
-        for process in child.filter(|_| !is_from_terminal(signal)).into_iter().chain(daemons) {
+        let left = self.netns.iter().filter(|_| child.is_none()).flat_map(|netns| members(netns));
+        let (daemons, session): (Vec<_>, Vec<_>) =
+            left.filter(|process| Some(*process) != self.holder).partition(|process| is_detached(*process));
+        let attached = child.into_iter().chain(without_children(&session)).filter(|_| !is_from_terminal(signal));
+        for process in attached.chain(without_children(&daemons)) {
             // An error means that it has just exited.
             let _exited = kill_process(process, signal);
         }
     }
 
-    /// Sends SIGTERM. The orphans of a foreground program then do not count as daemons.
+    /// Sends SIGTERM. The orphans of a foreground program then do not count as the program.
     pub(super) fn terminate(&mut self) {
         self.signal(Signal::TERM);
+        self.deadline = self.deadline.or(Some(Instant::now() + GRACE_PERIOD));
         if self.child.id().is_some() {
             self.netns = None;
         }
@@ -123,13 +145,14 @@ fn is_in(process: Pid, netns: &Path) -> bool {
     netns_of(&process.as_raw_nonzero().to_string()).is_ok_and(|other| other == netns)
 }
 
-/// The processes of a namespace that have left our session, without their children.
-fn daemons(netns: &Path) -> Vec<Pid> {
-    let mut detached = members(netns);
-    let session = status_field(getpid(), "NSsid:");
-    detached.retain(|process| status_field(*process, "NSsid:").is_some_and(|other| Some(other) != session));
-    let is_top = |process: &Pid| parent_of(*process).is_none_or(|parent| !detached.contains(&parent));
-    detached.iter().copied().filter(is_top).collect()
+/// Whether a process has left our session, as a daemon does.
+fn is_detached(process: Pid) -> bool {
+    status_field(process, "NSsid:").is_some_and(|session| Some(session) != status_field(getpid(), "NSsid:"))
+}
+
+fn without_children(processes: &[Pid]) -> Vec<Pid> {
+    let is_top = |process: &Pid| parent_of(*process).is_none_or(|parent| !processes.contains(&parent));
+    processes.iter().copied().filter(is_top).collect()
 }
 
 fn parent_of(process: Pid) -> Option<Pid> {

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use resources::{
-    Code, Id,
+    Code, Stored,
     kinds::{
+        acme_issuer::ISSUER_ANNOTATION,
         gateway::{Gateway, Port, Server},
         secret::Secret,
     },
@@ -39,7 +40,13 @@ pub(super) fn check(mesh: &Mesh, references: &mut References) {
 }
 
 /// A gateway's secrets are in the namespace of its proxy, which the resource does not name.
-pub(super) fn check_secrets(gateway: &Gateway, id: &Id, snapshot: &Snapshot, references: &mut References) {
+pub(super) fn check_secrets(gateway: &Gateway, stored: &Stored, snapshot: &Snapshot, references: &mut References) {
+    let id = stored.id();
+    let suggestion = if stored.resource.annotations.contains_key(ISSUER_ANNOTATION) {
+        "until its ACME certificate is issued: see 'meshstore mesh get acmecertificates'"
+    } else {
+        "create it in the namespace of the gateway's proxy"
+    };
     let exists = |name: &str| snapshot.all::<Secret>().any(|(secret, _)| secret.id().name == name);
     for (index, server) in gateway.servers.iter().enumerate() {
         let Some(tls) = server.tls() else { continue };
@@ -47,7 +54,6 @@ pub(super) fn check_secrets(gateway: &Gateway, id: &Id, snapshot: &Snapshot, ref
         let names: BTreeSet<_> = tls.certificate_secrets().into_iter().chain(ca).collect();
         for name in names.into_iter().filter(|name| !exists(name)) {
             let message = format!("there is no Secret {name:?}, so this server accepts no connections");
-            let suggestion = "create it in the namespace of the gateway's proxy";
             references.missing(id, format_args!("spec.servers[{index}].tls"), message, suggestion);
         }
     }

@@ -20,6 +20,7 @@ use super::{
 };
 use crate::document::field::{enumeration, message};
 
+pub(super) use validate::rule as validate_rule;
 pub use validate::{cidr, claim_path, header_name};
 
 /// On a policy with this annotation, the decision is counted and not enforced.

@@ -42,7 +42,7 @@ pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
     }
 }
 
-fn rule(rule: &Rule, field: &str, check: &mut Check) {
+pub(in crate::kinds) fn rule(rule: &Rule, field: &str, check: &mut Check) {
     for (name, is_empty) in
         [("from", rule.from.as_ref().map(Vec::is_empty)), ("to", rule.to.as_ref().map(Vec::is_empty))]
     {

@@ -20,7 +20,8 @@ message! {
     /// namespace.
     EditorGrant {
         /// Host names that belong to the editor besides the namespace's Services, such as `shop.example.com` or
-        /// `*.shop.example.com`. It may route them at the gateways of other namespaces. Default: none.
+        /// `*.shop.example.com`. It may route them at the gateways of other namespaces, and get ACME certificates for
+        /// them. Default: none.
         hostnames: Vec<String>,
     }
 }

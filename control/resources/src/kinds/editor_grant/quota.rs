@@ -26,12 +26,19 @@ const CLUSTERS_MAX: usize = 1_000;
 /// At most 64 MiB: a ring entry takes 16 bytes.
 const HASH_ENTRIES_MAX: usize = 4 << 20;
 const BYTES_MAX: usize = 32 << 20;
+/// Each filter chain of a proxy gets a copy, and each request passes all header operations.
+const SETTINGS_BYTES_MAX: usize = 64 << 10;
+/// For each one with a command operator, the proxy copies the message's header map.
+const HEADER_OPERATIONS_MAX: usize = 128;
 /// The control plane fetches and stores the JWKS of each.
 const JWKS_URLS_MAX: usize = 8;
 /// The largest compiled regular expression, and the cache of its lazy DFA.
 const COMPLEX_REGEX_BYTES: usize = 3 << 20;
 /// About what an endpoint takes in xDS.
 const ENDPOINT_BYTES: usize = 256;
+/// About what the buckets of one rate limit take on a member, and an API key on a gateway.
+const BUCKETS_BYTES: usize = 2 << 20;
+const API_KEY_BYTES: usize = 128;
 
 /// What the resources of one namespace cost a proxy that receives them all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,6 +48,9 @@ pub struct Usage {
     /// Of routes with their compiled regular expressions, of cluster settings, and of listed endpoints. Each service port has its own copy.
     bytes: usize,
     jwks_urls: usize,
+    /// Of the JSON of all `ProxySettings`.
+    settings_bytes: usize,
+    header_operations: usize,
     /// Those without a small DFA. Each byte that they match takes long, and proxies do not account for that.
     complex_regexes: Vec<String>,
 }
@@ -73,6 +83,11 @@ impl Usage {
             Secret,
             ConfigMap,
             RequestAuthentication,
+            Kind::ProxySettings,
+            Kind::RateLimit,
+            Kind::ApiProduct,
+            Kind::ApiClient,
+            Kind::ApiKey,
         ]
         .contains(&resource.id.kind)
     }
@@ -119,6 +134,17 @@ impl Usage {
                         let largest = backend_tls.entry(target.to_owned()).or_default();
                         *largest = bytes.max(*largest);
                     }
+                }
+                Spec::RateLimit(limit) if !limit.by.is_empty() => {
+                    usage.bytes += BUCKETS_BYTES;
+                }
+                Spec::RateLimit(_) | Spec::ApiProduct(_) | Spec::ApiClient(_) => {
+                    usage.bytes += resource.to_json().len();
+                }
+                Spec::ApiKey(_) => usage.bytes += API_KEY_BYTES,
+                Spec::ProxySettings(settings) => {
+                    usage.settings_bytes += resource.to_json().len();
+                    usage.header_operations += settings.header_operations();
                 }
                 Spec::ServiceEntry(entry) => {
                     let names: usize = entry.subject_alt_names.iter().map(String::len).sum();
@@ -172,12 +198,14 @@ impl Usage {
         }
         let all = [
             (self.clusters, before.clusters, CLUSTERS_MAX, "xDS clusters, one for each port and subset of a host"),
+            (self.settings_bytes, before.settings_bytes, SETTINGS_BYTES_MAX, "bytes of ProxySettings"),
+            (self.header_operations, before.header_operations, HEADER_OPERATIONS_MAX, "header operations"),
             (self.hash_entries, before.hash_entries, HASH_ENTRIES_MAX, "entries of consistent hashing tables"),
             (
                 self.bytes,
                 before.bytes,
                 BYTES_MAX,
-                "bytes of routes, regular expressions, traffic policies and endpoints, over all ports",
+                "bytes of routes, regular expressions, traffic policies and endpoints over all ports, and of rate limits and APIs",
             ),
         ];
         let (used, _, max, unit) =
@@ -389,6 +417,7 @@ mod tests {
                     return format!("{{apiVersion: v1, kind: {kind}, metadata: {metadata}, {field}: {spec}}}\n");
                 }
                 "Service" => "v1",
+                "ProxySettings" => "meshstore.io/v1",
                 "BackendTLSPolicy" => "gateway.networking.k8s.io/v1",
                 "RequestAuthentication" => "security.istio.io/v1",
                 _ => "networking.istio.io/v1",
@@ -508,5 +537,15 @@ mod tests {
         let clusters = |clusters| Usage { clusters, ..Usage::default() };
         assert_eq!(clusters(CLUSTERS_MAX + 1).excess(&clusters(CLUSTERS_MAX + 1)), None);
         assert!(clusters(CLUSTERS_MAX + 2).excess(&clusters(CLUSTERS_MAX + 1)).is_some());
+    }
+
+    #[test]
+    fn proxy_settings_count_together() {
+        let removals = ("ProxySettings", format!("{{headers: {{request: {{remove: [{}]}}}}}}", ["a"; 64].join(", ")));
+        assert_eq!(excess(&vec![removals.clone(); 2]), None);
+        assert!(excess(&vec![removals; 3]).is_some_and(|excess| excess.contains("header operations")));
+        let settings = ("ProxySettings", format!("{{headers: {{request: {{set: {{a: {}}}}}}}}}", "x".repeat(10_000)));
+        assert_eq!(excess(&vec![settings.clone(); 6]), None);
+        assert!(excess(&vec![settings; 7]).is_some_and(|excess| excess.contains("bytes of ProxySettings")));
     }
 }

@@ -15,11 +15,13 @@ use crate::{
     host::{MESH, covers},
     kinds::{
         Id, Issue, Kind, Resource, Spec, Stored,
+        acme_issuer::acme_hosts,
         check::Check,
         destination_rule::{ClientTls, ClientTlsMode, DestinationRule},
         gateway_api::{AttachmentPoint, Backend, BackendValidation, Route},
         objective::Objective,
         peer_authentication::MutualTlsMode,
+        proxy_settings::ProxySettings,
         service_entry::ServiceEntry,
         sidecar::Sidecar,
         telemetry::Telemetry,
@@ -36,17 +38,21 @@ pub struct EditorScope {
     namespaces: BTreeSet<String>,
     /// Patterns.
     hosts: Vec<String>,
+    /// Those of `hosts` that the grants name.
+    hostnames: Vec<String>,
     domain: ClusterDomain,
 }
 
 impl EditorScope {
     /// `grants`: those of the editor, each with its namespace.
     pub fn new<'a>(grants: impl Iterator<Item = (&'a str, &'a EditorGrant)>, domain: &ClusterDomain) -> Self {
-        let mut scope = Self { namespaces: BTreeSet::new(), hosts: Vec::new(), domain: domain.clone() };
+        let mut scope =
+            Self { namespaces: BTreeSet::new(), hosts: Vec::new(), hostnames: Vec::new(), domain: domain.clone() };
         for (namespace, grant) in grants {
             scope.namespaces.insert(namespace.to_owned());
             scope.hosts.push(format!("*.{namespace}.svc.{domain}"));
             scope.hosts.extend_from_slice(&grant.hostnames);
+            scope.hostnames.extend_from_slice(&grant.hostnames);
         }
         scope
     }
@@ -109,7 +115,13 @@ impl EditorScope {
                 let message = "an editor cannot make the callers of other namespaces send plaintext";
                 check.issue("spec", message, "use PERMISSIVE, or ask an administrator");
             }
+            Spec::ApiProduct(product) => {
+                for (index, host) in product.hosts.iter().enumerate() {
+                    self.host(&format!("spec.hosts[{index}]"), &fully_qualified(host), ASK_ADMINISTRATOR, &mut check);
+                }
+            }
             Spec::BackendTlsPolicy(policy) => self.backend_names(&policy.validation, &mut check),
+            Spec::KubernetesGateway(_) => self.acme(resource, &mut check),
             Spec::ListenerSet(set) if !self.has_namespace(set.parent_ref.target(&resource.id.namespace).namespace) => {
                 check.issue(
                     "spec.parentRef",
@@ -135,6 +147,7 @@ impl EditorScope {
             Spec::Telemetry(telemetry) if reads_environment(telemetry) => {
                 check.issue("spec.tracing", "an editor cannot read the environment of proxies", "use a literal");
             }
+            Spec::ProxySettings(settings) => proxy_settings(settings, &mut check),
             Spec::Objective(objective) => self.objective(objective, &mut check),
             Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
                 let stored = Stored::new(resource.clone(), Revision::FIRST, Revision::FIRST);
@@ -163,6 +176,16 @@ impl EditorScope {
             let message =
                 format!("{host} is neither in this editor's namespaces nor in the hostnames of its EditorGrant");
             check.issue(field, message, suggestion);
+        }
+    }
+
+    /// No CA can validate the name of a Service, and failed orders count against the account that all namespaces share.
+    fn acme(&self, gateway: &Resource, check: &mut Check) {
+        for wanted in acme_hosts(gateway) {
+            if !self.hostnames.iter().any(|own| covers(own, wanted.host)) {
+                let message = format!("{} is not in the hostnames of this editor's EditorGrant", wanted.host);
+                check.issue(&wanted.field, message, ASK_ADMINISTRATOR);
+            }
         }
     }
 
@@ -331,7 +354,12 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
         | Kind::RequestAuthentication
         | Kind::AuthorizationPolicy
         | Kind::Sidecar
+        | Kind::ProxySettings
         | Kind::ConfigMap
+        | Kind::RateLimit
+        | Kind::ApiProduct
+        | Kind::ApiClient
+        | Kind::ApiKey
         | Kind::Telemetry
         | Kind::Objective => None,
         Kind::EndpointSlice | Kind::Endpoints | Kind::WorkloadEntry => {
@@ -341,10 +369,22 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
         Kind::WorkloadGroup | Kind::RegistrationEntry | Kind::HostGrant | Kind::EditorGrant => {
             Some("it grants identities, labels or roles")
         }
+        Kind::AcmeIssuer | Kind::AcmeCertificate => Some("it makes the control plane connect to a CA"),
         Kind::HealthCheck => Some("it makes the proxies of all namespaces open connections and send its bytes"),
         Kind::GatewayClass | Kind::Namespace | Kind::TelemetryBackend => Some("it applies to the whole mesh"),
         Kind::ClusterPeer | Kind::ServiceExport | Kind::ServiceImport | Kind::PeerState => {
             Some("it decides what other clusters may call")
         }
+    }
+}
+
+fn proxy_settings(settings: &ProxySettings, check: &mut Check) {
+    if settings.joins_headers() {
+        check.issue("spec.headers", "an editor cannot join several headers in one value", ASK_ADMINISTRATOR);
+    }
+    let connection = settings.connection.as_ref();
+    if connection.is_some_and(|one| one.proxy_protocol.is_some() || one.num_trusted_proxies.is_some()) {
+        let message = "an editor cannot set proxyProtocol or numTrustedProxies, which let clients spoof their address";
+        check.issue("spec.connection", message, ASK_ADMINISTRATOR);
     }
 }

@@ -11,7 +11,7 @@ fn rejected_fields(kind: &str, spec: &str) -> Vec<String> {
         "BackendTLSPolicy" | "HTTPRoute" | "TCPRoute" | "ListenerSet" => "gateway.networking.k8s.io/v1",
         "AuthorizationPolicy" | "PeerAuthentication" => "security.istio.io/v1",
         "Telemetry" => "telemetry.istio.io/v1",
-        "Objective" | "EditorGrant" | "HealthCheck" | "TelemetryBackend" => "meshstore.io/v1",
+        "Objective" | "ProxySettings" | "EditorGrant" | "HealthCheck" | "TelemetryBackend" => "meshstore.io/v1",
         _ => "networking.istio.io/v1",
     };
     let text = format!("{{apiVersion: {group}, kind: {kind}, metadata: {{name: a}}, spec: {spec}}}");
@@ -61,6 +61,8 @@ fn an_editor_hijacks_nothing_of_another_namespace() {
         ("BackendTLSPolicy", "{validation: {hostname: vault.corp}}", "spec.validation"),
         ("PeerAuthentication", "{mtls: {mode: DISABLE}}", "spec"),
         ("DestinationRule", "{host: web, trafficPolicy: {tls: {mode: DISABLE}}}", "spec.trafficPolicy"),
+        ("ProxySettings", "{connection: {proxyProtocol: true}}", "spec.connection"),
+        ("ProxySettings", "{connection: {numTrustedProxies: 1}}", "spec.connection"),
         ("TelemetryBackend", "{}", "kind"),
         ("HealthCheck", "{host: web, tcp: {}}", "kind"),
         ("Gateway", "{selector: {istio: ingressgateway}}", "kind"),

@@ -1,0 +1,291 @@
+//! The tokens that this process has leased from global buckets.
+//!
+//! - A lease grows with the demand, to a fraction of a second of it, and is renewed before it runs out. Then no request waits.
+//! - A key's first request leases only its own cost. So keys that occur once hold no tokens.
+//! - Tokens are never returned. They expire when their bucket is refilled.
+//! - One call is in flight at a time, for all buckets that need tokens.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use proto::ratelimit::{LeaseTokensRequest, LeaseTokensResponse, TokenLease, TokenRequest};
+use tokio::{
+    sync::{Notify, oneshot},
+    time::{Instant, sleep, timeout},
+};
+use tonic::Status;
+use types::rate::{BucketKey, Charge, Rate};
+
+use crate::{Allowance, Outcome};
+
+/// The buckets of one call.
+pub const LEASES_PER_CALL_MAX: usize = 256;
+/// How long a request waits for tokens, and a call for its response. After failures for this long, requests do not wait.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_millis(25);
+/// A lease that is used up within this time is doubled. One that lasts longer is halved.
+const LEASE_TARGET: Duration = Duration::from_millis(200);
+/// How long an empty bucket is not asked again. Its limit may be raised at any time.
+const DENIAL_TTL: Duration = Duration::from_millis(500);
+
+type LeaseKey = (Arc<str>, BucketKey);
+
+#[derive(Debug)]
+pub(crate) struct Leases {
+    state: Mutex<LeaseTable>,
+    has_queued: Notify,
+    capacity: usize,
+}
+
+#[derive(Debug, Default)]
+struct LeaseTable {
+    leases: HashMap<LeaseKey, Lease>,
+    /// Those that wait for the next call.
+    queue: VecDeque<LeaseKey>,
+    /// Of whole calls.
+    failures: Failures,
+}
+
+/// The first and the last of the calls that have failed in a row.
+#[derive(Debug, Default)]
+struct Failures(Option<(Instant, Instant)>);
+
+impl Failures {
+    fn record(&mut self, has_failed: bool, sent: Instant, now: Instant) {
+        let first = self.0.filter(|(_, last)| sent < *last + 2 * WAIT_MAX).map_or(sent, |(first, _)| first);
+        self.0 = has_failed.then_some((first, now));
+    }
+
+    /// Whether waiting is pointless. A short failure may only mean that a member does not have a new limit yet.
+    fn are_lasting(&self, now: Instant) -> bool {
+        self.0.is_some_and(|(first, last)| now > first + WAIT_MAX && now < last + 2 * WAIT_MAX)
+    }
+}
+
+#[derive(Debug)]
+struct Lease {
+    client: Option<Arc<str>>,
+    rate: Rate,
+    tokens: u64,
+    expires: Instant,
+    /// What the bucket had left, and when that was. `None` before the first response.
+    remaining: Option<(u64, Instant)>,
+    /// The tokens to prefetch.
+    size: u64,
+    /// Whether the bucket has granted the last prefetch.
+    may_prefetch: bool,
+    /// Whether it is in the queue, or in a call.
+    is_requested: bool,
+    failures: Failures,
+    /// Requests, with their costs.
+    waiters: VecDeque<(u64, oneshot::Sender<Outcome>)>,
+}
+
+impl Lease {
+    fn new(charge: &Charge, now: Instant) -> Self {
+        Self {
+            client: charge.client.clone(),
+            rate: charge.rate,
+            tokens: 0,
+            expires: now,
+            remaining: None,
+            size: 0,
+            may_prefetch: false,
+            is_requested: false,
+            failures: Failures::default(),
+            waiters: VecDeque::new(),
+        }
+    }
+
+    fn allowance(&self, now: Instant) -> Allowance {
+        let remaining = self.tokens.saturating_add(self.remaining.map_or(0, |(remaining, _)| remaining));
+        Allowance { limit: self.rate.burst(), remaining, reset: self.expires.saturating_duration_since(now) }
+    }
+
+    /// `None` if only the bucket can tell.
+    fn try_take(&mut self, cost: u64, now: Instant) -> Option<Outcome> {
+        if now >= self.expires {
+            self.tokens = 0;
+            return None;
+        }
+        if let Some(left) = self.tokens.checked_sub(cost) {
+            self.tokens = left;
+            return Some(Outcome::Taken(self.allowance(now)));
+        }
+        let allowance = self.allowance(now);
+        let is_recent = self.remaining.is_some_and(|(_, at)| now < at + DENIAL_TTL);
+        (is_recent && allowance.remaining < cost).then_some(Outcome::Exhausted(allowance))
+    }
+
+    fn request(&mut self, (limit, key): &LeaseKey, now: Instant) -> TokenRequest {
+        self.waiters.retain(|(_, waiter)| !waiter.is_closed());
+        self.size = match self.remaining {
+            None => 0,
+            Some((_, at)) if now < at + LEASE_TARGET => self.size.saturating_mul(2).clamp(1, self.rate.burst()),
+            Some(_) => (self.size / 2).max(1),
+        };
+        let waiting = self.waiters.iter().fold(0, |sum: u64, (cost, _)| sum.saturating_add(*cost));
+        TokenRequest {
+            limit: limit.to_string(),
+            key: key.to_vec().into(),
+            client: self.client.as_deref().unwrap_or_default().to_owned(),
+            needed: waiting.saturating_sub(if now < self.expires { self.tokens } else { 0 }),
+            prefetch: self.size,
+        }
+    }
+
+    /// Adds what a call has got, and serves the waiters in order. `sent`: when the call began, which is before the members' clock was read.
+    fn add(&mut self, needed: u64, granted: &TokenLease, sent: Instant, now: Instant) {
+        let expires = sent.checked_add(Duration::from_micros(granted.ttl_micros)).unwrap_or(sent);
+        // Tokens that expire while the call is in flight may be from before a refill.
+        let kept = if now < self.expires { self.tokens } else { 0 };
+        self.tokens = kept.saturating_add(granted.tokens);
+        self.expires = expires;
+        self.remaining = Some((granted.remaining, now));
+        self.may_prefetch = self.size == 0 || granted.tokens > needed;
+        // Tokens that have expired in flight still serve the waiters. Otherwise a bucket that is refilled faster than a round trip would serve none.
+        while let Some((cost, waiter)) = self.waiters.pop_front() {
+            match self.try_take(cost, sent) {
+                Some(outcome) => {
+                    if matches!(waiter.send(outcome), Err(Outcome::Taken(_))) {
+                        self.tokens += cost;
+                    }
+                }
+                None => return self.waiters.push_front((cost, waiter)),
+            }
+        }
+    }
+}
+
+impl Leases {
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self { state: Mutex::default(), has_queued: Notify::new(), capacity }
+    }
+
+    pub(crate) async fn take(&self, charge: &Charge) -> Outcome {
+        match self.take_or_wait(charge) {
+            Ok(outcome) => outcome,
+            // Boxed, so that the future of every request does not grow by the timer.
+            Err(waiter) => {
+                Box::pin(timeout(WAIT_MAX, waiter)).await.ok().and_then(Result::ok).unwrap_or(Outcome::Unavailable)
+            }
+        }
+    }
+
+    fn take_or_wait(&self, charge: &Charge) -> Result<Outcome, oneshot::Receiver<Outcome>> {
+        let now = Instant::now();
+        let key = (charge.limit.clone(), charge.key);
+        let LeaseTable { leases, queue, failures } = &mut *self.state.lock();
+        if leases.len() >= self.capacity && !leases.contains_key(&key) {
+            evict(leases, queue, self.capacity / 2, now);
+        }
+        let lease = leases.entry(key.clone()).or_insert_with(|| Lease::new(charge, now));
+        if lease.rate != charge.rate {
+            // The limit may have been lowered.
+            lease.rate = charge.rate;
+            lease.expires = now;
+        }
+        let outcome = lease.try_take(charge.cost, now);
+        let runs_low =
+            matches!(outcome, Some(Outcome::Taken(_))) && lease.may_prefetch && lease.tokens <= lease.size / 2;
+        if (outcome.is_none() || runs_low) && !std::mem::replace(&mut lease.is_requested, true) {
+            queue.push_back(key);
+            self.has_queued.notify_one();
+        }
+        let is_failing = failures.are_lasting(now) || lease.failures.are_lasting(now);
+        if outcome.is_none() && !is_failing {
+            let (waiter, outcome) = oneshot::channel();
+            lease.waiters.push_back((charge.cost, waiter));
+            return Err(outcome);
+        }
+        Ok(outcome.unwrap_or(Outcome::Unavailable))
+    }
+
+    pub(crate) fn refund(&self, charge: &Charge) {
+        if let Some(lease) = self.state.lock().leases.get_mut(&(charge.limit.clone(), charge.key)) {
+            lease.tokens = lease.tokens.saturating_add(charge.cost);
+        }
+    }
+
+    /// Forgets the leases that have expired.
+    pub(crate) fn prune(&self) {
+        let now = Instant::now();
+        let leases = &mut self.state.lock().leases;
+        leases.retain(|_, lease| lease.is_requested || now < lease.expires);
+        leases.shrink_to(2 * leases.len());
+    }
+
+    pub(crate) async fn run<Call>(&self, call: impl Fn(LeaseTokensRequest) -> Call)
+    where
+        Call: Future<Output = Result<LeaseTokensResponse, Status>>,
+    {
+        let mut last_error = String::new();
+        loop {
+            let sent = Instant::now();
+            let (keys, buckets): (Vec<_>, Vec<_>) = self.next_requests(sent).into_iter().unzip();
+            if keys.is_empty() {
+                self.has_queued.notified().await;
+                continue;
+            }
+            let requests: Vec<_> = keys.into_iter().zip(buckets.iter().map(|bucket| bucket.needed)).collect();
+            let response = timeout(WAIT_MAX, call(LeaseTokensRequest { buckets })).await;
+            let response =
+                response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the control plane does not respond")));
+            self.apply(requests, response.as_ref().ok().map(|response| &response.leases[..]), sent);
+            let error = match &response {
+                Ok(response) => response.leases.iter().map(|lease| &*lease.error).find(|error| !error.is_empty()),
+                Err(status) => Some(status.message()),
+            };
+            if let Some(error) = error.filter(|error| *error != last_error) {
+                tracing::warn!(error, "cannot lease tokens of a global rate limit, will try again");
+            }
+            // One bucket that fails does not delay the others.
+            if !response.iter().flat_map(|response| &response.leases).any(|lease| lease.error.is_empty()) {
+                sleep(RETRY_DELAY).await;
+            }
+            if let Some(error) = error {
+                error.clone_into(&mut last_error);
+            }
+        }
+    }
+
+    fn next_requests(&self, now: Instant) -> Vec<(LeaseKey, TokenRequest)> {
+        let LeaseTable { leases, queue, .. } = &mut *self.state.lock();
+        let keys = queue.drain(..queue.len().min(LEASES_PER_CALL_MAX));
+        keys.filter_map(|key| Some((key.clone(), leases.get_mut(&key)?.request(&key, now)))).collect()
+    }
+
+    /// `requests`: each bucket with the tokens that were needed. `granted`: `None` if the call has failed.
+    fn apply(&self, requests: Vec<(LeaseKey, u64)>, granted: Option<&[TokenLease]>, sent: Instant) {
+        let now = Instant::now();
+        let LeaseTable { leases, queue, failures } = &mut *self.state.lock();
+        failures.record(granted.is_none(), sent, now);
+        for (index, (key, needed)) in requests.into_iter().enumerate() {
+            let Some(lease) = leases.get_mut(&key) else { continue };
+            let granted = granted.and_then(|all| all.get(index));
+            lease.failures.record(granted.is_some_and(|granted| !granted.error.is_empty()), sent, now);
+            if let Some(granted) = granted.filter(|granted| granted.error.is_empty()) {
+                lease.add(needed, granted, sent, now);
+            }
+            lease.waiters.retain(|(_, waiter)| !waiter.is_closed());
+            lease.is_requested = !lease.waiters.is_empty();
+            if lease.is_requested {
+                queue.push_back(key);
+            }
+        }
+    }
+}
+
+/// Keeps the leases that requests wait for, and up to `kept` of those with tokens. Forgetting a lease only wastes its tokens.
+fn evict(leases: &mut HashMap<LeaseKey, Lease>, queue: &mut VecDeque<LeaseKey>, mut kept: usize, now: Instant) {
+    leases.retain(|_, lease| {
+        let is_kept = lease.tokens > 0 && now < lease.expires && kept > 0;
+        kept -= usize::from(is_kept);
+        is_kept || lease.waiters.iter().any(|(_, waiter)| !waiter.is_closed())
+    });
+    queue.retain(|key| leases.contains_key(key));
+}

@@ -1,0 +1,202 @@
+//! Enforces rate limits and quotas for one proxy, or on a member for its Envoys.
+//!
+//! Owns: the local buckets, the tokens leased from global ones, and the counts of API requests that are not stored yet.
+//! In:   the [`Charge`]s of each request.
+//! Out:  a [`Verdict`]; calls to the members, by a function that the owner passes.
+//!
+//! - A token of a global bucket is used only while it is leased. So all proxies together never exceed a limit.
+//! - A request that one limit denies costs the others nothing.
+//! - Memory is bounded, however many keys clients make up.
+
+mod leases;
+mod usage;
+
+use std::{
+    collections::HashMap,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use parking_lot::Mutex;
+use proto::ratelimit::{LeaseTokensRequest, LeaseTokensResponse};
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+use types::rate::{Buckets, Charge, unix_micros};
+
+use self::leases::Leases;
+pub use self::{
+    leases::LEASES_PER_CALL_MAX,
+    usage::{ROWS_PER_CALL_MAX, UsageCounters},
+};
+
+/// How often the buckets that are full again are forgotten.
+const PRUNE_INTERVAL: Duration = Duration::from_mins(1);
+
+/// What is left of a bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Allowance {
+    /// The size of the bucket.
+    pub limit: u64,
+    /// Tokens. For a global bucket this is an estimate.
+    pub remaining: u64,
+    /// The time until the next refill.
+    pub reset: Duration,
+}
+
+/// What one bucket says to a charge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    Taken(Allowance),
+    Exhausted(Allowance),
+    Unavailable,
+}
+
+/// Why a request is denied, with the ID of the limit.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Denial {
+    /// The bucket has too few tokens.
+    Exceeded(Arc<str>),
+    /// The bucket is global, and the members do not respond.
+    Unavailable(Arc<str>),
+}
+
+impl Denial {
+    /// The HTTP status and the body of the response.
+    pub fn response(&self) -> (u16, &'static str) {
+        match self {
+            Self::Exceeded(limit) if limit.starts_with("quota/") => (429, "quota exceeded"),
+            Self::Exceeded(_) => (429, "rate limit exceeded"),
+            Self::Unavailable(_) => (503, "the rate limit cannot be checked"),
+        }
+    }
+
+    /// The response code details, for the access log.
+    pub fn details(&self) -> String {
+        match self {
+            Self::Exceeded(limit) => format!("request_rate_limited[{limit}]"),
+            Self::Unavailable(limit) => format!("rate_limiter_error[{limit}]"),
+        }
+    }
+}
+
+/// The decision about a request.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Verdict {
+    /// `None` if it is admitted.
+    pub denial: Option<Denial>,
+    /// What a limit in dry run would have decided.
+    pub dry_run: Option<Denial>,
+    /// That of the bucket which denies it, else of the one with the fewest tokens.
+    pub allowance: Option<Allowance>,
+}
+
+impl Verdict {
+    /// The headers of the response. Source: draft-ietf-httpapi-ratelimit-headers-06, and RFC 9110 for `Retry-After`.
+    pub fn headers(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
+        let seconds = |allowance: Allowance| allowance.reset.as_secs() + u64::from(allowance.reset.subsec_nanos() > 0);
+        let of_bucket = self.allowance.map(|allowance| {
+            [
+                ("ratelimit-limit", allowance.limit),
+                ("ratelimit-remaining", allowance.remaining),
+                ("ratelimit-reset", seconds(allowance)),
+            ]
+        });
+        let retry_after = self.denial.as_ref().map(|_| ("retry-after", self.allowance.map_or(1, seconds).max(1)));
+        of_bucket.into_iter().flatten().chain(retry_after)
+    }
+}
+
+/// The buckets and leases of all limits.
+#[derive(Debug)]
+pub struct Limiter {
+    /// By the ID of the limit.
+    local: Mutex<HashMap<Arc<str>, Buckets>>,
+    leases: Leases,
+    buckets_max: usize,
+}
+
+impl Limiter {
+    /// `buckets_max` bounds the buckets of each local limit, and all leases together.
+    pub fn new(buckets_max: usize) -> Self {
+        Self { local: Mutex::default(), leases: Leases::new(buckets_max), buckets_max }
+    }
+
+    /// Takes the tokens of all charges, or of none. It waits for the members only if a global bucket has no lease left.
+    pub async fn charge(&self, charges: &[Charge]) -> Verdict {
+        let mut verdict = Verdict::default();
+        let mut taken = Vec::new();
+        let began = Instant::now();
+        for charge in charges {
+            let enforcement = charge.enforcement;
+            let outcome = if enforcement.is_global { self.leases.take(charge).await } else { self.take_local(charge) };
+            let (denial, allowance) = match outcome {
+                Outcome::Taken(allowance) => {
+                    taken.push((charge, began + allowance.reset));
+                    let is_fewest = verdict.allowance.is_none_or(|other| allowance.remaining < other.remaining);
+                    if is_fewest && !enforcement.is_dry_run {
+                        verdict.allowance = Some(allowance);
+                    }
+                    continue;
+                }
+                Outcome::Unavailable if enforcement.fails_open => continue,
+                Outcome::Unavailable => (Denial::Unavailable(charge.limit.clone()), None),
+                Outcome::Exhausted(allowance) => (Denial::Exceeded(charge.limit.clone()), Some(allowance)),
+            };
+            if !enforcement.is_dry_run {
+                // A token from before a refill must not be added to the new ones.
+                for (charge, _) in taken.into_iter().filter(|(_, refill)| Instant::now() < *refill) {
+                    self.refund(charge);
+                }
+                return Verdict { denial: Some(denial), allowance, ..verdict };
+            }
+            verdict.dry_run = Some(denial);
+        }
+        verdict
+    }
+
+    /// Leases tokens by `call` as requests need them. Never returns.
+    pub async fn run<Call>(&self, call: impl Fn(LeaseTokensRequest) -> Call)
+    where
+        Call: Future<Output = Result<LeaseTokensResponse, Status>>,
+    {
+        let prune = async {
+            loop {
+                sleep(PRUNE_INTERVAL).await;
+                let now = unix_micros(SystemTime::now());
+                self.local.lock().retain(|_, buckets| buckets.prune(now));
+                self.leases.prune();
+            }
+        };
+        tokio::join!(self.leases.run(call), prune);
+    }
+
+    fn take_local(&self, charge: &Charge) -> Outcome {
+        let Charge { key, rate, cost, .. } = *charge;
+        let mut local = self.local.lock();
+        // Read under the lock, so that no bucket sees time go back.
+        let now = unix_micros(SystemTime::now());
+        let buckets = local.entry(charge.limit.clone()).or_default();
+        let bucket = buckets.get(&key).unwrap_or_default().at(rate, now);
+        let is_enough = bucket.available(rate) >= cost;
+        let bucket = bucket.without(if is_enough { cost } else { 0 }, rate);
+        buckets.insert(key, bucket, self.buckets_max, now);
+        let reset = Duration::from_micros(bucket.refill_at.saturating_sub(now));
+        let allowance = Allowance { limit: rate.burst(), remaining: bucket.available(rate), reset };
+        if is_enough { Outcome::Taken(allowance) } else { Outcome::Exhausted(allowance) }
+    }
+
+    fn refund(&self, charge: &Charge) {
+        if charge.enforcement.is_global {
+            return self.leases.refund(charge);
+        }
+        if let Some(buckets) = self.local.lock().get_mut(&charge.limit)
+            && let Some(mut bucket) = buckets.get(&charge.key)
+        {
+            bucket.used = bucket.used.saturating_sub(charge.cost);
+            buckets.insert(charge.key, bucket, self.buckets_max, 0);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

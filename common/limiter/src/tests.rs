@@ -1,0 +1,123 @@
+use std::{
+    future::ready,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+};
+
+use proto::ratelimit::{ReportUsageRequest, TokenLease};
+use types::rate::{ApiCall, Enforcement, Period, Rate};
+
+use super::*;
+
+fn charge(limit: &str, requests: u64, is_global: bool) -> Charge {
+    Charge {
+        limit: limit.into(),
+        key: [0; 16],
+        client: None,
+        rate: Rate::new(requests, Period::Hour, 0).expect("not zero"),
+        cost: 1,
+        enforcement: Enforcement { is_global, is_dry_run: false, fails_open: false },
+    }
+}
+
+/// Runs `test` beside the limiter's task.
+async fn with_members(
+    limiter: &Limiter,
+    members: impl Fn(LeaseTokensRequest) -> Result<LeaseTokensResponse, Status>,
+    test: impl Future<Output = ()>,
+) {
+    tokio::select! {
+        () = limiter.run(|request| ready(members(request))) => unreachable!("it never returns"),
+        () = test => {}
+    }
+}
+
+fn grant_all(request: &LeaseTokensRequest) -> LeaseTokensResponse {
+    let lease = |tokens| TokenLease { tokens, remaining: 1 << 30, ttl_micros: 1 << 40, error: String::new() };
+    LeaseTokensResponse { leases: request.buckets.iter().map(|one| lease(one.needed + one.prefetch)).collect() }
+}
+
+#[tokio::test]
+async fn a_denied_request_costs_the_other_limits_nothing() {
+    let limiter = Limiter::new(10);
+    let both = [charge("wide", 3, false), charge("narrow", 1, false)];
+    assert_eq!(limiter.charge(&both).await.allowance.map(|one| one.remaining), Some(0));
+    for _ in 0..5 {
+        let verdict = limiter.charge(&both).await;
+        assert_eq!(verdict.denial, Some(Denial::Exceeded("narrow".into())));
+        assert!(verdict.headers().any(|(name, seconds)| name == "retry-after" && seconds > 3_000));
+    }
+    assert_eq!(limiter.charge(&both[..1]).await.allowance.map(|one| one.remaining), Some(1));
+}
+
+#[tokio::test]
+async fn a_dry_run_only_reports() {
+    let limiter = Limiter::new(10);
+    let mut dry = charge("dry", 1, false);
+    dry.enforcement.is_dry_run = true;
+    let dry = [dry];
+    assert_eq!(limiter.charge(&dry).await, Verdict::default());
+    let expected = Verdict { dry_run: Some(Denial::Exceeded("dry".into())), ..Verdict::default() };
+    assert_eq!(limiter.charge(&dry).await, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn steady_traffic_hardly_waits_and_leases_a_fraction_of_a_second() {
+    let limiter = Limiter::new(10);
+    let (waited, leased) = (AtomicU64::new(0), AtomicU64::new(0));
+    let members = |request: LeaseTokensRequest| {
+        waited.fetch_add(request.buckets[0].needed, Relaxed);
+        leased.fetch_add(request.buckets[0].needed + request.buckets[0].prefetch, Relaxed);
+        Ok(grant_all(&request))
+    };
+    let traffic = async {
+        for _ in 0..10_000 {
+            assert_eq!(limiter.charge(&[charge("global", 1 << 30, true)]).await.denial, None);
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    with_members(&limiter, members, traffic).await;
+    assert!(waited.load(Relaxed) <= 2, "{waited:?}");
+    assert!(leased.load(Relaxed) < 11_000, "{leased:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_members_a_limit_fails_closed_or_open_and_recovers() {
+    let limiter = Limiter::new(10);
+    let is_up = AtomicBool::new(false);
+    let members =
+        |request| if is_up.load(Relaxed) { Ok(grant_all(&request)) } else { Err(Status::unavailable("down")) };
+    let closed = [charge("global", 5, true)];
+    let mut open = closed.clone();
+    open[0].enforcement.fails_open = true;
+    let outage = async {
+        assert_eq!(limiter.charge(&closed).await.denial, Some(Denial::Unavailable("global".into())));
+        sleep(Duration::from_millis(100)).await;
+        let start = Instant::now();
+        assert_eq!(limiter.charge(&open).await.denial, None);
+        assert!(start.elapsed().is_zero(), "a known outage delays no request");
+        is_up.store(true, Relaxed);
+        sleep(Duration::from_millis(100)).await;
+        assert_eq!(limiter.charge(&closed).await.denial, None);
+    };
+    with_members(&limiter, members, outage).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn usage_is_reported_as_totals_until_it_is_stored() {
+    let counters = UsageCounters::default();
+    let call =
+        ApiCall { namespace: "shop".into(), client: "acme".into(), product: "free".into(), operation: "list".into() };
+    let reports = Mutex::new(Vec::new());
+    let members = |report: ReportUsageRequest| {
+        let mut reports = reports.lock();
+        reports.push(report.usage[0].requests);
+        if reports.len() == 2 {
+            counters.count(call.clone(), 200);
+        }
+        ready(if reports.len() == 1 { Err(Status::unavailable("down")) } else { Ok(()) })
+    };
+    counters.count(call.clone(), 200);
+    counters.count(call.clone(), 200);
+    counters.flush(members, Duration::from_mins(1)).await;
+    assert_eq!(*reports.lock(), [2, 2, 3]);
+}

@@ -1,0 +1,84 @@
+//! The clients of API products and their credentials. They come as SDS secrets, so that a new key changes no listener.
+
+use std::{collections::HashMap, sync::Arc};
+
+use prost::Message;
+use proto::ratelimit as wire;
+use sha2::{Digest, Sha256};
+use types::rate::{BucketKey, Rate};
+
+use crate::{
+    rate_limits::{bucket_key, rate},
+    wire::XdsError,
+};
+
+/// What a client presents, as it is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Credential {
+    /// SHA-256.
+    pub digest: [u8; 32],
+    /// No API key stands for a JWT, whatever its bytes.
+    pub(super) is_jwt: bool,
+}
+
+impl Credential {
+    /// An API key. Keys are random, so a fast hash protects them.
+    pub fn of_key(key: &[u8]) -> Self {
+        Self { digest: Sha256::digest(key).into(), is_jwt: false }
+    }
+
+    /// The issuer of a JWT, and the value of the claim that names its client.
+    pub fn of_jwt(issuer: &str, value: &str) -> Self {
+        Self { digest: Sha256::digest(bucket_key([issuer, value])).into(), is_jwt: true }
+    }
+}
+
+/// A part of the clients and credentials of one namespace.
+#[derive(Debug)]
+pub struct ApiClientShard {
+    /// By the key of their buckets.
+    pub(super) clients: HashMap<BucketKey, Client>,
+    pub(super) credentials: HashMap<Credential, CredentialOwner>,
+}
+
+#[derive(Debug)]
+pub(super) struct Client {
+    pub(super) name: Arc<str>,
+    pub(super) key: BucketKey,
+    pub(super) products: Vec<String>,
+    pub(super) is_suspended: bool,
+    pub(super) limit: Option<Rate>,
+    pub(super) quota: Option<Rate>,
+}
+
+#[derive(Debug)]
+pub(super) struct CredentialOwner {
+    pub(super) client: BucketKey,
+    /// Seconds of Unix time.
+    pub(super) expires: Option<u64>,
+}
+
+impl ApiClientShard {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, XdsError> {
+        let shard = wire::ApiClientShard::decode(bytes).map_err(|error| XdsError::invalid("secret", error))?;
+        let client = |wire: wire::Client| {
+            let key = bucket_key([&wire.name]);
+            let limit = wire.limit.as_ref().map(rate).transpose()?;
+            let quota = wire.quota.as_ref().map(rate).transpose()?;
+            let name = wire.name.into();
+            Ok((key, Client { name, key, products: wire.products, is_suspended: wire.suspended, limit, quota }))
+        };
+        let credential = |wire: wire::Credential| {
+            let digest = wire.digest[..].try_into().map_err(|error| XdsError::invalid("digest", error))?;
+            let expires = Some(wire.expires).filter(|expires| *expires > 0);
+            Ok((
+                Credential { digest, is_jwt: wire.is_jwt },
+                CredentialOwner { client: bucket_key([wire.client]), expires },
+            ))
+        };
+        Ok(Self {
+            clients: shard.clients.into_iter().map(client).collect::<Result<_, XdsError>>()?,
+            credentials: shard.credentials.into_iter().map(credential).collect::<Result<_, XdsError>>()?,
+        })
+    }
+}

@@ -1,0 +1,396 @@
+//! API products at a gateway: which client a request belongs to, and whether one of its products has the operation.
+//!
+//! - A host that no product names is untouched, but for two headers that only the gateway sets. On the others, a request needs an anonymous operation, or a client with a product for it.
+//! - The API key leaves the request before anything is logged. Only its digest stays, in the extensions.
+//! - An unknown key costs one hash and some lookups, and no call to the control plane.
+//!
+//! The members run the same code for an Envoy.
+
+mod clients;
+mod path;
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::SystemTime,
+};
+
+use http::{
+    HeaderName, HeaderValue, Method, StatusCode,
+    header::{COOKIE, HOST, WWW_AUTHENTICATE},
+    request::Parts,
+};
+use percent_encoding::percent_decode_str;
+use proto::ratelimit::{self as wire, ApiProductsFilter};
+use serde_json::Value;
+use types::{
+    names::{API_HEADERS, API_SHARDS, api_shard},
+    rate::{ApiCall, Charge, Enforcement, Rate},
+};
+
+use self::clients::Client;
+pub use self::{
+    clients::{ApiClientShard, Credential},
+    path::{PathTemplate, TemplateError},
+};
+use crate::{
+    DryRun, LocalReply, SecretContent,
+    matcher::Claims,
+    query,
+    rate_limits::{bare_host, rate},
+    wire::{Within, XdsError},
+};
+
+/// The headers that name the client and its product to the application.
+const CLIENT_HEADER: HeaderName = HeaderName::from_static(API_HEADERS[0]);
+const PRODUCT_HEADER: HeaderName = HeaderName::from_static(API_HEADERS[1]);
+
+/// SDS secrets by name.
+pub type Secrets = HashMap<Arc<str>, SecretContent>;
+
+/// All products. Clones share them.
+#[derive(Clone, Debug)]
+pub struct ApiProducts(Arc<ProductIndex>);
+
+#[derive(Debug)]
+struct ProductIndex {
+    /// A wildcard is without its `*`.
+    by_host: HashMap<String, Vec<Arc<Product>>>,
+    secret_names: Vec<Arc<str>>,
+}
+
+#[derive(Debug)]
+struct Product {
+    namespace: Arc<str>,
+    name: Arc<str>,
+    /// The most specific first.
+    operations: Vec<Operation>,
+    header: Option<HeaderName>,
+    query: String,
+    cookie: String,
+    jwt_claim: String,
+    /// The rate limit and the quota, each with its ID.
+    limits: [(Arc<str>, Option<Rate>); 2],
+    enforcement: Enforcement,
+    /// The names of its namespace's secrets, by shard.
+    shards: Vec<Arc<str>>,
+}
+
+#[derive(Debug)]
+struct Operation {
+    name: Arc<str>,
+    methods: Vec<Method>,
+    path: PathTemplate,
+    /// Of two operations that match, the greater wins: by path, then by methods. On a tie, a credential is required.
+    precedence: (Vec<usize>, bool, bool),
+    is_anonymous: bool,
+    cost: u64,
+}
+
+/// Why a request is denied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Denial {
+    NoCredential,
+    UnknownCredential,
+    Suspended,
+    NoProduct,
+}
+
+impl Denial {
+    fn reply(self) -> LocalReply {
+        let (status, body, details) = match self {
+            Self::NoCredential => (StatusCode::UNAUTHORIZED, "an API key is required", "api_key_missing"),
+            Self::UnknownCredential => {
+                (StatusCode::UNAUTHORIZED, "the API key is unknown, expired or revoked", "api_key_invalid")
+            }
+            Self::Suspended => (StatusCode::FORBIDDEN, "the API client is suspended", "api_client_suspended"),
+            Self::NoProduct => {
+                (StatusCode::FORBIDDEN, "no product of the API client has this operation", "api_no_product")
+            }
+        };
+        let mut reply = LocalReply { details: Some(details.into()), ..LocalReply::new(status, body) };
+        if status == StatusCode::UNAUTHORIZED {
+            reply.headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("ApiKey"));
+        }
+        reply
+    }
+}
+
+impl ApiProducts {
+    /// Parses the filter's configuration.
+    pub fn compile(wire: &ApiProductsFilter) -> Result<Self, XdsError> {
+        let mut by_host = HashMap::<_, Vec<_>>::new();
+        let mut secret_names = BTreeSet::new();
+        for wire in &wire.products {
+            let product = Arc::new(Product::compile(wire).within(|| format!("API product {:?}", wire.name))?);
+            secret_names.extend(product.shards.iter().cloned());
+            for host in &wire.hosts {
+                by_host.entry(host.trim_start_matches('*').to_owned()).or_default().push(product.clone());
+            }
+        }
+        Ok(Self(Arc::new(ProductIndex { by_host, secret_names: secret_names.into_iter().collect() })))
+    }
+
+    /// The secrets with the clients.
+    pub(crate) fn secret_names(&self) -> &[Arc<str>] {
+        &self.0.secret_names
+    }
+
+    /// The products that name the host of a request, also by a wildcard.
+    fn of_host(&self, head: &Parts) -> Vec<&Product> {
+        let header = || head.headers.get(HOST)?.to_str().ok();
+        let authority = head.uri.authority().map(http::uri::Authority::as_str).or_else(header).unwrap_or_default();
+        let host = bare_host(authority).to_ascii_lowercase();
+        let suffixes = host.match_indices('.').map(|(at, _)| &host[at..]);
+        let names = Some(&*host).filter(|host| !host.is_empty()).into_iter().chain(suffixes).chain([""]);
+        names.filter_map(|name| self.0.by_host.get(name)).flatten().map(Arc::as_ref).collect()
+    }
+
+    /// Replaces the API key of a request by its [`Credential`], and removes the headers that only the gateway may set. In a dry run,
+    /// the key stays for the application.
+    pub fn take_key(&self, head: &mut Parts) {
+        // On all hosts, since the route of another one may lead to the same application.
+        head.headers.remove(CLIENT_HEADER);
+        head.headers.remove(PRODUCT_HEADER);
+        let products = self.of_host(head);
+        if let Some(credential) = products.iter().find_map(|product| product.key_of(head)) {
+            head.extensions.insert(credential);
+        }
+        if !is_dry_run(&products) {
+            for product in products {
+                product.remove_key(head);
+            }
+        }
+    }
+
+    /// Decides about a normalized request, after [`Self::take_key`] and the JWT filter. Returns what it costs. If its client is known,
+    /// it gets an [`ApiCall`] as an extension.
+    ///
+    /// # Errors
+    /// The response to a denied request.
+    pub fn authorize(&self, head: &mut Parts, secrets: &Secrets) -> Result<Vec<Charge>, Box<LocalReply>> {
+        let products = self.of_host(head);
+        if products.is_empty() {
+            return Ok(Vec::new());
+        }
+        match decide(&products, head, secrets) {
+            Ok(charges) => Ok(charges),
+            Err(denial) if is_dry_run(&products) => {
+                head.extensions.insert(DryRun(denial.reply().details.unwrap_or_default().to_string()));
+                Ok(Vec::new())
+            }
+            Err(denial) => Err(Box::new(denial.reply())),
+        }
+    }
+
+    /// Gives a request the claims that an Envoy has verified.
+    pub fn set_claims(head: &mut Parts, claims: Value) {
+        head.extensions.insert(Claims(Arc::new(claims)));
+    }
+}
+
+fn is_dry_run(products: &[&Product]) -> bool {
+    products.iter().all(|product| product.enforcement.is_dry_run)
+}
+
+/// Whether the most specific operation is anonymous, in each namespace that protects the host. So no namespace opens another's API, and no dry run does.
+fn is_anonymous(products: &[&Product], matched: &[Option<&Operation>]) -> bool {
+    let is_dry_run = is_dry_run(products);
+    let deciding = || products.iter().zip(matched).filter(|(product, _)| is_dry_run || !product.enforcement.is_dry_run);
+    matched.iter().flatten().any(|operation| operation.is_anonymous)
+        && deciding().all(|(own, _)| {
+            let of_namespace =
+                deciding().filter(|(other, _)| other.namespace == own.namespace).filter_map(|(_, one)| *one);
+            of_namespace.max_by_key(|operation| &operation.precedence).is_some_and(|best| best.is_anonymous)
+        })
+}
+
+fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<Vec<Charge>, Denial> {
+    let path = head.uri.path();
+    let operations =
+        |path: &str| -> Vec<_> { products.iter().map(|product| product.operation(&head.method, path)).collect() };
+    let mut matched = operations(path);
+    match path::decoded(path) {
+        Some(decoded) if decoded == path => {}
+        // An escape must not hide another operation. It may be a part of a parameter.
+        Some(decoded)
+            if operations(&decoded).iter().zip(&matched).all(|(decoded, raw)| {
+                decoded.map_or(raw.is_none_or(|raw| !raw.is_anonymous), |decoded| {
+                    raw.is_some_and(|raw| std::ptr::eq(raw, decoded))
+                })
+            }) => {}
+        _ => matched.fill(None),
+    }
+    if is_anonymous(products, &matched) {
+        return Ok(Vec::new());
+    }
+    let mut denial = Denial::NoCredential;
+    let mut known = None;
+    let mut subscribed = Vec::new();
+    for (product, operation) in products.iter().zip(matched) {
+        let mut credentials = head.extensions.get().copied().into_iter().chain(product.jwt_of(head)).peekable();
+        if credentials.peek().is_some() {
+            denial = Denial::UnknownCredential;
+        }
+        let Some(client) = credentials.find_map(|credential| product.client(&credential, secrets)) else { continue };
+        known = Some((product, client));
+        let is_subscribed = client.products.iter().position(|name| **name == *product.name);
+        subscribed
+            .extend(is_subscribed.zip(operation.filter(|one| !one.is_anonymous)).map(|found| (found, product, client)));
+    }
+    // The client's own order decides among its products.
+    let Some(((_, operation), product, client)) = subscribed.into_iter().min_by_key(|((position, _), ..)| *position)
+    else {
+        let Some((product, client)) = known else { return Err(denial) };
+        let (namespace, client_name) = (product.namespace.clone(), client.name.clone());
+        head.extensions.insert(ApiCall { namespace, client: client_name, product: "".into(), operation: "".into() });
+        return Err(if client.is_suspended { Denial::Suspended } else { Denial::NoProduct });
+    };
+    head.extensions.insert(ApiCall {
+        namespace: product.namespace.clone(),
+        client: client.name.clone(),
+        product: product.name.clone(),
+        operation: operation.name.clone(),
+    });
+    if client.is_suspended {
+        return Err(Denial::Suspended);
+    }
+    for (header, name) in [(CLIENT_HEADER, &client.name), (PRODUCT_HEADER, &product.name)] {
+        head.headers.extend(HeaderValue::from_str(name).ok().map(|value| (header, value)));
+    }
+    Ok(product.charges(client, operation.cost))
+}
+
+impl Product {
+    fn compile(wire: &wire::Product) -> Result<Self, XdsError> {
+        let wire::Product { namespace, name, .. } = wire;
+        let mut operations = wire.operations.iter().map(Operation::compile).collect::<Result<Vec<_>, _>>()?;
+        operations.sort_by(|one, other| other.precedence.cmp(&one.precedence));
+        let header = Some(&wire.header).filter(|name| !name.is_empty()).map(|name| name.parse());
+        let limit = |kind: &str, limit: &Option<wire::Rate>| {
+            Ok::<_, XdsError>((format!("{kind}/{namespace}/{name}").into(), limit.as_ref().map(rate).transpose()?))
+        };
+        Ok(Self {
+            namespace: namespace.as_str().into(),
+            name: name.as_str().into(),
+            operations,
+            header: header.transpose().map_err(|error| XdsError::invalid("header", error))?,
+            query: wire.query.clone(),
+            cookie: wire.cookie.clone(),
+            jwt_claim: wire.jwt_claim.clone(),
+            limits: [limit("limit", &wire.limit)?, limit("quota", &wire.quota)?],
+            enforcement: Enforcement { is_global: true, is_dry_run: wire.dry_run, fails_open: wire.fail_open },
+            shards: (0..API_SHARDS).map(|shard| api_shard(namespace, shard).into()).collect(),
+        })
+    }
+
+    /// The header of the key, unless the request has a JWT there for the JWT filter.
+    fn key_header(&self, head: &Parts) -> Option<&HeaderName> {
+        let is_jwt = |value: &HeaderValue| value.as_bytes().split(|byte| *byte == b'.').count() == 3;
+        self.header.as_ref().filter(|name| self.jwt_claim.is_empty() || !head.headers.get(*name).is_some_and(is_jwt))
+    }
+
+    fn key_of(&self, head: &Parts) -> Option<Credential> {
+        let in_header = self.key_header(head).and_then(|name| head.headers.get(name)).map(|value| {
+            let value = value.as_bytes();
+            let bearer =
+                value.split_at_checked("Bearer ".len()).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"Bearer "));
+            Credential::of_key(bearer.map_or(value, |(_, key)| key))
+        });
+        let in_query = || {
+            let value = query::parameter(head.uri.query().filter(|_| !self.query.is_empty())?, &self.query)?;
+            Some(Credential::of_key(&percent_decode_str(value).collect::<Vec<_>>()))
+        };
+        let in_cookie = || cookies(head).find_map(|cookie| self.key_in(cookie)).map(Credential::of_key);
+        in_header.or_else(in_query).or_else(in_cookie)
+    }
+
+    /// The value of `NAME=VALUE`, if that is the product's cookie.
+    fn key_in<'a>(&self, cookie: &'a [u8]) -> Option<&'a [u8]> {
+        cookie.strip_prefix(self.cookie.as_bytes()).filter(|_| !self.cookie.is_empty())?.strip_prefix(b"=")
+    }
+
+    fn remove_key(&self, head: &mut Parts) {
+        if let Some(name) = self.key_header(head) {
+            head.headers.remove(name);
+        }
+        if !self.query.is_empty()
+            && head.uri.query().is_some_and(|query| query::parameter(query, &self.query).is_some())
+            && let Some(uri) = query::with_parameters(&head.uri, &[&self.query], &[])
+        {
+            head.uri = uri;
+        }
+        if cookies(head).any(|cookie| self.key_in(cookie).is_some()) {
+            let others =
+                cookies(head).filter(|cookie| self.key_in(cookie).is_none()).collect::<Vec<_>>().join(&b"; "[..]);
+            head.headers.remove(COOKIE);
+            let others = HeaderValue::from_bytes(&others).ok().filter(|others| !others.is_empty());
+            head.headers.extend(others.map(|others| (COOKIE, others)));
+        }
+    }
+
+    fn jwt_of(&self, head: &Parts) -> Option<Credential> {
+        let Claims(claims) = head.extensions.get().filter(|_| !self.jwt_claim.is_empty())?;
+        Some(Credential::of_jwt(claims.get("iss")?.as_str()?, claims.get(&self.jwt_claim)?.as_str()?))
+    }
+
+    /// The most specific operation that matches.
+    fn operation(&self, method: &Method, path: &str) -> Option<&Operation> {
+        // Servers handle HEAD as GET.
+        let is_method = |listed: &Method| listed == method || (listed == Method::GET && method == Method::HEAD);
+        self.operations.iter().find(|operation| {
+            (operation.methods.is_empty() || operation.methods.iter().any(is_method))
+                && operation.path.matches(path, operation.is_anonymous)
+        })
+    }
+
+    /// The client of the product's namespace that has this credential now.
+    fn client<'a>(&self, credential: &Credential, secrets: &'a Secrets) -> Option<&'a Client> {
+        let shard = |first_byte: u8| match secrets.get(self.shards.get(usize::from(first_byte % API_SHARDS))?)? {
+            SecretContent::ApiClients(shard) => Some(shard),
+            _ => None,
+        };
+        let owner = shard(credential.digest[0])?.credentials.get(credential)?;
+        let now = || SystemTime::UNIX_EPOCH.elapsed().map_or(u64::MAX, |time| time.as_secs());
+        shard(owner.client[0])?
+            .clients
+            .get(&owner.client)
+            .filter(|_| owner.expires.is_none_or(|expires| now() < expires))
+    }
+
+    fn charges(&self, client: &Client, cost: u64) -> Vec<Charge> {
+        let limits = self.limits.iter().zip([client.limit, client.quota]).filter(|_| cost > 0);
+        let charge = |((id, rate), own): (&(Arc<str>, Option<Rate>), Option<Rate>)| {
+            Some(Charge {
+                rate: own.or(*rate)?,
+                limit: id.clone(),
+                key: client.key,
+                client: Some(client.name.clone()),
+                cost,
+                enforcement: self.enforcement,
+            })
+        };
+        limits.filter_map(charge).collect()
+    }
+}
+
+impl Operation {
+    fn compile(wire: &wire::Operation) -> Result<Self, XdsError> {
+        let path = PathTemplate::parse(&wire.path).map_err(|error| XdsError::invalid("path", error))?;
+        let methods = wire.methods.iter().map(|method| method.parse()).collect::<Result<_, _>>();
+        Ok(Self {
+            name: wire.name.as_str().into(),
+            methods: methods.map_err(|error| XdsError::invalid("methods", error))?,
+            precedence: (path.specificity(), !wire.methods.is_empty(), !wire.anonymous),
+            path,
+            is_anonymous: wire.anonymous,
+            cost: wire.cost,
+        })
+    }
+}
+
+/// Each `NAME=VALUE` of all `cookie` headers.
+fn cookies(head: &Parts) -> impl Iterator<Item = &[u8]> {
+    let headers = head.headers.get_all(COOKIE).into_iter();
+    headers.flat_map(|value| value.as_bytes().split(|byte| *byte == b';')).map(<[u8]>::trim_ascii)
+}

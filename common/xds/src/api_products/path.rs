@@ -1,0 +1,149 @@
+//! The path templates of API operations, such as `/v1/orders/{id}` and `/docs/**`.
+//!
+//! Applications differ in how they read a path, and none may reach an operation by a path that matches another. So an operation
+//! that needs a credential matches leniently, ignoring what many applications ignore: case, empty segments, and parameters after `;`. An anonymous
+//! one matches only exactly.
+
+use std::borrow::Cow;
+
+use percent_encoding::percent_decode_str;
+
+/// A parsed template.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PathTemplate {
+    segments: Vec<Segment>,
+    /// Whether it ends with `**`.
+    has_rest: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Segment {
+    Literal(String),
+    /// The text before and after a parameter.
+    Parameter(String, String),
+}
+
+/// Why a template is rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct TemplateError(&'static str);
+
+impl PathTemplate {
+    /// `{NAME}` and `*` match one segment, or with text around `{NAME}` a part of one. A final `**` matches any number.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn parse(text: &str) -> Result<Self, TemplateError> {
+        if !text.starts_with('/') || !text.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#;%\\".contains(&byte)) {
+            return Err(TemplateError("a path begins with /, and has only printable ASCII other than ? # ; % and \\"));
+        }
+        let without_rest = text.strip_suffix("/**").or_else(|| text.strip_suffix("/{**}"));
+        let segments = without_rest.unwrap_or(text).split('/').filter(|segment| !segment.is_empty());
+        Ok(Self { segments: segments.map(Segment::parse).collect::<Result<_, _>>()?, has_rest: without_rest.is_some() })
+    }
+
+    pub(super) fn matches(&self, path: &str, is_exact: bool) -> bool {
+        if is_exact && (path.contains(';') || path.contains("//")) {
+            return false;
+        }
+        let mut segments = segments(path);
+        self.segments.iter().all(|expected| segments.next().is_some_and(|segment| expected.matches(segment, is_exact)))
+            && (self.has_rest || segments.next().is_none())
+    }
+
+    /// Of two templates that match, the one with the greater value is more specific.
+    pub(super) fn specificity(&self) -> Vec<usize> {
+        let of_segment = |segment: &Segment| match segment {
+            Segment::Literal(_) => usize::MAX,
+            Segment::Parameter(before, after) => 2 + before.len() + after.len(),
+        };
+        self.segments.iter().map(of_segment).chain([usize::from(!self.has_rest)]).collect()
+    }
+}
+
+impl Segment {
+    fn parse(text: &str) -> Result<Self, TemplateError> {
+        let is_plain = |text: &str| !text.contains(['{', '}', '*']);
+        let parameter = text.split_once('{').and_then(|(before, rest)| Some((before, rest.split_once('}')?)));
+        match parameter {
+            _ if text == "*" || text == "{*}" => Ok(Self::Parameter(String::new(), String::new())),
+            None if is_plain(text) => Ok(Self::Literal(text.to_owned())),
+            Some((before, (name, after))) if !name.is_empty() && [before, name, after].into_iter().all(is_plain) => {
+                Ok(Self::Parameter(before.to_owned(), after.to_owned()))
+            }
+            _ => Err(TemplateError("a segment has at most one {NAME}, or is *; only the last one may be **")),
+        }
+    }
+
+    fn matches(&self, segment: &str, is_exact: bool) -> bool {
+        let bytes = segment.as_bytes();
+        let equal = |part: &[u8], text: &str| {
+            if is_exact { part == text.as_bytes() } else { part.eq_ignore_ascii_case(text.as_bytes()) }
+        };
+        match self {
+            Self::Literal(text) => equal(bytes, text),
+            Self::Parameter(before, after) => {
+                bytes.len() > before.len() + after.len()
+                    && equal(&bytes[..before.len()], before)
+                    && equal(&bytes[bytes.len() - after.len()..], after)
+            }
+        }
+    }
+}
+
+fn segments(path: &str) -> impl Iterator<Item = &str> {
+    path.split('/').filter_map(|segment| segment.split(';').next()).filter(|segment| !segment.is_empty())
+}
+
+/// The path as an application reads it that decodes it, even twice. `None` if that has a dot segment, which could lead anywhere.
+pub(super) fn decoded(path: &str) -> Option<Cow<'_, str>> {
+    let decode = |path: &str| percent_decode_str(path).decode_utf8_lossy().replace('\\', "/");
+    let decoded: Cow<'_, str> = if path.contains(['%', '\\']) { decode(&decode(path)).into() } else { path.into() };
+    let has_dot_segment = segments(&decoded).any(|segment| segment == ".." || segment == ".");
+    (!has_dot_segment).then_some(decoded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn template(text: &str) -> PathTemplate {
+        PathTemplate::parse(text).expect("valid")
+    }
+
+    #[test]
+    fn templates_match_by_segments() {
+        for (text, path, expected) in [
+            ("/**", "/", true),
+            ("/v1/**", "/v1", true),
+            ("/v1/**", "/v10", false),
+            ("/v1/{id}", "/v1/", false),
+            ("/v1/{id}", "/v1/7/items", false),
+            ("/v1/{id}.json", "/v1/7.json", true),
+            ("/v1/{id}.json", "/v1/.json", false),
+            ("/v1/orders", "//V1;a=b/orders/", true),
+        ] {
+            assert_eq!(template(text).matches(path, false), expected, "{text} {path}");
+        }
+        let exact = ["/docs/a", "/docs/", "/DOCS/a", "/;x/docs/a", "//docs/a"]
+            .map(|path| template("/docs/**").matches(path, true));
+        assert_eq!(exact, [true, true, false, false, false]);
+        for text in ["", "v1", "/a/**/b", "/a*", "/{a}{b}", "/{}", "/a?b", "/a b"] {
+            assert!(PathTemplate::parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn literals_are_the_most_specific() {
+        let ascending = ["/**", "/{a}/b", "/a/**", "/a/{b}", "/a/{b}.json", "/a/b/**", "/a/b"];
+        assert!(ascending.map(|text| template(text).specificity()).is_sorted_by(|less, more| less < more));
+    }
+
+    #[test]
+    fn an_escaped_dot_segment_is_found() {
+        for path in ["/docs/..%2Fv1", "/docs/%2e%2e;/v1", "/docs/..\\v1", "/docs/%252e%252e/v1"] {
+            assert_eq!(decoded(path), None, "{path}");
+        }
+        assert_eq!(decoded("/a.b%2F%2561").as_deref(), Some("/a.b/a"));
+    }
+}

@@ -1,0 +1,44 @@
+//! The limit on request bodies. Source: Envoy's `envoy.filters.http.buffer`.
+//!
+//! - Nothing is buffered. A declared length is checked at once; the proxy counts any other body while it streams.
+//! - gRPC calls are exempt, since a stream may carry any number of messages.
+
+use std::sync::Arc;
+
+use http::{StatusCode, Version, header::CONTENT_LENGTH};
+use proto::{envoy::extensions::filters::http::buffer::v3::Buffer, google::protobuf::Any};
+
+use super::{Decision, FilterRequest, HttpFilter, LocalReply};
+use crate::{
+    is_grpc,
+    wire::{XdsError, number, reject_unread_fields, unpack},
+};
+
+/// The maximum size of a request's body, in bytes. The filter stores it in the request's extensions.
+#[derive(Clone, Copy, Debug)]
+pub struct RequestBodyLimit(pub u64);
+
+pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
+    let mut wire: Buffer = unpack(config)?;
+    let bytes = number(wire.max_request_bytes.take()).ok_or(XdsError::Missing("max_request_bytes"))?;
+    reject_unread_fields(&wire)?;
+    Ok(Arc::new(RequestBodyLimit(bytes.into())))
+}
+
+impl HttpFilter for RequestBodyLimit {
+    fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
+        let head = &mut *request.head;
+        if head.version == Version::HTTP_2 && is_grpc(&head.headers) {
+            return Decision::Continue;
+        }
+        let declared = head.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+        if declared.is_some_and(|bytes| bytes > self.0) {
+            return Decision::LocalReply(LocalReply {
+                details: Some("request_payload_too_large".into()),
+                ..LocalReply::new(StatusCode::PAYLOAD_TOO_LARGE, "Payload Too Large")
+            });
+        }
+        head.extensions.insert(*self);
+        Decision::Continue
+    }
+}

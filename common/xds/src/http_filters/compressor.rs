@@ -1,0 +1,247 @@
+//! Decides whether a response is compressed, and with which content coding. The proxy compresses the body. Source:
+//! Envoy's `envoy.filters.http.compressor`.
+//!
+//! - A listener has one filter for each content coding. They decide together.
+//! - A response that could be compressed has `Vary: Accept-Encoding`, even if this client gets it uncompressed.
+
+use std::{mem, sync::Arc};
+
+use http::{
+    HeaderMap, HeaderName, HeaderValue, StatusCode,
+    header::{ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, ETAG, VARY},
+};
+use prost::Name;
+use proto::{
+    envoy::extensions::{
+        compression::{brotli::compressor::v3::Brotli, gzip::compressor::v3::Gzip},
+        filters::http::compressor::v3::Compressor as WireCompressor,
+    },
+    google::protobuf::Any,
+};
+
+use super::{Decision, FilterRequest, HttpFilter, HttpFilters};
+use crate::{
+    matcher::StringMatcher,
+    wire::{XdsError, number, reject_unread_fields, take_all, unpack},
+};
+
+/// Envoy's default for `min_content_length`.
+const MIN_BYTES: u32 = 30;
+
+/// A content coding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ContentCoding {
+    /// `gzip`
+    Gzip,
+    /// `br`
+    Brotli,
+}
+
+/// The filter for one content coding.
+#[derive(Debug)]
+pub struct Compressor {
+    coding: ContentCoding,
+    /// Whether it wins over other codings with the same q-value.
+    is_preferred: bool,
+    min_bytes: u64,
+    content_types: Vec<StringMatcher>,
+    uncompressible_statuses: Vec<u32>,
+}
+
+pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
+    let mut wire: WireCompressor = unpack(config)?;
+    let library = wire.compressor_library.take().and_then(|library| library.typed_config);
+    let mut responses = wire.response_direction_config.take().unwrap_or_default();
+    let mut common = responses.common_config.take().unwrap_or_default();
+    let compressor = Compressor {
+        coding: ContentCoding::compile(&library.ok_or(XdsError::Missing("compressor_library"))?)?,
+        is_preferred: mem::take(&mut wire.choose_first),
+        min_bytes: number(common.min_content_length.take()).unwrap_or(MIN_BYTES).into(),
+        content_types: take_all(&mut common.content_type_matcher, StringMatcher::compile)?,
+        uncompressible_statuses: mem::take(&mut responses.uncompressible_response_codes),
+    };
+    reject_unread_fields(&common)?;
+    reject_unread_fields(&responses)?;
+    reject_unread_fields(&wire)?;
+    if compressor.content_types.is_empty() {
+        return Err(XdsError::Missing("content_type_matcher"));
+    }
+    Ok(Arc::new(compressor))
+}
+
+impl ContentCoding {
+    fn compile(library: &Any) -> Result<Self, XdsError> {
+        if library.type_url == Gzip::type_url() {
+            reject_unread_fields(&unpack::<Gzip>(library)?).map(|()| Self::Gzip)
+        } else if library.type_url == Brotli::type_url() {
+            reject_unread_fields(&unpack::<Brotli>(library)?).map(|()| Self::Brotli)
+        } else {
+            Err(XdsError::Unsupported(format!("compressor library {:?}", library.type_url)))
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Gzip => "gzip",
+            Self::Brotli => "br",
+        }
+    }
+
+    /// Changes the headers of a response whose body gets this coding.
+    pub fn declare(self, headers: &mut HeaderMap) {
+        headers.insert(CONTENT_ENCODING, HeaderValue::from_static(self.name()));
+        headers.remove(CONTENT_LENGTH);
+        // A strong validator stands for the exact bytes of the uncompressed body.
+        if headers.get(ETAG).is_some_and(|tag| !matches!(tag.as_bytes(), [b'W' | b'w', b'/', ..])) {
+            headers.remove(ETAG);
+        }
+    }
+}
+
+impl HttpFilter for Compressor {
+    fn request(&self, _request: &mut FilterRequest<'_>) -> Decision {
+        Decision::Continue
+    }
+
+    fn compressor(&self) -> Option<&Compressor> {
+        Some(self)
+    }
+}
+
+impl Compressor {
+    /// As in Envoy, a response without a content type or a length counts as compressible.
+    fn can_compress(&self, status: StatusCode, headers: &HeaderMap, body_bytes: Option<u64>) -> bool {
+        let declared = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+        let is_listed = |content_type: &HeaderValue| {
+            let media_type = content_type.as_bytes().split(|byte| *byte == b';').next().unwrap_or_default();
+            self.content_types.iter().any(|listed| listed.matches(media_type.trim_ascii()))
+        };
+        !status.is_informational()
+            && !self.uncompressible_statuses.contains(&u32::from(status.as_u16()))
+            && declared.or(body_bytes).is_none_or(|bytes| bytes >= self.min_bytes)
+            && headers.get(CONTENT_TYPE).is_none_or(is_listed)
+            && !headers.contains_key(CONTENT_ENCODING)
+            && !has_token(headers, &CACHE_CONTROL, "no-transform")
+    }
+}
+
+impl HttpFilters {
+    fn compressors(&self) -> impl Iterator<Item = &Compressor> {
+        self.of_route(None).filter_map(HttpFilter::compressor)
+    }
+
+    /// The content coding that the `Accept-Encoding` of a request chooses among those of the listener.
+    pub fn accepted_coding(&self, request: &HeaderMap) -> Option<ContentCoding> {
+        let is_allowed = |compressor: &&Compressor| {
+            !q_values(request).any(|(name, q_value)| name == compressor.coding.name() && q_value <= 0.0)
+        };
+        let allowed: Vec<_> = self.compressors().filter(is_allowed).collect();
+        let for_wildcard = allowed.iter().find(|compressor| compressor.is_preferred).or(allowed.first())?;
+        let mut best = ((0.0, true), None);
+        for (name, q_value) in q_values(request) {
+            let named = allowed.iter().find(|compressor| compressor.coding.name() == name);
+            let rank = (q_value, named.is_some_and(|compressor| compressor.is_preferred));
+            if rank > best.0 && (named.is_some() || name == "identity" || name == "*") {
+                best = (rank, named.or((name == "*").then_some(for_wildcard)));
+            }
+        }
+        best.1.map(|compressor| compressor.coding)
+    }
+
+    /// Adds `Vary` to a response that could be compressed. Returns `accepted` if this one is to be. `body_bytes`: the
+    /// size of the body, if it is known.
+    pub fn negotiate_coding(
+        &self,
+        accepted: Option<ContentCoding>,
+        status: StatusCode,
+        headers: &mut HeaderMap,
+        body_bytes: Option<u64>,
+    ) -> Option<ContentCoding> {
+        let able: Vec<_> = self.compressors().filter(|one| one.can_compress(status, headers, body_bytes)).collect();
+        if !able.is_empty() && !has_token(headers, &VARY, ACCEPT_ENCODING.as_str()) {
+            headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
+        }
+        accepted.filter(|coding| able.iter().any(|compressor| compressor.coding == *coding))
+    }
+}
+
+/// The entries of `Accept-Encoding`. One whose q-value is no number is skipped.
+fn q_values(request: &HeaderMap) -> impl Iterator<Item = (&str, f32)> {
+    let values = request.get_all(ACCEPT_ENCODING).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).filter_map(|entry| {
+        let (name, parameter) = entry.split_once(';').unwrap_or((entry, ""));
+        let q_value = match parameter.split_once('=') {
+            Some((key, value)) if key.trim().eq_ignore_ascii_case("q") => value.trim().parse::<f32>().ok()?,
+            _ => 1.0,
+        };
+        Some((name.trim(), q_value))
+    })
+}
+
+fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
+    let mut tokens = headers.get_all(name).into_iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    tokens.any(|found| found.trim_ascii().eq_ignore_ascii_case(token.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        ContentCoding::{Brotli as Br, Gzip as Gz},
+        *,
+    };
+
+    /// Brotli, which is preferred, and gzip, for HTML of at least 30 bytes.
+    fn filters() -> HttpFilters {
+        let filter = |coding| {
+            let compressor: Arc<dyn HttpFilter> = Arc::new(Compressor {
+                coding,
+                is_preferred: coding == Br,
+                min_bytes: 30,
+                content_types: vec![StringMatcher::exact("text/html")],
+                uncompressible_statuses: vec![206],
+            });
+            (String::new(), compressor)
+        };
+        HttpFilters { filters: vec![filter(Br), filter(Gz)], envoy_headers: false }
+    }
+
+    fn header(name: &'static str, value: &'static str) -> HeaderMap {
+        HeaderMap::from_iter([(HeaderName::from_static(name), HeaderValue::from_static(value))])
+    }
+
+    #[test]
+    fn the_highest_q_value_chooses_the_coding() {
+        for (accepted, expected) in [
+            ("gzip", Some(Gz)),
+            ("gzip, deflate, br", Some(Br)),
+            ("br;q=0.5, gzip ; Q=0.6", Some(Gz)),
+            ("*", Some(Br)),
+            ("br;q=0, *", Some(Gz)),
+            ("gzip;q=0", None),
+            ("gzip;q=0.5, identity", None),
+            ("gzip;q=x, br;q=nan, *;q=-1", None),
+            (",;=,", None),
+        ] {
+            assert_eq!(filters().accepted_coding(&header("accept-encoding", accepted)), expected, "{accepted}");
+        }
+    }
+
+    #[test]
+    fn only_a_compressible_response_varies() {
+        for (status, name, value, is_compressed) in [
+            (200, "content-type", "text/html ; charset=utf-8", true),
+            (200, "content-type", "text/event-stream", false),
+            (200, "content-length", "30", true),
+            (200, "content-length", "29", false),
+            (200, "content-encoding", "br", false),
+            (200, "cache-control", "public, No-Transform", false),
+            (206, "content-type", "text/html", false),
+            (101, "upgrade", "websocket", false),
+        ] {
+            let mut headers = header(name, value);
+            let status = StatusCode::from_u16(status).unwrap();
+            let coding = filters().negotiate_coding(Some(Gz), status, &mut headers, None);
+            assert_eq!([coding.is_some(), headers.contains_key(VARY)], [is_compressed; 2], "{status} {name}: {value}");
+        }
+    }
+}

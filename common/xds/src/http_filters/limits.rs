@@ -1,0 +1,48 @@
+//! The filters of rate limits and API products. Their decisions need the proxy's buckets and secrets.
+
+use std::sync::Arc;
+
+use http::request::Parts;
+use proto::google::protobuf::Any;
+
+use super::{Decision, FilterRequest, HttpFilter};
+use crate::{
+    ApiProducts, RateLimits,
+    wire::{XdsError, unpack},
+};
+
+pub(super) fn rate_limits(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
+    Ok(Arc::new(RateLimits::compile(config)?))
+}
+
+pub(super) fn api_products(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
+    Ok(Arc::new(ApiProducts::compile(&unpack(config)?)?))
+}
+
+impl HttpFilter for RateLimits {
+    fn request(&self, _request: &mut FilterRequest<'_>) -> Decision {
+        Decision::RateLimits(self.clone())
+    }
+
+    fn reads_path(&self) -> bool {
+        self.reads_path()
+    }
+}
+
+impl HttpFilter for ApiProducts {
+    fn take_credentials(&self, head: &mut Parts) {
+        self.take_key(head);
+    }
+
+    fn request(&self, _request: &mut FilterRequest<'_>) -> Decision {
+        Decision::ApiProducts(self.clone())
+    }
+
+    fn secret_names(&self) -> &[Arc<str>] {
+        self.secret_names()
+    }
+
+    fn controls_access(&self) -> bool {
+        true
+    }
+}

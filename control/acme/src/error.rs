@@ -1,0 +1,41 @@
+//! Why a certificate was not issued.
+
+use std::time::Duration;
+
+use client::ClientError;
+use resources::{CipherError, Id, Owner};
+
+/// Why an order failed. The text never contains a key.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OrderError {
+    #[error("{0} belongs to the owner {1}. Delete it, or name another Secret")]
+    ForeignSecret(Id, Owner),
+    #[error("external account binding needs {0}, with the MAC key in base64url under the key hmac")]
+    NoMacKey(Id),
+    #[error(
+        "no gateway proxy of the namespace {0} has accepted the challenge. Is one running, with a port for plain HTTP?"
+    )]
+    NoGateway(String),
+    #[error("the namespace {0} has used up its budget of ACME orders. The order is retried later")]
+    Budget(String),
+    #[error("the order did not finish within {0:?}")]
+    Timeout(Duration),
+    #[error("the ACME server {0}")]
+    Protocol(&'static str),
+    #[error(transparent)]
+    Acme(#[from] instant_acme::Error),
+    #[error(transparent)]
+    Tls(#[from] tls::CredentialsError),
+    #[error(transparent)]
+    Cipher(#[from] CipherError),
+    #[error(transparent)]
+    Store(#[from] ClientError),
+}
+
+impl OrderError {
+    /// The text for the store and for terminals. It is truncated and escaped, since it quotes the ACME server.
+    pub(crate) fn excerpt(&self) -> String {
+        const CHARS_MAX: usize = 600;
+        types::printable(&self.to_string()).chars().take(CHARS_MAX).collect()
+    }
+}

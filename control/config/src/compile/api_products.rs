@@ -1,0 +1,127 @@
+//! Compiles API products, and their clients and keys. All gateways share the result.
+
+use std::{collections::BTreeMap, sync::Arc, time::SystemTime};
+
+use prost::Message;
+use proto::{
+    envoy::extensions::transport_sockets::tls::v3::{GenericSecret, Secret, secret::Type},
+    ratelimit::{ApiClientShard, ApiProductsFilter, Client, Credential, Operation, Product},
+};
+use resources::{
+    Stored,
+    kinds::api::{ApiClient, ApiKey, ApiOperation, ApiProduct},
+};
+use types::names::{API_SHARDS, api_shard};
+
+use super::{Compiled, EncodedResource, Provenance, rate_limits::rate, wire::inline};
+use crate::mesh::Snapshot;
+
+/// What a gateway, or a member for its Envoys, needs to authorize API requests.
+#[derive(Debug)]
+pub struct ApiConfig {
+    /// The products of all namespaces.
+    pub filter: ApiProductsFilter,
+    /// The SDS secrets with their clients.
+    pub secrets: Vec<Arc<EncodedResource>>,
+}
+
+/// The last [`ApiConfig`] of any revision.
+pub(super) type ApiCache = parking_lot::Mutex<Option<(Arc<ApiConfig>, Provenance)>>;
+
+impl Compiled {
+    /// It is the same allocation until a product, client or key changes.
+    pub fn api(&self) -> Arc<ApiConfig> {
+        // The lock is held while compiling, so that many gateways cost one pass over all keys.
+        let mut cached = self.api_cache.lock();
+        if let Some((api, provenance)) = cached.as_ref().filter(|(_, provenance)| provenance.is_current(&self.changes))
+        {
+            provenance.reads.record_read();
+            return api.clone();
+        }
+        let (api, provenance) = self.compile(|| Arc::new(compile(&self.snapshot)));
+        *cached = Some((api.clone(), provenance));
+        api
+    }
+}
+
+fn compile(snapshot: &Snapshot) -> ApiConfig {
+    let products: Vec<_> = snapshot.all::<ApiProduct>().map(|(stored, spec)| product(stored, spec)).collect();
+    let mut namespaces: Vec<_> = products.iter().map(|product| &product.namespace).collect();
+    namespaces.dedup();
+    let secret = |(name, shard): (String, ApiClientShard)| {
+        let content = GenericSecret { secret: inline(shard.encode_to_vec()), ..GenericSecret::default() };
+        let secret = Secret { name, r#type: Some(Type::GenericSecret(content)) };
+        EncodedResource::new(&secret.name, &secret, snapshot.revision)
+    };
+    let secrets = namespaces.into_iter().flat_map(|namespace| shards(snapshot, namespace)).map(secret).collect();
+    ApiConfig { filter: ApiProductsFilter { products }, secrets }
+}
+
+fn product(stored: &Stored, spec: &ApiProduct) -> Product {
+    let credentials = spec.all_credentials();
+    let operation = |operation: ApiOperation| Operation {
+        name: operation.display_name(),
+        methods: operation.methods,
+        path: operation.path,
+        anonymous: operation.anonymous,
+        cost: operation.cost.unwrap_or(1).into(),
+    };
+    Product {
+        namespace: stored.id().namespace.clone(),
+        name: stored.id().name.clone(),
+        hosts: spec.hosts.clone(),
+        operations: spec.all_operations().into_iter().map(operation).collect(),
+        header: credentials.header,
+        query: credentials.query,
+        cookie: credentials.cookie,
+        jwt_claim: credentials.jwt_claim,
+        limit: spec.limit.as_ref().map(rate),
+        quota: spec.quota.as_ref().map(rate),
+        dry_run: spec.dry_run,
+        fail_open: spec.fail_open,
+    }
+}
+
+/// All shards of a namespace, by their names.
+fn shards(snapshot: &Snapshot, namespace: &str) -> impl Iterator<Item = (String, ApiClientShard)> {
+    let mut shards = vec![ApiClientShard::default(); API_SHARDS.into()];
+    let index = |digest: &[u8]| usize::from(digest[0] % API_SHARDS);
+    // Of two resources with the same credential, the older keeps it.
+    let mut credentials = BTreeMap::new();
+    let mut claim = |stored: &Stored, credential: Credential| {
+        let entry = credentials.entry((credential.digest.clone(), credential.is_jwt));
+        let oldest = entry.or_insert_with(|| (stored.created, credential.clone()));
+        if stored.created < oldest.0 {
+            *oldest = (stored.created, credential);
+        }
+    };
+    for stored in snapshot.all_in::<ApiClient>(namespace) {
+        let Some(spec) = stored.spec::<ApiClient>() else { continue };
+        let name = &stored.id().name;
+        for jwt in &spec.jwt {
+            let digest = xds::Credential::of_jwt(&jwt.issuer, &jwt.value).digest.to_vec().into();
+            claim(stored, Credential { digest, is_jwt: true, client: name.clone(), expires: 0 });
+        }
+        shards[index(&xds::bucket_key([name]))].clients.push(Client {
+            name: name.clone(),
+            products: spec.products.clone(),
+            suspended: spec.suspended,
+            limit: spec.limit.as_ref().map(rate),
+            quota: spec.quota.as_ref().map(rate),
+        });
+    }
+    for stored in snapshot.all_in::<ApiKey>(namespace) {
+        let Some((key, digest)) = stored.spec::<ApiKey>().and_then(|key| Some((key, key.digest()?))) else { continue };
+        // A time that cannot be read, or that is before 1970, has passed.
+        let seconds = key.expiry().and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+        let expires = if key.expires.is_empty() { 0 } else { seconds.unwrap_or_default().as_secs().max(1) };
+        claim(
+            stored,
+            Credential { digest: digest.to_vec().into(), is_jwt: false, client: key.client.clone(), expires },
+        );
+    }
+    for (_, credential) in credentials.into_values() {
+        shards[index(&credential.digest)].credentials.push(credential);
+    }
+    (0..).zip(shards).map(move |(number, shard)| (api_shard(namespace, number), shard))
+}

@@ -1,0 +1,103 @@
+//! Serves the pending HTTP-01 challenges of ACME (RFC 8555, section 8.3) at a gateway's ports for plain HTTP.
+//!
+//! - A gateway serves only the challenges of its own namespace. So it does not validate its hosts for another namespace.
+//! - All other requests are routed or redirected as they are without a challenge.
+
+use proto::envoy::config::route::v3::{
+    DirectResponseAction, HeaderMatcher, RedirectAction, Route, RouteMatch, header_matcher::HeaderMatchSpecifier,
+    redirect_action::SchemeRewriteSpecifier, route::Action, route_match::PathSpecifier,
+};
+use resources::{covers, kinds::acme_certificate::AcmeCertificate, more_specific};
+
+use super::{Gateways, Hosts};
+use crate::compile::{
+    routes::{every_path, plain_route},
+    wire::{exact_matcher, inline, match_header},
+};
+
+/// The virtual hosts that have a challenge: its route, and then those that `hosts` has for the host.
+///
+/// `serves`: whether the port is for a host. `redirects`: whether one of `hosts` redirects to HTTPS. Envoy applies `require_tls`
+/// before any route, so a route takes its place.
+pub(super) fn challenged_hosts(
+    gateways: Gateways<'_>,
+    hosts: &Hosts,
+    serves: impl Fn(&str) -> bool,
+    redirects: impl Fn(&str) -> bool,
+) -> Hosts {
+    let certificates = gateways.compiled.snapshot.all_in::<AcmeCertificate>(&gateways.proxy.namespace);
+    let pending = certificates.filter_map(|stored| stored.spec::<AcmeCertificate>()).flat_map(|one| &one.challenges);
+    let mut challenged = Hosts::new();
+    for (host, key_authorization) in pending.filter(|(host, _)| serves(host)) {
+        challenged.entry(host.clone()).or_default().push(challenge_route(key_authorization));
+    }
+    for (host, routes) in &mut challenged {
+        let covering = hosts.iter().filter(|(domain, _)| covers(domain, host));
+        if let Some((domain, others)) = covering.min_by(|(left, _), (right, _)| more_specific(left, right)) {
+            routes.extend(redirects(domain).then(https_redirect));
+            routes.extend_from_slice(others);
+        }
+    }
+    challenged
+}
+
+/// A key authorization is `TOKEN.THUMBPRINT`.
+fn challenge_route(key_authorization: &str) -> Route {
+    let token = key_authorization.split('.').next().unwrap_or_default();
+    let path = PathSpecifier::Path(format!("/.well-known/acme-challenge/{token}"));
+    let matched = RouteMatch { path_specifier: Some(path), ..Default::default() };
+    let response = DirectResponseAction { status: 200, body: inline(key_authorization.into()), ..Default::default() };
+    plain_route("acme-challenge", matched, Action::DirectResponse(response))
+}
+
+/// Like `require_tls`, it skips the requests for which a load balancer has terminated TLS.
+fn https_redirect() -> Route {
+    let is_https = match_header("x-forwarded-proto", HeaderMatchSpecifier::StringMatch(exact_matcher("https")));
+    let headers = vec![HeaderMatcher { invert_match: true, treat_missing_header_as_empty: true, ..is_https }];
+    let scheme = SchemeRewriteSpecifier::HttpsRedirect(true);
+    let redirect = RedirectAction { scheme_rewrite_specifier: Some(scheme), ..Default::default() };
+    plain_route("https-redirect", RouteMatch { headers, ..every_path() }, Action::Redirect(redirect))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        compile::Compiled,
+        testing::{gateway, istio, mesh, trust_domain},
+    };
+
+    #[test]
+    fn a_challenge_precedes_the_routes_and_the_redirect_of_its_host() {
+        let servers = "servers: [{port: {number: 80, protocol: HTTP}, hosts: ['*.example.com']}, \
+                       {port: {number: 80, protocol: HTTP}, hosts: [tls.example.com], tls: {httpsRedirect: true}}]";
+        let routes = "hosts: ['*.example.com'], gateways: [web], http: [{name: all, directResponse: {status: 204}}]";
+        let certificate = |namespace: &str, challenges: &str| {
+            format!(
+                "---\n{{apiVersion: meshstore.io/v1, kind: AcmeCertificate, metadata: {{name: a, namespace: {namespace}}}, \
+                 spec: {{challenges: {{{challenges}}}}}}}\n"
+            )
+        };
+        let text = [
+            istio("Gateway", "web", servers),
+            istio("VirtualService", "all", routes),
+            certificate("default", "a.example.com: t.k, tls.example.com: t.k, a.example.org: t.k"),
+            certificate("other", "b.example.com: t.k"),
+        ];
+        let compiled = Compiled::new(mesh(&text.concat()), &trust_domain(), None);
+        let tables = Gateways { compiled: &compiled, proxy: &gateway() }.route_tables();
+        let mut found = Vec::new();
+        for host in &tables[0].virtual_hosts {
+            let routes: Vec<_> = host.routes.iter().map(|route| route.name.as_str()).collect();
+            found.push(format!("{} {} {}", host.domains[0], host.require_tls, routes.join(",")));
+        }
+        found.sort();
+        let expected = [
+            "*.example.com 0 all",
+            "a.example.com 0 acme-challenge,all",
+            "tls.example.com 0 acme-challenge,https-redirect,all",
+        ];
+        assert_eq!(found, expected);
+        assert!(https_redirect().r#match.unwrap().headers[0].invert_match);
+    }
+}

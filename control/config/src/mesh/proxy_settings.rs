@@ -1,0 +1,73 @@
+//! Merges the `ProxySettings` that apply to a workload.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use resources::{ROOT_NAMESPACE, kinds::proxy_settings::ProxySettings};
+
+use super::{Snapshot, policies::applies_to};
+
+/// The settings of one workload, from the least to the most specific.
+pub(crate) struct AppliedSettings<'a>(Vec<&'a ProxySettings>);
+
+impl<'a> AppliedSettings<'a> {
+    /// Those for a workload of `namespace` with these labels.
+    pub(crate) fn of(snapshot: &'a Snapshot, namespace: &str, labels: &BTreeMap<String, String>) -> Self {
+        let mut found: Vec<_> = snapshot
+            .policies::<ProxySettings>(namespace)
+            .filter(|(stored, settings)| applies_to(settings.scope(), stored, snapshot, namespace, labels))
+            .collect();
+        found.sort_by_key(|&(stored, settings)| {
+            let has_labels = settings.selector.as_ref().is_some_and(|selector| !selector.match_labels.is_empty());
+            let selects_workloads = has_labels || settings.scope().has_targets();
+            (selects_workloads, stored.id().namespace != ROOT_NAMESPACE, Reverse(stored.age()))
+        });
+        Self(found.into_iter().map(|(_, settings)| settings).collect())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The values of a field that accumulates, from the least to the most specific.
+    pub(crate) fn all<T>(&self, field: impl Fn(&'a ProxySettings) -> Option<T>) -> Vec<T> {
+        self.0.iter().copied().filter_map(field).collect()
+    }
+
+    /// The most specific value of a field.
+    pub(crate) fn get<T>(&self, field: impl Fn(&'a ProxySettings) -> Option<T>) -> Option<T> {
+        self.0.iter().rev().copied().find_map(field)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{labels, mesh};
+
+    #[test]
+    fn the_most_specific_wins_and_then_the_oldest() {
+        let web = "selector: {matchLabels: {app: web}},";
+        let all = [
+            ("default", web, 5),
+            ("default", web, 4),
+            ("default", "", 2),
+            (ROOT_NAMESPACE, web, 3),
+            (ROOT_NAMESPACE, "", 1),
+            ("other", web, 9),
+        ];
+        let documents = all.map(|(namespace, scope, bytes)| {
+            format!(
+                "apiVersion: meshstore.io/v1\nkind: ProxySettings\nmetadata: {{name: s{bytes}, namespace: {namespace}}}\n\
+                 spec: {{{scope} maxRequestBodyBytes: {bytes}}}\n"
+            )
+        });
+        let snapshot = mesh(&documents.join("---\n"));
+        for (namespace, app, expected) in
+            [("default", "web", vec![1, 2, 3, 4, 5]), ("default", "db", vec![1, 2]), ("third", "db", vec![1])]
+        {
+            let applied = AppliedSettings::of(&snapshot, namespace, &labels(&[("app", app)]));
+            assert_eq!(applied.all(|settings| settings.max_request_body_bytes), expected, "{namespace} {app}");
+            assert_eq!(applied.get(|settings| settings.max_request_body_bytes), expected.last().copied());
+        }
+    }
+}

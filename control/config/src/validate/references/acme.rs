@@ -1,0 +1,98 @@
+//! Checks the Gateways that name an ACME issuer.
+
+use resources::{
+    ROOT_NAMESPACE, Stored, covers,
+    kinds::{
+        acme_issuer::{ISSUER_ANNOTATION, acme_hosts},
+        gateway::Gateway,
+        gateway_api::{KubernetesGateway, ListenerProtocol},
+    },
+};
+
+use super::References;
+use crate::mesh::{
+    Snapshot,
+    acme::{issuer_of, requests_by_namespace},
+};
+
+/// Reports why the annotation of this resource has no effect.
+pub(super) fn check(stored: &Stored, snapshot: &Snapshot, references: &mut References) {
+    let Some(issuer) = stored.resource.annotations.get(ISSUER_ANNOTATION) else { return };
+    let id = stored.id();
+    let field = "metadata.annotations";
+    if acme_hosts(&stored.resource).is_empty() {
+        let suggestion = "it belongs on a Gateway that terminates TLS with a Secret";
+        return references.warn(id, field, format!("{ISSUER_ANNOTATION} has no effect here"), suggestion);
+    }
+    if issuer_of(snapshot, stored).is_none() {
+        let message = format!("there is no AcmeIssuer {issuer:?}, so no certificate is issued");
+        references.missing(id, field, message, format!("create it in {} or {ROOT_NAMESPACE}", id.namespace));
+    }
+}
+
+/// Reports the hosts that will get no certificate. The Gateways of a namespace compete, so they are checked together.
+pub(super) fn check_hosts(snapshot: &Snapshot, references: &mut References) {
+    for requests in requests_by_namespace(snapshot) {
+        for (id, wanted, reason) in requests.skipped {
+            let message = format!("{:?} gets no ACME certificate: {reason}", wanted.host);
+            references.warn(id, &wanted.field, message, "change it, or apply a Secret with a certificate for it");
+        }
+        for (gateway, wanted) in requests.accepted {
+            let host = wanted.host;
+            if !has_plain_http(gateway, snapshot, host) {
+                let message = format!("no gateway serves {host} over plain HTTP, so its HTTP-01 challenge will fail");
+                references.warn(gateway.id(), &wanted.field, message, "add a server or listener for HTTP on port 80");
+            }
+        }
+    }
+}
+
+/// An Istio Gateway does not name its proxies, so the server of any may share them.
+fn has_plain_http(stored: &Stored, snapshot: &Snapshot, host: &str) -> bool {
+    let mut listeners = stored.spec::<KubernetesGateway>().into_iter().flat_map(|gateway| &gateway.listeners);
+    let servers = snapshot.all::<Gateway>().flat_map(|(_, gateway)| &gateway.servers);
+    let mut plain = servers.filter(|server| server.tls().is_none() && !server.protocol().is_tcp());
+    listeners.any(|listener| listener.protocol() == Some(ListenerProtocol::Http) && covers(listener.hostname(), host))
+        || plain.any(|server| server.host_names().any(|served| covers(served, host)))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        acme_requests,
+        testing::{mesh, warnings, with},
+    };
+
+    const ISSUER: &str =
+        "{apiVersion: meshstore.io/v1, kind: AcmeIssuer, metadata: {name: ca, namespace: istio-system}, spec: {}}";
+
+    fn gateway(name: &str, issuer: &str, host: &str, secret: &str) -> String {
+        format!(
+            "{{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, \
+             metadata: {{name: {name}, annotations: {{meshstore.io/acme-issuer: {issuer}}}}}, \
+             spec: {{gatewayClassName: meshstore, listeners: [\
+             {{name: http, port: 80, protocol: HTTP, hostname: '*.example.com'}}, \
+             {{name: https, port: 443, protocol: HTTPS, hostname: '{host}', tls: {{certificateRefs: [{{{secret}}}]}}}}]}}}}"
+        )
+    }
+
+    #[test]
+    fn a_host_that_gets_no_certificate_has_a_warning() {
+        let before = with(&mesh(ISSUER), &gateway("old", "ca", "old.example.com", "name: old"));
+        for (issuer, host, secret, warning, requests) in [
+            ("ca", "a.example.com", "name: a", None, 2),
+            ("other", "a.example.com", "name: a", Some("there is no AcmeIssuer"), 1),
+            ("ca", "*.example.com", "name: a", Some("cannot validate a wildcard"), 1),
+            ("ca", "a.example.com", "name: a, namespace: other", Some("in another namespace"), 1),
+            ("ca", "a.example.com", "name: old", Some("is older"), 1),
+            ("ca", "a.example.org", "name: a", Some("over plain HTTP"), 2),
+        ] {
+            let text = gateway("new", issuer, host, secret);
+            let mut found = warnings(&before, &text);
+            found.retain(|problem| ["ACME", "Acme", "HTTP-01"].iter().any(|word| problem.message.contains(word)));
+            assert_eq!(found.len(), usize::from(warning.is_some()), "{text}: {found:?}");
+            assert!(warning.is_none_or(|warning| found[0].message.contains(warning)), "{found:?}");
+            assert_eq!(acme_requests(&with(&before, &text)).len(), requests, "{text}");
+        }
+    }
+}

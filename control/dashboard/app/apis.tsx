@@ -1,0 +1,157 @@
+// The usage of API products in a period: by day, and by client, product, operation or status.
+import { useState } from "preact/hooks";
+import type { ApiUsage, ApiUsageRow } from "./api.generated";
+import { usePolled } from "./client";
+import { percent, short } from "./format";
+import { Chart } from "./parts/chart";
+import { Command } from "./parts/command";
+import { type Column, Table } from "./parts/table";
+import { dayOf, days, type Field, type Total, totals } from "./usage";
+
+/** Each query reads the whole period from the store. */
+const POLL_MS = 10_000;
+
+const groupings = {
+  Client: ["namespace", "client", "product"],
+  Product: ["namespace", "product"],
+  Operation: ["namespace", "product", "operation"],
+  Status: ["status"],
+} as const;
+type Grouping = keyof typeof groupings;
+
+interface Period {
+  from: string;
+  to: string;
+}
+
+/** The member adds the namespace to a client or product. The status is needed for the share of 429s. */
+function usagePath({ from, to }: Period, fields: readonly Field[]): string {
+  const by = new Set([...fields.filter((field) => field !== "namespace"), "status"]);
+  return `/v1/mesh/api-usage?${new URLSearchParams({ from, to, by: [...by].join(",") })}`;
+}
+
+const count = (requests: number) => requests.toLocaleString("en");
+const limitedPercent = (total: Total) => (100 * total.limited) / Math.max(total.requests, 1);
+
+export function ApisPage() {
+  const today = dayOf(Date.now() / 1000);
+  const [period, setPeriod] = useState({ from: `${today.slice(0, 8)}01`, to: today });
+  const { value, error } = usePolled<ApiUsage>(usagePath(period, ["day"]), POLL_MS);
+  const dayInput = (label: string, end: keyof Period) => (
+    <label>
+      {label}
+      <input
+        type="date"
+        value={period[end]}
+        onChange={({ currentTarget }) => currentTarget.value && setPeriod({ ...period, [end]: currentTarget.value })}
+      />
+    </label>
+  );
+  return (
+    <div class="page">
+      <header class="title">
+        <h1>APIs</h1>
+      </header>
+      <div class="controls">
+        {dayInput("From", "from")}
+        {dayInput("To", "to")}
+        <span class="soft">Days are in UTC.</span>
+      </div>
+      {error && <p class="note failing">{error.message}</p>}
+      {!error && !value && <p class="waiting">Loading …</p>}
+      {!error && value?.usage.length === 0 && <NoUsage />}
+      {!error && value && value.usage.length > 0 && (
+        <>
+          <PerDay period={period} rows={value.usage} />
+          <Breakdown period={period} />
+        </>
+      )}
+    </div>
+  );
+}
+
+function NoUsage() {
+  return (
+    <div class="note">
+      <p>
+        No API client has sent a request in this period. To offer an API, apply an ApiProduct with its hosts, and an
+        ApiClient that names the product. Then give the client a key.
+      </p>
+      <Command text="meshstore api import openapi.yaml" />
+      <Command text="meshstore api key create CLIENT" />
+    </div>
+  );
+}
+
+function PerDay({ period, rows }: { period: Period; rows: ApiUsageRow[] }) {
+  const times = days(period.from, period.to);
+  const byDay = new Map(totals(rows, ["day"]).map((total) => [total.day, total]));
+  const daily = times.map((time) => byDay.get(dayOf(time)) ?? { requests: 0, limited: 0 });
+  const lines = [
+    { label: "rate limited, 429", color: "warn", values: daily.map((one) => one.limited) },
+    { label: "others", color: "ok", values: daily.map((one) => one.requests - one.limited) },
+  ];
+  const all = totals(rows, [])[0]!;
+  return (
+    <section>
+      <h2>
+        {count(all.requests)} requests, {percent(limitedPercent(all))} rate limited
+      </h2>
+      <Chart title="Requests per day" times={times} lines={lines} isStacked isDaily format={short} softMax={5} />
+    </section>
+  );
+}
+
+function Breakdown({ period }: { period: Period }) {
+  const [grouping, setGrouping] = useState<Grouping>("Client");
+  const path = usagePath(period, groupings[grouping]);
+  return (
+    <section>
+      <div class="controls">
+        <h2>Usage by</h2>
+        {(Object.keys(groupings) as Grouping[]).map((name) => (
+          <label>
+            <input type="radio" name="grouping" checked={name === grouping} onChange={() => setGrouping(name)} />
+            {name}
+          </label>
+        ))}
+        <a href={`${path}&csv=true`} download={`api-usage-${period.from}-${period.to}.csv`}>
+          Download CSV
+        </a>
+      </div>
+      <UsageTable key={path} path={path} fields={groupings[grouping]} />
+    </section>
+  );
+}
+
+const numberColumns: Column<Total>[] = [
+  { title: "Requests", cell: (one) => count(one.requests), order: (one) => one.requests, isNumber: true },
+  {
+    title: "Rate limited",
+    cell: (one) => <span class={one.limited > 0 ? "bad" : "soft"}>{percent(limitedPercent(one))}</span>,
+    order: limitedPercent,
+    isNumber: true,
+  },
+];
+
+const fieldColumn = (field: Field): Column<Total> => ({
+  title: field.charAt(0).toUpperCase() + field.slice(1),
+  cell: (one) => one[field] || <span class="soft">{field === "status" ? "forwarded by Envoy" : "none"}</span>,
+  order: (one) => one[field],
+  isMinor: field === "namespace",
+});
+
+function UsageTable({ path, fields }: { path: string; fields: readonly Field[] }) {
+  const { value, error } = usePolled<ApiUsage>(path, POLL_MS);
+  if (error) return <p class="note failing">{error.message}</p>;
+  return (
+    <Table
+      label="Usage"
+      columns={[...fields.map(fieldColumn), ...numberColumns]}
+      rows={totals(value?.usage ?? [], fields)}
+      rowKey={(one) => one.key}
+      sortedBy={{ by: fields.length, isDescending: true }}
+      empty={value ? "None." : "Loading …"}
+    />
+  );
+}

@@ -1,0 +1,309 @@
+//! Envoy's rate limit service and external authorization. The member matches, leases and counts as our proxy does for itself.
+//!
+//! - A `Local` limit has separate buckets for each Envoy, on the member that it is connected to.
+//! - A check does not learn the status of the response, so usage has 0 for a request that is forwarded.
+
+use std::sync::Arc;
+
+use config::{ApiConfig, Compiled};
+use control::caller;
+use http::{HeaderMap, HeaderName, request::Parts};
+use limiter::{Denial, Verdict};
+use proto::{
+    envoy::{
+        config::core::v3::{HeaderValue, HeaderValueOption, address::Address, header_value_option::HeaderAppendAction},
+        extensions::common::ratelimit::v3::RateLimitDescriptor,
+        service::{
+            auth::v3::{
+                AttributeContext, CheckRequest, CheckResponse, DeniedHttpResponse, OkHttpResponse,
+                authorization_server::Authorization, check_response::HttpResponse,
+            },
+            ratelimit::v3::{RateLimitRequest, RateLimitResponse, rate_limit_response, rate_limit_service_server},
+        },
+        r#type::v3::HttpStatus,
+    },
+    google::{
+        protobuf::{Struct, Value, value::Kind},
+        rpc,
+    },
+};
+use resources::kinds::rate_limit::RateLimit;
+use tls::PeerInfo;
+use tonic::{Code, Request, Response, Status};
+use types::{
+    SpiffeId,
+    names::{API_CLIENT_METADATA, DESCRIPTOR_KEYS, JWT_METADATA, RATE_LIMIT_METADATA},
+    rate::{ApiCall, Charge},
+};
+use xds::{ApiProducts, LimitAttribute, Secret, Secrets};
+
+use crate::{MemberState, RateLimitService, is_trusted, limit::LimitId};
+
+/// The limits of one request.
+const DESCRIPTORS_MAX: usize = 256;
+/// The key of Envoy's own entry for the client's address.
+const REMOTE_ADDRESS: &str = "remote_address";
+
+/// The products and clients, as a gateway has them.
+pub(crate) struct DecodedApi {
+    source: Arc<ApiConfig>,
+    products: ApiProducts,
+    secrets: Secrets,
+}
+
+/// The Envoy of a call.
+struct Caller {
+    id: SpiffeId,
+    /// What tells it from the others of its identity. The first half of a serial number stays through renewals.
+    instance: [u8; 8],
+}
+
+impl Caller {
+    fn of<T>(request: &Request<T>) -> Result<Self, Status> {
+        let serial = request.extensions().get::<PeerInfo>().and_then(|peer| peer.serial).unwrap_or_default();
+        Ok(Self { id: caller(request)?, instance: serial.first_chunk().copied().unwrap_or_default() })
+    }
+}
+
+impl MemberState {
+    /// What a request or connection costs that has matched the rule with this index. `value` gives an attribute by its name.
+    /// `None` also for a limit that was just deleted.
+    fn charge<'a>(
+        &self,
+        caller: &Caller,
+        (id, rule): (&str, &str),
+        value: impl Fn(&str) -> &'a str,
+        compiled: &Compiled,
+    ) -> Result<Option<Charge>, Status> {
+        let limit = LimitId::parse(id).ok_or_else(|| Status::invalid_argument("the limit is not named"))?;
+        let Some(spec) = limit.rate_limit(&compiled.snapshot).and_then(|stored| stored.spec::<RateLimit>()) else {
+            return Ok(None);
+        };
+        if !self.enforces(&caller.id, &limit, compiled) {
+            return Err(Status::permission_denied(format!(
+                "no proxy of {} on this member enforces this limit",
+                caller.id
+            )));
+        }
+        if !spec.routes.is_empty() && !spec.routes.iter().any(|name| xds::is_route(name, value("route.name"))) {
+            return Ok(None);
+        }
+        let enforcement = spec.enforcement();
+        let values = spec.by.iter().filter_map(|name| Some(LimitAttribute::parse(name)?.canonical(value(name))));
+        let key = xds::bucket_key(values.chain((!enforcement.is_global).then(|| caller.instance.to_vec().into())));
+        let cost = rule.parse().ok().and_then(|index: usize| spec.costs().get(index).copied()).filter(|cost| *cost > 0);
+        let charge = |(cost, rate)| Charge { limit: id.into(), key, client: None, rate, cost, enforcement };
+        Ok(cost.zip(spec.rate().bucket()).map(charge))
+    }
+
+    /// Decodes the configuration once for each change.
+    fn api(&self, compiled: &Compiled) -> Result<Arc<DecodedApi>, Status> {
+        let source = compiled.api();
+        let mut cached = self.api.lock();
+        if let Some(api) = cached.as_ref().filter(|api| Arc::ptr_eq(&api.source, &source)) {
+            return Ok(api.clone());
+        }
+        let invalid = |error: xds::XdsError| Status::internal(error.to_string());
+        let secrets = source.secrets.iter().map(|secret| Secret::compile(xds::unpack(&secret.body)?));
+        let secrets =
+            secrets.map(|secret| secret.map(|secret| (secret.name, secret.content))).collect::<Result<_, _>>();
+        let products = ApiProducts::compile(&source.filter).map_err(invalid)?;
+        let secrets = secrets.map_err(invalid)?;
+        Ok(cached.insert(Arc::new(DecodedApi { source, products, secrets })).clone())
+    }
+
+    async fn check_connection(
+        &self,
+        caller: &Caller,
+        rule: &str,
+        attributes: &AttributeContext,
+    ) -> Result<CheckResponse, Status> {
+        let source = attributes.source.as_ref();
+        let value = |name: &str| match (name, source.and_then(|source| source.address.as_ref()?.address.as_ref())) {
+            ("remote.ip", Some(Address::SocketAddress(socket))) => &*socket.address,
+            _ => source.map_or("", |source| &source.principal),
+        };
+        let charge = self.charge(caller, rule.split_once(' ').unwrap_or_default(), value, &*self.compiled()?)?;
+        let verdict = self.limiter.charge(charge.as_slice()).await;
+        Ok(decision(if verdict.denial.is_some() { Code::ResourceExhausted } else { Code::Ok }, None))
+    }
+
+    async fn check_request(&self, caller: &Caller, attributes: &AttributeContext) -> Result<CheckResponse, Status> {
+        if !self.is_gateway(&caller.id) {
+            return Err(Status::permission_denied(format!("{} is not a gateway of this member", caller.id)));
+        }
+        let compiled = self.compiled()?;
+        let api = self.api(&compiled)?;
+        let original = head(attributes).ok_or_else(|| Status::invalid_argument("the request is malformed"))?;
+        let mut head = original.clone();
+        api.products.take_key(&mut head);
+        let charges = api.products.authorize(&mut head, &api.secrets);
+        let call = head.extensions.remove::<ApiCall>();
+        if call.as_ref().is_some_and(|call| !is_trusted(&caller.id, &call.namespace, &compiled)) {
+            return Err(Status::permission_denied(
+                "an editor's gateway cannot charge the clients of another namespace",
+            ));
+        }
+        let (status, response) = match charges {
+            Ok(charges) => {
+                let verdict = self.limiter.charge(&charges).await;
+                let headers = header_values(&verdict).map(overwrite).collect();
+                match verdict.denial.as_ref().map(Denial::response) {
+                    Some((status, body)) => (status, denial(status, body, headers, &head)),
+                    None => (0, approval(&original, &head, headers, call.as_ref())),
+                }
+            }
+            Err(reply) => {
+                let status = reply.status.as_u16();
+                let headers = added(&HeaderMap::new(), &reply.headers);
+                (status, denial(status, &String::from_utf8_lossy(&reply.body), headers, &head))
+            }
+        };
+        if let Some(call) = call {
+            self.usage.count(call, status);
+        }
+        Ok(response)
+    }
+}
+
+/// The request of a check.
+fn head(attributes: &AttributeContext) -> Option<Parts> {
+    let http = attributes.request.as_ref()?.http.as_ref()?;
+    let (mut head, ()) = http::Request::new(()).into_parts();
+    head.method = http.method.parse().ok()?;
+    // Without an authority of its own, which would take precedence over `host`.
+    head.uri = http.path.parse::<http::uri::PathAndQuery>().ok()?.into();
+    let headers =
+        http.headers.iter().filter_map(|(name, value)| Some((name.parse::<HeaderName>().ok()?, value.parse().ok()?)));
+    for (name, value) in headers {
+        head.headers.try_insert(name, value).ok()?;
+    }
+    head.headers.try_insert(http::header::HOST, http.host.parse().ok()?).ok()?;
+    let [filter, payload] = JWT_METADATA;
+    let claims = attributes
+        .metadata_context
+        .as_ref()
+        .and_then(|metadata| metadata.filter_metadata.get(filter)?.fields.get(payload));
+    if let Some(Kind::StructValue(claims)) = claims.and_then(|claims| claims.kind.as_ref()) {
+        let text = |(name, value): (&String, &Value)| match value.kind.as_ref()? {
+            Kind::StringValue(text) => Some((name.clone(), text.clone())),
+            _ => None,
+        };
+        ApiProducts::set_claims(&mut head, claims.fields.iter().filter_map(text).collect());
+    }
+    Some(head)
+}
+
+fn header_values(verdict: &Verdict) -> impl Iterator<Item = HeaderValue> {
+    verdict.headers().map(|(name, number)| header(name, number.to_string()))
+}
+
+fn header(name: &str, value: String) -> HeaderValue {
+    HeaderValue { key: name.to_owned(), value, ..HeaderValue::default() }
+}
+
+fn overwrite(header: HeaderValue) -> HeaderValueOption {
+    let append_action = HeaderAppendAction::OverwriteIfExistsOrAdd.into();
+    HeaderValueOption { header: Some(header), append_action, ..HeaderValueOption::default() }
+}
+
+/// The headers of `after` that `before` lacks or has with another value.
+fn added(before: &HeaderMap, after: &HeaderMap) -> Vec<HeaderValueOption> {
+    let changed = after.iter().filter(|(name, value)| before.get(*name) != Some(value));
+    changed
+        .map(|(name, value)| overwrite(header(name.as_str(), String::from_utf8_lossy(value.as_bytes()).into())))
+        .collect()
+}
+
+fn decision(code: Code, http_response: Option<HttpResponse>) -> CheckResponse {
+    let status = Some(rpc::Status { code: code.into(), ..rpc::Status::default() });
+    CheckResponse { status, http_response, ..CheckResponse::default() }
+}
+
+fn denial(status: u16, body: &str, mut headers: Vec<HeaderValueOption>, head: &Parts) -> CheckResponse {
+    // Envoy would give a gRPC client UNAVAILABLE for this status, and the client would retry.
+    if status == 429 && xds::is_grpc(&head.headers) {
+        headers.push(overwrite(header("grpc-status", (Code::ResourceExhausted as i32).to_string())));
+    }
+    let denied =
+        DeniedHttpResponse { status: Some(HttpStatus { code: status.into() }), headers, body: body.to_owned() };
+    decision(Code::PermissionDenied, Some(HttpResponse::DeniedResponse(denied)))
+}
+
+/// Lets Envoy make the changes that lead from `original` to `head`.
+fn approval(
+    original: &Parts,
+    head: &Parts,
+    response_headers_to_add: Vec<HeaderValueOption>,
+    call: Option<&ApiCall>,
+) -> CheckResponse {
+    let parameters = |head: &Parts| -> Vec<String> {
+        let pairs = head.uri.query().unwrap_or_default().split('&');
+        pairs.filter_map(|pair| pair.split('=').next()).filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    };
+    let kept: std::collections::HashSet<_> = parameters(head).into_iter().collect();
+    let removed = original.headers.keys().filter(|name| !head.headers.contains_key(*name));
+    let changes = OkHttpResponse {
+        headers: added(&original.headers, &head.headers),
+        headers_to_remove: removed.map(ToString::to_string).collect(),
+        query_parameters_to_remove: parameters(original).into_iter().filter(|name| !kept.contains(name)).collect(),
+        response_headers_to_add,
+        ..OkHttpResponse::default()
+    };
+    let client = call
+        .map(|call| (API_CLIENT_METADATA.to_owned(), Value { kind: Some(Kind::StringValue(call.client.to_string())) }));
+    let dynamic_metadata = Some(Struct { fields: client.into_iter().collect() });
+    CheckResponse { dynamic_metadata, ..decision(Code::Ok, Some(HttpResponse::OkResponse(changes))) }
+}
+
+/// The value of a descriptor's entry; empty if there is none.
+fn entry<'a>(descriptor: &'a RateLimitDescriptor, name: &str) -> &'a str {
+    let key = if name == "remote.ip" { REMOTE_ADDRESS } else { name };
+    descriptor.entries.iter().find(|entry| entry.key == key).map_or("", |entry| &entry.value)
+}
+
+#[tonic::async_trait]
+impl rate_limit_service_server::RateLimitService for RateLimitService {
+    async fn should_rate_limit(
+        &self,
+        request: Request<RateLimitRequest>,
+    ) -> Result<Response<RateLimitResponse>, Status> {
+        let caller = Caller::of(&request)?;
+        let descriptors = &request.get_ref().descriptors;
+        if descriptors.len() > DESCRIPTORS_MAX {
+            return Err(Status::invalid_argument(format!("a request has at most {DESCRIPTORS_MAX} descriptors")));
+        }
+        let compiled = self.0.compiled()?;
+        let mut charges = Vec::new();
+        for descriptor in descriptors {
+            let matched = DESCRIPTOR_KEYS.map(|key| entry(descriptor, key)).into();
+            charges.extend(self.0.charge(&caller, matched, |name| entry(descriptor, name), &compiled)?);
+        }
+        let verdict = self.0.limiter.charge(&charges).await;
+        let (code, body) = match &verdict.denial {
+            None => (rate_limit_response::Code::Ok, ""),
+            Some(denial @ Denial::Exceeded(_)) => (rate_limit_response::Code::OverLimit, denial.response().1),
+            Some(denial @ Denial::Unavailable(_)) => return Err(Status::unavailable(denial.details())),
+        };
+        Ok(Response::new(RateLimitResponse {
+            overall_code: code.into(),
+            response_headers_to_add: header_values(&verdict).collect(),
+            raw_body: body.into(),
+            ..RateLimitResponse::default()
+        }))
+    }
+}
+
+#[tonic::async_trait]
+impl Authorization for RateLimitService {
+    async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
+        let caller = Caller::of(&request)?;
+        let attributes = request.get_ref().attributes.as_ref();
+        let attributes = attributes.ok_or_else(|| Status::invalid_argument("the check has no attributes"))?;
+        let checked = match request.metadata().get(RATE_LIMIT_METADATA) {
+            Some(rule) => self.0.check_connection(&caller, rule.to_str().unwrap_or_default(), attributes).await,
+            None => self.0.check_request(&caller, attributes).await,
+        };
+        checked.map(Response::new)
+    }
+}

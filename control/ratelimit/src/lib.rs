@@ -1,0 +1,270 @@
+//! Global rate limits, quotas and API products, on the members.
+//!
+//! Owns: the global buckets, on one member at a time; the keys below `/mesh/rate-limits` and `/mesh/api-usage/`.
+//! In:   the configuration; requests for tokens and reports of usage, from proxies; the checks of Envoys.
+//! Out:  three gRPC services of the mesh port.
+//!
+//! - Every member serves its own proxies, and forwards their requests for tokens to the [`coordinator`].
+//! - Only a proxy that enforces a limit gets its tokens. Its labels and role are those that its xDS stream has proved.
+//! - For an Envoy, the member does what our proxy does by itself: see [`envoy`].
+
+mod coordinator;
+mod envoy;
+mod limit;
+mod reservations;
+mod usage;
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Weak},
+    time::{Duration, Instant},
+};
+
+use client::Client;
+use config::{Compiled, Role};
+use control::{ConnectedProxies, caller};
+use limiter::{LEASES_PER_CALL_MAX, Limiter, UsageCounters};
+use parking_lot::Mutex;
+use proto::{
+    envoy::service::{
+        auth::v3::authorization_server::AuthorizationServer,
+        ratelimit::v3::rate_limit_service_server::RateLimitServiceServer,
+    },
+    ratelimit::{
+        GetUsageRequest, GetUsageResponse, LeaseTokensRequest, LeaseTokensResponse, ReportUsageRequest,
+        ReportUsageResponse, TokenLease,
+        rate_limits_server::{self, RateLimitsServer},
+    },
+};
+use resources::kinds::editor_grant::EditorGrant;
+use tasks::TaskGroup;
+use tls::Credentials;
+use tokio::sync::{Semaphore, watch};
+use tonic::{Request, Response, Status};
+use types::{RateLimiter, SYSTEM_NAMESPACE, SpiffeId};
+
+pub use self::usage::read_usage;
+use self::{coordinator::Coordinator, envoy::DecodedApi, limit::LimitId};
+
+/// Of a request to any of the services. Envoy's checks have the headers of a request.
+const MESSAGE_BYTES_MAX: usize = 256 << 10;
+/// The identities whose reports are counted against their limit.
+const REPORTERS_MAX: usize = 10_000;
+/// How many times the usage of an editor's gateway counts against that limit.
+const EDITOR_COST: u64 = 16;
+/// The calls of one identity that wait at the coordinator. More wait here, so that they do not fill its queue.
+const CALLS_PER_IDENTITY_MAX: usize = 4;
+
+types::limits! {
+    /// The limits of one member.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct Limits {
+        /// Buckets of one rate limit. Beyond that, the least used are forgotten.
+        pub buckets_max: usize = 50_000,
+        /// How long the usage of APIs is kept.
+        pub api_usage_retention: Duration = Duration::from_hours(93 * 24),
+        /// Bytes of API usage that the gateways of one service account store in an hour; a sixteenth in a namespace with editors. More is delayed.
+        pub account_usage_bytes_max: u64 = 256 << 20,
+    }
+}
+
+/// What a member needs for rate limits.
+pub struct Config {
+    /// The store.
+    pub store: Client,
+    /// The proxies of this member, and their configuration.
+    pub connected: ConnectedProxies,
+    /// Where other members reach this one's mesh port.
+    pub address: String,
+    /// Authenticates this member to the coordinator.
+    pub credentials: Credentials,
+    /// The limits.
+    pub limits: Limits,
+}
+
+/// The services of one member. Clones share their state.
+#[derive(Clone)]
+pub struct RateLimitService(Arc<MemberState>);
+
+struct MemberState {
+    store: Client,
+    connected: ConnectedProxies,
+    configuration: watch::Receiver<Option<Arc<Compiled>>>,
+    limits: Limits,
+    coordinator: Coordinator,
+    report_budgets: Mutex<RateLimiter<SpiffeId>>,
+    call_slots: Mutex<HashMap<SpiffeId, Weak<Semaphore>>>,
+    /// These three are for Envoys.
+    limiter: Limiter,
+    usage: UsageCounters,
+    api: Mutex<Option<Arc<DecodedApi>>>,
+}
+
+impl RateLimitService {
+    /// Starts its tasks. Nothing is written to the store until a global limit or an API product exists.
+    pub fn start(config: Config, tasks: &TaskGroup) -> Self {
+        let Config { store, connected, address, credentials, limits } = config;
+        let configuration = connected.configuration();
+        let budgets = RateLimiter::new(limits.account_usage_bytes_max, Duration::from_hours(1), REPORTERS_MAX);
+        let state = Arc::new(MemberState {
+            coordinator: Coordinator::new(store.clone(), configuration.clone(), address, &credentials, limits),
+            store,
+            connected,
+            configuration,
+            limits,
+            report_budgets: Mutex::new(budgets),
+            call_slots: Mutex::default(),
+            limiter: Limiter::new(limits.buckets_max),
+            usage: UsageCounters::default(),
+            api: Mutex::default(),
+        });
+        let for_tasks = state.clone();
+        tasks.spawn_restarting("rate-limits", move || for_tasks.clone().run());
+        Self(state)
+    }
+
+    /// The service for our proxies and for users.
+    pub fn server(&self) -> RateLimitsServer<Self> {
+        RateLimitsServer::new(self.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// Envoy's rate limit service (RLS).
+    pub fn envoy_rate_limits(&self) -> RateLimitServiceServer<Self> {
+        RateLimitServiceServer::new(self.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// Envoy's external authorization, for API products and limits on connections.
+    pub fn envoy_checks(&self) -> AuthorizationServer<Self> {
+        AuthorizationServer::new(self.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// Stores the usage of this member's Envoys, before it stops. It gives up after `limit`.
+    pub async fn flush(&self, limit: Duration) {
+        self.0.usage.flush(|report| usage::write(&self.0.store, report), limit).await;
+    }
+}
+
+impl MemberState {
+    async fn run(self: Arc<Self>) {
+        tokio::join!(
+            self.coordinator.run(),
+            self.limiter.run(|request| self.coordinator.lease(request, true)),
+            self.usage.run(|report| usage::write(&self.store, report)),
+            usage::expire(&self.store, self.limits.api_usage_retention),
+        );
+    }
+
+    fn compiled(&self) -> Result<Arc<Compiled>, Status> {
+        self.configuration.borrow().clone().ok_or_else(|| Status::unavailable("this member is starting"))
+    }
+
+    /// Whether the caller may take tokens of this limit.
+    fn enforces(&self, caller: &SpiffeId, limit: &LimitId<'_>, compiled: &Compiled) -> bool {
+        match limit.rate_limit(&compiled.snapshot) {
+            Some(stored) => self.connected.any(caller, |proxy| compiled.enforces(proxy, stored)),
+            None => limit.is_of_product() && self.is_gateway(caller) && is_trusted(caller, limit.namespace, compiled),
+        }
+    }
+
+    fn call_slots(&self, caller: &SpiffeId) -> Arc<Semaphore> {
+        let mut all = self.call_slots.lock();
+        all.get(caller).and_then(Weak::upgrade).unwrap_or_else(|| {
+            all.retain(|_, slots| slots.strong_count() > 0);
+            let slots = Arc::new(Semaphore::new(CALLS_PER_IDENTITY_MAX));
+            all.insert(caller.clone(), Arc::downgrade(&slots));
+            slots
+        })
+    }
+
+    fn is_gateway(&self, caller: &SpiffeId) -> bool {
+        self.connected.any(caller, |proxy| proxy.role == Role::Gateway)
+    }
+}
+
+/// Whether a gateway may charge the API clients of a namespace. An editor can run a gateway, and must not use up the quotas of others.
+fn is_trusted(gateway: &SpiffeId, namespace: &str, compiled: &Compiled) -> bool {
+    gateway.account().is_some_and(|(own, _)| own.as_str() == namespace) || !has_editors(gateway, compiled)
+}
+
+fn has_editors(workload: &SpiffeId, compiled: &Compiled) -> bool {
+    workload.account().is_none_or(|(own, _)| compiled.snapshot.all_in::<EditorGrant>(own.as_str()).next().is_some())
+}
+
+#[tonic::async_trait]
+impl rate_limits_server::RateLimits for RateLimitService {
+    async fn lease_tokens(
+        &self,
+        request: Request<LeaseTokensRequest>,
+    ) -> Result<Response<LeaseTokensResponse>, Status> {
+        let caller = caller(&request)?;
+        let request = request.into_inner();
+        if request.buckets.len() > LEASES_PER_CALL_MAX {
+            return Err(Status::invalid_argument(format!("a call has at most {LEASES_PER_CALL_MAX} buckets")));
+        }
+        if caller.has_account(SYSTEM_NAMESPACE, "server") {
+            return self.0.coordinator.lease(request, false).await.map(Response::new);
+        }
+        let _slot = self.0.call_slots(&caller).acquire_owned().await;
+        let compiled = self.0.compiled()?;
+        let mut allowed = LeaseTokensRequest::default();
+        let mut is_allowed = Vec::new();
+        for bucket in request.buckets {
+            let may_take =
+                LimitId::parse(&bucket.limit).is_some_and(|limit| self.0.enforces(&caller, &limit, &compiled));
+            is_allowed.push(may_take);
+            allowed.buckets.extend(may_take.then_some(bucket));
+        }
+        let granted =
+            if allowed.buckets.is_empty() { Vec::new() } else { self.0.coordinator.lease(allowed, true).await?.leases };
+        let mut granted = granted.into_iter();
+        let error = "this proxy does not enforce the limit, or is an editor's gateway for another namespace's product";
+        let refused = || TokenLease { error: error.to_owned(), ..TokenLease::default() };
+        let lease = |is_allowed: bool| is_allowed.then(|| granted.next()).flatten().unwrap_or_else(refused);
+        Ok(Response::new(LeaseTokensResponse { leases: is_allowed.into_iter().map(lease).collect() }))
+    }
+
+    async fn report_usage(
+        &self,
+        request: Request<ReportUsageRequest>,
+    ) -> Result<Response<ReportUsageResponse>, Status> {
+        let caller = caller(&request)?;
+        let mut report = request.into_inner();
+        let bytes = usage::validate(&mut report)?;
+        if !self.0.is_gateway(&caller) {
+            return Err(Status::failed_precondition(format!(
+                "no gateway of {caller} gets its configuration from this member"
+            )));
+        }
+        let compiled = self.0.compiled()?;
+        report.usage.retain(|row| is_trusted(&caller, &row.namespace, &compiled));
+        let cost = if has_editors(&caller, &compiled) { bytes * EDITOR_COST } else { bytes };
+        let budget = self.0.report_budgets.lock().take(&caller, cost, Instant::now());
+        budget.map_err(|_| Status::resource_exhausted("the server's limit account-usage-bytes-max is reached"))?;
+        usage::write(&self.0.store, report).await?;
+        Ok(Response::new(ReportUsageResponse {}))
+    }
+
+    async fn get_usage(&self, request: Request<GetUsageRequest>) -> Result<Response<GetUsageResponse>, Status> {
+        read_usage(&self.0.store, request.get_ref()).await.map(Response::new)
+    }
+}
+
+/// Calls `visit` with each key and value of a range, as they were at one revision.
+async fn scan(
+    store: &Client,
+    start: String,
+    end: String,
+    mut visit: impl FnMut(&str, &[u8]),
+) -> Result<(), client::ClientError> {
+    const PAGE_KEYS: u32 = 5_000;
+    let mut start = start.into_bytes();
+    let mut revision = None;
+    loop {
+        let range = types::KeyRange::Between(start.into(), end.clone().into());
+        let page = store.get(client::Get { limit: Some(PAGE_KEYS), revision, ..client::Get::new(range) }).await?;
+        revision.get_or_insert(page.revision);
+        page.kvs.iter().for_each(|kv| visit(&String::from_utf8_lossy(&kv.key), &kv.value));
+        let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(()) };
+        start = [&last.key[..], b"\0"].concat();
+    }
+}

@@ -1,0 +1,313 @@
+//! The global buckets, and what the store has to know of them so that the next coordinator grants no token twice.
+//!
+//! A write for each grant would be too slow, and a flood of new keys must cause none. So the store has only upper bounds:
+//!
+//! - Under each coordinator, a bucket may use one *step* of tokens without a record of its own. The [`LimitRecord`] lists the terms of the coordinators.
+//! - A bucket that uses more gets a *reservation*: what it has used, and a step more. That is stored before the tokens are granted.
+//! - A new coordinator takes every bound as used. So a failover costs a bucket up to a step, and never exceeds a limit.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::Duration,
+};
+
+use client::Op;
+use proto::ratelimit::TokenLease;
+use serde::{Deserialize, Serialize};
+use types::rate::{Bucket, BucketKey, Buckets};
+
+use crate::limit::GlobalBucket;
+
+/// A key is `PREFIX/LIMIT/BUCKET`, with the bucket in hexadecimal, or `PREFIX/LIMIT/any` for the [`LimitRecord`].
+pub(crate) const PREFIX: &str = "/mesh/rate-limits/";
+const ANY: &str = "any";
+/// A bucket that is full again after this time is never stored. A failover takes longer.
+const SHORT_RECOVERY: Duration = Duration::from_secs(5);
+/// The steps of a bucket; and those of a quota, of which a failover must cost little.
+const STEPS: u64 = 8;
+const QUOTA_STEPS: u64 = 1_000;
+/// The reservations of a limit whose keys clients can make up.
+const OPEN_RESERVATIONS_MAX: usize = 10_000;
+/// A prefetch gets at most this fraction of what is left. So the last tokens go only to requests that wait for them.
+const PREFETCH_DIVISOR: u64 = 16;
+
+/// What the buckets of a limit may have used without a reservation. Without a record they have used nothing.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct LimitRecord {
+    /// When the terms of earlier coordinators ended. That of the record's writer is not listed.
+    terms: Vec<u64>,
+    /// The largest of the reservations that were dropped because there were too many, and when the last of these buckets is full again.
+    dropped_used: u64,
+    dropped_until: u64,
+}
+
+#[derive(Debug, Default)]
+struct LimitState {
+    buckets: Buckets,
+    reserved: HashMap<BucketKey, Bucket>,
+    record: LimitRecord,
+    /// Whether this coordinator has written the record.
+    is_recorded: bool,
+    /// [`LimitRecord::dropped_used`], if it held when this coordinator began.
+    inherited_dropped: u64,
+}
+
+/// All global buckets. Times are microseconds of Unix time.
+#[derive(Debug)]
+pub(crate) struct Reservations {
+    limits: HashMap<String, LimitState>,
+    began: u64,
+    buckets_max: usize,
+    /// What has to be stored before the last grants are sent. `None` deletes a key.
+    unsaved: BTreeMap<String, Option<Vec<u8>>>,
+}
+
+/// The tokens that a bucket may use under one coordinator without a reservation, and that a reservation has to spare.
+fn steps(GlobalBucket { rate, has_open_keys, .. }: GlobalBucket) -> (u64, u64) {
+    let count = match rate.recovery() {
+        None => QUOTA_STEPS,
+        Some(time) if time <= SHORT_RECOVERY => 1,
+        Some(_) => STEPS,
+    };
+    // The quota of a known client costs nothing while that is idle.
+    let unreserved = if rate.is_quota() && !has_open_keys { 0 } else { rate.burst().div_ceil(count) };
+    (unreserved, rate.burst() / count)
+}
+
+impl Reservations {
+    pub(crate) fn new(began: u64, buckets_max: usize) -> Self {
+        Self { limits: HashMap::new(), began, buckets_max, unsaved: BTreeMap::new() }
+    }
+
+    /// Adds a key of the store. If it cannot be read, all buckets of its limit count as empty.
+    pub(crate) fn load(&mut self, key: &str, value: &[u8]) {
+        let Some((id, name)) = key.strip_prefix(PREFIX).and_then(|key| key.rsplit_once('/')) else { return };
+        let limit = self.limits.entry(id.to_owned()).or_default();
+        if let Ok(key) = const_hex::decode_to_array(name)
+            && let Ok([used, refill_at, full_at]) = serde_json::from_slice::<[u64; 3]>(value)
+        {
+            limit.reserved.insert(key, Bucket { used, refill_at, full_at });
+        } else if let Some(record) = serde_json::from_slice::<LimitRecord>(value).ok().filter(|_| name == ANY) {
+            if record.dropped_until > self.began {
+                limit.inherited_dropped = limit.inherited_dropped.max(record.dropped_used);
+            }
+            limit.record = record;
+            limit.record.terms.push(self.began);
+        } else {
+            limit.inherited_dropped = u64::MAX;
+        }
+    }
+
+    /// Takes tokens from a bucket. They may be sent once [`Self::take_unsaved`] is stored.
+    pub(crate) fn grant(&mut self, id: &str, global: GlobalBucket, needed: u64, prefetch: u64, now: u64) -> TokenLease {
+        let GlobalBucket { key, rate, has_open_keys } = global;
+        let (unreserved, spare) = steps(global);
+        let limit = self.limits.entry(id.to_owned()).or_default();
+        let inherited = limit.inherited(global, self.began).at(rate, now);
+        let reserved = limit.reserved.get(&key).map(|reserved| reserved.at(rate, now));
+        let worst_case = reserved.filter(|reserved| reserved.used >= inherited.used).unwrap_or(inherited);
+        let before = limit.buckets.get(&key).map_or(worst_case, |known| known.at(rate, now));
+        let needed = needed.min(before.available(rate));
+        let tokens = needed + prefetch.min((before.available(rate) - needed) / PREFETCH_DIVISOR);
+        let bucket = before.without(tokens, rate);
+        limit.buckets.insert(key, bucket, self.buckets_max, now);
+
+        let mut writes_record = unreserved > 0 && !limit.is_recorded;
+        let is_covered = bucket.used <= inherited.used.saturating_add(unreserved)
+            || reserved.is_some_and(|reserved| reserved.used >= bucket.used && reserved.refill_at >= bucket.refill_at);
+        if tokens > 0 && !is_covered {
+            if has_open_keys && reserved.is_none() && limit.reserved.len() >= OPEN_RESERVATIONS_MAX {
+                self.unsaved.extend(limit.drop_smaller_half(now).iter().map(|key| (bucket_record(id, key), None)));
+                writes_record = true;
+            }
+            let reserved = bucket.without(spare.min(bucket.available(rate)), rate);
+            limit.reserved.insert(key, reserved);
+            self.unsaved
+                .insert(bucket_record(id, &key), Some(json(&[reserved.used, reserved.refill_at, reserved.full_at])));
+        }
+        if writes_record {
+            limit.is_recorded = true;
+            // No bucket takes longer to be full again, unless the rate changes.
+            let recovers_at = |end: u64| Bucket::default().at(rate, end).without(rate.burst(), rate).full_at;
+            limit.record.terms.retain(|end| *end == self.began || recovers_at(*end) > self.began);
+            self.unsaved.insert(format!("{PREFIX}{id}/{ANY}"), Some(json(&limit.record)));
+        }
+        let ttl_micros = bucket.refill_at.saturating_sub(now);
+        TokenLease { tokens, remaining: bucket.available(rate), ttl_micros, error: String::new() }
+    }
+
+    /// Forgets the buckets that are full again, and the limits that no longer exist.
+    pub(crate) fn prune(&mut self, now: u64, exists: impl Fn(&str) -> bool) {
+        self.limits.retain(|id, limit| {
+            let exists = exists(id);
+            limit.buckets.prune(now);
+            for (key, _) in limit.reserved.extract_if(|_, reserved| !exists || reserved.full_at <= now) {
+                self.unsaved.insert(bucket_record(id, &key), None);
+            }
+            if !exists {
+                self.unsaved.insert(format!("{PREFIX}{id}/{ANY}"), None);
+            }
+            exists
+        });
+    }
+
+    /// The writes that the store lacks. Deletions come last, after the bounds that replace them.
+    pub(crate) fn take_unsaved(&mut self) -> Vec<Op> {
+        let mut unsaved = Vec::from_iter(std::mem::take(&mut self.unsaved));
+        unsaved.sort_by_key(|(_, value)| value.is_none());
+        let op = |(key, value): (String, Option<Vec<u8>>)| match value {
+            Some(value) => Op::put(key, value),
+            None => Op::delete(key),
+        };
+        unsaved.into_iter().map(op).collect()
+    }
+}
+
+impl LimitState {
+    /// The most that a bucket without a reservation had used when this coordinator began.
+    fn inherited(&self, global: GlobalBucket, began: u64) -> Bucket {
+        let rate = global.rate;
+        let with_used = |tokens: u64, at: u64| Bucket::default().at(rate, at).without(tokens.min(rate.burst()), rate);
+        let of_terms = self.record.terms.iter().map(|end| with_used(steps(global).0, *end).at(rate, began).used);
+        with_used(of_terms.fold(self.inherited_dropped, u64::saturating_add), began)
+    }
+
+    /// Replaces the smaller half of the reservations by one bound for all buckets. Returns their keys.
+    ///
+    /// To make that bound high, a flood has to use as many tokens with each of thousands of keys.
+    fn drop_smaller_half(&mut self, now: u64) -> Vec<BucketKey> {
+        let mut smallest: Vec<_> = self.reserved.iter().map(|(key, reserved)| (*key, *reserved)).collect();
+        smallest.sort_unstable_by_key(|(_, reserved)| reserved.used);
+        smallest.truncate(smallest.len() / 2);
+        if self.record.dropped_until <= now {
+            self.record.dropped_used = 0;
+        }
+        for (key, reserved) in &smallest {
+            self.reserved.remove(key);
+            self.record.dropped_used = self.record.dropped_used.max(reserved.used);
+            self.record.dropped_until = self.record.dropped_until.max(reserved.full_at);
+        }
+        smallest.into_iter().map(|(key, _)| key).collect()
+    }
+}
+
+fn bucket_record(id: &str, key: &BucketKey) -> String {
+    format!("{PREFIX}{id}/{}", const_hex::encode(key))
+}
+
+fn json(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("numbers are written as JSON")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*, sample::select};
+    use types::rate::{Period, Rate};
+
+    use super::*;
+
+    const SECOND: u64 = 1_000_000;
+
+    /// A coordinator, and the store that outlives it.
+    struct Cluster {
+        coordinator: Reservations,
+        store: BTreeMap<String, Vec<u8>>,
+        writes: usize,
+    }
+
+    impl Cluster {
+        fn new() -> Self {
+            Self { coordinator: Reservations::new(0, 50_000), store: BTreeMap::new(), writes: 0 }
+        }
+
+        fn grant(&mut self, bucket: GlobalBucket, needed: u64, prefetch: u64, now: u64) -> u64 {
+            let tokens = self.coordinator.grant("ratelimit/a/b", bucket, needed, prefetch, now).tokens;
+            for (key, value) in std::mem::take(&mut self.coordinator.unsaved) {
+                self.writes += 1;
+                match value {
+                    Some(value) => self.store.insert(key, value),
+                    None => self.store.remove(&key),
+                };
+            }
+            tokens
+        }
+
+        fn fail_over(&mut self, now: u64) {
+            self.coordinator = Reservations::new(now, 50_000);
+            self.store.iter().for_each(|(key, value)| self.coordinator.load(key, value));
+        }
+    }
+
+    fn bucket(key: u128, requests: u64, per: Period, has_open_keys: bool) -> GlobalBucket {
+        GlobalBucket { key: key.to_be_bytes(), rate: Rate::new(requests, per, 0).expect("not zero"), has_open_keys }
+    }
+
+    #[test]
+    fn a_flood_of_keys_causes_one_write() {
+        let mut cluster = Cluster::new();
+        for key in 0..200_000 {
+            assert_eq!(cluster.grant(bucket(key, 5, Period::Hour, true), 1, 0, 1), 1);
+        }
+        assert_eq!(cluster.writes, 1);
+        cluster.fail_over(2);
+        for key in 200_000..250_000 {
+            assert_eq!(cluster.grant(bucket(key, 5, Period::Hour, true), 1, 0, 3), 1);
+        }
+        assert_eq!(cluster.writes, 2, "and one for each coordinator");
+    }
+
+    #[test]
+    fn too_many_reservations_become_one_bound() {
+        let mut cluster = Cluster::new();
+        let of = |key| bucket(key, 80, Period::Hour, true);
+        for key in 0..30_000 {
+            assert_eq!(cluster.grant(of(key), 11, 0, 1), 11);
+        }
+        assert!(cluster.store.len() <= OPEN_RESERVATIONS_MAX + 1);
+        cluster.fail_over(2);
+        for key in 0..=30_000 {
+            assert!((40..=69).contains(&cluster.grant(of(key), 80, 0, 3)), "{key}");
+        }
+    }
+
+    #[test]
+    fn frequent_failovers_do_not_add_up_beyond_a_period() {
+        let mut cluster = Cluster::new();
+        for term in 1..100 {
+            let now = term * 25 * SECOND;
+            cluster.fail_over(now);
+            assert!(cluster.grant(bucket(term.into(), 80, Period::Minute, true), 80, 0, now) >= 50, "{term}");
+        }
+    }
+
+    #[test]
+    fn a_failover_costs_a_quota_a_thousandth() {
+        let mut cluster = Cluster::new();
+        let quota = bucket(0, 100_000, Period::Month, false);
+        let before: u64 = (0..1_000).map(|now| cluster.grant(quota, 1, 0, now)).sum();
+        assert!(cluster.writes <= 10);
+        cluster.fail_over(SECOND);
+        assert!((99_900..=100_000).contains(&(before + cluster.grant(quota, u64::MAX, 0, SECOND))));
+    }
+
+    proptest! {
+        #[test]
+        fn no_failover_lets_a_bucket_exceed_its_limit_within_a_period(
+            requests in 1..200_u64,
+            per in select(&[Period::Second, Period::Minute, Period::Day][..]),
+            has_open_keys: bool,
+            steps in vec((0..3_u128, 0..20_u64, 0..50_u64, prop::bool::weighted(0.1)), 0..200),
+        ) {
+            let mut cluster = Cluster::new();
+            let mut granted = [0; 3];
+            for (now, (key, needed, prefetch, fails_over)) in (1..).map(|step| step * 1_000).zip(steps) {
+                if fails_over {
+                    cluster.fail_over(now);
+                }
+                cluster.coordinator.prune(now, |_| true);
+                granted[key as usize] += cluster.grant(bucket(key, requests, per, has_open_keys), needed, prefetch, now);
+            }
+            prop_assert!(granted.iter().all(|granted| *granted <= requests), "{granted:?}");
+        }
+    }
+}

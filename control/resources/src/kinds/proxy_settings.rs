@@ -1,0 +1,312 @@
+//! `ProxySettings`: what users of Istio write an `EnvoyFilter` for, as plain configuration.
+//!
+//! - It cannot change the headers that frame a message, or that carry what a proxy has verified.
+//! - The crate `config` merges those of a workload, and compiles them in `compile/proxy_settings.rs`.
+
+use std::collections::BTreeMap;
+
+use types::names::API_HEADERS;
+
+use super::{
+    ConfigKind, Names,
+    check::Check,
+    peer_authentication::MatchLabels,
+    policy_scope::{PolicyTargetReference, Scope},
+};
+use crate::document::{
+    GoDuration,
+    field::{enumeration, message},
+};
+
+/// Maximum number of header operations in one direction, and of content types. Each costs every request some time.
+const ENTRIES_MAX: usize = 64;
+/// The headers that the proxy owns in both directions.
+const PROXY_HEADERS: [&str; 10] = [
+    "connection",
+    "content-length",
+    "host",
+    "keep-alive",
+    "proxy-connection",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+    "x-forwarded-client-cert",
+];
+
+message! {
+    /// Changes headers, compresses responses, limits request bodies and configures connections, at a gateway or on a
+    /// workload's inbound ports.
+    ///
+    /// If several apply to a workload, the most specific one that sets a field wins: one that selects workloads, then
+    /// that of the namespace, then that of `istio-system`. Of equally specific ones, the oldest wins. Header operations
+    /// accumulate, and those of the most specific one run last.
+    ProxySettings {
+        /// The workloads that the settings apply to. Default: all workloads of the namespace; in `istio-system`, of the
+        /// whole mesh.
+        selector: Option<MatchLabels>,
+        /// Applies the settings to at most 16 Gateways, gateway classes or Services. Mutually exclusive with `selector`.
+        target_refs: Vec<PolicyTargetReference>,
+        /// Changes the headers of all requests and responses.
+        headers: Option<HeaderSettings>,
+        /// Compresses responses for clients that accept it. Default: off.
+        compression: Option<Compression>,
+        /// A request with a larger body gets status 413. gRPC calls and upgrades to `websocket` are exempt. Envoy
+        /// buffers each body up to this size. Default: 0, which is no limit.
+        max_request_body_bytes: Option<u32>,
+        /// Settings for the connections of clients.
+        connection: Option<ConnectionSettings>,
+    }
+}
+
+message! {
+    /// The header operations for both directions.
+    HeaderSettings {
+        /// They run after JWT validation, authorization, rate limits and route matching, and before the operations of
+        /// the route.
+        request: Option<HeaderChanges>,
+        /// They run after the operations of the route, and also on local replies such as 403, 404, 503 and redirects.
+        response: Option<HeaderChanges>,
+    }
+}
+
+message! {
+    /// At most 64 header operations. They run in the order of these fields. Values may have Envoy's command operators;
+    /// `%%` is a percent sign. A value that turns out empty is not added.
+    HeaderChanges {
+        /// Copies headers. Together with `remove`, it renames them.
+        copy: Vec<HeaderCopy>,
+        /// Removes these headers.
+        remove: Vec<String>,
+        /// Sets these headers, and replaces their values. An empty value removes the header, unless it reads that header.
+        set: BTreeMap<String, String>,
+        /// Appends a value to these headers.
+        add: BTreeMap<String, String>,
+        /// Sets those of these headers that the message lacks.
+        set_if_absent: BTreeMap<String, String>,
+    }
+}
+
+message! {
+    /// Copies the first value of a header to another header of the same message.
+    HeaderCopy {
+        /// Required. The header to read.
+        from: String,
+        /// Required. The header to set. It is removed if `from` is absent, so that a client cannot supply it.
+        to: String,
+    }
+}
+
+message! {
+    /// Response compression, as by Envoy's compressor filter.
+    Compression {
+        /// The algorithms to offer. The first is preferred if the client accepts several equally. An empty list turns
+        /// compression off. Default: `gzip`.
+        algorithms: Option<Vec<CompressionAlgorithm>>,
+        /// A response with a smaller `Content-Length` is not compressed. Default: 30.
+        min_bytes: Option<u32>,
+        /// The media types to compress, without parameters. Default: HTML, CSS, JavaScript, JSON, XML, SVG and plain text.
+        content_types: Vec<String>,
+    }
+}
+
+enumeration! {
+    /// A compression algorithm.
+    CompressionAlgorithm {
+        /// The content coding `gzip`.
+        Gzip = "gzip",
+        /// The content coding `br`.
+        Brotli = "brotli",
+    }
+}
+
+message! {
+    /// Settings for the connections of clients. They override those of the mesh config.
+    ConnectionSettings {
+        /// Whether connections must begin with a header of the PROXY protocol. Only for gateways: sidecars ignore it.
+        /// Default: `gatewayTopology.proxyProtocol` of the mesh config.
+        proxy_protocol: Option<bool>,
+        /// The number of proxies in front of a gateway whose `x-forwarded-for` entries are trusted. Only for gateways:
+        /// sidecars ignore it. The flag `--trusted-proxies` overrides it. Default: `gatewayTopology.numTrustedProxies`
+        /// of the mesh config.
+        num_trusted_proxies: Option<u32>,
+        /// Closes an HTTP connection that has had no request for this long. Default: that of the proxy.
+        idle_timeout: Option<GoDuration>,
+        /// Replaces the `server` header of responses. An empty string leaves the header unchanged. Default:
+        /// `proxyHeaders.server` of the mesh config.
+        server_header: Option<String>,
+    }
+}
+
+impl ProxySettings {
+    /// The fields that name its workloads.
+    pub fn scope(&self) -> Scope<'_> {
+        Scope { selector: self.selector.as_ref(), target_ref: None, target_refs: &self.target_refs }
+    }
+
+    /// The number of header operations in both directions.
+    pub(super) fn header_operations(&self) -> usize {
+        let changes = self.headers.iter().flat_map(|headers| headers.request.iter().chain(&headers.response));
+        changes.map(HeaderChanges::operations).sum()
+    }
+
+    /// Whether a header value reads several headers. A sequence of such operations can grow a message exponentially.
+    pub(super) fn joins_headers(&self) -> bool {
+        let changes = self.headers.iter().flat_map(|headers| headers.request.iter().chain(&headers.response));
+        let mut values = changes.flat_map(HeaderChanges::maps).flat_map(|(_, map)| map.values());
+        values.any(|value| value.matches("%REQ(").chain(value.matches("%RESP(")).count() > 1)
+    }
+}
+
+impl ConfigKind for ProxySettings {
+    const NAMES: Names = Names::meshstore("ProxySettings", "proxysettings", &[]);
+
+    const HAS_REFERENCES: bool = false;
+
+    fn validate(&self, check: &mut Check) {
+        self.scope().validate(check);
+        if let Some(HeaderSettings { request, response }) = &self.headers {
+            if let Some(changes) = request {
+                changes.validate("spec.headers.request", is_owned_in_requests, check);
+            }
+            if let Some(changes) = response {
+                changes.validate("spec.headers.response", is_owned, check);
+            }
+        }
+        if let Some(compression) = &self.compression {
+            compression.validate(check);
+        }
+        if let Some(connection) = &self.connection {
+            check.duration("spec.connection.idleTimeout", connection.idle_timeout);
+            check.header_text("spec.connection.serverHeader", connection.server_header.as_deref().unwrap_or_default());
+        }
+    }
+}
+
+impl HeaderChanges {
+    /// The operations that have values, each with the name of its field.
+    fn maps(&self) -> [(&'static str, &BTreeMap<String, String>); 3] {
+        [("set", &self.set), ("add", &self.add), ("setIfAbsent", &self.set_if_absent)]
+    }
+
+    fn operations(&self) -> usize {
+        self.copy.len() + self.remove.len() + self.maps().iter().map(|(_, map)| map.len()).sum::<usize>()
+    }
+
+    fn validate(&self, field: &str, is_reserved: fn(&str) -> bool, check: &mut Check) {
+        if self.operations() > ENTRIES_MAX {
+            return check.issue(field, format!("more than {ENTRIES_MAX} header operations"), "move some to routes");
+        }
+        let writable = |field: &str, name: &str, check: &mut Check| {
+            // Many applications treat `_` in a header name as `-`.
+            if name.starts_with(':') || is_reserved(&name.to_ascii_lowercase().replace('_', "-")) {
+                let message = format!("the proxy owns the header {name:?}");
+                check.issue(field, message, "use another header; a route can rewrite the host and the path");
+            } else {
+                check.header_name(field, name);
+            }
+        };
+        for (index, HeaderCopy { from, to }) in self.copy.iter().enumerate() {
+            let field = format!("{field}.copy[{index}]");
+            check.header_name(format_args!("{field}.from"), from);
+            writable(&format!("{field}.to"), to, check);
+            if from.contains('%') {
+                check.issue(format_args!("{field}.from"), "a header name is not a command operator", "use set");
+            } else if from.eq_ignore_ascii_case(to) {
+                check.issue(format_args!("{field}.to"), "a header cannot be copied to itself", "name another header");
+            }
+        }
+        for (index, name) in self.remove.iter().enumerate() {
+            writable(&format!("{field}.remove[{index}]"), name, check);
+        }
+        for (operation, map) in self.maps() {
+            for (name, value) in map {
+                let field = format!("{field}.{operation}.{name}");
+                writable(&field, name, check);
+                check.header_value(&field, value);
+            }
+        }
+    }
+}
+
+fn is_owned(name: &str) -> bool {
+    PROXY_HEADERS.contains(&name) || name.starts_with("x-meshstore-")
+}
+
+/// The next hop trusts `x-forwarded-for` and the headers of API products, and Envoy's router obeys the `x-envoy-` headers.
+fn is_owned_in_requests(name: &str) -> bool {
+    is_owned(name) || name == "x-forwarded-for" || name.starts_with("x-envoy-") || API_HEADERS.contains(&name)
+}
+
+impl Compression {
+    fn validate(&self, check: &mut Check) {
+        let algorithms = self.algorithms.as_deref().unwrap_or_default();
+        if let Some((index, _)) = algorithms.iter().enumerate().find(|(index, one)| algorithms[..*index].contains(one))
+        {
+            check.issue(format_args!("spec.compression.algorithms[{index}]"), "duplicate algorithm", "keep one");
+        }
+        if self.content_types.len() > ENTRIES_MAX {
+            return check.issue("spec.compression.contentTypes", format!("more than {ENTRIES_MAX} content types"), "");
+        }
+        let is_token = |text: &str| {
+            !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-._".contains(&byte))
+        };
+        for (index, content_type) in self.content_types.iter().enumerate() {
+            let field = format!("spec.compression.contentTypes[{index}]");
+            let lower = content_type.to_ascii_lowercase();
+            if !lower.split_once('/').is_some_and(|(kind, subtype)| is_token(kind) && is_token(subtype)) {
+                let message = format!("{content_type:?} is not a media type");
+                check.issue(field, message, "write it like \"text/html\", without wildcards and parameters");
+            } else if lower.starts_with("application/grpc") || lower == "text/event-stream" {
+                check.issue(field, "gRPC and event streams are never compressed", "remove it");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::problems;
+
+    fn fields_with_errors(spec: &str) -> Vec<String> {
+        let text =
+            format!("{{apiVersion: meshstore.io/v1, kind: ProxySettings, metadata: {{name: a}}, spec: {{{spec}}}}}");
+        problems(&text).into_iter().map(|problem| problem.field).collect()
+    }
+
+    #[test]
+    fn errors_are_rejected_with_their_field() {
+        let many = format!("headers: {{response: {{remove: [{}]}}}}", ["a"; 65].join(", "));
+        for (spec, field) in [
+            ("headers: {request: {set: {Host: a}}}", "headers.request.set.Host"),
+            ("headers: {request: {set: {x-api-client: a}}}", "headers.request.set.x-api-client"),
+            ("headers: {request: {remove: [X_Api_Product]}}", "headers.request.remove[0]"),
+            ("headers: {request: {remove: [':path']}}", "headers.request.remove[0]"),
+            ("headers: {request: {add: {x-envoy-retry-on: 5xx}}}", "headers.request.add.x-envoy-retry-on"),
+            ("headers: {request: {copy: [{from: a, to: X_Forwarded_Client_Cert}]}}", "headers.request.copy[0].to"),
+            ("headers: {request: {copy: [{from: a, to: A}]}}", "headers.request.copy[0].to"),
+            ("headers: {request: {copy: [{from: 'a)%', to: b}]}}", "headers.request.copy[0].from"),
+            (
+                "headers: {response: {setIfAbsent: {content-length: '1'}}}",
+                "headers.response.setIfAbsent.content-length",
+            ),
+            ("headers: {response: {set: {a: '%ENVIRONMENT(KEY)%'}}}", "headers.response.set.a"),
+            (many.as_str(), "headers.response"),
+            ("compression: {algorithms: [gzip, gzip]}", "compression.algorithms[1]"),
+            ("compression: {contentTypes: ['text/*']}", "compression.contentTypes[0]"),
+            ("compression: {contentTypes: [text/event-stream]}", "compression.contentTypes[0]"),
+            ("connection: {idleTimeout: 0s}", "connection.idleTimeout"),
+        ] {
+            let mut found = fields_with_errors(spec);
+            found.dedup();
+            assert_eq!(found, [format!("spec.{field}")], "{spec}");
+        }
+    }
+
+    #[test]
+    fn headers_of_the_proxy_can_be_read_and_its_debug_headers_removed() {
+        let request = "{copy: [{from: x-forwarded-for, to: x-client}]}";
+        let spec = format!("headers: {{request: {request}, response: {{remove: [x-envoy-upstream-service-time]}}}}");
+        assert_eq!(fields_with_errors(&spec), Vec::<String>::new());
+    }
+}

@@ -1,0 +1,65 @@
+//! Charges a request to its rate limits, and counts it for its API client.
+
+use http::{HeaderMap, HeaderName, StatusCode, request::Parts};
+use limiter::{Denial, UsageCounters, Verdict};
+use types::rate::{ApiCall, Charge};
+use xds::{DryRun, GrpcWebCall, LocalReply, ResponseFlags, is_grpc};
+
+use super::reply::Failure;
+use crate::worker::ProxyShared;
+
+/// The status of a request whose client has not waited for the response. Source: nginx.
+const CLIENT_CLOSED: u16 = 499;
+
+/// Takes the tokens. The request gets the [`Verdict`] as an extension.
+///
+/// # Errors
+/// [`Failure::Filter`] if a limit denies the request.
+pub(super) async fn charge(shared: &ProxyShared, charges: &[Charge], head: &mut Parts) -> Result<(), Failure> {
+    let verdict = shared.limiter.charge(charges).await;
+    if let Some(denial) = &verdict.dry_run {
+        head.extensions.insert(DryRun(denial.details()));
+    }
+    let is_grpc = is_grpc(&head.headers) || head.extensions.get::<GrpcWebCall>().is_some();
+    let reply = verdict.denial.as_ref().map(|denial| {
+        let (status, body) = denial.response();
+        let is_exceeded = matches!(denial, Denial::Exceeded(_));
+        LocalReply {
+            grpc_status: (is_grpc && is_exceeded).then_some(tonic::Code::ResourceExhausted as u32),
+            flags: if is_exceeded { ResponseFlags::RATE_LIMITED } else { ResponseFlags::RATE_LIMIT_UNAVAILABLE },
+            details: Some(denial.details().into()),
+            ..LocalReply::new(StatusCode::from_u16(status).unwrap_or(StatusCode::TOO_MANY_REQUESTS), body)
+        }
+    });
+    head.extensions.insert(verdict);
+    reply.map_or(Ok(()), |reply| Err(Failure::Filter(Box::new(reply))))
+}
+
+/// Adds the `RateLimit-…` headers, unless those of a proxy or application behind this one leave the client less.
+pub(super) fn add_headers(verdict: &Verdict, headers: &mut HeaderMap) {
+    let upstream = headers.get("ratelimit-remaining").and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+    if upstream.zip(verdict.allowance).is_none_or(|(upstream, own)| own.remaining < upstream) {
+        for (name, number) in verdict.headers() {
+            headers.insert(HeaderName::from_static(name), number.into());
+        }
+    }
+}
+
+/// Counts the request of an API client when it is dropped, so also if the client cancels it.
+pub(super) struct UsageGuard<'a> {
+    counters: &'a UsageCounters,
+    call: &'a ApiCall,
+    pub(super) status: u16,
+}
+
+impl<'a> UsageGuard<'a> {
+    pub(super) fn new(counters: &'a UsageCounters, call: &'a ApiCall) -> Self {
+        Self { counters, call, status: CLIENT_CLOSED }
+    }
+}
+
+impl Drop for UsageGuard<'_> {
+    fn drop(&mut self) {
+        self.counters.count(self.call.clone(), self.status);
+    }
+}

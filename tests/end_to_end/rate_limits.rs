@@ -1,0 +1,278 @@
+//! Rate limits, quotas and API products, at our proxy and at Envoy.
+
+mod api;
+mod failover;
+
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use harness::{Mesh, eventually, free_port};
+use http::{HeaderMap, Request};
+use http_body_util::{BodyExt, Empty};
+use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use proto::ratelimit::{LeaseTokensRequest, ReportUsageRequest, TokenRequest, rate_limits_client::RateLimitsClient};
+
+use crate::envoy::{
+    envoy_binary,
+    headers::{start_echo, start_proxy},
+};
+
+/// Two gateways in front of an application that responds with the headers of each request.
+struct Gateways {
+    mesh: Mesh,
+    ours: SocketAddr,
+    envoy: SocketAddr,
+    /// The number of calls of [`Self::apply`].
+    changes: u32,
+}
+
+#[derive(Debug)]
+struct Reply {
+    status: u16,
+    headers: HeaderMap,
+    body: String,
+}
+
+impl Reply {
+    fn header(&self, name: &str) -> &str {
+        self.headers.get(name).map_or("", |value| value.to_str().unwrap())
+    }
+}
+
+/// Sends a request on a new connection. `line` is `METHOD HOST/PATH`.
+async fn try_send(to: SocketAddr, line: &str, headers: &[(&str, &str)]) -> Option<Reply> {
+    let (method, url) = line.split_once(' ').unwrap();
+    let (host, path) = url.split_at(url.find('/').unwrap());
+    let request = Request::builder().method(method).uri(format!("http://{to}{path}")).header("host", host);
+    let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+    let is_grpc = headers.contains(&("content-type", "application/grpc"));
+    let client = Client::builder(TokioExecutor::new()).http2_only(is_grpc).build_http();
+    let (head, body) = client.request(request.body(Empty::<Bytes>::new()).unwrap()).await.ok()?.into_parts();
+    let body = String::from_utf8(body.collect().await.ok()?.to_bytes().into()).unwrap();
+    Some(Reply { status: head.status.as_u16(), headers: head.headers, body })
+}
+
+async fn send(to: SocketAddr, line: &str, headers: &[(&str, &str)]) -> Reply {
+    try_send(to, line, headers).await.unwrap_or_else(|| panic!("no response to {line}"))
+}
+
+/// The statuses of the same request, sent several times.
+async fn statuses<const COUNT: usize>(to: SocketAddr, line: &str, headers: &[(&str, &str)]) -> [u16; COUNT] {
+    let mut all = [0; COUNT];
+    for status in &mut all {
+        *status = send(to, line, headers).await.status;
+    }
+    all
+}
+
+const JWT: &str = r#"{apiVersion: security.istio.io/v1, kind: RequestAuthentication, metadata: {name: users},
+ spec: {jwtRules: [{issuer: id, jwks: '{"keys":[{"kty":"oct","alg":"HS256","k":"c2VjcmV0"}]}'}]}}"#;
+
+/// The `authorization` header with a JWT that [`JWT`] accepts.
+fn bearer(subject: &str) -> String {
+    let key = jsonwebtoken::EncodingKey::from_secret(b"secret").unwrap();
+    let claims = serde_json::json!({"iss": "id", "sub": subject});
+    format!("Bearer {}", jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap())
+}
+
+impl Gateways {
+    async fn start() -> Self {
+        let mut mesh = Mesh::start(&[]).await;
+        let app = start_echo().await.port();
+        let [ours, envoy] = [free_port(), free_port()];
+        let mut configuration = vec![
+            JWT.to_owned(),
+            format!(
+                "{{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {{name: app}}, spec: {{hosts: [app.test],
+                  resolution: STATIC, ports: [{{number: {app}, name: http}}], endpoints: [{{address: 127.0.0.1}}]}}}}"
+            ),
+            "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: app}, spec: {hosts: ['*'], gateways: [ours, envoy],
+              http: [{name: search, match: [{uri: {prefix: /search}}], route: [{destination: {host: app.test}}]},
+                     {name: rest, route: [{destination: {host: app.test}}], headers: {request: {set: {x-target: '%REQ(:path)%'}}}}]}}"
+                .to_owned(),
+        ];
+        for (name, binary, address) in [("ours", None, ours), ("envoy", Some(envoy_binary()), envoy)] {
+            configuration.push(format!(
+                "{{apiVersion: networking.istio.io/v1, kind: Gateway, metadata: {{name: {name}}}, spec: {{selector: {{istio: {name}}},
+                  servers: [{{port: {{number: {}, name: http, protocol: HTTP}}, bind: 127.0.0.1, hosts: ['*']}}]}}}}",
+                address.port()
+            ));
+            start_proxy(&mut mesh, "gateway", name, binary.as_deref(), &[format!("--labels=istio={name}")]).await;
+        }
+        let mut gateways = Self { mesh, ours, envoy, changes: 0 };
+        gateways.apply(&configuration.join("\n---\n")).await;
+        gateways
+    }
+
+    fn both(&self) -> [SocketAddr; 2] {
+        [self.ours, self.envoy]
+    }
+
+    /// Waits until new connections to both gateways get this configuration. A policy that comes with it shows that.
+    async fn apply(&mut self, yaml: &str) {
+        self.changes += 1;
+        let host = format!("change-{}", self.changes);
+        let marker = format!(
+            "{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: marker}},
+              spec: {{action: DENY, rules: [{{to: [{{operation: {{hosts: [{host}]}}}}]}}]}}}}"
+        );
+        self.mesh.apply_text("applied.yaml", &format!("{yaml}\n---\n{marker}")).await;
+        let line = format!("GET {host}/");
+        for to in self.both() {
+            let is_applied = || async { (try_send(to, &line, &[]).await?.status == 403).then_some(()) };
+            eventually(&format!("{to} applies {yaml}"), is_applied).await;
+        }
+    }
+}
+
+/// A limit for the requests to the host of its name.
+fn limit(name: &str, spec: &str) -> String {
+    let rules = if spec.contains("rules") {
+        String::new()
+    } else {
+        format!(", rules: [{{to: [{{operation: {{hosts: [{name}]}}}}]}}]")
+    };
+    format!(
+        "---\n{{apiVersion: meshstore.io/v1, kind: RateLimit, metadata: {{name: {name}}}, spec: {{{spec}{rules}}}}}\n"
+    )
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn our_proxy_and_envoy_enforce_the_same_local_limits() {
+    let mut gateways = Gateways::start().await;
+    let costs = "rules: [{to: [{operation: {hosts: [cost], paths: [/free]}}], cost: 0},
+                         {to: [{operation: {hosts: [cost], methods: [POST]}}], cost: 3}, {to: [{operation: {hosts: [cost]}}]}]";
+    let limits = [
+        limit("plain", "requests: 2, per: hour"),
+        limit("header", "requests: 1, per: hour, by: ['request.headers[x-user]']"),
+        limit("claim", "requests: 1, per: hour, by: ['request.auth.claims[sub]', remote.ip, source.principal]"),
+        limit("route", "requests: 1, per: hour, routes: [search]"),
+        limit("dry", "requests: 1, per: hour, dryRun: true"),
+        limit("cost", &format!("requests: 4, per: hour, {costs}")),
+    ];
+    gateways.apply(&limits.concat()).await;
+    for to in gateways.both() {
+        let first = send(to, "GET plain/", &[]).await;
+        assert_eq!([first.header("ratelimit-limit"), first.header("ratelimit-remaining")], ["2", "1"], "{first:?}");
+        assert_eq!(statuses(to, "GET plain/", &[]).await, [200, 429]);
+        let denied = send(to, "GET plain/", &[]).await;
+        assert!((3_000..=3_600).contains(&denied.header("retry-after").parse::<u32>().unwrap()), "{denied:?}");
+        assert_eq!(denied.body, "rate limit exceeded");
+        assert_eq!(
+            send(to, "POST plain/a.B/C", &[("content-type", "application/grpc")]).await.header("grpc-status"),
+            "8"
+        );
+        assert_eq!(statuses(to, "GET other/", &[]).await, [200; 3]);
+
+        for headers in [&[("x-user", "ann")][..], &[("x-user", "bob")], &[]] {
+            assert_eq!(statuses(to, "GET header/", headers).await, [200, 429], "{headers:?}");
+        }
+        assert_eq!(send(to, "GET header/", &[("x-user", "ann"), ("x-user", "new")]).await.status, 429);
+        for subject in ["ann", "bob"] {
+            assert_eq!(
+                statuses(to, "GET claim/", &[("authorization", &bearer(subject))]).await,
+                [200, 429],
+                "{subject}"
+            );
+        }
+        assert_eq!(statuses(to, "GET claim/", &[]).await, [200, 429]);
+        assert_eq!(statuses(to, "GET route/", &[]).await, [200, 200]);
+        assert_eq!(statuses(to, "GET route/search", &[]).await, [200, 429]);
+        assert_eq!(statuses(to, "GET dry/", &[]).await, [200, 200]);
+        assert_eq!(statuses(to, "POST cost/", &[]).await, [200, 429]);
+        assert_eq!(statuses(to, "GET cost/", &[]).await, [200, 429]);
+        assert_eq!(statuses(to, "GET cost/free", &[]).await, [200]);
+    }
+    gateways.apply(&limit("plain", "requests: 3, per: hour")).await;
+    for to in gateways.both() {
+        assert_eq!(statuses(to, "GET plain/", &[]).await, [200, 429], "a change refills no bucket");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_gateways_share_a_global_limit() {
+    let mut gateways = Gateways::start().await;
+    gateways.apply(&limit("shared", "requests: 6, per: hour, scope: Global")).await;
+    for expected in [200, 200, 200, 429] {
+        for to in gateways.both() {
+            assert_eq!(send(to, "GET shared/", &[]).await.status, expected);
+        }
+    }
+    gateways.apply(&limit("shared", "requests: 7, per: hour, scope: Global")).await;
+    assert_eq!(statuses(gateways.ours, "GET shared/", &[]).await, [200, 429]);
+    assert_eq!(statuses(gateways.envoy, "GET shared/", &[]).await, [429]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_proxy_that_enforces_a_limit_gets_its_tokens() {
+    let mesh = Mesh::start(&["shop"]).await;
+    mesh.apply_text(
+        "limit.yaml",
+        &limit("edge", "selector: {matchLabels: {istio: edge}}, requests: 6, per: hour, scope: Global"),
+    )
+    .await;
+    let mut members = RateLimitsClient::new(crate::attacks::workload::connect(&mesh, "shop").await);
+    let buckets = ["ratelimit/default/edge", "quota/default/free"].map(|id| TokenRequest {
+        limit: id.to_owned(),
+        needed: 6,
+        ..TokenRequest::default()
+    });
+    let leases =
+        members.lease_tokens(LeaseTokensRequest { buckets: buckets.into() }).await.unwrap().into_inner().leases;
+    assert!(leases.len() == 2 && leases.iter().all(|lease| lease.error.contains("does not enforce")), "{leases:?}");
+    assert_eq!(
+        members.report_usage(ReportUsageRequest::default()).await.unwrap_err().code(),
+        tonic::Code::FailedPrecondition
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sidecar_limits_new_connections() {
+    let mut mesh = Mesh::start(&[]).await;
+    let app = start_echo().await;
+    let [limited, open] = [[free_port(), free_port()], [free_port(), free_port()]];
+    let other_app = start_echo().await;
+    let spec = format!(
+        "unit: Connections, requests: 2, per: hour, by: [remote.ip], rules: [{{to: [{{operation: {{ports: ['{}']}}}}]}}]",
+        app.port()
+    );
+    let permissive = "{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: open}, spec: {mtls: {mode: PERMISSIVE}}}\n";
+    mesh.apply_text("limit.yaml", &(permissive.to_owned() + &limit("connections", &spec))).await;
+    for (index, (name, binary)) in [("ours", None), ("envoy", Some(envoy_binary()))].into_iter().enumerate() {
+        let flags = [
+            format!("--inbound=http={}:{}", limited[index], app.port()),
+            format!("--inbound=http-open={}:{}", open[index], other_app.port()),
+            "--health=none".to_owned(),
+        ];
+        start_proxy(&mut mesh, "sidecar", name, binary.as_deref(), &flags).await;
+        eventually(&format!("{name} serves"), || try_send(open[index], "GET app/", &[])).await;
+        eventually(&format!("{name} admits a connection"), || try_send(limited[index], "GET app/", &[])).await;
+        assert!(try_send(limited[index], "GET app/", &[]).await.is_some(), "{name}");
+        assert!(try_send(limited[index], "GET app/", &[]).await.is_none(), "{name}");
+        assert_eq!(statuses(open[index], "GET app/", &[]).await, [200; 3]);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_invalid_limit_or_product_is_rejected_with_its_line_and_field() {
+    let mesh = Mesh::start(&[]).await;
+    for (kind, spec, field) in [
+        ("RateLimit", "per: minute", "spec.requests"),
+        ("RateLimit", "requests: 5", "spec.per"),
+        ("RateLimit", "requests: 5, per: week", "spec.per"),
+        ("RateLimit", "requests: 5, per: day", "spec.per"),
+        ("RateLimit", "requests: 5, per: hour, by: [source.ip]", "spec.by[0]"),
+        ("RateLimit", "requests: 5, per: hour, rules: [{cost: 6}]", "spec.rules[0].cost"),
+        ("RateLimit", "requests: 5, per: hour, unit: Connections, by: [request.host]", "spec.by[0]"),
+        ("ApiProduct", "quota: {requests: 5, per: day}", "spec.hosts"),
+        ("ApiProduct", "hosts: [a.test], operations: [{path: '/a/**/b'}]", "spec.operations[0].path"),
+        ("ApiProduct", "hosts: [a.test], quota: {requests: 5, per: hour}", "spec.quota.per"),
+        ("ApiProduct", "hosts: [a.test], credentials: {}", "spec.credentials"),
+        ("ApiKey", "client: a, sha256: secret", "spec.sha256"),
+    ] {
+        let document = format!("apiVersion: meshstore.io/v1\nkind: {kind}\nmetadata: {{name: a}}\nspec: {{{spec}}}\n");
+        std::fs::write(mesh.path("invalid.yaml"), document).unwrap();
+        let error = mesh.mesh(&["apply", "-f", "invalid.yaml"]).await.unwrap_err();
+        assert!(error.contains("invalid.yaml:4") && error.contains(field), "{spec}: {error}");
+    }
+}

@@ -1,0 +1,171 @@
+//! API products, keys, quotas and usage.
+
+use harness::eventually;
+use proto::ratelimit::{GetUsageRequest, Usage};
+use sha2::{Digest, Sha256};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+};
+
+use super::{Gateways, bearer, send, statuses, try_send};
+
+const PRODUCTS: &str = "
+apiVersion: meshstore.io/v1
+kind: ApiProduct
+metadata: {name: free}
+spec:
+  hosts: [api.test, '*.wild.test']
+  credentials: {header: x-api-key, query: key, cookie: key, jwtClaim: sub}
+  operations: [{name: order, methods: [GET], path: '/v1/orders/{id}'}, {path: '/docs/**', anonymous: true}]
+  quota: {requests: 1000, per: month}
+---
+apiVersion: meshstore.io/v1
+kind: ApiProduct
+metadata: {name: pro}
+spec: {hosts: [api.test], operations: [{name: all, path: '/v1/**'}]}
+";
+
+/// A client whose key is its name, twice.
+fn client(name: &str, spec: &str) -> String {
+    let hash = const_hex::encode(Sha256::digest(name.repeat(2)));
+    format!(
+        "---\n{{apiVersion: meshstore.io/v1, kind: ApiClient, metadata: {{name: {name}}}, spec: {{{spec}}}}}\n\
+         ---\n{{apiVersion: meshstore.io/v1, kind: ApiKey, metadata: {{name: {name}}}, spec: {{client: {name}, sha256: '{hash}'}}}}\n"
+    )
+}
+
+const ORDER: &str = "GET api.test/v1/orders/7";
+const ANN: (&str, &str) = ("x-api-key", "annann");
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_client_with_a_product_reaches_an_operation() {
+    let mut gateways = Gateways::start().await;
+    let expired =
+        client("old", "products: [free]").replace("client: old,", "client: old, expires: '2020-01-01T00:00:00Z',");
+    let clients = [
+        client("ann", "products: [free], jwt: [{issuer: id, value: ann}]"),
+        client("bob", "products: [free, pro]"),
+        client("eve", "products: [free], suspended: true"),
+        expired,
+    ];
+    gateways.apply(&(PRODUCTS.to_owned() + &clients.concat())).await;
+    let (ann, unknown) = (bearer("ann"), bearer("annann"));
+    for to in gateways.both() {
+        for (line, headers, expected) in [
+            ("GET other.test/v1/orders/7", &[][..], 200),
+            (ORDER, &[], 401),
+            ("GET API.test.:80/v1/orders/7", &[], 401),
+            ("GET a.b.wild.test/v1/orders/7", &[], 401),
+            (ORDER, &[("x-api-key", "made up")], 401),
+            (ORDER, &[("x-api-key", "oldold")], 401),
+            (ORDER, &[("x-api-key", "eveeve")], 403),
+            (ORDER, &[("authorization", &ann)], 200),
+            (ORDER, &[("authorization", &unknown)], 401),
+            ("GET api.test/docs/a%20b", &[], 200),
+            ("GET api.test/;x/docs/a", &[], 401),
+            ("GET api.test/docs/../v1/orders/7", &[], 401),
+            ("GET api.test/docs/..%2fv1/orders/7", &[], 401),
+            ("GET api.test/v1/orders/..%2freports", &[ANN], 403),
+            ("GET api.test/v1/reports", &[ANN], 403),
+            ("DELETE api.test/v1/orders/7", &[ANN], 403),
+            ("DELETE api.test/v1/orders/7", &[("x-api-key", "bobbob")], 200),
+        ] {
+            assert_eq!(send(to, line, headers).await.status, expected, "{to} {line} {headers:?}");
+        }
+        let forged = ("x-api-client", "bob");
+        for (query, header) in [("a=1", ANN), ("key=annann&a=1", forged), ("a=1", ("cookie", "b=2; key=annann"))] {
+            let seen = send(to, &format!("{ORDER}?{query}"), &[header, forged]).await.body;
+            let expected = ["x-api-client: ann\n", "x-api-product: free\n", "x-target: /v1/orders/7?a=1\n"];
+            assert!(expected.iter().all(|line| seen.contains(line)), "{to} {seen}");
+            assert!(!seen.contains("annann") && !seen.contains("bob"), "{to} {seen}");
+        }
+        for line in ["GET api.test/docs", "GET other.test/"] {
+            assert!(!send(to, line, &[forged]).await.body.contains("bob"), "{to} {line}");
+        }
+        assert!(try_send(to, "GET api.test:x/v1/orders/7", &[]).await.is_none_or(|reply| reply.status >= 400), "{to}");
+    }
+
+    gateways.mesh.mesh(&["delete", "apikey", "ann"]).await.unwrap();
+    gateways.mesh.mesh(&["delete", "apiproduct", "pro"]).await.unwrap();
+    for to in gateways.both() {
+        for (line, key, expected) in [(ORDER, "annann", 401), ("GET api.test/v1/reports", "bobbob", 403)] {
+            let is_denied =
+                || async { (try_send(to, line, &[("x-api-key", key)]).await?.status == expected).then_some(()) };
+            eventually(&format!("{to} denies {key}"), is_denied).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_key_loses_its_open_stream() {
+    let mut gateways = Gateways::start().await;
+    let app = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let silent = format!(
+        "---\n{{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {{name: app}}, spec: {{hosts: [app.test],
+          resolution: STATIC, ports: [{{number: {}, name: http}}], endpoints: [{{address: 127.0.0.1}}]}}}}\n",
+        app.local_addr().unwrap().port()
+    );
+    let clients = client("ann", "products: [free]") + &client("bob", "products: [free]");
+    gateways.apply(&format!("{PRODUCTS}{clients}{silent}")).await;
+    let open = async |key: &'static str| {
+        let to = gateways.ours;
+        let reply = tokio::spawn(async move { send(to, ORDER, &[("x-api-key", key)]).await.status });
+        let (mut upstream, _) = app.accept().await.unwrap();
+        upstream.read_u8().await.unwrap();
+        (reply, upstream)
+    };
+    let (of_ann, _held) = open("annann").await;
+    let (of_bob, mut upstream) = open("bobbob").await;
+    gateways.mesh.mesh(&["delete", "apikey", "ann"]).await.unwrap();
+    assert_eq!(of_ann.await.unwrap(), 401);
+    upstream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+    assert_eq!(of_bob.await.unwrap(), 204);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quota_and_the_usage_are_exact_over_a_restart() {
+    let mut gateways = Gateways::start().await;
+    gateways.apply(&(PRODUCTS.to_owned() + &client("ann", "products: [free], quota: {requests: 5, per: month}"))).await;
+    let Gateways { mut mesh, ours, envoy, .. } = gateways;
+    let usage = async |mesh: &harness::Mesh, expected: &[(u32, u64)]| {
+        let by = vec!["status".to_owned()];
+        let all = GetUsageRequest { from: "2000-01-01".into(), to: "9999-01-01".into(), namespace: String::new(), by };
+        let is_stored = || async {
+            let rows = mesh.administrator().api_usage(all.clone()).await.ok()?;
+            rows.iter()
+                .map(|Usage { status, requests, .. }| (*status, *requests))
+                .eq(expected.iter().copied())
+                .then_some(())
+        };
+        eventually(&format!("the usage is {expected:?}"), is_stored).await;
+    };
+    assert_eq!(statuses(ours, ORDER, &[ANN]).await, [200, 200]);
+    assert_eq!(statuses(envoy, ORDER, &[ANN]).await, [200]);
+    usage(&mesh, &[(0, 1), (200, 2)]).await;
+
+    let revision = async |mesh: &harness::Mesh| {
+        let store = client::Client::connect(&client::Config::new([mesh.client_address().to_string()])).unwrap();
+        store.get(client::Get::key("a")).await.unwrap().revision
+    };
+    let before = revision(&mesh).await;
+    for key in 0..100 {
+        assert_eq!(send(ours, ORDER, &[("x-api-key", &key.to_string())]).await.status, 401);
+    }
+    usage(&mesh, &[(0, 1), (200, 2)]).await;
+    assert_eq!(revision(&mesh).await, before, "made-up keys cause no write");
+
+    mesh.kill_server();
+    assert_eq!(send(ours, "GET api.test/v1/reports", &[ANN]).await.status, 403, "keys need no control plane");
+    assert_eq!(send(ours, ORDER, &[ANN]).await.status, 503, "a quota does");
+    mesh.restart_server().await;
+    let unavailable = std::cell::Cell::new(1);
+    let is_served = || async {
+        let status = send(ours, ORDER, &[ANN]).await.status;
+        unavailable.set(unavailable.get() + u64::from(status == 503));
+        (status == 200).then_some(())
+    };
+    eventually("the quota is available", is_served).await;
+    assert_eq!(statuses(ours, ORDER, &[ANN]).await, [200, 429]);
+    usage(&mesh, &[(0, 1), (200, 4), (403, 1), (429, 1), (503, unavailable.get())]).await;
+}

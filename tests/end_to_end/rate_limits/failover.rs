@@ -1,0 +1,117 @@
+//! A global limit holds under load while members and proxies die.
+
+use harness::eventually;
+
+use crate::federation::site::Site;
+
+const LIMIT: u32 = 4_000;
+
+/// Serves on port 9080, and writes the number of its requests to `served`. Sends requests to the ports of its arguments, until all
+/// that are open respond with 429.
+const LOAD: &str = "import http.client, http.server, os, sys, threading, time
+ports = sys.argv[1:]
+served, lock, exhausted = 0, threading.Lock(), set()
+def publish(name, text):
+    with open(name + '.new', 'w') as file:
+        file.write(str(text))
+    os.rename(name + '.new', name)
+class App(http.server.BaseHTTPRequestHandler):
+    protocol_version = 'HTTP/1.1'
+    def do_GET(self):
+        global served
+        with lock:
+            served += 1
+            publish('served', served)
+        self.send_response(204)
+        self.end_headers()
+    def log_message(*_):
+        pass
+def call(port):
+    connection = http.client.HTTPConnection('127.0.0.1', port, timeout=10)
+    while True:
+        try:
+            connection.request('GET', '/')
+            response = connection.getresponse()
+            response.read()
+            is_exhausted = response.status == 429
+        except ConnectionRefusedError:
+            is_exhausted = True
+            connection.close()
+        except (OSError, http.client.HTTPException):
+            is_exhausted = False
+            connection.close()
+        (exhausted.add if is_exhausted else exhausted.discard)(port)
+        time.sleep(len(ports) / 200)
+server = http.server.ThreadingHTTPServer(('127.0.0.1', 9080), App)
+threading.Thread(target=server.serve_forever, daemon=True).start()
+for port in ports:
+    threading.Thread(target=call, args=(int(port),), daemon=True).start()
+while len(exhausted) < len(ports):
+    time.sleep(0.1)
+publish('finished', served)
+";
+
+async fn served(site: &Site) -> u32 {
+    site.run("cat served").await.ok().and_then(|text| text.parse().ok()).unwrap_or(0)
+}
+
+/// Waits until the application has served another twentieth of the limit.
+async fn progress(site: &Site, after: &str) {
+    let before = served(site).await;
+    eventually(&format!("requests pass after {after}"), || async {
+        (served(site).await > before + LIMIT / 20).then_some(())
+    })
+    .await;
+}
+
+#[expect(clippy::print_stdout, reason = "it measures how far below the limit the proxies stay")]
+async fn holds_with(proxies: u16) {
+    let Some([mut site]) = Site::several([3]).await else { return };
+    site.apply(&format!(
+        "{{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {{name: open}}, spec: {{mtls: {{mode: PERMISSIVE}}}}}}\n---\n\
+         {{apiVersion: meshstore.io/v1, kind: RateLimit, metadata: {{name: all}}, spec: {{requests: {LIMIT}, per: hour, scope: Global}}}}"
+    ))
+    .await;
+    let ports: Vec<_> = (20_000..).take(proxies.into()).collect();
+    for (port, member) in ports.iter().zip((15_012..15_015).cycle()) {
+        let flags = format!(
+            "sidecar --server 127.0.0.1:{member} --service-account app --health none --limit workers=1 --inbound http=127.0.0.1:{port}:9080"
+        );
+        site.start_proxy(&format!("app-{port}"), "default/app", *port, &flags).await;
+    }
+    site.write("load.py", LOAD);
+    let listed: Vec<_> = ports.iter().map(u16::to_string).collect();
+    site.start("load", &format!("python3 load.py {}", listed.join(" ")));
+    progress(&site, "the start").await;
+
+    let address = site
+        .run("meshstore get /mesh/rate-limits-address --print-value-only --endpoints 127.0.0.1:3370")
+        .await
+        .unwrap();
+    let coordinator = address.trim().rsplit(':').next().unwrap().parse::<usize>().unwrap() - 15_012;
+    site.process(&format!("member-{coordinator}")).kill();
+    progress(&site, "the death of the coordinator").await;
+    if proxies > 1 {
+        site.process("app-20000").kill();
+    }
+    for member in (0..3).filter(|member| *member != coordinator) {
+        site.process(&format!("member-{member}")).kill();
+    }
+    site.expect(&format!("curl -so /dev/null -w '%{{http_code}}' 127.0.0.1:{}", listed.last().unwrap()), "503").await;
+    (0..3).for_each(|member| site.start_member(member));
+    progress(&site, "an outage of all members").await;
+
+    let total: u32 =
+        eventually("the limit is reached", || async { site.run("cat finished").await.ok()?.parse().ok() }).await;
+    println!("{proxies} proxies have admitted {total} of {LIMIT} requests");
+    // Each of the two failovers costs up to an eighth, and so may the leases of the dead proxy.
+    assert!((LIMIT * 5 / 8..=LIMIT).contains(&total), "{total}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_global_limit_is_never_exceeded() {
+    let is_long = std::env::var_os("MESHSTORE_TEST_LONG").is_some();
+    for proxies in if is_long { &[1, 10, 50][..] } else { &[10] } {
+        holds_with(*proxies).await;
+    }
+}
