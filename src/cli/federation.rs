@@ -6,7 +6,7 @@ mod status;
 
 use super::failure::Failure;
 
-pub(super) use peers::{await_confirmations, fail_if_lagging, has_peers};
+pub(super) use peers::{await_acknowledgements, fail_if_lagging, has_peers};
 
 /// Joins clusters into one mesh, and shares services between them
 #[derive(Debug, clap::Subcommand)]

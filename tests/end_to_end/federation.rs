@@ -1,11 +1,11 @@
 //! Federated clusters, each on a host of its own.
 
+pub(crate) mod cluster;
 mod failures;
 mod identity;
 mod instances;
 mod measurements;
 mod policy;
-pub(crate) mod site;
 
 use crate::run::host::{Host, User};
 

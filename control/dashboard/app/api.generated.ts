@@ -83,25 +83,25 @@ reason?: string,
 /**
  * Of the requests that it received.
  */
-numbers: TrafficStats, };
+stats: TrafficStats, };
 
 export type GraphEdge = { from: string, to: string,
 /**
  * null: no connection was made.
  */
-mutualTls: boolean | null, health: Health, numbers: TrafficStats, };
+mutualTls: boolean | null, health: Health, stats: TrafficStats, };
 
 /**
  * `GET /v1/mesh/services?seconds=60`
  */
 export type Services = { services: Array<ServiceSummary>, };
 
-export type ServiceSummary = { namespace: string, name: string, health: Health, reason?: string, endpoints: number, numbers: TrafficStats, };
+export type ServiceSummary = { namespace: string, name: string, health: Health, reason?: string, endpoints: number, stats: TrafficStats, };
 
 /**
  * `GET /v1/mesh/services/NAMESPACE/NAME?until=UNIX&seconds=900`
  */
-export type Service = { host: string, ports: Array<Port>, series: Series, callers: Array<Neighbour>, callees: Array<Neighbour>, splits: Array<Split>, resources: Array<AppliedResource>, instances: Array<Instance>, objectives: Array<Objective>, namespace: string, name: string, health: Health, reason?: string, endpoints: number, numbers: TrafficStats, };
+export type Service = { host: string, ports: Array<Port>, series: Series, callers: Array<Neighbour>, callees: Array<Neighbour>, splits: Array<Split>, resources: Array<AppliedResource>, instances: Array<Instance>, objectives: Array<Objective>, namespace: string, name: string, health: Health, reason?: string, endpoints: number, stats: TrafficStats, };
 
 export type Port = { name: string, number: number, protocol: string, };
 
@@ -122,7 +122,7 @@ export type Neighbour = { namespace: string, name: string,
 /**
  * Whether it has a page of its own.
  */
-isService: boolean, mutualTls: boolean | null, health: Health, numbers: TrafficStats, };
+isService: boolean, mutualTls: boolean | null, health: Health, stats: TrafficStats, };
 
 /**
  * One route that forwards requests to this service: the configured weights, beside the observed shares.
@@ -160,7 +160,7 @@ address: string, state: InstanceState,
 /**
  * Why callers send it no requests.
  */
-reason?: string, numbers: TrafficStats, };
+reason?: string, stats: TrafficStats, };
 
 export type InstanceState = "serving" | "unhealthy" | "disconnected";
 

@@ -26,22 +26,20 @@ const columns: Column<ServiceSummary>[] = [
   { title: "Health", cell: (one) => one.health, order: (one) => urgency.indexOf(one.health), isMinor: true },
   {
     title: "Requests",
-    cell: (one) => rate(one.numbers.requestsPerSecond),
-    order: (one) => one.numbers.requestsPerSecond,
+    cell: (one) => rate(one.stats.requestsPerSecond),
+    order: (one) => one.stats.requestsPerSecond,
     isNumber: true,
   },
   {
     title: "Error rate",
-    cell: ({ numbers }) => (
-      <span class={numbers.errorPercent > 0 ? "bad" : "soft"}>{percent(numbers.errorPercent)}</span>
-    ),
-    order: (one) => one.numbers.errorPercent,
+    cell: ({ stats }) => <span class={stats.errorPercent > 0 ? "bad" : "soft"}>{percent(stats.errorPercent)}</span>,
+    order: (one) => one.stats.errorPercent,
     isNumber: true,
   },
   {
     title: "p99",
-    cell: (one) => milliseconds(one.numbers.p99Ms),
-    order: (one) => one.numbers.p99Ms ?? 0,
+    cell: (one) => milliseconds(one.stats.p99Ms),
+    order: (one) => one.stats.p99Ms ?? 0,
     isNumber: true,
     isMinor: true,
   },

@@ -53,7 +53,7 @@ function wave(call, time) {
   return 1 + 0.2 * Math.sin(time / 47 + phase) + 0.13 * Math.sin(time / 7 + phase * 3);
 }
 
-function numbers(calls, time) {
+function stats(calls, time) {
   const seen = calls.map((one) => ({ ...one, rate: one.rate * wave(one, time), slow: wave(one, time * 1.7) }));
   const rate = seen.reduce((sum, one) => sum + one.rate, 0);
   const mean = (pick) => (rate ? seen.reduce((sum, one) => sum + pick(one) * one.rate, 0) / rate : 0);
@@ -81,12 +81,12 @@ function health(seen, isDown) {
 }
 
 function summary(mesh, one, time) {
-  const seen = numbers(
+  const seen = stats(
     mesh.calls.filter((call) => call.to.startsWith(`${id(one)}@`)),
     time,
   );
   const endpoints = one.isDown ? 0 : one.versions.length;
-  return { namespace: one.namespace, name: one.name, endpoints, numbers: seen, ...health(seen, one.isDown) };
+  return { namespace: one.namespace, name: one.name, endpoints, stats: seen, ...health(seen, one.isDown) };
 }
 
 function graph(mesh, until, expanded) {
@@ -108,25 +108,25 @@ function graph(mesh, until, expanded) {
   const received = groups((call) => nodeId(call.to));
   const ofServices = groups((call) => call.to.split("@")[0]);
   const node = (one) => {
-    const seen = numbers(ofServices.get(id(one)) ?? [], until);
+    const seen = stats(ofServices.get(id(one)) ?? [], until);
     return {
       id: id(one),
       kind: one.kind,
       name: one.name,
       namespace: one.namespace,
-      numbers: seen,
+      stats: seen,
       ...health(seen, one.isDown),
     };
   };
   const version = (one, name) => {
-    const seen = numbers(received.get(`${id(one)}@${name}`) ?? [], until);
+    const seen = stats(received.get(`${id(one)}@${name}`) ?? [], until);
     const about = { kind: "version", name, namespace: one.namespace, parent: id(one) };
-    return { id: `${id(one)}@${name}`, ...about, numbers: seen, ...health(seen, one.isDown) };
+    return { id: `${id(one)}@${name}`, ...about, stats: seen, ...health(seen, one.isDown) };
   };
   const namespace = (name) => {
-    const seen = numbers(received.get(name) ?? [], until);
+    const seen = stats(received.get(name) ?? [], until);
     const services = mesh.services.filter((one) => one.namespace === name).length;
-    return { id: name, kind: "namespace", name, namespace: name, services, numbers: seen, ...health(seen) };
+    return { id: name, kind: "namespace", name, namespace: name, services, stats: seen, ...health(seen) };
   };
   const shown = mesh.services.filter((one) => isShown(one.namespace));
   const hidden = [...new Set(mesh.services.map((one) => one.namespace))].filter((name) => !isShown(name));
@@ -137,17 +137,17 @@ function graph(mesh, until, expanded) {
   );
   const edges = [...pairs].map(([key, calls]) => {
     const [from, to] = key.split(" ");
-    const seen = numbers(calls, until);
-    return { from, to, mutualTls: calls[0].mutualTls, numbers: seen, health: health(seen).health };
+    const seen = stats(calls, until);
+    return { from, to, mutualTls: calls[0].mutualTls, stats: seen, health: health(seen).health };
   });
-  const total = { ...numbers(mesh.calls, until) };
+  const total = { ...stats(mesh.calls, until) };
   return { until, seconds: 60, total, nodes, edges, proxies: 8, proxiesWithProblems: 1, problems: [] };
 }
 
 function series(calls, until, seconds) {
   const stepSeconds = seconds > 900 ? 60 : 5;
   const start = until - (until % stepSeconds) - seconds;
-  const steps = Array.from({ length: seconds / stepSeconds }, (_, at) => numbers(calls, start + at * stepSeconds));
+  const steps = Array.from({ length: seconds / stepSeconds }, (_, at) => stats(calls, start + at * stepSeconds));
   const count = (pick) => steps.map((one) => Math.round((one.requestsPerSecond * stepSeconds * pick(one)) / 100));
   return {
     start,
@@ -171,7 +171,7 @@ function servicePage(mesh, namespace, name, until) {
     const names = [...new Set(calls.map((call) => call[side].split("@")[0]))];
     return names.map((node) => {
       const between = calls.filter((call) => call[side].startsWith(`${node}@`));
-      const seen = numbers(between, until);
+      const seen = stats(between, until);
       const [namespace, name] = node.split("/");
       const isPage = mesh.services.some((service) => id(service) === node && isService(service));
       return {
@@ -179,7 +179,7 @@ function servicePage(mesh, namespace, name, until) {
         name,
         isService: isPage,
         mutualTls: between[0].mutualTls,
-        numbers: seen,
+        stats: seen,
         health: health(seen).health,
       };
     });
@@ -190,7 +190,7 @@ function servicePage(mesh, namespace, name, until) {
     address: `10.0.3.${17 + at}:9080`,
     state: one.isDown ? "unhealthy" : "serving",
     reason: one.isDown ? "connection refused, 12 consecutive times" : undefined,
-    numbers: numbers(
+    stats: stats(
       received.filter((call) => call.to.endsWith(`@${version}`)),
       until,
     ),
@@ -205,7 +205,7 @@ function servicePage(mesh, namespace, name, until) {
       mesh.calls.filter((call) => call.from.startsWith(`${id(one)}@`)),
       "to",
     ),
-    splits: splits(one, numbers, received, until),
+    splits: splits(one, stats, received, until),
     resources: appliedResources(one),
     instances: one.versions.map(instance),
     objectives: objectives.filter((objective) => objective.service.startsWith(`${name}.${namespace}.`)),

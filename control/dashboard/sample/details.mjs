@@ -1,15 +1,15 @@
 // The parts of the sample responses that are mostly text.
 
 /** Of reviews, the third version gets more than its weight. A fault aborts some requests to ratings. */
-export function splits(service, numbers, received, until) {
+export function splits(service, stats, received, until) {
   if (service.name === "ratings") {
     const destinations = [{ name: "v1", configuredPercent: 100, observedPercent: 58 }];
     return [{ namespace: "default", resource: "ratings", match: "all requests", destinations }];
   }
   if (service.name !== "reviews") return [];
-  const total = numbers(received, until).requestsPerSecond;
+  const total = stats(received, until).requestsPerSecond;
   const seen = (version) =>
-    (numbers(
+    (stats(
       received.filter((one) => one.to.endsWith(version)),
       until,
     ).requestsPerSecond /

@@ -14,7 +14,8 @@ use tonic::{Request, Response, Status};
 use types::UserRole;
 
 use crate::{
-    Config, Statuses, confirmation, dial, error::VerifyError, ledger, peering_token, status::PeeringStatus, unavailable,
+    Config, Statuses, acknowledgement, dial, error::VerifyError, ledger, peering_token, status::PeeringStatus,
+    unavailable,
 };
 
 pub(crate) struct AdminService(pub(crate) Arc<Config>);
@@ -47,7 +48,7 @@ impl Federation for AdminService {
         request: Request<ListLaggingRequest>,
     ) -> Result<Response<ListLaggingResponse>, Status> {
         require_role(&request, UserRole::Administrator)?;
-        confirmation::lagging(&self.0).await.map(Response::new)
+        acknowledgement::lagging(&self.0).await.map(Response::new)
     }
 
     async fn verify(&self, request: Request<VerifyRequest>) -> Result<Response<VerifyResponse>, Status> {

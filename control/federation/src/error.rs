@@ -29,9 +29,9 @@ pub(crate) enum PeerCallError {
     Proof(#[from] ProofError),
 }
 
-/// Why a peer has not confirmed this cluster's trust bundle.
+/// Why a peer has not acknowledged this cluster's trust bundle.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ConfirmationError {
+pub(crate) enum AcknowledgementError {
     #[error(transparent)]
     Call(#[from] PeerCallError),
     #[error("it does not respond")]

@@ -9,8 +9,8 @@
 //! - A peer is authoritative for itself only. Nothing that it sends is forwarded, so trust is not transitive.
 //! - Everything from a peer is checked and bounded before it is stored.
 
+mod acknowledgement;
 mod admin;
-mod confirmation;
 mod dial;
 mod error;
 mod feed;
@@ -66,7 +66,7 @@ types::limits! {
         pub peer_written_bytes_max: u64 = 64 << 20,
         /// Requests from one federated cluster in a minute.
         pub peer_calls_max: u64 = 1200,
-        /// A new CA waits this long for federated clusters that have not confirmed its root.
+        /// A new CA waits this long for federated clusters that have not acknowledged its root.
         pub peer_rotation_wait: Duration = Duration::from_hours(7 * 24),
     }
 }
@@ -146,7 +146,7 @@ impl Federation {
             Box::pin(async move {
                 let mut lagging = own.await?;
                 if !config.has_waited_for_peers() {
-                    let peers = confirmation::lagging(&config)
+                    let peers = acknowledgement::lagging(&config)
                         .await
                         .map_err(|status| LaggingUnknown::Peers(status.message().to_owned()))?;
                     lagging.extend(peers.lagging.iter().map(|peer| format!("cluster {} ({})", peer.name, peer.reason)));

@@ -20,7 +20,7 @@ use tonic::{
 use types::{RateLimiter, SpiffeId};
 
 use crate::{
-    Config, confirmation,
+    Config, acknowledgement,
     feed::{UpdateStream, peer_of},
 };
 
@@ -72,7 +72,7 @@ impl Peering for PeeringService {
         request: Request<ConfirmTrustRequest>,
     ) -> Result<Response<ConfirmTrustResponse>, Status> {
         let peer = peer_of(&self.0.configuration.clone().current().await, &control::caller(&request)?)?;
-        let acknowledged = confirmation::have_secrets(&(self.0.proxies)().await, peer.changed_at());
+        let acknowledged = acknowledgement::have_secrets(&(self.0.proxies)().await, peer.changed_at());
         Ok(Response::new(ConfirmTrustResponse { digest: peer.learned().trust.digest, acknowledged }))
     }
 }

@@ -104,7 +104,7 @@ impl PeeringTokens for HandshakeService {
 }
 
 fn key(secret: &[u8]) -> String {
-    format!("{KEY_PREFIX}invitations/{}", digest(secret))
+    format!("{KEY_PREFIX}tokens/{}", digest(secret))
 }
 
 /// Decodes a stored peering token: its expiry in Unix seconds, and the administrator's request.

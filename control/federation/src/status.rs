@@ -29,7 +29,7 @@ pub(crate) struct PeeringStatus {
 
 impl PeeringStatus {
     pub(crate) fn key(peer: &str) -> String {
-        format!("{KEY_PREFIX}links/{peer}")
+        format!("{KEY_PREFIX}peerings/{peer}")
     }
 
     /// A serializable read, so it works without a leader.

@@ -21,7 +21,7 @@ use crate::cli::{
 };
 
 /// How long a command waits for other clusters, and how often it polls meanwhile.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
+const ACKNOWLEDGEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 const INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, clap::Args)]
@@ -94,10 +94,10 @@ impl JoinArgs {
         let client = self.admin.client().await?;
         let JoinResponse { name, trust_domain } = client.federation_join(request).await.map_err(failed)?;
         writeln!(io::stdout(), "Joined {name}, whose trust domain is {trust_domain}.")?;
-        // The other side confirms our roots only if it reaches our servers, too.
-        if let Some(lagging) = await_confirmations(&client, Some(&name)).await?.first() {
+        // The other side acknowledges our roots only if it reaches our servers, too.
+        if let Some(lagging) = await_acknowledgements(&client, Some(&name)).await?.first() {
             let hint = "Does it reach this cluster's mesh port? 'meshstore federation status' says so there.";
-            writeln!(io::stderr(), "warning: no confirmation from {lagging}. {hint}")?;
+            writeln!(io::stderr(), "warning: no acknowledgement from {lagging}. {hint}")?;
         }
         writeln!(io::stdout(), "What it exports is SERVICE.NAMESPACE.{name}.mesh here.")?;
         let peers = client.federation_peers().await.map_err(failed)?.peers;
@@ -116,7 +116,7 @@ pub(crate) async fn has_peers(client: &Client) -> Result<bool, Failure> {
     Ok(!client.federation_peers().await.map_err(failed)?.peers.is_empty())
 }
 
-/// Fails if there are peers that have not confirmed a revocation.
+/// Fails if there are peers that have not acknowledged a revocation.
 pub(crate) fn fail_if_lagging(lagging: &[String]) -> Result<(), Failure> {
     if lagging.is_empty() {
         return Ok(());
@@ -126,10 +126,10 @@ pub(crate) fn fail_if_lagging(lagging: &[String]) -> Result<(), Failure> {
     Err(Failure::error(text).hint(hint))
 }
 
-/// Waits until all peers, or `only` one, have this cluster's roots and CRLs. Returns those that have not confirmed it in
+/// Waits until all peers, or `only` one, have this cluster's roots and CRLs. Returns those that have not acknowledged it in
 /// time, each with the reason.
-pub(crate) async fn await_confirmations(client: &Client, only: Option<&str>) -> Result<Vec<String>, Failure> {
-    let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
+pub(crate) async fn await_acknowledgements(client: &Client, only: Option<&str>) -> Result<Vec<String>, Failure> {
+    let deadline = Instant::now() + ACKNOWLEDGEMENT_TIMEOUT;
     loop {
         let mut lagging = client.federation_lagging().await.map_err(failed)?.lagging;
         lagging.retain(|peer| only.is_none_or(|name| peer.name == name));

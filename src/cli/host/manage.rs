@@ -5,7 +5,7 @@ use std::io;
 use client::hosts::JoinedHost;
 use serde_json::json;
 
-use crate::cli::federation::{await_confirmations, fail_if_lagging, has_peers};
+use crate::cli::federation::{await_acknowledgements, fail_if_lagging, has_peers};
 use crate::cli::{
     document::Output,
     expiry,
@@ -143,7 +143,7 @@ impl RemoveArgs {
             )
         })?;
         if has_peers(&client).await? {
-            fail_if_lagging(&await_confirmations(&client, None).await?)?;
+            fail_if_lagging(&await_acknowledgements(&client, None).await?)?;
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use client::ca::RevocationTarget;
 use super::unaffected;
 use crate::cli::{
     failure::Failure,
-    federation::{await_confirmations, fail_if_lagging, has_peers},
+    federation::{await_acknowledgements, fail_if_lagging, has_peers},
     mesh::{AdminFlags, failed},
 };
 
@@ -64,7 +64,7 @@ impl RevokeArgs {
         // Queried first, since the administrator may be revoking the certificate of this connection.
         let is_federated = has_peers(&client).await?;
         let revoked = client.revoke(target, &reason).await.map_err(failed)?;
-        let lagging = if is_federated { await_confirmations(&client, None).await } else { Ok(Vec::new()) };
+        let lagging = if is_federated { await_acknowledgements(&client, None).await } else { Ok(Vec::new()) };
         let account = identity.as_deref().map(super::text::account);
         unaffected::warn_of_open_connections(&client).await?;
         if let Some(account) = &account {

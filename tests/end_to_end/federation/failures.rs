@@ -2,7 +2,7 @@
 
 use super::{
     blocks,
-    site::{EAST_REVIEWS, Site},
+    cluster::{Cluster, EAST_REVIEWS},
 };
 use harness::quick_or_long;
 
@@ -10,7 +10,7 @@ const NORTH_REVIEWS: &str = "reviews.default.north.mesh";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_loses_a_peer_loses_nothing_else() {
-    let Some([mut east, mut west, mut north]) = Site::several(quick_or_long([1, 3, 1], [3, 3, 3])).await else {
+    let Some([mut east, mut west, mut north]) = Cluster::several(quick_or_long([1, 3, 1], [3, 3, 3])).await else {
         return;
     };
     east.federate(&west).await;
@@ -35,7 +35,7 @@ async fn a_cluster_that_loses_a_peer_loses_nothing_else() {
     assert_eq!(west.call(NORTH_REVIEWS).await, "north");
 }
 
-async fn partition(east: &Site, west: &mut Site) {
+async fn partition(east: &Cluster, west: &mut Cluster) {
     east.isolate().await;
     west.expect_peer_status("east", "no route", |east| {
         east["state"] == "unreachable" && east["reachableGateways"] == 0
@@ -68,7 +68,7 @@ async fn partition(east: &Site, west: &mut Site) {
 }
 
 /// The gateway gets another port, just when the member that runs the peering streams has died.
-async fn moving_gateway(east: &mut Site, west: &mut Site) {
+async fn moving_gateway(east: &mut Cluster, west: &mut Cluster) {
     let mut members = (0..west.members).map(|at| format!("member-{at}"));
     let leader = members.find(|member| west.log(member).contains("this member runs the peering streams")).unwrap();
     west.process(&leader).kill();
@@ -85,7 +85,7 @@ async fn moving_gateway(east: &mut Site, west: &mut Site) {
 /// The services also need more than one update.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_cannot_fill_the_members_with_ports() {
-    let Some([east, mut west]) = Site::several([1, 1]).await else { return };
+    let Some([east, mut west]) = Cluster::several([1, 1]).await else { return };
     west.process("member-0").kill();
     west.server_flags = "--limit peer-service-items-max=2200";
     west.start_member(0);
@@ -105,7 +105,7 @@ async fn a_peer_cannot_fill_the_members_with_ports() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_envoy_gets_policies_after_the_loss_of_its_member() {
-    let Some([mut east]) = Site::several([3]).await else { return };
+    let Some([mut east]) = Cluster::several([3]).await else { return };
     east.start_shop().await;
     east.uses_envoy = true;
     east.start_reviews().await;

@@ -2,11 +2,11 @@
 
 use std::cell::Cell;
 
-use super::site::{EAST_REVIEWS, Site};
+use super::cluster::{Cluster, EAST_REVIEWS};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_roots_and_revocations_reach_the_peer_first() {
-    let Some([mut east, mut west]) = Site::several([1, 1]).await else { return };
+    let Some([mut east, mut west]) = Cluster::several([1, 1]).await else { return };
     east.federate(&west).await;
     tokio::join!(east.export_reviews(""), west.start_shop());
     west.expect_response(EAST_REVIEWS, "east").await;
@@ -41,7 +41,7 @@ async fn new_roots_and_revocations_reach_the_peer_first() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_whose_revocations_are_rejected_is_not_trusted() {
-    let Some([mut east, mut west]) = Site::several([1, 1]).await else { return };
+    let Some([mut east, mut west]) = Cluster::several([1, 1]).await else { return };
     east.federate(&west).await;
     tokio::join!(east.export_reviews(""), west.start_shop());
     tokio::join!(west.export_reviews(""), east.start_shop());
@@ -63,7 +63,7 @@ async fn a_peer_whose_revocations_are_rejected_is_not_trusted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_peer_that_is_rolled_back_is_resynced_and_reported() {
-    let Some([mut east, west]) = Site::several([1, 1]).await else { return };
+    let Some([mut east, west]) = Cluster::several([1, 1]).await else { return };
     let join = format!("federation join {}", east.admin("federation generate-token west").await);
     assert!(east.try_admin(&join).await.unwrap_err().contains("was the token generated here?"));
     west.admin(&join).await;

@@ -1,6 +1,6 @@
 //! A caller load-balances over the endpoints behind the east-west gateway of another cluster.
 
-use super::site::{EAST_REVIEWS, Site};
+use super::cluster::{Cluster, EAST_REVIEWS};
 
 /// Responds with its name. The one called `bad` has status 503.
 const INSTANCE: &str = "import http.server, sys
@@ -22,9 +22,9 @@ const POLICY: &str = "{apiVersion: networking.istio.io/v1, kind: DestinationRule
  {match: [{uri: {prefix: /canary}}], route: [{destination: {host: reviews.default.east.mesh, subset: canary}}]},
  {route: [{destination: {host: reviews.default.east.mesh}}]}]}}";
 
-fn start_instance(site: &mut Site, name: &str, version: &str) {
+fn start_instance(cluster: &mut Cluster, name: &str, version: &str) {
     let flags = format!("--service reviews --name {name} --version {version} --port 80");
-    site.start(name, &format!("meshstore run {flags} -- python3 instance.py {name}"));
+    cluster.start(name, &format!("meshstore run {flags} -- python3 instance.py {name}"));
 }
 
 /// A command that prints the instances that respond to 60 requests on one connection.
@@ -34,7 +34,7 @@ fn responders(path: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn subsets_and_outlier_detection_see_the_endpoints_of_a_peer() {
-    let Some([mut east, mut west]) = Site::several([1, 1]).await else { return };
+    let Some([mut east, mut west]) = Cluster::several([1, 1]).await else { return };
     east.federate(&west).await;
     east.write("instance.py", INSTANCE);
     for (name, version) in [("one", "v1"), ("two", "v2"), ("bad", "v1")] {

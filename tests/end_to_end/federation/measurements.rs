@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use super::site::{EAST_REVIEWS, Site};
+use super::cluster::{Cluster, EAST_REVIEWS};
 
 const SERVICES: usize = 1000;
 
@@ -25,7 +25,7 @@ print(len(failed), 'of 800 requests took over a second, sent within %.2f s' % (f
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement of two minutes"]
 async fn measure() {
-    let Some([mut east, mut west, mut north]) = Site::several([1, 1, 1]).await else { return };
+    let Some([mut east, mut west, mut north]) = Cluster::several([1, 1, 1]).await else { return };
     east.federate(&west).await;
     north.federate(&west).await;
     tokio::join!(east.export_reviews(""), north.export_reviews(""), west.start_shop());
@@ -34,7 +34,7 @@ async fn measure() {
     idle_peering_stream(&east, &west).await;
 }
 
-async fn first_request(east: &Site, west: &Site) {
+async fn first_request(east: &Cluster, west: &Cluster) {
     let mut times = Vec::new();
     for _ in 0..9 {
         east.admin("federation unexport reviews").await;
@@ -48,7 +48,7 @@ async fn first_request(east: &Site, west: &Site) {
     eprintln!("from the start of 'federation export' to the first response: {times:.0?}");
 }
 
-async fn failover(north: &Site, west: &Site) {
+async fn failover(north: &Cluster, west: &Cluster) {
     west.admin("federation export reviews --merge").await;
     west.expect_response("reviews", "north").await;
     west.write("measure.py", LOAD);
@@ -63,7 +63,7 @@ async fn failover(north: &Site, west: &Site) {
     eprintln!("one of two serving clusters becomes unreachable: marked after {marked:.1?}; {}", load.unwrap().trim());
 }
 
-async fn idle_peering_stream(east: &Site, west: &Site) {
+async fn idle_peering_stream(east: &Cluster, west: &Cluster) {
     let exported = |number| {
         format!(
             "{{apiVersion: v1, kind: Service, metadata: {{name: s{number}}}, spec: {{ports: [{{name: http, port: 80}}]}}}}\n---\n\

@@ -11,7 +11,7 @@ use tokio_rustls::rustls::ClientConfig;
 
 use super::{
     blocks,
-    site::{EAST_REVIEWS, Site},
+    cluster::{Cluster, EAST_REVIEWS},
 };
 
 const LOCAL_CALLERS: &str = "
@@ -39,7 +39,7 @@ async fn envoys_federate_in_the_same_way() {
 }
 
 async fn exports_and_policies(uses_envoy: bool) {
-    let Some([mut east, mut west]) = Site::several([1, 1]).await else { return };
+    let Some([mut east, mut west]) = Cluster::several([1, 1]).await else { return };
     (east.uses_envoy, west.uses_envoy) = (uses_envoy, uses_envoy);
     east.federate(&west).await;
     tokio::join!(east.export_reviews("--to nobody"), west.start_shop());
@@ -78,7 +78,7 @@ async fn exports_and_policies(uses_envoy: bool) {
 }
 
 /// A peer that may call the service still cannot impersonate another cluster.
-async fn forged_identities(east: &Site) {
+async fn forged_identities(east: &Cluster) {
     let (hostile, peer) = Hostile::new();
     east.apply(&peer).await;
     east.admin("federation export reviews").await;

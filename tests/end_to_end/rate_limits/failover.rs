@@ -2,7 +2,7 @@
 
 use harness::eventually;
 
-use crate::federation::site::Site;
+use crate::federation::cluster::Cluster;
 
 const LIMIT: u32 = 4_000;
 
@@ -51,23 +51,23 @@ while len(exhausted) < len(ports):
 publish('finished', served)
 ";
 
-async fn served(site: &Site) -> u32 {
-    site.run("cat served").await.ok().and_then(|text| text.parse().ok()).unwrap_or(0)
+async fn served(cluster: &Cluster) -> u32 {
+    cluster.run("cat served").await.ok().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
 /// Waits until the application has served another twentieth of the limit.
-async fn progress(site: &Site, after: &str) {
-    let before = served(site).await;
+async fn progress(cluster: &Cluster, after: &str) {
+    let before = served(cluster).await;
     eventually(&format!("requests pass after {after}"), || async {
-        (served(site).await > before + LIMIT / 20).then_some(())
+        (served(cluster).await > before + LIMIT / 20).then_some(())
     })
     .await;
 }
 
 #[expect(clippy::print_stdout, reason = "it measures how far below the limit the proxies stay")]
 async fn holds_with(proxies: u16) {
-    let Some([mut site]) = Site::several([3]).await else { return };
-    site.apply(&format!(
+    let Some([mut cluster]) = Cluster::several([3]).await else { return };
+    cluster.apply(&format!(
         "{{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {{name: open}}, spec: {{mtls: {{mode: PERMISSIVE}}}}}}\n---\n\
          {{apiVersion: meshstore.io/v1, kind: RateLimit, metadata: {{name: all}}, spec: {{requests: {LIMIT}, per: hour, scope: Global}}}}"
     ))
@@ -77,32 +77,34 @@ async fn holds_with(proxies: u16) {
         let flags = format!(
             "sidecar --server 127.0.0.1:{member} --service-account app --health none --limit workers=1 --inbound http=127.0.0.1:{port}:9080"
         );
-        site.start_proxy(&format!("app-{port}"), "default/app", *port, &flags).await;
+        cluster.start_proxy(&format!("app-{port}"), "default/app", *port, &flags).await;
     }
-    site.write("load.py", LOAD);
+    cluster.write("load.py", LOAD);
     let listed: Vec<_> = ports.iter().map(u16::to_string).collect();
-    site.start("load", &format!("python3 load.py {}", listed.join(" ")));
-    progress(&site, "the start").await;
+    cluster.start("load", &format!("python3 load.py {}", listed.join(" ")));
+    progress(&cluster, "the start").await;
 
-    let address = site
+    let address = cluster
         .run("meshstore get /mesh/rate-limits-address --print-value-only --endpoints 127.0.0.1:3370")
         .await
         .unwrap();
     let coordinator = address.trim().rsplit(':').next().unwrap().parse::<usize>().unwrap() - 15_012;
-    site.process(&format!("member-{coordinator}")).kill();
-    progress(&site, "the death of the coordinator").await;
+    cluster.process(&format!("member-{coordinator}")).kill();
+    progress(&cluster, "the death of the coordinator").await;
     if proxies > 1 {
-        site.process("app-20000").kill();
+        cluster.process("app-20000").kill();
     }
     for member in (0..3).filter(|member| *member != coordinator) {
-        site.process(&format!("member-{member}")).kill();
+        cluster.process(&format!("member-{member}")).kill();
     }
-    site.expect(&format!("curl -so /dev/null -w '%{{http_code}}' 127.0.0.1:{}", listed.last().unwrap()), "503").await;
-    (0..3).for_each(|member| site.start_member(member));
-    progress(&site, "an outage of all members").await;
+    cluster
+        .expect(&format!("curl -so /dev/null -w '%{{http_code}}' 127.0.0.1:{}", listed.last().unwrap()), "503")
+        .await;
+    (0..3).for_each(|member| cluster.start_member(member));
+    progress(&cluster, "an outage of all members").await;
 
     let total: u32 =
-        eventually("the limit is reached", || async { site.run("cat finished").await.ok()?.parse().ok() }).await;
+        eventually("the limit is reached", || async { cluster.run("cat finished").await.ok()?.parse().ok() }).await;
     println!("{proxies} proxies have admitted {total} of {LIMIT} requests");
     // Each of the two failovers costs up to an eighth, and so may the leases of the dead proxy.
     assert!((LIMIT * 5 / 8..=LIMIT).contains(&total), "{total}");

@@ -45,5 +45,5 @@ function needingAttention(nodes: GraphNode[]): GraphNode[] {
       ? severityOf(node) > (services.get(node.parent) ?? 0)
       : severityOf(node) >= (worstVersion.get(node.id) ?? 0);
   const worst = nodes.filter((node) => severityOf(node) > 0 && isWorst(node));
-  return worst.sort((a, b) => severityOf(b) - severityOf(a) || b.numbers.errorPercent - a.numbers.errorPercent);
+  return worst.sort((a, b) => severityOf(b) - severityOf(a) || b.stats.errorPercent - a.stats.errorPercent);
 }

@@ -57,7 +57,7 @@ export function CardView({ card, left, top, emphasis, view }: CardProperties) {
               aria-pressed={selected.value === version.id}
             >
               <span>{version.name}</span>
-              <small>{traffic(version.numbers)}</small>
+              <small>{traffic(version.stats)}</small>
               <HealthMark health={version.health} />
             </button>
           ))}
@@ -70,10 +70,10 @@ export function CardView({ card, left, top, emphasis, view }: CardProperties) {
 /** The second line of a card: what matters most about it now. */
 function about(node: GraphNode): string {
   if (node.health === "down") return "no healthy endpoint";
-  const failed = failures(node.numbers);
+  const failed = failures(node.stats);
   if (node.kind === "namespace")
-    return [plural(node.services ?? 0, "service"), failed ?? traffic(node.numbers)].join(" · ");
-  const hasNumbers = node.numbers.requestsPerSecond + node.numbers.connectionsPerSecond > 0;
-  if (!hasNumbers) return kinds[node.kind]?.text ?? "no requests";
-  return [traffic(node.numbers), failed ?? p99(node.numbers)].filter(Boolean).join(" · ");
+    return [plural(node.services ?? 0, "service"), failed ?? traffic(node.stats)].join(" · ");
+  const hasStats = node.stats.requestsPerSecond + node.stats.connectionsPerSecond > 0;
+  if (!hasStats) return kinds[node.kind]?.text ?? "no requests";
+  return [traffic(node.stats), failed ?? p99(node.stats)].filter(Boolean).join(" · ");
 }

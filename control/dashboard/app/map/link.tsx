@@ -26,8 +26,8 @@ export function LinkLine({ link, drawing, layout, emphasis }: LineProperties) {
     () => line(link, layout.links[link.id]!, drawing.cards, layout, straight),
     [layout, drawing.key],
   );
-  const { numbers, health } = link.edge;
-  const calls = numbers.requestsPerSecond + numbers.connectionsPerSecond;
+  const { stats, health } = link.edge;
+  const calls = stats.requestsPerSecond + stats.connectionsPerSecond;
   return (
     // biome-ignore lint/a11y/noStaticElementInteractions: the link's label is a button that does the same
     <g class={`line ${health} ${emphasis}`} stroke-width={width(calls)} onClick={() => (selected.value = link.id)}>
@@ -51,8 +51,8 @@ interface LabelProperties {
 }
 
 export function LinkLabel({ link, drawing, at, emphasis, view }: LabelProperties) {
-  const { numbers, mutualTls, health } = link.edge;
-  const failed = failures(numbers);
+  const { stats, mutualTls, health } = link.edge;
+  const failed = failures(stats);
   const name = (card: string, row: number) => {
     const { node, versions } = drawing.cards.get(card)!;
     return [node.name, versions[row]?.name].filter(Boolean).join(" ");
@@ -65,14 +65,14 @@ export function LinkLabel({ link, drawing, at, emphasis, view }: LabelProperties
       style={{ left: `${at.x}px`, top: `${at.y}px` }}
       onClick={() => (selected.value = link.id)}
       onFocus={() => view.reveal({ left: at.x - LABEL.width / 2, top: at.y - LABEL.height / 2, ...LABEL })}
-      title={calls + accessibleText(numbers)}
+      title={calls + accessibleText(stats)}
       aria-pressed={selected.value === link.id}
     >
       <span class="hidden">{calls}</span>
       <span>
-        <Lock mutualTls={mutualTls} /> {traffic(numbers)}
+        <Lock mutualTls={mutualTls} /> {traffic(stats)}
       </span>
-      {failed ? <b>{failed}</b> : <small>{p99(numbers)}</small>}
+      {failed ? <b>{failed}</b> : <small>{p99(stats)}</small>}
     </button>
   );
 }

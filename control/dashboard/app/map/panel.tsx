@@ -61,16 +61,16 @@ function NodeDetails({ node, graph, nodes }: { node: GraphNode; graph: Graph; no
       </p>
       <Reason health={node.health} reason={node.reason} />
       {service && <PageLink service={service} health={node.health} />}
-      <MetricList numbers={node.numbers} />
+      <MetricList stats={node.stats} />
       <Calls title="Inbound" edges={graph.edges.filter((edge) => own.has(edge.to))} other="from" nodes={nodes} />
       <Calls title="Outbound" edges={graph.edges.filter((edge) => own.has(edge.from))} other="to" nodes={nodes} />
     </>
   );
 }
 
-function connection({ mutualTls, numbers }: GraphEdge): string {
+function connection({ mutualTls, stats }: GraphEdge): string {
   if (mutualTls !== null) return mutualTls ? "over mutual TLS" : "without mutual TLS";
-  return numbers.requestsPerSecond + numbers.connectionsPerSecond > 0
+  return stats.requestsPerSecond + stats.connectionsPerSecond > 0
     ? "from a client without a sidecar"
     : "no connection was made";
 }
@@ -86,7 +86,7 @@ function EdgeDetails({ edge, nodes }: { edge: GraphEdge; nodes: Nodes }) {
       <p class="soft">{connection(edge)}</p>
       <Reason health={edge.health} reason={edge.health === "healthy" ? undefined : callee?.reason} />
       {service && <PageLink service={service} health={edge.health} />}
-      <MetricList numbers={edge.numbers} />
+      <MetricList stats={edge.stats} />
     </>
   );
 }
@@ -109,19 +109,19 @@ function Reason({ health, reason }: Pick<GraphNode, "health" | "reason">) {
   );
 }
 
-function MetricList({ numbers }: { numbers: TrafficStats }) {
+function MetricList({ stats }: { stats: TrafficStats }) {
   const rows: [string, string, string?][] = [
-    ["Requests", rate(numbers.requestsPerSecond)],
-    ["Error rate", percent(numbers.errorPercent), numbers.errorPercent > 0 ? "bad" : undefined],
-    ["Client errors (4xx)", percent(numbers.clientErrorPercent), numbers.clientErrorPercent > 0 ? "warn" : undefined],
-    ["Latency p50", milliseconds(numbers.p50Ms)],
-    ["Latency p99", milliseconds(numbers.p99Ms)],
-    ["Request throughput", `${size(numbers.requestBytesPerSecond)}/s`],
-    ["Response throughput", `${size(numbers.responseBytesPerSecond)}/s`],
+    ["Requests", rate(stats.requestsPerSecond)],
+    ["Error rate", percent(stats.errorPercent), stats.errorPercent > 0 ? "bad" : undefined],
+    ["Client errors (4xx)", percent(stats.clientErrorPercent), stats.clientErrorPercent > 0 ? "warn" : undefined],
+    ["Latency p50", milliseconds(stats.p50Ms)],
+    ["Latency p99", milliseconds(stats.p99Ms)],
+    ["Request throughput", `${size(stats.requestBytesPerSecond)}/s`],
+    ["Response throughput", `${size(stats.responseBytesPerSecond)}/s`],
   ];
-  if (numbers.connectionsPerSecond > 0) rows.unshift(["TCP connections", rate(numbers.connectionsPerSecond)]);
+  if (stats.connectionsPerSecond > 0) rows.unshift(["TCP connections", rate(stats.connectionsPerSecond)]);
   return (
-    <dl class="numbers">
+    <dl class="stats">
       {rows.map(([name, value, tone]) => (
         <div>
           <dt>{name}</dt>
@@ -156,7 +156,7 @@ function Calls({ title: heading, edges, other, nodes }: CallsProperties) {
               <span>{title(nodes.get(edge[other]), nodes)}</span>
               {ownVersion(edge) && <small class="soft">{ownVersion(edge)}</small>}
               <Lock mutualTls={edge.mutualTls} />
-              <small>{traffic(edge.numbers)}</small>
+              <small>{traffic(edge.stats)}</small>
             </button>
           </li>
         ))}

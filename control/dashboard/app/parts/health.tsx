@@ -40,15 +40,15 @@ export function Lock({ mutualTls }: { mutualTls: boolean | null }) {
 }
 
 /** The rate of requests, or of connections for non-HTTP traffic. */
-export function traffic(numbers: TrafficStats): string {
-  const isTcp = numbers.requestsPerSecond === 0 && numbers.connectionsPerSecond > 0;
-  return isTcp ? `${rate(numbers.connectionsPerSecond)} TCP` : rate(numbers.requestsPerSecond);
+export function traffic(stats: TrafficStats): string {
+  const isTcp = stats.requestsPerSecond === 0 && stats.connectionsPerSecond > 0;
+  return isTcp ? `${rate(stats.connectionsPerSecond)} TCP` : rate(stats.requestsPerSecond);
 }
 
 /** The error rate as a short string; undefined without errors. */
-export function failures(numbers: TrafficStats): string | undefined {
-  if (numbers.errorPercent > 0) return `${percent(numbers.errorPercent)} fail`;
-  if (numbers.clientErrorPercent > 0) return `${percent(numbers.clientErrorPercent)} rejected`;
+export function failures(stats: TrafficStats): string | undefined {
+  if (stats.errorPercent > 0) return `${percent(stats.errorPercent)} fail`;
+  if (stats.clientErrorPercent > 0) return `${percent(stats.clientErrorPercent)} rejected`;
   return undefined;
 }
 
@@ -58,11 +58,11 @@ export function p99({ p99Ms }: TrafficStats): string | undefined {
 }
 
 /** One line for a screen reader. */
-export function accessibleText(numbers: TrafficStats): string {
+export function accessibleText(stats: TrafficStats): string {
   const parts = [
-    traffic(numbers),
-    failures(numbers),
-    numbers.p99Ms === null ? undefined : `p99 latency ${milliseconds(numbers.p99Ms)}`,
+    traffic(stats),
+    failures(stats),
+    stats.p99Ms === null ? undefined : `p99 latency ${milliseconds(stats.p99Ms)}`,
   ];
   return parts.filter(Boolean).join(", ");
 }

@@ -28,7 +28,7 @@ function Side({ title, neighbours, empty }: { title: string; neighbours: Neighbo
 }
 
 function NeighbourRow({ neighbour }: { neighbour: Neighbour }) {
-  const { name, namespace, numbers } = neighbour;
+  const { name, namespace, stats } = neighbour;
   return (
     <li>
       <HealthMark health={neighbour.health} />
@@ -38,9 +38,9 @@ function NeighbourRow({ neighbour }: { neighbour: Neighbour }) {
       </span>
       <Lock mutualTls={neighbour.mutualTls} />
       <span class="figures">
-        {traffic(numbers)}
-        <span class={numbers.errorPercent > 0 ? "bad" : "soft"}>{failures(numbers) ?? "no errors"}</span>
-        <span class="soft">{milliseconds(numbers.p99Ms)}</span>
+        {traffic(stats)}
+        <span class={stats.errorPercent > 0 ? "bad" : "soft"}>{failures(stats) ?? "no errors"}</span>
+        <span class="soft">{milliseconds(stats.p99Ms)}</span>
       </span>
     </li>
   );

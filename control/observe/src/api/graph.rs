@@ -203,7 +203,7 @@ impl<'a> Drawing<'a> {
             to: to.id(),
             mutual_tls: link.mutual_tls(),
             health: HealthStatus::of(&link.traffic).health,
-            numbers: TrafficStats::new(&link.traffic, seconds),
+            stats: TrafficStats::new(&link.traffic, seconds),
         });
         (nodes.collect(), edges.collect())
     }
@@ -272,7 +272,7 @@ fn node(
         services,
         health: health_status.health,
         reason: health_status.reason,
-        numbers: TrafficStats::new(received, seconds),
+        stats: TrafficStats::new(received, seconds),
     }
 }
 

@@ -59,12 +59,12 @@ impl HealthStatus {
 
     /// The health that the requests of a time range show.
     pub(crate) fn of(traffic: &Traffic) -> Self {
-        let numbers = TrafficStats::new(traffic, 1.0);
+        let stats = TrafficStats::new(traffic, 1.0);
         let mostly_no_response = traffic.no_response * 2 > traffic.server_errors + traffic.no_response;
         let failed = if mostly_no_response { "get no response" } else { "fail" };
         let checks = [
-            (numbers.error_percent, ERRORS, failed),
-            (numbers.client_error_percent, CLIENT_ERRORS, "fail with a 4xx status"),
+            (stats.error_percent, ERRORS, failed),
+            (stats.client_error_percent, CLIENT_ERRORS, "fail with a 4xx status"),
         ];
         let statuses = checks.map(|(percent, [degraded, failing], what)| {
             let text = || format!("{} of the requests {what}", format_percent(percent));

@@ -59,7 +59,7 @@ impl ServiceHealth {
     fn summary(self, seconds: f64) -> ServiceSummary {
         let Self { name: (namespace, name), health_status: HealthStatus { health, reason }, endpoints, received } =
             self;
-        ServiceSummary { namespace, name, health, reason, endpoints, numbers: TrafficStats::new(&received, seconds) }
+        ServiceSummary { namespace, name, health, reason, endpoints, stats: TrafficStats::new(&received, seconds) }
     }
 }
 
@@ -180,14 +180,14 @@ fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a NodeKey, &'a
         is_service: node_key.service().is_some(),
         mutual_tls: link.mutual_tls(),
         health: HealthStatus::of(&link.traffic).health,
-        numbers: TrafficStats::new(&link.traffic, view.traffic.seconds),
+        stats: TrafficStats::new(&link.traffic, view.traffic.seconds),
     };
     joined.into_iter().map(neighbour).collect()
 }
 
 /// The endpoints of a service, and the workloads that have disconnected.
 fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
-    let numbers = |workload: &str| {
+    let stats = |workload: &str| {
         let edges = view.traffic.edges.iter().filter(|edge| is_call(edge, host, workload));
         TrafficStats::new(&sum(edges.filter_map(|edge| edge.traffic.as_ref())), view.traffic.seconds)
     };
@@ -202,7 +202,7 @@ fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
                 address: endpoint.addresses.join(", "),
                 state,
                 reason,
-                numbers: numbers(&endpoint.workload),
+                stats: stats(&endpoint.workload),
             }
         })
         .collect();
@@ -222,7 +222,7 @@ fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
                 InstanceState::Serving
             },
             reason: workload.disconnected.map(disconnected),
-            numbers: numbers(name),
+            stats: stats(name),
         });
     }
     instances

@@ -104,7 +104,7 @@ pub(crate) struct GraphNode {
     #[cfg_attr(test, ts(optional))]
     pub(crate) reason: Option<String>,
     /// Of the requests that it received.
-    pub(crate) numbers: TrafficStats,
+    pub(crate) stats: TrafficStats,
 }
 
 #[derive(Debug, Serialize)]
@@ -116,7 +116,7 @@ pub(crate) struct GraphEdge {
     /// null: no connection was made.
     pub(crate) mutual_tls: Option<bool>,
     pub(crate) health: Health,
-    pub(crate) numbers: TrafficStats,
+    pub(crate) stats: TrafficStats,
 }
 
 /// `GET /v1/mesh/services?seconds=60`
@@ -136,7 +136,7 @@ pub(crate) struct ServiceSummary {
     #[cfg_attr(test, ts(optional))]
     pub(crate) reason: Option<String>,
     pub(crate) endpoints: usize,
-    pub(crate) numbers: TrafficStats,
+    pub(crate) stats: TrafficStats,
 }
 
 /// `GET /v1/mesh/services/NAMESPACE/NAME?until=UNIX&seconds=900`
@@ -191,7 +191,7 @@ pub(crate) struct Neighbour {
     pub(crate) is_service: bool,
     pub(crate) mutual_tls: Option<bool>,
     pub(crate) health: Health,
-    pub(crate) numbers: TrafficStats,
+    pub(crate) stats: TrafficStats,
 }
 
 /// One route that forwards requests to this service: the configured weights, beside the observed shares.
@@ -242,7 +242,7 @@ pub(crate) struct Instance {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, ts(optional))]
     pub(crate) reason: Option<String>,
-    pub(crate) numbers: TrafficStats,
+    pub(crate) stats: TrafficStats,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

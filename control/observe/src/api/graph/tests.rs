@@ -82,7 +82,7 @@ fn a_small_mesh_is_shown_with_its_versions() {
     ];
     assert_eq!(ids(&nodes), expected);
     assert_eq!(nodes[3].parent.as_deref(), Some("service/default/reviews"));
-    assert!((nodes[2].numbers.requests_per_second - 4.0).abs() < 0.01, "a service has the requests of its versions");
+    assert!((nodes[2].stats.requests_per_second - 4.0).abs() < 0.01, "a service has the requests of its versions");
     let from = &links[1].from;
     let to = &links[1].to;
     assert_eq!((from.as_str(), to.as_str()), ("service/default/productpage", "version/default/reviews/v1"));

@@ -23,7 +23,7 @@ spec: {host: reviews, subsets: [{name: v1, labels: {version: v1}}]}
 /// The reviews of the first cluster, as its peers call them.
 pub(crate) const EAST_REVIEWS: &str = "reviews.default.east.mesh";
 
-pub(crate) struct Site {
+pub(crate) struct Cluster {
     host: Host,
     pub(crate) name: &'static str,
     pub(crate) address: String,
@@ -34,7 +34,7 @@ pub(crate) struct Site {
     pub(crate) server_flags: &'static str,
 }
 
-impl Deref for Site {
+impl Deref for Cluster {
     type Target = Host;
 
     fn deref(&self) -> &Host {
@@ -42,22 +42,22 @@ impl Deref for Site {
     }
 }
 
-impl DerefMut for Site {
+impl DerefMut for Cluster {
     fn deref_mut(&mut self) -> &mut Host {
         &mut self.host
     }
 }
 
-impl Site {
+impl Cluster {
     /// The clusters east, west and north, with so many members each. `None` if the machine does not allow it.
     pub(crate) async fn several<const COUNT: usize>(members: [usize; COUNT]) -> Option<[Self; COUNT]> {
         let mut specs = ["east", "west", "north"].into_iter().zip(members).zip(1..);
-        let mut sites = Host::several::<COUNT>(User::Root)?.map(|host| {
+        let mut clusters = Host::several::<COUNT>(User::Root)?.map(|host| {
             let ((name, members), last) = specs.next().unwrap();
             Self { host, name, address: format!("10.0.0.{last}"), members, uses_envoy: false, server_flags: "" }
         });
-        join_all(sites.iter_mut().map(Self::bootstrap)).await;
-        Some(sites)
+        join_all(clusters.iter_mut().map(Self::bootstrap)).await;
+        Some(clusters)
     }
 
     async fn bootstrap(&mut self) {

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use tonic::Status;
 use types::Revision;
 
-use crate::{Config, dial, error::ConfirmationError};
+use crate::{Config, dial, error::AcknowledgementError};
 
 /// Queries all peers.
 pub(crate) async fn lagging(config: &Config) -> Result<ListLaggingResponse, Status> {
@@ -23,21 +23,21 @@ pub(crate) async fn lagging(config: &Config) -> Result<ListLaggingResponse, Stat
     config.read_barrier().await?;
     let digest = config.own_trust().await?.digest;
     let responses =
-        join_all(peers.iter().map(|peer| timeout(dial::COMMAND_TIMEOUT, confirm(config, peer, &digest)))).await;
+        join_all(peers.iter().map(|peer| timeout(dial::COMMAND_TIMEOUT, check_peer(config, peer, &digest)))).await;
     let lagging = peers.iter().zip(responses).filter_map(|(peer, response)| {
-        let reason = response.unwrap_or(Err(ConfirmationError::Timeout)).err()?.to_string();
+        let reason = response.unwrap_or(Err(AcknowledgementError::Timeout)).err()?.to_string();
         Some(LaggingPeer { name: peer.name().to_owned(), reason })
     });
     Ok(ListLaggingResponse { lagging: lagging.collect() })
 }
 
-async fn confirm(config: &Config, peer: &Peer, digest: &str) -> Result<(), ConfirmationError> {
+async fn check_peer(config: &Config, peer: &Peer, digest: &str) -> Result<(), AcknowledgementError> {
     let mut client = PeeringClient::new(dial::peer(config, peer, peer.learned().servers).await?);
     let response = dial::response_of(client.confirm_trust(ConfirmTrustRequest {})).await?;
     match (response.digest == digest, response.acknowledged) {
         (true, true) => Ok(()),
-        (true, false) => Err(ConfirmationError::NotAcknowledged),
-        (false, _) => Err(ConfirmationError::NotReceived),
+        (true, false) => Err(AcknowledgementError::NotAcknowledged),
+        (false, _) => Err(AcknowledgementError::NotReceived),
     }
 }
 
