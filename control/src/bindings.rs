@@ -33,7 +33,7 @@ pub(crate) async fn certificate_of(
 ) -> Result<Option<IssuedCertificate>, Status> {
     let Some(ledger) = ledger else { return Ok(None) };
     let serial = stream.serial().ok_or_else(|| Status::unauthenticated("the certificate is not one of this mesh"))?;
-    // A ledger that was restored from a backup lacks later certificates. They bind nothing.
+    // A certificate without a record binds nothing.
     Ok(Some(ledger.certificate(&serial).await?.unwrap_or_else(|| IssuedCertificate {
         spiffe_id: stream.spiffe_id().clone(),
         serial,
@@ -41,6 +41,7 @@ pub(crate) async fn certificate_of(
         labels: Labels::new(),
         host: None,
         is_granted: false,
+        is_recorded: false,
     })))
 }
 
@@ -63,7 +64,15 @@ pub(crate) fn check_claims(
         })?;
         claim.grant = Some((host, grant));
     }
-    claim.check(&certificate.labels, is_router).map_err(Status::permission_denied)
+    claim.check(&certificate.labels, is_router).map_err(|reason| {
+        if certificate.is_recorded {
+            return Status::permission_denied(reason);
+        }
+        // No denial either: after a restore, gateways have to serve with their last configuration.
+        Status::failed_precondition(format!(
+            "the ledger was restored from a backup before this certificate, so {reason}"
+        ))
+    })
 }
 
 /// The labels that a workload claims.
@@ -139,6 +148,25 @@ mod tests {
     fn labels(text: &str) -> Labels {
         let pairs = text.split(',').filter_map(|pair| pair.split_once('='));
         pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+    }
+
+    #[test]
+    fn a_certificate_that_a_restored_ledger_lacks_gets_no_labels_and_no_denial() {
+        for (is_recorded, expected) in [(true, tonic::Code::PermissionDenied), (false, tonic::Code::FailedPrecondition)]
+        {
+            let certificate = IssuedCertificate {
+                spiffe_id: types::SpiffeId::parse("spiffe://cluster.local/ns/default/sa/edge").unwrap(),
+                serial: [1; 16],
+                expires_at: 0,
+                labels: Labels::new(),
+                host: None,
+                is_granted: false,
+                is_recorded,
+            };
+            let checked =
+                check_claims(&certificate, &Snapshot::empty(types::Revision::FIRST), &labels("istio=edge"), true);
+            assert_eq!(checked.unwrap_err().code(), expected);
+        }
     }
 
     #[test]

@@ -20,6 +20,8 @@ pub struct IssuedCertificate {
     pub host: Option<SpiffeId>,
     /// Whether the host obtained it by a `HostGrant`.
     pub is_granted: bool,
+    /// Whether the ledger has it. One that was restored from a backup lacks later certificates.
+    pub is_recorded: bool,
 }
 
 impl IssuedCertificate {

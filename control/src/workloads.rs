@@ -100,6 +100,24 @@ impl Config {
         let newest = compiled.wait_for(Option::is_some).await;
         newest.ok().and_then(|newest| newest.clone()).ok_or_else(stopping)
     }
+
+    /// Checks a workload's labels, and returns the configuration that allows them. A proxy exits when it is denied, so a denial
+    /// must not come from an outdated `HostGrant`.
+    async fn check_labels(
+        &self,
+        certificate: &IssuedCertificate,
+        labels: &BTreeMap<String, String>,
+    ) -> Result<Arc<Compiled>, Status> {
+        let compiled = self.newest().await?;
+        match check_claims(certificate, &compiled.snapshot, labels, false) {
+            Err(status) if status.code() == Code::PermissionDenied && certificate.is_granted => {
+                let compiled = self.store.caught_up().await;
+                let compiled = compiled.ok_or_else(|| Status::unavailable("this member lags behind the cluster"))?;
+                check_claims(certificate, &compiled.snapshot, labels, false).map(|()| compiled)
+            }
+            checked => checked.map(|()| compiled),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -198,12 +216,13 @@ impl workloads_server::Workloads for Workloads {
         let labels = BTreeMap::from_iter(request.into_inner().labels);
         let certificate = certificate_of(self.0.config.ledger.as_ref(), &open).await?;
         if let Some(certificate) = &certificate {
-            check_claims(certificate, &self.0.config.newest().await?.snapshot, &labels, false)?;
+            self.0.config.check_labels(certificate, &labels).await?;
         }
         Ok(Response::new(watch_stream::watch(&self.0.config, open, move |compiled, proxy| {
-            // This is how a proxy learns that its labels are no longer bound.
+            // If its labels are no longer bound, the proxy calls again, and is denied above.
             if let Some(certificate) = &certificate {
-                check_claims(certificate, &compiled.snapshot, &labels, false)?;
+                check_claims(certificate, &compiled.snapshot, &labels, false)
+                    .map_err(|status| Status::failed_precondition(status.message()))?;
             }
             let probe = proxy.account().and_then(|(namespace, account)| {
                 config::probe_of(compiled, namespace.as_str(), account.as_str(), &labels)
@@ -328,8 +347,7 @@ impl Registration {
     /// Checks that the workload may be registered with these labels now.
     async fn admit(&self, described: &Resource) -> Result<(), Status> {
         let Some(certificate) = &self.certificate else { return Ok(()) };
-        let compiled = self.shared.config.newest().await?;
-        check_claims(certificate, &compiled.snapshot, &described.labels, false)?;
+        let compiled = self.shared.config.check_labels(certificate, &described.labels).await?;
         let (Some(host), Some((namespace, account))) = (certificate.host_name(), self.peer().account()) else {
             return Ok(());
         };

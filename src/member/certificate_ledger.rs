@@ -51,6 +51,7 @@ fn certificate(record: IssuedRecord) -> IssuedCertificate {
     IssuedCertificate {
         host: record.host().cloned(),
         is_granted: record.granted_to().is_some(),
+        is_recorded: true,
         expires_at: record.not_after.to_wire(),
         serial: record.serial,
         spiffe_id: record.spiffe_id,

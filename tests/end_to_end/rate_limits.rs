@@ -125,6 +125,13 @@ impl Gateways {
     }
 }
 
+/// Waits until a member coordinates the global limits. None does before there is one.
+async fn await_coordinator(mesh: &Mesh) {
+    let store = client::Client::connect(&client::Config::new([mesh.client_address().to_string()])).unwrap();
+    let address = || async { store.get(client::Get::key("/mesh/rate-limits-address")).await.ok()?.kvs.pop() };
+    eventually("a member is the coordinator", address).await;
+}
+
 /// A limit for the requests to the host of its name.
 fn limit(name: &str, spec: &str) -> String {
     let rules = if spec.contains("rules") {
@@ -193,6 +200,7 @@ async fn our_proxy_and_envoy_enforce_the_same_local_limits() {
 async fn both_gateways_share_a_global_limit() {
     let mut gateways = Gateways::start().await;
     gateways.apply(&limit("shared", "requests: 6, per: hour, scope: Global")).await;
+    await_coordinator(&gateways.mesh).await;
     for expected in [200, 200, 200, 429] {
         for to in gateways.both() {
             assert_eq!(send(to, "GET shared/", &[]).await.status, expected);

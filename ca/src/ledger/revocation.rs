@@ -251,21 +251,13 @@ impl Ledger {
         let mut matching = Vec::new();
         let mut lineages = lineage::named_by(&self.rows, &revoke.target)?;
         if matches!(revoke.target, RevocationTarget::Key(_)) {
-            for entry in &revoke.found {
-                let record = self.rows.get(&key::issued(*entry))?.as_deref().map(IssuedRecord::decode).transpose()?;
-                lineages.extend(record.and_then(|record| record.lineage_with_key(&revoke.target)));
+            self.for_candidates(revoke, |record| lineages.extend(record.lineage_with_key(&revoke.target)))?;
+        }
+        self.for_candidates(revoke, |record| {
+            if record.not_after > time && revoke.target.matches(&record, &lineages) {
+                matching.push(record);
             }
-        }
-        let mut add = |row: Option<Bytes>| {
-            let record = row.as_deref().map(IssuedRecord::decode).transpose()?;
-            matching
-                .extend(record.filter(|record| record.not_after > time && revoke.target.matches(record, &lineages)));
-            Ok::<_, LedgerError>(())
-        };
-        for entry in revoke.found.iter().filter(|entry| **entry < revoke.searched) {
-            add(self.rows.get(&key::issued(*entry))?)?;
-        }
-        for_all(&self.rows, key::issued(revoke.searched), key::ISSUED, |found| add(self.rows.get(found)?))?;
+        })?;
         // Of those that are revoked already, the first revocation counts.
         let mut all = Vec::with_capacity(matching.len());
         for record in matching {
@@ -274,6 +266,20 @@ impl Ledger {
             }
         }
         Ok(all)
+    }
+
+    /// Visits the certificates that the proposer has found, and those that it has not searched.
+    fn for_candidates(&self, revoke: &Revoke, mut visit: impl FnMut(IssuedRecord)) -> Result<(), LedgerError> {
+        let mut read = |key: &[u8]| {
+            if let Some(row) = self.rows.get(key)? {
+                visit(IssuedRecord::decode(&row)?);
+            }
+            Ok::<_, LedgerError>(())
+        };
+        for entry in revoke.found.iter().filter(|entry| **entry < revoke.searched) {
+            read(&key::issued(*entry))?;
+        }
+        for_all(&self.rows, key::issued(revoke.searched), key::ISSUED, |found| read(found))
     }
 
     /// The unused join tokens that the command revokes, and when they expire.

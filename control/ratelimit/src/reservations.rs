@@ -113,7 +113,9 @@ impl Reservations {
         limit.buckets.insert(key, bucket, self.buckets_max, now);
 
         let mut writes_record = unreserved > 0 && !limit.is_recorded;
-        let is_covered = bucket.used <= inherited.used.saturating_add(unreserved)
+        // The next coordinator does not know of earlier terms once their tokens are refilled.
+        let inherited_used = if bucket.refill_at <= inherited.refill_at { inherited.used } else { 0 };
+        let is_covered = bucket.used <= inherited_used.saturating_add(unreserved)
             || reserved.is_some_and(|reserved| reserved.used >= bucket.used && reserved.refill_at >= bucket.refill_at);
         if tokens > 0 && !is_covered {
             if has_open_keys && reserved.is_none() && limit.reserved.len() >= OPEN_RESERVATIONS_MAX {
@@ -278,6 +280,18 @@ mod tests {
             cluster.fail_over(now);
             assert!(cluster.grant(bucket(term.into(), 80, Period::Minute, true), 80, 0, now) >= 50, "{term}");
         }
+    }
+
+    #[test]
+    fn a_term_that_has_lapsed_covers_no_tokens() {
+        let mut cluster = Cluster::new();
+        let (key, minute) = (bucket(0, 80, Period::Hour, true), 60 * SECOND);
+        cluster.grant(key, 11, 0, 1);
+        cluster.fail_over(50 * minute);
+        cluster.grant(key, 1, 0, 55 * minute);
+        let before = cluster.grant(key, 20, 0, 70 * minute);
+        cluster.fail_over(115 * minute);
+        assert!(before + cluster.grant(key, 80, 0, 115 * minute) <= 80);
     }
 
     #[test]

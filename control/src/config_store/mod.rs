@@ -145,6 +145,11 @@ impl ConfigStore {
         Ok(self.client.get(range).await?.kvs.iter().filter_map(|kv| self.cipher.read(kv)).collect())
     }
 
+    /// As [`Self::newest`], but it only waits for this member. `None` if that lags, or has no quorum.
+    pub(crate) async fn caught_up(&self) -> Option<Arc<Compiled>> {
+        self.compiled_at(last_change(&self.client).await.ok()?).await
+    }
+
     /// The configuration with all strict commits so far.
     pub(crate) async fn newest(&self) -> Result<Arc<Compiled>, ClientError> {
         if let Some(compiled) = self.compiled_at(last_change(&self.client).await?).await {

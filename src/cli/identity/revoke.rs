@@ -18,12 +18,12 @@ use crate::cli::{
 
 /// Revokes certificates: all proxies and servers reject them, and close connections with them
 ///
-/// All that descends from them is revoked, too: renewals, and the certificates that a host or proxy obtained for workloads.
+/// Their earlier and later renewals are revoked, too, and the certificates that a host or proxy obtained for workloads with any of them.
 /// This takes less than a second. Other workloads do not notice it. In a federation, the command waits for all peers.
 #[derive(Debug, clap::Args)]
 #[command(
     group = clap::ArgGroup::new("target").required(true),
-    after_help = "Examples: a service account; one certificate, by the serial number that 'identity list' prints; a key that was
+    after_help = "Examples: a service account; a certificate, by the serial number that 'identity list' prints; a key that was
 copied; a token, with all certificates that descend from it
   meshstore identity revoke default/reviews --reason 'host was stolen'
   meshstore identity revoke --serial 4a5d1c… --reason 'certificate was copied'
@@ -34,7 +34,7 @@ pub(crate) struct RevokeArgs {
     /// All certificates and unused join tokens of this identity
     #[arg(value_name = "SPIFFE_ID|NAMESPACE/SERVICE_ACCOUNT", group = "target")]
     identity: Option<String>,
-    /// The certificate with this serial number, even if it has expired
+    /// The certificate with this serial number, even if it has expired, and its earlier and later renewals
     #[arg(long, value_name = "HEX", group = "target", value_parser = serial)]
     serial: Option<[u8; 16]>,
     /// All certificates of a public key, which never gets another: a PEM file with the key or with a certificate, or the key's

@@ -8,7 +8,7 @@ use tokio::{
     net::TcpListener,
 };
 
-use super::{Gateways, bearer, send, statuses, try_send};
+use super::{Gateways, await_coordinator, bearer, send, statuses, try_send};
 
 const PRODUCTS: &str = "
 apiVersion: meshstore.io/v1
@@ -50,6 +50,7 @@ async fn only_a_client_with_a_product_reaches_an_operation() {
         expired,
     ];
     gateways.apply(&(PRODUCTS.to_owned() + &clients.concat())).await;
+    await_coordinator(&gateways.mesh).await;
     let (ann, unknown) = (bearer("ann"), bearer("annann"));
     for to in gateways.both() {
         for (line, headers, expected) in [
@@ -102,12 +103,17 @@ async fn a_revoked_key_loses_its_open_stream() {
     let mut gateways = Gateways::start().await;
     let app = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent = format!(
-        "---\n{{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {{name: app}}, spec: {{hosts: [app.test],
-          resolution: STATIC, ports: [{{number: {}, name: http}}], endpoints: [{{address: 127.0.0.1}}]}}}}\n",
+        "---\n{{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {{name: silent}}, spec: {{hosts: [silent.test],
+          resolution: STATIC, ports: [{{number: {}, name: http}}], endpoints: [{{address: 127.0.0.1}}]}}}}\n\
+         ---\n{{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {{name: silent}}, spec: {{hosts: [api.test],
+          gateways: [ours], http: [{{route: [{{destination: {{host: silent.test}}}}]}}]}}}}\n",
         app.local_addr().unwrap().port()
     );
     let clients = client("ann", "products: [free]") + &client("bob", "products: [free]");
-    gateways.apply(&format!("{PRODUCTS}{clients}{silent}")).await;
+    // A change of its own, so that the route is there before the next one shows.
+    gateways.apply(&silent).await;
+    gateways.apply(&format!("{PRODUCTS}{clients}")).await;
+    await_coordinator(&gateways.mesh).await;
     let open = async |key: &'static str| {
         let to = gateways.ours;
         let reply = tokio::spawn(async move { send(to, ORDER, &[("x-api-key", key)]).await.status });
@@ -127,6 +133,7 @@ async fn a_revoked_key_loses_its_open_stream() {
 async fn a_quota_and_the_usage_are_exact_over_a_restart() {
     let mut gateways = Gateways::start().await;
     gateways.apply(&(PRODUCTS.to_owned() + &client("ann", "products: [free], quota: {requests: 5, per: month}"))).await;
+    await_coordinator(&gateways.mesh).await;
     let Gateways { mut mesh, ours, envoy, .. } = gateways;
     let usage = async |mesh: &harness::Mesh, expected: &[(u32, u64)]| {
         let by = vec!["status".to_owned()];

@@ -204,6 +204,11 @@ impl RateLimit {
     }
 }
 
+/// Whether a rolling restart of three members can leave a bucket of this rate empty for longer than a minute.
+fn is_drained_by_failover(rate: rate::Rate) -> bool {
+    rate.burst() <= 3 && rate.interval().is_none_or(|interval| interval > Duration::from_mins(1))
+}
+
 impl ConfigKind for RateLimit {
     const NAMES: Names = Names::meshstore("RateLimit", "ratelimits", &["rl"]);
 
@@ -218,6 +223,12 @@ impl ConfigKind for RateLimit {
         }
         if self.scope == LimitScope::Local && self.fail_open {
             check.warn("spec.failOpen", "a Local limit needs no control plane", "remove it, or add \"scope: Global\"");
+        }
+        if self.scope == LimitScope::Global && !self.by.is_empty() && rate.bucket().is_some_and(is_drained_by_failover)
+        {
+            let message =
+                "after a restart of the coordinating member, every key counts as having used one of these few tokens";
+            check.warn("spec.requests", message, "allow at least 4, over a longer period if necessary");
         }
         for (name, count) in [("by", self.by.len()), ("rules", self.rules.len()), ("routes", self.routes.len())] {
             if count > LIST_MAX {
