@@ -44,6 +44,7 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
     ("meshstore.mesh.v1.Workloads", &["Register", "RegistrationEntries", "Probes", "AwaitProxies"], Workloads),
     ("envoy.service.auth.v3.Authorization", &["Check"], Workloads),
     ("envoy.service.ratelimit.v3.RateLimitService", &["ShouldRateLimit"], Workloads),
+    ("meshstore.authz.v1.AuthzCache", &["Lookup", "Update"], Workloads),
     ("meshstore.ratelimit.v1.RateLimits", &["ReportUsage"], Workloads),
     ("meshstore.ratelimit.v1.RateLimits", &["LeaseTokens"], WorkloadsAndMembers),
     ("meshstore.ratelimit.v1.RateLimits", &["GetUsage"], Users(Viewer)),

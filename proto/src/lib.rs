@@ -74,6 +74,10 @@ mod generated {
     pub mod ratelimit {
         include!("gen/meshstore.ratelimit.v1.rs");
     }
+    /// The cache of external authorization.
+    pub mod authz {
+        include!("gen/meshstore.authz.v1.rs");
+    }
     /// Raft between members.
     pub mod peer {
         include!("gen/meshstore.peer.v1.rs");

@@ -1,12 +1,15 @@
 //! The type URLs of our own messages that are packed into an `Any`.
 
-use crate::ratelimit::{ApiProductsFilter, RateLimitFilter};
+use crate::{
+    authz::CachingExtAuthz,
+    ratelimit::{ApiProductsFilter, RateLimitFilter},
+};
 
 macro_rules! named {
-    ($($message:ident),*) => {$(
+    ($package:literal: $($message:ident),*) => {$(
         impl prost::Name for $message {
             const NAME: &'static str = stringify!($message);
-            const PACKAGE: &'static str = "meshstore.ratelimit.v1";
+            const PACKAGE: &'static str = $package;
 
             fn type_url() -> String {
                 format!("type.googleapis.com/{}", Self::full_name())
@@ -15,4 +18,5 @@ macro_rules! named {
     )*};
 }
 
-named!(ApiProductsFilter, RateLimitFilter);
+named!("meshstore.authz.v1": CachingExtAuthz);
+named!("meshstore.ratelimit.v1": ApiProductsFilter, RateLimitFilter);

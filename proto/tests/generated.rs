@@ -5,13 +5,14 @@ use std::{collections::BTreeMap, error::Error, fs, path::Path};
 
 use prost::Message;
 
-const FILES: [&str; 16] = [
+const FILES: [&str; 17] = [
     "etcd/auth.proto",
     "etcd/election.proto",
     "etcd/kv.proto",
     "etcd/lock.proto",
     "etcd/rpc.proto",
     "istio/ca.proto",
+    "meshstore/authz.proto",
     "meshstore/ca.proto",
     "meshstore/federation.proto",
     "meshstore/member.proto",

@@ -22,6 +22,7 @@ use xds::Workload;
 use crate::{
     admin::{Admin, AdminState},
     ads::{self, Client},
+    authz_cache::AuthzCache,
     body::MirrorBudget,
     capture::{self, CaptureState, Egress},
     envoy,
@@ -81,6 +82,7 @@ pub async fn run_captured(
     let mut agent = Agent::start(&config, &dir, identity, telemetry.gauges.issuance.clone(), &tasks, &stop).await?;
     agent.register(client.open_listeners(), telemetry.problems.clone(), telemetry.refused_locally.clone())?;
     rate_limits::spawn(shared.clone(), agent.connections.clone(), &tasks);
+    shared.authz_cache.clone().connect(agent.connections.clone(), &tasks);
     let reporter =
         Reporter { config: config.clone(), shared: shared.clone(), admin: admin_address, stopping: stop.clone() };
     reporter.spawn(agent.connections.clone(), &tasks);
@@ -164,6 +166,7 @@ impl DataPlane {
             limits: limits.clone(),
             limiter: Limiter::new(limits.buckets_max),
             usage: UsageCounters::default(),
+            authz_cache: Arc::new(AuthzCache::new(limits.ext_authz_cache_bytes_max)),
             mirrors: MirrorBudget::new(limits),
             compressions: Arc::new(Semaphore::new(limits.compressed_responses_max.min(Semaphore::MAX_PERMITS))),
             upload_backlogs: TaskTracker::new(),

@@ -15,6 +15,7 @@ use tokio::{runtime, sync::Semaphore, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
+    authz_cache::AuthzCache,
     body::MirrorBudget,
     reauthentication::InboundBindings,
     resolve::{DynamicForwardProxy, HostFailure},
@@ -34,6 +35,7 @@ pub(crate) struct ProxyShared {
     pub(crate) limits: Limits,
     pub(crate) limiter: Limiter,
     pub(crate) usage: UsageCounters,
+    pub(crate) authz_cache: Arc<AuthzCache>,
     pub(crate) mirrors: MirrorBudget,
     /// One permit for each response that is being compressed.
     pub(crate) compressions: Arc<Semaphore>,

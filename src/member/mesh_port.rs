@@ -53,6 +53,8 @@ pub(super) struct MeshPort {
     dashboard: DashboardAccess,
     /// What the control plane counts.
     metrics: control::Metrics,
+    /// The responses of external authorization providers that proxies share.
+    authz_cache: ratelimit::AuthzCacheService,
     /// The directory for files with telemetry.
     telemetry: PathBuf,
     limits: ServerLimits,
@@ -74,6 +76,10 @@ impl MeshPort {
         let tasks = member.supervisor().group(CancellationToken::new());
         // After a long stop of the cluster, nothing is issued until the ledger's time has caught up.
         member.keep_ledger_time(&tasks);
+        let ratelimit::Limits { ext_authz_cache_bytes_max, account_ext_authz_cache_bytes_max, .. } =
+            settings.limits.rate_limits;
+        let authz_cache =
+            ratelimit::AuthzCacheService::start(ext_authz_cache_bytes_max, account_ext_authz_cache_bytes_max, &tasks);
         Ok(Some(Self {
             own_server: OwnServer { member: member.id().to_string(), server },
             listener: bind(settings.listen_mesh, "--listen-mesh-addr")?,
@@ -89,6 +95,7 @@ impl MeshPort {
                 open_on_loopback: settings.open_dashboard,
             },
             metrics: control::Metrics::default(),
+            authz_cache,
             telemetry: settings.member.data_dir.join(TELEMETRY),
             limits: settings.limits.clone(),
         }))
@@ -102,13 +109,17 @@ impl MeshPort {
     /// The metrics of the control plane.
     pub(super) fn metrics(&self) -> MetricsCollector {
         let metrics = self.metrics.clone();
-        MetricsCollector::new(move |exposition| metrics.write(exposition))
+        let authz_cache = self.authz_cache.clone();
+        MetricsCollector::new(move |exposition| {
+            metrics.write(exposition);
+            authz_cache.write_metrics(exposition);
+        })
     }
 
     /// Serves until `stop`, then finishes the open connections. `site` opens with the port.
     pub(super) async fn serve(self, site: DashboardSite, stop: CancellationToken) -> anyhow::Result<()> {
         let Self { identity, own_server, listener, client, cipher, membership, supervisor, tasks, .. } = self;
-        let Self { key_store, dashboard, metrics, telemetry, limits, .. } = self;
+        let Self { key_store, dashboard, metrics, authz_cache, telemetry, limits, .. } = self;
         let _stop_on_return = tasks.stop_token().clone().drop_guard();
         let Some(credentials) = stop.run_until_cancelled(identity.first_certificate(&key_store)).await else {
             return Ok(());
@@ -179,6 +190,7 @@ impl MeshPort {
             .add_service(rate_limits.server())
             .add_service(rate_limits.envoy_rate_limits())
             .add_service(rate_limits.envoy_checks())
+            .add_service(authz_cache.server())
             .add_service(observe.server())
             .add_service(observe.access_logs())
             .add_service(observe.spans());

@@ -64,7 +64,8 @@ pub use cluster::{
 pub use connection::{ConnectionInfo, Direction};
 pub use edge_tls::{ClientValidation, EdgeTls, SecretFiles, SecretSource};
 pub use ext_authz::{
-    Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, ConnectionAuthorizer, change_response,
+    Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, CacheEntries, CacheEntry, CacheKey,
+    ConnectionAuthorizer, ResponseCache, change_response,
 };
 pub use flags::ResponseFlags;
 pub use format::EXPANDED_BYTES_MAX;

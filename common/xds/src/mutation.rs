@@ -99,6 +99,14 @@ impl Mutations {
         self.host.as_ref()
     }
 
+    /// The added headers whose values have no command operators.
+    pub(crate) fn literals(&self) -> impl Iterator<Item = (&HeaderName, &HeaderValue)> {
+        self.add.iter().filter_map(|(name, value, _)| match value {
+            Value::Literal(value) => Some((name, value)),
+            Value::Variable { .. } => None,
+        })
+    }
+
     pub(crate) fn has_operators(&self) -> bool {
         self.add.iter().any(|(_, value, _)| matches!(value, Value::Variable { .. }))
     }

@@ -119,7 +119,7 @@ fn check_workload(
         tls: caller.is_some(),
         server_name: None,
     };
-    let authorization = Authorization::of(compiled, namespace, &entry.labels, Role::Sidecar);
+    let authorization = Authorization::of(compiled, namespace, &entry.labels, Role::Sidecar, false);
     let Verdict { is_allowed, mut rules, ext_authz, auditing } = match &call.request {
         Some(request) if port.protocol.is_http() => {
             xds::request_verdict(connection_manager(snapshot, &authorization, &ports), request.clone(), &connection)?

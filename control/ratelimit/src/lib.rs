@@ -2,12 +2,14 @@
 //!
 //! Owns: the global buckets, on one member at a time; the keys below `/mesh/rate-limits` and `/mesh/api-usage/`.
 //! In:   the configuration; requests for tokens and reports of usage, from proxies; the checks of Envoys.
-//! Out:  three gRPC services of the mesh port.
+//! Out:  four gRPC services of the mesh port.
 //!
 //! - Every member serves its own proxies, and forwards their requests for tokens to the [`coordinator`].
 //! - Only a proxy that enforces a limit gets its tokens. Its labels and role are those that its xDS stream has proved.
 //! - For an Envoy, the member does what our proxy does by itself: see [`envoy`].
+//! - Beside these, [`AuthzCacheService`] caches the responses of external authorization providers.
 
+mod authz_cache;
 mod coordinator;
 mod envoy;
 mod limit;
@@ -43,7 +45,7 @@ use tokio::sync::{Semaphore, watch};
 use tonic::{Request, Response, Status};
 use types::{RateLimiter, SYSTEM_NAMESPACE, SpiffeId};
 
-pub use self::usage::read_usage;
+pub use self::{authz_cache::AuthzCacheService, usage::read_usage};
 use self::{coordinator::Coordinator, envoy::DecodedApi, limit::LimitId};
 
 /// Of a request to any of the services. Envoy's checks have the headers of a request.
@@ -65,6 +67,10 @@ types::limits! {
         pub api_usage_retention: Duration = Duration::from_hours(93 * 24),
         /// Bytes of API usage that the gateways of one service account store in an hour; a sixteenth in a namespace with editors. More is delayed.
         pub account_usage_bytes_max: u64 = 256 << 20,
+        /// Bytes of cached responses of external authorization providers. Beyond that, new ones are not cached.
+        pub ext_authz_cache_bytes_max: u64 = 256 << 20,
+        /// Bytes of those responses for one service account. Beyond that, its least used ones are evicted.
+        pub account_ext_authz_cache_bytes_max: u64 = 32 << 20,
     }
 }
 

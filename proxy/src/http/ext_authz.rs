@@ -1,10 +1,10 @@
-//! Calls external authorization services (Envoy's `ext_authz`) through their clusters.
+//! Calls external authorization services (Envoy's `ext_authz`) through their clusters, unless a response is cached.
 
 use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use tokio::time::Instant;
-use xds::{Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, FilterRequest};
+use xds::{Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, CacheKey, FilterRequest};
 
 use super::{
     connection::HttpConnection,
@@ -22,7 +22,41 @@ pub(super) async fn check_request(
     body: Option<BufferedBody>,
 ) -> Result<AuthzResponse, AuthzError> {
     let authz_check = authorizer.check_request(request, &connection.shared.own_id, body)?;
-    check_authorization(&connection.shared, connection.worker, &authorizer.cluster, authz_check).await
+    match authorizer.cache_key(&authz_check, request, &connection.shared.own_id) {
+        // Boxed, so that the future of every request does not grow by it.
+        Some(key) => Box::pin(check_with_cache(connection, authorizer, request, authz_check, key)).await,
+        None => check_authorization(&connection.shared, connection.worker, &authorizer.cluster, authz_check).await,
+    }
+}
+
+/// Tries the proxy's cache, the member's cache, the service, and at last a stale response.
+async fn check_with_cache(
+    connection: &HttpConnection,
+    authorizer: &Authorizer,
+    request: &FilterRequest<'_>,
+    authz_check: Request<Bytes>,
+    key: CacheKey,
+) -> Result<AuthzResponse, AuthzError> {
+    let cache = &connection.shared.authz_cache;
+    let gauges = &connection.shared.telemetry.gauges;
+    if let Some(response) = cache.get(key) {
+        gauges.authz_proxy_hits.add();
+        return Ok(response);
+    }
+    if let Some(response) = cache.get_from_member(key).await {
+        gauges.authz_member_hits.add();
+        return Ok(response);
+    }
+    gauges.authz_misses.add();
+    let sent = std::time::Instant::now();
+    let reply = check_authorization(&connection.shared, connection.worker, &authorizer.cluster, authz_check).await;
+    if let Some(entry) = reply.as_ref().ok().and_then(|response| authorizer.cache_entry(request, response, sent)) {
+        cache.insert(key, entry);
+    } else if let Some(response) = cache.get_stale(key) {
+        gauges.authz_masked_failures.add();
+        return Ok(response);
+    }
+    reply
 }
 
 /// Sends a check request and reads the whole response. A check has no side effects, so it is retried if its connection

@@ -1,6 +1,8 @@
 //! External authorization: our proxy and Envoy send the same check requests, and do the same with the responses, by
 //! gRPC and by HTTP.
 
+mod cache;
+
 use std::{
     collections::BTreeMap,
     convert::Infallible,

@@ -30,6 +30,7 @@ const METHODS: &[(&str, &str, &str)] = &[
         "wa",
     ),
     ("opentelemetry.proto.collector.trace.v1.TraceService", "Export", "wa"),
+    ("meshstore.authz.v1.AuthzCache", "Lookup Update", "wa"),
     (
         "meshstore.ca.v1.CertificateAuthority",
         "CreateJoinToken ListJoinTokens DeleteJoinToken CreateCredential IssueCertificate Revoke ListIssued RotateCa \
@@ -86,7 +87,7 @@ fn methods() -> impl Iterator<Item = (String, &'static str)> {
 #[test]
 fn every_method_and_path_has_a_row() {
     let listed: BTreeSet<_> = methods().map(|(path, _)| path).collect();
-    for file in ["ca", "federation", "member", "mesh", "observe", "ratelimit"] {
+    for file in ["authz", "ca", "federation", "member", "mesh", "observe", "ratelimit"] {
         let text = fs::read_to_string(repository().join(format!("proto/proto/meshstore/{file}.proto"))).unwrap();
         let mut package = "";
         let mut service = "";

@@ -19,6 +19,8 @@ impl Requirement {
     pub const NATS: Self = Self("nats");
     /// nginx.
     pub const NGINX: Self = Self("nginx");
+    /// oauth2-proxy, an external authorization provider.
+    pub const OAUTH2_PROXY: Self = Self("oauth2-proxy");
     /// Pebble, an ACME server for tests, and its DNS server.
     pub const PEBBLE: Self = Self("pebble");
     /// Podman with a static busybox, on a machine that lets it run containers.

@@ -6,8 +6,11 @@
 //!
 //! - Without a valid response the check fails closed, unless `failure_mode_allow` is set.
 //! - In shadow mode (a dry run) the service is called, but its decision is not enforced.
+//! - The responses to checks of requests may be cached, which Envoy cannot do: see `cache_policy` and `cache`.
 
 mod attributes;
+mod cache;
+mod cache_policy;
 mod check_result;
 mod connections;
 mod grpc_service;
@@ -23,6 +26,8 @@ use proto::envoy::config::core::v3::ApiVersion;
 use super::wire::XdsError;
 
 pub use attributes::BufferedBody;
+pub use cache::{CacheEntries, CacheEntry, CacheKey, ResponseCache};
+pub(crate) use cache_policy::CachePolicy;
 pub use connections::ConnectionAuthorizer;
 pub use requests::{Authorizer, change_response};
 

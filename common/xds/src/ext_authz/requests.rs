@@ -1,6 +1,6 @@
 //! The HTTP filter's side of external authorization: checks a request, and applies the result.
 
-use std::mem;
+use std::{mem, time::Instant};
 
 use bytes::Bytes;
 use http::{Extensions, HeaderMap, Request, StatusCode};
@@ -12,6 +12,8 @@ use proto::envoy::{
 use super::{
     AuthzCluster, AuthzError, AuthzResponse, api_version,
     attributes::{self, AllowedHeaders, BufferedBody},
+    cache::{CacheEntry, CacheKey},
+    cache_policy::{self, CachePolicy},
     check_result::CheckResult,
     grpc_service::{self, GrpcService},
     http_service::{self, HttpService},
@@ -36,13 +38,15 @@ pub struct Authorizer {
     /// Whether the route is chosen again if the service changes the request.
     clears_route_cache: bool,
     pub(crate) is_dry_run: bool,
+    /// `None` if its responses are not cached.
+    pub(crate) cache: Option<CachePolicy>,
     /// What it was compiled from.
     settings: Box<ExtAuthz>,
 }
 
 impl PartialEq for Authorizer {
     fn eq(&self, other: &Self) -> bool {
-        self.settings == other.settings
+        self.settings == other.settings && self.cache == other.cache
     }
 }
 
@@ -92,6 +96,7 @@ impl Authorizer {
             status_on_error: (!mem::take(&mut wire.failure_mode_allow)).then_some(status),
             clears_route_cache: mem::take(&mut wire.clear_route_cache),
             is_dry_run: mem::take(&mut wire.shadow_mode),
+            cache: None,
             settings,
         };
         // The names of Envoy's statistics, which this proxy does not have. It always checks the changes.
@@ -112,6 +117,9 @@ impl Authorizer {
         body: Option<BufferedBody>,
     ) -> Result<Request<Bytes>, AuthzError> {
         let mut attributes = attributes::of_request(request, own, &self.allowed_headers, body.as_ref());
+        if self.cache.is_some() {
+            cache_policy::remove_varying(&mut attributes);
+        }
         let original = attributes.request.as_mut().and_then(|request| request.http.as_mut());
         match (&self.service, original) {
             (Service::Http(service), Some(original)) => {
@@ -131,6 +139,35 @@ impl Authorizer {
         }
     }
 
+    /// The cache key of `check`, which is the check request for `request`. `None` if the service has no cache.
+    pub fn cache_key(&self, check: &Request<Bytes>, request: &FilterRequest<'_>, own: &str) -> Option<CacheKey> {
+        let client = request.connection.peer_identity.as_deref().unwrap_or_default();
+        self.cache.as_ref()?.key(check, matches!(self.service, Service::Grpc(_)), [own, client])
+    }
+
+    /// What replaces the cached entry after a response. `sent`: when the check request for `request` was sent.
+    /// `None` if the service has failed, so that the old entry stays.
+    pub fn cache_entry(
+        &self,
+        request: &FilterRequest<'_>,
+        response: &AuthzResponse,
+        sent: Instant,
+    ) -> Option<CacheEntry> {
+        let policy = self.cache.as_ref()?;
+        match self.check_result(response.clone()) {
+            Ok(result) => Some(policy.entry(&request.head.headers, response, &result, sent)),
+            Err(AuthzError::Invalid(_)) => Some(CacheEntry::tombstone(sent)),
+            Err(AuthzError::Unavailable(_)) => None,
+        }
+    }
+
+    fn check_result(&self, reply: AuthzResponse) -> Result<CheckResult, AuthzError> {
+        match &self.service {
+            Service::Grpc(_) => grpc_service::check_result(&reply),
+            Service::Http(service) => service.check_result(reply),
+        }
+    }
+
     /// Applies the check response. Returns whether the route must be matched again, or the local reply that denies the
     /// request. `rule` is the shadow rule that triggered the check.
     pub(crate) fn decide(
@@ -140,10 +177,7 @@ impl Authorizer {
         reply: Result<AuthzResponse, AuthzError>,
     ) -> Result<bool, Box<LocalReply>> {
         let rule = rule.unwrap_or("any request");
-        let result = reply.and_then(|reply| match &self.service {
-            Service::Grpc(_) => grpc_service::check_result(&reply),
-            Service::Http(service) => service.check_result(reply),
-        });
+        let result = reply.and_then(|reply| self.check_result(reply));
         let denial = match result {
             Ok(CheckResult::Allowed(_)) if self.is_dry_run => return Ok(false),
             Ok(CheckResult::Allowed(changes)) => match changes.apply(request.head) {

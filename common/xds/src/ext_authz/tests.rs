@@ -1,5 +1,7 @@
 //! Check requests, and the effects of their responses. `tests/end_to_end/envoy/ext_authz.rs` compares both with Envoy.
 
+mod caching;
+
 use http::{Extensions, HeaderMap, Request, StatusCode, request::Parts};
 use proto::{
     envoy::{

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use proto::{envoy::extensions::filters::http::ext_authz::v3::ExtAuthz, google::protobuf::Any};
+use prost::Message;
+use proto::{authz::CachingExtAuthz, envoy::extensions::filters::http::ext_authz::v3::ExtAuthz, google::protobuf::Any};
 
 use super::{Decision, ExtAuthzCheck, FilterRequest, HttpFilter};
 use crate::{
-    ext_authz::Authorizer,
+    ext_authz::{Authorizer, CachePolicy},
     rbac::{DynamicMetadata, MetadataMatcher},
     wire::{Within, XdsError, unpack},
 };
@@ -22,10 +23,21 @@ struct ExternalAuthorization {
 }
 
 pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
-    let mut wire: ExtAuthz = unpack(config)?;
+    filter(unpack(config)?, None)
+}
+
+pub(super) fn compile_caching(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
+    let wire: CachingExtAuthz = unpack(config)?;
+    let cache = CachePolicy::new(&wire);
+    filter(ExtAuthz::decode(wire.ext_authz).map_err(|error| XdsError::invalid("ext_authz", error))?, Some(cache))
+}
+
+fn filter(mut wire: ExtAuthz, cache: Option<CachePolicy>) -> Result<Arc<dyn HttpFilter>, XdsError> {
     let enabled_by = wire.filter_enabled_metadata.take().map(|matcher| MetadataMatcher::compile(matcher, RBAC_FILTER));
     let enabled_by = enabled_by.transpose().within(|| "filter_enabled_metadata".to_owned())?;
-    Ok(Arc::new(ExternalAuthorization { enabled_by, authorizer: Arc::new(Authorizer::compile(wire)?) }))
+    let mut authorizer = Authorizer::compile(wire)?;
+    authorizer.cache = cache;
+    Ok(Arc::new(ExternalAuthorization { enabled_by, authorizer: Arc::new(authorizer) }))
 }
 
 impl HttpFilter for ExternalAuthorization {

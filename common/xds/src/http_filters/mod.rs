@@ -65,6 +65,7 @@ const FILTERS: &[(&str, Compile)] = &[
     ("type.googleapis.com/envoy.extensions.filters.http.header_mutation.v3.HeaderMutation", header_mutation::compile),
     ("type.googleapis.com/envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication", jwt_authn::compile),
     ("type.googleapis.com/envoy.extensions.filters.http.rbac.v3.RBAC", rbac::compile),
+    ("type.googleapis.com/meshstore.authz.v1.CachingExtAuthz", ext_authz::compile_caching),
     ("type.googleapis.com/meshstore.ratelimit.v1.ApiProductsFilter", limits::api_products),
     ("type.googleapis.com/meshstore.ratelimit.v1.RateLimitFilter", limits::rate_limits),
 ];

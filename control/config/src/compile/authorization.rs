@@ -72,13 +72,19 @@ struct Rules {
 
 impl Authorization {
     /// `namespace` and `labels` are those of the workload.
-    pub(crate) fn of(compiled: &Compiled, namespace: &str, labels: &BTreeMap<String, String>, role: Role) -> Self {
+    pub(crate) fn of(
+        compiled: &Compiled,
+        namespace: &str,
+        labels: &BTreeMap<String, String>,
+        role: Role,
+        is_envoy: bool,
+    ) -> Self {
         let snapshot = &compiled.snapshot;
         let policies = authorization_policies(snapshot, namespace, labels);
         let trust_domains = snapshot.mesh_config.trust_domains(&compiled.trust_domain);
         let peers = snapshot.all::<ClusterPeer>().map(|(_, peer)| peer.trust_domain.clone());
         Self {
-            providers: Providers::new(&policies, snapshot, &compiled.registry),
+            providers: Providers::new(&policies, snapshot, &compiled.registry, is_envoy),
             policies,
             jwt: jwt::filter(snapshot, namespace, labels, role == Role::Gateway),
             federated: peers.filter(|peer| !trust_domains.contains(peer)).collect(),
@@ -111,10 +117,7 @@ impl Authorization {
                 shadow_rules_stat_prefix: provider.shadow_prefix.to_owned(),
                 ..HttpRbac::default()
             };
-            vec![
-                http_filters::filter(HTTP, any(&shadow)),
-                http_filters::filter(ext_authz::HTTP, any(&provider.http(HTTP))),
-            ]
+            vec![http_filters::filter(HTTP, any(&shadow)), http_filters::filter(ext_authz::HTTP, provider.http(HTTP))]
         };
         let port = self.port(ports, true);
         let custom = self.custom_rules(port).into_iter().flat_map(custom_filters);

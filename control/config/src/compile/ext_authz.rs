@@ -3,40 +3,48 @@
 //! - As in Istio, RBAC shadow rules set dynamic metadata for what they match, and that enables the `ext_authz` filter.
 //! - If the provider is unavailable, or policies name several, everything that their rules match is denied.
 //! - For a dry-run policy the provider is called too, but its decision is not enforced.
+//! - Envoy cannot cache the responses of a provider, so it gets the plain filter.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use proto::envoy::{
-    config::{
-        core::v3::{
-            ApiVersion, GrpcService, HeaderValue, HttpUri,
-            grpc_service::{EnvoyGrpc, TargetSpecifier},
-            http_uri::HttpUpstreamType,
+use proto::{
+    authz::CachingExtAuthz,
+    envoy::{
+        config::{
+            core::v3::{
+                ApiVersion, GrpcService, HeaderValue, HttpUri,
+                grpc_service::{EnvoyGrpc, TargetSpecifier},
+                http_uri::HttpUpstreamType,
+            },
+            rbac::v3::{Policy, Rbac, rbac},
         },
-        rbac::v3::{Policy, Rbac, rbac},
-    },
-    extensions::filters::{
-        http::ext_authz::v3::{
-            AuthorizationRequest, AuthorizationResponse, BufferSettings, ExtAuthz, HttpService, ext_authz::Services,
+        extensions::filters::{
+            http::ext_authz::v3::{
+                AuthorizationRequest, AuthorizationResponse, BufferSettings, ExtAuthz, HttpService, ext_authz::Services,
+            },
+            network::ext_authz::v3::ExtAuthz as NetworkExtAuthz,
         },
-        network::ext_authz::v3::ExtAuthz as NetworkExtAuthz,
-    },
-    r#type::{
-        matcher::v3::{
-            ListStringMatcher, MetadataMatcher, StringMatcher, ValueMatcher,
-            metadata_matcher::{PathSegment, path_segment::Segment},
-            string_matcher::MatchPattern,
-            value_matcher,
+        r#type::{
+            matcher::v3::{
+                ListStringMatcher, MetadataMatcher, StringMatcher, ValueMatcher,
+                metadata_matcher::{PathSegment, path_segment::Segment},
+                string_matcher::MatchPattern,
+                value_matcher,
+            },
+            v3::HttpStatus,
         },
-        v3::HttpStatus,
     },
+    google::protobuf::Any,
 };
-use resources::kinds::config_map::{ExtAuthzHttpProvider, ExtAuthzProvider, RequestBody, Service};
+use resources::{
+    GoDuration,
+    kinds::config_map::{ExtAuthzCache, ExtAuthzHttpProvider, ExtAuthzProvider, RequestBody, Service},
+};
 use types::names::EXT_AUTHZ_PREFIX;
 
 use super::{
     names::outbound_cluster,
-    wire::{duration, prefix_matcher},
+    wire::{any, duration, prefix_matcher},
 };
 use crate::mesh::{ServiceRegistry, Snapshot, policies::AppliedPolicy, provider_host};
 
@@ -57,6 +65,8 @@ struct Provider {
     http: ExtAuthz,
     /// `None` for an HTTP provider, which checks only requests.
     tcp: Option<NetworkExtAuthz>,
+    /// `None` if the proxy does not cache its responses.
+    cache: Option<ExtAuthzCache>,
 }
 
 /// The rules of all policies that name one provider.
@@ -76,10 +86,15 @@ pub(super) struct GatedProvider<'a> {
 }
 
 impl Providers {
-    pub(super) fn new(policies: &[AppliedPolicy], snapshot: &Snapshot, registry: &ServiceRegistry) -> Self {
+    pub(super) fn new(
+        policies: &[AppliedPolicy],
+        snapshot: &Snapshot,
+        registry: &ServiceRegistry,
+        is_envoy: bool,
+    ) -> Self {
         let find = |name: &str| {
             let known = snapshot.mesh_config.extension_providers.iter().find(|provider| provider.name == name)?;
-            Provider::new(known.authorizer()?, registry)
+            Provider::new(known.authorizer()?, registry, is_envoy)
         };
         let names = policies.iter().filter_map(|applied| applied.policy().provider.as_ref());
         Self(names.map(|provider| (provider.name.clone(), find(&provider.name))).collect())
@@ -121,12 +136,20 @@ impl Providers {
 
 impl GatedProvider<'_> {
     /// The filter for requests. `rbac_filter`: the name of the filter with the shadow rules.
-    pub(super) fn http(&self, rbac_filter: &str) -> ExtAuthz {
-        ExtAuthz {
+    pub(super) fn http(&self, rbac_filter: &str) -> Any {
+        let plain = any(&ExtAuthz {
             filter_enabled_metadata: Some(self.condition(rbac_filter)),
             shadow_mode: self.is_dry_run(),
             ..self.provider.http.clone()
-        }
+        });
+        let Some(cache) = &self.provider.cache else { return plain };
+        let millis = |GoDuration(duration)| u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
+        any(&CachingExtAuthz {
+            ext_authz: plain.value.into(),
+            ttl_millis: cache.ttl.map_or(0, millis),
+            stale_if_error_millis: cache.stale_if_error.map_or(0, millis),
+            max_uses: cache.max_uses,
+        })
     }
 
     /// The filter for connections.
@@ -157,7 +180,7 @@ impl GatedProvider<'_> {
 
 impl Provider {
     /// `None` if the mesh does not have its service.
-    fn new(authorizer: ExtAuthzProvider<'_>, registry: &ServiceRegistry) -> Option<Self> {
+    fn new(authorizer: ExtAuthzProvider<'_>, registry: &ServiceRegistry, is_envoy: bool) -> Option<Self> {
         let service = authorizer.service();
         let host = provider_host(service.name, registry)?;
         let port = host.ports.iter().find(|port| u32::from(port.number) == service.port)?;
@@ -178,11 +201,12 @@ impl Provider {
             with_request_body: body.as_ref().map(buffer),
             ..ExtAuthz::default()
         };
+        let cache = authorizer.cache().filter(|_| !is_envoy).cloned();
         Some(match authorizer {
             ExtAuthzProvider::Http(http) => {
                 let upstream = Services::HttpService(http_service(http, &service, &host.name, cluster));
                 let allowed_headers = headers(http.request_headers());
-                Self { http: ExtAuthz { services: Some(upstream), allowed_headers, ..common }, tcp: None }
+                Self { http: ExtAuthz { services: Some(upstream), allowed_headers, ..common }, tcp: None, cache }
             }
             ExtAuthzProvider::Grpc(_) => {
                 let target = EnvoyGrpc { cluster_name: cluster, authority: host.name.clone(), ..EnvoyGrpc::default() };
@@ -198,7 +222,11 @@ impl Provider {
                     grpc_service: Some(upstream.clone()),
                     ..NetworkExtAuthz::default()
                 };
-                Self { http: ExtAuthz { services: Some(Services::GrpcService(upstream)), ..common }, tcp: Some(tcp) }
+                Self {
+                    http: ExtAuthz { services: Some(Services::GrpcService(upstream)), ..common },
+                    tcp: Some(tcp),
+                    cache,
+                }
             }
         })
     }

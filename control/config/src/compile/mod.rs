@@ -317,7 +317,7 @@ impl Compiled {
             .filter(|_| *role == Role::Sidecar)
             .map(|(_, sidecar)| sidecar);
         let proxy = &inbound::with_ingress(proxy, sidecar);
-        let authorization = Authorization::of(self, namespace, labels, *role);
+        let authorization = Authorization::of(self, namespace, labels, *role, proxy.is_envoy);
         let settings = AppliedSettings::of(&self.snapshot, namespace, labels);
         let (clusters, mut listeners, mut secrets) = match proxy.role {
             Role::Sidecar => {

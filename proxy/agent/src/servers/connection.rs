@@ -50,6 +50,11 @@ impl ServerConnection {
 pub struct ServerConnections(watch::Receiver<Option<ServerConnection>>);
 
 impl ServerConnections {
+    /// `None` while the proxy is disconnected.
+    pub fn current(&self) -> Option<ServerConnection> {
+        self.0.borrow().clone().filter(|shared| !shared.lost.is_cancelled())
+    }
+
     /// Waits for a connection.
     pub async fn next(&mut self) -> ServerConnection {
         let usable =

@@ -429,6 +429,9 @@ types::limits! {
         pub compressed_responses_max: usize = 256,
         /// Maximum size of a response from an external authorization service.
         pub ext_authz_response_bytes_max: usize = 1 << 20,
+        /// Bytes of cached responses of external authorization services, a quarter of them for denials. Beyond that, the
+        /// least used are evicted.
+        pub ext_authz_cache_bytes_max: u64 = 8 << 20,
         /// Maximum size of one xDS message.
         pub xds_message_bytes_max: usize = 64 << 20,
         /// Warming: a resource waits this long for the resources that it refers to, then applies without them.

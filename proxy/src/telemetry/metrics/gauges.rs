@@ -17,6 +17,11 @@ pub(crate) struct Gauges {
     pub(crate) dns_failures: Counter,
     /// Requests and connections that `AUDIT` policies match.
     pub(crate) audited: Counter,
+    /// These four count the checks of external authorization services that have a cache.
+    pub(crate) authz_proxy_hits: Counter,
+    pub(crate) authz_member_hits: Counter,
+    pub(crate) authz_misses: Counter,
+    pub(crate) authz_masked_failures: Counter,
 }
 
 impl Telemetry {
@@ -43,6 +48,11 @@ impl Telemetry {
             ),
             ("meshstore_dns_failures_total", "DNS lookups that returned no address.", gauges.dns_failures.get()),
             ("meshstore_audited_total", "Requests and connections that AUDIT policies match.", gauges.audited.get()),
+            (
+                "meshstore_ext_authz_masked_failures_total",
+                "Failed ext_authz checks for which a stale cached response was used.",
+                gauges.authz_masked_failures.get(),
+            ),
             ("meshstore_access_log_dropped_total", "Access log lines dropped.", self.logs.dropped()),
             (
                 "meshstore_requests_dropped_total",
@@ -57,6 +67,14 @@ impl Telemetry {
         ] {
             exposition.counter(name, help).set(value);
         }
+        exposition
+            .counter(
+                "meshstore_ext_authz_cache_lookups_total",
+                "Checks of ext_authz providers with a cache, by result: proxy_hit, member_hit or miss.",
+            )
+            .with(&[("result", "proxy_hit")], gauges.authz_proxy_hits.get())
+            .with(&[("result", "member_hit")], gauges.authz_member_hits.get())
+            .with(&[("result", "miss")], gauges.authz_misses.get());
         exposition
             .gauge("meshstore_dns_unresolved", "DNS names that did not resolve at the last lookup.")
             .set(self.dns_failures.count());

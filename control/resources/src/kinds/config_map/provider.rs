@@ -21,6 +21,8 @@ const TIMEOUT: Duration = Duration::from_mins(10);
 const STATUS_ON_ERROR: u16 = 403;
 /// Maximum number of bytes of a request's body that can be sent to a service.
 const BODY_BYTES_MAX: u32 = 16 << 20;
+/// The longest TTL of a cached response. A revoked credential works for that long.
+const CACHE_TTL_MAX: Duration = Duration::from_hours(1);
 
 message! {
     /// An external authorization service or a telemetry provider. Set `name` and one other field.
@@ -74,6 +76,9 @@ message! {
         headers_to_downstream_on_deny: Vec<String>,
         /// Headers of the check response to add to the application's response.
         headers_to_downstream_on_allow: Vec<String>,
+        /// Caches the service's responses to checks of HTTP requests. An addition to Istio's API, which only the built-in
+        /// proxy applies. Default: no cache.
+        cache: Option<ExtAuthzCache>,
     }
 }
 
@@ -94,6 +99,22 @@ message! {
         status_on_error: String,
         /// Buffers the request body and sends it with the check request. Default: no body.
         include_request_body_in_check: Option<RequestBody>,
+        /// Caches the service's responses to checks of HTTP requests. An addition to Istio's API, which only the built-in
+        /// proxy applies. Default: no cache.
+        cache: Option<ExtAuthzCache>,
+    }
+}
+
+message! {
+    /// How long a response of the authorization service is used for equal check requests of the same client.
+    ExtAuthzCache {
+        /// Required. How long a response replaces calls of the service, up to `1h`.
+        ttl: Option<GoDuration>,
+        /// How many calls a response replaces, at all proxies together. Default: no limit.
+        max_uses: Option<u32>,
+        /// How long after its TTL a response is still used if the service fails, even beyond `maxUses`; up to `24h`.
+        /// Default: not at all.
+        stale_if_error: Option<GoDuration>,
     }
 }
 
@@ -139,6 +160,14 @@ impl ExtensionProvider {
 }
 
 impl<'a> ExtAuthzProvider<'a> {
+    /// Its cache settings. `None` if its responses are not cached.
+    pub fn cache(self) -> Option<&'a ExtAuthzCache> {
+        match self {
+            Self::Http(http) => http.cache.as_ref(),
+            Self::Grpc(grpc) => grpc.cache.as_ref(),
+        }
+    }
+
     /// Its address and failure mode.
     pub fn service(self) -> Service<'a> {
         match self {
@@ -246,10 +275,28 @@ pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check
         };
         let field = format!("{field}.{}", kind(authorizer));
         authorizer.service().validate(&field, check);
+        if let Some(cache) = authorizer.cache() {
+            validate_cache(cache, &field, check);
+        }
         if let ExtAuthzProvider::Http(http) = authorizer {
             validate_http(http, &field, check);
         }
     }
+}
+
+fn validate_cache(cache: &ExtAuthzCache, field: &str, check: &mut Check) {
+    let ttl = format!("{field}.cache.ttl");
+    match cache.ttl {
+        None => check.issue(ttl, "a cache needs a TTL", "add ttl: 30s"),
+        Some(GoDuration(duration)) if duration > CACHE_TTL_MAX => {
+            check.issue(ttl, "the TTL must be at most 1h", "use staleIfError to mask longer outages");
+        }
+        Some(_) => check.duration(ttl, cache.ttl),
+    }
+    if cache.max_uses == Some(0) {
+        check.issue(format_args!("{field}.cache.maxUses"), "the number must be at least 1", "omit it for no limit");
+    }
+    check.duration(format_args!("{field}.cache.staleIfError"), cache.stale_if_error);
 }
 
 fn validate_http(http: &ExtAuthzHttpProvider, field: &str, check: &mut Check) {

@@ -1,0 +1,131 @@
+//! The cache of external authorization: its first level, and the calls to the second level in the member.
+//!
+//! Owns: this proxy's entries, and the changes that wait to be sent to the member.
+//! In:   lookups and the responses of authorization services, from all workers.
+//! Out:  cached responses; calls to the member that the proxy is connected to.
+//!
+//! - A request waits for the member only briefly, and not at all while the proxy is disconnected.
+//! - Requests cause a bounded number of concurrent calls to the member.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
+};
+
+use agent::ServerConnections;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use proto::authz::{Change, LookupRequest, UpdateRequest, authz_cache_client::AuthzCacheClient};
+use tasks::TaskGroup;
+use tokio::{
+    sync::{Notify, Semaphore},
+    time::timeout,
+};
+use xds::{AuthzResponse, CacheEntry, CacheKey, ResponseCache};
+
+/// How long a request waits for the member before the proxy calls the authorization service.
+const LOOKUP_WAIT: Duration = Duration::from_millis(50);
+/// A call to the member is cancelled after this time.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Concurrent lookups. Further requests skip the member.
+const LOOKUPS_MAX: usize = 16;
+/// Changes that wait to be sent. When full, the oldest is dropped, so that no allow is sent without its later removal.
+const CHANGES_MAX: usize = 512;
+
+/// The cache that all workers share.
+pub(crate) struct AuthzCache {
+    local: Mutex<ResponseCache>,
+    /// Set once the agent has started.
+    connections: OnceLock<ServerConnections>,
+    lookups: Arc<Semaphore>,
+    /// `None` removes the member's entry.
+    changes: Mutex<VecDeque<(CacheKey, Option<CacheEntry>)>>,
+    changed: Notify,
+}
+
+impl AuthzCache {
+    pub(crate) fn new(bytes_max: u64) -> Self {
+        Self {
+            local: Mutex::new(ResponseCache::new(bytes_max)),
+            connections: OnceLock::new(),
+            lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+            changes: Mutex::default(),
+            changed: Notify::new(),
+        }
+    }
+
+    /// Begins to use the second level.
+    pub(crate) fn connect(self: Arc<Self>, connections: ServerConnections, tasks: &TaskGroup) {
+        self.connections.get_or_init(|| connections.clone());
+        tasks.spawn_restarting("ext-authz-cache", move || self.clone().send_changes(connections.clone()));
+    }
+
+    /// A fresh response from the first level.
+    pub(crate) fn get(&self, key: CacheKey) -> Option<AuthzResponse> {
+        let entry = self.local.lock().take(key, Instant::now())?;
+        entry.into_response()
+    }
+
+    /// A fresh response from the second level. A stale one is kept for [`Self::get_stale`].
+    pub(crate) async fn get_from_member(&self, key: CacheKey) -> Option<AuthzResponse> {
+        if self.local.lock().is_denied(key) {
+            return None;
+        }
+        let mut client = AuthzCacheClient::new(self.connections.get()?.current()?.channel);
+        let slot = self.lookups.clone().try_acquire_owned().ok()?;
+        let sent = Instant::now();
+        // In a task of its own, so that clients who cancel their requests cannot reset streams of the control plane's connection.
+        let lookup = tokio::spawn(async move {
+            let _slot = slot;
+            let call = client.lookup(LookupRequest { key: Bytes::copy_from_slice(&key.0) });
+            timeout(CALL_TIMEOUT, call).await.ok()?.ok()?.into_inner().entry
+        });
+        let entry = timeout(LOOKUP_WAIT, lookup).await.ok()?.ok()??;
+        self.local.lock().insert_shared(key, CacheEntry::from_wire(&entry, sent), Instant::now());
+        self.get(key)
+    }
+
+    /// A response that may mask a failure of the authorization service.
+    pub(crate) fn get_stale(&self, key: CacheKey) -> Option<AuthzResponse> {
+        let entry = self.local.lock().stale(key, Instant::now())?;
+        entry.into_response()
+    }
+
+    /// Stores a response of the authorization service in both levels.
+    pub(crate) fn insert(&self, key: CacheKey, entry: CacheEntry) {
+        // Locked first, so that the member gets the changes in the order in which they apply here.
+        let mut changes = self.changes.lock();
+        let for_member = self.local.lock().insert(key, entry);
+        if changes.len() == CHANGES_MAX {
+            changes.pop_front();
+        }
+        changes.push_back((key, for_member));
+        self.changed.notify_one();
+    }
+
+    /// One call at a time, so that no allow overtakes its removal.
+    async fn send_changes(self: Arc<Self>, mut connections: ServerConnections) {
+        loop {
+            while self.changes.lock().is_empty() {
+                self.changed.notified().await;
+            }
+            let mut client = AuthzCacheClient::new(connections.next().await.channel);
+            let request = UpdateRequest { changes: self.next_changes() };
+            if let Ok(Err(status)) = timeout(CALL_TIMEOUT, client.update(request)).await {
+                tracing::debug!(error = net::call_error(&status), "cannot update the member's ext_authz cache");
+            }
+        }
+    }
+
+    fn next_changes(&self) -> Vec<Change> {
+        let mut changes = self.changes.lock();
+        let count = changes.len().min(CacheEntry::CHANGES_PER_CALL_MAX);
+        let now = Instant::now();
+        let change = |(key, entry): (CacheKey, Option<CacheEntry>)| Change {
+            key: Bytes::copy_from_slice(&key.0),
+            entry: entry.map(|entry| entry.into_wire(now)),
+        };
+        changes.drain(..count).map(change).collect()
+    }
+}
