@@ -133,7 +133,7 @@ async fn apply(admin: &Client, text: String) -> anyhow::Result<Duration> {
     let request = ApplyRequest { sources: vec![Source { name: "mesh.yaml".to_owned(), text }], ..Default::default() };
     let sent = Instant::now();
     let applied = admin.mesh_apply(request).await?;
-    ensure!(applied.problems.is_empty(), "{:?}", applied.problems.first());
+    ensure!(applied.errors.is_empty(), "{:?}", applied.errors.first());
     Ok(sent.elapsed())
 }
 

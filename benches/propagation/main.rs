@@ -126,7 +126,7 @@ async fn flip(admin: &Client, proxies: &[SocketAddr], number: usize) -> anyhow::
     let sent = Instant::now();
     let applied = admin.mesh_apply(request).await?;
     let returned = Instant::now();
-    anyhow::ensure!(applied.problems.is_empty(), "{:?}", applied.problems);
+    anyhow::ensure!(applied.errors.is_empty(), "{:?}", applied.errors);
     let mut samples = Vec::new();
     for watcher in watchers {
         let changed = tokio::time::timeout(DEADLINE, watcher).await.context("the traffic did not change")???;

@@ -13,7 +13,7 @@ use x509_parser::{certificate::TbsCertificate, prelude::FromDer};
 
 use crate::{
     Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateMemberToken, CreateToken, DeleteToken,
-    Issue, Labels, LeafIndex, Ledger, LedgerCommand, LedgerResponse, LedgerView, Profile, PublishCa, RevocationTarget,
+    Issue, Labels, LeafIndex, Ledger, LedgerCommand, LedgerResponse, LedgerView, PrepareCa, Profile, RevocationTarget,
     Revoke, RotationStep, Time, TokenId, csr, der,
 };
 
@@ -115,7 +115,7 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<Led
             let nonce = [next() % 3; 32];
             LedgerCommand::Admit(Admit { time, token_hash, nonce, member: next().into() })
         }
-        5 => LedgerCommand::PublishCa(PublishCa {
+        5 => LedgerCommand::PrepareCa(PrepareCa {
             time,
             root: Bytes::from_static(b"root"),
             issuing: Bytes::from_static(b"next"),

@@ -9,6 +9,7 @@
 //!   at most as many threads as there are cores.
 
 mod admin;
+mod bundle_publisher;
 mod credential;
 mod jwt_svids;
 mod ledger_clock;
@@ -18,8 +19,7 @@ mod rate_limits;
 mod revocation;
 mod rotation;
 mod server_identity;
-mod trust;
-mod trust_publisher;
+mod trust_bundle;
 mod workloads;
 
 use std::{net::IpAddr, num::NonZero, sync::Arc, thread, time::Duration};
@@ -29,14 +29,14 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::info;
 use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain, UserRole};
 
+pub use bundle_publisher::publish_trust_bundle;
 pub use credential::{Certificate, Credential};
 pub use ledger_clock::keep_ledger_time;
 pub(crate) use proofs::Proof;
 pub use revocation::Revoked;
 pub use rotation::{CaStatus, LaggingProxies, LaggingUnknown, run_rotation};
 pub use server_identity::{ServerIdentity, ServerIdentityError};
-pub use trust::TrustSnapshot;
-pub use trust_publisher::publish_trust;
+pub use trust_bundle::TrustBundleSnapshot;
 
 use self::rate_limits::IssueRateLimits;
 use crate::{

@@ -44,7 +44,7 @@ pub(crate) use self::{
 pub use self::{
     command::{
         Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateMemberToken, CreateToken,
-        DeleteToken, Issue, Labels, LedgerCommand, Profile, PublishCa, RotationStep,
+        DeleteToken, Issue, Labels, LedgerCommand, PrepareCa, Profile, RotationStep,
     },
     lineage::{Delegator, Lineage},
     listing::{Issued, IssuedPage, IssuedQuery},
@@ -114,7 +114,7 @@ pub struct Ledger {
     ca_init: Option<CaInit>,
     view: LedgerView,
     /// Whether the current batch changes CAs or revocations.
-    trust_changed: bool,
+    trust_bundle_changed: bool,
 }
 
 impl Ledger {
@@ -126,7 +126,7 @@ impl Ledger {
         let view = LedgerView::new(engine.clone());
         let head = view::head(&engine)?;
         let ca_init = view::ca_init(&engine)?;
-        Ok((Self { rows: Rows::new(engine), head, ca_init, view: view.clone(), trust_changed: false }, view))
+        Ok((Self { rows: Rows::new(engine), head, ca_init, view: view.clone(), trust_bundle_changed: false }, view))
     }
 
     /// Continues with the state in another engine: a later state of the same log, as from a snapshot. Existing views read
@@ -159,7 +159,7 @@ impl Ledger {
             LedgerCommand::Issue(issue) => self.check_issue(issue),
             LedgerCommand::CreateMemberToken(create) => self.check_create_member_token(create).map(Accepted::Record),
             LedgerCommand::Admit(admit) => self.check_admit(admit),
-            LedgerCommand::PublishCa(new) => self.check_publication(new).map(Accepted::Record),
+            LedgerCommand::PrepareCa(new) => self.check_preparation(new).map(Accepted::Record),
             LedgerCommand::AdvanceRotation(step) => self.check_step(step).map(Accepted::Record),
             LedgerCommand::ClaimApp(claim) => self.check_claim(claim).map(Accepted::Record),
             LedgerCommand::Revoke(revoke) => self.check_revocation(revoke).map(Accepted::Record),
@@ -178,8 +178,8 @@ impl Ledger {
     /// To be called when the batch is written: clears the write overlay.
     pub fn publish(&mut self) {
         self.rows.publish();
-        if std::mem::take(&mut self.trust_changed) {
-            self.view.notify_trust_changed();
+        if std::mem::take(&mut self.trust_bundle_changed) {
+            self.view.notify_trust_bundle_changed();
         }
     }
 
@@ -248,7 +248,7 @@ impl Ledger {
         let leaf_index = LeafIndex::new(self.head.tree.size());
         let mut entry = Writer::default();
         entry.time(time).bytes(&command.encode());
-        self.trust_changed |= command.changes_trust();
+        self.trust_bundle_changed |= command.changes_trust_bundle();
         let position = Position { leaf_index, log_index, time };
         let mut response = LedgerResponse::Recorded(leaf_index);
         match command {
@@ -265,7 +265,7 @@ impl Ledger {
             }
             LedgerCommand::CreateMemberToken(create) => self.put_member_token(batch, create),
             LedgerCommand::Admit(admit) => response = self.put_admission(batch, &admit)?,
-            LedgerCommand::PublishCa(new) => self.publish_ca(batch, position, new)?,
+            LedgerCommand::PrepareCa(new) => self.prepare_ca(batch, position, new)?,
             LedgerCommand::AdvanceRotation(step) => self.advance_rotation(batch, time, &step)?,
             LedgerCommand::ClaimApp(ClaimApp { spiffe_id, app, time: _ }) => self.put_app(batch, &spiffe_id, &app),
             LedgerCommand::Revoke(revoke) => response = self.revoke(batch, leaf_index, time, revoke)?,

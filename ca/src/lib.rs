@@ -15,7 +15,7 @@
 //!
 //! - The CA is rotated automatically, or when an administrator requests it: see `issuer::rotation`.
 //!
-//! - A revocation is a ledger entry, too. Proxies learn it as a CRL that each member signs: see [`Issuer::trust`].
+//! - A revocation is a ledger entry, too. Proxies learn it as a CRL that each member signs: see [`Issuer::trust_bundle`].
 //!
 //! Signatures are not recorded. Signing an entry twice may give two valid signatures of the same bytes, since ECDSA draws
 //! a new nonce each time. Recording them would cost a second log entry for each certificate.
@@ -42,12 +42,12 @@ pub use csr::CsrError;
 pub use grpc::{ca_admin_service, certificate_service, jwt_svid_service, proof_service};
 pub use issuer::{
     CaStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, LaggingUnknown, Limits, Revoked,
-    ServerIdentity, ServerIdentityError, TrustSnapshot, keep_ledger_time, publish_trust, run_rotation,
+    ServerIdentity, ServerIdentityError, TrustBundleSnapshot, keep_ledger_time, publish_trust_bundle, run_rotation,
 };
 pub use ledger::{
     Admit, AdvanceRotation, AttestedWorkload, CaInit, CaPhase, Caller, ClaimApp, CreateMemberToken, CreateToken,
     DecodeError, Delegator, DeleteToken, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels, LeafIndex,
-    Ledger, LedgerCommand, LedgerError, LedgerResponse, LedgerView, Lineage, MemberToken, Outcome, Profile, PublishCa,
+    Ledger, LedgerCommand, LedgerError, LedgerResponse, LedgerView, Lineage, MemberToken, Outcome, PrepareCa, Profile,
     Rejection, Revocation, RevocationTarget, Revoke, RotationStep, TokenId, TreeHead, TrustedCa, UnusedToken,
     UnusedTokens,
 };

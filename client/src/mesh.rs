@@ -8,8 +8,8 @@ use crate::{
 };
 pub use proto::mesh::{
     ApplyRequest, ApplyResponse, Change, CheckRequest, CheckResponse, CheckVerdict, DeleteRequest, DeleteResponse,
-    Edge, GetRequest, GetResponse, LoggedRequest, LoggedRequests, ObjectiveState, ObserveRequest, ObservedMember,
-    ObservedProxy, Problem, ProxiesResponse, ProxyState, Resource, ResourceName, ServiceState, ServicesResponse,
+    Diagnostic, Edge, GetRequest, GetResponse, LoggedRequest, LoggedRequests, ObjectiveState, ObserveRequest,
+    ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, Resource, ResourceName, ServiceState, ServicesResponse,
     SignInRequest, SignInResponse, Source, TapFilter, TapRequest, Traffic, TrafficPeer, TrafficResponse, TypeStatus,
     change::Action,
 };
@@ -20,7 +20,7 @@ impl Client {
     /// Validates all documents, and stores them in one transaction. A dry run only validates them.
     ///
     /// # Errors
-    /// See [`ClientError`]. Invalid documents are no error: they are in `problems` of the response, and nothing is
+    /// See [`ClientError`]. Invalid documents are no error: they are in `errors` of the response, and nothing is
     /// stored.
     pub async fn mesh_apply(&self, request: ApplyRequest) -> Result<ApplyResponse, ClientError> {
         let retry = if request.dry_run { Retry::Always } else { Retry::IfUnsent };
@@ -38,7 +38,7 @@ impl Client {
     /// Deletes resources in one transaction.
     ///
     /// # Errors
-    /// See [`ClientError`]. Missing resources are in `problems` of the response, and nothing is deleted.
+    /// See [`ClientError`]. Missing resources are in `errors` of the response, and nothing is deleted.
     pub async fn mesh_delete(&self, request: DeleteRequest) -> Result<DeleteResponse, ClientError> {
         rpc!(self, Retry::IfUnsent, MeshClient::delete(request))
     }

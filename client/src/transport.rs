@@ -133,7 +133,7 @@ impl Transport {
     /// Logs in through this endpoint, if there is a user and it is not logged in yet.
     pub(crate) async fn log_in(
         &self,
-        preferred: &Preferred<'_>,
+        preferred: &PreferredEndpoint<'_>,
         deadline: Instant,
     ) -> Result<Option<SentLogin>, Status> {
         let Some(login) = &self.shared.login else { return Ok(None) };
@@ -167,9 +167,9 @@ impl Transport {
     }
 
     /// The endpoint for the next call.
-    pub(crate) fn preferred(&self) -> Preferred<'_> {
+    pub(crate) fn preferred(&self) -> PreferredEndpoint<'_> {
         let index = self.shared.preferred.load(Ordering::Relaxed);
-        Preferred { shared: &self.shared, index, endpoint: &self.shared.endpoints[index] }
+        PreferredEndpoint { shared: &self.shared, index, endpoint: &self.shared.endpoints[index] }
     }
 
     /// Makes a call, with failover and retries as `retry` allows.
@@ -209,7 +209,7 @@ impl Transport {
     /// Makes one attempt. Fails with the status, or after a timeout with the time waited.
     async fn once<T, F>(
         &self,
-        preferred: &Preferred<'_>,
+        preferred: &PreferredEndpoint<'_>,
         retry: Retry,
         deadline: Instant,
         attempt: &impl Fn(AuthChannel) -> F,
@@ -242,13 +242,13 @@ impl fmt::Debug for Transport {
 }
 
 /// The preferred endpoint at some point.
-pub(crate) struct Preferred<'a> {
+pub(crate) struct PreferredEndpoint<'a> {
     shared: &'a TransportInner,
     index: usize,
     endpoint: &'a Endpoint,
 }
 
-impl Preferred<'_> {
+impl PreferredEndpoint<'_> {
     pub(crate) fn name(&self) -> &str {
         &self.endpoint.name
     }

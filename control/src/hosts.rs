@@ -123,8 +123,8 @@ impl Hosts {
         let author = Author::Administrator(administrator.to_string());
         let mode = Mode::Strict { dry_run: false, require_references: false };
         let outcome = self.config_store.commit(changes, author, mode).await.map_err(|error| status(&error))?;
-        if let Some(problem) = outcome.problems.first() {
-            return Err(Status::aborted(problem.message.clone()));
+        if let Some(error) = outcome.errors.first() {
+            return Err(Status::aborted(error.message.clone()));
         }
         let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
         self.evict(&compiled.snapshot).await

@@ -36,7 +36,7 @@ mod status;
 mod telemetry;
 #[cfg(test)]
 mod testing;
-mod trust;
+mod trust_bundle;
 mod workloads;
 
 use std::{sync::Arc, time::Duration};
@@ -69,7 +69,7 @@ pub use resources::CipherError;
 use source::Source;
 use stream_limiter::LogLimiter;
 pub use stream_limiter::{OpenStream, StreamLimiter};
-pub use trust::TrustBundleSecret;
+pub use trust_bundle::TrustBundleSecret;
 pub use workloads::{Registrations, Workloads};
 
 types::limits! {
@@ -134,7 +134,7 @@ pub struct Config {
     /// Encrypts secrets for the store. The default refuses them.
     pub cipher: Cipher,
     /// The mesh's trust bundle and CRLs, for all proxies. By default there are none.
-    pub trust: watch::Receiver<TrustBundleSecret>,
+    pub trust_bundle: watch::Receiver<TrustBundleSecret>,
     /// Counts what the control plane does.
     pub metrics: Metrics,
 }
@@ -149,7 +149,7 @@ impl Config {
             own_server: None,
             ledger: None,
             cipher: Cipher::default(),
-            trust: watch::channel(TrustBundleSecret::default()).1,
+            trust_bundle: watch::channel(TrustBundleSecret::default()).1,
             metrics: Metrics::default(),
         }
     }
@@ -182,7 +182,7 @@ pub struct Control {
 impl Control {
     /// Starts to watch the store through `client`. The store need not be available yet. Must be called in a tokio runtime.
     pub fn start(client: Client, config: Config, supervisor: &Supervisor) -> Self {
-        let Config { trust_domain, txn_ops_max, limits, own_server, ledger, cipher, trust, metrics } = config;
+        let Config { trust_domain, txn_ops_max, limits, own_server, ledger, cipher, trust_bundle, metrics } = config;
         let stop = CancellationToken::new();
         let tasks = supervisor.group(stop.clone());
         let registry = metrics.registry.clone();
@@ -198,8 +198,8 @@ impl Control {
         });
         if let Some(hosts) = hosts.clone() {
             let compiled = compiled.clone();
-            let trust = trust.clone();
-            tasks.spawn_restarting("eviction", move || hosts.clone().watch(compiled.clone(), trust.clone()));
+            let trust_bundle = trust_bundle.clone();
+            tasks.spawn_restarting("eviction", move || hosts.clone().watch(compiled.clone(), trust_bundle.clone()));
         }
         tasks.spawn_restarting("config-watch", move || source.clone().watch());
         let directory = directory::watch(client.clone(), own_server, &tasks);
@@ -222,7 +222,7 @@ impl Control {
             ads: Ads::new(ads::Config {
                 limits: limits.clone(),
                 compiled: compiled.clone(),
-                trust,
+                trust_bundle,
                 ledger: ledger.clone(),
                 directory: directory.clone(),
                 metrics: metrics.clone(),

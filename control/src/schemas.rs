@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use client::{Client, ClientError, Get, Op};
 use config::Compiled;
-use resources::{Parsed, Problem, SCHEMA, SchemaSkew};
+use resources::{Diagnostic, Parsed, SCHEMA, SchemaSkew};
 
 /// It shares a prefix with the configuration's, so one watch covers both. The ID of the member follows.
 const KEY_PREFIX: &str = "/mesh/config-schemas/";
@@ -48,11 +48,11 @@ impl OlderMembers {
         Self(skews.iter().filter_map(|(id, skew)| Some((name(id)?, skew.clone()))).collect())
     }
 
-    /// The problem of storing a resource that one of them could not decode.
-    pub(crate) fn problem(&self, parsed: Option<&Parsed>) -> Option<Problem> {
+    /// The error for storing a resource that one of them could not decode.
+    pub(crate) fn diagnostic(&self, parsed: Option<&Parsed>) -> Option<Diagnostic> {
         let Parsed { resource, origin, .. } = parsed?;
         let (member, field) = self.0.iter().find_map(|(member, skew)| Some((member, skew.first_used(resource)?)))?;
         let message = format!("the member {member} runs an earlier release, which does not know this");
-        Some(origin.problem(&resource.id, field, message, "upgrade all members first".to_owned()))
+        Some(origin.diagnostic(&resource.id, field, message, "upgrade all members first".to_owned()))
     }
 }

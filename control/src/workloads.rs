@@ -338,8 +338,8 @@ impl Registration {
             resource.annotations.extend(certificate.host_name().map(|host| (HOST.to_owned(), host.to_owned())));
         }
         let [errors, _] = resource.validate();
-        if let Some(problem) = errors.into_iter().next() {
-            return Err(Status::invalid_argument(format!("{}: {}", problem.field, problem.message)));
+        if let Some(error) = errors.into_iter().next() {
+            return Err(Status::invalid_argument(format!("{}: {}", error.field, error.message)));
         }
         self.replace(resource).await
     }
@@ -417,7 +417,7 @@ impl Registration {
         }
         let _permit = self.shared.service_creation.acquire().await;
         own_service::check_quota(&service, &config.newest().await?.snapshot)?;
-        // A Service that exists by now stays, which the commit reports as a problem.
+        // A Service that exists by now stays, which the commit reports as an error.
         if let Some(revision) = self.commit(Change::put(service).if_revision(None)).await?.revision {
             let has_it =
                 |compiled: &Option<Arc<Compiled>>| compiled.as_ref().is_some_and(|one| one.revision() >= revision);
@@ -503,10 +503,10 @@ impl Registration {
             }
             let seen = found.as_ref().map(|record| record.version.modified);
             let outcome = self.commit(Change::put(resource.clone()).with_lease(lease).if_revision(seen)).await?;
-            let Some(problem) = outcome.problems.first() else { return Ok(()) };
+            let Some(error) = outcome.errors.first() else { return Ok(()) };
             found = self.entry(resource).await?;
             if found.as_ref().map(|record| record.version.modified) == seen {
-                return Err(Status::failed_precondition(format!("{}: {}", problem.field, problem.message)));
+                return Err(Status::failed_precondition(format!("{}: {}", error.field, error.message)));
             }
         }
         Err(Status::aborted("another client kept changing the registration at the same time, try again"))

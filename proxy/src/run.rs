@@ -32,7 +32,7 @@ use crate::{
     reports::Reporter,
     resolve::{DnsClusters, DynamicForwardProxy, Resolver},
     snapshot::{AwaitedHosts, Snapshot, SnapshotBuilder},
-    telemetry::{OwnWorkload, SharedFlag, Telemetry},
+    telemetry::{LocalWorkload, SharedFlag, Telemetry},
     upstream::ClusterBuilder,
     worker::{ProxyShared, Workers},
 };
@@ -144,7 +144,7 @@ impl DataPlane {
         let credentials = identity.credentials();
         let limits = &config.limits;
         let own_id = config.spiffe_id(&credentials.trust_domain()).to_string();
-        let own = OwnWorkload { workload: own_workload(config), principal: own_id.clone() };
+        let own = LocalWorkload { workload: own_workload(config), principal: own_id.clone() };
         let telemetry = Arc::new(Telemetry::new(own, config).map_err(cannot("open the access log"))?);
         let resolver = Resolver::new(config.dns_resolver).map_err(io::Error::other).map_err(cannot("set up DNS"))?;
         let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), limits.clone());
@@ -196,7 +196,7 @@ impl DataPlane {
             listeners,
             workers.clone(),
             shared.clone(),
-            identity.trust(),
+            identity.trust_store(),
             ready.clone(),
         );
         Ok(Self { shared, workers, client, ready })

@@ -11,9 +11,9 @@ use crate::{ClusterId, MemberId, Node, RaftError};
 pub enum InitialClusterState {
     /// Bootstraps a new cluster with these voters, which include this member. All of them start with the same map. If the
     /// map is empty, this member is the only voter.
-    NewCluster(BTreeMap<MemberId, Node>),
+    New(BTreeMap<MemberId, Node>),
     /// Waits until the leader of the cluster to which this member was added sends it the log.
-    Join,
+    Existing,
 }
 
 /// One member's identity and limits. [`Config::new`] holds the defaults.
@@ -81,7 +81,7 @@ impl Config {
             cluster,
             member,
             release: Release::CURRENT,
-            initial_state: InitialClusterState::NewCluster(BTreeMap::new()),
+            initial_state: InitialClusterState::New(BTreeMap::new()),
             force_new_cluster: false,
             salvage: false,
             heartbeat: Duration::from_millis(100),
@@ -142,7 +142,7 @@ impl Config {
 
     /// The voters of the new cluster, if this member bootstraps one.
     pub(crate) fn initial_voters(&self) -> Result<Option<BTreeMap<u64, Node>>, RaftError> {
-        let InitialClusterState::NewCluster(initial_voters) = &self.initial_state else { return Ok(None) };
+        let InitialClusterState::New(initial_voters) = &self.initial_state else { return Ok(None) };
         if initial_voters.is_empty() {
             return Ok(Some(BTreeMap::from([(self.member.0, Node::default())])));
         }
@@ -178,7 +178,7 @@ mod tests {
             Config { snapshot_count: 0, ..good.clone() },
             Config { snapshot_chunk_bytes: 5 << 20, ..good.clone() },
             Config {
-                initial_state: InitialClusterState::NewCluster(BTreeMap::from([(MemberId(2), Node::default())])),
+                initial_state: InitialClusterState::New(BTreeMap::from([(MemberId(2), Node::default())])),
                 ..good.clone()
             },
         ];

@@ -367,7 +367,7 @@ impl<M: StateMachine> Raft<M> {
         self.0.ping_results.round_trips().into_iter().map(|(member, taken)| (MemberId(member), taken)).collect()
     }
 
-    /// Adds a learner. It may start with [`crate::InitialClusterState::Join`] before or after this call. Like all
+    /// Adds a learner. It may start with [`crate::InitialClusterState::Existing`] before or after this call. Like all
     /// membership changes this works on any member, and returns when the change is applied here.
     ///
     /// # Errors

@@ -78,7 +78,7 @@ pub(crate) struct Connection {
     /// At least one.
     pub(crate) endpoints: Vec<String>,
     /// The trusted CAs. `None`: plaintext.
-    pub(crate) trust: Option<ServerVerification>,
+    pub(crate) verification: Option<ServerVerification>,
     /// Client certificate and key.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
     pub(crate) user: Option<User>,
@@ -98,7 +98,7 @@ impl Default for Connection {
         let config = Config::default();
         Self {
             endpoints: config.endpoints,
-            trust: None,
+            verification: None,
             identity: None,
             user: None,
             dial_timeout: config.connect_timeout,
@@ -165,9 +165,10 @@ impl ConnectionFlags {
             || identity.is_some()
             || !env.bool(self.insecure_transport, "INSECURE_TRANSPORT", true)?;
         let named = self.cacert.or_else(|| env.path("CACERT")).map(ServerVerification::File);
-        let trust = named.or(secure.then_some(ServerVerification::System));
+        let verification = named.or(secure.then_some(ServerVerification::System));
         let skip_verify = env.bool(self.insecure_skip_tls_verify, "INSECURE_SKIP_TLS_VERIFY", false)?;
-        let trust = trust.map(|trust| if skip_verify { ServerVerification::Insecure } else { trust });
+        let verification =
+            verification.map(|verification| if skip_verify { ServerVerification::Insecure } else { verification });
         let format = match (self.write_out, env.get("WRITE_OUT")) {
             (Some(format), _) => format,
             (None, Some(name)) => Format::named(&name).map_err(|text| Failure::new(Exit::BadFeature, text))?,
@@ -177,7 +178,7 @@ impl ConnectionFlags {
         let password = self.password.or_else(|| env.get("PASSWORD").map(Secret));
         Ok(Connection {
             endpoints,
-            trust,
+            verification,
             identity,
             user: user(name, password, "Password: ").await?,
             dial_timeout: env.duration(self.dial_timeout, "DIAL_TIMEOUT", default.dial_timeout)?,
@@ -243,7 +244,11 @@ impl Connection {
     /// A client for these endpoints.
     pub(crate) fn client_of(&self, endpoints: Vec<String>) -> Result<Client, Failure> {
         let identity = self.identity.as_ref().map(|(cert, key)| (cert.as_path(), key.as_path()));
-        let tls = self.trust.as_ref().map(|trust| tls::web::client_config(trust, identity, tls::H2)).transpose();
+        let tls = self
+            .verification
+            .as_ref()
+            .map(|verification| tls::web::client_config(verification, identity, tls::H2))
+            .transpose();
         let config = Config {
             endpoints,
             tls: tls.map_err(|error| self.tls_failure(&error))?,
@@ -259,7 +264,7 @@ impl Connection {
     /// The failure for an unusable certificate file. It names the file's flag.
     fn tls_failure(&self, error: &CredentialsError) -> Failure {
         let [cacert, cert, key] = self.file_flags;
-        let trusted = match &self.trust {
+        let trusted = match &self.verification {
             Some(ServerVerification::File(file)) => Some(file.as_path()),
             _ => None,
         };

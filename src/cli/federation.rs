@@ -19,7 +19,7 @@ pub(crate) enum Federation {
     /// Lists the peers, and the services that are shared with each
     #[command(after_help = "Example:\n  meshstore federation list")]
     List(status::ListArgs),
-    /// Shows the link to each peer: its state, its lag, and the peer's gateways
+    /// Shows each peering: its state, its lag, and the peer's gateways
     #[command(after_help = "Example:\n  meshstore federation status")]
     Status(status::ListArgs),
     Verify(peers::VerifyArgs),

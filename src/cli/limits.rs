@@ -17,14 +17,20 @@ const RENAMED: &[(&str, &str)] = &[
     ("discovery-bytes-max", "xds-request-bytes-max"),
     ("drain", "drain-timeout"),
     ("gone-listed", "disconnected-proxy-retention"),
+    ("head-bytes-max", "h1-header-bytes-max"),
+    ("head-timeout", "request-headers-timeout"),
+    ("health-failures", "health-failure-threshold"),
     ("issuer-keys-bytes-max", "jwks-bytes-max"),
     ("issuer-keys-refresh", "jwks-refresh-interval"),
     ("issuer-local-addresses", "jwks-local-addresses"),
     ("issuer-timeout", "jwks-fetch-timeout"),
     ("leave-timeout", "deregister-timeout"),
     ("linger", "lingering-close-timeout"),
+    ("peer-calls-max", "peer-requests-max"),
+    ("peer-trust-bytes-max", "peer-trust-bundle-bytes-max"),
     ("questions-max", "dashboard-queries-max"),
     ("replay-bytes-max", "retry-buffer-bytes-max"),
+    ("requested-hosts-max", "dns-cache-hosts-max"),
     ("silence-max", "proxy-report-timeout"),
     ("stranger-request-bytes-max", "unauthenticated-request-bytes-max"),
     ("stranger-streams-max", "unauthenticated-streams-max"),
@@ -81,14 +87,15 @@ as `100`, a size such as `64KiB`, or a duration such as `1m30s`.
         let change = |limits: &mut proxy::Limits, change: &str| {
             change_limits(&[change.to_owned()], &mut [limits]).map_err(|failure| failure.to_string())
         };
-        assert_eq!(change(&mut limits, "head-timeout=5s"), Ok(()));
-        assert_eq!(limits.head_timeout.as_secs(), 5);
-        let unknown = change(&mut limits, "headtimeout=5s").unwrap_err();
+        assert_eq!(change(&mut limits, "request-headers-timeout=5s"), Ok(()));
+        assert_eq!(limits.request_headers_timeout.as_secs(), 5);
+        let unknown = change(&mut limits, "request-header-timeout=5s").unwrap_err();
         assert!(
-            unknown.contains(r#"there is no limit "headtimeout" here"#) && unknown.contains("head-timeout"),
+            unknown.contains(r#"there is no limit "request-header-timeout" here"#)
+                && unknown.contains("request-headers-timeout"),
             "{unknown}"
         );
-        let wrong = change(&mut limits, "head-timeout=5").unwrap_err();
+        let wrong = change(&mut limits, "request-headers-timeout=5").unwrap_err();
         assert!(wrong.contains("is not a duration such as"), "{wrong}");
     }
 

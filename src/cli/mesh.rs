@@ -27,7 +27,8 @@ use super::{
 use client::{
     Client, ClientError, Code, Config,
     mesh::{
-        ApplyRequest, DeleteRequest, DeleteResponse, GetRequest, GetResponse, Problem, Resource, ResourceName, Source,
+        ApplyRequest, DeleteRequest, DeleteResponse, Diagnostic, GetRequest, GetResponse, Resource, ResourceName,
+        Source,
     },
 };
 use proxy::ServerAddress;
@@ -331,8 +332,8 @@ pub(crate) const CREATED_BY: &str = "meshstore.io/created-by";
 pub(crate) async fn apply_one(client: &Client, name: &str, resource: &serde_json::Value) -> Result<(), Failure> {
     let sources = vec![Source { name: name.to_owned(), text: resource.to_string() }];
     let applied = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await.map_err(failed)?;
-    let Some(problem) = applied.problems.into_iter().next() else { return Ok(()) };
-    Err(Failure::error(format!("cannot create {name}: {}", problem.message)).hint(problem.suggestion))
+    let Some(diagnostic) = applied.errors.into_iter().next() else { return Ok(()) };
+    Err(Failure::error(format!("cannot create {name}: {}", diagnostic.message)).hint(diagnostic.suggestion))
 }
 
 /// Adds the hints of the mesh port to an error.
@@ -383,11 +384,11 @@ impl DeleteArgs {
             ignore_not_found: self.ignore_not_found,
         };
         let response = client.mesh_delete(request).await.map_err(failed)?;
-        let DeleteResponse { changes, problems, mut warnings, revision } = response;
+        let DeleteResponse { changes, errors, mut warnings, revision } = response;
         warnings.extend(rejections::of(&client, &changes, revision).await);
         let verb = ["delete", "deleted"];
         let outcome =
-            ChangeResult { verb, changes, problems, warnings, revision, dry_run, may_be_empty: self.ignore_not_found };
+            ChangeResult { verb, changes, errors, warnings, revision, dry_run, may_be_empty: self.ignore_not_found };
         outcome.print(self.output)
     }
 }
@@ -439,8 +440,8 @@ impl GetArgs {
 }
 
 /// Prints warnings on standard error.
-fn print_warnings(problems: &[Problem]) -> io::Result<()> {
-    problems.iter().try_for_each(|problem| writeln!(io::stderr(), "warning: {}", render::problem(problem)))
+fn print_warnings(warnings: &[Diagnostic]) -> io::Result<()> {
+    warnings.iter().try_for_each(|warning| writeln!(io::stderr(), "warning: {}", render::diagnostic(warning)))
 }
 
 /// A response that describes only the mesh as a whole: its cluster domain, and the resources that cannot be read.

@@ -125,14 +125,16 @@ impl MeshPort {
             return Ok(());
         };
         let credentials = credentials?;
-        let trust = ca::publish_trust(Arc::clone(&identity.issuer), credentials.clone(), encode_trust, &tasks).await?;
+        let trust_bundle =
+            ca::publish_trust_bundle(Arc::clone(&identity.issuer), credentials.clone(), encode_trust_bundle, &tasks)
+                .await?;
         let config = control::Config {
             txn_ops_max: CONTROL_PLANE_TXN_OPS_MAX,
             limits: limits.control.clone(),
             own_server: Some(own_server.clone()),
             ledger: Some(certificate_ledger::of(Arc::clone(&identity.issuer))),
             cipher: cipher.clone(),
-            trust,
+            trust_bundle,
             metrics,
             ..control::Config::new(identity.issuer.trust_domain()?)
         };
@@ -249,7 +251,7 @@ fn cipher(signer: Arc<CaSigner>) -> Cipher {
 }
 
 /// The roots and CRLs as proxies get them.
-fn encode_trust(trust: &ca::TrustSnapshot) -> control::TrustBundleSecret {
-    let version = Revision::new(trust.version.cast_signed()).unwrap_or(Revision::FIRST);
-    control::TrustBundleSecret::new(version, &trust.roots, &trust.crls)
+fn encode_trust_bundle(trust_bundle: &ca::TrustBundleSnapshot) -> control::TrustBundleSecret {
+    let version = Revision::new(trust_bundle.version.cast_signed()).unwrap_or(Revision::FIRST);
+    control::TrustBundleSecret::new(version, &trust_bundle.roots, &trust_bundle.crls)
 }

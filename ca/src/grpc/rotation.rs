@@ -15,8 +15,8 @@ const NAMES_MAX: usize = 20;
 pub(super) async fn rotate(issuer: &Issuer, step: Step, administrator: &SpiffeId) -> Result<(), IssueError> {
     let reason = format!("requested by {administrator}");
     let (phase, next) = match step {
-        Step::Publish => return issuer.publish_ca(true, reason).await,
-        Step::Activate => (CaPhase::Published, RotationStep::Activate),
+        Step::Prepare => return issuer.prepare_ca(true, reason).await,
+        Step::Activate => (CaPhase::Prepared, RotationStep::Activate),
         Step::Remove => (CaPhase::Draining, RotationStep::Remove),
     };
     let mut waiting = issuer.ledger().trusted_cas()?;
@@ -43,7 +43,7 @@ fn listed(status: CaStatus) -> TrustedCa {
     let waits_for_total = i64::try_from(waits_for.len()).unwrap_or(i64::MAX);
     waits_for.truncate(NAMES_MAX);
     let phase = match ca.phase {
-        CaPhase::Published => Phase::Published,
+        CaPhase::Prepared => Phase::Prepared,
         CaPhase::Active => Phase::Active,
         CaPhase::Draining => Phase::Draining,
     };

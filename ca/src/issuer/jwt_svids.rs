@@ -60,9 +60,9 @@ impl Issuer {
     /// # Errors
     /// [`IssueError`] before the CA is initialized, or if the ledger cannot be read.
     pub fn bundle(&self) -> Result<String, IssueError> {
-        let trust = self.trust()?;
-        let roots = TrustBundle::from_pem(trust.roots.as_bytes());
+        let trust_bundle = self.trust_bundle()?;
+        let roots = TrustBundle::from_pem(trust_bundle.roots.as_bytes());
         let roots = roots.map_err(|_| CaError::Crypto("read the roots"))?;
-        Ok(bundle::write(roots.roots(), &self.ca.jwt_keys()?, trust.version))
+        Ok(bundle::write(roots.roots(), &self.ca.jwt_keys()?, trust_bundle.version))
     }
 }

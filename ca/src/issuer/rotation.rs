@@ -1,6 +1,6 @@
 //! CA rotation: replaces the CA that issues certificates, without interrupting traffic.
 //!
-//! - A rotation takes four steps, each an entry in the ledger: the new CA is published, then active; the previous one
+//! - A rotation takes four steps, each an entry in the ledger: the new CA is prepared, then active; the previous one
 //!   drains until its certificates are renewed, and is removed.
 //! - It begins when an administrator requests it, or automatically when the active CA reaches the limit `ca-ttl`.
 //! - The new CA issues nothing until all connected proxies have acknowledged its root: a proxy without the root would
@@ -83,7 +83,7 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
                 stored.clone_from(&trusted);
             }
             let Some(latest) = trusted.last() else { return Ok(None) };
-            if latest.phase == CaPhase::Published {
+            if latest.phase == CaPhase::Prepared {
                 // A bundle's version is a ledger size, so the first one with this root is the entry's leaf index plus one.
                 let lagging = proxies(latest.leaf_index.get() + 1)
                     .await
@@ -108,7 +108,7 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
             }
             acknowledged_since = None;
             if let Some(reason) = issuer.is_due(latest) {
-                issuer.publish_ca(false, reason).await?;
+                issuer.prepare_ca(false, reason).await?;
             }
             // Removing a root while one of its certificates is in use would break that workload's connections.
             let draining = trusted.iter().find(|one| one.phase == CaPhase::Draining);
@@ -142,19 +142,19 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
 }
 
 impl Issuer {
-    /// Publishes the next CA. `requested`: an administrator requested it, so it is activated as soon as possible; otherwise
+    /// Prepares the next CA. `requested`: an administrator requested it, so it is activated as soon as possible; otherwise
     /// all workloads first get a new certificate, and with it the new root. `reason`: for the ledger.
     ///
     /// # Errors
     /// [`Rejection::RotationInProgress`] if there is one already; otherwise see [`IssueError`].
-    pub async fn publish_ca(&self, requested: bool, reason: String) -> Result<(), IssueError> {
+    pub async fn prepare_ca(&self, requested: bool, reason: String) -> Result<(), IssueError> {
         let ca_init = self.ca_init()?;
         let ca = Arc::clone(&self.ca);
         let new = self.run_blocking(move || ca.successor(&ca_init, Time::now(), requested, reason)).await??;
         let key = const_hex::encode(new.issuer_key_id);
         let reason = new.reason.clone();
-        self.log.propose(LedgerCommand::PublishCa(new)).await??;
-        info!(ca = key, reason, "new CA published");
+        self.log.propose(LedgerCommand::PrepareCa(new)).await??;
+        info!(ca = key, reason, "new CA prepared");
         Ok(())
     }
 
@@ -176,7 +176,7 @@ impl Issuer {
                 let later = new.issuer_key_id;
                 let reason = new.reason.clone();
                 if !self.ledger.trusted_cas()?.iter().any(|one| one.issuer_key_id == later) {
-                    self.log.propose(LedgerCommand::PublishCa(new)).await??;
+                    self.log.propose(LedgerCommand::PrepareCa(new)).await??;
                 }
                 self.advance_rotation(later, RotationStep::Activate, reason).await?;
             }
@@ -216,7 +216,7 @@ impl Issuer {
         for ca in self.ledger.trusted_cas()? {
             let waits_for = match ca.phase {
                 CaPhase::Active => Vec::new(),
-                CaPhase::Published => {
+                CaPhase::Prepared => {
                     proxies(ca.leaf_index.get() + 1).await.unwrap_or_else(|unknown| vec![unknown.to_string()])
                 }
                 CaPhase::Draining => {
@@ -239,9 +239,9 @@ impl Issuer {
     fn is_acknowledged(&self, new: &TrustedCa, acknowledged_since: Option<Instant>) -> bool {
         // A disconnected workload cannot acknowledge the root, but receives it with its next certificate. So an
         // automatic rotation waits for one certificate lifetime.
-        let published = Time::now().since(new.since);
+        let prepared = Time::now().since(new.since);
         acknowledged_since.is_some_and(|since| since.elapsed() >= SETTLE_TIME)
-            && (new.requested || published >= self.limits.svid_ttl)
+            && (new.requested || prepared >= self.limits.svid_ttl)
     }
 
     /// Whether the CA has waited long enough for proxies that do not acknowledge its root.

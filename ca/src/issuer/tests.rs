@@ -275,7 +275,7 @@ async fn the_service_accounts_of_a_host_share_its_limits() {
 async fn a_rotation_waits_for_a_proxy_only_for_a_bounded_time() {
     let setup = TestCa::with(Limits { ca_acknowledgement_timeout: Duration::from_secs(1), ..Limits::default() });
     let first = setup.ledger.ca_init().unwrap().unwrap();
-    setup.issuer.publish_ca(true, "a test".to_owned()).await.unwrap();
+    setup.issuer.prepare_ca(true, "a test".to_owned()).await.unwrap();
     let proxies: LaggingProxies = Arc::new(|_| Box::pin(async { Ok(vec!["default/silent".to_owned()]) }));
     let rotation = tokio::spawn(run_rotation(Arc::clone(&setup.issuer), setup.keys.clone(), proxies));
     let wait = async {
@@ -287,11 +287,11 @@ async fn a_rotation_waits_for_a_proxy_only_for_a_bounded_time() {
     rotation.abort();
 }
 
-/// Publishes a CA and activates it.
+/// Prepares a CA and activates it.
 async fn rotate(issuer: &Issuer) {
-    issuer.publish_ca(true, "a test".to_owned()).await.unwrap();
-    let published = issuer.ledger().trusted_cas().unwrap().pop().unwrap();
-    issuer.advance_rotation(published.issuer_key_id, RotationStep::Activate, "a test".to_owned()).await.unwrap();
+    issuer.prepare_ca(true, "a test".to_owned()).await.unwrap();
+    let prepared = issuer.ledger().trusted_cas().unwrap().pop().unwrap();
+    issuer.advance_rotation(prepared.issuer_key_id, RotationStep::Activate, "a test".to_owned()).await.unwrap();
 }
 
 #[tokio::test]
@@ -370,7 +370,7 @@ async fn a_restored_ledger_continues_with_the_ca_that_all_trust() {
         let activate = RotationStep::Activate;
         let remove = RotationStep::Remove;
         let all = [step(later.issuer_key_id, activate), step(first.issuer_key_id, remove)];
-        for command in [LedgerCommand::PublishCa(later)].into_iter().chain(all).take(entries) {
+        for command in [LedgerCommand::PrepareCa(later)].into_iter().chain(all).take(entries) {
             log.apply_one(command).unwrap();
         }
         let restored = Issuer::new(Arc::new(log), ledger.clone(), ca, Limits::default());
@@ -418,13 +418,13 @@ async fn openssl_reads_our_crls() {
         let id = id("default", account);
         issued.push(setup.issuer.issue_own(id, vec![], vec![], Duration::from_hours(1)).await.unwrap());
     }
-    assert_eq!(setup.issuer.trust().unwrap().crls, "");
+    assert_eq!(setup.issuer.trust_bundle().unwrap().crls, "");
     let target = RevocationTarget::Identity(id("default", "a"));
     let revoked = setup.issuer.revoke(target, "stolen".to_owned(), &admin).await.unwrap();
     assert_eq!(revoked, Revoked { certificates: 1, tokens: 0 });
 
     let path = |name: &str| setup.dir.path().join(name).display().to_string();
-    let lists = setup.issuer.trust().unwrap().crls;
+    let lists = setup.issuer.trust_bundle().unwrap().crls;
     assert!(tls::Revocations::from_pem(lists.as_bytes()).unwrap().contains(&issued[0].certificate().record.serial));
     fs::write(path("lists"), lists).unwrap();
     let verified = issued.iter().map(|credential| {

@@ -17,7 +17,7 @@ use crate::{
 
 const VERSION: u8 = 1;
 /// The first release that decodes [`CreateToken::labels`], [`Caller::Certificate`], [`Caller::Administrator`],
-/// [`Caller::AttestedWorkload`], [`Caller::TracedToken`], [`ClaimApp`], [`DeleteToken`], [`PublishCa`], [`AdvanceRotation`],
+/// [`Caller::AttestedWorkload`], [`Caller::TracedToken`], [`ClaimApp`], [`DeleteToken`], [`PrepareCa`], [`AdvanceRotation`],
 /// [`Revoke`], [`Profile::SvidV2`] and [`LedgerCommand::RevokeTokens`].
 pub(crate) const WITH_LABELS: Release = Release::WITH_CLUSTER_VERSION;
 
@@ -39,8 +39,8 @@ pub enum LedgerCommand {
     CreateMemberToken(CreateMemberToken),
     /// Uses a member token.
     Admit(Admit),
-    /// Publishes the next CA.
-    PublishCa(PublishCa),
+    /// Prepares the next CA.
+    PrepareCa(PrepareCa),
     /// Activates a CA, or removes it.
     AdvanceRotation(AdvanceRotation),
     /// Only in old logs: gave a value of the label `app` to a service account.
@@ -101,9 +101,9 @@ pub struct CaInit {
     pub issuer_not_after: Time,
 }
 
-/// Publishes the next CA, which is trusted from now on. Both keys are encrypted with the members' shared secret.
+/// Prepares the next CA, which is trusted from now on. Both keys are encrypted with the members' shared secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PublishCa {
+pub struct PrepareCa {
     /// The proposer's clock.
     pub time: Time,
     /// The self-signed root, DER. Its private key is discarded.
@@ -266,7 +266,7 @@ impl LedgerCommand {
             | Self::DeleteToken(_)
             | Self::Revoke(_)
             | Self::ClaimApp(_)
-            | Self::PublishCa(_)
+            | Self::PrepareCa(_)
             | Self::AdvanceRotation(_)
             | Self::RevokeTokens => WITH_LABELS,
             Self::CaInit(_)
@@ -279,8 +279,8 @@ impl LedgerCommand {
     }
 
     /// Whether it changes which certificates are trusted: CAs or revocations.
-    pub(super) fn changes_trust(&self) -> bool {
-        matches!(self, Self::CaInit(_) | Self::PublishCa(_) | Self::AdvanceRotation(_) | Self::Revoke(_))
+    pub(super) fn changes_trust_bundle(&self) -> bool {
+        matches!(self, Self::CaInit(_) | Self::PrepareCa(_) | Self::AdvanceRotation(_) | Self::Revoke(_))
     }
 
     /// Encodes the command for the log.
@@ -306,7 +306,7 @@ impl LedgerCommand {
             Self::Admit(Admit { time, token_hash, nonce, member }) => {
                 out.byte(5).time(*time).array(token_hash).array(nonce).u64(*member);
             }
-            Self::PublishCa(new) => new.write(out.byte(10)),
+            Self::PrepareCa(new) => new.write(out.byte(10)),
             Self::AdvanceRotation(AdvanceRotation { time, issuer_key_id, step, reason }) => {
                 out.byte(11).time(*time).array(issuer_key_id).byte((*step == RotationStep::Remove).into()).text(reason);
             }
@@ -356,7 +356,7 @@ impl LedgerCommand {
             }),
             8 => Self::ClaimApp(ClaimApp { time: input.time()?, spiffe_id: input.spiffe_id()?, app: input.text()? }),
             9 => Self::RevokeTokens,
-            10 => Self::PublishCa(PublishCa::read(&mut input)?),
+            10 => Self::PrepareCa(PrepareCa::read(&mut input)?),
             11 => Self::AdvanceRotation(AdvanceRotation {
                 time: input.time()?,
                 issuer_key_id: input.array()?,
@@ -402,7 +402,7 @@ impl CaInit {
     }
 }
 
-impl PublishCa {
+impl PrepareCa {
     fn write(&self, out: &mut Writer) {
         let Self {
             time,

@@ -413,8 +413,8 @@ fn revoked_tokens_are_unknown_and_certificates_stay() {
 }
 
 /// The CA with this issuing key.
-fn next(key: u8, issuer_not_after: Time) -> PublishCa {
-    PublishCa {
+fn next(key: u8, issuer_not_after: Time) -> PrepareCa {
+    PrepareCa {
         time: time(START),
         root: Bytes::from_static(b"next root"),
         issuing: Bytes::from_static(b"next issuing"),
@@ -438,18 +438,18 @@ fn step(key: u8, step: RotationStep) -> LedgerCommand {
 
 #[test]
 fn a_ca_is_rotated() {
-    use CaPhase::{Active, Draining, Published};
+    use CaPhase::{Active, Draining, Prepared};
     let (log, view) = ledger_with_ca();
-    let publish = |key| LedgerCommand::PublishCa(next(key, time(START + 90 * 86_400)));
+    let prepare = |key| LedgerCommand::PrepareCa(next(key, time(START + 90 * 86_400)));
     let phases = || view.trusted_cas().unwrap().iter().map(|one| (one.issuer_key_id[0], one.phase)).collect::<Vec<_>>();
     let by = |key, issue_request| LedgerCommand::Issue(Issue { issuer_key_id: [key; 20], ..issue_request });
     let workload = |number| issue_request(Caller::Svid(id("default", "reviews")), number, START);
     let server =
         |number| Issue { spiffe_id: id(SYSTEM_NAMESPACE, "server"), ..issue_request(Caller::Admin, number, START) };
     assert_eq!(phases(), [(7, Active)]);
-    log.apply_one(publish(8)).unwrap();
-    assert_eq!(phases(), [(7, Active), (8, Published)]);
-    assert_eq!(log.apply_one(publish(9)), Err(Rejection::RotationInProgress));
+    log.apply_one(prepare(8)).unwrap();
+    assert_eq!(phases(), [(7, Active), (8, Prepared)]);
+    assert_eq!(log.apply_one(prepare(9)), Err(Rejection::RotationInProgress));
     for issue_request in [workload(1), server(1)] {
         assert_eq!(log.apply_one(by(8, issue_request)), Err(Rejection::WrongIssuer), "its root may not be known yet");
     }
@@ -513,7 +513,7 @@ fn any_command() -> impl Strategy<Value = LedgerCommand> {
     let claim = (any_time(), any_id(), "[a-c/]{0,2}")
         .prop_map(|(time, spiffe_id, app)| LedgerCommand::ClaimApp(ClaimApp { time, spiffe_id, app }));
     let publication = (7..10_u8, any_time(), any::<bool>())
-        .prop_map(|(key, end, requested)| LedgerCommand::PublishCa(PublishCa { requested, ..next(key, end) }));
+        .prop_map(|(key, end, requested)| LedgerCommand::PrepareCa(PrepareCa { requested, ..next(key, end) }));
     let step = (7..10_u8, any::<bool>())
         .prop_map(|(key, is_last)| step(key, if is_last { RotationStep::Remove } else { RotationStep::Activate }));
     let names = (vec("[a-z*]{1,3}(\\.[a-z]{1,3})?", 0..3), vec(any::<IpAddr>(), 0..3));

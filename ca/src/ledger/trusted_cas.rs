@@ -1,7 +1,7 @@
 //! The CAs that the mesh trusts, and the phases of a CA rotation.
 //!
 //! - One of them is active: it issues the certificates. [`CaInit`] always describes this one.
-//! - A new CA is published first, so that every peer trusts its root before it issues anything. Then it becomes active,
+//! - A new CA is prepared first, so that every peer trusts its root before it issues anything. Then it becomes active,
 //!   and the previous one drains: it is still trusted, but no longer issues. Finally it is removed.
 //! - Each step is an entry. The proposing member decides whether a step is due, because that depends on clocks and on
 //!   connected proxies, which apply must not read: see `issuer::rotation`.
@@ -14,7 +14,7 @@ use engine::Batch;
 
 use super::{
     CheckError, KEYSPACE, Ledger, LedgerError, LedgerView, Position, Rejection,
-    command::{AdvanceRotation, CaInit, PublishCa, RotationStep},
+    command::{AdvanceRotation, CaInit, PrepareCa, RotationStep},
     is_server,
     listing::{Issued, IssuedQuery},
     record::{IssuedRecord, LeafIndex, key},
@@ -38,7 +38,7 @@ const REASON_BYTES_MAX: usize = 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CaPhase {
     /// Its root is trusted. It issues nothing yet.
-    Published,
+    Prepared,
     /// It issues the certificates.
     Active,
     /// Another one issues. Its certificates are valid.
@@ -60,7 +60,7 @@ pub struct TrustedCa {
     pub phase: CaPhase,
     /// When that began.
     pub since: Time,
-    /// The ledger entry that published it.
+    /// The ledger entry that prepared it.
     pub leaf_index: LeafIndex,
     /// Whether an administrator requested it. Otherwise it was due.
     pub requested: bool,
@@ -150,7 +150,7 @@ impl Ledger {
             .ok_or(Rejection::WrongIssuer))
     }
 
-    pub(super) fn check_publication(&self, new: &PublishCa) -> Result<Time, CheckError> {
+    pub(super) fn check_preparation(&self, new: &PrepareCa) -> Result<Time, CheckError> {
         let time = self.time_after(new.time)?;
         let sized = |bytes: &Bytes, most| (1..=most).contains(&bytes.len());
         let is_well_formed = sized(&new.root, CA_BYTES_MAX)
@@ -160,7 +160,7 @@ impl Ledger {
             && new.reason.len() <= REASON_BYTES_MAX;
         require_valid("CA", is_well_formed && new.issuer_not_after > time)?;
         let trusted_cas = self.trusted_cas()?;
-        if trusted_cas.iter().any(|one| one.phase == CaPhase::Published || one.issuer_key_id == new.issuer_key_id) {
+        if trusted_cas.iter().any(|one| one.phase == CaPhase::Prepared || one.issuer_key_id == new.issuer_key_id) {
             return Err(Rejection::RotationInProgress.into());
         }
         if trusted_cas.len() >= CAS_MAX {
@@ -169,11 +169,11 @@ impl Ledger {
         Ok(time)
     }
 
-    pub(super) fn publish_ca(
+    pub(super) fn prepare_ca(
         &mut self,
         batch: &mut Batch,
         position: Position,
-        new: PublishCa,
+        new: PrepareCa,
     ) -> Result<(), LedgerError> {
         let mut trusted_cas = self.trusted_cas()?;
         if let Some(active) = trusted_cas.iter_mut().find(|one| one.phase == CaPhase::Active) {
@@ -184,7 +184,7 @@ impl Ledger {
             issuing: new.issuing,
             issuer_key_id: new.issuer_key_id,
             issuer_not_after: new.issuer_not_after,
-            phase: CaPhase::Published,
+            phase: CaPhase::Prepared,
             since: position.time,
             leaf_index: position.leaf_index,
             requested: new.requested,
@@ -200,8 +200,8 @@ impl Ledger {
         let trusted_cas = self.trusted_cas()?;
         let phase = trusted_cas.iter().find(|one| one.issuer_key_id == step.issuer_key_id).map(|one| one.phase);
         match (step.step, phase) {
-            (RotationStep::Activate, Some(CaPhase::Published))
-            | (RotationStep::Remove, Some(CaPhase::Published | CaPhase::Draining)) => Ok(time),
+            (RotationStep::Activate, Some(CaPhase::Prepared))
+            | (RotationStep::Remove, Some(CaPhase::Prepared | CaPhase::Draining)) => Ok(time),
             (RotationStep::Remove, Some(CaPhase::Active)) => Err(Rejection::CaActive.into()),
             (RotationStep::Activate, Some(_)) | (_, None) => Err(Rejection::StepAlreadyDone.into()),
         }
@@ -220,7 +220,7 @@ impl Ledger {
             for one in &mut trusted_cas {
                 let phase = match one.phase {
                     CaPhase::Active => CaPhase::Draining,
-                    CaPhase::Published if one.issuer_key_id == step.issuer_key_id => CaPhase::Active,
+                    CaPhase::Prepared if one.issuer_key_id == step.issuer_key_id => CaPhase::Active,
                     _ => continue,
                 };
                 (one.phase, one.since) = (phase, time);
@@ -273,7 +273,7 @@ fn encode(trusted_cas: &[TrustedCa]) -> Bytes {
             sealed_key,
         } = one;
         let phase = match phase {
-            CaPhase::Published => 0,
+            CaPhase::Prepared => 0,
             CaPhase::Active => 1,
             CaPhase::Draining => 2,
         };
@@ -292,7 +292,7 @@ fn decode(bytes: &[u8]) -> Result<Vec<TrustedCa>, DecodeError> {
             issuer_key_id: input.array()?,
             issuer_not_after: input.time()?,
             phase: match input.byte()? {
-                0 => CaPhase::Published,
+                0 => CaPhase::Prepared,
                 1 => CaPhase::Active,
                 2 => CaPhase::Draining,
                 _ => return Err(input.error()),

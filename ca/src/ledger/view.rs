@@ -20,28 +20,28 @@ use crate::{codec::DecodeError, time::Time};
 #[derive(Clone, Debug)]
 pub struct LedgerView {
     engine: Arc<ArcSwap<Engine>>,
-    trust_changed: watch::Sender<()>,
+    trust_bundle_changed: watch::Sender<()>,
 }
 
 impl LedgerView {
     pub(super) fn new(engine: Engine) -> Self {
-        Self { engine: Arc::new(ArcSwap::from_pointee(engine)), trust_changed: watch::Sender::default() }
+        Self { engine: Arc::new(ArcSwap::from_pointee(engine)), trust_bundle_changed: watch::Sender::default() }
     }
 
     /// Reads from this engine from now on.
     pub(super) fn replace(&self, engine: Engine) {
         self.engine.store(Arc::new(engine));
-        self.notify_trust_changed();
+        self.notify_trust_bundle_changed();
     }
 
     /// Notifies the readers that CAs or revocations have changed.
-    pub(super) fn notify_trust_changed(&self) {
-        self.trust_changed.send_replace(());
+    pub(super) fn notify_trust_bundle_changed(&self) {
+        self.trust_bundle_changed.send_replace(());
     }
 
     /// Changes whenever CAs or revocations may have changed, after the new state can be read.
-    pub fn trust_changes(&self) -> watch::Receiver<()> {
-        self.trust_changed.subscribe()
+    pub fn trust_bundle_changes(&self) -> watch::Receiver<()> {
+        self.trust_bundle_changed.subscribe()
     }
 
     pub(super) fn engine(&self) -> Engine {

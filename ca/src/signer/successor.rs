@@ -10,7 +10,7 @@ use super::{
     public_key_info,
 };
 use crate::{
-    ledger::{CaInit, CaPhase, PublishCa, TrustedCa},
+    ledger::{CaInit, CaPhase, PrepareCa, TrustedCa},
     profile::{KeyId, Tier},
     time::Time,
 };
@@ -24,7 +24,7 @@ impl CaSigner {
         now: Time,
         requested: bool,
         reason: String,
-    ) -> Result<PublishCa, CaError> {
+    ) -> Result<PrepareCa, CaError> {
         let (root_key, _) = generate()?;
         let (issuing_key, pkcs8) = generate()?;
         let certificate = |tier| ca_certificate(tier, &active.trust_domain, now, &root_key, &issuing_key);
@@ -32,7 +32,7 @@ impl CaSigner {
         let issuing = certificate(Tier::Issuing)?;
         let info = IssuerInfo::of(&issuing).ok_or(CaError::Crypto("read a certificate of our own"))?;
         let own = self.key(&active.issuer_key_id).map_err(|_| CaError::Crypto("read the issuing key"))?;
-        Ok(PublishCa {
+        Ok(PrepareCa {
             time: now,
             root: root.into(),
             issuing: issuing.into(),
@@ -51,7 +51,7 @@ impl CaSigner {
         keys: &KeyStore,
         active: &CaInit,
         now: Time,
-    ) -> Result<Option<PublishCa>, CaError> {
+    ) -> Result<Option<PrepareCa>, CaError> {
         let own = keys.ca_init()?;
         let begin = |issuing: &[u8]| IssuerInfo::of(issuing).map(|info| info.not_before);
         if own.trust_domain != active.trust_domain
@@ -64,7 +64,7 @@ impl CaSigner {
             Ok(key) => Ok(self.encrypt(&name(id), &pkcs8_of(&key)?)?.into()),
             Err(_) => Ok(Bytes::new()),
         };
-        Ok(Some(PublishCa {
+        Ok(Some(PrepareCa {
             time: now,
             sealed_key: seal(&own.issuer_key_id)?,
             sealed_active_key: seal(&active.issuer_key_id)?,

@@ -20,7 +20,7 @@ use tokio::{
 use tonic::Status;
 use types::rate::{BucketKey, Charge, Rate};
 
-use crate::{Allowance, Outcome};
+use crate::{BucketStatus, Outcome};
 
 /// The buckets of one call.
 pub const LEASES_PER_CALL_MAX: usize = 256;
@@ -101,9 +101,9 @@ impl Lease {
         }
     }
 
-    fn allowance(&self, now: Instant) -> Allowance {
+    fn bucket_status(&self, now: Instant) -> BucketStatus {
         let remaining = self.tokens.saturating_add(self.remaining.map_or(0, |(remaining, _)| remaining));
-        Allowance { limit: self.rate.burst(), remaining, reset: self.expires.saturating_duration_since(now) }
+        BucketStatus { limit: self.rate.burst(), remaining, reset: self.expires.saturating_duration_since(now) }
     }
 
     /// `None` if only the bucket can tell.
@@ -114,11 +114,11 @@ impl Lease {
         }
         if let Some(left) = self.tokens.checked_sub(cost) {
             self.tokens = left;
-            return Some(Outcome::Taken(self.allowance(now)));
+            return Some(Outcome::Taken(self.bucket_status(now)));
         }
-        let allowance = self.allowance(now);
+        let status = self.bucket_status(now);
         let is_recent = self.remaining.is_some_and(|(_, at)| now < at + DENIAL_TTL);
-        (is_recent && allowance.remaining < cost).then_some(Outcome::Exhausted(allowance))
+        (is_recent && status.remaining < cost).then_some(Outcome::Exhausted(status))
     }
 
     fn request(&mut self, (limit, key): &LeaseKey, now: Instant) -> TokenRequest {

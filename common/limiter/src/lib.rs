@@ -32,9 +32,9 @@ pub use self::{
 /// How often the buckets that are full again are forgotten.
 const PRUNE_INTERVAL: Duration = Duration::from_mins(1);
 
-/// What is left of a bucket.
+/// The state of a token bucket, for the `ratelimit-*` response headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Allowance {
+pub struct BucketStatus {
     /// The size of the bucket.
     pub limit: u64,
     /// Tokens. For a global bucket this is an estimate.
@@ -46,8 +46,8 @@ pub struct Allowance {
 /// What one bucket says to a charge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
-    Taken(Allowance),
-    Exhausted(Allowance),
+    Taken(BucketStatus),
+    Exhausted(BucketStatus),
     Unavailable,
 }
 
@@ -87,21 +87,21 @@ pub struct Verdict {
     /// What a limit in dry run would have decided.
     pub dry_run: Option<Denial>,
     /// That of the bucket which denies it, else of the one with the fewest tokens.
-    pub allowance: Option<Allowance>,
+    pub bucket_status: Option<BucketStatus>,
 }
 
 impl Verdict {
     /// The headers of the response. Source: draft-ietf-httpapi-ratelimit-headers-06, and RFC 9110 for `Retry-After`.
     pub fn headers(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
-        let seconds = |allowance: Allowance| allowance.reset.as_secs() + u64::from(allowance.reset.subsec_nanos() > 0);
-        let of_bucket = self.allowance.map(|allowance| {
+        let seconds = |status: BucketStatus| status.reset.as_secs() + u64::from(status.reset.subsec_nanos() > 0);
+        let of_bucket = self.bucket_status.map(|status| {
             [
-                ("ratelimit-limit", allowance.limit),
-                ("ratelimit-remaining", allowance.remaining),
-                ("ratelimit-reset", seconds(allowance)),
+                ("ratelimit-limit", status.limit),
+                ("ratelimit-remaining", status.remaining),
+                ("ratelimit-reset", seconds(status)),
             ]
         });
-        let retry_after = self.denial.as_ref().map(|_| ("retry-after", self.allowance.map_or(1, seconds).max(1)));
+        let retry_after = self.denial.as_ref().map(|_| ("retry-after", self.bucket_status.map_or(1, seconds).max(1)));
         of_bucket.into_iter().flatten().chain(retry_after)
     }
 }
@@ -129,25 +129,25 @@ impl Limiter {
         for charge in charges {
             let enforcement = charge.enforcement;
             let outcome = if enforcement.is_global { self.leases.take(charge).await } else { self.take_local(charge) };
-            let (denial, allowance) = match outcome {
-                Outcome::Taken(allowance) => {
-                    taken.push((charge, began + allowance.reset));
-                    let is_fewest = verdict.allowance.is_none_or(|other| allowance.remaining < other.remaining);
+            let (denial, status) = match outcome {
+                Outcome::Taken(status) => {
+                    taken.push((charge, began + status.reset));
+                    let is_fewest = verdict.bucket_status.is_none_or(|other| status.remaining < other.remaining);
                     if is_fewest && !enforcement.is_dry_run {
-                        verdict.allowance = Some(allowance);
+                        verdict.bucket_status = Some(status);
                     }
                     continue;
                 }
                 Outcome::Unavailable if enforcement.fails_open => continue,
                 Outcome::Unavailable => (Denial::Unavailable(charge.limit.clone()), None),
-                Outcome::Exhausted(allowance) => (Denial::Exceeded(charge.limit.clone()), Some(allowance)),
+                Outcome::Exhausted(status) => (Denial::Exceeded(charge.limit.clone()), Some(status)),
             };
             if !enforcement.is_dry_run {
                 // A token from before a refill must not be added to the new ones.
                 for (charge, _) in taken.into_iter().filter(|(_, refill)| Instant::now() < *refill) {
                     self.refund(charge);
                 }
-                return Verdict { denial: Some(denial), allowance, ..verdict };
+                return Verdict { denial: Some(denial), bucket_status: status, ..verdict };
             }
             verdict.dry_run = Some(denial);
         }
@@ -181,8 +181,8 @@ impl Limiter {
         let bucket = bucket.without(if is_enough { cost } else { 0 }, rate);
         buckets.insert(key, bucket, self.buckets_max, now);
         let reset = Duration::from_micros(bucket.refill_at.saturating_sub(now));
-        let allowance = Allowance { limit: rate.burst(), remaining: bucket.available(rate), reset };
-        if is_enough { Outcome::Taken(allowance) } else { Outcome::Exhausted(allowance) }
+        let status = BucketStatus { limit: rate.burst(), remaining: bucket.available(rate), reset };
+        if is_enough { Outcome::Taken(status) } else { Outcome::Exhausted(status) }
     }
 
     fn refund(&self, charge: &Charge) {

@@ -40,13 +40,13 @@ fn grant_all(request: &LeaseTokensRequest) -> LeaseTokensResponse {
 async fn a_denied_request_costs_the_other_limits_nothing() {
     let limiter = Limiter::new(10);
     let both = [charge("wide", 3, false), charge("narrow", 1, false)];
-    assert_eq!(limiter.charge(&both).await.allowance.map(|one| one.remaining), Some(0));
+    assert_eq!(limiter.charge(&both).await.bucket_status.map(|one| one.remaining), Some(0));
     for _ in 0..5 {
         let verdict = limiter.charge(&both).await;
         assert_eq!(verdict.denial, Some(Denial::Exceeded("narrow".into())));
         assert!(verdict.headers().any(|(name, seconds)| name == "retry-after" && seconds > 3_000));
     }
-    assert_eq!(limiter.charge(&both[..1]).await.allowance.map(|one| one.remaining), Some(1));
+    assert_eq!(limiter.charge(&both[..1]).await.bucket_status.map(|one| one.remaining), Some(1));
 }
 
 #[tokio::test]

@@ -24,7 +24,7 @@ pub enum LimitError {
 /// A limit, as users see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limit {
-    /// Its name, such as `head-timeout`.
+    /// Its name, such as `request-headers-timeout`.
     pub name: String,
     /// Its value, such as `10s` or `64KiB`.
     pub value: String,

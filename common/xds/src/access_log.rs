@@ -24,7 +24,7 @@ use super::{
     format::LineFormat,
     matcher::HeaderMatch,
     tracing::member_service,
-    wire::{Within, XdsError, unpack},
+    wire::{ErrorContext, XdsError, unpack},
 };
 
 /// Envoy's default access log format.

@@ -36,7 +36,7 @@ use super::{
     ProxyProtocol,
     tls_context::{self, Transport},
     wire::{
-        Within, XdsError, metadata_strings, number, optional_duration, reject_unread_fields, socket_address,
+        ErrorContext, XdsError, metadata_strings, number, optional_duration, reject_unread_fields, socket_address,
         struct_strings, unpack,
     },
 };

@@ -38,7 +38,7 @@ use super::{
     route::{Route, RouteTable},
     tls_context::{self, DownstreamTls},
     wire::{
-        Within, XdsError, enabled, flag, metadata_strings, number, optional_duration, reject_unread_fields,
+        ErrorContext, XdsError, enabled, flag, metadata_strings, number, optional_duration, reject_unread_fields,
         socket_address, unpack,
     },
 };

@@ -15,7 +15,7 @@ use types::istio_labels::UNKNOWN;
 use super::{
     Record,
     expression::Expression,
-    wire::{Within, XdsError},
+    wire::{ErrorContext, XdsError},
 };
 
 /// Names and values.

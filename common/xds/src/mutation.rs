@@ -14,7 +14,7 @@ use super::{
     wire::{XdsError, header_option},
 };
 
-/// Takes the changes to requests and to responses out of a route table, a virtual host, a route or a weighted cluster. Their
+/// Takes the request and response mutations out of a route table, a virtual host, a route or a weighted cluster. Their
 /// messages have the same fields, but no common type.
 macro_rules! take_mutations {
     ($wire:ident) => {
@@ -86,7 +86,7 @@ impl Mutations {
         self.remove.is_empty() && self.add.is_empty() && self.host.is_none()
     }
 
-    /// These changes, then those of the outer level. Envoy uses the same order.
+    /// These mutations, then those of the outer level. Envoy uses the same order.
     pub(crate) fn then(mut self, outer: &Self) -> Self {
         self.remove.extend(outer.remove.iter().cloned());
         self.add.extend(outer.add.iter().cloned());

@@ -18,7 +18,7 @@ use super::{
     ConnectionInfo, RateLimits,
     ext_authz::ConnectionAuthorizer,
     rbac::{Authorization, Denied, DynamicMetadata, MetadataMatcher, RbacInput},
-    wire::{Within, XdsError, reject_unread_fields, unpack},
+    wire::{ErrorContext, XdsError, reject_unread_fields, unpack},
 };
 
 /// Parses the configuration of one filter.

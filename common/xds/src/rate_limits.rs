@@ -18,7 +18,7 @@ use types::rate::{ApiCall, BucketKey, Charge, Enforcement, Period, Rate};
 use crate::{
     ConnectionInfo, FilterRequest, claims,
     rbac::{RbacInput, Rules},
-    wire::{Within, XdsError, unpack},
+    wire::{ErrorContext, XdsError, unpack},
 };
 
 /// An attribute whose value chooses a bucket. Most have the names that an `AuthorizationPolicy` uses.

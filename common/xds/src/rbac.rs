@@ -28,7 +28,7 @@ use super::{
     ConnectionInfo,
     claims::ClaimMatch,
     matcher::{HeaderMatch, RequestView, StringMatcher},
-    wire::{Within, XdsError, number, reject_unread_fields},
+    wire::{ErrorContext, XdsError, number, reject_unread_fields},
 };
 use crate::wire::take_all;
 

@@ -32,7 +32,7 @@ use super::{
     matcher::{Fraction, HeaderMatch, MATCH_STEPS_MAX, PathMatch, QueryMatch, RequestView},
     mesh_domains::MeshDomains,
     mutation::{Mutations, take_mutations},
-    wire::{Within, XdsError, flag, metadata_strings, number, reject_unread_fields},
+    wire::{ErrorContext, XdsError, flag, metadata_strings, number, reject_unread_fields},
 };
 use crate::wire::take_all;
 
@@ -110,7 +110,7 @@ impl RouteTable {
         let hasher = earlier.map_or_else(RandomState::new, |earlier| earlier.by_content.hasher().clone());
         let settings = hasher.hash_one(wire.encode_to_vec());
         let (request, response) = take_mutations!(wire);
-        let outer = Inherited {
+        let outer = InheritedSettings {
             request,
             response,
             filters: RouteFilters::compile(mem::take(&mut wire.typed_per_filter_config), &RouteFilters::default())?,
@@ -139,7 +139,7 @@ impl RouteTable {
     }
 
     /// Adds a virtual host, or its fallback if it is rejected.
-    fn add(&mut self, mut wire: WireHost, content: u64, outer: &Inherited, earlier: Option<&Self>) {
+    fn add(&mut self, mut wire: WireHost, content: u64, outer: &InheritedSettings, earlier: Option<&Self>) {
         let name = wire.name.clone();
         let mut free = Ok(());
         for domain in mem::take(&mut wire.domains) {
@@ -221,9 +221,9 @@ impl RouteTable {
 }
 
 impl VirtualHost {
-    fn compile(mut wire: WireHost, outer: &Inherited) -> Result<Self, XdsError> {
+    fn compile(mut wire: WireHost, outer: &InheritedSettings) -> Result<Self, XdsError> {
         let (request, response) = take_mutations!(wire);
-        let inherited = Inherited {
+        let inherited = InheritedSettings {
             request: request.then(&outer.request),
             response: response.then(&outer.response),
             filters: RouteFilters::compile(mem::take(&mut wire.typed_per_filter_config), &outer.filters)?,
@@ -295,7 +295,7 @@ fn source_resource(metadata: Option<&Metadata>) -> Option<String> {
 }
 
 /// The settings that routes inherit from their table or virtual host.
-struct Inherited {
+struct InheritedSettings {
     request: Mutations,
     response: Mutations,
     filters: RouteFilters,
@@ -330,7 +330,7 @@ impl Route {
 
 fn compile_route(
     mut wire: WireRoute,
-    outer: &Inherited,
+    outer: &InheritedSettings,
     retry: Option<&WireRetry>,
 ) -> Result<(RouteMatch, Route), XdsError> {
     let matcher = RouteMatch::compile(wire.r#match.take().ok_or(XdsError::Missing("match"))?)?;

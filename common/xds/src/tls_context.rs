@@ -61,14 +61,14 @@ pub struct TlsOrigination {
     /// The SNI.
     pub sni: Option<String>,
     /// The CAs that may have issued the server's certificate.
-    pub trust: ServerVerification,
+    pub verification: ServerVerification,
     /// The server's certificate must have one of these DNS or URI SANs. Empty: for the one in `sni`.
     pub names: Vec<String>,
     /// The files of the proxy's certificate and key.
     pub identity: Option<(PathBuf, PathBuf)>,
     /// The secret with the proxy's certificate and key, instead of files.
     pub secret: Option<Arc<str>>,
-    /// The file with revocation lists, if `trust` is a file.
+    /// The file with revocation lists, if `verification` is a file.
     pub crls: Option<PathBuf>,
     /// The ALPN protocols that the proxy offers.
     pub alpn: Vec<Vec<u8>>,
@@ -221,19 +221,19 @@ fn origination(mut context: UpstreamTlsContext) -> Result<TlsOrigination, XdsErr
         Some(Certificate::Secret(name)) => Some(name),
         Some(Certificate::Own) | None => None,
     };
-    let ((trust, crls), names) = match common.validation_context_type.take() {
+    let ((verification, crls), names) = match common.validation_context_type.take() {
         Some(ValidationContextType::ValidationContext(mut validation)) => {
-            let trust = trust(&mut validation)?;
+            let verification = verification(&mut validation)?;
             let names = mem::take(&mut validation.match_typed_subject_alt_names);
             reject_unread_fields(&validation)?;
-            (trust, names.into_iter().map(server_name).collect::<Result<_, _>>()?)
+            (verification, names.into_iter().map(server_name).collect::<Result<_, _>>()?)
         }
         _ => ((ServerVerification::Insecure, None), Vec::new()),
     };
     check_versions(common.tls_params.take())?;
     let origination = TlsOrigination {
         sni: Some(mem::take(&mut context.sni)).filter(|sni| !sni.is_empty()),
-        trust,
+        verification,
         names,
         secret,
         crls,
@@ -246,7 +246,7 @@ fn origination(mut context: UpstreamTlsContext) -> Result<TlsOrigination, XdsErr
 }
 
 /// The CA certificates that verify servers, and the file with their revocation lists.
-fn trust(wire: &mut CertificateValidationContext) -> Result<(ServerVerification, Option<PathBuf>), XdsError> {
+fn verification(wire: &mut CertificateValidationContext) -> Result<(ServerVerification, Option<PathBuf>), XdsError> {
     let roots = wire.trusted_ca.take();
     let lists = wire.crl.take();
     // The proxy checks only leaf certificates against the CRLs.

@@ -19,7 +19,7 @@ use super::{
     Record,
     format::Format,
     matcher::Fraction,
-    wire::{Within, XdsError, flag, number, reject_unread_fields, unpack},
+    wire::{ErrorContext, XdsError, flag, number, reject_unread_fields, unpack},
 };
 use crate::wire::take_all;
 

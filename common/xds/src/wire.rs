@@ -69,11 +69,11 @@ impl XdsError {
 }
 
 /// Adds the part of the resource that has the error.
-pub(crate) trait Within<T> {
+pub(crate) trait ErrorContext<T> {
     fn within(self, location: impl FnOnce() -> String) -> Result<T, XdsError>;
 }
 
-impl<T> Within<T> for Result<T, XdsError> {
+impl<T> ErrorContext<T> for Result<T, XdsError> {
     fn within(self, location: impl FnOnce() -> String) -> Self {
         self.map_err(|error| error.within(location()))
     }

@@ -164,8 +164,8 @@ impl Leader<'_> {
     async fn commit(&self, change: Change) -> Result<Option<Revision>, ClientError> {
         let mode = Mode::PerObject { fence: vec![self.fence.clone()] };
         let outcome = self.config.config_store.commit(vec![change], author(), mode).await?;
-        match outcome.problems.into_iter().next() {
-            Some(problem) => Err(ClientError::Rejected { code: Code::FailedPrecondition, text: problem.message }),
+        match outcome.errors.into_iter().next() {
+            Some(error) => Err(ClientError::Rejected { code: Code::FailedPrecondition, text: error.message }),
             None => Ok(outcome.revision),
         }
     }

@@ -64,7 +64,7 @@ pub fn check_access(compiled: &Compiled, call: &Call) -> Result<Vec<CheckVerdict
     let stored = compiled.snapshot.get(&call.service).ok_or_else(missing)?;
     let declared = compiled.registry.named(&stored.fqdn(&call.service.name));
     let host = declared.iter().find(|host| *host.stored.id() == call.service).ok_or_else(missing)?;
-    let port = called_port(host, call)?;
+    let port = destination_port(host, call)?;
     let mut verdicts = Vec::new();
     for (id, workload) in host.endpoints().into_iter().filter(|(_, workload)| port.at(workload).is_some()) {
         let name = id.map(|id| id.name.clone()).unwrap_or_default();
@@ -78,7 +78,7 @@ pub fn check_access(compiled: &Compiled, call: &Call) -> Result<Vec<CheckVerdict
     Ok(verdicts)
 }
 
-fn called_port<'a>(host: &'a Host, call: &Call) -> Result<&'a Port, CheckError> {
+fn destination_port<'a>(host: &'a Host, call: &Call) -> Result<&'a Port, CheckError> {
     let port = match (call.port, &host.ports[..]) {
         (None, [only]) => Some(only),
         (number, ports) => ports.iter().find(|port| Some(port.number) == number),

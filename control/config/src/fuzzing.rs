@@ -26,7 +26,7 @@ use crate::{
 /// If a resource does not round-trip.
 pub fn documents(text: &str) {
     let source = SourceText { name: "fuzz.yaml".to_owned(), text: text.to_owned() };
-    let (parsed, problems) = parse(&[source], "default");
+    let (parsed, errors) = parse(&[source], "default");
     let before = Snapshot::empty(Revision::FIRST);
     let mut after = before.clone();
     for one in &parsed {
@@ -37,7 +37,7 @@ pub fn documents(text: &str) {
         after.put(Arc::new(Stored::new(resource, after.revision, after.revision)));
     }
     let verdict = validate(&parsed, &before, &after, &trust_domain());
-    if problems.is_empty() && verdict.problems.is_empty() {
+    if errors.is_empty() && verdict.errors.is_empty() {
         let compiled = Compiled::new(after, &trust_domain(), None);
         for role in [Role::Sidecar, Role::Gateway] {
             let _configuration = compiled.for_proxy(&proxy(role), None);
@@ -62,8 +62,8 @@ pub fn resources(text: &str) -> Vec<Resource> {
 /// The configuration `text`, which must be valid, at a revision after `changes` changes.
 pub fn mesh(text: &str, changes: usize) -> Snapshot {
     let source = SourceText { name: "fuzz.yaml".to_owned(), text: text.to_owned() };
-    let (parsed, problems) = parse(&[source], "default");
-    assert_eq!(problems, []);
+    let (parsed, errors) = parse(&[source], "default");
+    assert_eq!(errors, []);
     let mut mesh = Snapshot::empty(Revision::FIRST);
     for one in parsed {
         mesh.put(Arc::new(Stored::new(one.resource, mesh.revision, mesh.revision)));

@@ -2,7 +2,7 @@
 //!
 //! Owns: the [`Snapshot`] of all resources with its indexes, the checks of references, and the compiler.
 //! In:   typed resources from the crate `resources`; the properties of a [`Proxy`].
-//! Out:  [`Compiled`], from which each proxy gets its xDS resources; problems and conditions; descriptions for the
+//! Out:  [`Compiled`], from which each proxy gets its xDS resources; errors and conditions; descriptions for the
 //!       dashboard.
 //!
 //! - Everything is a pure function of a snapshot: no runtime, no store, no clock.
@@ -42,4 +42,4 @@ pub use mesh::{
 };
 pub use proxy::{Proxy, Role};
 pub use validate::{Conditions, Dependents, ValidationResult, validate_affected};
-pub use wire::{problem, resource_name, sources};
+pub use wire::{diagnostic, resource_name, sources};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use resources::{Id, Parsed, Problem, SourceText, Stored, kinds::gateway_api::GATEWAY_LABEL, parse};
+use resources::{Diagnostic, Id, Parsed, SourceText, Stored, kinds::gateway_api::GATEWAY_LABEL, parse};
 use types::{Revision, TrustDomain};
 
 use crate::{
@@ -27,8 +27,8 @@ pub fn revision(value: i64) -> Revision {
 /// The resources of `text`, which must parse.
 pub fn read(text: &str) -> Vec<Parsed> {
     let source = SourceText { name: "mesh.yaml".to_owned(), text: text.to_owned() };
-    let (parsed, problems) = parse(&[source], "default");
-    assert_eq!(problems, []);
+    let (parsed, errors) = parse(&[source], "default");
+    assert_eq!(errors, []);
     parsed
 }
 
@@ -48,18 +48,18 @@ pub fn mesh(text: &str) -> Snapshot {
     with(&Snapshot::empty(Revision::FIRST), text)
 }
 
-/// The problems of applying `text` to `before`.
-pub fn problems(before: &Snapshot, text: &str) -> Vec<Problem> {
-    let mut problems = validate(&read(text), before, &with(before, text), &trust_domain()).problems;
-    problems.sort();
-    problems
+/// The errors of applying `text` to `before`.
+pub fn errors(before: &Snapshot, text: &str) -> Vec<Diagnostic> {
+    let mut errors = validate(&read(text), before, &with(before, text), &trust_domain()).errors;
+    errors.sort();
+    errors
 }
 
 /// The warnings about `text`, which is valid.
-pub fn warnings(before: &Snapshot, text: &str) -> Vec<Problem> {
-    let ValidationResult { problems, unresolved, warnings } =
+pub fn warnings(before: &Snapshot, text: &str) -> Vec<Diagnostic> {
+    let ValidationResult { errors, unresolved, warnings } =
         validate(&read(text), before, &with(before, text), &trust_domain());
-    assert_eq!(problems, []);
+    assert_eq!(errors, []);
     let mut warnings = [unresolved, warnings].concat();
     warnings.sort();
     warnings

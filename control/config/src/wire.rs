@@ -1,17 +1,17 @@
 //! Converts to and from the messages of the mesh API.
 
 use proto::mesh;
-use resources::{Key, Problem, SourceText};
+use resources::{Diagnostic, Key, SourceText};
 
 /// The files of a request.
 pub fn sources(sources: Vec<mesh::Source>) -> Vec<SourceText> {
     sources.into_iter().map(|source| SourceText { name: source.name, text: source.text }).collect()
 }
 
-/// A problem as the mesh API returns it.
-pub fn problem(problem: Problem) -> mesh::Problem {
-    let Problem { source, line, field, message, suggestion, resource, .. } = problem;
-    mesh::Problem { source, line, field, message, suggestion, resource }
+/// A diagnostic as the mesh API returns it.
+pub fn diagnostic(diagnostic: Diagnostic) -> mesh::Diagnostic {
+    let Diagnostic { source, line, field, message, suggestion, resource, .. } = diagnostic;
+    mesh::Diagnostic { source, line, field, message, suggestion, resource }
 }
 
 /// A resource without its content.

@@ -54,10 +54,10 @@ total: TrafficStats, nodes: Array<GraphNode>, edges: Array<GraphEdge>,
 proxiesWithProblems: number, proxies: number, problems: Array<MemberProblem>, };
 
 /**
- * "namespace": a whole namespace with all its services. "version": one version of a service. "outside": a host outside the
+ * "namespace": a whole namespace with all its services. "version": one version of a service. "external": a host outside the
  * mesh. "client": a caller without a proxy.
  */
-export type NodeKind = "client" | "gateway" | "service" | "version" | "namespace" | "outside";
+export type NodeKind = "client" | "gateway" | "service" | "version" | "namespace" | "external";
 
 export type GraphNode = {
 /**

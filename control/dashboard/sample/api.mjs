@@ -247,7 +247,7 @@ const objectives = [
 ];
 
 function status(mesh, until) {
-  const workloads = mesh.services.filter((one) => one.kind !== "outside" && one.kind !== "client").slice(0, 400);
+  const workloads = mesh.services.filter((one) => one.kind !== "external" && one.kind !== "client").slice(0, 400);
   const backend = { member: "a", queueMax: 16_800_000, dropped: 0, sent: 48210 + (until % 10000) * 12 };
   return {
     revision: 214,

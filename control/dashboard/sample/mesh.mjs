@@ -26,7 +26,7 @@ export function bookinfo() {
       service("default", "reviews", ["v1", "v2", "v3"]),
       service("default", "ratings", ["v1"]),
       service("default", "mongodb", ["v1"], { isDown: true }),
-      service("", "www.googleapis.com", [], { kind: "outside" }),
+      service("", "www.googleapis.com", [], { kind: "external" }),
     ],
     calls: [
       call("/Browsers@", "default/ingress@", 12, 31, { mutualTls: false, clientErrors: 1.5 }),

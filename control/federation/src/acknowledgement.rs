@@ -5,7 +5,7 @@
 use config::Peer;
 use futures_util::future::join_all;
 use proto::{
-    federation::{ConfirmTrustRequest, LaggingPeer, ListLaggingResponse, peering_client::PeeringClient},
+    federation::{ConfirmTrustBundleRequest, LaggingPeer, ListLaggingResponse, peering_client::PeeringClient},
     mesh::ProxiesResponse,
 };
 use tokio::time::timeout;
@@ -21,7 +21,7 @@ pub(crate) async fn lagging(config: &Config) -> Result<ListLaggingResponse, Stat
         return Ok(ListLaggingResponse::default());
     }
     config.read_barrier().await?;
-    let digest = config.own_trust().await?.digest;
+    let digest = config.own_trust_bundle().await?.digest;
     let responses =
         join_all(peers.iter().map(|peer| timeout(dial::COMMAND_TIMEOUT, check_peer(config, peer, &digest)))).await;
     let lagging = peers.iter().zip(responses).filter_map(|(peer, response)| {
@@ -33,7 +33,7 @@ pub(crate) async fn lagging(config: &Config) -> Result<ListLaggingResponse, Stat
 
 async fn check_peer(config: &Config, peer: &Peer, digest: &str) -> Result<(), AcknowledgementError> {
     let mut client = PeeringClient::new(dial::peer(config, peer, peer.learned().servers).await?);
-    let response = dial::response_of(client.confirm_trust(ConfirmTrustRequest {})).await?;
+    let response = dial::response_of(client.confirm_trust_bundle(ConfirmTrustBundleRequest {})).await?;
     match (response.digest == digest, response.acknowledged) {
         (true, true) => Ok(()),
         (true, false) => Err(AcknowledgementError::NotAcknowledged),

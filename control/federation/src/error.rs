@@ -62,10 +62,10 @@ pub(crate) enum VerifyError {
 /// Why a part of a peer's update was rejected. The other parts still apply.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UpdateRejection {
-    #[error("they exceed the limit peer-trust-bytes-max, so no traffic passes between the clusters")]
-    TrustTooLarge,
+    #[error("they exceed the limit peer-trust-bundle-bytes-max, so no traffic passes between the clusters")]
+    TrustBundleTooLarge,
     #[error(transparent)]
-    Trust(#[from] CredentialsError),
+    InvalidTrustBundle(#[from] CredentialsError),
     #[error("it exceeds the limit peer-services-max")]
     TooManyServices,
     #[error("the peer exports more ports, subsets and service accounts than the limit peer-service-items-max allows")]

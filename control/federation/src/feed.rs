@@ -36,7 +36,7 @@ pub(crate) struct UpdateStream {
     config: Arc<Config>,
     caller: SpiffeId,
     configuration: FederationWatch,
-    trust_changes: watch::Receiver<()>,
+    trust_bundle_changes: watch::Receiver<()>,
     /// What the peer has.
     known: WatchUpdatesRequest,
     /// `None` before the first update.
@@ -51,7 +51,7 @@ pub(crate) struct UpdateStream {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Trigger {
     Start,
-    PeerTrust,
+    TrustBundle,
     Configuration,
     Heartbeat,
 }
@@ -59,12 +59,12 @@ enum Trigger {
 impl UpdateStream {
     pub(crate) fn new(config: Arc<Config>, caller: SpiffeId, known: WatchUpdatesRequest) -> Self {
         let configuration = config.configuration.clone();
-        let trust_changes = config.issuer.ledger().trust_changes();
+        let trust_bundle_changes = config.issuer.ledger().trust_bundle_changes();
         Self {
             config,
             caller,
             configuration,
-            trust_changes,
+            trust_bundle_changes,
             known,
             topology: None,
             next_diff: Instant::now(),
@@ -100,7 +100,7 @@ impl UpdateStream {
             self.configuration.changed().await;
         };
         tokio::select! {
-            Ok(()) = self.trust_changes.changed() => Trigger::PeerTrust,
+            Ok(()) = self.trust_bundle_changes.changed() => Trigger::TrustBundle,
             () = configuration_changed => Trigger::Configuration,
             () = sleep_until(heartbeat) => Trigger::Heartbeat,
         }
@@ -124,9 +124,11 @@ impl UpdateStream {
                 self.next_diff = self.next_diff.max(started + delay);
             }
         }
-        if matches!(trigger, Trigger::Start | Trigger::PeerTrust) {
-            let trust = self.config.own_trust().await?;
-            update.trust = (mem::replace(&mut self.known.trust, trust.digest.clone()) != trust.digest).then_some(trust);
+        if matches!(trigger, Trigger::Start | Trigger::TrustBundle) {
+            let trust_bundle = self.config.own_trust_bundle().await?;
+            update.trust_bundle = (mem::replace(&mut self.known.trust_bundle, trust_bundle.digest.clone())
+                != trust_bundle.digest)
+                .then_some(trust_bundle);
         }
         update.topology = (self.topology.replace(topology.clone()).as_ref() != Some(&topology)).then_some(topology);
         Ok(update)

@@ -30,7 +30,7 @@ use control::{ConfigStore, Directory, StreamLimiter, federation::FederationWatch
 use futures_util::future::BoxFuture;
 use proto::{
     federation::{
-        PeerTrust,
+        PeerTrustBundle,
         federation_server::{self, FederationServer},
         peering_tokens_server::{PeeringTokens, PeeringTokensServer},
     },
@@ -61,11 +61,11 @@ types::limits! {
         /// Ports, subsets, service accounts and instances of all these services together, with each port counted ten times; further services are ignored.
         pub peer_service_items_max: usize = 60_000,
         /// Bytes of a federated cluster's roots and CRLs.
-        pub peer_trust_bytes_max: usize = 1 << 20,
+        pub peer_trust_bundle_bytes_max: usize = 1 << 20,
         /// Bytes that the updates of one federated cluster write to the store in an hour; further updates wait.
         pub peer_written_bytes_max: u64 = 64 << 20,
         /// Requests from one federated cluster in a minute.
-        pub peer_calls_max: u64 = 1200,
+        pub peer_requests_max: u64 = 1200,
         /// A new CA waits this long for federated clusters that have not acknowledged its root.
         pub peer_rotation_wait: Duration = Duration::from_hours(7 * 24),
     }
@@ -111,9 +111,9 @@ impl Federation {
     /// Watches the peers until `tasks` stops. Without peers, it neither writes nor connects.
     pub fn start(&self, tasks: &TaskGroup) {
         // Without this task, the mesh port would continue accepting a removed or revoked peer.
-        tasks.spawn("federation-trust", supervisor::trust_peers(self.0.clone()));
+        tasks.spawn("federated-bundles", supervisor::sync_federated_bundles(self.0.clone()));
         let config = self.0.clone();
-        tasks.spawn_restarting("federation-links", move || supervisor::run_peerings_as_leader(config.clone()));
+        tasks.spawn_restarting("federation-peerings", move || supervisor::run_peerings_as_leader(config.clone()));
     }
 
     /// The clients that the mesh port accepts: all identities of this cluster, and the servers of peers.
@@ -168,13 +168,13 @@ impl Config {
     }
 
     /// This cluster's roots and CRLs.
-    async fn own_trust(&self) -> Result<PeerTrust, Status> {
+    async fn own_trust_bundle(&self) -> Result<PeerTrustBundle, Status> {
         let issuer = self.issuer.clone();
-        let read = tokio::task::spawn_blocking(move || issuer.trust()).await.map_err(unavailable)?;
-        let ca::TrustSnapshot { roots, crls, .. } = read.map_err(unavailable)?;
+        let read = tokio::task::spawn_blocking(move || issuer.trust_bundle()).await.map_err(unavailable)?;
+        let ca::TrustBundleSnapshot { roots, crls, .. } = read.map_err(unavailable)?;
         // Each member signs its own CRLs, so their bytes differ.
         let serials = Revocations::from_pem(crls.as_bytes()).map_err(unavailable)?.serials();
-        Ok(PeerTrust { digest: digest(&[roots.as_bytes(), serials.as_flattened()].concat()), roots, crls })
+        Ok(PeerTrustBundle { digest: digest(&[roots.as_bytes(), serials.as_flattened()].concat()), roots, crls })
     }
 
     fn own_servers(&self) -> Vec<String> {
@@ -184,8 +184,8 @@ impl Config {
     /// Whether the next CA has waited long enough. An unreachable peer must not make the active CA expire.
     fn has_waited_for_peers(&self) -> bool {
         let cas = self.issuer.ledger().trusted_cas().unwrap_or_default();
-        let mut published = cas.iter().filter(|one| one.phase == CaPhase::Published);
-        published.any(|one| Time::now().since(one.since) >= self.limits.peer_rotation_wait)
+        let mut prepared = cas.iter().filter(|one| one.phase == CaPhase::Prepared);
+        prepared.any(|one| Time::now().since(one.since) >= self.limits.peer_rotation_wait)
     }
 }
 

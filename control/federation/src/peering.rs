@@ -10,7 +10,7 @@ use std::{
 use futures_util::stream::{self, BoxStream};
 use parking_lot::Mutex;
 use proto::federation::{
-    ConfirmTrustRequest, ConfirmTrustResponse, Update, WatchUpdatesRequest,
+    ConfirmTrustBundleRequest, ConfirmTrustBundleResponse, Update, WatchUpdatesRequest,
     peering_server::{Peering, PeeringServer},
 };
 use tonic::{
@@ -29,7 +29,7 @@ const RATE_LIMITED_PEERS_MAX: usize = 1024;
 
 pub(crate) fn routes(config: &Arc<Config>) -> Routes {
     let calls = Arc::new(Mutex::new(RateLimiter::new(
-        config.limits.peer_calls_max,
+        config.limits.peer_requests_max,
         Duration::from_mins(1),
         RATE_LIMITED_PEERS_MAX,
     )));
@@ -67,12 +67,12 @@ impl Peering for PeeringService {
         Ok(Response::new(Box::pin(updates)))
     }
 
-    async fn confirm_trust(
+    async fn confirm_trust_bundle(
         &self,
-        request: Request<ConfirmTrustRequest>,
-    ) -> Result<Response<ConfirmTrustResponse>, Status> {
+        request: Request<ConfirmTrustBundleRequest>,
+    ) -> Result<Response<ConfirmTrustBundleResponse>, Status> {
         let peer = peer_of(&self.0.configuration.clone().current().await, &control::caller(&request)?)?;
         let acknowledged = acknowledgement::have_secrets(&(self.0.proxies)().await, peer.changed_at());
-        Ok(Response::new(ConfirmTrustResponse { digest: peer.learned().trust.digest, acknowledged }))
+        Ok(Response::new(ConfirmTrustBundleResponse { digest: peer.learned().trust_bundle.digest, acknowledged }))
     }
 }

@@ -136,7 +136,7 @@ async fn cluster_info(config: &Config, given: Option<Addresses>) -> Result<PeerC
     if let Some(wrong) = addresses.servers.iter().chain(&addresses.gateways).find(|address| !is_host_port(address)) {
         return Err(Status::invalid_argument(format!("{wrong:?} is not HOST:PORT")));
     }
-    Ok(PeerClusterInfo { trust_domain, roots: config.own_trust().await?.roots, addresses: Some(addresses) })
+    Ok(PeerClusterInfo { trust_domain, roots: config.own_trust_bundle().await?.roots, addresses: Some(addresses) })
 }
 
 fn check_name(name: &str) -> Result<(), Status> {
@@ -182,8 +182,8 @@ async fn commit_peer(
     let change = Change::put(Resource::new(Id::new(Kind::ClusterPeer, PEERS_NAMESPACE, name), Spec::ClusterPeer(peer)));
     let outcome =
         config.config_store.commit(vec![change], Author::Peering(name.to_owned()), mode).await.map_err(unavailable)?;
-    match outcome.problems.first() {
-        Some(problem) => Err(Status::invalid_argument(excerpt(&format!("{}: {}", problem.field, problem.message)))),
+    match outcome.errors.first() {
+        Some(error) => Err(Status::invalid_argument(excerpt(&format!("{}: {}", error.field, error.message)))),
         None => Ok(outcome.revision),
     }
 }

@@ -20,7 +20,7 @@ use crate::{Config, KEY_PREFIX, peering_stream, status::PeeringStatus};
 const LOCK_TTL: Duration = Duration::from_secs(3);
 
 /// Keeps the roots and CRLs of the peers in the server's credentials.
-pub(crate) async fn trust_peers(config: Arc<Config>) {
+pub(crate) async fn sync_federated_bundles(config: Arc<Config>) {
     let mut configuration = config.configuration.clone();
     let mut trusted = Vec::new();
     loop {

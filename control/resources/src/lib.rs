@@ -2,7 +2,7 @@
 //!
 //! Owns: the schema of each kind, parsing it from YAML, its canonical JSON, and the validation of one resource by itself.
 //! In:   YAML or JSON from users; values of the store.
-//! Out:  typed [`Resource`]s, and [`Problem`]s with file, line and field.
+//! Out:  typed [`Resource`]s, and [`Diagnostic`]s with file, line and field.
 //!
 //! - Nothing here knows of more than one resource. References between resources are the subject of the crate `config`.
 //! - Canonical JSON of equal resources is equal, byte for byte.
@@ -18,14 +18,14 @@ mod schema;
 mod testing;
 
 pub use document::{
-    Code, Problem, closest, did_you_mean,
+    Code, Diagnostic, closest, did_you_mean,
     field::{GoDuration, Percent, StringMatch},
 };
 pub use host::{
     MESH, Protocol, ROOT_NAMESPACE, Resolution, Subnet, covers, intersection, more_specific, selects, visible,
 };
 pub use kinds::{
-    Check, CipherError, Id, Issue, KEY_PREFIX, Kind, KindFilter, Metadata, Resource, Spec, Stored, Typed,
+    Check, CipherError, FieldError, Id, KEY_PREFIX, Kind, KindFilter, Metadata, Resource, Spec, Stored, Typed,
     UnreadableResource, is_dns_label,
 };
 pub use parse::{Documents, Origin, Parsed, SourceText, parse};

@@ -7,8 +7,8 @@ use std::{
 };
 
 use crate::{
-    document::{self, Finding, Node, Problem, Value},
-    kinds::{Id, Issue, Kind, Resource, other_kind, replacements},
+    document::{self, Diagnostic, Finding, Node, Value},
+    kinds::{FieldError, Id, Kind, Resource, other_kind, replacements},
 };
 
 /// The text of a file, and its name for error messages.
@@ -20,7 +20,7 @@ pub struct SourceText {
     pub text: String,
 }
 
-/// The document that a resource was parsed from. It gives problems that are found later their lines. The default is no document.
+/// The document that a resource was parsed from. It gives errors that are found later their lines. The default is no document.
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
     source: Arc<SourceText>,
@@ -28,9 +28,9 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// A problem with a field of the document.
-    pub fn problem(&self, id: &impl Display, field: &str, message: String, suggestion: String) -> Problem {
-        Problem {
+    /// A diagnostic for a field of the document.
+    pub fn diagnostic(&self, id: &impl Display, field: &str, message: String, suggestion: String) -> Diagnostic {
+        Diagnostic {
             source: self.source.name.clone(),
             line: self.document.as_ref().map_or(0, |document| document::line_of(document, field, &self.source.text)),
             field: field.to_owned(),
@@ -41,9 +41,9 @@ impl Origin {
         }
     }
 
-    /// Converts an issue of the document to a problem.
-    pub fn locate(&self, Issue { id, field, message, suggestion, code }: Issue) -> Problem {
-        Problem { code, ..self.problem(&id, &field, message, suggestion) }
+    /// Converts an error in the resource to a diagnostic.
+    pub fn locate(&self, FieldError { id, field, message, suggestion, code }: FieldError) -> Diagnostic {
+        Diagnostic { code, ..self.diagnostic(&id, &field, message, suggestion) }
     }
 
     /// The `resourceVersion` that the stored resource must still have. A document with a `uid` comes from Kubernetes, whose
@@ -66,7 +66,7 @@ pub struct Parsed {
     /// Where it was parsed.
     pub origin: Origin,
     /// About fields of the document that the resource lacks, since they have no effect.
-    pub warnings: Vec<Problem>,
+    pub warnings: Vec<Diagnostic>,
 }
 
 impl From<Resource> for Parsed {
@@ -77,8 +77,9 @@ impl From<Resource> for Parsed {
 
 impl Parsed {
     /// Validates the resource by itself. Returns the errors, and the warnings.
-    pub fn validate(&self) -> [Vec<Problem>; 2] {
-        let locate = |issues: Vec<Issue>| issues.into_iter().map(|issue| self.origin.locate(issue)).collect::<Vec<_>>();
+    pub fn validate(&self) -> [Vec<Diagnostic>; 2] {
+        let locate =
+            |errors: Vec<FieldError>| errors.into_iter().map(|error| self.origin.locate(error)).collect::<Vec<_>>();
         let [errors, warnings] = self.resource.validate().map(locate);
         [errors, [warnings, self.warnings.clone()].concat()]
     }
@@ -92,9 +93,9 @@ pub struct Documents {
     /// Those with Kustomize's `$patch: delete`. They need no more than a name.
     pub deleted: Vec<Parsed>,
     /// A warning for each document of a kind that the mesh does not need.
-    pub skipped: Vec<Problem>,
+    pub skipped: Vec<Diagnostic>,
     /// Why documents could not be parsed.
-    pub problems: Vec<Problem>,
+    pub errors: Vec<Diagnostic>,
 }
 
 impl Documents {
@@ -108,24 +109,24 @@ impl Documents {
         parser.found
     }
 
-    /// All problems, if some documents could not be parsed: also the errors that the others have by themselves. Their
+    /// All errors, if some documents could not be parsed: also those that the others have by themselves. Their
     /// references would only seem broken.
-    pub fn all_problems(&self) -> Vec<Problem> {
-        // A resource with a problem lacks the fields that could not be parsed.
-        let incomplete: BTreeSet<_> = self.problems.iter().map(|problem| &problem.resource).collect();
+    pub fn all_errors(&self) -> Vec<Diagnostic> {
+        // A resource with an error lacks the fields that could not be parsed.
+        let incomplete: BTreeSet<_> = self.errors.iter().map(|diagnostic| &diagnostic.resource).collect();
         let complete = self.parsed.iter().filter(|parsed| !incomplete.contains(&parsed.resource.id.to_string()));
         let errors = complete.flat_map(|parsed| {
             let [errors, _] = parsed.validate();
             errors
         });
-        self.problems.iter().cloned().chain(errors).collect()
+        self.errors.iter().cloned().chain(errors).collect()
     }
 }
 
-/// The resources of all sources that could be parsed, and all problems.
-pub fn parse(sources: &[SourceText], default_namespace: &str) -> (Vec<Parsed>, Vec<Problem>) {
-    let Documents { parsed, problems, .. } = Documents::parse(sources, default_namespace);
-    (parsed, problems)
+/// The resources of all sources that could be parsed, and all errors.
+pub fn parse(sources: &[SourceText], default_namespace: &str) -> (Vec<Parsed>, Vec<Diagnostic>) {
+    let Documents { parsed, errors, .. } = Documents::parse(sources, default_namespace);
+    (parsed, errors)
 }
 
 struct Parser<'a> {
@@ -145,7 +146,12 @@ impl Parser<'_> {
             Err(error) => {
                 let line = error.line;
                 let message = format!("the file {}", error.message);
-                self.found.problems.push(Problem { source: source.name.clone(), line, message, ..Problem::default() });
+                self.found.errors.push(Diagnostic {
+                    source: source.name.clone(),
+                    line,
+                    message,
+                    ..Diagnostic::default()
+                });
             }
         }
     }
@@ -164,8 +170,8 @@ impl Parser<'_> {
             let message = other.message(&label);
             let suggestion = replacements(text("kind"), &document);
             let finding = Finding { line, field: "kind".to_owned(), message, suggestion, ..Finding::default() };
-            let list = if other.is_ignored { &mut self.found.skipped } else { &mut self.found.problems };
-            return list.push(problem(source, &label, finding));
+            let list = if other.is_ignored { &mut self.found.skipped } else { &mut self.found.errors };
+            return list.push(diagnostic(source, &label, finding));
         }
         match kind_of(&document) {
             Ok(kind) => self.resource(source, kind, document),
@@ -195,14 +201,14 @@ impl Parser<'_> {
         }
         if let Some(resource) = resource {
             let origin = Origin { source: source.clone(), document: Some(Arc::new(document)) };
-            let warnings = warnings.into_iter().map(|finding| problem(source, &label, finding)).collect();
+            let warnings = warnings.into_iter().map(|finding| diagnostic(source, &label, finding)).collect();
             let list = if is_deleted { &mut self.found.deleted } else { &mut self.found.parsed };
             list.push(Parsed { resource, origin, warnings });
         }
     }
 
     fn reject(&mut self, source: &SourceText, resource: &str, finding: Finding) {
-        self.found.problems.push(problem(source, resource, finding));
+        self.found.errors.push(diagnostic(source, resource, finding));
     }
 
     /// A call must not contain the same resource twice.
@@ -217,7 +223,7 @@ impl Parser<'_> {
             );
             let message = format!("{} is also in {at}", resource.id);
             let suggestion = "keep one of them".to_owned();
-            self.found.problems.push(origin.problem(&resource.id, "metadata.name", message, suggestion));
+            self.found.errors.push(origin.diagnostic(&resource.id, "metadata.name", message, suggestion));
         }
     }
 }
@@ -229,9 +235,17 @@ fn take_deletion(document: &mut Node) -> bool {
     found.map(|index| entries.remove(index)).is_some()
 }
 
-fn problem(source: &SourceText, resource: &str, finding: Finding) -> Problem {
+fn diagnostic(source: &SourceText, resource: &str, finding: Finding) -> Diagnostic {
     let Finding { line, field, message, suggestion, .. } = finding;
-    Problem { source: source.name.clone(), line, field, message, suggestion, resource: resource.to_owned(), code: None }
+    Diagnostic {
+        source: source.name.clone(),
+        line,
+        field,
+        message,
+        suggestion,
+        resource: resource.to_owned(),
+        code: None,
+    }
 }
 
 /// The kind and name of a document for error messages. The name may be missing.

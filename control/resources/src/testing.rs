@@ -1,12 +1,12 @@
 //! Resources for tests.
 
-use crate::{Documents, Problem, SourceText};
+use crate::{Diagnostic, Documents, SourceText};
 
 /// The errors in the resources of `text`, each validated by itself.
-pub(crate) fn problems(text: &str) -> Vec<Problem> {
+pub(crate) fn errors(text: &str) -> Vec<Diagnostic> {
     let documents = Documents::parse(&[SourceText { name: "mesh.yaml".to_owned(), text: text.to_owned() }], "default");
-    assert_eq!(documents.problems, []);
-    let mut problems = documents.all_problems();
-    problems.sort();
-    problems
+    assert_eq!(documents.errors, []);
+    let mut errors = documents.all_errors();
+    errors.sort();
+    errors
 }

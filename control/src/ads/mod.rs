@@ -31,7 +31,7 @@ use crate::{
     directory::Directory,
     metrics::Metrics,
     stream_limiter::{LogLimiter, StreamLimiter},
-    trust::TrustBundleSecret,
+    trust_bundle::TrustBundleSecret,
 };
 
 #[cfg(any(test, feature = "fuzzing"))]
@@ -49,7 +49,7 @@ pub struct Ads {
 pub(crate) struct Config {
     pub(crate) limits: Limits,
     pub(crate) compiled: watch::Receiver<Option<Arc<Compiled>>>,
-    pub(crate) trust: watch::Receiver<TrustBundleSecret>,
+    pub(crate) trust_bundle: watch::Receiver<TrustBundleSecret>,
     pub(crate) ledger: Option<SharedLedger>,
     pub(crate) directory: Directory,
     pub(crate) metrics: Metrics,

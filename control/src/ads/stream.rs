@@ -25,7 +25,7 @@ use crate::{
     directory::NO_LEADER,
     registry::Entry,
     stream_limiter::{OpenStream, stopping},
-    trust::TrustBundleSecret,
+    trust_bundle::TrustBundleSecret,
 };
 
 /// Maximum number of unsent responses to requests for unsupported types. After that, the stream ends.
@@ -62,7 +62,7 @@ pub(super) fn responses<F: XdsVariant>(
         entry: config.metrics.registry.add(open.spiffe_id().clone(), F::PROTOCOL),
         open,
         compiled: config.compiled.clone(),
-        trust: config.trust.clone(),
+        trust_bundle: config.trust_bundle.clone(),
         leader_lost: Box::pin(config.directory.clone().leader_lost()),
         config,
         state: None,
@@ -84,7 +84,7 @@ struct Connection<F: XdsVariant> {
     entry: Entry,
     config: Arc<Config>,
     compiled: watch::Receiver<Option<Arc<Compiled>>>,
-    trust: watch::Receiver<TrustBundleSecret>,
+    trust_bundle: watch::Receiver<TrustBundleSecret>,
     leader_lost: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Set by the first request, which has the node.
     state: Option<(Proxy, Session)>,
@@ -118,7 +118,7 @@ impl<F: XdsVariant> Connection<F> {
                     changed.map_err(|_| stopping())?;
                     self.recompile()?;
                 }
-                Ok(()) = self.trust.changed(), if has_proxy => self.replace_trust(),
+                Ok(()) = self.trust_bundle.changed(), if has_proxy => self.replace_trust_bundle(),
             }
         }
     }
@@ -248,7 +248,7 @@ impl<F: XdsVariant> Connection<F> {
         }
         self.entry.set_node(&proxy.id, &client_version(node));
         self.entry.set_verified(self.peer(), &proxy);
-        let secrets = self.trust.borrow_and_update().secrets.clone();
+        let secrets = self.trust_bundle.borrow_and_update().secrets.clone();
         let config = compiled.for_proxy(&proxy, None).with_shared_secrets(secrets);
         self.state = Some((proxy, Session::new(F::PROTOCOL, Arc::new(config))));
         Ok(())
@@ -267,8 +267,8 @@ impl<F: XdsVariant> Connection<F> {
         Ok(())
     }
 
-    fn replace_trust(&mut self) {
-        let secrets = self.trust.borrow_and_update().secrets.clone();
+    fn replace_trust_bundle(&mut self) {
+        let secrets = self.trust_bundle.borrow_and_update().secrets.clone();
         if let Some((_, session)) = &mut self.state {
             let config = session.config().with_shared_secrets(secrets);
             session.set_config(Arc::new(config));

@@ -58,10 +58,11 @@ impl Fixture {
         let directory =
             directory::watch(Store::new().client(), None, &tasks::Supervisor::default().group(stop.clone()));
         let log = LogLimiter::new(&limits);
-        let trust = watch::channel(TrustBundleSecret::default()).1;
+        let trust_bundle = watch::channel(TrustBundleSecret::default()).1;
         let registry = metrics.registry.clone();
         let shutdown = stop.clone();
-        let ads = Ads::new(Config { limits, compiled, trust, ledger: None, directory, metrics, log, stop: shutdown });
+        let ads =
+            Ads::new(Config { limits, compiled, trust_bundle, ledger: None, directory, metrics, log, stop: shutdown });
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
         let addr = listener.local_addr().expect("bound");
         let spiffe_id = Some(SpiffeId::parse(caller).expect("valid"));

@@ -39,7 +39,7 @@ pub(super) async fn get(api: &MeshApi, request: GetRequest) -> Result<GetRespons
             revision: revision.map_or(0, Revision::get),
             resources: records.iter().map(|record| resource(record, conditions.as_ref())).collect(),
             cluster_domain: compiled.snapshot.domain.to_string(),
-            unreadable: wire::problems(compiled.snapshot.unreadable().take(UNREADABLE_MAX).collect()),
+            unreadable: wire::diagnostics(compiled.snapshot.unreadable().take(UNREADABLE_MAX).collect()),
         }
     };
     blocking(respond).await.map_err(|error| status(&error))

@@ -14,7 +14,7 @@ use proto::mesh::{
     ApplyRequest, ApplyResponse, CheckRequest, CheckResponse, DeleteRequest, DeleteResponse, GetRequest, GetResponse,
     ResourceName, mesh_server::Mesh,
 };
-use resources::{Author, Documents, Id, Key, Kind, KindFilter, Problem};
+use resources::{Author, Diagnostic, Documents, Id, Key, Kind, KindFilter};
 use std::collections::HashSet;
 use tonic::{Request, Response, Status};
 use types::{Revision, SpiffeId, UserRole};
@@ -75,38 +75,38 @@ impl MeshApi {
     async fn apply_as(self, author: SpiffeId, request: ApplyRequest) -> Result<ApplyResponse, Status> {
         let ApplyRequest { sources, dry_run, default_namespace, strict } = request;
         let documents = read(sources, default_namespace).await?;
-        if !documents.problems.is_empty() {
+        if !documents.errors.is_empty() {
             self.metrics.validated(false);
-            let problems = blocking(move || documents.all_problems()).await.map_err(|error| status(&error))?;
-            return Ok(ApplyResponse { problems: wire::problems(problems), ..Default::default() });
+            let errors = blocking(move || documents.all_errors()).await.map_err(|error| status(&error))?;
+            return Ok(ApplyResponse { errors: wire::diagnostics(errors), ..Default::default() });
         }
         let deletions = documents.deleted.iter().map(Change::delete_document);
         let changes = documents.parsed.into_iter().map(Change::put).chain(deletions).collect();
         let outcome = self.commit(changes, author, dry_run, strict).await?;
-        self.metrics.validated(outcome.problems.is_empty());
+        self.metrics.validated(outcome.errors.is_empty());
         Ok(ApplyResponse {
             revision: outcome.revision.map_or(0, Revision::get),
             changes: outcome.changes,
-            problems: wire::problems(outcome.problems),
-            warnings: wire::problems([outcome.warnings, documents.skipped].concat()),
+            errors: wire::diagnostics(outcome.errors),
+            warnings: wire::diagnostics([outcome.warnings, documents.skipped].concat()),
         })
     }
 
     async fn delete_as(self, author: SpiffeId, request: DeleteRequest) -> Result<DeleteResponse, Status> {
         let DeleteRequest { names, sources, default_namespace, dry_run, strict, ignore_not_found } = request;
-        let Documents { parsed, mut problems, .. } = read(sources, default_namespace.clone()).await?;
+        let Documents { parsed, mut errors, .. } = read(sources, default_namespace.clone()).await?;
         // Its `spec` need not parse, or a document that `get` shows of an unreadable resource could not delete it.
         let named: HashSet<_> = parsed.iter().map(|parsed| parsed.resource.id.to_string()).collect();
-        problems.retain(|problem| !problem.field.starts_with("spec.") || !named.contains(&problem.resource));
+        errors.retain(|diagnostic| !diagnostic.field.starts_with("spec.") || !named.contains(&diagnostic.resource));
         let mut keys: Vec<_> = parsed.iter().map(|parsed| Key::from(&parsed.resource.id)).collect();
         for name in names {
             match self.key_of(name, namespace(&default_namespace)).await? {
                 Ok(key) => keys.push(key),
-                Err(problem) => problems.push(*problem),
+                Err(diagnostic) => errors.push(*diagnostic),
             }
         }
-        if !problems.is_empty() {
-            return Ok(DeleteResponse { problems: wire::problems(problems), ..Default::default() });
+        if !errors.is_empty() {
+            return Ok(DeleteResponse { errors: wire::diagnostics(errors), ..Default::default() });
         }
         keys.sort_by_cached_key(|key| (key.id(), key.clone()));
         keys.dedup();
@@ -115,8 +115,8 @@ impl MeshApi {
         Ok(DeleteResponse {
             revision: outcome.revision.map_or(0, Revision::get),
             changes: outcome.changes,
-            problems: wire::problems(outcome.problems),
-            warnings: wire::problems(outcome.warnings),
+            errors: wire::diagnostics(outcome.errors),
+            warnings: wire::diagnostics(outcome.warnings),
         })
     }
 
@@ -137,9 +137,9 @@ impl MeshApi {
         let bytes_max = if dry_run { 0 } else { scope::chargeable_bytes(&author, &changes) };
         let commit = async {
             // The commits of editors are serialized, so each sees what the one before has added to the quota.
-            let problems = self.outside_scope(&author, &changes).await?;
-            if !problems.is_empty() {
-                return Ok(Outcome { problems, ..Outcome::default() });
+            let errors = self.check_scope(&author, &changes).await?;
+            if !errors.is_empty() {
+                return Ok(Outcome { errors, ..Outcome::default() });
             }
             let fetched_bytes = if bytes_max == 0 { 0 } else { self.new_jwks_bytes(&changes).await? };
             let outcome = self.config_store.commit(changes, Author::Administrator(author.to_string()), mode).await;
@@ -153,9 +153,13 @@ impl MeshApi {
     }
 
     /// The resource that a call to delete names.
-    async fn key_of(&self, name: ResourceName, default_namespace: &str) -> Result<Result<Key, Box<Problem>>, Status> {
+    async fn key_of(
+        &self,
+        name: ResourceName,
+        default_namespace: &str,
+    ) -> Result<Result<Key, Box<Diagnostic>>, Status> {
         let namespace = if name.namespace.is_empty() { default_namespace } else { &name.namespace };
-        let reject = |message, suggestion| Err(Box::new(Problem { message, suggestion, ..Problem::default() }));
+        let reject = |message, suggestion| Err(Box::new(Diagnostic { message, suggestion, ..Diagnostic::default() }));
         Ok(match KindFilter::parse(&name.kind) {
             Ok(KindFilter::One(kind)) => Ok(Key::from(&Id::new(kind, namespace, &name.name))),
             Ok(KindFilter::Named(kind)) => Ok(self.only_stored(kind, namespace, &name.name).await?),

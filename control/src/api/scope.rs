@@ -9,7 +9,7 @@ use std::{
 use config::Snapshot;
 use parking_lot::Mutex;
 use resources::{
-    Problem,
+    Diagnostic,
     kinds::editor_grant::{EditorGrant, EditorScope, Usage, jwks_urls},
 };
 use tokio::{sync::Semaphore, task::spawn_blocking};
@@ -92,15 +92,15 @@ impl MeshApi {
     }
 
     /// The changes that `author` may not make.
-    pub(super) async fn outside_scope(&self, author: &SpiffeId, changes: &[Change]) -> Result<Vec<Problem>, Status> {
+    pub(super) async fn check_scope(&self, author: &SpiffeId, changes: &[Change]) -> Result<Vec<Diagnostic>, Status> {
         let Some((UserRole::Editor, name)) = author.user() else { return Ok(Vec::new()) };
         let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
         let grants = compiled.snapshot.all::<EditorGrant>().filter(|(stored, _)| stored.id().name == name);
         let grants: Vec<_> = grants.map(|(stored, grant)| (stored.id().namespace.as_str(), grant)).collect();
         let scope = EditorScope::new(grants.iter().copied(), &compiled.snapshot.domain);
-        let problems: Vec<_> = changes.iter().flat_map(|change| change.outside(&scope)).collect();
-        if !problems.is_empty() || !changes.iter().any(has_cost) {
-            return Ok(problems);
+        let errors: Vec<_> = changes.iter().flat_map(|change| change.scope_errors(&scope)).collect();
+        if !errors.is_empty() || !changes.iter().any(has_cost) {
+            return Ok(errors);
         }
         let namespaces: Vec<_> = grants.iter().map(|(namespace, _)| (*namespace).to_owned()).collect();
         let changes = changes.to_vec();
@@ -114,19 +114,19 @@ fn has_cost(change: &Change) -> bool {
     change.resource().is_some_and(Usage::counts)
 }
 
-/// One problem for each of the editor's namespaces that the changes would take beyond its quota. A rule in one may name a host of
+/// One error for each of the editor's namespaces that the changes would take beyond its quota. A rule in one may name a host of
 /// another.
-fn exceeded_quotas(snapshot: &Snapshot, namespaces: &[String], changes: &[Change]) -> Vec<Problem> {
+fn exceeded_quotas(snapshot: &Snapshot, namespaces: &[String], changes: &[Change]) -> Vec<Diagnostic> {
     let Some(last) = changes.iter().rfind(|change| has_cost(change)) else { return Vec::new() };
     let before: Vec<_> = snapshot.iter().map(|stored| &stored.resource).collect();
     let replaced: BTreeSet<_> = changes.iter().filter_map(Change::id).collect();
     let kept = before.iter().copied().filter(|resource| !replaced.contains(&resource.id));
     let after: Vec<_> = kept.chain(changes.iter().filter_map(Change::resource)).collect();
-    let problem = |namespace: &String| {
+    let diagnostic = |namespace: &String| {
         let usage = |mesh| Usage::of(namespace, mesh, &snapshot.domain);
         let excess = usage(&after).excess(&usage(&before))?;
         let message = format!("the namespace {namespace} would have {excess}");
-        Some(last.problem("spec", message, "use fewer, or ask an administrator"))
+        Some(last.diagnostic("spec", message, "use fewer, or ask an administrator"))
     };
-    namespaces.iter().filter_map(problem).collect()
+    namespaces.iter().filter_map(diagnostic).collect()
 }

@@ -144,7 +144,7 @@ async fn a_call_stores_its_changes_at_one_revision() {
     assert_eq!(fixture.apply(BOOKINFO, true).await.revision, 0);
     assert_eq!(fixture.store.revision(), 1, "a dry run stores nothing");
     let first = fixture.apply(BOOKINFO, false).await;
-    assert_eq!((first.revision, &first.problems[..]), (2, &[][..]));
+    assert_eq!((first.revision, &first.errors[..]), (2, &[][..]));
     assert!(actions(&first.changes).iter().all(|action| *action == Action::Created) && first.changes.len() == 15);
 
     let again = fixture.apply(BOOKINFO, false).await;
@@ -172,7 +172,7 @@ async fn private_keys_are_neither_stored_in_plaintext_nor_shown() {
     let fixture = Fixture::new();
     let text = secret("shop", "shop.example");
     let applied = fixture.apply(&text, false).await;
-    assert_eq!((applied.revision, &applied.problems[..]), (2, &[][..]));
+    assert_eq!((applied.revision, &applied.errors[..]), (2, &[][..]));
     let stored = fixture.store.bytes("/mesh/config/core/Secret/default/shop").expect("stored");
     assert!(!String::from_utf8_lossy(&stored).contains("Secret"), "the value is encrypted");
     assert_eq!(actions(&fixture.apply(&text, false).await.changes), [Action::Unchanged]);
@@ -182,12 +182,12 @@ async fn private_keys_are_neither_stored_in_plaintext_nor_shown() {
     let shown = &found.resources[0].json;
     assert!(shown.contains("BEGIN CERTIFICATE") && !shown.contains("PRIVATE KEY"), "{shown}");
     let again = fixture.apply(shown, false).await;
-    assert_eq!((again.revision, &*again.problems[0].suggestion), (0, "apply the original secret"));
+    assert_eq!((again.revision, &*again.errors[0].suggestion), (0, "apply the original secret"));
 
     let without_key = api(&fixture.store, Cipher::default(), 128);
     let request = ApplyRequest { sources: sources(&secret("other", "shop.example")), ..Default::default() };
     let rejected = without_key.apply(by(ADMIN, request)).await.expect("a response").into_inner();
-    assert_eq!((rejected.revision, rejected.problems.len()), (0, 1));
+    assert_eq!((rejected.revision, rejected.errors.len()), (0, 1));
 }
 
 #[tokio::test]
@@ -195,17 +195,17 @@ async fn a_call_with_an_error_stores_nothing() {
     let fixture = Fixture::new();
     let broken = format!("{BOOKINFO}---\napiVersion: v1\nkind: Service\nmetadata: {{name: x}}\nspec: {{port: 1}}\n");
     let rejected = fixture.apply(&broken, false).await;
-    assert_eq!((rejected.revision, rejected.problems.len(), rejected.changes.len()), (0, 1, 0));
-    assert_eq!((&*rejected.problems[0].field, &*rejected.problems[0].source), ("spec.port", "mesh.yaml"));
+    assert_eq!((rejected.revision, rejected.errors.len(), rejected.changes.len()), (0, 1, 0));
+    assert_eq!((&*rejected.errors[0].field, &*rejected.errors[0].source), ("spec.port", "mesh.yaml"));
     let wrong =
         "hosts: [x], http: [{timeout: 7, retries: {attempts: -1}, route: [{destination: {host: x}, weight: a}]}]";
     let wrong = format!(
         "{broken}---\napiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {{name: x}}\nspec: {{{wrong}}}\n---\napiVersion: v1\nkind: Service\nmetadata: {{name: y}}\nspec: {{ports: [{{port: 0}}]}}\n"
     );
     let rejected = fixture.apply(&wrong, false).await;
-    let fields: Vec<_> = rejected.problems.iter().map(|problem| &*problem.field).collect();
+    let fields: Vec<_> = rejected.errors.iter().map(|diagnostic| &*diagnostic.field).collect();
     let of_route = ["spec.http[0].retries.attempts", "spec.http[0].route[0].weight", "spec.http[0].timeout"];
-    assert_eq!(fields, [&["spec.port"], &of_route[..], &["spec.ports[0].port"]].concat(), "{:?}", rejected.problems);
+    assert_eq!(fields, [&["spec.port"], &of_route[..], &["spec.ports[0].port"]].concat(), "{:?}", rejected.errors);
     assert_eq!(fixture.store.revision(), 1);
 }
 
@@ -235,12 +235,12 @@ async fn a_deletion_warns_of_the_references_that_it_breaks() {
     let fixture = Fixture::new();
     fixture.apply(BOOKINFO, false).await;
     let rejected = fixture.delete_strictly("svc", "reviews").await;
-    assert!(rejected.revision == 0 && !rejected.problems.is_empty());
+    assert!(rejected.revision == 0 && !rejected.errors.is_empty());
     let missing = fixture.delete("svc", "detials").await;
-    assert_eq!(missing.problems[0].suggestion, "did you mean \"details\"?");
+    assert_eq!(missing.errors[0].suggestion, "did you mean \"details\"?");
     let deleted = fixture.delete("service", "reviews").await;
     assert_eq!((deleted.revision, actions(&deleted.changes)), (3, vec![Action::Deleted]));
-    assert_eq!(deleted.warnings, rejected.problems);
+    assert_eq!(deleted.warnings, rejected.errors);
     assert_eq!(fixture.store.get("/mesh/config/core/Service/default/reviews"), None);
 
     let names = vec![ResourceName { kind: "svc".to_owned(), name: "reviews".to_owned(), ..Default::default() }];
@@ -263,7 +263,7 @@ async fn resources_apply_and_delete_one_at_a_time_in_any_order() {
         }
         let fixture = Fixture::new();
         for resource in &resources {
-            assert_eq!(fixture.apply(&resource.to_json(), false).await.problems, [], "{}", resource.id);
+            assert_eq!(fixture.apply(&resource.to_json(), false).await.errors, [], "{}", resource.id);
         }
         for document in fixture.documents("all", "").await {
             assert!(!document["status"].to_string().contains("False"), "{document}");
@@ -271,7 +271,7 @@ async fn resources_apply_and_delete_one_at_a_time_in_any_order() {
         for Id { kind, namespace, name } in resources.iter().map(|resource| resource.id.clone()) {
             let names = vec![ResourceName { kind: kind.name().to_owned(), namespace, name }];
             let deleted = fixture.api.delete(by(ADMIN, DeleteRequest { names, ..Default::default() })).await;
-            assert_eq!(deleted.expect("a response").into_inner().problems, []);
+            assert_eq!(deleted.expect("a response").into_inner().errors, []);
         }
     }
 }
@@ -282,8 +282,8 @@ async fn a_missing_subset_is_a_warning_and_a_condition_until_it_exists() {
     let dangling = BOOKINFO.replace("subset: v2", "subset: v9");
     let strict = ApplyRequest { sources: sources(&dangling), strict: true, ..Default::default() };
     let rejected = fixture.api.apply(by(ADMIN, strict)).await.expect("a response").into_inner();
-    assert_eq!((rejected.revision, rejected.problems.len()), (0, 1), "{rejected:?}");
-    assert_eq!(fixture.apply(&dangling, false).await.warnings, rejected.problems);
+    assert_eq!((rejected.revision, rejected.errors.len()), (0, 1), "{rejected:?}");
+    assert_eq!(fixture.apply(&dangling, false).await.warnings, rejected.errors);
     let route = fixture.documents("vs", "reviews").await.remove(0);
     let resolved = &route["status"]["conditions"][1];
     assert_eq!((&resolved["type"], &resolved["status"]), (&"ResolvedRefs".into(), &"False".into()), "{route}");
@@ -378,7 +378,7 @@ async fn what_policies_depend_on_denies_too_if_it_is_unreadable() {
         assert_eq!(fixture.get("all").await.len(), 16, "{key}");
         let proto::mesh::Resource { kind, namespace, name, .. } = found.get_mut().resources.remove(0);
         let request = DeleteRequest { names: vec![ResourceName { kind, namespace, name }], ..Default::default() };
-        assert_eq!(fixture.api.delete(by(ADMIN, request)).await.expect("a response").into_inner().problems, []);
+        assert_eq!(fixture.api.delete(by(ADMIN, request)).await.expect("a response").into_inner().errors, []);
         assert!(fixture.allows("details", "/").await, "{key}");
     }
 }
@@ -388,14 +388,14 @@ async fn a_field_is_rejected_until_every_member_knows_it() {
     let fixture = Fixture::new();
     let older = resources::SCHEMA.replace("AuthorizationPolicy spec.rules.*.to.*.operation.paths\n", "");
     fixture.put_raw("/mesh/config-schemas/a1", &older).await;
-    assert_eq!(fixture.apply(BOOKINFO, false).await.problems, []);
+    assert_eq!(fixture.apply(BOOKINFO, false).await.errors, []);
     let rejected = fixture.apply(DENY_ADMIN, false).await;
     assert!(
-        rejected.revision == 0 && rejected.problems[0].message.contains("member a1 runs an earlier release"),
+        rejected.revision == 0 && rejected.errors[0].message.contains("member a1 runs an earlier release"),
         "{rejected:?}"
     );
     fixture.put_raw("/mesh/config-schemas/a1", resources::SCHEMA).await;
-    assert_eq!(fixture.apply(DENY_ADMIN, false).await.problems, []);
+    assert_eq!(fixture.apply(DENY_ADMIN, false).await.errors, []);
 }
 
 #[tokio::test]

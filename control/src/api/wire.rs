@@ -1,16 +1,16 @@
 //! Converts messages of the mesh API.
 
-use config::{ResourceType, problem};
+use config::{ResourceType, diagnostic};
 use proto::mesh::{self, ProxyState, TypeStatus};
-use resources::Problem;
+use resources::Diagnostic;
 use types::Revision;
 
 use crate::registry::{Progress, Protocol, ProxyStatus};
 
-/// Converts problems, in the order of files and lines.
-pub(super) fn problems(mut problems: Vec<Problem>) -> Vec<mesh::Problem> {
-    problems.sort();
-    problems.into_iter().map(problem).collect()
+/// Converts diagnostics, in the order of files and lines.
+pub(super) fn diagnostics(mut diagnostics: Vec<Diagnostic>) -> Vec<mesh::Diagnostic> {
+    diagnostics.sort();
+    diagnostics.into_iter().map(diagnostic).collect()
 }
 
 pub(super) fn proxy(status: ProxyStatus) -> ProxyState {

@@ -1,7 +1,7 @@
 //! A change of one resource, and whether its author may make it.
 
 use resources::{
-    Author, Id, Key, Kind, Origin, Owner, Parsed, Problem, Record, Resource,
+    Author, Diagnostic, Id, Key, Kind, Origin, Owner, Parsed, Record, Resource,
     kinds::{acme_certificate, editor_grant::EditorScope},
 };
 use types::{LeaseId, Revision};
@@ -21,7 +21,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// Creates or replaces a resource. If it comes from a document, problems get its line numbers, and its
+    /// Creates or replaces a resource. If it comes from a document, errors get its line numbers, and its
     /// `resourceVersion` is checked.
     pub fn put(resource: impl Into<Parsed>) -> Self {
         let parsed = resource.into();
@@ -72,8 +72,8 @@ impl Change {
         self.put.as_ref().map(|parsed| &parsed.resource)
     }
 
-    pub(crate) fn problem(&self, field: &str, message: String, suggestion: impl Into<String>) -> Problem {
-        self.origin.problem(&self.key, field, message, suggestion.into())
+    pub(crate) fn diagnostic(&self, field: &str, message: String, suggestion: impl Into<String>) -> Diagnostic {
+        self.origin.diagnostic(&self.key, field, message, suggestion.into())
     }
 
     /// Whether the store has this change already. Then it needs no check, so a call whose response was lost may be retried.
@@ -87,7 +87,7 @@ impl Change {
     }
 
     /// Checks the owner. Administrators may take over what a workload has registered, or a Secret from ACME, and may delete what cannot be decoded.
-    pub(super) fn check_owner(&self, current: Option<&Record>, author: &Author) -> Result<(), Box<Problem>> {
+    pub(super) fn check_owner(&self, current: Option<&Record>, author: &Author) -> Result<(), Box<Diagnostic>> {
         let kind = self.key.id().map(|id| id.kind);
         let acme = || Owner::Controller(acme_certificate::CONTROLLER.to_owned());
         let owner = match (current, kind) {
@@ -106,23 +106,23 @@ impl Change {
             Owner::Controller(_) => "change it where that controller reads it",
             Owner::User | Owner::Registration => "use another name",
         };
-        Err(self.problem("metadata.name", format!("{} belongs to the owner {owner}", self.key), suggestion).into())
+        Err(self.diagnostic("metadata.name", format!("{} belongs to the owner {owner}", self.key), suggestion).into())
     }
 
     /// Why an editor with this scope may not make the change; empty if it may.
-    pub(crate) fn outside(&self, scope: &EditorScope) -> Vec<Problem> {
-        let issues = match (&self.put, self.key.id()) {
+    pub(crate) fn scope_errors(&self, scope: &EditorScope) -> Vec<Diagnostic> {
+        let errors = match (&self.put, self.key.id()) {
             (Some(parsed), _) => scope.check(&parsed.resource),
             (None, Some(id)) => scope.check_name(&id).into_iter().collect(),
             (None, None) => {
-                return vec![self.problem("kind", "an editor cannot delete an unknown kind".to_owned(), "")];
+                return vec![self.diagnostic("kind", "an editor cannot delete an unknown kind".to_owned(), "")];
             }
         };
-        issues.into_iter().map(|issue| self.problem(&issue.field, issue.message, issue.suggestion)).collect()
+        errors.into_iter().map(|error| self.diagnostic(&error.field, error.message, error.suggestion)).collect()
     }
 
     /// Checks that the resource has not been changed since the author read it.
-    pub(super) fn check_revision(&self, current: Option<&Record>) -> Result<(), Box<Problem>> {
+    pub(super) fn check_revision(&self, current: Option<&Record>) -> Result<(), Box<Diagnostic>> {
         let actual = current.map_or(0, |record| record.version.modified.get()).to_string();
         // A document may be applied to another mesh, which lacks the resource.
         let of_document = || self.origin.expected_version().filter(|_| current.is_some());
@@ -134,6 +134,6 @@ impl Change {
         }
         let message = format!("{} has been modified: its resourceVersion is {actual}, not {expected}", self.key);
         let suggestion = "get it again and repeat the edit, or remove resourceVersion to overwrite it";
-        Err(self.problem("metadata.resourceVersion", message, suggestion).into())
+        Err(self.diagnostic("metadata.resourceVersion", message, suggestion).into())
     }
 }

@@ -20,7 +20,7 @@ use std::{sync::Arc, time::Duration};
 use client::{Client, ClientError, Code, Comparison, Get, KeyValue, Txn};
 use config::{Compiled, Dependents, Mesh, Snapshot};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use resources::{Author, Id, Problem, Record};
+use resources::{Author, Diagnostic, Id, Record};
 use tokio::{
     sync::{Mutex, watch},
     time::timeout,
@@ -76,12 +76,12 @@ pub struct Outcome {
     pub revision: Option<Revision>,
     /// The bytes of the keys and values that were stored.
     pub written_bytes: usize,
-    /// What has happened to each resource without a problem.
+    /// What has happened to each resource without an error.
     pub changes: Vec<proto::mesh::Change>,
     /// Why changes are rejected. A strict commit with any has stored nothing.
-    pub problems: Vec<Problem>,
+    pub errors: Vec<Diagnostic>,
     /// What is stored, but has no effect, or an unexpected one.
-    pub warnings: Vec<Problem>,
+    pub warnings: Vec<Diagnostic>,
 }
 
 /// Validates and stores changes of the configuration. Clones share one queue of strict commits.
@@ -113,7 +113,7 @@ impl ConfigStore {
     ///
     /// # Errors
     /// The store has failed, other clients kept changing the same resources, or the fence does not hold. Invalid changes are no
-    /// error: they are the [`Outcome::problems`].
+    /// error: they are the [`Outcome::errors`].
     pub async fn commit(&self, changes: Vec<Change>, author: Author, mode: Mode) -> Result<Outcome, ClientError> {
         let older_members = OlderMembers::find(&self.client, self.compiled()).await;
         let planner = Arc::new(Planner { changes, author, older_members, cipher: self.cipher.clone() });

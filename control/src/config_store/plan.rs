@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use config::{Dependents, Snapshot, ValidationResult, resource_name, validate_affected};
 use proto::mesh::change::Action;
 use resources::{
-    Author, CipherError, Key, Kind, Parsed, Problem, Record, Resource, Status, Stored, Version, did_you_mean,
+    Author, CipherError, Diagnostic, Key, Kind, Parsed, Record, Resource, Status, Stored, Version, did_you_mean,
 };
 use types::Revision;
 
@@ -15,8 +15,8 @@ use super::{
 };
 use crate::{cipher::Cipher, schemas::OlderMembers};
 
-/// Maximum number of problems that are stored in the status of an invalid resource, and the characters of each.
-const STATUS_PROBLEMS_MAX: usize = 8;
+/// Maximum number of errors that are stored in the status of an invalid resource, and the characters of each.
+const STATUS_ERRORS_MAX: usize = 8;
 const STATUS_CHARACTERS_MAX: usize = 512;
 
 /// The inputs of a commit, which stay the same over its attempts.
@@ -33,8 +33,8 @@ pub(super) struct Plan {
     /// In the order in which several transactions would store them.
     pub(super) writes: Vec<Write>,
     actions: Vec<(Key, Action, Option<Version>)>,
-    problems: Vec<Problem>,
-    warnings: Vec<Problem>,
+    errors: Vec<Diagnostic>,
+    warnings: Vec<Diagnostic>,
 }
 
 impl Planner {
@@ -47,18 +47,18 @@ impl Planner {
                 (None, None) if !change.is_optional => Err(not_found(change, before).into()),
                 _ => self.add(change, current.as_ref(), &mut plan),
             };
-            plan.problems.extend(planned.err().map(|problem| *problem));
+            plan.errors.extend(planned.err().map(|diagnostic| *diagnostic));
         }
-        if plan.problems.is_empty() {
+        if plan.errors.is_empty() {
             let parsed: Vec<Parsed> = self.changes.iter().filter_map(|change| change.put.clone()).collect();
-            let ValidationResult { problems, unresolved, warnings } =
+            let ValidationResult { errors, unresolved, warnings } =
                 validate_affected(&parsed, known, self.result(before, current));
-            plan.problems = problems;
+            plan.errors = errors;
             plan.warnings = warnings;
-            if require_references { &mut plan.problems } else { &mut plan.warnings }.extend(unresolved);
+            if require_references { &mut plan.errors } else { &mut plan.warnings }.extend(unresolved);
         }
-        if !plan.problems.is_empty() {
-            return Plan { problems: plan.problems, ..Plan::default() };
+        if !plan.errors.is_empty() {
+            return Plan { errors: plan.errors, ..Plan::default() };
         }
         plan.writes.sort_by_cached_key(stage);
         plan
@@ -69,20 +69,20 @@ impl Planner {
         let mut plan = Plan::default();
         for (change, current) in self.changes.iter().zip(current) {
             let [mut errors, warnings] = change.put.as_ref().map(Parsed::validate).unwrap_or_default();
-            errors.extend(self.older_members.problem(change.put.as_ref()));
+            errors.extend(self.older_members.diagnostic(change.put.as_ref()));
             let planned = match &change.put {
                 Some(parsed) if !errors.is_empty() => {
                     self.mark_invalid(change, &parsed.resource, current.as_ref(), &errors, &mut plan)
                 }
                 _ => self.add(change, current.as_ref(), &mut plan),
             };
-            plan.problems.extend(errors.into_iter().chain(planned.err().map(|problem| *problem)));
+            plan.errors.extend(errors.into_iter().chain(planned.err().map(|diagnostic| *diagnostic)));
             plan.warnings.extend(warnings);
         }
         plan
     }
 
-    fn add(&self, change: &Change, current: Option<&Record>, plan: &mut Plan) -> Result<(), Box<Problem>> {
+    fn add(&self, change: &Change, current: Option<&Record>, plan: &mut Plan) -> Result<(), Box<Diagnostic>> {
         let action = match (&change.put, current) {
             (None, None) => return Ok(()),
             (_, Some(current)) if change.is_stored(current, &self.author) => Action::Unchanged,
@@ -91,7 +91,9 @@ impl Planner {
             (None, Some(_)) => Action::Deleted,
         };
         if action != Action::Unchanged {
-            self.older_members.problem(change.put.as_ref()).map_or(Ok(()), |problem| Err(Box::new(problem)))?;
+            self.older_members
+                .diagnostic(change.put.as_ref())
+                .map_or(Ok(()), |diagnostic| Err(Box::new(diagnostic)))?;
             let status = Status { author: Some(self.author.clone()), ..Status::default() };
             plan.writes.push(self.write(
                 change,
@@ -111,20 +113,21 @@ impl Planner {
         change: &Change,
         invalid: &Resource,
         current: Option<&Record>,
-        errors: &[Problem],
+        errors: &[Diagnostic],
         plan: &mut Plan,
-    ) -> Result<(), Box<Problem>> {
-        let text = |problem: &Problem| {
-            format!("{}: {}", problem.field, problem.message).chars().take(STATUS_CHARACTERS_MAX).collect()
+    ) -> Result<(), Box<Diagnostic>> {
+        let text = |diagnostic: &Diagnostic| {
+            format!("{}: {}", diagnostic.field, diagnostic.message).chars().take(STATUS_CHARACTERS_MAX).collect()
         };
         let valid = current.and_then(|record| record.content.as_ref().ok());
         let status = Status {
             author: Some(self.author.clone()),
-            rejected: errors.iter().take(STATUS_PROBLEMS_MAX).map(text).collect(),
+            rejected: errors.iter().take(STATUS_ERRORS_MAX).map(text).collect(),
             never_valid: valid.is_none(),
         };
         // A resource with an invalid name has no key.
-        let has_key = errors.iter().all(|problem| !["metadata.name", "metadata.namespace"].contains(&&*problem.field));
+        let has_key =
+            errors.iter().all(|diagnostic| !["metadata.name", "metadata.namespace"].contains(&&*diagnostic.field));
         // What only this member cannot decode is the last valid version for the others.
         let is_unreadable = current.is_some_and(|record| record.content.is_err() && !record.status.never_valid);
         if has_key && !is_unreadable && current.is_none_or(|record| record.status != status) {
@@ -142,16 +145,16 @@ impl Planner {
         resource: Option<&Resource>,
         status: &Status,
         current: Option<&Record>,
-    ) -> Result<Write, Box<Problem>> {
+    ) -> Result<Write, Box<Diagnostic>> {
         change.check_owner(current, &self.author)?;
         change.check_revision(current)?;
         let value = resource.map(|resource| self.cipher.write(resource, status)).transpose();
-        let value = value.map_err(|CipherError(message)| change.problem("", message, ""))?;
+        let value = value.map_err(|CipherError(message)| change.diagnostic("", message, ""))?;
         let replaces = current.map(|record| record.version.modified);
         let write = Write { key: change.key.clone(), value, lease: change.lease, replaces };
         if write.bytes() > TXN_BYTES_MAX {
             let message = format!("it takes {} bytes in the store, and the limit is {TXN_BYTES_MAX}", write.bytes());
-            return Err(change.problem("", message, "").into());
+            return Err(change.diagnostic("", message, "").into());
         }
         Ok(write)
     }
@@ -183,7 +186,7 @@ impl Plan {
                 self.writes.len(),
                 batches.len()
             );
-            warnings.push(Problem { message, ..Problem::default() });
+            warnings.push(Diagnostic { message, ..Diagnostic::default() });
         }
         let written =
             batches.iter().zip(revisions).flat_map(|(batch, at)| batch.iter().map(|write| (&write.key, at.get())));
@@ -197,13 +200,7 @@ impl Plan {
         };
         let changes = self.actions.iter().map(report).collect();
         let written_bytes = batches.iter().take(revisions.len()).copied().flatten().map(Write::bytes).sum();
-        Outcome {
-            revision: revisions.last().copied(),
-            written_bytes,
-            changes,
-            problems: self.problems.clone(),
-            warnings,
-        }
+        Outcome { revision: revisions.last().copied(), written_bytes, changes, errors: self.errors.clone(), warnings }
     }
 }
 
@@ -216,11 +213,11 @@ fn stage(write: &Write) -> u8 {
     if write.value.is_some() { stage } else { u8::MAX - stage }
 }
 
-/// The problem of deleting a resource that does not exist.
-fn not_found(change: &Change, before: &Snapshot) -> Problem {
+/// The error for deleting a resource that does not exist.
+fn not_found(change: &Change, before: &Snapshot) -> Diagnostic {
     let Key { kind, namespace, name, .. } = &change.key;
     let siblings =
         before.iter().map(|stored| stored.id()).filter(|id| id.kind.name() == kind && id.namespace == *namespace);
     let suggestion = did_you_mean(name, siblings.map(|id| id.name.as_str()));
-    change.problem("", format!("there is no {}", change.key), suggestion)
+    change.diagnostic("", format!("there is no {}", change.key), suggestion)
 }

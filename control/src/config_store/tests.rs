@@ -46,7 +46,7 @@ async fn an_invalid_object_is_marked_and_keeps_its_last_valid_version() {
 
     let changes = vec![Change::put(route("a", 7)), Change::put(route("b", 200))];
     let outcome = config_store.commit(changes.clone(), controller(), Mode::PER_OBJECT).await.unwrap();
-    assert_eq!((outcome.problems.len(), outcome.changes.len()), (1, 1), "the other object is stored: {outcome:?}");
+    assert_eq!((outcome.errors.len(), outcome.changes.len()), (1, 1), "the other object is stored: {outcome:?}");
     let marked = stored(&config_store, &valid).await;
     assert!(marked.status.rejected[0].starts_with("spec.http[0].directResponse.status"), "{marked:?}");
     assert_eq!((marked.content.unwrap(), marked.version.generation), (valid.clone(), 2));
@@ -86,7 +86,7 @@ async fn no_author_overwrites_what_another_owns() {
     ] {
         put(&config_store, &route(name, 200), first.clone(), Mode::PER_OBJECT).await;
         assert_eq!(
-            put(&config_store, &route(name, 201), second.clone(), Mode::STRICT).await.problems.is_empty(),
+            put(&config_store, &route(name, 201), second.clone(), Mode::STRICT).await.errors.is_empty(),
             is_allowed,
             "{name}"
         );
@@ -94,7 +94,7 @@ async fn no_author_overwrites_what_another_owns() {
         assert_eq!(stored(&config_store, &route(name, 200)).await.owner(), owner, "{name}");
         let deleted =
             config_store.commit(vec![Change::delete(&route(name, 200).id)], second, Mode::STRICT).await.unwrap();
-        assert_eq!(deleted.problems.is_empty(), is_allowed, "{name}");
+        assert_eq!(deleted.errors.is_empty(), is_allowed, "{name}");
     }
 }
 
@@ -106,7 +106,7 @@ async fn a_change_of_a_stale_revision_is_rejected() {
     for expected in [seen, None] {
         let change = Change::put(route("a", 202)).if_revision(expected);
         let outcome = config_store.commit(vec![change], administrator(), Mode::STRICT).await.unwrap();
-        assert_eq!((outcome.revision, &*outcome.problems[0].field), (None, "metadata.resourceVersion"));
+        assert_eq!((outcome.revision, &*outcome.errors[0].field), (None, "metadata.resourceVersion"));
     }
 }
 

@@ -84,7 +84,7 @@ pub enum ImportError {
     TooLarge(usize),
     /// It fails the validation of a `ServiceImport`.
     #[error("{}", .0.message)]
-    Invalid(Box<resources::Issue>),
+    Invalid(Box<resources::FieldError>),
 }
 
 /// Checks a service that `peer` has sent. Returns its import, and the change that stores it.
@@ -105,8 +105,8 @@ pub(crate) fn service_import(peer: &str, service: ExportedService) -> Result<Res
         return Err(ImportError::TooLarge(json.len()));
     }
     let [errors, _] = import.validate();
-    if let Some(problem) = errors.into_iter().next() {
-        return Err(ImportError::Invalid(Box::new(problem)));
+    if let Some(error) = errors.into_iter().next() {
+        return Err(ImportError::Invalid(Box::new(error)));
     }
     Ok(import)
 }

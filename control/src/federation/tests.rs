@@ -1,6 +1,6 @@
 //! What a peer may send, and which of its callers policies match. `tests/end_to_end/federation/` has the traffic.
 
-use config::testing::{mesh, problems, trust_domain};
+use config::testing::{errors, mesh, trust_domain};
 use proto::federation::{ExportedPort, ExportedSubset};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, SanType};
 use resources::kinds::cluster_peer::PEERS_NAMESPACE;
@@ -29,7 +29,7 @@ fn a_trust_domain_belongs_to_one_cluster() {
         (peer("north", "north", "west"), Some("spec.roots")),
         (peer("north.west", "north", "north"), Some("metadata.name")),
     ] {
-        assert_eq!(problems(&before, &new).first().map(|problem| &*problem.field), field, "{new}");
+        assert_eq!(errors(&before, &new).first().map(|diagnostic| &*diagnostic.field), field, "{new}");
     }
 }
 

@@ -22,7 +22,7 @@ use super::Hosts;
 use crate::{
     certificates::Revoke,
     status::status,
-    trust::TrustBundleSecret,
+    trust_bundle::TrustBundleSecret,
     workloads::{HOST, serial_of},
 };
 
@@ -34,7 +34,7 @@ impl Hosts {
     pub(crate) async fn watch(
         self,
         mut compiled: watch::Receiver<Option<Arc<Compiled>>>,
-        mut trust: watch::Receiver<TrustBundleSecret>,
+        mut trust_bundle: watch::Receiver<TrustBundleSecret>,
     ) {
         let mut known = None::<Arc<Compiled>>;
         // The hosts with a changed grant.
@@ -66,7 +66,7 @@ impl Hosts {
                 }
             }
             tokio::select! {
-                Ok(()) = trust.changed() => passes = 2,
+                Ok(()) = trust_bundle.changed() => passes = 2,
                 () = sleep(RETRY_DELAY), if passes > 0 => {}
                 Ok(()) = compiled.changed(), if passes == 0 || current.is_none() => {}
                 else => std::future::pending().await,

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, path::Path};
 use anyhow::{Context, bail};
 use client::{
     Client, Config,
-    mesh::{ApplyRequest, GetRequest, Problem, Source},
+    mesh::{ApplyRequest, Diagnostic, GetRequest, Source},
 };
 use tls::{Credentials, ExpectedPeer, H2};
 
@@ -42,14 +42,17 @@ impl AdminClient {
         let request =
             ApplyRequest { sources: vec![source], default_namespace: NAMESPACE.to_owned(), ..ApplyRequest::default() };
         let response = self.client.mesh_apply(request).await.with_context(|| format!("cannot apply {name}"))?;
-        if !response.problems.is_empty() {
-            let problems: Vec<_> = response.problems.iter().map(describe).collect();
-            bail!("nothing was applied:\n{}", problems.join("\n"));
+        if !response.errors.is_empty() {
+            let errors: Vec<_> = response.errors.iter().map(describe).collect();
+            bail!("nothing was applied:\n{}", errors.join("\n"));
         }
         Ok(())
     }
 }
 
-fn describe(problem: &Problem) -> String {
-    format!("{}:{}: {}: {} {}", problem.source, problem.line, problem.field, problem.message, problem.suggestion)
+fn describe(diagnostic: &Diagnostic) -> String {
+    format!(
+        "{}:{}: {}: {} {}",
+        diagnostic.source, diagnostic.line, diagnostic.field, diagnostic.message, diagnostic.suggestion
+    )
 }

@@ -289,7 +289,7 @@ pub mod rotate_ca_request {
     #[repr(i32)]
     pub enum Step {
         /// Creates the next CA and adds its root to the trust bundle. The other steps follow automatically.
-        Publish = 0,
+        Prepare = 0,
         /// The next CA issues from now on, even if some proxies have not acknowledged its root.
         Activate = 1,
         /// Removes previous CAs from the trust bundle, even if their certificates are in use.
@@ -302,7 +302,7 @@ pub mod rotate_ca_request {
         /// (if the ProtoBuf definition does not change) and safe for programmatic use.
         pub fn as_str_name(&self) -> &'static str {
             match self {
-                Self::Publish => "PUBLISH",
+                Self::Prepare => "PREPARE",
                 Self::Activate => "ACTIVATE",
                 Self::Remove => "REMOVE",
             }
@@ -310,7 +310,7 @@ pub mod rotate_ca_request {
         /// Creates an enum from field names used in the ProtoBuf definition.
         pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
             match value {
-                "PUBLISH" => Some(Self::Publish),
+                "PREPARE" => Some(Self::Prepare),
                 "ACTIVATE" => Some(Self::Activate),
                 "REMOVE" => Some(Self::Remove),
                 _ => None,
@@ -355,7 +355,7 @@ pub mod trusted_ca {
     )]
     #[repr(i32)]
     pub enum Phase {
-        Published = 0,
+        Prepared = 0,
         Active = 1,
         Draining = 2,
     }
@@ -366,7 +366,7 @@ pub mod trusted_ca {
         /// (if the ProtoBuf definition does not change) and safe for programmatic use.
         pub fn as_str_name(&self) -> &'static str {
             match self {
-                Self::Published => "PUBLISHED",
+                Self::Prepared => "PREPARED",
                 Self::Active => "ACTIVE",
                 Self::Draining => "DRAINING",
             }
@@ -374,7 +374,7 @@ pub mod trusted_ca {
         /// Creates an enum from field names used in the ProtoBuf definition.
         pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
             match value {
-                "PUBLISHED" => Some(Self::Published),
+                "PREPARED" => Some(Self::Prepared),
                 "ACTIVE" => Some(Self::Active),
                 "DRAINING" => Some(Self::Draining),
                 _ => None,

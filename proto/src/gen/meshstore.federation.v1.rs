@@ -76,7 +76,7 @@ pub struct AcceptRequest {
 pub struct WatchUpdatesRequest {
     /// The digests of what the caller has. Services are named NAMESPACE/NAME.
     #[prost(string, tag = "1")]
-    pub trust: ::prost::alloc::string::String,
+    pub trust_bundle: ::prost::alloc::string::String,
     #[prost(map = "string, string", tag = "2")]
     pub services: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -87,7 +87,7 @@ pub struct WatchUpdatesRequest {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Update {
     #[prost(message, optional, tag = "1")]
-    pub trust: ::core::option::Option<PeerTrust>,
+    pub trust_bundle: ::core::option::Option<PeerTrustBundle>,
     #[prost(message, optional, tag = "2")]
     pub topology: ::core::option::Option<Topology>,
     #[prost(message, repeated, tag = "3")]
@@ -100,7 +100,7 @@ pub struct Update {
     pub ledger_size: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PeerTrust {
+pub struct PeerTrustBundle {
     /// Equal for equal content. Only the sender computes digests, so clusters of different releases agree on them.
     #[prost(string, tag = "1")]
     pub digest: ::prost::alloc::string::String,
@@ -136,7 +136,7 @@ pub struct ExportedService {
     pub namespace: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// As in PeerTrust.
+    /// As in PeerTrustBundle.
     #[prost(string, tag = "3")]
     pub digest: ::prost::alloc::string::String,
     /// Those of its workloads.
@@ -195,10 +195,10 @@ pub struct ExportedSubset {
     pub endpoints: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ConfirmTrustRequest {}
+pub struct ConfirmTrustBundleRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ConfirmTrustResponse {
-    /// That of the stored PeerTrust.
+pub struct ConfirmTrustBundleResponse {
+    /// That of the stored PeerTrustBundle.
     #[prost(string, tag = "1")]
     pub digest: ::prost::alloc::string::String,
     /// Whether all connected proxies have acknowledged it.
@@ -223,7 +223,7 @@ pub struct PeerStatus {
     pub trust_domain: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub connected: bool,
-    /// Why the link is down, or which of the peer's updates were rejected.
+    /// Why the peering is down, or which of the peer's updates were rejected.
     #[prost(string, tag = "4")]
     pub problem: ::prost::alloc::string::String,
     /// The age of what this cluster knows of the peer: 0 while its heartbeats arrive. Missing if it has never responded.
@@ -408,7 +408,7 @@ pub mod federation_client {
                 .insert(GrpcMethod::new("meshstore.federation.v1.Federation", "Join"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the peers, and the state of the link to each.
+        /// Lists the peers, and the state of each peering.
         pub async fn list_peers(
             &mut self,
             request: impl tonic::IntoRequest<super::ListPeersRequest>,
@@ -512,7 +512,7 @@ pub mod federation_server {
             &self,
             request: tonic::Request<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status>;
-        /// Lists the peers, and the state of the link to each.
+        /// Lists the peers, and the state of each peering.
         async fn list_peers(
             &self,
             request: tonic::Request<super::ListPeersRequest>,
@@ -1273,11 +1273,11 @@ pub mod peering_client {
             self.inner.server_streaming(req, path, codec).await
         }
         /// Returns which roots and CRLs of the caller's cluster are in effect here.
-        pub async fn confirm_trust(
+        pub async fn confirm_trust_bundle(
             &mut self,
-            request: impl tonic::IntoRequest<super::ConfirmTrustRequest>,
+            request: impl tonic::IntoRequest<super::ConfirmTrustBundleRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::ConfirmTrustResponse>,
+            tonic::Response<super::ConfirmTrustBundleResponse>,
             tonic::Status,
         > {
             self.inner
@@ -1290,12 +1290,12 @@ pub mod peering_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.federation.v1.Peering/ConfirmTrust",
+                "/meshstore.federation.v1.Peering/ConfirmTrustBundle",
             );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(
-                    GrpcMethod::new("meshstore.federation.v1.Peering", "ConfirmTrust"),
+                    GrpcMethod::new("meshstore.federation.v1.Peering", "ConfirmTrustBundle"),
                 );
             self.inner.unary(req, path, codec).await
         }
@@ -1329,11 +1329,11 @@ pub mod peering_server {
             tonic::Status,
         >;
         /// Returns which roots and CRLs of the caller's cluster are in effect here.
-        async fn confirm_trust(
+        async fn confirm_trust_bundle(
             &self,
-            request: tonic::Request<super::ConfirmTrustRequest>,
+            request: tonic::Request<super::ConfirmTrustBundleRequest>,
         ) -> std::result::Result<
-            tonic::Response<super::ConfirmTrustResponse>,
+            tonic::Response<super::ConfirmTrustBundleResponse>,
             tonic::Status,
         >;
     }
@@ -1460,25 +1460,25 @@ pub mod peering_server {
                     };
                     Box::pin(fut)
                 }
-                "/meshstore.federation.v1.Peering/ConfirmTrust" => {
+                "/meshstore.federation.v1.Peering/ConfirmTrustBundle" => {
                     #[allow(non_camel_case_types)]
-                    struct ConfirmTrustSvc<T: Peering>(pub Arc<T>);
+                    struct ConfirmTrustBundleSvc<T: Peering>(pub Arc<T>);
                     impl<
                         T: Peering,
-                    > tonic::server::UnaryService<super::ConfirmTrustRequest>
-                    for ConfirmTrustSvc<T> {
-                        type Response = super::ConfirmTrustResponse;
+                    > tonic::server::UnaryService<super::ConfirmTrustBundleRequest>
+                    for ConfirmTrustBundleSvc<T> {
+                        type Response = super::ConfirmTrustBundleResponse;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::ConfirmTrustRequest>,
+                            request: tonic::Request<super::ConfirmTrustBundleRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Peering>::confirm_trust(&inner, request).await
+                                <T as Peering>::confirm_trust_bundle(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -1489,7 +1489,7 @@ pub mod peering_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = ConfirmTrustSvc(inner);
+                        let method = ConfirmTrustBundleSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

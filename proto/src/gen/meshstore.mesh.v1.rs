@@ -99,7 +99,7 @@ pub mod change {
 }
 /// A validation error or warning of a resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Problem {
+pub struct Diagnostic {
     #[prost(string, tag = "1")]
     pub source: ::prost::alloc::string::String,
     /// From 1; 0 if unknown.
@@ -126,10 +126,10 @@ pub struct ApplyResponse {
     pub changes: ::prost::alloc::vec::Vec<Change>,
     /// If there are any, nothing was stored.
     #[prost(message, repeated, tag = "3")]
-    pub problems: ::prost::alloc::vec::Vec<Problem>,
+    pub errors: ::prost::alloc::vec::Vec<Diagnostic>,
     /// Settings that are stored, but have no effect or an unexpected one.
     #[prost(message, repeated, tag = "4")]
-    pub warnings: ::prost::alloc::vec::Vec<Problem>,
+    pub warnings: ::prost::alloc::vec::Vec<Diagnostic>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetRequest {
@@ -155,7 +155,7 @@ pub struct GetResponse {
     pub resources: ::prost::alloc::vec::Vec<Resource>,
     /// The stored resources of the whole mesh that the responding member cannot read; at most 100.
     #[prost(message, repeated, tag = "3")]
-    pub unreadable: ::prost::alloc::vec::Vec<Problem>,
+    pub unreadable: ::prost::alloc::vec::Vec<Diagnostic>,
     /// The DNS domain of Services, by default "cluster.local".
     #[prost(string, tag = "4")]
     pub cluster_domain: ::prost::alloc::string::String,
@@ -184,7 +184,7 @@ pub struct DeleteRequest {
     /// Refuses to delete what other resources refer to. Otherwise that is a warning.
     #[prost(bool, tag = "5")]
     pub strict: bool,
-    /// A resource that does not exist is not a problem.
+    /// A resource that does not exist is not an error.
     #[prost(bool, tag = "6")]
     pub ignore_not_found: bool,
 }
@@ -195,10 +195,10 @@ pub struct DeleteResponse {
     #[prost(message, repeated, tag = "2")]
     pub changes: ::prost::alloc::vec::Vec<Change>,
     #[prost(message, repeated, tag = "3")]
-    pub problems: ::prost::alloc::vec::Vec<Problem>,
+    pub errors: ::prost::alloc::vec::Vec<Diagnostic>,
     /// The references of other resources that the deletion breaks.
     #[prost(message, repeated, tag = "4")]
-    pub warnings: ::prost::alloc::vec::Vec<Problem>,
+    pub warnings: ::prost::alloc::vec::Vec<Diagnostic>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckRequest {

@@ -124,7 +124,7 @@ impl HealthChecker {
                 Err(reason) => {
                     failures += 1;
                     let is_unhealthy = matches!(reason, Failure::Refused { .. } | Failure::LoopbackOnly(_))
-                        || failures >= self.limits.health_failures;
+                        || failures >= self.limits.health_failure_threshold;
                     if is_unhealthy && reported.replace(reason.is_loopback_only()) != Some(reason.is_loopback_only()) {
                         self.healthy.send_replace(false);
                         tracing::warn!(%reason, "the application fails its health check: it gets no requests until it passes");
@@ -252,7 +252,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let health =
             HealthCheck::Http { port: Some(listener.local_addr().expect("bound").port()), path: "/".to_owned() };
-        let limits = Limits { health_interval: INTERVAL_MIN, health_failures: 2, ..Limits::default() };
+        let limits = Limits { health_interval: INTERVAL_MIN, health_failure_threshold: 2, ..Limits::default() };
         let problems = Problems::default();
         let checker = HealthChecker::new(&Config { health, limits, ..Config::default() }, problems.clone());
         let status = watch::Sender::new(503);
@@ -279,7 +279,7 @@ mod tests {
                 bind: address,
                 app_port: address.port(),
             };
-            let limits = Limits { health_interval: INTERVAL_MIN, health_failures: 1, ..Limits::default() };
+            let limits = Limits { health_interval: INTERVAL_MIN, health_failure_threshold: 1, ..Limits::default() };
             let health = check.parse().expect("a check");
             let checker = HealthChecker::new(
                 &Config { inbound: vec![inbound], health, limits, ..Config::default() },

@@ -41,7 +41,7 @@ pub(crate) struct Client {
     listeners: Listeners,
     workers: Arc<Workers>,
     shared: Arc<ProxyShared>,
-    trust: TrustStore,
+    trust_store: TrustStore,
     ready: Arc<SharedFlag>,
     open: watch::Sender<BTreeSet<SocketAddr>>,
     /// When to apply the configuration again without a message from the control plane.
@@ -62,7 +62,7 @@ impl Client {
         listeners: Listeners,
         workers: Arc<Workers>,
         shared: Arc<ProxyShared>,
-        trust: TrustStore,
+        trust_store: TrustStore,
         ready: Arc<SharedFlag>,
     ) -> Self {
         Self {
@@ -72,7 +72,7 @@ impl Client {
             listeners,
             workers,
             shared,
-            trust,
+            trust_store,
             ready,
             open: watch::Sender::default(),
             reapply_at: None,
@@ -145,7 +145,7 @@ impl Client {
 
     fn accept(&mut self, mut resource: NamedResource) -> Result<(), ResourceError> {
         if resource.is_roots() {
-            accept_roots(&self.trust, &resource.any)?;
+            accept_roots(&self.trust_store, &resource.any)?;
             self.resources.insert(resource);
             return Ok(());
         }
@@ -208,7 +208,7 @@ impl Client {
 }
 
 /// Applies the secret [`ROOTS_SECRET`], and saves it.
-pub(crate) fn accept_roots(trust: &TrustStore, any: &Any) -> Result<(), XdsError> {
+pub(crate) fn accept_roots(trust_store: &TrustStore, any: &Any) -> Result<(), XdsError> {
     let MeshRoots { roots, crls } = MeshRoots::compile(unpack(any)?)?;
-    trust.replace(&roots, &crls).map_err(|error| XdsError::invalid(ROOTS_SECRET, error))
+    trust_store.replace(&roots, &crls).map_err(|error| XdsError::invalid(ROOTS_SECRET, error))
 }

@@ -163,7 +163,7 @@ impl CaptureState {
         let name = self.names.at(snapshot.services(), ip)?;
         let declared = snapshot.services().port(&name.host, virtual_ip.port());
         let port = declared.or_else(|| snapshot.services().ports(&name.host).first())?;
-        let is_called = |endpoint: &&EndpointConfig| {
+        let is_destination = |endpoint: &&EndpointConfig| {
             let has_name = name.instance.as_ref().is_none_or(|instance| endpoint.instance_name() == *instance);
             endpoint.is_proxy() && !endpoint.is_remote_gateway() && has_name
         };
@@ -175,7 +175,7 @@ impl CaptureState {
                 target_port.unwrap_or(virtual_ip.port()),
             )
         };
-        let addresses: Vec<_> = port.cluster.endpoints.iter().filter(is_called).map(address).collect();
+        let addresses: Vec<_> = port.cluster.endpoints.iter().filter(is_destination).map(address).collect();
         let on_same_host =
             || addresses.iter().find(|address| Some(address.ip()) == current.map(|current| current.ip()));
         let kept = addresses.iter().find(|address| Some(**address) == current).or_else(on_same_host);

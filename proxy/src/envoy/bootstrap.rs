@@ -54,7 +54,7 @@ impl Bootstrap<'_> {
         let roots = file(ROOTS_FILE);
         let certificate =
             json!({ "certificate_chain": identity, "private_key": identity, "watched_directory": watched });
-        let trust = json!({
+        let validation_context = json!({
             "trusted_ca": roots,
             "crl": file(CRL_FILE),
             // Otherwise Envoy also needs a CRL for each root.
@@ -64,7 +64,7 @@ impl Bootstrap<'_> {
         [
             ("envoy.json".to_owned(), self.bootstrap()),
             secret(CERTIFICATE, "tls_certificate", certificate),
-            secret(ROOTS_SECRET, "validation_context", trust),
+            secret(ROOTS_SECRET, "validation_context", validation_context),
         ]
     }
 

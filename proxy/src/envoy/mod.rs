@@ -40,7 +40,7 @@ pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) 
     let dir = StateDir::open(&config.state_dir, &config.hot_restart).map_err(cannot("open the state directory"))?;
     let identity = Identity::load(&config, dir.clone())?;
     let credentials = identity.credentials();
-    let trust = identity.trust();
+    let trust_store = identity.trust_store();
     let tasks = config.supervisor.group(CancellationToken::new());
     let _stopped = tasks.stop_token().clone().drop_guard();
     let mut agent = Agent::start(&config, &dir, identity, Arc::default(), &tasks, &stop).await?;
@@ -62,7 +62,7 @@ pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) 
         server_id: &server_id,
         dir: &path,
     };
-    trust.save().map_err(cannot("write the state directory"))?;
+    trust_store.save().map_err(cannot("write the state directory"))?;
     let member = (MEMBER_FILE.to_owned(), member(connection.address));
     for (name, content) in bootstrap.files().into_iter().chain([member]) {
         dir.write(&name, content.to_string().as_bytes()).map_err(cannot("write the state directory"))?;
@@ -70,7 +70,7 @@ pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) 
     let mut envoy = start(binary, &path)?;
 
     tasks.spawn("envoy-failover", watch_connection(connections.clone(), dir.clone()));
-    tasks.spawn("envoy-roots", roots::watch(node, trust, connections));
+    tasks.spawn("envoy-roots", roots::watch(node, trust_store, connections));
     let (publish, open) = watch::channel(BTreeSet::new());
     tasks.spawn("envoy-listeners", watch_listeners(config.inbound.clone(), publish));
     agent.register(open, Problems::default(), Arc::default())?;

@@ -28,10 +28,10 @@ use crate::ads;
 const REQUESTS_QUEUE: usize = 4;
 
 /// Keeps the trust bundle up to date forever.
-pub(super) async fn watch(node: Node, trust: TrustStore, mut connections: ServerConnections) {
+pub(super) async fn watch(node: Node, trust_store: TrustStore, mut connections: ServerConnections) {
     loop {
         let connection = connections.next().await;
-        let Some(result) = connection.lost.run_until_cancelled(receive(&node, &trust, &connection)).await else {
+        let Some(result) = connection.lost.run_until_cancelled(receive(&node, &trust_store, &connection)).await else {
             continue;
         };
         if let (Err(status), false) = (result, connection.has_expired()) {
@@ -44,7 +44,7 @@ pub(super) async fn watch(node: Node, trust: TrustStore, mut connections: Server
     }
 }
 
-async fn receive(node: &Node, trust: &TrustStore, connection: &ServerConnection) -> Result<(), Status> {
+async fn receive(node: &Node, trust_store: &TrustStore, connection: &ServerConnection) -> Result<(), Status> {
     let (requests, mut queue) = mpsc::channel(REQUESTS_QUEUE);
     let first = DeltaDiscoveryRequest {
         node: Some(node.clone()),
@@ -61,7 +61,7 @@ async fn receive(node: &Node, trust: &TrustStore, connection: &ServerConnection)
         let acknowledgement = DeltaDiscoveryRequest {
             type_url: response.type_url.clone(),
             response_nonce: response.nonce.clone(),
-            error_detail: accept(trust, response).err().map(|error| nack(error.to_string())),
+            error_detail: accept(trust_store, response).err().map(|error| nack(error.to_string())),
             ..DeltaDiscoveryRequest::default()
         };
         requests.try_send(acknowledgement).map_err(queue_full)?;
@@ -69,9 +69,9 @@ async fn receive(node: &Node, trust: &TrustStore, connection: &ServerConnection)
     Ok(())
 }
 
-fn accept(trust: &TrustStore, response: DeltaDiscoveryResponse) -> Result<(), XdsError> {
+fn accept(trust_store: &TrustStore, response: DeltaDiscoveryResponse) -> Result<(), XdsError> {
     let roots = response.resources.into_iter().filter_map(|resource| resource.resource);
-    roots.into_iter().try_for_each(|any| ads::accept_roots(trust, &any))
+    roots.into_iter().try_for_each(|any| ads::accept_roots(trust_store, &any))
 }
 
 fn nack(message: String) -> rpc::Status {

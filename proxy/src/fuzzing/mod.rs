@@ -21,7 +21,7 @@ use xds::{Action, RequestView, RouteTable};
 use crate::{
     resolve::{DnsClusters, Resolver},
     snapshot::{RESOURCE_TYPES, ResourceType, Snapshot, SnapshotBuilder},
-    telemetry::{OwnWorkload, Telemetry},
+    telemetry::{LocalWorkload, Telemetry},
     upstream::{ClusterBuilder, LoadBalancerContext},
 };
 
@@ -39,7 +39,7 @@ static CREDENTIALS: LazyLock<Credentials> = LazyLock::new(|| {
 });
 
 static TELEMETRY: LazyLock<Arc<Telemetry>> = LazyLock::new(|| {
-    let own = OwnWorkload { workload: xds::Workload::default(), principal: String::new() };
+    let own = LocalWorkload { workload: xds::Workload::default(), principal: String::new() };
     Arc::new(Telemetry::new(own, &Config::default()).expect("there is no log to open"))
 });
 

@@ -56,7 +56,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let mut server = Server {
         shared: SharedSocket::new(socket),
         limits: HeadLimits {
-            bytes: limits.head_bytes_max,
+            bytes: limits.h1_header_bytes_max,
             headers: limits.headers_max,
             target_bytes: limits.uri_bytes_max,
         },
@@ -155,7 +155,7 @@ impl Drop for Server {
 impl Server {
     async fn read_head(&mut self, mut drained: Pin<&mut WaitForCancellationFuture<'_>>) -> io::Result<NextRequest> {
         let idle = self.connection.idle_timeout();
-        let limit = self.connection.shared.limits.head_timeout;
+        let limit = self.connection.shared.limits.request_headers_timeout;
         let shared = self.shared.clone();
         let mut begun = false;
         let mut is_draining = false;

@@ -38,7 +38,7 @@ pub(super) async fn charge(shared: &ProxyShared, charges: &[Charge], head: &mut 
 /// Adds the `RateLimit-…` headers, unless those of a proxy or application behind this one leave the client less.
 pub(super) fn add_headers(verdict: &Verdict, headers: &mut HeaderMap) {
     let upstream = headers.get("ratelimit-remaining").and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
-    if upstream.zip(verdict.allowance).is_none_or(|(upstream, own)| own.remaining < upstream) {
+    if upstream.zip(verdict.bucket_status).is_none_or(|(upstream, own)| own.remaining < upstream) {
         for (name, number) in verdict.headers() {
             headers.insert(HeaderName::from_static(name), number.into());
         }

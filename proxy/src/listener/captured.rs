@@ -30,30 +30,30 @@ pub(super) enum DetectedProtocol {
     Tcp(Box<Attempt>),
 }
 
-/// Detects the protocol of a connection, and the mesh's name for its original destination, `called`.
+/// Detects the protocol of a connection, and the mesh's name for its original destination.
 ///
 /// # Errors
 /// The client's connection failed.
 pub(super) async fn detect(
     routes: CapturedRoutes<'_>,
-    called: &Destination,
+    original_destination: &Destination,
     stream: &TcpStream,
 ) -> io::Result<(Destination, DetectedProtocol)> {
     let mut early = routes.state.take_preconnected(routes.client.peer_address, routes.client.local_address);
-    let assumed = routes.named(called, None).await;
+    let assumed = routes.named(original_destination, None).await;
     if early.is_none() {
         routes.await_endpoint(&assumed).await;
     }
     // A real address may have several names.
-    let is_inspected = called.address.is_some() || !routes.is_opaque(&assumed).await;
+    let is_inspected = original_destination.address.is_some() || !routes.is_opaque(&assumed).await;
     let first = if is_inspected { client_speaks_first(routes, &assumed, stream, &mut early).await } else { None };
     let (is_http, requested) = match first {
-        Some(protocol) => inspect(routes, called, stream, protocol).await?,
+        Some(protocol) => inspect(routes, original_destination, stream, protocol).await?,
         None => (false, None),
     };
     let destination = match requested {
-        Some(name) if is_http => routes.named(called, Some(RequestedName::Host(&name))).await,
-        Some(name) => routes.named(called, Some(RequestedName::ServerName(&name))).await,
+        Some(name) if is_http => routes.named(original_destination, Some(RequestedName::Host(&name))).await,
+        Some(name) => routes.named(original_destination, Some(RequestedName::ServerName(&name))).await,
         None => assumed.clone(),
     };
     if is_http && !routes.is_opaque(&destination).await {
@@ -99,13 +99,13 @@ async fn client_speaks_first(
 /// Whether the client speaks HTTP, and the name that it requests for a real address.
 async fn inspect(
     routes: CapturedRoutes<'_>,
-    called: &Destination,
+    original_destination: &Destination,
     stream: &TcpStream,
     protocol: TransportProtocol,
 ) -> io::Result<(bool, Option<String>)> {
     let start = read_start(stream, protocol, routes.shared.limits.protocol_detection_timeout).await?;
     let is_http = protocol == TransportProtocol::Raw && !start.application_protocols.is_empty();
-    if !is_http || called.address.is_none() {
+    if !is_http || original_destination.address.is_none() {
         return Ok((is_http, start.server_name));
     }
     Ok((true, timeout(LINE_TIMEOUT, peek_until(stream, host_header)).await.unwrap_or(Ok(None))?))

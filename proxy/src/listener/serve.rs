@@ -66,10 +66,10 @@ impl ActiveConnection<'_> {
         self.admit(&chain).await?;
         let AcceptLoop { shared, captured, .. } = self.listener;
         let socket = match (&chain.terminal, captured.as_ref().zip(self.downstream.destination.as_ref()), &io) {
-            (TerminalFilter::Http(config), Some((state, called)), Io::Plain(stream)) => {
+            (TerminalFilter::Http(config), Some((state, original_destination)), Io::Plain(stream)) => {
                 let routes = CapturedRoutes { shared, state, routes: &config.routes, client: &self.downstream.info };
                 // Boxed, so that the future of every connection does not grow by it.
-                let (destination, protocol) = Box::pin(captured::detect(routes, called, stream)).await?;
+                let (destination, protocol) = Box::pin(captured::detect(routes, original_destination, stream)).await?;
                 self.downstream.destination = Some(destination);
                 if let DetectedProtocol::Tcp(attempt) = protocol {
                     let client = TcpClient::new(BufferedSocket::new(io), false);

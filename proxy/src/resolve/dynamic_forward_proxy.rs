@@ -74,7 +74,7 @@ struct CachedHost {
 
 impl DynamicForwardProxy {
     pub(crate) fn new(resolver: Resolver, builder: ClusterBuilder, config: &Config) -> Self {
-        let known = Cache::new(config.limits.requested_hosts_max);
+        let known = Cache::new(config.limits.dns_cache_hosts_max);
         let allows_loopback = config.passes_through_to_loopback();
         let loopback_ports = config.capture.iter().flat_map(|capture| capture.host_loopback_ports.clone()).collect();
         Self { resolver, builder, allows_loopback, loopback_ports, known, named: Mutex::default() }

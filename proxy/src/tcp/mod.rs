@@ -17,7 +17,7 @@ use net::{ByteStream, Io};
 use tokio::{io::AsyncWriteExt, net::TcpStream};
 use xds::{ConnectionInfo, Discovery, EndpointConfig, EndpointId, ResponseFlags, TcpConfig, TcpTimeouts};
 
-use self::{relayed::Relayed, report::Report};
+use self::{relayed::RelayedStream, report::Report};
 use crate::{
     downstream::{Downstream, Instance},
     resolve::{HostFailure, is_own},
@@ -209,8 +209,8 @@ pub(crate) async fn relay(
     timeouts: TcpTimeouts,
     counters: &ByteCounters,
 ) {
-    let mut client = Relayed::new(client, None);
-    let mut endpoint = Relayed::new(endpoint, Some(&shared.upload_backlogs));
+    let mut client = RelayedStream::new(client, None);
+    let mut endpoint = RelayedStream::new(endpoint, Some(&shared.upload_backlogs));
     let idle = timeouts.idle.or(Some(shared.limits.tcp_idle_timeout).filter(|limit| !limit.is_zero()));
     let copied = {
         let (mut client, mut endpoint) = counters.wrap(&mut client, &mut endpoint);

@@ -20,7 +20,7 @@ const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A stream whose peer sees a graceful close (FIN) only if the other side had one. Whatever else closes it, also a crash of this
 /// process, is a reset.
-pub(super) struct Relayed<'a, S> {
+pub(super) struct RelayedStream<'a, S> {
     pub(super) stream: S,
     write_error: Option<(io::Error, Pin<Box<Sleep>>)>,
     has_eof: bool,
@@ -28,7 +28,7 @@ pub(super) struct Relayed<'a, S> {
     backlog: Option<TaskTrackerToken>,
 }
 
-impl<'a, S: ByteStream> Relayed<'a, S> {
+impl<'a, S: ByteStream> RelayedStream<'a, S> {
     /// `backlogs` counts the stream from when its peer is slower than the other side, until all is written.
     pub(super) fn new(stream: S, backlogs: Option<&'a TaskTracker>) -> Self {
         stream.reset_on_close(true);
@@ -62,7 +62,7 @@ impl<'a, S: ByteStream> Relayed<'a, S> {
     }
 }
 
-impl<S: ByteStream> AsyncRead for Relayed<'_, S> {
+impl<S: ByteStream> AsyncRead for RelayedStream<'_, S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         match ready!(Pin::new(&mut self.stream).poll_read(cx, buffer)) {
@@ -79,7 +79,7 @@ impl<S: ByteStream> AsyncRead for Relayed<'_, S> {
     }
 }
 
-impl<S: ByteStream> AsyncWrite for Relayed<'_, S> {
+impl<S: ByteStream> AsyncWrite for RelayedStream<'_, S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.write(cx, |stream, cx| stream.poll_write(cx, bytes))
     }

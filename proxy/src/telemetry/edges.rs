@@ -158,7 +158,7 @@ mod tests {
     use xds::{Service, Workload};
 
     use super::*;
-    use crate::telemetry::{OwnWorkload, RequestKey, RequestStats, TagsId, TcpKey};
+    use crate::telemetry::{LocalWorkload, RequestKey, RequestStats, TagsId, TcpKey};
     use agent::Config;
 
     fn orders() -> PeerLabels {
@@ -172,7 +172,7 @@ mod tests {
 
     #[test]
     fn a_report_has_the_traffic_since_the_last_one() {
-        let telemetry = Telemetry::new(OwnWorkload::default(), &Config::default()).expect("there is no log");
+        let telemetry = Telemetry::new(LocalWorkload::default(), &Config::default()).expect("there is no log");
         let orders = telemetry.peer_labels(orders());
         let count = |status, grpc_status| {
             let key = RequestKey {
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn connections_are_reported_when_they_open_and_when_they_close() {
-        let telemetry = Telemetry::new(OwnWorkload::default(), &Config::default()).expect("there is no log");
+        let telemetry = Telemetry::new(LocalWorkload::default(), &Config::default()).expect("there is no log");
         let destination = telemetry.peer_labels(orders());
         let direction = Direction::Outbound;
         let source = PeerLabelsId::UNKNOWN;

@@ -47,13 +47,13 @@ use self::{
 
 pub(crate) use dns_failures::DnsFailure;
 pub(crate) use metrics::{Gauges, RequestKey, RequestProtocol, RequestStats, TcpKey};
-pub(crate) use peer_labels::{OwnWorkload, PeerLabelsId};
+pub(crate) use peer_labels::{LocalWorkload, PeerLabelsId};
 pub(crate) use tags::TagsId;
 pub(crate) use trace::{ClientSpans, Trace, trace_of};
 
 /// The telemetry of all workers.
 pub(crate) struct Telemetry {
-    own: OwnWorkload,
+    own: LocalWorkload,
     /// The metadata exchange header of this proxy's workload.
     own_metadata: Option<HeaderValue>,
     peers: Mutex<LabelTable<PeerLabels>>,
@@ -77,7 +77,7 @@ pub(crate) struct Telemetry {
 }
 
 impl Telemetry {
-    pub(crate) fn new(own: OwnWorkload, config: &Config) -> io::Result<Self> {
+    pub(crate) fn new(own: LocalWorkload, config: &Config) -> io::Result<Self> {
         let limits = &config.limits;
         Ok(Self {
             own_metadata: peer_metadata::encode(&own.workload),

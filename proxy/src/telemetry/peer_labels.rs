@@ -8,7 +8,7 @@ use super::Telemetry;
 
 /// This proxy's own workload.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct OwnWorkload {
+pub(crate) struct LocalWorkload {
     pub(crate) workload: Workload,
     pub(crate) principal: String,
 }

@@ -275,7 +275,7 @@ impl ClusterBuilder {
                 .unwrap_or(u32::MAX)
                 .min(self.limits.upstream_h2_streams_max),
             h2_windows: self.limits.h2_windows(self.limits.upstream_h2_streams_max),
-            head_bytes_max: self.limits.head_bytes_max,
+            head_bytes_max: self.limits.h1_header_bytes_max,
         }
     }
 

@@ -64,7 +64,7 @@ pub(super) fn connector(
 ) -> Result<(TlsConnector, ServerName<'static>), TlsOriginationError> {
     let identity = context.identity.as_ref().map(|(certificate, key)| (certificate.as_path(), key.as_path()));
     let alpn: Vec<&[u8]> = context.alpn.iter().map(Vec::as_slice).collect();
-    let config = tls::web::client_config_for(&context.names, &trust(context)?, identity, &alpn);
+    let config = tls::web::client_config_for(&context.names, &verification(context)?, identity, &alpn);
     let mut config = config?;
     if let Some(name) = &context.secret {
         Arc::make_mut(&mut config).client_auth_cert_resolver =
@@ -75,11 +75,11 @@ pub(super) fn connector(
     Ok((TlsConnector::from(config), name))
 }
 
-fn trust(context: &TlsOrigination) -> Result<ServerVerification, TlsOriginationError> {
-    Ok(match (&context.trust, &context.crls) {
+fn verification(context: &TlsOrigination) -> Result<ServerVerification, TlsOriginationError> {
+    Ok(match (&context.verification, &context.crls) {
         (ServerVerification::File(roots), Some(lists)) => {
             ServerVerification::Pem { ca_certificates: tls::read_pem_file(roots)?, crls: tls::read_pem_file(lists)? }
         }
-        (trust, _) => trust.clone(),
+        (verification, _) => verification.clone(),
     })
 }

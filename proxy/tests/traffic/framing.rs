@@ -367,7 +367,8 @@ async fn a_stalled_request_times_out() {
     mesh.state.put("http", &http_listener("http", port, &manager("routes")));
     mesh.state.put("routes", &table("routes", vec![route_to("a")]));
     let mut config = mesh.config("client", &dir);
-    (config.limits.body_timeout, config.limits.head_timeout) = (Duration::from_millis(200), Duration::from_millis(200));
+    (config.limits.body_timeout, config.limits.request_headers_timeout) =
+        (Duration::from_millis(200), Duration::from_millis(200));
     let proxy = Proxy::ready(config).await;
     eventually("the route is active", async || {
         TcpStream::connect(local(port)).await.is_ok()

@@ -54,9 +54,7 @@ impl Cluster {
 
     /// The initial cluster state that the initial members start with.
     pub(super) fn new_cluster(&self) -> InitialClusterState {
-        InitialClusterState::NewCluster(
-            self.initial_voters.iter().map(|voter| (MemberId(*voter), node(*voter))).collect(),
-        )
+        InitialClusterState::New(self.initial_voters.iter().map(|voter| (MemberId(*voter), node(*voter))).collect())
     }
 
     pub(super) async fn try_start(&mut self, member: u64, initial_state: InitialClusterState) -> Result<(), RaftError> {
@@ -82,7 +80,7 @@ impl Cluster {
 
     pub(super) async fn start(&mut self, member: u64) {
         let initial_state =
-            if self.initial_voters.contains(&member) { self.new_cluster() } else { InitialClusterState::Join };
+            if self.initial_voters.contains(&member) { self.new_cluster() } else { InitialClusterState::Existing };
         self.try_start(member, initial_state).await.unwrap();
     }
 

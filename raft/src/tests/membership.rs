@@ -240,7 +240,7 @@ async fn a_voter_that_lost_its_disk_is_rejected() {
     let mut cluster = Cluster::with_members(3).await;
     cluster.raft(1).propose(command(0)).await.unwrap();
     cluster.all_pinged().await;
-    for initial_state in [cluster.new_cluster(), InitialClusterState::Join] {
+    for initial_state in [cluster.new_cluster(), InitialClusterState::Existing] {
         let wiped = cluster.follower().await;
         let left: Vec<u64> = (1..=3).filter(|member| *member != wiped).collect();
         cluster.stop(wiped).await.unwrap();

@@ -74,7 +74,7 @@ async fn a_member_older_than_the_clusters_version_is_rejected() {
     cluster.stop(follower).await.unwrap();
     cluster.config.release = FIRST;
     // The member's own state has the version.
-    let rejected = cluster.try_start(follower, InitialClusterState::Join).await.unwrap_err();
+    let rejected = cluster.try_start(follower, InitialClusterState::Existing).await.unwrap_err();
     assert!(
         matches!(rejected, RaftError::TooOld { release, version } if (release, version) == (FIRST, CURRENT)),
         "{rejected}"

@@ -113,7 +113,7 @@ fn others<'a>(members: &'a [InitialMember], name: &'a str) -> impl Iterator<Item
 fn initial_state_for(config: &Config, initial_cluster: &InitialCluster, identity: &Identity) -> InitialClusterState {
     let NewCluster { cluster, member, voters } = NewCluster::of(config, initial_cluster);
     let is_same = (cluster, member) == (identity.cluster(), identity.member());
-    if identity.joined || !is_same { InitialClusterState::Join } else { InitialClusterState::NewCluster(voters) }
+    if identity.joined || !is_same { InitialClusterState::Existing } else { InitialClusterState::New(voters) }
 }
 
 /// A new cluster, and this member in it.
@@ -182,10 +182,10 @@ mod tests {
         let NewCluster { cluster, member, .. } = NewCluster::of(&all, &all.initial_cluster);
         let initial_state = |config: &Config, identity| initial_state_for(config, &config.initial_cluster, identity);
         let identity = Identity::first_member(cluster, member, "a".to_owned(), all.advertise_peer_urls.clone());
-        assert!(matches!(initial_state(&all, &identity), InitialClusterState::NewCluster(voters) if voters.len() == 2));
-        assert_eq!(initial_state(&config("a", InitialCluster::Single), &identity), InitialClusterState::Join);
+        assert!(matches!(initial_state(&all, &identity), InitialClusterState::New(voters) if voters.len() == 2));
+        assert_eq!(initial_state(&config("a", InitialCluster::Single), &identity), InitialClusterState::Existing);
         let joined = Identity::joined_member(cluster, member, "a".to_owned(), all.advertise_peer_urls.clone());
-        assert_eq!(initial_state(&all, &joined), InitialClusterState::Join);
+        assert_eq!(initial_state(&all, &joined), InitialClusterState::Existing);
     }
 
     #[tokio::test]

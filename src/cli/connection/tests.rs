@@ -35,7 +35,7 @@ async fn flags_override_the_environment() {
     let connection = flags.resolve(environment).await.unwrap();
     assert_eq!(connection.endpoints, ["flag:1"]);
     assert_eq!(connection.command_timeout, Duration::from_secs(7));
-    assert_eq!(connection.trust, Some(ServerVerification::File("/ca".into())));
+    assert_eq!(connection.verification, Some(ServerVerification::File("/ca".into())));
     assert_eq!(connection.printer, Printer { format: Format::Json, hex: false });
     let connection = ConnectionFlags::default().resolve(environment).await.unwrap();
     assert_eq!(connection.endpoints, ["a:1", "b:2"]);
@@ -71,7 +71,7 @@ async fn some_flags_enable_tls() {
     ];
     for (flags, expected) in cases {
         let shown = format!("{flags:?}");
-        assert_eq!(flags.resolve(|_| None).await.unwrap().trust, expected, "{shown}");
+        assert_eq!(flags.resolve(|_| None).await.unwrap().verification, expected, "{shown}");
     }
 }
 

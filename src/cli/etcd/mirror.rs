@@ -93,7 +93,7 @@ impl DestinationFlags {
         let user = connection::user(self.dest_user.clone(), self.dest_password.clone(), "Destination Password: ");
         Ok(Connection {
             endpoints: vec![endpoint.to_owned()],
-            trust: self.dest_cacert.clone().map(ServerVerification::File).or(system),
+            verification: self.dest_cacert.clone().map(ServerVerification::File).or(system),
             identity,
             user: user.await?,
             file_flags: ["--dest-cacert", "--dest-cert", "--dest-key"],

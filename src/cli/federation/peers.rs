@@ -1,4 +1,4 @@
-//! Commands about the trust between clusters.
+//! Commands about peerings: the exchange of trust bundles between clusters.
 
 use std::{
     io::{self, Write},
@@ -122,7 +122,7 @@ pub(crate) fn fail_if_lagging(lagging: &[String]) -> Result<(), Failure> {
         return Ok(());
     }
     let text = format!("the revocation is in effect here, but not yet in these clusters: {}", lagging.join(", "));
-    let hint = "'meshstore federation status' there says why, and 'meshstore federation remove' there removes the trust at once";
+    let hint = "'meshstore federation status' there says why, and 'meshstore federation remove' there removes the peering at once";
     Err(Failure::error(text).hint(hint))
 }
 

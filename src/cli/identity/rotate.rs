@@ -69,7 +69,7 @@ impl RotateArgs {
         let step = match (self.activate_now, self.remove_now) {
             (true, _) => RotationStep::Activate,
             (_, true) => RotationStep::Remove,
-            _ => RotationStep::Publish,
+            _ => RotationStep::Prepare,
         };
         client.rotate_ca(step).await.map_err(failed)?;
         follow(client, &self.admin, Duration::from_secs(self.follow)).await
@@ -145,7 +145,7 @@ fn document(one: &TrustedCa) -> Value {
 
 fn phase(phase: CaPhase) -> &'static str {
     match phase {
-        CaPhase::Published => "published",
+        CaPhase::Prepared => "prepared",
         CaPhase::Active => "active",
         CaPhase::Draining => "draining",
     }
@@ -153,7 +153,7 @@ fn phase(phase: CaPhase) -> &'static str {
 
 fn describe_phase(phase: CaPhase) -> &'static str {
     match phase {
-        CaPhase::Published => "is published: all proxies learn its root",
+        CaPhase::Prepared => "is prepared: all proxies learn its root",
         CaPhase::Active => "is active: it issues the certificates",
         CaPhase::Draining => "is draining: its certificates are valid until they are rotated",
     }

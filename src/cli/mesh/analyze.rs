@@ -75,7 +75,7 @@ fn level(text: &str) -> Result<Level, &'static str> {
 
 /// Whether `CODE[=RESOURCE]` means the message. One `*` in the resource is a wildcard.
 fn suppresses(rule: &str, message: &Message) -> bool {
-    let ((code, pattern), resource) = (rule.split_once('=').unwrap_or((rule, "*")), &message.problem.resource);
+    let ((code, pattern), resource) = (rule.split_once('=').unwrap_or((rule, "*")), &message.diagnostic.resource);
     let fits = |(start, end)| resource.strip_prefix(start).is_some_and(|rest| rest.ends_with(end));
     code == message.code && pattern.split_once('*').map_or(pattern == resource, fits)
 }
@@ -85,23 +85,24 @@ fn print(messages: &[Message], output: Output, out: &mut dyn Write) -> Result<()
         if messages.is_empty() {
             return writeln!(out, "No problems found");
         }
-        for Message { code, level, problem } in messages {
-            let resource = if problem.resource.is_empty() { String::new() } else { format!(" ({})", problem.resource) };
-            writeln!(out, "{level:?} [{code}]{resource} {}", render::problem(problem))?;
+        for Message { code, level, diagnostic } in messages {
+            let resource =
+                if diagnostic.resource.is_empty() { String::new() } else { format!(" ({})", diagnostic.resource) };
+            writeln!(out, "{level:?} [{code}]{resource} {}", render::diagnostic(diagnostic))?;
         }
         Ok(())
     })
 }
 
 /// The fields of `istioctl analyze -o json`, and two more.
-fn document(Message { code, level, problem }: &Message) -> Value {
+fn document(Message { code, level, diagnostic }: &Message) -> Value {
     json!({
         "code": code,
         "level": format!("{level:?}"),
-        "origin": problem.resource,
-        "reference": format!("{}:{}", problem.source, problem.line),
-        "message": problem.message,
-        "field": problem.field,
-        "suggestion": problem.suggestion,
+        "origin": diagnostic.resource,
+        "reference": format!("{}:{}", diagnostic.source, diagnostic.line),
+        "message": diagnostic.message,
+        "field": diagnostic.field,
+        "suggestion": diagnostic.suggestion,
     })
 }

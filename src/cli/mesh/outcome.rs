@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use client::mesh::{ApplyResponse, Change, Problem};
+use client::mesh::{ApplyResponse, Change, Diagnostic};
 use serde_json::{Value, json};
 
 use super::render;
@@ -16,8 +16,8 @@ pub(super) struct ChangeResult {
     /// The verb and its past participle: `apply`, `applied`.
     pub(super) verb: [&'static str; 2],
     pub(super) changes: Vec<Change>,
-    pub(super) problems: Vec<Problem>,
-    pub(super) warnings: Vec<Problem>,
+    pub(super) errors: Vec<Diagnostic>,
+    pub(super) warnings: Vec<Diagnostic>,
     pub(super) revision: i64,
     pub(super) dry_run: bool,
     /// Whether nothing to change is a success.
@@ -26,15 +26,15 @@ pub(super) struct ChangeResult {
 
 impl ChangeResult {
     pub(super) fn of_apply(response: ApplyResponse, dry_run: bool) -> Self {
-        let ApplyResponse { changes, problems, warnings, revision } = response;
-        Self { verb: ["apply", "applied"], changes, problems, warnings, revision, dry_run, may_be_empty: false }
+        let ApplyResponse { changes, errors, warnings, revision } = response;
+        Self { verb: ["apply", "applied"], changes, errors, warnings, revision, dry_run, may_be_empty: false }
     }
 
-    /// Fails if there are problems, or nothing to change.
+    /// Fails if there are errors, or nothing to change.
     pub(super) fn print(self, output: Output) -> Result<(), Failure> {
         let [verb, done] = self.verb;
         output.print(&self.document(), &mut io::stdout().lock(), |out| self.print_lines(out))?;
-        match self.problems.len() {
+        match self.errors.len() {
             0 if self.changes.is_empty() && self.warnings.is_empty() && !self.may_be_empty => {
                 // Empty input is an error: probably the command that should have written it failed.
                 Err(Failure::new(Exit::InvalidInput, format!("-f: the files have no resources to {verb}")))
@@ -45,10 +45,10 @@ impl ChangeResult {
         }
     }
 
-    /// One line for each problem or change.
+    /// One line for each error or change.
     fn print_lines(&self, stdout: &mut dyn Write) -> io::Result<()> {
-        for problem in &self.problems {
-            writeln!(io::stderr(), "{}", render::problem(problem))?;
+        for diagnostic in &self.errors {
+            writeln!(io::stderr(), "{}", render::diagnostic(diagnostic))?;
         }
         super::print_warnings(&self.warnings)?;
         let note = if self.dry_run { " (dry run)" } else { "" };
@@ -67,22 +67,22 @@ impl ChangeResult {
             let action = render::action(change);
             json!({"action": action, "kind": resource.kind, "namespace": resource.namespace, "name": resource.name})
         };
-        let problem = |problem: &Problem| {
+        let diagnostic = |diagnostic: &Diagnostic| {
             json!({
-                "file": problem.source,
-                "line": problem.line,
-                "field": problem.field,
-                "message": problem.message,
-                "suggestion": problem.suggestion,
-                "resource": problem.resource,
+                "file": diagnostic.source,
+                "line": diagnostic.line,
+                "field": diagnostic.field,
+                "message": diagnostic.message,
+                "suggestion": diagnostic.suggestion,
+                "resource": diagnostic.resource,
             })
         };
         json!({
             "revision": self.revision,
             "dryRun": self.dry_run,
             "changes": self.changes.iter().map(change).collect::<Vec<_>>(),
-            "problems": self.problems.iter().map(problem).collect::<Vec<_>>(),
-            "warnings": self.warnings.iter().map(problem).collect::<Vec<_>>(),
+            "problems": self.errors.iter().map(diagnostic).collect::<Vec<_>>(),
+            "warnings": self.warnings.iter().map(diagnostic).collect::<Vec<_>>(),
         })
     }
 }
@@ -92,13 +92,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scripts_get_problems_and_changes() {
-        let problem = Problem { source: "a.yaml".into(), line: 3, message: "no".into(), ..Problem::default() };
+    fn scripts_get_errors_and_changes() {
+        let diagnostic = Diagnostic { source: "a.yaml".into(), line: 3, message: "no".into(), ..Diagnostic::default() };
         let outcome = ChangeResult {
             verb: ["apply", "applied"],
             changes: vec![Change::default()],
-            problems: vec![problem.clone()],
-            warnings: vec![problem],
+            errors: vec![diagnostic.clone()],
+            warnings: vec![diagnostic],
             revision: 0,
             dry_run: true,
             may_be_empty: false,

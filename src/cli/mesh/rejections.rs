@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use client::{
     Client,
-    mesh::{Change, ObservedProxy, Problem},
+    mesh::{Change, Diagnostic, ObservedProxy},
 };
 use observe::SyncStatus;
 use tokio::time::{sleep, timeout};
@@ -21,7 +21,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const WARNINGS_MAX: usize = 5;
 
 /// A warning for each proxy that has rejected `revision`, if its `changes` include a security policy.
-pub(super) async fn of(client: &Client, changes: &[Change], revision: i64) -> Vec<Problem> {
+pub(super) async fn of(client: &Client, changes: &[Change], revision: i64) -> Vec<Diagnostic> {
     let mut kinds = changes.iter().filter_map(|change| change.resource.as_ref()).map(|resource| &*resource.kind);
     let mut proxies = Vec::new();
     if revision > 0 && kinds.any(|kind| SECURITY_KINDS.contains(&kind)) {
@@ -48,7 +48,7 @@ async fn query_until_responded(client: &Client, revision: i64, proxies: &mut Vec
     }
 }
 
-fn warning(proxy: &ObservedProxy, revision: i64) -> Option<Problem> {
+fn warning(proxy: &ObservedProxy, revision: i64) -> Option<Diagnostic> {
     let state = proxy.state.as_ref()?;
     // Policies are part of listeners.
     let rejected = state.types.iter().find(|one| one.type_url.ends_with(".Listener") && one.rejected >= revision)?;
@@ -58,5 +58,5 @@ fn warning(proxy: &ObservedProxy, revision: i64) -> Option<Problem> {
         rejected.reject_reason
     );
     let suggestion = "'meshstore mesh status' lists all such proxies".to_owned();
-    Some(Problem { message: types::printable(&message).into(), suggestion, ..Problem::default() })
+    Some(Diagnostic { message: types::printable(&message).into(), suggestion, ..Diagnostic::default() })
 }

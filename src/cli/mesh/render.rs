@@ -1,4 +1,4 @@
-//! Prints resources, changes and problems.
+//! Prints resources, changes and diagnostics.
 
 use super::conditions;
 use crate::cli::{
@@ -6,25 +6,28 @@ use crate::cli::{
     failure::Failure,
     output::table,
 };
-use client::mesh::{Action, Change, Problem, Resource};
+use client::mesh::{Action, Change, Diagnostic, Resource};
 use resources::kinds::gateway_api::GROUP;
 use serde_json::{Value, json};
 use std::io::Write;
 
 /// Formats `file:line: field: message (suggestion)`, without unknown parts. A stored resource has a name, but no file.
-pub(super) fn problem(problem: &Problem) -> String {
-    let mut text = if problem.source.is_empty() { problem.resource.clone() } else { problem.source.clone() };
+pub(super) fn diagnostic(diagnostic: &Diagnostic) -> String {
+    let mut text = if diagnostic.source.is_empty() { diagnostic.resource.clone() } else { diagnostic.source.clone() };
     let mut part = |separator: &str, part: &str| {
         if !part.is_empty() {
             text.push_str(if text.is_empty() { "" } else { separator });
             text.push_str(part);
         }
     };
-    part(":", &if problem.line == 0 || problem.source.is_empty() { String::new() } else { problem.line.to_string() });
-    part(": ", &problem.field);
-    part(": ", &problem.message);
-    if !problem.suggestion.is_empty() {
-        part(" ", &format!("({})", problem.suggestion));
+    part(
+        ":",
+        &if diagnostic.line == 0 || diagnostic.source.is_empty() { String::new() } else { diagnostic.line.to_string() },
+    );
+    part(": ", &diagnostic.field);
+    part(": ", &diagnostic.message);
+    if !diagnostic.suggestion.is_empty() {
+        part(" ", &format!("({})", diagnostic.suggestion));
     }
     text
 }
@@ -161,8 +164,8 @@ mod tests {
     }
 
     #[test]
-    fn problems_are_printed_like_compiler_errors() {
-        let whole = Problem {
+    fn errors_are_printed_like_compiler_errors() {
+        let whole = Diagnostic {
             source: "a.yaml".into(),
             line: 7,
             field: "spec.host".into(),
@@ -170,11 +173,11 @@ mod tests {
             suggestion: "reviews".into(),
             resource: "DestinationRule default/reviews".into(),
         };
-        assert_eq!(problem(&whole), "a.yaml:7: spec.host: unknown host (reviews)");
-        let bare = Problem { source: "stdin".into(), message: "is empty".into(), ..Problem::default() };
-        assert_eq!(problem(&bare), "stdin: is empty");
-        let named = Problem { message: "not found".into(), ..Problem::default() };
-        assert_eq!(problem(&named), "not found");
+        assert_eq!(diagnostic(&whole), "a.yaml:7: spec.host: unknown host (reviews)");
+        let bare = Diagnostic { source: "stdin".into(), message: "is empty".into(), ..Diagnostic::default() };
+        assert_eq!(diagnostic(&bare), "stdin: is empty");
+        let named = Diagnostic { message: "not found".into(), ..Diagnostic::default() };
+        assert_eq!(diagnostic(&named), "not found");
     }
 
     #[test]

@@ -46,25 +46,25 @@ pub(super) fn read(path: &Path) -> Result<Args, Failure> {
     let unreadable =
         |error: std::io::Error| Failure::bad_args(format!("--config-file: cannot read {}: {error}", path.display()));
     let text = std::fs::read_to_string(path).map_err(unreadable)?;
-    flags(&text).map_err(|problems| {
-        let problems: Vec<_> = problems.iter().map(|problem| problem.display(path)).collect();
-        Failure::bad_args(format!("--config-file: {}", problems.join("\n  ")))
+    flags(&text).map_err(|errors| {
+        let errors: Vec<_> = errors.iter().map(|diagnostic| diagnostic.display(path)).collect();
+        Failure::bad_args(format!("--config-file: {}", errors.join("\n  ")))
     })
 }
 
-/// A problem in a file.
+/// An error in a file.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Problem {
+struct Diagnostic {
     /// Starts at 1. 0 if unknown.
     line: u64,
-    /// `SECTION.KEY` or `KEY`. Empty if the problem is not about a key.
+    /// `SECTION.KEY` or `KEY`. Empty if the error is not about a key.
     field: String,
     message: String,
     /// A similar key. Empty if there is none.
     suggestion: String,
 }
 
-impl Problem {
+impl Diagnostic {
     /// Formats `FILE:LINE: FIELD: MESSAGE (SUGGESTION)`, without unknown parts.
     fn display(&self, path: &Path) -> String {
         let Self { line, field, message, suggestion } = self;
@@ -76,18 +76,18 @@ impl Problem {
     }
 }
 
-/// Parses a file. Reports the problems of all keys at once.
-fn flags(text: &str) -> Result<Args, Vec<Problem>> {
-    let key_flags = to_flags(text).map_err(|problem| vec![problem])?;
+/// Parses a file. Reports the errors of all keys at once.
+fn flags(text: &str) -> Result<Args, Vec<Diagnostic>> {
+    let key_flags = to_flags(text).map_err(|diagnostic| vec![diagnostic])?;
     let command = <Args as clap::Args>::augment_args(Command::new("server"));
     let command = command.no_binary_name(true).mut_args(|argument| argument.env(Resettable::Reset));
-    let problems: Vec<_> = key_flags.iter().filter_map(|key_flag| key_flag.problem(&command)).collect();
-    if !problems.is_empty() {
-        return Err(problems);
+    let errors: Vec<_> = key_flags.iter().filter_map(|key_flag| key_flag.diagnostic(&command)).collect();
+    if !errors.is_empty() {
+        return Err(errors);
     }
     let matches = command.try_get_matches_from(key_flags.iter().map(|key_flag| &key_flag.text));
     let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
-    args.map_err(|error| vec![Problem { message: error_text(&error), ..Problem::default() }])
+    args.map_err(|error| vec![Diagnostic { message: error_text(&error), ..Diagnostic::default() }])
 }
 
 /// A key of a file as a flag.
@@ -103,7 +103,7 @@ struct KeyFlag {
 
 impl KeyFlag {
     /// What is wrong with this key, regardless of other keys.
-    fn problem(&self, command: &Command) -> Option<Problem> {
+    fn diagnostic(&self, command: &Command) -> Option<Diagnostic> {
         let error = command.clone().try_get_matches_from([&self.text]).err()?;
         let (message, suggestion) = match error.kind() {
             ErrorKind::UnknownArgument => ("unknown key".to_owned(), self.similar_key(&error)),
@@ -111,7 +111,7 @@ impl KeyFlag {
             // It requires another key, which the file may have.
             _ => return None,
         };
-        Some(Problem { line: self.line, field: self.field.clone(), message, suggestion })
+        Some(Diagnostic { line: self.line, field: self.field.clone(), message, suggestion })
     }
 
     /// Suggests a similar key.
@@ -178,12 +178,12 @@ impl<'de> Visitor<'de> for KeysVisitor {
 }
 
 /// Translates a file to flags.
-fn to_flags(text: &str) -> Result<Vec<KeyFlag>, Problem> {
+fn to_flags(text: &str) -> Result<Vec<KeyFlag>, Diagnostic> {
     let options = serde_saphyr::options! { with_snippet: false };
-    let file: Option<Keys> = serde_saphyr::from_str_with_options(text, options).map_err(|error| Problem {
+    let file: Option<Keys> = serde_saphyr::from_str_with_options(text, options).map_err(|error| Diagnostic {
         line: error.location().map_or(0, |location| location.line()),
         message: UserMessageFormatter.format_message(error.without_snippet()).into_owned(),
-        ..Problem::default()
+        ..Diagnostic::default()
     })?;
     let mut key_flags = Vec::new();
     for (line, key, entry) in file.map(|keys| keys.0).unwrap_or_default() {
@@ -193,7 +193,7 @@ fn to_flags(text: &str) -> Result<Vec<KeyFlag>, Problem> {
                 for (line, inner, entry) in section.0 {
                     let location = (line, format!("{key}.{inner}"));
                     let Entry::Value(value) = entry else {
-                        return Err(problem_at(location, "a section cannot be inside another"));
+                        return Err(diagnostic_at(location, "a section cannot be inside another"));
                     };
                     let flag = format!("{prefix}{inner}");
                     let renamed = RENAMED.iter().find(|(name, _)| *name == flag);
@@ -206,9 +206,9 @@ fn to_flags(text: &str) -> Result<Vec<KeyFlag>, Problem> {
     Ok(key_flags)
 }
 
-/// A problem at `(line, field)`.
-fn problem_at((line, field): (u64, String), message: &str) -> Problem {
-    Problem { line, field, message: message.to_owned(), ..Problem::default() }
+/// An error at `(line, field)`.
+fn diagnostic_at((line, field): (u64, String), message: &str) -> Diagnostic {
+    Diagnostic { line, field, message: message.to_owned(), ..Diagnostic::default() }
 }
 
 /// Translates a key to a flag. `None` if its value is empty.
@@ -217,7 +217,7 @@ fn to_flag(
     section: Option<&'static str>,
     flag: &str,
     value: &Value,
-) -> Result<Option<KeyFlag>, Problem> {
+) -> Result<Option<KeyFlag>, Diagnostic> {
     let value = match value {
         Value::Null => return Ok(None),
         Value::String(text) if text.is_empty() => return Ok(None),
@@ -228,7 +228,7 @@ fn to_flag(
         Value::Array(list) => list.iter().map(scalar).collect::<Option<Vec<_>>>().map(|list| list.join(",")),
         one => scalar(one),
     };
-    let Some(value) = value else { return Err(problem_at(location, "it must be a single value")) };
+    let Some(value) = value else { return Err(diagnostic_at(location, "it must be a single value")) };
     let (line, field) = location;
     Ok(Some(KeyFlag { line, field, section, text: format!("--{flag}={value}") }))
 }
@@ -288,7 +288,7 @@ log-outputs: []
     }
 
     #[test]
-    fn problems_are_reported_with_their_line_and_a_suggestion() {
+    fn errors_are_reported_with_their_line_and_a_suggestion() {
         let cases: [(&str, &[&str]); 11] = [
             ("\n# names\nnmae: a", &["f:3: nmae: unknown key (did you mean \"name\"?)"]),
             (
@@ -323,8 +323,8 @@ log-outputs: []
             ),
         ];
         for (text, expected) in cases {
-            let problems = flags(text).map(drop).unwrap_err();
-            let messages: Vec<_> = problems.iter().map(|problem| problem.display(Path::new("f"))).collect();
+            let errors = flags(text).map(drop).unwrap_err();
+            let messages: Vec<_> = errors.iter().map(|diagnostic| diagnostic.display(Path::new("f"))).collect();
             assert_eq!(messages.len(), expected.len(), "{messages:?}");
             for (message, expected) in messages.iter().zip(expected) {
                 assert!(message.starts_with(expected), "{message}");

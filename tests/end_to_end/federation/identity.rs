@@ -48,7 +48,7 @@ async fn a_peer_whose_revocations_are_rejected_is_not_trusted() {
     let west_reviews = "reviews.default.west.mesh";
     west.expect_response(EAST_REVIEWS, "east").await;
     east.expect_response(west_reviews, "west").await;
-    let steps = [("--limit peer-trust-bytes-max=100", "a", ["503", "503"]), ("", "b", ["east", "west"])];
+    let steps = [("--limit peer-trust-bundle-bytes-max=100", "a", ["503", "503"]), ("", "b", ["east", "west"])];
     for (flags, account, [inbound, outbound]) in steps {
         east.process("member-0").kill();
         east.server_flags = flags;

@@ -42,7 +42,7 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.federation.v1.Federation", "GeneratePeeringToken Join ListLagging Verify", "a"),
     ("meshstore.federation.v1.Federation", "ListPeers", "vea"),
     ("meshstore.federation.v1.PeeringTokens", "Accept", "nwhvea"),
-    ("meshstore.federation.v1.Peering", "WatchUpdates ConfirmTrust", "p"),
+    ("meshstore.federation.v1.Peering", "WatchUpdates ConfirmTrustBundle", "p"),
     ("meshstore.member.v1.Membership", "CreateMemberToken", "a"),
     ("meshstore.member.v1.Membership", "Join", "nwhvea"),
     // The peer port serves these.

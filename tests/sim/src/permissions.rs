@@ -59,7 +59,7 @@ impl Grant {
 
 /// What is granted or revoked.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Subject {
+pub(crate) enum Resource {
     /// The role, to the user.
     Role,
     /// Access to the keys with this prefix, to the role.
@@ -69,7 +69,7 @@ pub(crate) enum Subject {
 /// A change of permissions.
 #[derive(Clone, Debug)]
 struct Change {
-    subject: Subject,
+    resource: Resource,
     grant: Grant,
     requested: Duration,
     /// When it was acknowledged. `None` if its outcome is unknown.
@@ -83,7 +83,7 @@ pub(crate) struct PermissionTracker {
     /// Authentication is enabled.
     enabled: bool,
     /// Ranges that are being granted and revoked.
-    ranges: Vec<Subject>,
+    ranges: Vec<Resource>,
     /// Counts ranges, so that each gets a new name.
     named: usize,
     /// Ranges that lost their write permission, in the order of the acknowledgements.
@@ -101,7 +101,7 @@ impl PermissionTracker {
     }
 
     /// Returns `count` ranges with known permissions. Keeps the current ones as long as their permissions are known.
-    pub(crate) fn ranges(&mut self, count: usize) -> Vec<Subject> {
+    pub(crate) fn ranges(&mut self, count: usize) -> Vec<Resource> {
         let mut ranges = std::mem::take(&mut self.ranges);
         ranges.retain(|range| self.settled(range).is_some());
         while ranges.len() < count {
@@ -112,24 +112,24 @@ impl PermissionTracker {
     }
 
     /// A range with a new name.
-    pub(crate) fn new_range(&mut self) -> Subject {
+    pub(crate) fn new_range(&mut self) -> Resource {
         self.named += 1;
-        Subject::Range(format!("p{}.", self.named))
+        Resource::Range(format!("p{}.", self.named))
     }
 
     /// Records a change that was made, or whose outcome is unknown.
     pub(crate) fn change(
         &mut self,
-        subject: Subject,
+        resource: Resource,
         grant: Grant,
         requested: Duration,
         acknowledged: Option<Duration>,
     ) {
-        match &subject {
-            Subject::Range(range) if acknowledged.is_some() && !grant.write => self.revoked.push(range.clone()),
-            Subject::Range(_) | Subject::Role => {}
+        match &resource {
+            Resource::Range(range) if acknowledged.is_some() && !grant.write => self.revoked.push(range.clone()),
+            Resource::Range(_) | Resource::Role => {}
         }
-        self.changes.push(Change { subject, grant, requested, acknowledged });
+        self.changes.push(Change { resource, grant, requested, acknowledged });
     }
 
     /// The range that was revoked last, and the number of revocations so far.
@@ -137,9 +137,9 @@ impl PermissionTracker {
         (self.revoked.len(), self.revoked.last().map(String::as_str))
     }
 
-    /// The current permissions of a subject. `None` if they are unknown.
-    pub(crate) fn settled(&self, subject: &Subject) -> Option<Grant> {
-        let mut changes = self.changes.iter().filter(|change| change.subject == *subject);
+    /// The current permissions of a resource. `None` if they are unknown.
+    pub(crate) fn settled(&self, resource: &Resource) -> Option<Grant> {
+        let mut changes = self.changes.iter().filter(|change| change.resource == *resource);
         changes.try_fold(Grant::NOTHING, |_, change| change.acknowledged.map(|_| change.grant))
     }
 
@@ -166,26 +166,30 @@ impl PermissionTracker {
 
     /// Whether an access can have been permitted at some moment of a span.
     fn is_permitted(&self, need: AccessKind, keys: &Keys, span: (Duration, Duration)) -> bool {
-        let covers = |subject: &Subject| match (subject, keys) {
-            (Subject::Role, _) | (Subject::Range(_), Keys::All) => false,
-            (Subject::Range(range), Keys::One(key) | Keys::Prefix(key)) => key.starts_with(range.as_str()),
+        let covers = |resource: &Resource| match (resource, keys) {
+            (Resource::Role, _) | (Resource::Range(_), Keys::All) => false,
+            (Resource::Range(range), Keys::One(key) | Keys::Prefix(key)) => key.starts_with(range.as_str()),
         };
-        self.may_be_granted(need, |subject| *subject == Subject::Role, span) && self.may_be_granted(need, covers, span)
+        self.may_be_granted(need, |resource| *resource == Resource::Role, span)
+            && self.may_be_granted(need, covers, span)
     }
 
     fn may_be_granted(
         &self,
         need: AccessKind,
-        applies_to: impl Fn(&Subject) -> bool,
+        applies_to: impl Fn(&Resource) -> bool,
         (requested, done): (Duration, Duration),
     ) -> bool {
         self.changes.iter().enumerate().any(|(at, given)| {
             let is_revoked = |later: &Change| {
                 let is_in_force = later.acknowledged.is_some_and(|at| at < requested);
-                given.acknowledged.is_some() && later.subject == given.subject && !later.grant.has(need) && is_in_force
+                given.acknowledged.is_some()
+                    && later.resource == given.resource
+                    && !later.grant.has(need)
+                    && is_in_force
             };
             let in_time = given.grant.has(need) && given.requested <= done;
-            applies_to(&given.subject) && in_time && !self.changes[at + 1..].iter().any(is_revoked)
+            applies_to(&given.resource) && in_time && !self.changes[at + 1..].iter().any(is_revoked)
         })
     }
 }
@@ -240,14 +244,14 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    fn range() -> Subject {
-        Subject::Range("p1.".to_owned())
+    fn range() -> Resource {
+        Resource::Range("p1.".to_owned())
     }
 
     /// The role is granted. The range is granted by a call from 10 to 11, and revoked by one from 20 to 21.
     fn tracker() -> PermissionTracker {
         let mut tracker = PermissionTracker::default();
-        tracker.change(Subject::Role, Grant::ALL, at(1), Some(at(2)));
+        tracker.change(Resource::Role, Grant::ALL, at(1), Some(at(2)));
         tracker.change(range(), Grant::ALL, at(10), Some(at(11)));
         tracker.change(range(), Grant::NOTHING, at(20), Some(at(21)));
         tracker
@@ -283,17 +287,17 @@ mod tests {
         for keys in [one("p2.0"), one("p"), one("k0"), Keys::Prefix("p".to_owned()), Keys::All] {
             assert!(!tracker.is_permitted(AccessKind::Read, &keys, span), "{keys:?}");
         }
-        assert_eq!(tracker.settled(&Subject::Range("p9.".to_owned())), Some(Grant::NOTHING));
+        assert_eq!(tracker.settled(&Resource::Range("p9.".to_owned())), Some(Grant::NOTHING));
     }
 
     #[test]
     fn a_permission_needs_the_role_and_has_a_kind() {
         let mut tracker = PermissionTracker::default();
-        tracker.change(Subject::Role, Grant::ALL, at(1), Some(at(2)));
+        tracker.change(Resource::Role, Grant::ALL, at(1), Some(at(2)));
         tracker.change(range(), Grant::ALL, at(3), Some(at(4)));
-        tracker.change(Subject::Role, Grant::NOTHING, at(5), Some(at(6)));
+        tracker.change(Resource::Role, Grant::NOTHING, at(5), Some(at(6)));
         assert!(is_permitted(&tracker, 6, 7) && !is_permitted(&tracker, 7, 8));
-        tracker.change(Subject::Role, Grant::ALL, at(8), Some(at(9)));
+        tracker.change(Resource::Role, Grant::ALL, at(8), Some(at(9)));
         assert!(is_permitted(&tracker, 9, 10));
         tracker.change(range(), Grant::READ, at(11), Some(at(12)));
         assert!(!is_permitted(&tracker, 13, 14));

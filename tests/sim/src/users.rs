@@ -15,7 +15,7 @@ use crate::{
     calls::{call, members, range},
     clients::TaskResult,
     context::RunContext,
-    permissions::{Grant, ROOT, Subject, user},
+    permissions::{Grant, ROOT, Resource, user},
 };
 
 const USER: &str = "u";
@@ -43,24 +43,24 @@ pub(crate) async fn administer(context: RunContext, client_id: u32) -> TaskResul
         sleep(RETRY_DELAY).await;
     }
     while !context.are_faults_over() {
-        let subject = choose(&context, &mut rng);
+        let resource = choose(&context, &mut rng);
         let grant = *GRANTS.choose(&mut rng).expect("there are some");
-        drop(change(&context, &client, subject, grant).await);
+        drop(change(&context, &client, resource, grant).await);
         sleep(Duration::from_millis(rng.random_range(5..=400))).await;
     }
     Ok(())
 }
 
 /// A random range, or sometimes the role.
-fn choose(context: &RunContext, rng: &mut StdRng) -> Subject {
-    if rng.random_bool(0.1) && context.permissions().borrow().settled(&Subject::Role).is_some() {
-        return Subject::Role;
+fn choose(context: &RunContext, rng: &mut StdRng) -> Resource {
+    if rng.random_bool(0.1) && context.permissions().borrow().settled(&Resource::Role).is_some() {
+        return Resource::Role;
     }
     ranges(context).choose(rng).expect("there are some").clone()
 }
 
 /// The ranges that are being granted and revoked.
-fn ranges(context: &RunContext) -> Vec<Subject> {
+fn ranges(context: &RunContext) -> Vec<Resource> {
     context.permissions().borrow_mut().ranges(RANGES)
 }
 
@@ -74,7 +74,7 @@ async fn enable(context: &RunContext, root: &Client) -> Result<(), ClientError> 
         root.role_add(name).await.map(drop).or_else(ignore_already_exists)?;
     }
     root.user_grant_role(ROOT, ROOT).await?;
-    change(context, root, Subject::Role, Grant::ALL).await?;
+    change(context, root, Resource::Role, Grant::ALL).await?;
     root.auth_enable().await?;
     context.permissions().borrow_mut().enable();
     Ok(())
@@ -85,7 +85,7 @@ fn ignore_already_exists(error: ClientError) -> Result<(), ClientError> {
 }
 
 /// Changes a permission. Records the change unless it certainly failed.
-async fn change(context: &RunContext, root: &Client, subject: Subject, grant: Grant) -> Result<(), ClientError> {
+async fn change(context: &RunContext, root: &Client, resource: Resource, grant: Grant) -> Result<(), ClientError> {
     let requested = context.now();
     let permission = match grant {
         Grant { read: true, write: true } => Some(PermissionKind::Readwrite),
@@ -93,22 +93,22 @@ async fn change(context: &RunContext, root: &Client, subject: Subject, grant: Gr
         Grant { read: false, write: true } => Some(PermissionKind::Write),
         Grant { read: false, write: false } => None,
     };
-    let changed = match (&subject, permission) {
-        (Subject::Role, Some(_)) => root.user_grant_role(USER, ROLE).await,
-        (Subject::Role, None) => root.user_revoke_role(USER, ROLE).await,
-        (Subject::Range(prefix), Some(kind)) => {
+    let changed = match (&resource, permission) {
+        (Resource::Role, Some(_)) => root.user_grant_role(USER, ROLE).await,
+        (Resource::Role, None) => root.user_revoke_role(USER, ROLE).await,
+        (Resource::Range(prefix), Some(kind)) => {
             let permission = Permission { kind, range: range(&Keys::Prefix(prefix.clone())) };
             root.role_grant_permission(ROLE, permission).await
         }
-        (Subject::Range(prefix), None) => {
+        (Resource::Range(prefix), None) => {
             root.role_revoke_permission(ROLE, &range(&Keys::Prefix(prefix.clone()))).await
         }
     };
-    let grant = if subject == Subject::Role && permission.is_some() { Grant::ALL } else { grant };
+    let grant = if resource == Resource::Role && permission.is_some() { Grant::ALL } else { grant };
     let mut tracker = context.permissions().borrow_mut();
     match &changed {
-        Ok(_) => tracker.change(subject, grant, requested, Some(context.now())),
-        Err(ClientError::Uncertain { .. }) => tracker.change(subject, grant, requested, None),
+        Ok(_) => tracker.change(resource, grant, requested, Some(context.now())),
+        Err(ClientError::Uncertain { .. }) => tracker.change(resource, grant, requested, None),
         Err(_) => {}
     }
     changed.map(drop)
@@ -142,7 +142,7 @@ impl PermissionUser {
     fn range(&mut self, context: &RunContext) -> String {
         match ranges(context).choose(&mut self.rng) {
             // The user never has access to the keys of other clients.
-            Some(Subject::Range(range)) if self.rng.random_bool(0.9) => range.clone(),
+            Some(Resource::Range(range)) if self.rng.random_bool(0.9) => range.clone(),
             _ => "k".to_owned(),
         }
     }
@@ -215,16 +215,16 @@ pub(crate) async fn check_permissions(
     let fresh = context.permissions().borrow_mut().new_range();
     let as_user = |host: &String| (host.clone(), RunContext::client_as(user(USER), vec![host.clone()]));
     let mut checker = PermissionChecker { context, members: members.iter().map(as_user).collect(), deadline, puts: 0 };
-    for (subject, grant) in [(&fresh, Grant::ALL), (&fresh, Grant::READ), (&fresh, Grant::NOTHING)] {
-        while let Err(error) = change(context, &client, subject.clone(), grant).await {
+    for (resource, grant) in [(&fresh, Grant::ALL), (&fresh, Grant::READ), (&fresh, Grant::NOTHING)] {
+        while let Err(error) = change(context, &client, resource.clone(), grant).await {
             retry_until(deadline, &error).await?;
         }
-        checker.check_subject(subject, grant).await?;
+        checker.check_resource(resource, grant).await?;
     }
-    for subject in ranges(context) {
-        let settled = context.permissions().borrow().settled(&subject);
+    for resource in ranges(context) {
+        let settled = context.permissions().borrow().settled(&resource);
         if let Some(grant) = settled {
-            checker.check_subject(&subject, grant).await?;
+            checker.check_resource(&resource, grant).await?;
         }
     }
     Ok(())
@@ -247,8 +247,8 @@ struct PermissionChecker<'a> {
 }
 
 impl PermissionChecker<'_> {
-    async fn check_subject(&mut self, subject: &Subject, grant: Grant) -> Result<(), String> {
-        let Subject::Range(range) = subject else { return Ok(()) };
+    async fn check_resource(&mut self, resource: &Resource, grant: Grant) -> Result<(), String> {
+        let Resource::Range(range) = resource else { return Ok(()) };
         let key = format!("{range}0");
         for at in 0..self.members.len() {
             self.issue(at, grant.write, |puts| {

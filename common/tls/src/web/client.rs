@@ -41,18 +41,18 @@ pub enum ServerVerification {
 /// For clients of servers outside the mesh. `identity`: PEM files of our chain and key, presented if the server asks
 /// for a certificate. The files are read once.
 pub fn client_config(
-    trust: &ServerVerification,
+    verification: &ServerVerification,
     identity: Option<(&Path, &Path)>,
     alpn: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, CredentialsError> {
-    client_config_for(&[], trust, identity, alpn)
+    client_config_for(&[], verification, identity, alpn)
 }
 
 /// As [`client_config`]. The server's certificate must have one of `names` as a SAN, if there are any, instead of the name
 /// that the client requests. A name is a host name, an address or a URI.
 pub fn client_config_for(
     names: &[String],
-    trust: &ServerVerification,
+    verification: &ServerVerification,
     identity: Option<(&Path, &Path)>,
     alpn: &[&[u8]],
 ) -> Result<Arc<ClientConfig>, CredentialsError> {
@@ -61,7 +61,7 @@ pub fn client_config_for(
     let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13, &TLS12])
         .expect("the provider has suites of both");
-    let verifier: Arc<dyn ServerCertVerifier> = match trust {
+    let verifier: Arc<dyn ServerCertVerifier> = match verification {
         ServerVerification::File(ca) => {
             Arc::new(trusted(pem::certificates_in_file(ca)?, &[], &ca.display().to_string())?)
         }

@@ -145,7 +145,8 @@ fn the_trusted_roots_are_configurable() {
     let ca = Ca::new();
     let dir = tempfile::tempdir().unwrap();
     let server = server_config(ca.write(dir.path(), "server", "other.example"), &Policy::default(), &[]).unwrap();
-    let connect = |trust| -> Handshake { handshake(server.clone(), client_config(&trust, None, &[]).unwrap()) };
+    let connect =
+        |verification| -> Handshake { handshake(server.clone(), client_config(&verification, None, &[]).unwrap()) };
     assert!(connect(ServerVerification::Insecure).is_ok());
     assert!(connect(ServerVerification::File(ca.write_root(dir.path()))).is_err());
 }
@@ -310,10 +311,10 @@ fn a_self_signed_certificate_is_kept_while_it_is_usable() {
         (fs::read(&files.certificates[0].cert).unwrap(), files)
     };
     let (first, files) = made(&["not-checked.example", "127.0.0.1"], year);
-    let trust = ServerVerification::File(files.certificates[0].cert.clone());
+    let verification = ServerVerification::File(files.certificates[0].cert.clone());
     let server = server_config(files.clone(), &Policy::default(), &[]).unwrap();
     let (_, client): (ServerConnection, ClientConnection) =
-        handshake(server, client_config(&trust, None, &[]).unwrap()).unwrap();
+        handshake(server, client_config(&verification, None, &[]).unwrap()).unwrap();
     assert!(!client.is_handshaking());
     pem::check_key_mode(&files.certificates[0].key).unwrap();
 

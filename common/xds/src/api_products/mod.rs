@@ -38,7 +38,7 @@ use crate::{
     matcher::Claims,
     query,
     rate_limits::{bare_host, rate},
-    wire::{Within, XdsError},
+    wire::{ErrorContext, XdsError},
 };
 
 /// The headers that name the client and its product to the application.

@@ -114,7 +114,7 @@ impl CachePolicy {
     ) -> CacheEntry {
         let mut headers: Vec<_> = response.headers.iter().chain(&response.trailers).collect();
         match result {
-            CheckResult::Allowed(changes) => headers.extend(changes.response.literals()),
+            CheckResult::Allowed(mutations) => headers.extend(mutations.response.literals()),
             CheckResult::Denied { status, .. } if is_transient(*status) => return CacheEntry::tombstone(sent),
             CheckResult::Denied { headers: for_client, .. } => headers.extend(for_client),
         }

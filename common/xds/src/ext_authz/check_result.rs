@@ -1,4 +1,4 @@
-//! The result of an authorization check: allow with header and query changes, or deny with a response.
+//! The result of an authorization check: allow with header and query mutations, or deny with a response.
 
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header::HOST, request::Parts};
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
@@ -8,15 +8,15 @@ use crate::{mutation::Mutations, query::with_parameters, wire::XdsError};
 /// A valid decision of the authorization service.
 #[derive(Debug)]
 pub(super) enum CheckResult {
-    /// The request continues, after these changes.
-    Allowed(Box<Changes>),
+    /// The request continues, after these mutations.
+    Allowed(Box<CheckMutations>),
     /// The client gets this local reply.
     Denied { status: StatusCode, headers: HeaderMap, body: Vec<u8> },
 }
 
-/// The changes that a service makes to a request that it allows, and to the response.
+/// The mutations that a service requests for a request that it allows, and for the response.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct CheckMutations {
     set: Mutations,
     /// Values that follow those of the request in the same line. Applications that read one line see them all.
     joined: Vec<(HeaderName, HeaderValue)>,
@@ -29,7 +29,7 @@ pub(super) struct Changes {
     pub(super) response: Mutations,
 }
 
-impl Changes {
+impl CheckMutations {
     /// Sets a header of the request. `:path` and `:authority` change its target.
     pub(super) fn set(&mut self, name: &str, value: &[u8], action: HeaderAppendAction) -> Result<(), XdsError> {
         if name != ":path" {
@@ -69,7 +69,7 @@ impl Changes {
         self.removed_parameters.push(name);
     }
 
-    /// Makes the changes to a request, and returns whether there are any. Those to the response are for later.
+    /// Applies the mutations to a request, and returns whether there are any. Those for the response are for later.
     pub(super) fn apply(&self, head: &mut Parts) -> Result<bool, XdsError> {
         let no_header = self.set.is_empty() && self.joined.is_empty() && self.remove.is_empty();
         let is_changed = !no_header || self.target.is_some() || !self.removed_parameters.is_empty();

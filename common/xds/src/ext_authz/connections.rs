@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     ConnectionInfo,
-    wire::{Within, XdsError, reject_unread_fields},
+    wire::{ErrorContext, XdsError, reject_unread_fields},
 };
 
 /// An external authorization service for connections.

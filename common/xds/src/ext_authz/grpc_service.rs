@@ -18,7 +18,7 @@ use proto::envoy::{
 
 use super::{
     AuthzCluster, AuthzError, AuthzResponse,
-    check_result::{self, Changes, CheckResult, Header},
+    check_result::{self, CheckMutations, CheckResult, Header},
 };
 use crate::{
     grpc,
@@ -89,17 +89,17 @@ pub(super) fn check_result(reply: &AuthzResponse) -> Result<CheckResult, AuthzEr
     }
 }
 
-fn allowed(response: OkHttpResponse) -> Result<Changes, XdsError> {
-    let mut changes = Changes::default();
+fn allowed(response: OkHttpResponse) -> Result<CheckMutations, XdsError> {
+    let mut mutations = CheckMutations::default();
     for option in response.headers {
         let Header { name, value, append, action } = check_result::header(option)?;
         match (append, action) {
-            (Some(true), _) => changes.join(&name, &value)?,
+            (Some(true), _) => mutations.join(&name, &value)?,
             // As in Envoy, the client's own value does not stay unless the service says so.
             (Some(false), _) | (None, HeaderAppendAction::AppendIfExistsOrAdd) => {
-                changes.set(&name, &value, HeaderAppendAction::OverwriteIfExistsOrAdd)?;
+                mutations.set(&name, &value, HeaderAppendAction::OverwriteIfExistsOrAdd)?;
             }
-            (None, action) => changes.set(&name, &value, action)?,
+            (None, action) => mutations.set(&name, &value, action)?,
         }
     }
     for option in response.response_headers_to_add {
@@ -109,14 +109,14 @@ fn allowed(response: OkHttpResponse) -> Result<Changes, XdsError> {
             Some(false) => HeaderAppendAction::OverwriteIfExistsOrAdd,
             None => action,
         };
-        changes.response.add(&name, &value, action)?;
+        mutations.response.add(&name, &value, action)?;
     }
-    response.headers_to_remove.iter().try_for_each(|name| changes.remove(name))?;
+    response.headers_to_remove.iter().try_for_each(|name| mutations.remove(name))?;
     for parameter in response.query_parameters_to_set {
-        changes.set_parameter(parameter.key, &parameter.value);
+        mutations.set_parameter(parameter.key, &parameter.value);
     }
-    response.query_parameters_to_remove.into_iter().for_each(|name| changes.remove_parameter(name));
-    Ok(changes)
+    response.query_parameters_to_remove.into_iter().for_each(|name| mutations.remove_parameter(name));
+    Ok(mutations)
 }
 
 fn denied(response: DeniedHttpResponse) -> Result<CheckResult, XdsError> {

@@ -18,12 +18,12 @@ use proto::envoy::{
 use super::{
     AuthzCluster, AuthzError, AuthzResponse, BufferedBody,
     attributes::matchers,
-    check_result::{Changes, CheckResult},
+    check_result::{CheckMutations, CheckResult},
 };
 use crate::{
     matcher::StringMatcher,
     mutation::Mutations,
-    wire::{Within, XdsError, optional_duration, reject_unread_fields},
+    wire::{ErrorContext, XdsError, optional_duration, reject_unread_fields},
 };
 
 /// Headers of each request that the service gets.
@@ -120,24 +120,28 @@ impl HttpService {
             };
             return Ok(CheckResult::Denied { status, headers: only(&headers, is_allowed), body: body.into() });
         }
-        let mut changes = Changes::default();
+        let mut mutations = CheckMutations::default();
         let removed = headers.remove(HEADERS_TO_REMOVE);
         let removed = removed.as_ref().and_then(|names| names.to_str().ok()).unwrap_or_default();
-        removed.split(',').map(str::trim).filter(|name| !name.is_empty()).try_for_each(|name| changes.remove(name))?;
+        removed
+            .split(',')
+            .map(str::trim)
+            .filter(|name| !name.is_empty())
+            .try_for_each(|name| mutations.remove(name))?;
         for (name, value) in &headers {
             let overwrite = HeaderAppendAction::OverwriteIfExistsOrAdd;
             let add = HeaderAppendAction::AppendIfExistsOrAdd;
             if any_matches(&self.to_upstream, name) {
-                changes.set(name.as_str(), value.as_bytes(), overwrite)?;
+                mutations.set(name.as_str(), value.as_bytes(), overwrite)?;
             }
             if any_matches(&self.added_upstream, name) {
-                changes.set(name.as_str(), value.as_bytes(), add)?;
+                mutations.set(name.as_str(), value.as_bytes(), add)?;
             }
             if any_matches(&self.to_client_on_success, name) {
-                changes.response.add(name.as_str(), value.as_bytes(), add)?;
+                mutations.response.add(name.as_str(), value.as_bytes(), add)?;
             }
         }
-        Ok(CheckResult::Allowed(Box::new(changes)))
+        Ok(CheckResult::Allowed(Box::new(mutations)))
     }
 }
 

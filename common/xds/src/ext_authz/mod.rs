@@ -59,7 +59,7 @@ pub enum AuthzError {
     /// The service cannot be reached, or did not decide.
     #[error("{0}")]
     Unavailable(String),
-    /// The response has changes that cannot be applied.
+    /// The response has mutations that cannot be applied.
     #[error("the authorization response is invalid: {0}")]
     Invalid(#[from] XdsError),
 }

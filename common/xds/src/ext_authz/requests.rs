@@ -21,7 +21,7 @@ use super::{
 use crate::{
     DryRun, FilterRequest, LocalReply, ResponseFlags,
     mutation::Mutations,
-    wire::{Within, XdsError, reject_unread_fields},
+    wire::{ErrorContext, XdsError, reject_unread_fields},
 };
 
 /// An authorization service for requests, with the filter's settings.
@@ -66,9 +66,9 @@ pub struct BufferConfig {
     as_bytes: bool,
 }
 
-/// Stored in a request's extensions: the response header changes from authorization services.
+/// Stored in a request's extensions: the response header mutations from authorization services.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ResponseChanges(pub(crate) Mutations);
+pub(crate) struct ResponseMutations(pub(crate) Mutations);
 
 impl Authorizer {
     /// Parses the settings of the filter, without the condition on which it is active.
@@ -99,7 +99,7 @@ impl Authorizer {
             cache: None,
             settings,
         };
-        // The names of Envoy's statistics, which this proxy does not have. It always checks the changes.
+        // The names of Envoy's statistics, which this proxy does not have. It always validates the mutations.
         wire.stat_prefix.clear();
         wire.validate_mutations = false;
         reject_unread_fields(&wire)?;
@@ -180,10 +180,10 @@ impl Authorizer {
         let result = reply.and_then(|reply| self.check_result(reply));
         let denial = match result {
             Ok(CheckResult::Allowed(_)) if self.is_dry_run => return Ok(false),
-            Ok(CheckResult::Allowed(changes)) => match changes.apply(request.head) {
+            Ok(CheckResult::Allowed(mutations)) => match mutations.apply(request.head) {
                 Ok(is_changed) => {
-                    let response = &mut request.head.extensions.get_or_insert_default::<ResponseChanges>().0;
-                    *response = mem::take(response).then(&changes.response);
+                    let response = &mut request.head.extensions.get_or_insert_default::<ResponseMutations>().0;
+                    *response = mem::take(response).then(&mutations.response);
                     return Ok(is_changed && self.clears_route_cache);
                 }
                 Err(error) => self.failure(rule, &error.into()),
@@ -232,9 +232,9 @@ fn denial(status: StatusCode, body: Bytes, details: String) -> LocalReply {
     LocalReply { body, flags: ResponseFlags::UNAUTHORIZED, details, ..LocalReply::new(status, "") }
 }
 
-/// Applies the response header changes from authorization services.
+/// Applies the response header mutations from authorization services.
 pub fn change_response(filter_state: &Extensions, headers: &mut HeaderMap) {
-    if let Some(ResponseChanges(changes)) = filter_state.get() {
-        changes.apply(headers);
+    if let Some(ResponseMutations(mutations)) = filter_state.get() {
+        mutations.apply(headers);
     }
 }

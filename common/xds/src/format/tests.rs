@@ -87,7 +87,7 @@ fn json_keeps_the_types_of_values() {
 }
 
 #[test]
-fn header_changes_share_one_budget() {
+fn header_mutations_share_one_budget() {
     use proto::envoy::config::core::v3::{HeaderValue, HeaderValueOption};
     // Each value copies two fifths of the budget.
     let value = "%REQ(x-request-id)%".repeat(EXPANDED_BYTES_MAX * 2 / 5 / "r-1".len());

@@ -9,7 +9,7 @@ use super::{Decision, ExtAuthzCheck, FilterRequest, HttpFilter};
 use crate::{
     ext_authz::{Authorizer, CachePolicy},
     rbac::{DynamicMetadata, MetadataMatcher},
-    wire::{Within, XdsError, unpack},
+    wire::{ErrorContext, XdsError, unpack},
 };
 
 /// The filter whose shadow rules select the requests to check.

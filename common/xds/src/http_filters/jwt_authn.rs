@@ -36,7 +36,7 @@ use crate::{
     claims::{CLAIMS, find},
     matcher::Claims,
     query::with_parameters,
-    wire::{Within, XdsError, inline, reject_unread_fields, unpack},
+    wire::{ErrorContext, XdsError, inline, reject_unread_fields, unpack},
 };
 
 /// Stored in the extensions of a rejected request: the `WWW-Authenticate` challenge.

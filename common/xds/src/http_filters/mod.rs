@@ -39,7 +39,7 @@ use proto::{
 use super::{
     AuthzError, AuthzResponse, FilterRequest, LocalReply,
     ext_authz::Authorizer,
-    wire::{Within, XdsError, unpack},
+    wire::{ErrorContext, XdsError, unpack},
 };
 
 pub use buffer::RequestBodyLimit;

@@ -1,7 +1,7 @@
 //! Finds configuration that is valid, but probably not what its author meant.
 
 use resources::{
-    Code, Id, Parsed, Problem, Spec, covers,
+    Code, Diagnostic, Id, Parsed, Spec, covers,
     kinds::{
         gateway::{Gateway, Server, gateway_id},
         service::Service,
@@ -14,7 +14,7 @@ use resources::{
 use crate::mesh::Mesh;
 
 /// The findings about one resource of `mesh`.
-pub(super) fn check(mesh: &Mesh, parsed: &Parsed) -> Vec<Problem> {
+pub(super) fn check(mesh: &Mesh, parsed: &Parsed) -> Vec<Diagnostic> {
     let mut lints = Lints { mesh, parsed, id: &parsed.resource.id, found: Vec::new() };
     match &parsed.resource.spec {
         Spec::Service(service) => lints.protocols(service),
@@ -32,13 +32,13 @@ struct Lints<'a> {
     mesh: &'a Mesh,
     parsed: &'a Parsed,
     id: &'a Id,
-    found: Vec<Problem>,
+    found: Vec<Diagnostic>,
 }
 
 impl Lints<'_> {
     fn report(&mut self, code: Code, field: &str, message: String, suggestion: &str) {
-        let problem = self.parsed.origin.problem(self.id, field, message, suggestion.to_owned());
-        self.found.push(Problem { code: Some(code), ..problem });
+        let diagnostic = self.parsed.origin.diagnostic(self.id, field, message, suggestion.to_owned());
+        self.found.push(Diagnostic { code: Some(code), ..diagnostic });
     }
 
     fn protocols(&mut self, service: &Service) {

@@ -1,6 +1,6 @@
 //! Checks files without a server, as if they were the whole configuration.
 //!
-//! - Every problem and warning of `mesh apply` is a message. [`lints`] adds what is valid, but probably not meant.
+//! - Every error and warning of `mesh apply` is a message. [`lints`] adds what is valid, but probably not meant.
 //! - Codes and levels are those of `istioctl analyze`.
 
 mod lints;
@@ -8,7 +8,7 @@ mod lints;
 use std::sync::Arc;
 
 use proto::mesh;
-use resources::{Code, Documents, Parsed, Problem, Stored, kinds::config_map::DEFAULT_TRUST_DOMAIN};
+use resources::{Code, Diagnostic, Documents, Parsed, Stored, kinds::config_map::DEFAULT_TRUST_DOMAIN};
 use types::{Revision, TrustDomain};
 
 use crate::{
@@ -36,24 +36,24 @@ pub struct Message {
     /// Its severity.
     pub level: Level,
     /// The location and the text.
-    pub problem: mesh::Problem,
+    pub diagnostic: mesh::Diagnostic,
 }
 
 /// Checks the files. Returns the messages in the order of files and lines.
 #[must_use]
 pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<Message> {
     let documents = Documents::parse(&wire::sources(sources), default_namespace);
-    let [problems, warnings] = if documents.problems.is_empty() {
+    let [errors, warnings] = if documents.errors.is_empty() {
         check_together(&documents.parsed)
     } else {
-        [documents.all_problems(), Vec::new()]
+        [documents.all_errors(), Vec::new()]
     };
-    let errors = problems.into_iter().map(|problem| (Level::Error, problem));
+    let errors = errors.into_iter().map(|diagnostic| (Level::Error, diagnostic));
     let warnings = warnings.into_iter().map(|warning| (warning.code.map_or(Level::Warning, level), warning));
     let mut all: Vec<_> =
         errors.chain(warnings).chain(documents.skipped.into_iter().map(|skipped| (Level::Info, skipped))).collect();
     all.sort_by(|(_, left), (_, right)| left.cmp(right));
-    all.into_iter().map(|(level, problem)| message(level, problem)).collect()
+    all.into_iter().map(|(level, diagnostic)| message(level, diagnostic)).collect()
 }
 
 /// The resources that the files declare, without their content. Documents that cannot be parsed are omitted.
@@ -63,8 +63,8 @@ pub fn declared_resources(sources: Vec<mesh::Source>, default_namespace: &str) -
     parsed.iter().chain(&deleted).map(|parsed| wire::resource_name(&(&parsed.resource.id).into(), 0, 0)).collect()
 }
 
-/// The problems and the warnings of a mesh that consists of these resources.
-fn check_together(parsed: &[Parsed]) -> [Vec<Problem>; 2] {
+/// The errors and the warnings of a mesh that consists of these resources.
+fn check_together(parsed: &[Parsed]) -> [Vec<Diagnostic>; 2] {
     let revision = Revision::FIRST.next();
     let before = Snapshot::empty(Revision::FIRST);
     let mut after = Snapshot::empty(revision);
@@ -76,12 +76,12 @@ fn check_together(parsed: &[Parsed]) -> [Vec<Problem>; 2] {
     let mut verdict = validate(parsed, &before, &after, &trust_domain.expect("the default trust domain is valid"));
     let mesh = Mesh::new(after, None);
     verdict.warnings.extend(parsed.iter().flat_map(|parsed| lints::check(&mesh, parsed)));
-    [verdict.problems, [verdict.unresolved, verdict.warnings].concat()]
+    [verdict.errors, [verdict.unresolved, verdict.warnings].concat()]
 }
 
-fn message(level: Level, problem: Problem) -> Message {
-    let code = problem.code.unwrap_or(if level == Level::Error { Code::Invalid } else { Code::SchemaWarning });
-    Message { code: code.to_string(), level, problem: wire::problem(problem) }
+fn message(level: Level, diagnostic: Diagnostic) -> Message {
+    let code = diagnostic.code.unwrap_or(if level == Level::Error { Code::Invalid } else { Code::SchemaWarning });
+    Message { code: code.to_string(), level, diagnostic: wire::diagnostic(diagnostic) }
 }
 
 fn level(code: Code) -> Level {

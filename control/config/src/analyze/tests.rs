@@ -47,6 +47,6 @@ fn each_error_has_istios_code_and_level() {
             analyze(vec![mesh::Source { name: "a.yaml".to_owned(), text: format!("{WEB}{text}") }], "default");
         let found: Vec<_> = messages.iter().map(|message| format!("{:?} {}", message.level, message.code)).collect();
         assert_eq!(found.join(", "), expected, "{text}{messages:?}");
-        assert!(messages.iter().all(|message| message.problem.line > 1), "{messages:?}");
+        assert!(messages.iter().all(|message| message.diagnostic.line > 1), "{messages:?}");
     }
 }

@@ -246,7 +246,7 @@ proptest! {
             }
             let expected = validate(&changed, &known.mesh.snapshot, &after, &trust_domain());
             let found = validate_affected(&changed, &known, after.clone());
-            prop_assert_eq!((found.problems, found.warnings), (expected.problems, expected.warnings));
+            prop_assert_eq!((found.errors, found.warnings), (expected.errors, expected.warnings));
             known.advance_to(Mesh::new(after, Some(&known.mesh)));
         }
     }

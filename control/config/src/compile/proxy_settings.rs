@@ -49,7 +49,7 @@ use proto::{
         },
     },
 };
-use resources::kinds::proxy_settings::{CompressionAlgorithm, HeaderChanges};
+use resources::kinds::proxy_settings::{CompressionAlgorithm, HeaderOperations};
 
 use super::{
     http_filters::{GRPC_WEB, filter},
@@ -137,28 +137,30 @@ fn header_mutation(name: &str, mutations: Mutations) -> Option<HttpFilter> {
 }
 
 /// `operator`: the command operator that reads a header of the same message.
-fn operations(all: &[&HeaderChanges], operator: &str) -> Vec<Operation> {
+fn operations(all: &[&HeaderOperations], operator: &str) -> Vec<Operation> {
     use HeaderAppendAction::{AddIfAbsent, AppendIfExistsOrAdd, OverwriteIfExistsOrAdd};
     let append = |name: &str, value: &str, action: HeaderAppendAction| {
         let header = Some(HeaderValue { key: name.to_owned(), value: value.to_owned(), ..Default::default() });
         Action::Append(HeaderValueOption { header, append_action: action.into(), ..Default::default() })
     };
     let mut actions = Vec::new();
-    for changes in all {
-        for copy in &changes.copy {
+    for header_operations in all {
+        for copy in &header_operations.copy {
             // Without the source, the target would keep what the client has sent.
             actions.push(Action::Remove(copy.to.clone()));
             actions.push(append(&copy.to, &format!("%{operator}({})%", copy.from), OverwriteIfExistsOrAdd));
         }
-        actions.extend(changes.remove.iter().cloned().map(Action::Remove));
-        for (name, value) in &changes.set {
+        actions.extend(header_operations.remove.iter().cloned().map(Action::Remove));
+        for (name, value) in &header_operations.set {
             // An empty value is not set, so the header would keep what the client has sent.
             if (value.is_empty() || value.contains('%')) && !reads_header(value, operator, name) {
                 actions.push(Action::Remove(name.clone()));
             }
             actions.push(append(name, value, OverwriteIfExistsOrAdd));
         }
-        for (headers, action) in [(&changes.add, AppendIfExistsOrAdd), (&changes.set_if_absent, AddIfAbsent)] {
+        for (headers, action) in
+            [(&header_operations.add, AppendIfExistsOrAdd), (&header_operations.set_if_absent, AddIfAbsent)]
+        {
             actions.extend(headers.iter().map(|(name, value)| append(name, value, action)));
         }
     }

@@ -176,7 +176,7 @@ pub fn roots_secret(roots: &str, crls: &str) -> Secret {
 
 /// The trust bundle and CRLs of a federated cluster. The secret is named after its trust domain, as in SPIRE.
 pub(super) fn peer_bundle_secret(peer: &Peer) -> Secret {
-    let (roots, crls) = peer.trust();
+    let (roots, crls) = peer.trust_bundle();
     Secret { name: peer_bundle_name(peer), ..roots_secret(roots, crls) }
 }
 

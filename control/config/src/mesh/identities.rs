@@ -50,7 +50,7 @@ mod grant_tests {
     use types::{HOSTS_NAMESPACE, SpiffeId};
 
     use super::granting;
-    use crate::testing::{mesh, problems};
+    use crate::testing::{errors, mesh};
 
     fn grant(namespace: &str, accounts: &str) -> String {
         format!(
@@ -74,7 +74,7 @@ mod grant_tests {
             let id = |path| SpiffeId::parse(&format!("spiffe://{path}")).expect("valid");
             assert_eq!(granting(&mesh, &id(host), &id(identity)).as_deref(), expected, "{host} {identity}");
         }
-        assert_eq!(problems(&mesh, &grant(HOSTS_NAMESPACE, "'*'"))[0].field, "metadata.namespace");
+        assert_eq!(errors(&mesh, &grant(HOSTS_NAMESPACE, "'*'"))[0].field, "metadata.namespace");
     }
 }
 #[cfg(test)]
@@ -82,7 +82,7 @@ mod entry_tests {
     use types::SpiffeId;
 
     use super::registered;
-    use crate::testing::{mesh, problems};
+    use crate::testing::{errors, mesh};
 
     fn entry(spec: &str) -> String {
         format!("apiVersion: meshstore.io/v1\nkind: RegistrationEntry\nmetadata: {{name: db}}\nspec: {{{spec}}}\n")
@@ -102,12 +102,13 @@ mod entry_tests {
             ("serviceAccount: D, selectors: ['unix:uid:7'], proxies: [a/b]", vec!["spec.serviceAccount"]),
         ];
         for (spec, fields) in cases {
-            let found: Vec<_> = problems(&mesh(""), &entry(spec)).into_iter().map(|problem| problem.field).collect();
+            let found: Vec<_> =
+                errors(&mesh(""), &entry(spec)).into_iter().map(|diagnostic| diagnostic.field).collect();
             assert_eq!(found, fields, "{spec}");
         }
         let system = entry("serviceAccount: admin, selectors: ['unix:uid:7'], proxies: [a/b]")
             .replace("name: db", "name: db, namespace: meshstore-system");
-        assert_eq!(problems(&mesh(""), &system)[0].field, "metadata.namespace");
+        assert_eq!(errors(&mesh(""), &system)[0].field, "metadata.namespace");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proto::federation::{Addresses, Gateway, PeerTrust};
+use proto::federation::{Addresses, Gateway, PeerTrustBundle};
 use resources::{
     Id, Kind, Resource, Spec, Stored,
     kinds::{
@@ -28,8 +28,8 @@ pub struct Peer {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Learned {
     /// Before the first contact: the bootstrap trust bundle of the `ClusterPeer`, without a digest.
-    pub trust: PeerTrust,
-    /// Whether a newer `trust` was rejected.
+    pub trust_bundle: PeerTrustBundle,
+    /// Whether a newer `trust_bundle` was rejected.
     pub suspended: bool,
     /// Its mesh ports.
     pub servers: Vec<String>,
@@ -81,7 +81,7 @@ impl Peer {
 
     /// Its current roots and CRLs.
     pub fn bundle(&self) -> Result<TrustBundle, CredentialsError> {
-        let (roots, crls) = self.trust();
+        let (roots, crls) = self.trust_bundle();
         TrustBundle::federated(&self.trust_domain, roots.as_bytes(), crls.as_bytes())
     }
 
@@ -103,7 +103,7 @@ impl Peer {
 
     /// The `PeerState` that holds `learned`.
     pub fn state_with(&self, learned: Learned) -> Resource {
-        let Learned { trust: PeerTrust { digest, roots, crls }, suspended, servers, gateways } = learned;
+        let Learned { trust_bundle: PeerTrustBundle { digest, roots, crls }, suspended, servers, gateways } = learned;
         let gateway = |Gateway { address, locality, unreachable }| PeerGateway { address, locality, unreachable };
         let gateways = gateways.into_iter().map(gateway).collect();
         let state = PeerState {
@@ -125,7 +125,7 @@ impl Peer {
             self.state().cloned().unwrap_or_else(first);
         let gateway = |PeerGateway { address, locality, unreachable }| Gateway { address, locality, unreachable };
         Learned {
-            trust: PeerTrust { digest, roots, crls },
+            trust_bundle: PeerTrustBundle { digest, roots, crls },
             suspended,
             servers,
             gateways: gateways.into_iter().map(gateway).collect(),
@@ -133,7 +133,7 @@ impl Peer {
     }
 
     /// Its roots and its CRLs, PEM.
-    pub(crate) fn trust(&self) -> (&str, &str) {
+    pub(crate) fn trust_bundle(&self) -> (&str, &str) {
         self.state().map_or((&self.spec().roots, ""), |state| (&state.roots, &state.revocations))
     }
 

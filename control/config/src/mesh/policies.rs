@@ -119,7 +119,7 @@ pub(crate) fn jwt_rules<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{labels, mesh, problems, warnings, with};
+    use crate::testing::{errors, labels, mesh, warnings, with};
 
     const TARGETS: &str = "
 {apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}
@@ -170,7 +170,7 @@ spec: {gatewayClassName: istio, listeners: [{name: http, port: 80, protocol: HTT
             "targetRef: {kind: Service, name: web, namespace: other}",
             "targetRef: {kind: Service, name: web}, selector: {matchLabels: {app: web}}",
         ] {
-            assert_eq!(problems(&mesh(TARGETS), &policy("default", scope)).len(), 1, "{scope}");
+            assert_eq!(errors(&mesh(TARGETS), &policy("default", scope)).len(), 1, "{scope}");
         }
         for scope in [GATEWAY, SERVICE] {
             let found = warnings(&mesh(TARGETS), &policy("other", scope));

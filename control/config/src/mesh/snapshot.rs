@@ -6,7 +6,7 @@ use std::{
 };
 
 use resources::{
-    Id, Key, Kind, Problem, ROOT_NAMESPACE, Record, SchemaSkew, Stored, Typed, Version,
+    Diagnostic, Id, Key, Kind, ROOT_NAMESPACE, Record, SchemaSkew, Stored, Typed, Version,
     kinds::{
         config_map::{self, MeshConfig},
         secret::Secret,
@@ -123,19 +123,19 @@ impl Snapshot {
         readable.map(|stored| stored.id().clone()).chain(unreadable)
     }
 
-    /// A problem for each stored resource that cannot be decoded: why, and what happens meanwhile.
-    pub fn unreadable(&self) -> impl ExactSizeIterator<Item = Problem> {
+    /// A diagnostic for each stored resource that cannot be decoded: why, and what happens meanwhile.
+    pub fn unreadable(&self) -> impl ExactSizeIterator<Item = Diagnostic> {
         self.unreadable.iter().map(|(key, Unreadable { reason, substitute })| {
             let effect = match substitute.as_ref().map(|id| id.kind) {
                 None => "it has no effect",
                 Some(Kind::PeerAuthentication) => "its workloads require mutual TLS",
                 Some(_) => "the traffic that it may apply to is denied",
             };
-            Problem {
+            Diagnostic {
                 message: format!("{reason}; {effect}"),
                 suggestion: "apply a valid version, delete it, or upgrade this member".to_owned(),
                 resource: key.to_string(),
-                ..Problem::default()
+                ..Diagnostic::default()
             }
         })
     }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use resources::{Id, Issue, Record, Spec, kinds::gateway_api::GROUP};
+use resources::{FieldError, Id, Record, Spec, kinds::gateway_api::GROUP};
 use serde_json::{Value, json};
 
 use super::references::{CheckTarget, References};
@@ -58,7 +58,7 @@ impl<'a> Conditions<'a> {
                 stored.and_then(|stored| Resolver::of(self.compiled).status(stored, record.version.generation));
             return status.unwrap_or_else(|| json!({}));
         }
-        let of = |issues: &HashMap<Id, Vec<String>>| issues.get(id).cloned().unwrap_or_default();
+        let of = |errors: &HashMap<Id, Vec<String>>| errors.get(id).cloned().unwrap_or_default();
         json!({"conditions": [
             condition("Accepted", "Conflicted", &of(&self.conflicts)),
             condition("ResolvedRefs", "RefNotFound", &of(&self.unresolved)),
@@ -66,9 +66,9 @@ impl<'a> Conditions<'a> {
     }
 }
 
-fn by_resource(issues: Vec<Issue>) -> HashMap<Id, Vec<String>> {
+fn by_resource(errors: Vec<FieldError>) -> HashMap<Id, Vec<String>> {
     let mut messages: HashMap<_, Vec<_>> = HashMap::new();
-    for Issue { id, field, message, .. } in issues {
+    for FieldError { id, field, message, .. } in errors {
         messages.entry(id).or_default().push(format!("{field}: {message}"));
     }
     messages

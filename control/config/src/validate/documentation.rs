@@ -5,12 +5,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use resources::{Problem, SourceText, parse};
+use resources::{Diagnostic, SourceText, parse};
 use types::Revision;
 
 use crate::{
     mesh::Snapshot,
-    testing::{problems, warnings, with},
+    testing::{errors, warnings, with},
 };
 
 /// A code block: its info string, and its text.
@@ -58,7 +58,7 @@ fn examples(page: &Path) -> Vec<String> {
 }
 
 /// Applies a page's examples to Bookinfo one after another, as a reader would. `check` must find nothing.
-fn apply_examples(page: &Path, check: fn(&Snapshot, &str) -> Vec<Problem>) {
+fn apply_examples(page: &Path, check: fn(&Snapshot, &str) -> Vec<Diagnostic>) {
     let mut mesh = Snapshot::empty(Revision::FIRST);
     for file in ["services.yaml", "destination-rules.yaml"] {
         mesh = with(&mesh, &read(&in_repository("examples/bookinfo").join(file)));
@@ -72,7 +72,7 @@ fn apply_examples(page: &Path, check: fn(&Snapshot, &str) -> Vec<Problem>) {
 #[test]
 fn examples_are_valid() {
     for page in pages() {
-        apply_examples(&page, problems);
+        apply_examples(&page, errors);
     }
 }
 
@@ -100,16 +100,16 @@ fn rejected_examples_show_the_real_message() {
     let mut count = 0;
     for pair in rejected {
         let source = SourceText { name: "routes.yaml".to_owned(), text: pair[0].1.clone() };
-        let (_, problems) = parse(&[source], "default");
-        let lines: String = problems.iter().map(line).collect();
+        let (_, errors) = parse(&[source], "default");
+        let lines: String = errors.iter().map(line).collect();
         assert!(!lines.is_empty() && pair[1].1.contains(&lines), "{}is shown, but the output is\n{lines}", pair[1].1);
         count += 1;
     }
     assert!(count > 0, "the page shows how a field is rejected");
 }
 
-/// A problem as the command line prints it.
-fn line(problem: &Problem) -> String {
-    let Problem { source, line, field, message, suggestion, .. } = problem;
+/// A diagnostic as the command line prints it.
+fn line(diagnostic: &Diagnostic) -> String {
+    let Diagnostic { source, line, field, message, suggestion, .. } = diagnostic;
     format!("{source}:{line}: {field}: {message} ({suggestion})\n")
 }

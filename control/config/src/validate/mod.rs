@@ -13,7 +13,7 @@ mod references;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use resources::{Id, Issue, Origin, Parsed, Problem};
+use resources::{Diagnostic, FieldError, Id, Origin, Parsed};
 use types::TrustDomain;
 
 use crate::mesh::{Mesh, Snapshot};
@@ -26,12 +26,12 @@ pub use dependents::Dependents;
 #[derive(Debug, Default)]
 pub struct ValidationResult {
     /// Why the change is rejected.
-    pub problems: Vec<Problem>,
+    pub errors: Vec<Diagnostic>,
     /// The references of the changed resources that cannot be resolved, and those of others that the change breaks. Also the resources
     /// that an older one shadows.
-    pub unresolved: Vec<Problem>,
+    pub unresolved: Vec<Diagnostic>,
     /// What the changed resources say without effect, or with an unexpected one.
-    pub warnings: Vec<Problem>,
+    pub warnings: Vec<Diagnostic>,
 }
 
 /// Validates the resources `changed`, which turn the configuration `before` into `after`. Checks all references.
@@ -64,35 +64,36 @@ fn verdict(
     // errors that it adds. Suggestions search the whole mesh, so only the run that users see computes them.
     let earlier = References::default().check(before, trust_domain, targets);
     let now = References::with_suggestions().check(after, trust_domain, targets);
-    // A field that was broken before stays the old problem, even if its message now names another resource.
-    let caused = |now: Vec<Issue>, earlier: &[Issue]| {
-        let known: BTreeSet<_> = earlier.iter().map(|issue| (&issue.id, &issue.field)).collect();
-        let is_caused = |issue: &Issue| origins.contains_key(&issue.id) || !known.contains(&(&issue.id, &issue.field));
-        // Several checks can find the same problem.
+    // A field that was broken before stays the old error, even if its message now names another resource.
+    let caused = |now: Vec<FieldError>, earlier: &[FieldError]| {
+        let known: BTreeSet<_> = earlier.iter().map(|error| (&error.id, &error.field)).collect();
+        let is_caused =
+            |error: &FieldError| origins.contains_key(&error.id) || !known.contains(&(&error.id, &error.field));
+        // Several checks can find the same error.
         let mut seen = BTreeSet::new();
-        let problems = now.into_iter().filter(is_caused).map(|issue| located(issue, &origins));
-        problems.filter(|problem| seen.insert(problem.clone())).collect::<Vec<_>>()
+        let errors = now.into_iter().filter(is_caused).map(|error| located(error, &origins));
+        errors.filter(|diagnostic| seen.insert(diagnostic.clone())).collect::<Vec<_>>()
     };
     // Warnings about other resources would repeat on every apply. Their authors saw them when they applied those.
     let own_warnings = now.warnings.into_iter().filter(|warning| origins.contains_key(&warning.id));
     let mut verdict = ValidationResult {
         // Only conflicts reject a change. A missing or shadowed resource is normal while a tool applies files one by
         // one.
-        problems: caused(now.conflicts, &earlier.conflicts),
+        errors: caused(now.conflicts, &earlier.conflicts),
         unresolved: [caused(now.unresolved, &earlier.unresolved), caused(now.shadowed, &earlier.shadowed)].concat(),
         warnings: own_warnings.map(|warning| located(warning, &origins)).collect(),
     };
     for parsed in changed {
         let [errors, warnings] = parsed.validate();
-        verdict.problems.extend(errors);
+        verdict.errors.extend(errors);
         verdict.warnings.extend(warnings);
     }
     verdict
 }
 
 /// Adds the line of the source, if the resource is among the changed ones.
-fn located(issue: Issue, origins: &BTreeMap<&Id, &Origin>) -> Problem {
-    origins.get(&issue.id).copied().unwrap_or(&Origin::default()).locate(issue)
+fn located(error: FieldError, origins: &BTreeMap<&Id, &Origin>) -> Diagnostic {
+    origins.get(&error.id).copied().unwrap_or(&Origin::default()).locate(error)
 }
 
 #[cfg(test)]

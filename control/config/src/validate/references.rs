@@ -15,7 +15,7 @@ mod virtual_service;
 
 use std::{fmt::Display, sync::Arc};
 
-use resources::{Code, Id, Issue, Kind, Spec, Stored, kinds::gateway_api::GROUP};
+use resources::{Code, FieldError, Id, Kind, Spec, Stored, kinds::gateway_api::GROUP};
 use types::TrustDomain;
 
 use crate::mesh::{Host, Mesh};
@@ -101,13 +101,13 @@ fn check_kind(kind: Kind, mesh: &Mesh, trust_domain: &TrustDomain, references: &
 #[derive(Default)]
 pub(crate) struct References {
     /// Resources that contradict each other. No later resource can repair that, so a strict commit is rejected.
-    pub(super) conflicts: Vec<Issue>,
+    pub(super) conflicts: Vec<FieldError>,
     /// Resources without effect while an older one has their host or port. A renamed resource is in this state until the tool
     /// that has applied it deletes the old one, so they count as unresolved.
-    pub(super) shadowed: Vec<Issue>,
+    pub(super) shadowed: Vec<FieldError>,
     /// References to something that is missing. It may be applied later, since tools apply and delete in any order.
-    pub(super) unresolved: Vec<Issue>,
-    pub(super) warnings: Vec<Issue>,
+    pub(super) unresolved: Vec<FieldError>,
+    pub(super) warnings: Vec<FieldError>,
     suggestions_left: usize,
 }
 
@@ -154,13 +154,13 @@ impl References {
         message: String,
         suggestion: impl Into<String>,
     ) {
-        self.conflicts.push(Issue { code, ..Issue::new(id, field, message, suggestion) });
+        self.conflicts.push(FieldError { code, ..FieldError::new(id, field, message, suggestion) });
     }
 
     /// Records that an older resource takes precedence over `field` of resource `id`. `code`: Istio's, if it has one.
     fn shadowed(&mut self, code: Option<Code>, id: &Id, field: impl Display, message: &str, suggestion: &str) {
         let message = format!("{message}, and the older resource wins");
-        self.shadowed.push(Issue { code, ..Issue::new(id, field, message, suggestion) });
+        self.shadowed.push(FieldError { code, ..FieldError::new(id, field, message, suggestion) });
     }
 
     /// Records that `field` of resource `id` cannot be resolved. `code`: Istio's, if it has one.
@@ -172,7 +172,7 @@ impl References {
         message: impl Into<String>,
         suggestion: impl Into<String>,
     ) {
-        self.unresolved.push(Issue { code, ..Issue::new(id, field, message, suggestion) });
+        self.unresolved.push(FieldError { code, ..FieldError::new(id, field, message, suggestion) });
     }
 
     /// Records that `field` of resource `id` names a host, port, subset or resource that does not exist.
@@ -182,6 +182,6 @@ impl References {
 
     /// Records that `field` of resource `id` is accepted, but has no effect, or an unexpected one.
     fn warn(&mut self, id: &Id, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
-        self.warnings.push(Issue::new(id, field, message, suggestion));
+        self.warnings.push(FieldError::new(id, field, message, suggestion));
     }
 }

@@ -6,7 +6,7 @@ use types::Revision;
 use super::ValidationResult;
 use crate::{
     mesh::Snapshot,
-    testing::{BOOKINFO, istio, mesh, problems, read, trust_domain, warnings, with, without},
+    testing::{BOOKINFO, errors, istio, mesh, read, trust_domain, warnings, with, without},
 };
 
 fn empty_mesh() -> Snapshot {
@@ -15,7 +15,7 @@ fn empty_mesh() -> Snapshot {
 
 #[test]
 fn the_whole_of_bookinfo_is_valid() {
-    assert_eq!(problems(&empty_mesh(), BOOKINFO), []);
+    assert_eq!(errors(&empty_mesh(), BOOKINFO), []);
     assert_eq!(read(BOOKINFO).len(), 15);
 }
 
@@ -98,12 +98,12 @@ fn each_resource_is_checked_by_itself() {
         ),
     ];
     for (rest, line, field, message) in cases {
-        let found = problems(&empty_mesh(), &format!("{VS}{rest}{SERVICE}"));
-        let found: Vec<_> = found.iter().filter(|problem| !problem.message.contains("no Service")).collect();
-        let [problem] = &found[..] else { panic!("{rest}: {found:?}") };
-        assert_eq!((problem.line, &*problem.field), (*line, *field), "{problem:?}");
-        assert!(problem.message.contains(message), "{problem:?}");
-        assert_eq!(problem.source, "mesh.yaml");
+        let found = errors(&empty_mesh(), &format!("{VS}{rest}{SERVICE}"));
+        let found: Vec<_> = found.iter().filter(|diagnostic| !diagnostic.message.contains("no Service")).collect();
+        let [diagnostic] = &found[..] else { panic!("{rest}: {found:?}") };
+        assert_eq!((diagnostic.line, &*diagnostic.field), (*line, *field), "{diagnostic:?}");
+        assert!(diagnostic.message.contains(message), "{diagnostic:?}");
+        assert_eq!(diagnostic.source, "mesh.yaml");
     }
 }
 
@@ -112,13 +112,13 @@ fn a_direct_response_has_at_most_a_megabyte() {
     let found = |bytes: usize| {
         let page = "x".repeat(bytes);
         let http = format!("  http:\n  - directResponse:\n      status: 503\n      body: {{string: {page}}}\n");
-        problems(&empty_mesh(), &format!("{VS}{http}"))
+        errors(&empty_mesh(), &format!("{VS}{http}"))
     };
     assert_eq!(found(1 << 20), []);
-    let problems = found((1 << 20) + 1);
-    let [problem] = &problems[..] else { panic!("{} problems", problems.len()) };
-    assert_eq!((problem.line, &*problem.field), (9, "spec.http[0].directResponse.body.string"), "{problem:?}");
-    assert!(problem.message.contains("1048577 bytes, but the limit is 1048576"), "{problem:?}");
+    let errors = found((1 << 20) + 1);
+    let [diagnostic] = &errors[..] else { panic!("{} errors", errors.len()) };
+    assert_eq!((diagnostic.line, &*diagnostic.field), (9, "spec.http[0].directResponse.body.string"), "{diagnostic:?}");
+    assert!(diagnostic.message.contains("1048577 bytes, but the limit is 1048576"), "{diagnostic:?}");
 }
 
 #[test]
@@ -166,10 +166,10 @@ fn other_kinds_are_checked_too() {
         ),
     ];
     for (text, field, message) in cases {
-        let found = problems(&empty_mesh(), text);
-        let [problem] = &found[..] else { panic!("{text}: {found:?}") };
-        assert_eq!(&*problem.field, *field, "{problem:?}");
-        assert!(problem.message.contains(message), "{problem:?}");
+        let found = errors(&empty_mesh(), text);
+        let [diagnostic] = &found[..] else { panic!("{text}: {found:?}") };
+        assert_eq!(&*diagnostic.field, *field, "{diagnostic:?}");
+        assert!(diagnostic.message.contains(message), "{diagnostic:?}");
     }
 }
 
@@ -221,11 +221,11 @@ fn a_missing_host_subset_or_port_gets_a_warning() {
         ),
     ];
     for (rest, line, field, message, suggestion) in cases {
-        let check = if *message == "not among spec.gateways" { problems } else { warnings };
+        let check = if *message == "not among spec.gateways" { errors } else { warnings };
         let found = check(&bookinfo, &format!("{VS}  http:\n{rest}"));
-        let [problem] = &found[..] else { panic!("{rest}: {found:?}") };
-        assert_eq!((problem.line, &*problem.field), (*line, *field), "{problem:?}");
-        assert!(problem.message.contains(message) && problem.suggestion.contains(suggestion), "{problem:?}");
+        let [diagnostic] = &found[..] else { panic!("{rest}: {found:?}") };
+        assert_eq!((diagnostic.line, &*diagnostic.field), (*line, *field), "{diagnostic:?}");
+        assert!(diagnostic.message.contains(message) && diagnostic.suggestion.contains(suggestion), "{diagnostic:?}");
     }
     let text = format!("{VS}  gateways: [bokinfo]\n  http: [{{route: [{{destination: {{host: details}}}}]}}]\n");
     let found = warnings(&bookinfo, &text);
@@ -239,14 +239,14 @@ fn a_gateway_may_be_named_in_several_ways() {
         [("bookinfo", "bookinfo.default.svc.cluster.local"), ("bookinfo.default.svc.cluster.local", "default/bookinfo")]
     {
         let http = format!("[{{match: [{{gateways: [{matched}]}}], route: [{{destination: {{host: details}}}}]}}]");
-        assert_eq!(problems(&mesh(BOOKINFO), &format!("{VS}  gateways: [{own}]\n  http: {http}\n")), []);
+        assert_eq!(errors(&mesh(BOOKINFO), &format!("{VS}  gateways: [{own}]\n  http: {http}\n")), []);
     }
 }
 
 #[test]
 fn one_call_may_contain_resources_in_any_order() {
     let text = format!("{VS}  http: [{{route: [{{destination: {{host: a}}}}]}}]\n{SERVICE}");
-    assert_eq!(problems(&empty_mesh(), &text), []);
+    assert_eq!(errors(&empty_mesh(), &text), []);
 }
 
 #[test]
@@ -259,9 +259,12 @@ fn a_deletion_reports_the_references_that_it_breaks() {
         id(Kind::Gateway, "bookinfo"),
         id(Kind::Service, "productpage"),
     ] {
-        let ValidationResult { problems, unresolved, .. } = without(&bookinfo, std::slice::from_ref(&deleted));
-        assert!(problems.is_empty() && !unresolved.is_empty(), "{deleted}");
-        assert!(unresolved.iter().any(|problem| problem.resource.starts_with("VirtualService")), "{unresolved:?}");
+        let ValidationResult { errors, unresolved, .. } = without(&bookinfo, std::slice::from_ref(&deleted));
+        assert!(errors.is_empty() && !unresolved.is_empty(), "{deleted}");
+        assert!(
+            unresolved.iter().any(|diagnostic| diagnostic.resource.starts_with("VirtualService")),
+            "{unresolved:?}"
+        );
     }
     assert_eq!(without(&bookinfo, &[id(Kind::Service, "details")]).unresolved, []);
     let both = [id(Kind::Gateway, "bookinfo"), id(Kind::VirtualService, "bookinfo")];
@@ -285,7 +288,7 @@ fn a_renamed_route_may_be_applied_before_the_old_one_is_deleted() {
 fn references_that_were_broken_before_do_not_block_a_change() {
     let broken = mesh(&format!("{VS}  http: [{{route: [{{destination: {{host: missing}}}}]}}]\n"));
     let service = SERVICE.trim_start_matches("---\n");
-    assert_eq!(problems(&broken, service), []);
+    assert_eq!(errors(&broken, service), []);
 }
 
 #[test]
@@ -331,8 +334,8 @@ fn each_kind_of_missing_reference_is_unresolved() {
     ] {
         let text = istio(kind, "x", &spec);
         let verdict = super::validate(&read(&text), &before, &with(&before, &text), &trust_domain());
-        let fields: Vec<_> = verdict.unresolved.iter().map(|problem| &*problem.field).collect();
-        assert_eq!((fields.join(" "), verdict.problems), (expected.to_owned(), Vec::new()), "{text}");
+        let fields: Vec<_> = verdict.unresolved.iter().map(|diagnostic| &*diagnostic.field).collect();
+        assert_eq!((fields.join(" "), verdict.errors), (expected.to_owned(), Vec::new()), "{text}");
     }
 }
 
@@ -344,7 +347,7 @@ fn an_unrelated_service_is_not_suggested() {
 
 #[test]
 fn nothing_empty_or_misspelled_weakens_security_silently() {
-    use crate::testing::{istio, mesh, problems, warnings};
+    use crate::testing::{errors, istio, mesh, warnings};
     let policy = |metadata: &str, spec: &str| {
         format!("{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {metadata}, spec: {spec}}}")
     };
@@ -362,12 +365,12 @@ fn nothing_empty_or_misspelled_weakens_security_silently() {
         (format!("{waypoint}\n---\n{}", policy("{name: a}", at_waypoint)), "no proxy would enforce"),
     ];
     for (text, expected) in rejected {
-        let found = problems(&mesh(""), &text);
-        assert!(found.iter().any(|problem| problem.message.contains(expected)), "{text}: {found:?}");
+        let found = errors(&mesh(""), &text);
+        assert!(found.iter().any(|diagnostic| diagnostic.message.contains(expected)), "{text}: {found:?}");
     }
-    let waypoint_last = problems(&mesh(&policy("{name: a}", at_waypoint)), waypoint);
+    let waypoint_last = errors(&mesh(&policy("{name: a}", at_waypoint)), waypoint);
     assert!(
-        waypoint_last.iter().any(|problem| problem.message.contains("no proxy would enforce")),
+        waypoint_last.iter().any(|diagnostic| diagnostic.message.contains("no proxy would enforce")),
         "{waypoint_last:?}"
     );
     let warned = [

@@ -18,7 +18,7 @@ interface CardProperties {
 const kinds: Partial<Record<GraphNode["kind"], { icon: IconName; text: string }>> = {
   client: { icon: "client", text: "Client without a sidecar" },
   gateway: { icon: "gateway", text: "Gateway" },
-  outside: { icon: "outside", text: "External service" },
+  external: { icon: "external", text: "External service" },
   namespace: { icon: "namespace", text: "Namespace" },
 };
 

@@ -1,4 +1,4 @@
-// From the member's graph to what is drawn: a card for each service with a row for each version, and links between rows.
+// From the member's graph to what is drawn: a card for each service with a row for each version, and edges between rows.
 import type { Graph, GraphEdge, GraphNode } from "../api.generated";
 import { groupBy } from "./group";
 
@@ -16,9 +16,9 @@ export interface Card {
 }
 
 /** One edge of the graph. Rows count from 0; -1 is the card itself. */
-export interface Link {
+export interface Edge {
   id: string;
-  edge: GraphEdge;
+  data: GraphEdge;
   from: string;
   fromRow: number;
   to: string;
@@ -27,7 +27,7 @@ export interface Link {
 
 export interface Drawing {
   cards: Map<string, Card>;
-  links: Link[];
+  edges: Edge[];
   direction: Direction;
   /** Changes when the drawing needs a new layout. Metrics do not change it. */
   key: string;
@@ -70,13 +70,13 @@ export function draw(graph: Graph, direction: Direction): Drawing {
     const width = letters * CHAR_WIDTH + (node.kind === "service" ? 52 : 74);
     cards.set(node.id, { node, version, versions: rows, ...size(Math.max(width, CARD_WIDTH), rows.length, direction) });
   }
-  const links = linksBetween(graph, cards);
+  const edges = edgesBetween(graph, cards);
   const parts = [
     direction,
     ...[...cards].map(([id, card]) => `${id} ${card.width} ${card.height}`),
-    ...links.map((link) => link.id),
+    ...edges.map((edge) => edge.id),
   ];
-  return { cards, links, direction, key: parts.join("\n") };
+  return { cards, edges, direction, key: parts.join("\n") };
 }
 
 function size(width: number, rows: number, direction: Direction): { width: number; height: number } {
@@ -85,18 +85,25 @@ function size(width: number, rows: number, direction: Direction): { width: numbe
   return { width: Math.max(width, rows * COLUMN_WIDTH + 2), height: HEAD_HEIGHT + COLUMNS_HEIGHT };
 }
 
-function linksBetween(graph: Graph, cards: Map<string, Card>): Link[] {
+function edgesBetween(graph: Graph, cards: Map<string, Card>): Edge[] {
   const nodes = new Map(graph.nodes.map((node) => [node.id, node]));
   const locate = (id: string) => {
     const card = nodes.get(id)?.parent ?? id;
     return { card, row: cards.get(card)?.versions.findIndex((version) => version.id === id) ?? -1 };
   };
-  const links = graph.edges.map((edge) => {
+  const edges = graph.edges.map((edge) => {
     const [from, to] = [locate(edge.from), locate(edge.to)];
-    return { id: `${edge.from} ${edge.to}`, edge, from: from.card, fromRow: from.row, to: to.card, toRow: to.row };
+    return {
+      id: `${edge.from} ${edge.to}`,
+      data: edge,
+      from: from.card,
+      fromRow: from.row,
+      to: to.card,
+      toRow: to.row,
+    };
   });
-  const isDrawn = (link: Link) => cards.has(link.from) && cards.has(link.to) && link.from !== link.to;
-  return links.filter(isDrawn).sort((a, b) => compare(a.id, b.id));
+  const isDrawn = (edge: Edge) => cards.has(edge.from) && cards.has(edge.to) && edge.from !== edge.to;
+  return edges.filter(isDrawn).sort((a, b) => compare(a.id, b.id));
 }
 
 /** The same order at each refresh gives the same layout. */

@@ -9,7 +9,7 @@ const GAP = 16;
 const RANK_GAP = 110;
 const MARGIN = 16;
 
-export function fold(layout: Layout, { cards: sizes, links, direction, window }: LayoutRequest): Layout {
+export function fold(layout: Layout, { cards: sizes, edges, direction, window }: LayoutRequest): Layout {
   const isDown = direction === "down";
   // All is computed as if the edges ran to the right, and transposed at the end.
   const transposed = ({ x, y }: Point): Point => (isDown ? { x: y, y: x } : { x, y });
@@ -43,7 +43,7 @@ export function fold(layout: Layout, { cards: sizes, links, direction, window }:
   // Cards below each other begin at one line.
   for (const { id, width } of sizes) cards[id]!.x -= (largest.x - GAP - width) / 2;
   const end = transposed({ x: left - RANK_GAP + MARGIN, y: rows * cell.y + 2 * MARGIN });
-  return { ...layout, cards, links: direct(links, cards), width: end.x, height: end.y, isFolded: true };
+  return { ...layout, cards, edges: direct(edges, cards), width: end.x, height: end.y, isFolded: true };
 }
 
 /** The IDs of the cards in each rank, in their order within the rank. */
@@ -54,10 +54,10 @@ function ranksOf(positions: { id: string; x: number; y: number }[]): string[][] 
 }
 
 /** Lines go directly from card to card, with their labels in the middle. */
-function direct(links: LayoutRequest["links"], cards: Layout["cards"]): Layout["links"] {
+function direct(edges: LayoutRequest["edges"], cards: Layout["cards"]): Layout["edges"] {
   const route = (from: Point, to: Point): Route => ({
     points: [],
     label: { x: (from.x + to.x) / 2, y: (from.y + to.y) / 2 },
   });
-  return Object.fromEntries(links.map(({ id, from, to }) => [id, route(cards[from]!, cards[to]!)]));
+  return Object.fromEntries(edges.map(({ id, from, to }) => [id, route(cards[from]!, cards[to]!)]));
 }

@@ -3,9 +3,9 @@ import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { Graph } from "../api.generated";
 import { Icon, type IconName } from "../parts/icons";
 import { CardView } from "./card";
-import { type Direction, type Drawing, draw, focus, type Link } from "./cards";
+import { type Direction, type Drawing, draw, type Edge, focus } from "./cards";
+import { EdgeLabel, EdgeLine, LABEL } from "./edge";
 import type { Layout, LayoutRequest } from "./layout";
-import { LABEL, LinkLabel, LinkLine } from "./link";
 import { expanded, selected } from "./state";
 import { type Box, useView, type View } from "./view";
 
@@ -60,7 +60,7 @@ function useDirection(): Direction {
   return isNarrow ? "down" : "right";
 }
 
-/** The newest layout. It is computed again only when cards or links are added or removed. A failure goes to the error boundary. */
+/** The newest layout. It is computed again only when cards or edges are added or removed. A failure goes to the error boundary. */
 function useLayout(drawing: Drawing, box: { current: HTMLElement | null }): Layout | undefined {
   const [layout, setLayout] = useState<Layout>();
   const [failure, setFailure] = useState<Error>();
@@ -79,14 +79,14 @@ function useLayout(drawing: Drawing, box: { current: HTMLElement | null }): Layo
   return layout;
 }
 
-function layoutRequest({ key, direction, cards, links }: Drawing, box: HTMLElement): LayoutRequest {
+function layoutRequest({ key, direction, cards, edges }: Drawing, box: HTMLElement): LayoutRequest {
   return {
     key,
     direction,
     label: LABEL,
     window: { width: box.clientWidth, height: box.clientHeight },
     cards: [...cards].map(([id, { width, height }]) => ({ id, width, height })),
-    links: links.map(({ id, from, fromRow, to, toRow }) => ({ id, from, fromRow, to, toRow })),
+    edges: edges.map(({ id, from, fromRow, to, toRow }) => ({ id, from, fromRow, to, toRow })),
   };
 }
 
@@ -100,8 +100,8 @@ interface SceneProperties {
 function Scene({ drawing, layout, view }: SceneProperties) {
   const { x, y, scale, isAnimated } = view.position.value;
   const near = neighbours(drawing, selected.value);
-  const links = drawing.links.filter(
-    (link) => layout.links[link.id] && layout.cards[link.from] && layout.cards[link.to],
+  const edges = drawing.edges.filter(
+    (edge) => layout.edges[edge.id] && layout.cards[edge.from] && layout.cards[edge.to],
   );
   return (
     <div
@@ -109,8 +109,8 @@ function Scene({ drawing, layout, view }: SceneProperties) {
       style={{ transform: `translate(${x}px, ${y}px) scale(${scale})` }}
     >
       <svg width={layout.width} height={layout.height} aria-hidden="true">
-        {links.map((link) => (
-          <LinkLine key={link.id} link={link} drawing={drawing} layout={layout} emphasis={emphasis(near, link.id)} />
+        {edges.map((edge) => (
+          <EdgeLine key={edge.id} edge={edge} drawing={drawing} layout={layout} emphasis={emphasis(near, edge.id)} />
         ))}
       </svg>
       {[...drawing.cards].map(([id, card]) => {
@@ -129,13 +129,13 @@ function Scene({ drawing, layout, view }: SceneProperties) {
         );
       })}
       {!layout.isFolded &&
-        links.map((link) => (
-          <LinkLabel
-            key={link.id}
-            link={link}
+        edges.map((edge) => (
+          <EdgeLabel
+            key={edge.id}
+            edge={edge}
             drawing={drawing}
-            at={layout.links[link.id]!.label}
-            emphasis={emphasis(near, link.id)}
+            at={layout.edges[edge.id]!.label}
+            emphasis={emphasis(near, edge.id)}
             view={view}
           />
         ))}
@@ -143,12 +143,12 @@ function Scene({ drawing, layout, view }: SceneProperties) {
   );
 }
 
-/** The card of a node, or the label of a link. */
+/** The card of a node, or the label of an edge. */
 function boxOf(id: string | null, { nodes }: Graph, { cards }: Drawing, layout: Layout): Box | undefined {
   if (id === null) return undefined;
   const cardId = nodes.find((node) => node.id === id)?.parent ?? id;
   const size = cards.get(cardId) ?? LABEL;
-  const center = layout.cards[cardId] ?? layout.links[id]?.label;
+  const center = layout.cards[cardId] ?? layout.edges[id]?.label;
   return (
     center && {
       left: center.x - size.width / 2,
@@ -159,13 +159,13 @@ function boxOf(id: string | null, { nodes }: Graph, { cards }: Drawing, layout: 
   );
 }
 
-/** The selected card or link, and what it touches. */
+/** The selected card or edge, and what it touches. */
 function neighbours(drawing: Drawing, id: string | null): Set<string> | undefined {
   if (!id) return undefined;
-  const touches = ({ id: link, from, to, edge }: Link) => [link, from, to, edge.from, edge.to].includes(id);
-  const links = drawing.links.filter(touches);
-  if (!drawing.cards.has(id) && links.length === 0) return undefined;
-  return new Set([id, ...links.flatMap((link) => [link.id, link.from, link.to])]);
+  const touches = ({ id: edgeId, from, to, data }: Edge) => [edgeId, from, to, data.from, data.to].includes(id);
+  const edges = drawing.edges.filter(touches);
+  if (!drawing.cards.has(id) && edges.length === 0) return undefined;
+  return new Set([id, ...edges.flatMap((edge) => [edge.id, edge.from, edge.to])]);
 }
 
 const emphasis = (near: Set<string> | undefined, id: string) => (!near ? "" : near.has(id) ? "near" : "far");

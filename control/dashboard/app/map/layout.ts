@@ -1,4 +1,4 @@
-// Lays out cards and links.
+// Lays out cards and edges.
 import * as dagre from "@dagrejs/dagre";
 import type { Direction } from "./cards";
 import { fold } from "./fold";
@@ -22,11 +22,11 @@ interface Size {
 export interface LayoutRequest {
   key: string;
   direction: Direction;
-  /** Space for the label of a link. */
+  /** Space for the label of an edge. */
   label: Size;
   window: Size;
   cards: { id: string; width: number; height: number }[];
-  links: { id: string; from: string; fromRow: number; to: string; toRow: number }[];
+  edges: { id: string; from: string; fromRow: number; to: string; toRow: number }[];
 }
 
 export interface Route {
@@ -38,20 +38,20 @@ export interface Route {
 export interface Layout extends Size {
   key: string;
   direction: Direction;
-  /** Links of a large mesh have no space for labels. */
+  /** Edges of a large mesh have no space for labels. */
   isFolded: boolean;
   /** The center of each card. */
   cards: Record<string, Point>;
-  links: Record<string, Route>;
+  edges: Record<string, Route>;
 }
 
 /** Connected cards by rank, and below them the isolated ones. */
 export function place(request: LayoutRequest): Layout {
-  const linked = new Set(request.links.flatMap(({ from, to }) => [from, to]));
-  const arranged = arrange({ ...request, cards: request.cards.filter(({ id }) => linked.has(id)) });
+  const connected = new Set(request.edges.flatMap(({ from, to }) => [from, to]));
+  const arranged = arrange({ ...request, cards: request.cards.filter(({ id }) => connected.has(id)) });
   return addRows(
     arranged,
-    request.cards.filter(({ id }) => !linked.has(id)),
+    request.cards.filter(({ id }) => !connected.has(id)),
   );
 }
 
@@ -72,7 +72,7 @@ function addRows(layout: Layout, cards: LayoutRequest["cards"]): Layout {
 }
 
 function arrange(request: LayoutRequest): Layout {
-  if (request.cards.length === 0) return { ...request, isFolded: false, width: 0, height: 0, cards: {}, links: {} };
+  if (request.cards.length === 0) return { ...request, isFolded: false, width: 0, height: 0, cards: {}, edges: {} };
   const graph = new dagre.graphlib.Graph({ multigraph: true });
   const isDown = request.direction === "down";
   graph.setGraph({
@@ -82,18 +82,18 @@ function arrange(request: LayoutRequest): Layout {
     ranksep: isDown ? 36 : 48,
     marginx: MARGIN,
     marginy: MARGIN,
-    // Network simplex takes seconds for hundreds of links.
-    ranker: request.links.length > 100 ? "tight-tree" : "network-simplex",
+    // Network simplex takes seconds for hundreds of edges.
+    ranker: request.edges.length > 100 ? "tight-tree" : "network-simplex",
   });
   graph.setDefaultEdgeLabel(() => ({}));
   for (const { id, width, height } of request.cards) graph.setNode(id, { width, height });
-  for (const { id, from, to } of request.links) graph.setEdge(from, to, { ...request.label, labelpos: "c" }, id);
+  for (const { id, from, to } of request.edges) graph.setEdge(from, to, { ...request.label, labelpos: "c" }, id);
   dagre.layout(graph);
 
   const { width = 0, height = 0 } = graph.graph() as { width?: number; height?: number };
   const cards = Object.fromEntries(request.cards.map(({ id }) => [id, point(graph.node(id) as Point)]));
   const { key, direction, window } = request;
-  const layout = { key, direction, isFolded: false, width, height, cards, links: routes(graph, request) };
+  const layout = { key, direction, isFolded: false, width, height, cards, edges: routes(graph, request) };
   if (scale(layout, window) > READABLE) return layout;
   const folded = fold(layout, request);
   return scale(folded, window) > 1.3 * scale(layout, window) ? folded : layout;
@@ -104,17 +104,17 @@ const scale = (layout: Layout, window: Size) => Math.min(window.width / layout.w
 
 const point = ({ x, y }: Point): Point => ({ x, y });
 
-/** Links between the same two cards get their routes in the order of their rows, so that they do not cross. */
+/** Edges between the same two cards get their routes in the order of their rows, so that they do not cross. */
 function routes(graph: dagre.Graph, request: LayoutRequest): Record<string, Route> {
   const across = (route: Route) => (request.direction === "down" ? route.label.x : route.label.y);
-  const groups = groupBy(request.links, (link) => `${link.from} ${link.to}`);
+  const groups = groupBy(request.edges, (edge) => `${edge.from} ${edge.to}`);
   const found: Record<string, Route> = {};
-  for (const links of groups.values()) {
-    const free = links
-      .map((link) => route(graph.edge(link.from, link.to, link.id)))
+  for (const edges of groups.values()) {
+    const free = edges
+      .map((edge) => route(graph.edge(edge.from, edge.to, edge.id)))
       .sort((a, b) => across(a) - across(b));
-    const byRow = [...links].sort((a, b) => a.fromRow - b.fromRow || a.toRow - b.toRow);
-    for (const [at, link] of byRow.entries()) found[link.id] = free[at]!;
+    const byRow = [...edges].sort((a, b) => a.fromRow - b.fromRow || a.toRow - b.toRow);
+    for (const [at, edge] of byRow.entries()) found[edge.id] = free[at]!;
   }
   return found;
 }

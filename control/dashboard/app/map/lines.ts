@@ -1,5 +1,5 @@
-// The line of a link: from its row, through the points of the layout, to the other row.
-import { CARD_WIDTH, type Card, COLUMN_WIDTH, type Direction, HEAD_HEIGHT, type Link, ROW_HEIGHT } from "./cards";
+// The line of an edge: from its row, through the points of the layout, to the other row.
+import { CARD_WIDTH, type Card, COLUMN_WIDTH, type Direction, type Edge, HEAD_HEIGHT, ROW_HEIGHT } from "./cards";
 import type { Layout, Point, Route } from "./layout";
 
 const ARROW = 7;
@@ -10,14 +10,14 @@ export interface Line {
 }
 
 /** `straight`: how long the line is straight behind its label. */
-export function line(link: Link, route: Route, cards: Map<string, Card>, layout: Layout, straight: number): Line {
+export function line(edge: Edge, route: Route, cards: Map<string, Card>, layout: Layout, straight: number): Line {
   const { direction } = layout;
   // All is computed as if the edges ran to the right, and transposed at the end.
   const transposed = (point: Point): Point => (direction === "down" ? { x: point.y, y: point.x } : point);
-  const [from, to] = [transposed(layout.cards[link.from]!), transposed(layout.cards[link.to]!)];
+  const [from, to] = [transposed(layout.cards[edge.from]!), transposed(layout.cards[edge.to]!)];
   const isForward = from.x < to.x;
-  const start = port(from, cards.get(link.from)!, link.fromRow, isForward ? 1 : -1, direction);
-  const end = port(to, cards.get(link.to)!, link.toRow, isForward ? -1 : 1, direction);
+  const start = port(from, cards.get(edge.from)!, edge.fromRow, isForward ? 1 : -1, direction);
+  const end = port(to, cards.get(edge.to)!, edge.toRow, isForward ? -1 : 1, direction);
   const sign = isForward ? 1 : -1;
   const tip = { x: end.x - sign * 2, y: end.y };
   const stops = [

@@ -10,9 +10,9 @@ const window = { width: 1400, height: 700 };
 const label = { width: 92, height: 36 };
 
 function layoutOf(graph, direction = "right") {
-  const { cards, links, key } = draw(graph, direction);
+  const { cards, edges, key } = draw(graph, direction);
   const sizes = [...cards].map(([id, { width, height }]) => ({ id, width, height }));
-  return { sizes, layout: place({ key, direction, window, label, links, cards: sizes }) };
+  return { sizes, layout: place({ key, direction, window, label, edges, cards: sizes }) };
 }
 
 test("new metrics do not change the layout, a new edge does", () => {

@@ -1,4 +1,4 @@
-// Details of the selected card or link, beside the graph.
+// Details of the selected card or edge, beside the graph.
 import type { Graph, GraphEdge, GraphNode, TrafficStats } from "../api.generated";
 import { milliseconds, percent, rate, size } from "../format";
 import { Command } from "../parts/command";
@@ -46,7 +46,7 @@ const kinds: Record<GraphNode["kind"], string> = {
   service: "a service",
   version: "a version",
   namespace: "a namespace",
-  outside: "an external service",
+  external: "an external service",
 };
 
 function NodeDetails({ node, graph, nodes }: { node: GraphNode; graph: Graph; nodes: Nodes }) {

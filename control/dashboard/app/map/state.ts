@@ -2,7 +2,7 @@
 import { signal } from "@preact/signals";
 import type { GraphNode } from "../api.generated";
 
-/** The ID of a node or a link. */
+/** The ID of a node or an edge. */
 export const selected = signal<string | null>(null);
 /** Namespaces that are shown in full, although the mesh is large. */
 export const expanded = signal<string[]>([]);

@@ -18,7 +18,7 @@ use config::{Learned, Peer};
 use control::{Change, Mode};
 use parking_lot::Mutex;
 use proto::federation::Gateway;
-use resources::{Author, Problem};
+use resources::{Author, Diagnostic};
 use tasks::Backoff;
 use tls::TrustBundle;
 use tokio::{sync::watch, time::sleep};
@@ -47,7 +47,7 @@ enum PeeringError {
     #[error("the peer was changed, or another member acquired the lock")]
     Replaced,
     #[error("{}: {}", .0.resource, .0.message)]
-    Rejected(Box<Problem>),
+    Rejected(Box<Diagnostic>),
 }
 
 struct Peering<'a> {
@@ -96,7 +96,7 @@ async fn run_once(
         status: watch::Sender::new(PeeringStatus::read(&config.store, peer).await?),
         ledger_size: watch::Sender::new(0),
     };
-    if learned.trust.digest.is_empty() {
+    if learned.trust_bundle.digest.is_empty() {
         // The `PeerState` is written before all other keys, since the cleanup of a removed peer looks for it.
         peering.store_learned(learned).await?;
     }
@@ -144,8 +144,8 @@ impl Peering<'_> {
                 .config_store
                 .commit(changes.to_vec(), author, Mode::PerObject { fence: self.fence() })
                 .await?;
-            if let Some(problem) = outcome.problems.into_iter().next() {
-                return Err(PeeringError::Rejected(Box::new(problem)));
+            if let Some(diagnostic) = outcome.errors.into_iter().next() {
+                return Err(PeeringError::Rejected(Box::new(diagnostic)));
             }
         }
         Ok(())
@@ -191,7 +191,7 @@ impl Peering<'_> {
     }
 
     async fn audit(&self, known: &VerifiedTreeHead) -> Result<VerifiedTreeHead, PeerCallError> {
-        let roots = TrustBundle::from_pem(self.learned.borrow().trust.roots.as_bytes());
+        let roots = TrustBundle::from_pem(self.learned.borrow().trust_bundle.roots.as_bytes());
         known.advance(self.connect().await?, &roots?).await
     }
 }

@@ -17,7 +17,7 @@ use control::{
 use net::{DecodeLimit, LimitedMessages};
 use prost::Message;
 use proto::federation::{
-    ExportedService, PeerTrust, Topology, Update, WatchUpdatesRequest, peering_client::PeeringClient,
+    ExportedService, PeerTrustBundle, Topology, Update, WatchUpdatesRequest, peering_client::PeeringClient,
 };
 use resources::kinds::cluster_peer::{ADDRESSES_MAX, is_host_port};
 use tasks::Backoff;
@@ -109,14 +109,14 @@ impl UpdateReceiver<'_> {
         let limit = |response: http::Response<Body>| response.map(|body| LimitedMessages::new(body, DECODE_LIMIT));
         let mut client = PeeringClient::new(MapResponse::new(self.peering.connect().await?, limit))
             .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let trust = self.peering.learned.borrow().trust.digest.clone();
+        let trust_bundle = self.peering.learned.borrow().trust_bundle.digest.clone();
         let services = self.imports.iter().map(|(name, import)| (name.clone(), import.digest.clone())).collect();
-        dial::response_of(client.watch_updates(WatchUpdatesRequest { trust, services })).await
+        dial::response_of(client.watch_updates(WatchUpdatesRequest { trust_bundle, services })).await
     }
 
     async fn apply(
         &mut self,
-        Update { trust, topology, services, removed, ledger_size }: Update,
+        Update { trust_bundle, topology, services, removed, ledger_size }: Update,
     ) -> Result<(), PeeringError> {
         let peering = self.peering;
         if !peering.status.borrow().connected {
@@ -126,11 +126,13 @@ impl UpdateReceiver<'_> {
                 "connected to a peer cluster"
             );
         }
-        if let Some(trust) = trust {
-            let outcome = self.apply_trust(trust);
+        if let Some(trust_bundle) = trust_bundle {
+            let outcome = self.apply_trust_bundle(trust_bundle);
             if outcome.is_err() {
                 // Without a digest, the next stream gets them again.
-                change(&peering.learned, |learned| (learned.suspended, learned.trust.digest) = (true, String::new()));
+                change(&peering.learned, |learned| {
+                    (learned.suspended, learned.trust_bundle.digest) = (true, String::new());
+                });
             }
             self.record_outcome("roots", outcome);
         }
@@ -154,15 +156,18 @@ impl UpdateReceiver<'_> {
         Ok(())
     }
 
-    fn apply_trust(&self, trust: PeerTrust) -> Result<(), UpdateRejection> {
+    fn apply_trust_bundle(&self, trust_bundle: PeerTrustBundle) -> Result<(), UpdateRejection> {
         let Peering { config, peer, learned, .. } = self.peering;
-        if trust.encoded_len() > config.limits.peer_trust_bytes_max {
-            return Err(UpdateRejection::TrustTooLarge);
+        if trust_bundle.encoded_len() > config.limits.peer_trust_bundle_bytes_max {
+            return Err(UpdateRejection::TrustBundleTooLarge);
         }
-        let bundle = TrustBundle::federated(peer.trust_domain(), trust.roots.as_bytes(), trust.crls.as_bytes());
+        let bundle =
+            TrustBundle::federated(peer.trust_domain(), trust_bundle.roots.as_bytes(), trust_bundle.crls.as_bytes());
         // Proxies get only the certificates that were checked, without any text around them.
         let roots = bundle?.to_pem();
-        change(learned, |learned| (learned.suspended, learned.trust) = (false, PeerTrust { roots, ..trust }));
+        change(learned, |learned| {
+            (learned.suspended, learned.trust_bundle) = (false, PeerTrustBundle { roots, ..trust_bundle });
+        });
         Ok(())
     }
 

@@ -47,7 +47,7 @@ impl NodeKey {
             Self::Gateway(_) => NodeKind::Gateway,
             Self::Service(_) => NodeKind::Service,
             Self::Version(..) => NodeKind::Version,
-            Self::External(_) => NodeKind::Outside,
+            Self::External(_) => NodeKind::External,
             Self::Namespace(_) | Self::More => NodeKind::Namespace,
         }
     }
@@ -59,7 +59,7 @@ impl NodeKey {
             Self::Gateway((namespace, name)) => format!("gateway/{namespace}/{name}"),
             Self::Service((namespace, name)) => format!("service/{namespace}/{name}"),
             Self::Version((namespace, name), version) => format!("version/{namespace}/{name}/{version}"),
-            Self::External(host) => format!("outside/{host}"),
+            Self::External(host) => format!("external/{host}"),
             Self::Namespace(namespace) => format!("namespace/{namespace}"),
             Self::More => "more".to_owned(),
         }

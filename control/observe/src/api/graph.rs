@@ -29,13 +29,13 @@ pub(crate) struct Selection {
 
 /// Traffic from one node to another.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Link {
+pub(crate) struct MergedEdge {
     pub(crate) traffic: Traffic,
     mutual_tls: bool,
     plaintext: bool,
 }
 
-impl Link {
+impl MergedEdge {
     pub(crate) fn add(&mut self, edge: &Edge) {
         let traffic = edge.traffic.clone().unwrap_or_default();
         self.mutual_tls |= edge.mutual_tls;
@@ -56,30 +56,30 @@ impl Link {
 }
 
 /// Traffic by its two nodes.
-pub(crate) type Links = BTreeMap<(NodeKey, NodeKey), Link>;
+pub(crate) type MergedEdges = BTreeMap<(NodeKey, NodeKey), MergedEdge>;
 
 /// Adds up the edges between the same nodes.
-pub(crate) fn links(catalog: &Catalog, edges: &[Edge]) -> Links {
-    let mut links = Links::new();
+pub(crate) fn merged_edges(catalog: &Catalog, edges: &[Edge]) -> MergedEdges {
+    let mut merged_edges = MergedEdges::new();
     let unknown = TrafficPeer::default();
     for edge in edges {
         let source = catalog.caller(edge.source.as_ref().unwrap_or(&unknown));
         let destination = catalog.callee(edge.destination.as_ref().unwrap_or(&unknown));
-        links.entry((source, destination)).or_default().add(edge);
+        merged_edges.entry((source, destination)).or_default().add(edge);
     }
-    add_clients_of_gateways(&mut links);
-    links
+    add_clients_of_gateways(&mut merged_edges);
+    merged_edges
 }
 
 /// A gateway reports only what it forwards. That is what its clients send.
-fn add_clients_of_gateways(links: &mut Links) {
-    let forwarded = links.iter().filter(|((from, _), _)| matches!(from, NodeKey::Gateway(_)));
-    let mut sent = Links::new();
-    for ((gateway, _), link) in forwarded {
-        merge(&mut sent.entry((NodeKey::Client, gateway.clone())).or_default().traffic, &link.traffic);
+fn add_clients_of_gateways(merged_edges: &mut MergedEdges) {
+    let forwarded = merged_edges.iter().filter(|((from, _), _)| matches!(from, NodeKey::Gateway(_)));
+    let mut sent = MergedEdges::new();
+    for ((gateway, _), edge) in forwarded {
+        merge(&mut sent.entry((NodeKey::Client, gateway.clone())).or_default().traffic, &edge.traffic);
     }
-    for (key, link) in sent {
-        links.entry(key).or_insert(link);
+    for (key, edge) in sent {
+        merged_edges.entry(key).or_insert(edge);
     }
 }
 
@@ -98,11 +98,11 @@ pub(crate) fn draw(
     selection: &Selection,
     seconds: f64,
 ) -> (Vec<GraphNode>, Vec<GraphEdge>) {
-    let mut links = links(catalog, edges);
+    let mut merged_edges = merged_edges(catalog, edges);
     if let Some(service) = &selection.service {
-        links.retain(|(from, to), _| from.service() == Some(service) || to.service() == Some(service));
+        merged_edges.retain(|(from, to), _| from.service() == Some(service) || to.service() == Some(service));
     }
-    let mut node_keys: BTreeSet<_> = links.keys().flat_map(|(from, to)| [from.clone(), to.clone()]).collect();
+    let mut node_keys: BTreeSet<_> = merged_edges.keys().flat_map(|(from, to)| [from.clone(), to.clone()]).collect();
     match &selection.service {
         Some(service) => {
             node_keys.insert(NodeKey::Service(service.clone()));
@@ -110,8 +110,8 @@ pub(crate) fn draw(
         // Services without traffic are part of the mesh, too.
         None => node_keys.extend(catalog.declared()),
     }
-    let drawing = Drawing::choose(catalog, &node_keys, &links, selection);
-    drawing.nodes_and_edges(&node_keys, &links, seconds)
+    let drawing = Drawing::choose(catalog, &node_keys, &merged_edges, selection);
+    drawing.nodes_and_edges(&node_keys, &merged_edges, seconds)
 }
 
 /// The drawn node of each key.
@@ -122,7 +122,12 @@ struct Drawing<'a> {
 
 impl<'a> Drawing<'a> {
     /// As much detail as fits into [`NODES_MAX`] nodes.
-    fn choose(catalog: &'a Catalog, node_keys: &BTreeSet<NodeKey>, links: &Links, selection: &Selection) -> Self {
+    fn choose(
+        catalog: &'a Catalog,
+        node_keys: &BTreeSet<NodeKey>,
+        merged_edges: &MergedEdges,
+        selection: &Selection,
+    ) -> Self {
         let levels = [
             (Detail::Versions, Detail::Versions),
             (Detail::Services, Detail::Versions),
@@ -139,7 +144,7 @@ impl<'a> Drawing<'a> {
         };
         let mut drawings = levels.into_iter().map(with);
         let fitting = drawings.find(|drawing| drawing.shown().len() <= NODES_MAX);
-        fitting.unwrap_or_else(|| with(levels[levels.len() - 1]).without_least_used(links))
+        fitting.unwrap_or_else(|| with(levels[levels.len() - 1]).without_least_used(merged_edges))
     }
 
     /// All nodes, with the services that versions belong to.
@@ -148,10 +153,10 @@ impl<'a> Drawing<'a> {
     }
 
     /// Merges the nodes with the least traffic into one.
-    fn without_least_used(mut self, links: &Links) -> Self {
+    fn without_least_used(mut self, merged_edges: &MergedEdges) -> Self {
         let mut used = BTreeMap::<NodeKey, u64>::new();
-        for ((from, to), link) in links {
-            let count = requests(&link.traffic) + link.traffic.connections;
+        for ((from, to), edge) in merged_edges {
+            let count = requests(&edge.traffic) + edge.traffic.connections;
             for node_key in [&self.drawn[from], &self.drawn[to]] {
                 *used.entry(node_key.clone()).or_default() += count;
             }
@@ -169,24 +174,24 @@ impl<'a> Drawing<'a> {
     fn nodes_and_edges(
         &self,
         node_keys: &BTreeSet<NodeKey>,
-        links: &Links,
+        merged_edges: &MergedEdges,
         seconds: f64,
     ) -> (Vec<GraphNode>, Vec<GraphEdge>) {
-        let mut drawn = Links::new();
+        let mut drawn = MergedEdges::new();
         let mut received = BTreeMap::<_, Traffic>::new();
         let mut senders = BTreeSet::new();
-        for ((from, to), link) in links {
+        for ((from, to), edge) in merged_edges {
             // A service counts what its versions receive.
             let from = &self.drawn[from];
             let at = &self.drawn[to];
             for node in
                 BTreeSet::from([to.clone(), to.clone().without_version(), at.clone(), at.clone().without_version()])
             {
-                merge(received.entry(node).or_default(), &link.traffic);
+                merge(received.entry(node).or_default(), &edge.traffic);
             }
             senders.extend([from.clone(), from.clone().without_version()]);
             if from != at {
-                drawn.entry((from.clone(), at.clone())).or_default().join(link);
+                drawn.entry((from.clone(), at.clone())).or_default().join(edge);
             }
         }
         let services = self.services_in(node_keys);
@@ -198,12 +203,12 @@ impl<'a> Drawing<'a> {
             let count = services.get(&node_key).map(BTreeSet::len).filter(|_| node_key.kind() == NodeKind::Namespace);
             node(&node_key, health_status, received.get(&node_key).unwrap_or(&Traffic::default()), count, seconds)
         });
-        let edges = drawn.into_iter().map(|((from, to), link)| GraphEdge {
+        let edges = drawn.into_iter().map(|((from, to), edge)| GraphEdge {
             from: from.id(),
             to: to.id(),
-            mutual_tls: link.mutual_tls(),
-            health: HealthStatus::of(&link.traffic).health,
-            stats: TrafficStats::new(&link.traffic, seconds),
+            mutual_tls: edge.mutual_tls(),
+            health: HealthStatus::of(&edge.traffic).health,
+            stats: TrafficStats::new(&edge.traffic, seconds),
         });
         (nodes.collect(), edges.collect())
     }

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::{
     catalog::{Catalog, Name, NodeKey},
-    graph::{Link, Links, links},
+    graph::{MergedEdge, MergedEdges, merged_edges},
     health::HealthStatus,
     series::series,
     split::splits,
@@ -69,9 +69,9 @@ impl MeshView {
         let declared =
             self.catalog.declared().filter_map(|node_key| Some((node_key.service()?.clone(), Traffic::default())));
         let mut received: BTreeMap<_, _> = declared.collect();
-        for ((_, to), link) in links(&self.catalog, &self.traffic.edges) {
+        for ((_, to), edge) in merged_edges(&self.catalog, &self.traffic.edges) {
             if let NodeKey::Service(name) | NodeKey::Version(name, _) = to {
-                merge(received.entry(name).or_default(), &link.traffic);
+                merge(received.entry(name).or_default(), &edge.traffic);
             }
         }
         received.into_iter().map(|(name, traffic)| ServiceHealth::new(&self.catalog, &name, traffic)).collect()
@@ -89,11 +89,11 @@ impl ObserveState {
         let view = self.view((until, 0)).await?;
         let described = view.catalog.description(name);
         let host = self.host_of(name);
-        let links = links(&view.catalog, &view.traffic.edges);
-        let received = received(&links, name);
+        let merged_edges = merged_edges(&view.catalog, &view.traffic.edges);
+        let received = received(&merged_edges, name);
         let (series, history) = self.history_of(&host, (until, seconds)).await?;
-        let is_known =
-            described.is_some() || links.keys().any(|(from, to)| [from, to].iter().any(|at| is_service(at, name)));
+        let is_known = described.is_some()
+            || merged_edges.keys().any(|(from, to)| [from, to].iter().any(|at| is_service(at, name)));
         if !is_known && history.edges.is_empty() {
             return Ok(None);
         }
@@ -103,11 +103,11 @@ impl ObserveState {
             series,
             callers: neighbours(
                 &view,
-                links.iter().filter(|((_, to), _)| is_service(to, name)).map(|((from, _), link)| (from, link)),
+                merged_edges.iter().filter(|((_, to), _)| is_service(to, name)).map(|((from, _), edge)| (from, edge)),
             ),
             callees: neighbours(
                 &view,
-                links.iter().filter(|((from, _), _)| is_service(from, name)).map(|((_, to), link)| (to, link)),
+                merged_edges.iter().filter(|((from, _), _)| is_service(from, name)).map(|((_, to), edge)| (to, edge)),
             ),
             splits: splits(&self.description.splits(&host), &host, &history),
             resources: self.resources(&host),
@@ -157,8 +157,8 @@ fn is_service(node_key: &NodeKey, service: &Name) -> bool {
     node_key.service() == Some(service)
 }
 
-fn received(links: &Links, service: &Name) -> Traffic {
-    sum(links.iter().filter(|((_, to), _)| is_service(to, service)).map(|(_, link)| &link.traffic))
+fn received(merged_edges: &MergedEdges, service: &Name) -> Traffic {
+    sum(merged_edges.iter().filter(|((_, to), _)| is_service(to, service)).map(|(_, edge)| &edge.traffic))
 }
 
 fn ports(service: &ServiceDescription) -> Vec<Port> {
@@ -170,17 +170,17 @@ fn ports(service: &ServiceDescription) -> Vec<Port> {
     service.ports.iter().map(port).collect()
 }
 
-/// The peers of these links, with all versions of a service in one.
-fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a NodeKey, &'a Link)>) -> Vec<Neighbour> {
-    let mut joined = BTreeMap::<NodeKey, Link>::new();
-    peers.for_each(|(node_key, link)| joined.entry(node_key.clone().without_version()).or_default().join(link));
-    let neighbour = |(node_key, link): (NodeKey, Link)| Neighbour {
+/// The peers of these edges, with all versions of a service in one.
+fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a NodeKey, &'a MergedEdge)>) -> Vec<Neighbour> {
+    let mut joined = BTreeMap::<NodeKey, MergedEdge>::new();
+    peers.for_each(|(node_key, edge)| joined.entry(node_key.clone().without_version()).or_default().join(edge));
+    let neighbour = |(node_key, edge): (NodeKey, MergedEdge)| Neighbour {
         namespace: node_key.namespace().to_owned(),
         name: node_key.name().to_owned(),
         is_service: node_key.service().is_some(),
-        mutual_tls: link.mutual_tls(),
-        health: HealthStatus::of(&link.traffic).health,
-        stats: TrafficStats::new(&link.traffic, view.traffic.seconds),
+        mutual_tls: edge.mutual_tls(),
+        health: HealthStatus::of(&edge.traffic).health,
+        stats: TrafficStats::new(&edge.traffic, view.traffic.seconds),
     };
     joined.into_iter().map(neighbour).collect()
 }

@@ -67,7 +67,7 @@ pub(crate) struct Graph {
     pub(crate) problems: Vec<MemberProblem>,
 }
 
-/// "namespace": a whole namespace with all its services. "version": one version of a service. "outside": a host outside the
+/// "namespace": a whole namespace with all its services. "version": one version of a service. "external": a host outside the
 /// mesh. "client": a caller without a proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
@@ -78,7 +78,7 @@ pub(crate) enum NodeKind {
     Service,
     Version,
     Namespace,
-    Outside,
+    External,
 }
 
 #[derive(Debug, Serialize)]

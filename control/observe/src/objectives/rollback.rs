@@ -144,8 +144,8 @@ async fn roll_back(
             record.decided = changed;
             format!("{route} burns the error budget, but there is no earlier version of it")
         }
-        Err(problem) => {
-            let text = format!("{route} burns the error budget, and could not be rolled back: {problem}");
+        Err(error) => {
+            let text = format!("{route} burns the error budget, and could not be rolled back: {error}");
             if text != record.rollout {
                 error!(objective = %record.counted, "{text}");
             }
@@ -166,8 +166,8 @@ async fn apply_previous_revision(
     // An edit that was made meanwhile is not overwritten.
     let change = Change::put(earlier).if_revision(Some(current.modified));
     let outcome = config_store.commit(vec![change], author, Mode::STRICT).await?;
-    match outcome.problems.into_iter().next() {
-        Some(problem) => Err(RollbackError::Rejected(problem.message)),
+    match outcome.errors.into_iter().next() {
+        Some(error) => Err(RollbackError::Rejected(error.message)),
         None => Ok(Some(outcome.revision.unwrap_or(current.modified).get())),
     }
 }

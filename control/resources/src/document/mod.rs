@@ -2,22 +2,22 @@
 //!
 //! Owns: the tree of a document with its lines, strict decoding, and the field types that many kinds share.
 //!
-//! - Untrusted input never causes a panic. Each error becomes a [`Problem`] with source, line and field.
+//! - Untrusted input never causes a panic. Each error becomes a [`Diagnostic`] with source, line and field.
 
 mod code;
 mod decode;
+mod diagnostic;
 mod embedded;
 pub(crate) mod field;
 mod node;
-mod problem;
 #[cfg(test)]
 pub(crate) mod reflection;
 mod unsupported;
 
 pub use code::Code;
 pub(crate) use decode::{Finding, Ignored, Schema, decode};
+pub use diagnostic::{Diagnostic, closest, did_you_mean};
 pub(crate) use embedded::{decode_text, line_of};
 pub(crate) use field::{GoDuration, Percent, StringMatch};
 pub(crate) use node::{Entry, Node, Value};
-pub use problem::{Problem, closest, did_you_mean};
 pub(crate) use unsupported::Unsupported;

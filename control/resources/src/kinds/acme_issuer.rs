@@ -53,21 +53,21 @@ impl ConfigKind for AcmeIssuer {
     fn validate(&self, check: &mut Check) {
         if !self.directory().parse::<Uri>().is_ok_and(|url| url.scheme_str() == Some("https")) {
             let message = format!("{:?} is not an https URL", self.server);
-            check.issue("spec.server", message, format!("use the URL of an ACME directory, such as {LETS_ENCRYPT}"));
+            check.error("spec.server", message, format!("use the URL of an ACME directory, such as {LETS_ENCRYPT}"));
         }
         if !self.email.is_empty() && !self.email.contains('@') {
-            check.issue("spec.email", format!("{:?} is not an email address", self.email), "use NAME@DOMAIN");
+            check.error("spec.email", format!("{:?} is not an email address", self.email), "use NAME@DOMAIN");
         }
         if !self.ca_bundle.is_empty()
             && let Err(error) = tls::web::ca_certificates(self.ca_bundle.as_bytes())
         {
-            check.issue("spec.caBundle", error.to_string(), "use certificates in PEM, not in base64");
+            check.error("spec.caBundle", error.to_string(), "use certificates in PEM, not in base64");
         }
         if super::secret::has_key(self.ca_bundle.as_bytes()) {
-            check.issue("spec.caBundle", "this contains a private key", "remove the key");
+            check.error("spec.caBundle", "this contains a private key", "remove the key");
         }
         if self.external_account_binding.iter().any(|eab| eab.key_id.is_empty() || eab.secret_name.is_empty()) {
-            check.issue("spec.externalAccountBinding", "a binding needs keyId and secretName", "");
+            check.error("spec.externalAccountBinding", "a binding needs keyId and secretName", "");
         }
     }
 }
@@ -127,7 +127,7 @@ mod tests {
     use crate::{
         kinds::editor_grant::{EditorGrant, EditorScope},
         parse::{SourceText, parse},
-        testing::problems,
+        testing::errors,
     };
 
     #[test]
@@ -142,7 +142,7 @@ mod tests {
         ] {
             let text =
                 format!("{{apiVersion: meshstore.io/v1, kind: AcmeIssuer, metadata: {{name: a}}, spec: {{{spec}}}}}");
-            let fields: Vec<_> = problems(&text).into_iter().map(|problem| problem.field).collect();
+            let fields: Vec<_> = errors(&text).into_iter().map(|diagnostic| diagnostic.field).collect();
             assert_eq!(fields, expected, "{spec}");
         }
     }

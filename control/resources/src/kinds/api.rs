@@ -144,21 +144,21 @@ impl ApiOperation {
     fn validate(&self, field: &str, check: &mut Check) {
         if let Err(error) = PathTemplate::parse(&self.path) {
             let message = format!("{:?} is not a path template: {error}", self.path);
-            check.issue(format_args!("{field}.path"), message, "for example /v1/orders/{id} or /v1/**");
+            check.error(format_args!("{field}.path"), message, "for example /v1/orders/{id} or /v1/**");
         }
         for (index, method) in self.methods.iter().enumerate() {
             if method.is_empty() || !method.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-') {
                 let message = format!("{method:?} is not an HTTP method");
-                check.issue(format_args!("{field}.methods[{index}]"), message, "use upper case, such as GET");
+                check.error(format_args!("{field}.methods[{index}]"), message, "use upper case, such as GET");
             }
         }
         let name = self.display_name();
         if name.len() > OPERATION_NAME_BYTES_MAX || name.contains(char::is_control) {
             let message = format!("a name has at most {OPERATION_NAME_BYTES_MAX} bytes, and no control characters");
-            check.issue(format_args!("{field}.name"), message, "give it a short name");
+            check.error(format_args!("{field}.name"), message, "give it a short name");
         }
         if self.anonymous && self.cost.is_some() {
-            check.issue(
+            check.error(
                 format_args!("{field}.cost"),
                 "an anonymous request has no client to charge",
                 "use a RateLimit",
@@ -170,7 +170,7 @@ impl ApiOperation {
 impl ApiCredentials {
     fn validate(&self, check: &mut Check) {
         if *self == Self::default() {
-            check.issue("spec.credentials", "no client could authenticate", "name a header, query, cookie or jwtClaim");
+            check.error("spec.credentials", "no client could authenticate", "name a header, query, cookie or jwtClaim");
         }
         if !self.header.is_empty() {
             check.header_name("spec.credentials.header", &self.header);
@@ -178,12 +178,12 @@ impl ApiCredentials {
         let needed = ["host", "cookie", "connection", "content-length", "transfer-encoding", "te", "upgrade", "expect"];
         let header = self.header.to_ascii_lowercase();
         if needed.contains(&&*header) || header.starts_with("x-forwarded-") || header.starts_with(':') {
-            check.issue("spec.credentials.header", "the gateway cannot remove this header", "use x-api-key");
+            check.error("spec.credentials.header", "the gateway cannot remove this header", "use x-api-key");
         }
         for (field, name) in [("query", &self.query), ("cookie", &self.cookie)] {
             if !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
                 let message = format!("{name:?} is not a valid name");
-                check.issue(format_args!("spec.credentials.{field}"), message, "use letters, digits, '-', '_' and '.'");
+                check.error(format_args!("spec.credentials.{field}"), message, "use letters, digits, '-', '_' and '.'");
             }
         }
     }
@@ -196,14 +196,14 @@ fn validate_rates(limit: Option<&Rate>, quota: Option<&Rate>, check: &mut Check)
         rate.validate(&format!("spec.{field}"), check);
         if let Some(per) = rate.per.filter(|per| (*per >= Period::Day) != (field == "quota")) {
             let message = format!("a {field} cannot be per {}", per.name());
-            check.issue(format_args!("spec.{field}.per"), message, format!("write it as spec.{other}"));
+            check.error(format_args!("spec.{field}.per"), message, format!("write it as spec.{other}"));
         }
     }
 }
 
 fn validate_length(field: &str, count: usize, max: usize, check: &mut Check) {
     if count > max {
-        check.issue(field, format!("more than {max} entries"), "");
+        check.error(field, format!("more than {max} entries"), "");
     }
 }
 
@@ -227,7 +227,7 @@ impl ConfigKind for ApiProduct {
             let field = format!("spec.operations[{index}]");
             operation.validate(&field, check);
             if !seen.insert((&operation.methods, &operation.path)) {
-                check.issue(&field, "an earlier operation has the same methods and path", "keep one");
+                check.error(&field, "an earlier operation has the same methods and path", "keep one");
             }
             for rate in self.limit.iter().chain(&self.quota) {
                 rate.validate_cost(&format!("{field}.cost"), operation.cost.unwrap_or(1), check);
@@ -248,7 +248,7 @@ impl ConfigKind for ApiClient {
         }
         for (index, identity) in self.jwt.iter().enumerate() {
             if identity.issuer.is_empty() || identity.value.is_empty() {
-                check.issue(format_args!("spec.jwt[{index}]"), "both issuer and value are required", "");
+                check.error(format_args!("spec.jwt[{index}]"), "both issuer and value are required", "");
             }
         }
     }
@@ -271,17 +271,17 @@ impl ConfigKind for ApiKey {
 
     fn validate(&self, check: &mut Check) {
         if self.client.is_empty() {
-            check.issue("spec.client", "the name of an ApiClient is required", "");
+            check.error("spec.client", "the name of an ApiClient is required", "");
         }
         // The message does not quote the value, which may be the key itself.
         if self.digest().is_none() {
-            check.issue("spec.sha256", "64 hexadecimal digits are required", "'meshstore api key create' makes a key");
+            check.error("spec.sha256", "64 hexadecimal digits are required", "'meshstore api key create' makes a key");
         }
         if self.digest() == Some(xds::Credential::of_key(b"").digest) {
-            check.issue("spec.sha256", "this is the hash of an empty key", "check the input of sha256sum");
+            check.error("spec.sha256", "this is the hash of an empty key", "check the input of sha256sum");
         }
         if !self.expires.is_empty() && self.expiry().is_none() {
-            check.issue(
+            check.error(
                 "spec.expires",
                 format!("{:?} is not a time", self.expires),
                 "write it as 2030-01-31T00:00:00Z",

@@ -27,18 +27,18 @@ const DURATION_MAX: std::time::Duration = std::time::Duration::from_hours(24);
 /// Checks one resource and collects its errors.
 pub struct Check {
     id: Id,
-    issues: Vec<Issue>,
-    warnings: Vec<Issue>,
+    errors: Vec<FieldError>,
+    warnings: Vec<FieldError>,
 }
 
 impl Check {
     pub(super) fn new(id: &Id) -> Self {
-        Self { id: id.clone(), issues: Vec::new(), warnings: Vec::new() }
+        Self { id: id.clone(), errors: Vec::new(), warnings: Vec::new() }
     }
 
     /// The errors, and the warnings.
-    pub(super) fn into_issues(self) -> [Vec<Issue>; 2] {
-        [self.issues, self.warnings]
+    pub(super) fn into_errors_and_warnings(self) -> [Vec<FieldError>; 2] {
+        [self.errors, self.warnings]
     }
 
     /// The name of the resource.
@@ -47,27 +47,27 @@ impl Check {
     }
 
     /// Records an error in `field`. The suggestion says what to do; it may be empty.
-    pub(crate) fn issue(&mut self, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
-        self.issues.push(Issue::new(&self.id, field, message, suggestion));
+    pub(crate) fn error(&mut self, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
+        self.errors.push(FieldError::new(&self.id, field, message, suggestion));
     }
 
     /// Records that `field` is accepted, but has no effect, or an unexpected one.
     pub(crate) fn warn(&mut self, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
-        self.warnings.push(Issue::new(&self.id, field, message, suggestion));
+        self.warnings.push(FieldError::new(&self.id, field, message, suggestion));
     }
 
     pub(super) fn metadata(&mut self, resource: &Resource) {
         let Id { namespace, name, .. } = &resource.id;
         if name.is_empty() {
-            self.issue("metadata.name", "a resource needs a name", "");
+            self.error("metadata.name", "a resource needs a name", "");
         } else if !is_dns_name(name) {
             let message = format!("{name:?} is not a valid name: use a-z, 0-9, '-' and '.', at most {NAME_BYTES_MAX}");
-            self.issue("metadata.name", message, valid_name(&name.replace('_', "-")));
+            self.error("metadata.name", message, valid_name(&name.replace('_', "-")));
         }
         if resource.id.kind.is_namespaced()
             && let Err(error) = Namespace::parse(namespace)
         {
-            self.issue("metadata.namespace", error.to_string(), "");
+            self.error("metadata.namespace", error.to_string(), "");
         }
         self.labels("metadata.labels", &resource.labels);
         if resource.id.kind == Kind::AuthorizationPolicy {
@@ -83,13 +83,13 @@ impl Check {
             let (prefix, name) = key.split_once('/').unwrap_or(("", key));
             if key.is_empty() || !word(key) || !word(value) {
                 let message = format!("{key:?}: {value:?} is not a valid label: use letters, digits, '-', '_' and '.'");
-                self.issue(format_args!("{field}.{key}"), message, "");
+                self.error(format_args!("{field}.{key}"), message, "");
             } else if prefix.len() > NAME_BYTES_MAX || name.len() > LABEL_BYTES_MAX || value.len() > LABEL_BYTES_MAX {
                 let message = format!(
                     "{key:?}: {value:?} is too long: use at most {LABEL_BYTES_MAX} characters for the name and for the value, \
                      and {NAME_BYTES_MAX} for a prefix of the name"
                 );
-                self.issue(format_args!("{field}.{key}"), message, "");
+                self.error(format_args!("{field}.{key}"), message, "");
             }
         }
     }
@@ -106,28 +106,28 @@ impl Check {
     pub(crate) fn host(&mut self, field: impl Display, host: &str) {
         let name = host.strip_prefix("*.").unwrap_or(host);
         if host.is_empty() {
-            self.issue(field, "a host must not be empty", "");
+            self.error(field, "a host must not be empty", "");
         } else if host != "*" && !is_dns_name(name) && name.parse::<IpAddr>().is_err() {
             let message = format!("{host:?} is not a valid host: use a DNS name in lower case, \"*.SUFFIX\" or \"*\"");
-            self.issue(field, message, valid_name(host));
+            self.error(field, message, valid_name(host));
         }
     }
 
     pub(crate) fn hosts(&mut self, field: &str, hosts: &[String]) {
         if hosts.is_empty() {
-            self.issue(field, "at least one host is required", "");
+            self.error(field, "at least one host is required", "");
         }
         for (index, host) in hosts.iter().enumerate() {
             self.host(format_args!("{field}[{index}]"), host);
             if hosts[..index].contains(host) {
-                self.issue(format_args!("{field}[{index}]"), format!("duplicate host {host:?}"), "keep one");
+                self.error(format_args!("{field}[{index}]"), format!("duplicate host {host:?}"), "keep one");
             }
         }
     }
 
     pub(crate) fn port(&mut self, field: impl Display, port: u32) {
         if !(1..=65535).contains(&port) {
-            self.issue(field, format!("{port} is not a valid port: use 1 to 65535"), "");
+            self.error(field, format!("{port} is not a valid port: use 1 to 65535"), "");
         }
     }
 
@@ -140,7 +140,7 @@ impl Check {
 
     pub(crate) fn ip(&mut self, field: impl Display, address: &str) {
         if address.parse::<IpAddr>().is_err() {
-            self.issue(field, format!("{address:?} is not an IP address"), "");
+            self.error(field, format!("{address:?} is not an IP address"), "");
         }
     }
 
@@ -148,7 +148,7 @@ impl Check {
     pub(crate) fn subnets(&mut self, field: impl Display, subnets: &[String]) {
         for (index, text) in subnets.iter().enumerate() {
             if let Err(error) = text.parse::<Subnet>() {
-                self.issue(format_args!("{field}[{index}]"), format!("{text:?} {error}"), "");
+                self.error(format_args!("{field}[{index}]"), format!("{text:?} {error}"), "");
             }
         }
     }
@@ -157,7 +157,7 @@ impl Check {
     pub(crate) fn duration(&mut self, field: impl Display, duration: Option<GoDuration>) {
         let Some(GoDuration(duration)) = duration else { return };
         if duration.as_millis() == 0 {
-            self.issue(field, "the duration must be at least 1ms", "");
+            self.error(field, "the duration must be at least 1ms", "");
         } else {
             self.duration_or_zero(field, Some(GoDuration(duration)));
         }
@@ -166,13 +166,13 @@ impl Check {
     /// A duration of at most a day, or 0 for no limit.
     pub(crate) fn duration_or_zero(&mut self, field: impl Display, duration: Option<GoDuration>) {
         if duration.is_some_and(|GoDuration(duration)| duration > DURATION_MAX) {
-            self.issue(field, "the duration must be at most 24h", "");
+            self.error(field, "the duration must be at most 24h", "");
         }
     }
 
     pub(crate) fn percentage(&mut self, field: impl Display, percentage: Option<impl Into<f64>>) {
         if let Some(value) = percentage.map(Into::into).filter(|value: &f64| !(0.0..=100.0).contains(value)) {
-            self.issue(field, format!("{value} is not a percentage: use 0 to 100"), "");
+            self.error(field, format!("{value} is not a percentage: use 0 to 100"), "");
         }
     }
 
@@ -181,10 +181,10 @@ impl Check {
         let StringMatch { exact, prefix, regex } = value;
         let set = [exact, prefix, regex].into_iter().flatten().count();
         if set > 1 || (set == 0 && !or_present) {
-            self.issue(&field, "exactly one of exact, prefix and regex is required", "");
+            self.error(&field, "exactly one of exact, prefix and regex is required", "");
         }
         if prefix.as_ref().is_some_and(String::is_empty) {
-            self.issue(format_args!("{field}.prefix"), "an empty prefix matches everything", "remove the match");
+            self.error(format_args!("{field}.prefix"), "an empty prefix matches everything", "remove the match");
         }
         if let Some(regex) = regex {
             self.regex(format_args!("{field}.regex"), regex);
@@ -194,9 +194,9 @@ impl Check {
     /// A regular expression that must match a whole string.
     pub(crate) fn regex(&mut self, field: impl Display, regex: &str) {
         if regex.is_empty() || regex.len() > REGEX_BYTES_MAX {
-            self.issue(field, format!("a regular expression must have 1 to {REGEX_BYTES_MAX} bytes"), "");
+            self.error(field, format!("a regular expression must have 1 to {REGEX_BYTES_MAX} bytes"), "");
         } else if let Err(error) = types::full_match_regex(regex) {
-            self.issue(field, format!("{regex:?} is not a valid RE2 expression: {error}"), "");
+            self.error(field, format!("{regex:?} is not a valid RE2 expression: {error}"), "");
         }
     }
 
@@ -205,7 +205,7 @@ impl Check {
         match Substitution::new(regex, replacement) {
             Err(SubstitutionError::Pattern(_)) => self.regex(format_args!("{field}.match"), regex),
             Err(SubstitutionError::Replacement(error)) => {
-                self.issue(format_args!("{field}.rewrite"), format!("{replacement:?} is not valid: {error}"), "");
+                self.error(format_args!("{field}.rewrite"), format!("{replacement:?} is not valid: {error}"), "");
             }
             Ok(_) => {}
         }
@@ -215,7 +215,7 @@ impl Check {
     pub(crate) fn header_name(&mut self, field: impl Display, name: &str) {
         let token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
         if name.is_empty() || !name.bytes().all(token) {
-            self.issue(field, format!("{name:?} is not a valid header name"), "");
+            self.error(field, format!("{name:?} is not a valid header name"), "");
         }
     }
 
@@ -223,7 +223,7 @@ impl Check {
     pub(crate) fn header_value(&mut self, field: impl Display, value: &str) {
         if value.contains("%ENVIRONMENT(") {
             let message = "a route may not read the environment of proxies, which can hold their secrets";
-            return self.issue(field, message, "write the value itself");
+            return self.error(field, message, "write the value itself");
         }
         self.header_text(&field, value);
         self.log_format(field, value);
@@ -242,15 +242,15 @@ impl Check {
     fn accepted_by_proxy(&mut self, field: impl Display, result: Result<(), xds::CheckError>) {
         let Err(error) = result else { return };
         let similar = error.unknown.map(|unknown| did_you_mean(&unknown.name, unknown.known));
-        self.issue(field, error.message, similar.filter(|similar| !similar.is_empty()).unwrap_or(error.suggestion));
+        self.error(field, error.message, similar.filter(|similar| !similar.is_empty()).unwrap_or(error.suggestion));
     }
 
     /// Text that becomes a part of a header.
     pub(crate) fn header_text(&mut self, field: impl Display, text: &str) {
         if text.bytes().any(|byte| byte < b' ' && byte != b'\t' || byte == 0x7f) {
-            self.issue(field, "a header value must not have control characters", "");
+            self.error(field, "a header value must not have control characters", "");
         } else if text.len() > HEADER_BYTES_MAX {
-            self.issue(field, format!("a header value must have at most {HEADER_BYTES_MAX} bytes"), "");
+            self.error(field, format!("a header value must have at most {HEADER_BYTES_MAX} bytes"), "");
         }
     }
 
@@ -260,11 +260,11 @@ impl Check {
         let mut names = Vec::new();
         for (index, (number, name)) in ports.enumerate() {
             if let Some(number) = number.filter(|number| numbers.contains(number)) {
-                self.issue(format_args!("spec.ports[{index}]"), format!("duplicate port {number}"), "keep one");
+                self.error(format_args!("spec.ports[{index}]"), format!("duplicate port {number}"), "keep one");
             }
             if !name.is_empty() && names.contains(&name) {
                 let message = format!("duplicate port name {name:?}");
-                self.issue(format_args!("spec.ports[{index}].name"), message, "");
+                self.error(format_args!("spec.ports[{index}].name"), message, "");
             }
             numbers.extend(number);
             names.push(name);
@@ -273,7 +273,7 @@ impl Check {
 
     pub(crate) fn port_name(&mut self, field: impl Display, name: &str) {
         if !is_dns_label(name) {
-            self.issue(field, format!("{name:?} is not a valid port name: use a-z, 0-9 and '-'"), "");
+            self.error(field, format!("{name:?} is not a valid port name: use a-z, 0-9 and '-'"), "");
         }
     }
 
@@ -281,7 +281,7 @@ impl Check {
     pub(crate) fn protocol(&mut self, field: impl Display, text: &str) {
         if Protocol::parse(text).is_none() {
             let message = format!("unknown protocol {text:?}");
-            self.issue(field, message, "use http, http2, grpc, tcp or tls");
+            self.error(field, message, "use http, http2, grpc, tcp or tls");
         }
     }
 
@@ -289,7 +289,7 @@ impl Check {
     pub(crate) fn spiffe_id(&mut self, field: impl Display, name: &str) {
         if !name.starts_with("spiffe://") {
             let message = format!("{name:?} is not a SPIFFE ID");
-            self.issue(field, message, "use spiffe://TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT");
+            self.error(field, message, "use spiffe://TRUST_DOMAIN/ns/NAMESPACE/sa/ACCOUNT");
         }
     }
 
@@ -298,7 +298,7 @@ impl Check {
         for (index, to) in export_to.iter().enumerate() {
             if !matches!(to.as_str(), "*" | "." | "~") && Namespace::parse(to).is_err() {
                 let message = format!("{to:?} is not a valid namespace");
-                self.issue(format_args!("{field}[{index}]"), message, "use \"*\", \".\", \"~\" or a namespace");
+                self.error(format_args!("{field}[{index}]"), message, "use \"*\", \".\", \"~\" or a namespace");
             }
         }
     }
@@ -312,7 +312,7 @@ fn valid_name(name: &str) -> String {
 
 /// An error in a resource, without its line number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Issue {
+pub struct FieldError {
     /// The resource.
     pub id: Id,
     /// The path inside the resource: `spec.http[0].route[1].weight`.
@@ -325,8 +325,8 @@ pub struct Issue {
     pub code: Option<Code>,
 }
 
-impl Issue {
-    /// An issue without a code.
+impl FieldError {
+    /// An error without a code.
     pub fn new(id: &Id, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) -> Self {
         let field = field.to_string();
         let message = message.into();

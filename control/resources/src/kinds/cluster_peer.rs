@@ -40,42 +40,42 @@ impl ConfigKind for ClusterPeer {
 
     fn validate(&self, check: &mut Check) {
         if check.id().namespace != PEERS_NAMESPACE {
-            check.issue(
+            check.error(
                 "metadata.namespace",
                 "a ClusterPeer applies to the whole cluster",
                 format!("use {PEERS_NAMESPACE}"),
             );
         }
         if !is_dns_label(&check.id().name) {
-            check.issue("metadata.name", "the name of a peer must be a single DNS label", "use a-z, 0-9 and '-'");
+            check.error("metadata.name", "the name of a peer must be a single DNS label", "use a-z, 0-9 and '-'");
         }
-        self.check_trust(check);
+        self.check_trust_bundle(check);
         if self.servers.is_empty() {
-            check.issue("spec.servers", "the peer has no server", "name one of its mesh ports");
+            check.error("spec.servers", "the peer has no server", "name one of its mesh ports");
         }
         for (field, addresses) in [("spec.servers", &self.servers), ("spec.gateways", &self.gateways)] {
             if addresses.len() > ADDRESSES_MAX {
-                check.issue(field, format!("at most {ADDRESSES_MAX} addresses are allowed"), "");
+                check.error(field, format!("at most {ADDRESSES_MAX} addresses are allowed"), "");
             }
             for address in addresses.iter().filter(|address| !is_host_port(address)) {
-                check.issue(field, format!("{address:?} is not an address"), "write HOST:PORT");
+                check.error(field, format!("{address:?} is not an address"), "write HOST:PORT");
             }
         }
     }
 }
 
 impl ClusterPeer {
-    fn check_trust(&self, check: &mut Check) {
+    fn check_trust_bundle(&self, check: &mut Check) {
         match TrustDomain::parse(&self.trust_domain) {
-            Err(error) => check.issue("spec.trustDomain", error.to_string(), ""),
+            Err(error) => check.error("spec.trustDomain", error.to_string(), ""),
             Ok(_) if self.trust_domain == DEFAULT_TRUST_DOMAIN => {
                 let message =
                     format!("in policies, {DEFAULT_TRUST_DOMAIN} means the local cluster, so no peer can have it");
-                check.issue("spec.trustDomain", message, "bootstrap that cluster with another --trust-domain");
+                check.error("spec.trustDomain", message, "bootstrap that cluster with another --trust-domain");
             }
             Ok(trust_domain) => {
                 if let Err(error) = TrustBundle::federated(&trust_domain, self.roots.as_bytes(), b"") {
-                    check.issue("spec.roots", error.to_string(), "'meshstore identity bundle' prints them at the peer");
+                    check.error("spec.roots", error.to_string(), "'meshstore identity bundle' prints them at the peer");
                 }
             }
         }

@@ -53,8 +53,8 @@ mod tests {
                 "apiVersion: networking.istio.io/v1alpha3\nkind: EnvoyFilter\nspec:\n  configPatches:\n  - patch:\n      \
                  value: {{typed_config: {{{key}: type.googleapis.com/envoy.extensions.filters.{filter}}}}}\n"
             );
-            let (_, problems) = parse(&[SourceText { name: "a.yaml".to_owned(), text }], "default");
-            let suggestion = &problems[0].suggestion;
+            let (_, errors) = parse(&[SourceText { name: "a.yaml".to_owned(), text }], "default");
+            let suggestion = &errors[0].suggestion;
             assert!(expected.map_or(suggestion.is_empty(), |part| suggestion.contains(part)), "{filter}: {suggestion}");
         }
     }

@@ -121,7 +121,7 @@ impl ConfigKind for Gateway {
     fn validate(&self, check: &mut Check) {
         super::workload_entry::check_selector(check, "spec.selector", &self.selector);
         if self.servers.is_empty() {
-            check.issue("spec.servers", "a Gateway needs at least one server", "");
+            check.error("spec.servers", "a Gateway needs at least one server", "");
         }
         for (index, server) in self.servers.iter().enumerate() {
             check_server(check, &format!("spec.servers[{index}]"), server);
@@ -131,13 +131,13 @@ impl ConfigKind for Gateway {
 
 fn check_server(check: &mut Check, field: &str, server: &Server) {
     match &server.port {
-        None => check.issue(field, "a server needs a port", ""),
+        None => check.error(field, "a server needs a port", ""),
         Some(port) => {
             check.port(format_args!("{field}.port.number"), port.number);
             check.port_or_zero(format_args!("{field}.port.targetPort"), port.target_port);
             if port.protocol == GatewayProtocol::Unset {
                 let message = "the port needs a protocol";
-                check.issue(format_args!("{field}.port.protocol"), message, "use HTTP, HTTPS, HTTP2, GRPC, TCP or TLS");
+                check.error(format_args!("{field}.port.protocol"), message, "use HTTP, HTTPS, HTTP2, GRPC, TCP or TLS");
             }
         }
     }
@@ -150,14 +150,14 @@ fn check_server(check: &mut Check, field: &str, server: &Server) {
         check.ip(format_args!("{field}.bind"), &server.bind);
     }
     if server.hosts.is_empty() {
-        check.issue(format_args!("{field}.hosts"), "a server needs at least one host", "use \"*\" for every host");
+        check.error(format_args!("{field}.hosts"), "a server needs at least one host", "use \"*\" for every host");
     }
     for (index, host) in server.hosts.iter().enumerate() {
         let field = format!("{field}.hosts[{index}]");
         let (namespace, host) = host.split_once('/').unwrap_or(("*", host));
         if !matches!(namespace, "*" | ".") && types::Namespace::parse(namespace).is_err() {
             let message = format!("{namespace:?} is not a valid namespace");
-            check.issue(&field, message, "use NAMESPACE/HOST, \"*/HOST\" or \"./HOST\"");
+            check.error(&field, message, "use NAMESPACE/HOST, \"*/HOST\" or \"./HOST\"");
         }
         check.host(field, host);
     }
@@ -168,7 +168,7 @@ fn check_tls(check: &mut Check, field: &str, server: &Server) {
     let is_tls = matches!(server.protocol(), GatewayProtocol::Https | GatewayProtocol::Tls);
     let Some(tls) = &server.tls else {
         if is_tls {
-            check.issue(field, "a server for HTTPS or TLS needs tls", "add mode and credentialName");
+            check.error(field, "a server for HTTPS or TLS needs tls", "add mode and credentialName");
         }
         return;
     };
@@ -178,7 +178,7 @@ fn check_tls(check: &mut Check, field: &str, server: &Server) {
         || server.protocol().is_tcp()
     {
         let message = "a server without TLS can only have httpsRedirect, and only for HTTP";
-        check.issue(field, message, "use protocol HTTPS or TLS, or remove tls");
+        check.error(field, message, "use protocol HTTPS or TLS, or remove tls");
     }
 }
 

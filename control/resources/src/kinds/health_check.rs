@@ -85,15 +85,15 @@ impl ConfigKind for HealthCheck {
         check.duration("spec.interval", self.interval);
         check.duration("spec.timeout", self.timeout);
         if self.interval.is_some_and(|interval| interval.0 < INTERVAL_MIN) {
-            check.issue("spec.interval", format!("the interval must be at least {INTERVAL_MIN:?}"), "");
+            check.error("spec.interval", format!("the interval must be at least {INTERVAL_MIN:?}"), "");
         }
         match (&self.http, &self.grpc, &self.tcp) {
             (Some(http), None, None) => http.validate(check),
             (None, None, Some(tcp)) if !tcp.send.is_empty() && tcp.expect.is_empty() => {
-                check.issue("spec.tcp", "send needs expect", "set it to what a healthy endpoint responds");
+                check.error("spec.tcp", "send needs expect", "set it to what a healthy endpoint responds");
             }
             (None, Some(_), None) | (None, None, Some(_)) => {}
-            _ => check.issue("spec", "exactly one of http, grpc and tcp is required", "`tcp: {}` only connects"),
+            _ => check.error("spec", "exactly one of http, grpc and tcp is required", "`tcp: {}` only connects"),
         }
     }
 }
@@ -102,18 +102,18 @@ impl HttpCheck {
     fn validate(&self, check: &mut Check) {
         check_path(check, "spec.http.path", &self.path);
         if !self.host.is_empty() && self.host.parse::<http::uri::Authority>().is_err() {
-            check.issue("spec.http.host", format!("{:?} is not a host", self.host), "write NAME or NAME:PORT");
+            check.error("spec.http.host", format!("{:?} is not a host", self.host), "write NAME or NAME:PORT");
         }
         for (name, value) in &self.headers {
             let field = format!("spec.http.headers.{name}");
             check.header_name(&field, name);
             check.header_text(&field, value);
             if name.eq_ignore_ascii_case("host") {
-                check.issue(field, "this header has a field of its own", "use spec.http.host");
+                check.error(field, "this header has a field of its own", "use spec.http.host");
             }
         }
         for status in self.expected_statuses.iter().filter(|status| !(200..600).contains(*status)) {
-            check.issue("spec.http.expectedStatuses", format!("{status} is not a final status: use 200 to 599"), "");
+            check.error("spec.http.expectedStatuses", format!("{status} is not a final status: use 200 to 599"), "");
         }
     }
 }
@@ -121,6 +121,6 @@ impl HttpCheck {
 /// The path of a request, which may have a query.
 pub(super) fn check_path(check: &mut Check, field: &str, path: &str) {
     if !path.starts_with('/') || path.parse::<http::Uri>().is_err() {
-        check.issue(field, format!("{path:?} is not a path"), "write it like /healthz");
+        check.error(field, format!("{path:?} is not a path"), "write it like /healthz");
     }
 }

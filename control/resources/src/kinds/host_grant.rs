@@ -42,16 +42,16 @@ impl ConfigKind for HostGrant {
     fn validate(&self, check: &mut Check) {
         if [SYSTEM_NAMESPACE, HOSTS_NAMESPACE].contains(&check.id().namespace.as_str()) {
             let message = "workloads cannot have an identity in the cluster's system namespaces";
-            check.issue("metadata.namespace", message, "use the namespace of the workloads");
+            check.error("metadata.namespace", message, "use the namespace of the workloads");
         }
         check.labels("spec.labels", &self.labels);
         if self.service_accounts.is_empty() {
-            check.issue("spec.serviceAccounts", "the host may run nothing", "name service accounts, or \"*\" for all");
+            check.error("spec.serviceAccounts", "the host may run nothing", "name service accounts, or \"*\" for all");
         }
         for (index, account) in self.service_accounts.iter().enumerate() {
             if account != ALL && ServiceAccount::parse(account).is_err() {
                 let message = format!("{account:?} is not a valid service account");
-                check.issue(format_args!("spec.serviceAccounts[{index}]"), message, "name it without its namespace");
+                check.error(format_args!("spec.serviceAccounts[{index}]"), message, "name it without its namespace");
             }
         }
     }

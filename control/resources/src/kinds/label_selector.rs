@@ -71,9 +71,9 @@ impl LabelSelectorRequirement {
 
     fn validate(&self, check: &mut Check, field: &str) {
         if self.key.is_empty() || self.operator.is_none() {
-            check.issue(field, "an expression needs a key and an operator", "");
+            check.error(field, "an expression needs a key and an operator", "");
         } else if matches!(self.operator, Some(Operator::In | Operator::NotIn)) == self.values.is_empty() {
-            check.issue(field, "In and NotIn need values, and the other operators take none", "");
+            check.error(field, "In and NotIn need values, and the other operators take none", "");
         }
     }
 }

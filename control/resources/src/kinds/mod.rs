@@ -63,7 +63,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::document::{Ignored, Unsupported};
 
-pub use check::{Check, Issue, is_dns_label};
+pub use check::{Check, FieldError, is_dns_label};
 pub(crate) use envoy_filter::replacements;
 pub use names::KindFilter;
 pub(crate) use names::Names;

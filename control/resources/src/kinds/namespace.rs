@@ -24,7 +24,7 @@ impl ConfigKind for Namespace {
 
     fn validate(&self, check: &mut Check) {
         if let Err(error) = types::Namespace::parse(&check.id().name) {
-            check.issue("metadata.name", error.to_string(), "");
+            check.error("metadata.name", error.to_string(), "");
         }
     }
 }

@@ -100,15 +100,15 @@ impl ConfigKind for Objective {
         match (&self.availability, &self.latency) {
             (Some(Availability { target }), None) => validate_target("spec.availability.target", *target, check),
             (None, Some(latency)) => latency.validate(check),
-            _ => check.issue("spec", "exactly one of availability and latency is required", "write two SLOs"),
+            _ => check.error("spec", "exactly one of availability and latency is required", "write two SLOs"),
         }
         if let Some(Window(window)) = self.window
             && !(WINDOW_MIN..=WINDOW_MAX).contains(&window)
         {
-            check.issue("spec.window", "the window must be between 1h and 90d", "");
+            check.error("spec.window", "the window must be between 1h and 90d", "");
         }
         if self.rollback.as_ref().is_some_and(|rollback| rollback.virtual_service.is_empty()) {
-            check.issue("spec.rollback.virtualService", "the name of a VirtualService is required", "");
+            check.error("spec.rollback.virtualService", "the name of a VirtualService is required", "");
         }
     }
 }
@@ -116,7 +116,7 @@ impl ConfigKind for Objective {
 fn validate_target(field: &str, target: f64, check: &mut Check) {
     if !(target > 0.0 && target < 100.0) {
         let message = format!("{target} is not a target: it has to be above 0 and below 100 percent");
-        check.issue(field, message, "without any allowed failure there is no error budget: use 99.9");
+        check.error(field, message, "without any allowed failure there is no error budget: use 99.9");
     }
 }
 
@@ -124,13 +124,13 @@ impl Latency {
     fn validate(&self, check: &mut Check) {
         validate_target("spec.latency.target", self.target, check);
         let Some(GoDuration(threshold)) = self.threshold else {
-            return check.issue("spec.latency.threshold", "a latency SLO needs a threshold", "for example 250ms");
+            return check.error("spec.latency.threshold", "a latency SLO needs a threshold", "for example 250ms");
         };
         if !THRESHOLDS_MS.map(Duration::from_millis).contains(&threshold) {
             let next = THRESHOLDS_MS.map(Duration::from_millis).into_iter().find(|known| *known > threshold);
             let next = next.unwrap_or(Duration::from_mins(1));
             let message = "the threshold is not a bucket boundary of the latency histogram";
-            check.issue("spec.latency.threshold", message, format!("use {next:?}"));
+            check.error("spec.latency.threshold", message, format!("use {next:?}"));
         }
     }
 }

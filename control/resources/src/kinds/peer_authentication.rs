@@ -67,10 +67,10 @@ impl ConfigKind for PeerAuthentication {
             if check.id().namespace == ROOT_NAMESPACE {
                 let message =
                     format!("a policy in {ROOT_NAMESPACE} applies to the whole mesh and cannot have a selector");
-                check.issue("spec.selector", message, "move it to the workload's namespace");
+                check.error("spec.selector", message, "move it to the workload's namespace");
             }
         } else if !self.port_level_mtls.is_empty() {
-            check.issue("spec.portLevelMtls", "portLevelMtls needs a selector", "select the workload");
+            check.error("spec.portLevelMtls", "portLevelMtls needs a selector", "select the workload");
         }
         for port in self.port_level_mtls.keys() {
             check.port(format_args!("spec.portLevelMtls.{port}"), *port);

@@ -50,10 +50,10 @@ impl<'a> Scope<'a> {
         }
         let given = [self.selector.is_some(), self.target_ref.is_some(), !self.target_refs.is_empty()];
         if given.iter().filter(|is_given| **is_given).count() > 1 {
-            check.issue("spec", "only one of selector, targetRef and targetRefs can be set", "write several policies");
+            check.error("spec", "only one of selector, targetRef and targetRefs can be set", "write several policies");
         }
         if self.target_refs.len() > TARGETS_MAX {
-            check.issue("spec.targetRefs", format!("more than {TARGETS_MAX} targets"), "write several policies");
+            check.error("spec.targetRefs", format!("more than {TARGETS_MAX} targets"), "write several policies");
         }
         for (field, target) in self.fields() {
             target.validate(check, &field);
@@ -75,10 +75,10 @@ impl PolicyTargetReference {
 
     fn validate(&self, check: &mut Check, field: &str) {
         if self.name.is_empty() {
-            check.issue(field, "a target needs a name", "");
+            check.error(field, "a target needs a name", "");
         }
         if !self.namespace.is_empty() && self.namespace != check.id().namespace {
-            check.issue(
+            check.error(
                 format_args!("{field}.namespace"),
                 "a target must be in the policy's namespace",
                 "move the policy",
@@ -86,7 +86,7 @@ impl PolicyTargetReference {
         }
         match Kind::of_name(&self.group, &self.kind) {
             Some(Kind::GatewayClass) if check.id().namespace != ROOT_NAMESPACE => {
-                check.issue(
+                check.error(
                     field,
                     format!("only a policy in {ROOT_NAMESPACE} can target a GatewayClass"),
                     "move the policy",
@@ -95,11 +95,11 @@ impl PolicyTargetReference {
             Some(Kind::GatewayClass | Kind::KubernetesGateway | Kind::Service) => {}
             Some(Kind::ServiceEntry) => {
                 let message = "a ServiceEntry has no proxy that could enforce the policy";
-                check.issue(field, message, "target an egress gateway");
+                check.error(field, message, "target an egress gateway");
             }
             _ => {
                 let message = format!("{} of group {:?} cannot be a target", self.kind, self.group);
-                check.issue(
+                check.error(
                     field,
                     message,
                     "use Service, or Gateway or GatewayClass of group gateway.networking.k8s.io",

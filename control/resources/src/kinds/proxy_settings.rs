@@ -64,16 +64,16 @@ message! {
     HeaderSettings {
         /// They run after JWT validation, authorization, rate limits and route matching, and before the operations of
         /// the route.
-        request: Option<HeaderChanges>,
+        request: Option<HeaderOperations>,
         /// They run after the operations of the route, and also on local replies such as 403, 404, 503 and redirects.
-        response: Option<HeaderChanges>,
+        response: Option<HeaderOperations>,
     }
 }
 
 message! {
     /// At most 64 header operations. They run in the order of these fields. Values may have Envoy's command operators;
     /// `%%` is a percent sign. A value that turns out empty is not added.
-    HeaderChanges {
+    HeaderOperations {
         /// Copies headers. Together with `remove`, it renames them.
         copy: Vec<HeaderCopy>,
         /// Removes these headers.
@@ -146,14 +146,14 @@ impl ProxySettings {
 
     /// The number of header operations in both directions.
     pub(super) fn header_operations(&self) -> usize {
-        let changes = self.headers.iter().flat_map(|headers| headers.request.iter().chain(&headers.response));
-        changes.map(HeaderChanges::operations).sum()
+        let operations = self.headers.iter().flat_map(|headers| headers.request.iter().chain(&headers.response));
+        operations.map(HeaderOperations::count).sum()
     }
 
     /// Whether a header value reads several headers. A sequence of such operations can grow a message exponentially.
     pub(super) fn joins_headers(&self) -> bool {
-        let changes = self.headers.iter().flat_map(|headers| headers.request.iter().chain(&headers.response));
-        let mut values = changes.flat_map(HeaderChanges::maps).flat_map(|(_, map)| map.values());
+        let operations = self.headers.iter().flat_map(|headers| headers.request.iter().chain(&headers.response));
+        let mut values = operations.flat_map(HeaderOperations::maps).flat_map(|(_, map)| map.values());
         values.any(|value| value.matches("%REQ(").chain(value.matches("%RESP(")).count() > 1)
     }
 }
@@ -166,11 +166,11 @@ impl ConfigKind for ProxySettings {
     fn validate(&self, check: &mut Check) {
         self.scope().validate(check);
         if let Some(HeaderSettings { request, response }) = &self.headers {
-            if let Some(changes) = request {
-                changes.validate("spec.headers.request", is_owned_in_requests, check);
+            if let Some(operations) = request {
+                operations.validate("spec.headers.request", is_owned_in_requests, check);
             }
-            if let Some(changes) = response {
-                changes.validate("spec.headers.response", is_owned, check);
+            if let Some(operations) = response {
+                operations.validate("spec.headers.response", is_owned, check);
             }
         }
         if let Some(compression) = &self.compression {
@@ -183,25 +183,25 @@ impl ConfigKind for ProxySettings {
     }
 }
 
-impl HeaderChanges {
+impl HeaderOperations {
     /// The operations that have values, each with the name of its field.
     fn maps(&self) -> [(&'static str, &BTreeMap<String, String>); 3] {
         [("set", &self.set), ("add", &self.add), ("setIfAbsent", &self.set_if_absent)]
     }
 
-    fn operations(&self) -> usize {
+    fn count(&self) -> usize {
         self.copy.len() + self.remove.len() + self.maps().iter().map(|(_, map)| map.len()).sum::<usize>()
     }
 
     fn validate(&self, field: &str, is_reserved: fn(&str) -> bool, check: &mut Check) {
-        if self.operations() > ENTRIES_MAX {
-            return check.issue(field, format!("more than {ENTRIES_MAX} header operations"), "move some to routes");
+        if self.count() > ENTRIES_MAX {
+            return check.error(field, format!("more than {ENTRIES_MAX} header operations"), "move some to routes");
         }
         let writable = |field: &str, name: &str, check: &mut Check| {
             // Many applications treat `_` in a header name as `-`.
             if name.starts_with(':') || is_reserved(&name.to_ascii_lowercase().replace('_', "-")) {
                 let message = format!("the proxy owns the header {name:?}");
-                check.issue(field, message, "use another header; a route can rewrite the host and the path");
+                check.error(field, message, "use another header; a route can rewrite the host and the path");
             } else {
                 check.header_name(field, name);
             }
@@ -211,9 +211,9 @@ impl HeaderChanges {
             check.header_name(format_args!("{field}.from"), from);
             writable(&format!("{field}.to"), to, check);
             if from.contains('%') {
-                check.issue(format_args!("{field}.from"), "a header name is not a command operator", "use set");
+                check.error(format_args!("{field}.from"), "a header name is not a command operator", "use set");
             } else if from.eq_ignore_ascii_case(to) {
-                check.issue(format_args!("{field}.to"), "a header cannot be copied to itself", "name another header");
+                check.error(format_args!("{field}.to"), "a header cannot be copied to itself", "name another header");
             }
         }
         for (index, name) in self.remove.iter().enumerate() {
@@ -243,10 +243,10 @@ impl Compression {
         let algorithms = self.algorithms.as_deref().unwrap_or_default();
         if let Some((index, _)) = algorithms.iter().enumerate().find(|(index, one)| algorithms[..*index].contains(one))
         {
-            check.issue(format_args!("spec.compression.algorithms[{index}]"), "duplicate algorithm", "keep one");
+            check.error(format_args!("spec.compression.algorithms[{index}]"), "duplicate algorithm", "keep one");
         }
         if self.content_types.len() > ENTRIES_MAX {
-            return check.issue("spec.compression.contentTypes", format!("more than {ENTRIES_MAX} content types"), "");
+            return check.error("spec.compression.contentTypes", format!("more than {ENTRIES_MAX} content types"), "");
         }
         let is_token = |text: &str| {
             !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-._".contains(&byte))
@@ -256,9 +256,9 @@ impl Compression {
             let lower = content_type.to_ascii_lowercase();
             if !lower.split_once('/').is_some_and(|(kind, subtype)| is_token(kind) && is_token(subtype)) {
                 let message = format!("{content_type:?} is not a media type");
-                check.issue(field, message, "write it like \"text/html\", without wildcards and parameters");
+                check.error(field, message, "write it like \"text/html\", without wildcards and parameters");
             } else if lower.starts_with("application/grpc") || lower == "text/event-stream" {
-                check.issue(field, "gRPC and event streams are never compressed", "remove it");
+                check.error(field, "gRPC and event streams are never compressed", "remove it");
             }
         }
     }
@@ -266,12 +266,12 @@ impl Compression {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::problems;
+    use crate::testing::errors;
 
     fn fields_with_errors(spec: &str) -> Vec<String> {
         let text =
             format!("{{apiVersion: meshstore.io/v1, kind: ProxySettings, metadata: {{name: a}}, spec: {{{spec}}}}}");
-        problems(&text).into_iter().map(|problem| problem.field).collect()
+        errors(&text).into_iter().map(|diagnostic| diagnostic.field).collect()
     }
 
     #[test]

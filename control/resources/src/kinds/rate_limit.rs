@@ -125,18 +125,18 @@ impl Rate {
     pub(super) fn validate(&self, field: &str, check: &mut Check) {
         if self.requests == 0 {
             let suggestion = "to deny all requests, write an AuthorizationPolicy";
-            check.issue(format_args!("{field}.requests"), "a number of at least 1 is required", suggestion);
+            check.error(format_args!("{field}.requests"), "a number of at least 1 is required", suggestion);
         }
         if self.per.is_none() {
-            check.issue(format_args!("{field}.per"), "a period is required", "use second, minute, hour, day or month");
+            check.error(format_args!("{field}.per"), "a period is required", "use second, minute, hour, day or month");
         }
         match self.bucket().map(rate::Rate::interval) {
             Some(None) if self.burst > 0 => {
-                check.issue(format_args!("{field}.burst"), "a quota has no burst", "add a second limit per second");
+                check.error(format_args!("{field}.burst"), "a quota has no burst", "add a second limit per second");
             }
             Some(Some(interval)) if interval < INTERVAL_MIN => {
                 let message = "the burst is used up in less than 10 ms at this rate";
-                check.issue(format_args!("{field}.burst"), message, "raise it, or leave it out");
+                check.error(format_args!("{field}.burst"), message, "raise it, or leave it out");
             }
             _ => {}
         }
@@ -146,7 +146,7 @@ impl Rate {
     pub(super) fn validate_cost(&self, field: &str, cost: u32, check: &mut Check) {
         if let Some(burst) = self.bucket().map(rate::Rate::burst).filter(|burst| *burst < cost.into()) {
             let message = format!("no request can pass: it costs {cost}, and a bucket holds {burst}");
-            check.issue(field, message, "lower the cost, or raise the limit");
+            check.error(field, message, "lower the cost, or raise the limit");
         }
     }
 
@@ -219,7 +219,7 @@ impl ConfigKind for RateLimit {
         let rate = self.rate();
         rate.validate("spec", check);
         if self.scope == LimitScope::Local && rate.bucket().is_some_and(rate::Rate::is_quota) {
-            check.issue("spec.per", "a proxy forgets its own counts when it restarts", "add \"scope: Global\"");
+            check.error("spec.per", "a proxy forgets its own counts when it restarts", "add \"scope: Global\"");
         }
         if self.scope == LimitScope::Local && self.fail_open {
             check.warn("spec.failOpen", "a Local limit needs no control plane", "remove it, or add \"scope: Global\"");
@@ -232,12 +232,12 @@ impl ConfigKind for RateLimit {
         }
         for (name, count) in [("by", self.by.len()), ("rules", self.rules.len()), ("routes", self.routes.len())] {
             if count > LIST_MAX {
-                check.issue(format_args!("spec.{name}"), format!("more than {LIST_MAX} entries"), "");
+                check.error(format_args!("spec.{name}"), format!("more than {LIST_MAX} entries"), "");
             }
         }
         let of_connections = self.unit == Unit::Connections;
         let only_requests = |field: String, check: &mut Check| {
-            check.issue(field, "only a request has this, not a connection", "remove it, or use \"unit: Requests\"");
+            check.error(field, "only a request has this, not a connection", "remove it, or use \"unit: Requests\"");
         };
         for (index, name) in self.by.iter().enumerate() {
             let field = format!("spec.by[{index}]");
@@ -247,7 +247,7 @@ impl ConfigKind for RateLimit {
                     check.warn(field, "an ApiProduct removes this header before limits see it", "use api.client");
                 }
                 Some(_) => {}
-                None => check.issue(
+                None => check.error(
                     field,
                     format!("{name:?} is not an attribute"),
                     "use source.principal, remote.ip, request.host, request.headers[NAME], request.auth.claims[NAME], \

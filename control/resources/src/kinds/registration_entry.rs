@@ -35,20 +35,20 @@ impl ConfigKind for RegistrationEntry {
             let message = format!(
                 "workloads cannot have an identity in {SYSTEM_NAMESPACE}: it is the cluster's system namespace"
             );
-            check.issue("metadata.namespace", message, "use another namespace");
+            check.error("metadata.namespace", message, "use another namespace");
         }
         if ServiceAccount::parse(&self.service_account).is_err() {
             let message = format!("{:?} is not a valid service account", self.service_account);
-            check.issue("spec.serviceAccount", message, "");
+            check.error("spec.serviceAccount", message, "");
         }
         self.validate_selectors(check);
         if self.proxies.is_empty() {
             let message = "no proxy may issue the identity";
-            check.issue("spec.proxies", message, "name the service accounts of proxies: [default/web]");
+            check.error("spec.proxies", message, "name the service accounts of proxies: [default/web]");
         }
         for (index, proxy) in self.proxies.iter().enumerate().filter(|(_, proxy)| account(proxy).is_none()) {
             let message = format!("{proxy:?} is not NAMESPACE/SERVICE_ACCOUNT");
-            check.issue(format_args!("spec.proxies[{index}]"), message, "");
+            check.error(format_args!("spec.proxies[{index}]"), message, "");
         }
     }
 }
@@ -56,12 +56,12 @@ impl ConfigKind for RegistrationEntry {
 impl RegistrationEntry {
     fn validate_selectors(&self, check: &mut Check) {
         if self.selectors.len() > SELECTORS_MAX {
-            check.issue("spec.selectors", format!("there are more than {SELECTORS_MAX} selectors"), "");
+            check.error("spec.selectors", format!("there are more than {SELECTORS_MAX} selectors"), "");
         }
         for (index, selector) in self.selectors.iter().enumerate().filter(|(_, selector)| !is_valid(selector)) {
             let message = format!("{selector:?} is not a valid selector");
             let suggestion = "use unix:uid:ID, unix:user:NAME, unix:gid:ID, unix:group:NAME or unix:path:/PROGRAM";
-            check.issue(format_args!("spec.selectors[{index}]"), message, suggestion);
+            check.error(format_args!("spec.selectors[{index}]"), message, suggestion);
         }
         let has = |prefix: &str| self.selectors.iter().any(|selector| selector.starts_with(prefix));
         if !has("unix:uid:") && !has("unix:user:") {
@@ -75,7 +75,7 @@ impl RegistrationEntry {
             } else {
                 ("an entry needs at least one selector", "name the user of the process: [\"unix:user:postgres\"]")
             };
-            check.issue("spec.selectors", message, suggestion);
+            check.error("spec.selectors", message, suggestion);
         }
     }
 

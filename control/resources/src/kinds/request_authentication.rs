@@ -109,7 +109,7 @@ impl ConfigKind for RequestAuthentication {
     fn validate(&self, check: &mut Check) {
         self.scope().validate(check);
         if self.jwt_rules.len() > RULES_MAX {
-            check.issue("spec.jwtRules", format!("more than {RULES_MAX} rules"), "write several policies");
+            check.error("spec.jwtRules", format!("more than {RULES_MAX} rules"), "write several policies");
         }
         for (index, rule) in self.jwt_rules.iter().enumerate() {
             rule.validate(&format!("spec.jwtRules[{index}]"), check);
@@ -129,24 +129,24 @@ impl JwtRule {
 
     fn validate(&self, field: &str, check: &mut Check) {
         if self.issuer.is_empty() {
-            check.issue(format_args!("{field}.issuer"), "a rule needs an issuer", "use the \"iss\" claim of its JWTs");
+            check.error(format_args!("{field}.issuer"), "a rule needs an issuer", "use the \"iss\" claim of its JWTs");
         }
         match self.jwks_url() {
             None if !self.jwks_uri.is_empty() => {
-                check.issue(format_args!("{field}.jwksUri"), "a rule has either jwks or jwksUri", "remove one of them");
+                check.error(format_args!("{field}.jwksUri"), "a rule has either jwks or jwksUri", "remove one of them");
             }
             None => {
                 if let Err(error) = public_keys(&self.jwks) {
-                    check.issue(format_args!("{field}.jwks"), error.to_string(), "");
+                    check.error(format_args!("{field}.jwks"), error.to_string(), "");
                 }
             }
             Some(url) if is_http_url(&url) => {}
-            Some(_) if self.jwks_uri.is_empty() => check.issue(
+            Some(_) if self.jwks_uri.is_empty() => check.error(
                 format_args!("{field}.jwksUri"),
                 "the JWKS is missing, and the issuer is not a URL for OIDC discovery",
                 "add jwks or jwksUri",
             ),
-            Some(url) => check.issue(
+            Some(url) => check.error(
                 format_args!("{field}.jwksUri"),
                 format!("{url:?} is not an http or https URL of at most {URL_BYTES_MAX} bytes"),
                 "",
@@ -162,7 +162,7 @@ impl JwtRule {
             let field = format!("{field}.outputClaimToHeaders[{index}]");
             check.header_name(format_args!("{field}.header"), &output.header);
             if output.claim.is_empty() {
-                check.issue(format_args!("{field}.claim"), "the name of the claim is missing", "");
+                check.error(format_args!("{field}.claim"), "the name of the claim is missing", "");
             }
         }
         let lists = [
@@ -173,7 +173,7 @@ impl JwtRule {
         ];
         for (name, values) in lists {
             for (index, _) in values.iter().enumerate().filter(|(_, value)| value.is_empty()) {
-                check.issue(format_args!("{field}.{name}[{index}]"), "an empty string matches nothing", "");
+                check.error(format_args!("{field}.{name}[{index}]"), "an empty string matches nothing", "");
             }
         }
     }
@@ -204,8 +204,8 @@ pub fn public_keys(jwks: &str) -> Result<JwkSet, JwksError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::document::Problem;
-    use crate::testing::problems;
+    use crate::document::Diagnostic;
+    use crate::testing::errors;
 
     #[test]
     fn errors_are_rejected_with_their_field() {
@@ -225,11 +225,11 @@ mod tests {
                 "apiVersion: security.istio.io/v1\nkind: RequestAuthentication\nmetadata: {{name: tried}}\n\
                  spec: {{jwtRules: [{rule}]}}\n"
             );
-            let found = problems(&policy);
-            let fits = |problem: &Problem| {
-                problem.field == format!("spec.jwtRules[0].{field}") && problem.message.contains(message)
+            let found = errors(&policy);
+            let fits = |diagnostic: &Diagnostic| {
+                diagnostic.field == format!("spec.jwtRules[0].{field}") && diagnostic.message.contains(message)
             };
-            assert!(matches!(&found[..], [problem] if fits(problem)), "{rule}: {found:?}");
+            assert!(matches!(&found[..], [diagnostic] if fits(diagnostic)), "{rule}: {found:?}");
         }
     }
 }

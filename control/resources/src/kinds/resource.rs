@@ -253,11 +253,11 @@ impl Resource {
     }
 
     /// Validates it by itself. Returns the errors, and the warnings.
-    pub fn validate(&self) -> [Vec<super::Issue>; 2] {
+    pub fn validate(&self) -> [Vec<super::FieldError>; 2] {
         let mut check = super::Check::new(&self.id);
         check.metadata(self);
         self.spec.validate(&mut check);
-        check.into_issues()
+        check.into_errors_and_warnings()
     }
 
     /// Redacts confidential values, for the mesh API.

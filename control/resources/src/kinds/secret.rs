@@ -107,13 +107,13 @@ impl ConfigKind for Secret {
     fn validate(&self, check: &mut Check) {
         if let Some((name, _)) = self.data.iter().chain(&self.string_data).find(|(_, value)| value.is_redacted()) {
             let message = "'meshstore mesh get' redacts this value, so its output cannot be applied";
-            return check.issue(format_args!("data.{name}"), message, "apply the original secret");
+            return check.error(format_args!("data.{name}"), message, "apply the original secret");
         }
         for (name, _) in self.data.iter().filter(|(_, SecretString(value))| STANDARD.decode(value).is_err()) {
-            check.issue(format_args!("data.{name}"), "the value is not base64", "write plaintext into stringData");
+            check.error(format_args!("data.{name}"), "the value is not base64", "write plaintext into stringData");
         }
         for name in CA_CERTIFICATES.iter().chain(&CRLS).filter(|name| self.get(name).is_some_and(|pem| has_key(&pem))) {
-            check.issue(self.field(name), "this contains a private key, and proxies would get it", "remove the key");
+            check.error(self.field(name), "this contains a private key, and proxies would get it", "remove the key");
         }
         for name in STAPLES.iter().filter(|name| self.get(name).is_some()) {
             let message = "gateways do not staple OCSP responses, since nothing here renews them before they expire";
@@ -121,7 +121,7 @@ impl ConfigKind for Secret {
         }
         for name in CRLS.iter().filter(|name| self.get(name).is_some_and(|lists| !self.is_valid_crl(&lists))) {
             let message = "this must be a version 2 CRL in PEM, with its CA certificates in ca.crt";
-            check.issue(self.field(name), message, "OpenSSL writes version 2 if its configuration has a crlnumber");
+            check.error(self.field(name), message, "OpenSSL writes version 2 if its configuration has a crlnumber");
         }
         let certificate = self.certificate();
         let ca_certificates = self.ca_certificates();
@@ -133,16 +133,16 @@ impl ConfigKind for Secret {
             let cert = self.get(cert).map(|_| cert);
             let key = self.get(key).map(|_| key);
             if let (Some(name), None) | (None, Some(name)) = (cert, key) {
-                check.issue(self.field(name), "a certificate and its private key belong together", "add the other one");
+                check.error(self.field(name), "a certificate and its private key belong together", "add the other one");
             }
         }
         if let Some(Certificate { chain, key, name }) = certificate
             && let Err(error) = tls::web::check_certificate(&chain, &key)
         {
-            check.issue(self.field(name), error.to_string(), "");
+            check.error(self.field(name), error.to_string(), "");
         }
         if let Some(Err(error)) = ca_certificates.map(|text| tls::web::ca_certificates(&text)) {
-            check.issue("data", error.to_string(), "use certificates in PEM");
+            check.error("data", error.to_string(), "use certificates in PEM");
         }
     }
 }
@@ -210,7 +210,7 @@ impl Secret {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::problems;
+    use crate::testing::errors;
     use serde_json::{Value, json};
 
     use crate::parse::{SourceText, parse};
@@ -221,10 +221,10 @@ mod tests {
         (certified.cert.pem(), certified.signing_key.serialize_pem())
     }
 
-    /// The fields with problems of a secret.
+    /// The fields with errors of a secret.
     fn invalid_fields(data: &Value) -> Vec<String> {
         let text = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "shop" }, "stringData": data });
-        problems(&text.to_string()).into_iter().map(|problem| problem.field).collect()
+        errors(&text.to_string()).into_iter().map(|diagnostic| diagnostic.field).collect()
     }
 
     #[test]
@@ -272,7 +272,7 @@ mod tests {
         let chain = wanted.self_signed(&key).expect("a certificate").pem();
         let data = json!({ "tls.crt": chain, "tls.key": key.serialize_pem() });
         let text = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": "shop" }, "stringData": data });
-        let found = problems(&text.to_string());
+        let found = errors(&text.to_string());
         assert!(found[0].message.contains("expired on Feb  3") && found[0].message.contains("2021"), "{found:?}");
     }
 
@@ -281,7 +281,7 @@ mod tests {
         let source = "apiVersion: v1\nkind: Secret\nmetadata: {name: x}\ndata:\n  tls.crt: 'ä'\ntypo: 1\n";
         let source = SourceText { name: "mesh.yaml".to_owned(), text: source.to_owned() };
         let (_, found) = parse(&[source], "default");
-        let found: Vec<_> = found.iter().map(|problem| (problem.line, &*problem.field)).collect();
+        let found: Vec<_> = found.iter().map(|diagnostic| (diagnostic.line, &*diagnostic.field)).collect();
         assert_eq!(found, [(6, "typo")]);
     }
 }

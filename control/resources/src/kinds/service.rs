@@ -133,7 +133,7 @@ impl ConfigKind for Service {
         let name = check.id().name.clone();
         if is_dns_name(&name) && !is_dns_label(&name) {
             let suggestion = format!("use {:?}, or a ServiceEntry for a host with a domain", name.replace('.', "-"));
-            check.issue(
+            check.error(
                 "metadata.name",
                 format!("{name:?} has a dot, but the name of a Service is one DNS label"),
                 suggestion,
@@ -141,17 +141,17 @@ impl ConfigKind for Service {
         }
         super::workload_entry::check_selector(check, "spec.selector", &self.selector);
         if self.cluster_ips().any(|address| address.parse::<IpAddr>().is_err()) {
-            check.issue("spec.clusterIP", "clusterIP and clusterIPs must be IP addresses, or None", "");
+            check.error("spec.clusterIP", "clusterIP and clusterIPs must be IP addresses, or None", "");
         }
         match self.external_name() {
             Some(name) if !is_dns_name(name) => {
-                check.issue("spec.externalName", format!("{name:?} is not a DNS name"), "");
+                check.error("spec.externalName", format!("{name:?} is not a DNS name"), "");
             }
             None if !self.external_name.is_empty() => {
                 check.warn("spec.externalName", "this has no effect without the type ExternalName", "");
             }
             None if self.ports.is_empty() && self.cluster_ip != HEADLESS => {
-                check.issue("spec.ports", "at least one port is required", "");
+                check.error("spec.ports", "at least one port is required", "");
             }
             _ => {}
         }
@@ -160,7 +160,7 @@ impl ConfigKind for Service {
             let field = format!("spec.ports[{index}]");
             if self.ports.len() > 1 && port.name.is_empty() {
                 let message = "a Service with several ports needs a name for each";
-                check.issue(format_args!("{field}.name"), message, "for example \"http\"");
+                check.error(format_args!("{field}.name"), message, "for example \"http\"");
             }
             port.validate(check, &field);
         }

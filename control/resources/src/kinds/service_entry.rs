@@ -97,22 +97,22 @@ impl ConfigKind for ServiceEntry {
         for (index, host) in self.hosts.iter().enumerate() {
             if host == "*" {
                 let suggestion = "the outboundTrafficPolicy ALLOW_ANY allows all hosts";
-                check.issue(format_args!("spec.hosts[{index}]"), "a wildcard needs a suffix", suggestion);
+                check.error(format_args!("spec.hosts[{index}]"), "a wildcard needs a suffix", suggestion);
             }
         }
         check_ports(check, self);
         check.subnets("spec.addresses", &self.addresses);
         if matches!(self.resolution, Resolution::None | Resolution::DynamicDns) && !self.endpoints.is_empty() {
             let message = "the resolutions NONE, which is the default, and DYNAMIC_DNS use no endpoints";
-            check.issue("spec.resolution", message, "use STATIC or DNS");
+            check.error("spec.resolution", message, "use STATIC or DNS");
         }
         if self.workload_selector.is_some() && !self.endpoints.is_empty() {
-            check.issue("spec.endpoints", "endpoints and workloadSelector are mutually exclusive", "keep one of them");
+            check.error("spec.endpoints", "endpoints and workloadSelector are mutually exclusive", "keep one of them");
         }
         if let Some(selector) = &self.workload_selector {
             super::workload_entry::check_selector(check, "spec.workloadSelector.labels", &selector.labels);
             if !matches!(self.resolution, Resolution::Static | Resolution::None | Resolution::Dns) {
-                check.issue("spec.resolution", "workloadSelector needs resolution STATIC or DNS", "use STATIC");
+                check.error("spec.resolution", "workloadSelector needs resolution STATIC or DNS", "use STATIC");
             }
         }
         check_dns(check, self);
@@ -193,9 +193,9 @@ fn check_dns(check: &mut Check, entry: &ServiceEntry) {
     let wildcard = entry.hosts.iter().position(|host| host.starts_with('*'));
     if let (Some(index), true) = (wildcard, entry.endpoints.is_empty()) {
         let message = "DNS cannot resolve a wildcard";
-        check.issue(format_args!("spec.hosts[{index}]"), message, "list endpoints, or use the resolution DYNAMIC_DNS");
+        check.error(format_args!("spec.hosts[{index}]"), message, "list endpoints, or use the resolution DYNAMIC_DNS");
     }
     if entry.resolution == Resolution::DnsRoundRobin && entry.endpoints.len() > 1 {
-        check.issue("spec.endpoints", "DNS_ROUND_ROBIN allows one endpoint only", "use DNS");
+        check.error("spec.endpoints", "DNS_ROUND_ROBIN allows one endpoint only", "use DNS");
     }
 }

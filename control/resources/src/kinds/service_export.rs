@@ -23,10 +23,10 @@ impl ConfigKind for ServiceExport {
 
     fn validate(&self, check: &mut Check) {
         if !is_dns_label(&check.id().name) {
-            check.issue("metadata.name", "an export has the name of its Service", "leave namespace and domain out");
+            check.error("metadata.name", "an export has the name of its Service", "leave namespace and domain out");
         }
         for peer in self.to.iter().filter(|peer| !is_dns_label(peer)) {
-            check.issue("spec.to", format!("{peer:?} is not the name of a peer"), "an empty list means all peers");
+            check.error("spec.to", format!("{peer:?} is not the name of a peer"), "an empty list means all peers");
         }
     }
 }

@@ -91,24 +91,24 @@ impl ConfigKind for ServiceImport {
         if !Self::service_and_peer(check.id())
             .is_some_and(|(service, peer)| is_dns_label(service) && is_dns_label(peer))
         {
-            check.issue("metadata.name", "the name of a service is one DNS label", "");
+            check.error("metadata.name", "the name of a service is one DNS label", "");
         }
         for account in self.service_accounts.iter().filter(|account| ServiceAccount::parse(account).is_err()) {
-            check.issue("spec.serviceAccounts", format!("{account:?} is not a service account"), "");
+            check.error("spec.serviceAccounts", format!("{account:?} is not a service account"), "");
         }
         if self.ports.len() > PORTS_MAX {
-            return check.issue("spec.ports", format!("at most {PORTS_MAX} ports are allowed"), "");
+            return check.error("spec.ports", format!("at most {PORTS_MAX} ports are allowed"), "");
         }
         if self.instances.len() > INSTANCES_MAX {
-            return check.issue("spec.instances", format!("at most {INSTANCES_MAX} instances are allowed"), "");
+            return check.error("spec.instances", format!("at most {INSTANCES_MAX} instances are allowed"), "");
         }
         for (index, instance) in self.instances.iter().enumerate() {
             let field = format!("spec.instances[{index}]");
             if !is_dns_label(&instance.id) || self.instances[..index].iter().any(|earlier| earlier.id == instance.id) {
-                check.issue(&field, "the ID of an instance is a unique DNS label", "");
+                check.error(&field, "the ID of an instance is a unique DNS label", "");
             }
             if instance.locality.len() > LOCALITY_BYTES_MAX {
-                check.issue(&field, format!("a locality has at most {LOCALITY_BYTES_MAX} bytes"), "");
+                check.error(&field, format!("a locality has at most {LOCALITY_BYTES_MAX} bytes"), "");
             }
             check.labels(format_args!("{field}.labels"), &instance.labels);
         }
@@ -116,13 +116,13 @@ impl ConfigKind for ServiceImport {
             let field = format!("spec.ports[{index}]");
             check.port(&field, port.number);
             if self.ports[..index].iter().any(|earlier| earlier.number == port.number) {
-                check.issue(&field, format!("duplicate port {}", port.number), "");
+                check.error(&field, format!("duplicate port {}", port.number), "");
             }
             if !port.name.is_empty() {
                 check.port_name(&field, &port.name);
             }
             for subset in port.subsets.iter().filter(|subset| !is_dns_name(&subset.server_name)) {
-                check.issue(&field, format!("{:?} is not a server name", subset.server_name), "");
+                check.error(&field, format!("{:?} is not a server name", subset.server_name), "");
             }
         }
     }

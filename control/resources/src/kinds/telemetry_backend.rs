@@ -113,7 +113,7 @@ impl ConfigKind for TelemetryBackend {
 
     fn validate(&self, check: &mut Check) {
         if check.id().name == DASHBOARD {
-            check.issue(
+            check.error(
                 "metadata.name",
                 format!("{DASHBOARD} is reserved for the dashboard's access log"),
                 "use another name",
@@ -123,7 +123,7 @@ impl ConfigKind for TelemetryBackend {
         let targets = [otlp.is_some(), prometheus_remote_write.is_some(), file.is_some()];
         if targets.into_iter().filter(|given| *given).count() != 1 {
             let message = "exactly one of otlp, prometheusRemoteWrite and file is required";
-            check.issue("spec", message, "write a TelemetryBackend for each");
+            check.error("spec", message, "write a TelemetryBackend for each");
         }
         if let Some(Otlp { endpoint, headers }) = otlp {
             url("spec.otlp.endpoint", endpoint, "http://collector.example.com:4317", check);
@@ -135,7 +135,7 @@ impl ConfigKind for TelemetryBackend {
             self::headers("spec.prometheusRemoteWrite.headers", headers, check);
             for (index, signal) in self.signals.iter().enumerate().filter(|(_, signal)| **signal != Signal::Metrics) {
                 let message = format!("Prometheus does not accept {}", signal.name());
-                check.issue(format_args!("spec.signals[{index}]"), message, "use otlp or file");
+                check.error(format_args!("spec.signals[{index}]"), message, "use otlp or file");
             }
         }
         if let Some(FileTarget { path }) = file {
@@ -147,7 +147,7 @@ impl ConfigKind for TelemetryBackend {
             && !(QUEUE_BYTES_MIN..=QUEUE_BYTES_MAX).contains(&max_bytes)
         {
             let message = format!("{max_bytes} is not a valid size: use {QUEUE_BYTES_MIN} to {QUEUE_BYTES_MAX}");
-            check.issue("spec.queue.maxBytes", message, "");
+            check.error("spec.queue.maxBytes", message, "");
         }
     }
 }
@@ -208,7 +208,7 @@ fn url(field: &str, text: &str, example: &str, check: &mut Check) {
             && url.authority().is_some_and(|name| !name.as_str().contains('@'))
     });
     if valid.is_none() {
-        check.issue(
+        check.error(
             field,
             format!("{text:?} is not an http or https URL without credentials"),
             format!("write {example}"),
@@ -221,7 +221,7 @@ fn headers(field: &str, headers: &BTreeMap<String, SecretString>, check: &mut Ch
         let field = format!("{field}.{name}");
         if value.is_redacted() {
             let message = "'meshstore mesh get' redacts this value, so its output cannot be applied";
-            check.issue(&field, message, "apply the original file");
+            check.error(&field, message, "apply the original file");
         }
         check.header_name(&field, name);
         check.header_text(&field, value.text());
@@ -233,7 +233,7 @@ fn file(field: impl Display, path: &str, check: &mut Check) {
     let mut parts = Path::new(path).components();
     if path.is_empty() || path.ends_with('/') || !parts.all(|part| matches!(part, Component::Normal(_))) {
         let message = format!("{path:?} is not a relative path within the member's telemetry directory");
-        check.issue(field, message, "write a name, such as \"traces.json\"");
+        check.error(field, message, "write a name, such as \"traces.json\"");
     }
 }
 

@@ -124,12 +124,12 @@ pub(super) fn check_workload(check: &mut Check, field: &str, entry: &WorkloadEnt
     let address = format!("{field}.address");
     if entry.address.starts_with("unix://") {
         let message = "a Unix socket cannot be an endpoint: clients on other hosts would not reach it";
-        check.issue(address, message, "let the workload listen on a TCP port");
+        check.error(address, message, "let the workload listen on a TCP port");
     } else if entry.address.is_empty() && !entry.network.is_empty() {
-        check.issue(address, "the address is missing, and the mesh has no network gateways", "");
+        check.error(address, "the address is missing, and the mesh has no network gateways", "");
     } else if allows_dns && !entry.has_ip() {
         if !is_dns_name(&entry.address) {
-            check.issue(address, format!("{:?} is neither an IP address nor a DNS name", entry.address), "");
+            check.error(address, format!("{:?} is neither an IP address nor a DNS name", entry.address), "");
         }
     } else {
         check.ip(address, &entry.address);
@@ -145,10 +145,10 @@ pub(super) fn check_template(check: &mut Check, field: &str, entry: &WorkloadEnt
         check.port(format_args!("{field}.ports.{name}"), *port);
     }
     if entry.locality.split('/').count() > 3 {
-        check.issue(format_args!("{field}.locality"), "a locality has at most three parts: REGION/ZONE/SUBZONE", "");
+        check.error(format_args!("{field}.locality"), "a locality has at most three parts: REGION/ZONE/SUBZONE", "");
     }
     if !entry.service_account.is_empty() && types::ServiceAccount::parse(&entry.service_account).is_err() {
         let message = format!("{:?} is not a valid service account", entry.service_account);
-        check.issue(format_args!("{field}.serviceAccount"), message, "");
+        check.error(format_args!("{field}.serviceAccount"), message, "");
     }
 }

@@ -16,8 +16,8 @@ fn source(text: &str) -> SourceText {
 }
 
 fn one(text: &str) -> Resource {
-    let (parsed, problems) = parse(&[source(text)], "default");
-    assert_eq!(problems, []);
+    let (parsed, errors) = parse(&[source(text)], "default");
+    assert_eq!(errors, []);
     parsed.into_iter().next().expect("one resource").resource
 }
 
@@ -88,7 +88,7 @@ type Case = (&'static str, u32, &'static str, &'static str, &'static str);
 const VS: &str = "apiVersion: networking.istio.io/v1\nkind: VirtualService\nmetadata: {name: a}\nspec:\n";
 
 #[test]
-fn problems_have_line_field_and_suggestion() {
+fn errors_have_line_field_and_suggestion() {
     let cases: &[Case] = &[
         ("  hots: [a]\n", 5, "spec.hots", "unknown field", "\"hosts\""),
         (
@@ -125,12 +125,12 @@ fn problems_have_line_field_and_suggestion() {
         ),
     ];
     for (text, line, field, message, suggestion) in cases {
-        let (_, problems) = parse(&[source(&format!("{VS}{text}"))], "default");
-        let [problem] = &problems[..] else { panic!("{text}: {problems:?}") };
-        assert_eq!((problem.line, &*problem.field), (*line, *field), "{problem:?}");
-        assert!(problem.message.contains(message), "{problem:?}");
-        assert!(problem.suggestion.contains(suggestion), "{problem:?}");
-        assert_eq!((&*problem.source, &*problem.resource), ("mesh.yaml", "VirtualService default/a"));
+        let (_, errors) = parse(&[source(&format!("{VS}{text}"))], "default");
+        let [diagnostic] = &errors[..] else { panic!("{text}: {errors:?}") };
+        assert_eq!((diagnostic.line, &*diagnostic.field), (*line, *field), "{diagnostic:?}");
+        assert!(diagnostic.message.contains(message), "{diagnostic:?}");
+        assert!(diagnostic.suggestion.contains(suggestion), "{diagnostic:?}");
+        assert_eq!((&*diagnostic.source, &*diagnostic.resource), ("mesh.yaml", "VirtualService default/a"));
     }
 }
 
@@ -160,27 +160,27 @@ fn documents_that_are_not_resources_are_rejected() {
         ),
     ];
     for (text, line, field, message, suggestion) in cases {
-        let (_, problems) = parse(&[source(text)], "default");
-        let [problem] = &problems[..] else { panic!("{text}: {problems:?}") };
-        assert_eq!(&*problem.field, *field, "{problem:?}");
-        assert!(problem.line == *line || problem.line == 1 && text.contains('['), "{problem:?}");
-        assert!(problem.message.contains(message), "{problem:?}");
-        assert!(problem.suggestion.contains(suggestion), "{problem:?}");
+        let (_, errors) = parse(&[source(text)], "default");
+        let [diagnostic] = &errors[..] else { panic!("{text}: {errors:?}") };
+        assert_eq!(&*diagnostic.field, *field, "{diagnostic:?}");
+        assert!(diagnostic.line == *line || diagnostic.line == 1 && text.contains('['), "{diagnostic:?}");
+        assert!(diagnostic.message.contains(message), "{diagnostic:?}");
+        assert!(diagnostic.suggestion.contains(suggestion), "{diagnostic:?}");
     }
 }
 
 #[test]
-fn one_pass_reports_every_problem_of_every_document() {
+fn one_pass_reports_every_error_of_every_document() {
     let text = format!("{VS}  a1: 1\n  a2: 2\n---\napiVersion: v1\nkind: Nothing\n---\n{VS}  b1: 1\n");
-    let (_, problems) = parse(&[source(&text)], "default");
-    assert_eq!(problems.iter().map(|problem| problem.line).collect::<Vec<_>>(), [5, 6, 9, 15, 13]);
+    let (_, errors) = parse(&[source(&text)], "default");
+    assert_eq!(errors.iter().map(|diagnostic| diagnostic.line).collect::<Vec<_>>(), [5, 6, 9, 15, 13]);
 }
 
 #[test]
 fn lists_and_streams_hold_many_resources() {
     let text = "apiVersion: v1\nkind: List\nitems:\n- {apiVersion: v1, kind: Service, metadata: {name: a}}\n- {apiVersion: v1, kind: Service, metadata: {name: b, namespace: other}}\n---\n---\n{\"apiVersion\": \"v1\", \"kind\": \"Service\", \"metadata\": {\"name\": \"c\"}}\n";
-    let (parsed, problems) = parse(&[source(text)], "here");
-    assert_eq!(problems, []);
+    let (parsed, errors) = parse(&[source(text)], "here");
+    assert_eq!(errors, []);
     let names: Vec<_> = parsed.iter().map(|parsed| parsed.resource.id.to_string()).collect();
     assert_eq!(names, ["Service here/a", "Service other/b", "Service here/c"]);
 }
@@ -192,8 +192,8 @@ fn a_file_that_is_too_large_is_rejected_with_its_limit() {
         ("---\n".repeat(100_001), "100000 documents"),
         ("- &a x\n".repeat(1001), "1000 anchors or aliases"),
     ] {
-        let (_, problems) = parse(&[source(&text)], "default");
-        assert_eq!(problems[0].message, format!("the file has more than {limit}: split it into several"));
+        let (_, errors) = parse(&[source(&text)], "default");
+        assert_eq!(errors[0].message, format!("the file has more than {limit}: split it into several"));
     }
 }
 
@@ -202,8 +202,8 @@ fn aliases_and_depth_are_bounded() {
     let bomb = "a: &a [x,x,x,x,x,x,x,x,x]\nb: &b [*a,*a,*a,*a,*a,*a,*a,*a,*a]\nc: &c [*b,*b,*b,*b,*b,*b,*b,*b,*b]\nd: &d [*c,*c,*c,*c,*c,*c,*c,*c,*c]\ne: &e [*d,*d,*d,*d,*d,*d,*d,*d,*d]\nf: [*e,*e,*e,*e,*e,*e,*e,*e,*e]\n";
     let deep = "[".repeat(100_000);
     for text in [bomb, &deep] {
-        let (parsed, problems) = parse(&[source(text)], "default");
-        assert!(parsed.is_empty() && problems.len() == 1 && problems[0].message.contains("not valid YAML"));
+        let (parsed, errors) = parse(&[source(text)], "default");
+        assert!(parsed.is_empty() && errors.len() == 1 && errors[0].message.contains("not valid YAML"));
     }
 }
 

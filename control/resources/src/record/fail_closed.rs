@@ -101,7 +101,7 @@ impl Record {
         // A target of an unknown kind is readable, but would select nothing.
         let selects = |resource: &Resource| {
             let [errors, _] = resource.validate();
-            !errors.iter().any(|issue| SCOPE.iter().any(|field| issue.field.starts_with(&format!("spec.{field}"))))
+            !errors.iter().any(|error| SCOPE.iter().any(|field| error.field.starts_with(&format!("spec.{field}"))))
         };
         let found = self.with_spec(kind, &scoped).filter(selects);
         found.or_else(|| {

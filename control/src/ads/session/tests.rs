@@ -6,7 +6,7 @@ use config::{
 };
 
 use super::*;
-use crate::trust::TrustBundleSecret;
+use crate::trust_bundle::TrustBundleSecret;
 
 const MESH: &str = "apiVersion: v1\nkind: Service\nmetadata: {name: a}\nspec: {selector: {app: a}, ports: [{name: http, port: 80}]}\n---\napiVersion: v1\nkind: Service\nmetadata: {name: b}\nspec: {selector: {app: b}, ports: [{name: http, port: 80}]}\n";
 const A: &str = "outbound|80||a.default.svc.cluster.local";
@@ -412,8 +412,8 @@ fn the_trust_bundle_has_its_own_version() {
     for protocol in BOTH {
         let mut fixture = Fixture::new(protocol);
         let publish = |fixture: &mut Fixture, version, roots: &str| {
-            let trust = TrustBundleSecret::new(Revision::new(version).expect("positive"), roots, "");
-            let config = fixture.session.config().with_shared_secrets(trust.secrets);
+            let trust_bundle = TrustBundleSecret::new(Revision::new(version).expect("positive"), roots, "");
+            let config = fixture.session.config().with_shared_secrets(trust_bundle.secrets);
             fixture.session.set_config(Arc::new(config));
         };
         publish(&mut fixture, 7, "one");

@@ -58,7 +58,7 @@ async fn obtain(identity: &Identity, key: &rcgen::KeyPair, attestation: Attestat
     let servers = Servers::load(&identity.config.servers, &identity.credentials, identity.dir.clone())?;
     let issued = request(&servers, &identity.id(), key, attestation).await?;
     // A host has no SDS stream that would push removed roots. The response has the whole trust bundle.
-    identity.trust.replace(issued.root.as_bytes(), b"")?;
+    identity.trust_store.replace(issued.root.as_bytes(), b"")?;
     identity.credentials.replace_svid(&issued.svid)?;
     Ok(identity.save(issued).await?)
 }

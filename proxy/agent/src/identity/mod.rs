@@ -17,7 +17,7 @@
 mod host;
 mod request;
 mod schedule;
-mod trust;
+mod trust_store;
 
 use std::{
     convert::Infallible,
@@ -44,7 +44,7 @@ use crate::{
 
 pub use self::{
     host::host_credentials,
-    trust::{CRL_FILE, ROOTS_FILE, TrustStore},
+    trust_store::{CRL_FILE, ROOTS_FILE, TrustStore},
 };
 pub(crate) use self::{
     request::{Attestation, request},
@@ -180,7 +180,7 @@ pub(crate) fn account(id: &SpiffeId) -> String {
 /// The proxy's identity and its renewal.
 pub struct Identity {
     credentials: Credentials,
-    trust: TrustStore,
+    trust_store: TrustStore,
     dir: StateDir,
     config: Config,
 }
@@ -188,7 +188,7 @@ pub struct Identity {
 impl Identity {
     /// Loads the trust bundle, and the certificate of an earlier run if it is still valid.
     pub fn load(config: &Config, dir: StateDir) -> Result<Self, IdentityError> {
-        let bundle = trust::load(&config.trust_bundle, &dir)?;
+        let bundle = trust_store::load(&config.trust_bundle, &dir)?;
         let expected = config.spiffe_id(bundle.trust_domain());
         let saved = dir.read(IDENTITY_FILE)?.as_deref().and_then(parse_certificate);
         if let Some(found) = saved.as_ref().map(Svid::id).filter(|found| **found != expected) {
@@ -198,17 +198,17 @@ impl Identity {
         }
         let svid = saved.filter(|saved| saved.validity().not_after > SystemTime::now());
         let credentials = Credentials::new(bundle, svid)?;
-        credentials.replace_revocations(&trust::load_revocations(&dir)?);
+        credentials.replace_revocations(&trust_store::load_revocations(&dir)?);
         if credentials.is_revoked() {
             credentials.clear_svid();
         }
-        let trust = TrustStore::new(credentials.clone(), config.trust_bundle.clone(), dir.clone());
-        Ok(Self { credentials, trust, dir, config: config.clone() })
+        let trust_store = TrustStore::new(credentials.clone(), config.trust_bundle.clone(), dir.clone());
+        Ok(Self { credentials, trust_store, dir, config: config.clone() })
     }
 
     /// The trust bundle, which the control plane rotates.
-    pub fn trust(&self) -> TrustStore {
-        self.trust.clone()
+    pub fn trust_store(&self) -> TrustStore {
+        self.trust_store.clone()
     }
 
     /// The SVID and the trust bundle. They follow each rotation.
@@ -394,7 +394,7 @@ impl Identity {
 
     async fn install(&self, issued: IssuedCertificate) -> Result<(), IdentityError> {
         let not_after = types::rfc3339(issued.svid.validity().not_after);
-        self.trust.add(issued.root.as_bytes())?;
+        self.trust_store.add(issued.root.as_bytes())?;
         self.credentials.replace_svid(&issued.svid)?;
         self.save(issued).await?;
         tracing::info!(spiffe_id = %self.id(), not_after, "certificate issued");
@@ -403,9 +403,9 @@ impl Identity {
 
     async fn save(&self, issued: IssuedCertificate) -> io::Result<()> {
         let dir = self.dir.clone();
-        let trust = self.trust.clone();
+        let trust_store = self.trust_store.clone();
         let saved = tokio::task::spawn_blocking(move || {
-            trust.save()?;
+            trust_store.save()?;
             dir.write(IDENTITY_FILE, issued.pem.as_bytes())
         });
         saved.await.map_err(io::Error::other)?

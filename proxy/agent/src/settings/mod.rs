@@ -369,7 +369,7 @@ types::limits! {
         /// Maximum number of headers in one message, at most 512.
         pub headers_max: usize = 100,
         /// Maximum size of an HTTP/1.1 start line and headers.
-        pub head_bytes_max: usize = 60 << 10,
+        pub h1_header_bytes_max: usize = 60 << 10,
         /// Maximum size of an HTTP/2 request's decoded headers.
         pub h2_header_bytes_max: u32 = 60 << 10,
         /// Maximum size of a request URI.
@@ -389,7 +389,7 @@ types::limits! {
         /// Buckets of one `Local` rate limit, and leases of all `Global` ones. Beyond that, the least used are forgotten.
         pub buckets_max: usize = 50_000,
         /// Timeout for receiving a request's headers.
-        pub head_timeout: Duration = Duration::from_secs(10),
+        pub request_headers_timeout: Duration = Duration::from_secs(10),
         /// Idle timeout of a request body, before the response begins (not for gRPC) and after it has ended.
         pub body_timeout: Duration = Duration::from_mins(5),
         /// After a response to a request that was not read completely, the rest is discarded for this time before the
@@ -446,7 +446,7 @@ types::limits! {
         /// Endpoints of one cluster found by DNS; more are ignored.
         pub dns_endpoints_max: usize = 1_024,
         /// External hosts whose addresses and connections are kept.
-        pub requested_hosts_max: usize = 1_024,
+        pub dns_cache_hosts_max: usize = 1_024,
         /// Access log lines that wait to be written; more are dropped and counted.
         pub access_log_queue: usize = 4_096,
         /// Access logs in files that the configuration names; the lines of more are dropped and counted.
@@ -466,7 +466,7 @@ types::limits! {
         /// Timeout of the workload's health check.
         pub health_timeout: Duration = Duration::from_secs(1),
         /// Consecutive failed health checks after which the workload is unhealthy. A refused connection is enough.
-        pub health_failures: u32 = 3,
+        pub health_failure_threshold: u32 = 3,
         /// On shutdown, how long the proxy waits for the control plane to confirm the workload's deregistration.
         pub deregister_timeout: Duration = Duration::from_secs(5),
         /// After deregistration, the proxy still accepts connections for this time, until its callers have the change.

@@ -160,11 +160,11 @@ mod tests {
     use xds::{Direction, ResponseFlags};
 
     use super::*;
-    use crate::telemetry::{OwnWorkload, PeerLabelsId, RequestKey, RequestStats, TagsId};
+    use crate::telemetry::{LocalWorkload, PeerLabelsId, RequestKey, RequestStats, TagsId};
     use agent::Config;
 
     fn telemetry() -> Arc<Telemetry> {
-        let telemetry = Telemetry::new(OwnWorkload::default(), &Config::default()).expect("there is no log");
+        let telemetry = Telemetry::new(LocalWorkload::default(), &Config::default()).expect("there is no log");
         let key = RequestKey {
             direction: Direction::Inbound,
             source: PeerLabelsId::UNKNOWN,

@@ -10,7 +10,7 @@ use super::*;
 use crate::{
     compile::{Compiled, EncodedResource, ResourceType},
     proxy::Proxy,
-    testing::{gateway, labels, mesh, problems, secret, sidecar, trust_domain, warnings},
+    testing::{errors, gateway, labels, mesh, secret, sidecar, trust_domain, warnings},
 };
 
 const SHOP: &str = "
@@ -168,7 +168,7 @@ fn policies_that_cannot_work_are_rejected() {
     ];
     let balancers = balancers.map(|(text, part)| (policy(&format!("loadBalancer: {{{text}}}")), part));
     for (text, part) in balancers.into_iter().chain(others.map(|(text, part)| (policy(text), part))) {
-        let found = problems(&mesh(SHOP), &text);
+        let found = errors(&mesh(SHOP), &text);
         assert!(matches!(&found[..], [one] if one.message.contains(part)), "{text}: {found:?}");
     }
 }

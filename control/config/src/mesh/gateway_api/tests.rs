@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{Resolver, backend_tls::backend_tls, listeners::CONTROLLER};
 use crate::{
     mesh::{ServiceRegistry, Snapshot},
-    testing::{certificate, mesh, problems, read, secret, warnings, with},
+    testing::{certificate, errors, mesh, read, secret, warnings, with},
 };
 
 const BASE: &str = "
@@ -213,8 +213,8 @@ fn rules_are_rejected_where_kubernetes_rejects_them() {
         (&format!("filters: [{rewrite}], matches: [{{path: {{type: Exact}}}}]"), "filters[0].urlRewrite.path"),
         (&format!("filters: [{redirect}], backendRefs: [{{name: web, port: 80}}]"), "backendRefs"),
     ] {
-        let found = problems(&mesh(""), &resource("HTTPRoute", "r", &format!("rules: [{{{rule}}}]")));
-        let fields: Vec<_> = found.into_iter().map(|problem| problem.field).collect();
+        let found = errors(&mesh(""), &resource("HTTPRoute", "r", &format!("rules: [{{{rule}}}]")));
+        let fields: Vec<_> = found.into_iter().map(|diagnostic| diagnostic.field).collect();
         assert_eq!(fields, [format!("spec.rules[0].{field}")], "{rule}");
     }
 }

@@ -1,7 +1,7 @@
 use resources::kinds::telemetry::{Metric, Side};
 
 use super::telemetry_of;
-use crate::testing::{labels, mesh, problems, warnings};
+use crate::testing::{errors, labels, mesh, warnings};
 
 const BACKENDS: &str = "apiVersion: meshstore.io/v1\nkind: TelemetryBackend\nmetadata: {name: otel}\nspec: {otlp: {endpoint: 'http://otel:4317'}}\n---\n\
     apiVersion: meshstore.io/v1\nkind: TelemetryBackend\nmetadata: {name: disk}\nspec: {file: {path: logs.json}, signals: [logs]}\n---\n\
@@ -42,8 +42,8 @@ fn errors_are_found_when_applied() {
             ],
         ),
     ] {
-        let found = problems(&mesh(BACKENDS), &telemetry("a", "default", spec));
-        assert_eq!(found.into_iter().map(|problem| problem.field).collect::<Vec<_>>(), fields, "{spec}");
+        let found = errors(&mesh(BACKENDS), &telemetry("a", "default", spec));
+        assert_eq!(found.into_iter().map(|diagnostic| diagnostic.field).collect::<Vec<_>>(), fields, "{spec}");
     }
     let wrong_signal = warnings(&mesh(BACKENDS), &telemetry("a", "default", "tracing: [{providers: [{name: disk}]}]"));
     assert_eq!(wrong_signal[0].field, "spec.tracing[0].providers[0].name");

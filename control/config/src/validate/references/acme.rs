@@ -89,7 +89,7 @@ mod tests {
         ] {
             let text = gateway("new", issuer, host, secret);
             let mut found = warnings(&before, &text);
-            found.retain(|problem| ["ACME", "Acme", "HTTP-01"].iter().any(|word| problem.message.contains(word)));
+            found.retain(|diagnostic| ["ACME", "Acme", "HTTP-01"].iter().any(|word| diagnostic.message.contains(word)));
             assert_eq!(found.len(), usize::from(warning.is_some()), "{text}: {found:?}");
             assert!(warning.is_none_or(|warning| found[0].message.contains(warning)), "{found:?}");
             assert_eq!(acme_requests(&with(&before, &text)).len(), requests, "{text}");

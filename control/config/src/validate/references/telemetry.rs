@@ -128,7 +128,7 @@ pub(super) fn check_objective(spec: &Objective, stored: &Arc<Stored>, mesh: &Mes
 mod objective_tests {
     use resources::kinds::objective::Objective;
 
-    use crate::testing::{BOOKINFO, mesh, problems, warnings};
+    use crate::testing::{BOOKINFO, errors, mesh, warnings};
 
     fn objective(spec: &str) -> String {
         format!("apiVersion: meshstore.io/v1\nkind: Objective\nmetadata: {{name: reviews}}\nspec: {{{spec}}}\n")
@@ -146,8 +146,8 @@ mod objective_tests {
             ("service: reviews, latency: {target: 99}", vec!["spec.latency.threshold"]),
             ("service: reviews, availability: {target: 99}, window: 1m", vec!["spec.window"]),
         ] {
-            let found = problems(&mesh(BOOKINFO), &objective(spec));
-            let found: Vec<_> = found.into_iter().map(|problem| problem.field).collect();
+            let found = errors(&mesh(BOOKINFO), &objective(spec));
+            let found: Vec<_> = found.into_iter().map(|diagnostic| diagnostic.field).collect();
             assert_eq!(found, fields, "{spec}");
         }
         let early = objective("service: reviws, availability: {target: 99}, rollback: {virtualService: other/reviews}");
@@ -183,7 +183,7 @@ mod backend_tests {
 
     use crate::{
         mesh::Snapshot,
-        testing::{mesh, problems},
+        testing::{errors, mesh},
     };
 
     fn backend(spec: &str) -> String {
@@ -210,15 +210,13 @@ mod backend_tests {
             ("file: {path: ../wal}", vec!["spec.file.path"]),
             ("file: {path: a}, queue: {}", vec!["spec.queue.maxBytes"]),
         ] {
-            let found: Vec<_> = problems(&mesh(""), &backend(spec)).into_iter().map(|problem| problem.field).collect();
+            let found: Vec<_> =
+                errors(&mesh(""), &backend(spec)).into_iter().map(|diagnostic| diagnostic.field).collect();
             assert_eq!(found, fields, "{spec}");
         }
         let other = backend("file: {path: a}").replace("name: one", "name: one, namespace: other");
-        assert_eq!(problems(&mesh(&backend("file: {path: b}")), &other)[0].field, "metadata.name");
-        assert_eq!(
-            problems(&mesh(""), &backend("file: {path: a}").replace("one", DASHBOARD))[0].field,
-            "metadata.name"
-        );
+        assert_eq!(errors(&mesh(&backend("file: {path: b}")), &other)[0].field, "metadata.name");
+        assert_eq!(errors(&mesh(""), &backend("file: {path: a}").replace("one", DASHBOARD))[0].field, "metadata.name");
     }
 
     #[test]

@@ -71,30 +71,30 @@ fn bookinfo() -> (Vec<ServiceDescription>, Vec<Edge>) {
 #[test]
 fn a_small_mesh_is_shown_with_its_versions() {
     let (services, edges) = bookinfo();
-    let (nodes, links) = drawn(services, &edges, &Selection::default());
+    let (nodes, drawn_edges) = drawn(services, &edges, &Selection::default());
     let expected = [
         "client",
         "service/default/productpage",
         "service/default/reviews",
         "version/default/reviews/v1",
         "version/default/reviews/v2",
-        "outside/api.example.com",
+        "external/api.example.com",
     ];
     assert_eq!(ids(&nodes), expected);
     assert_eq!(nodes[3].parent.as_deref(), Some("service/default/reviews"));
     assert!((nodes[2].stats.requests_per_second - 4.0).abs() < 0.01, "a service has the requests of its versions");
-    let from = &links[1].from;
-    let to = &links[1].to;
+    let from = &drawn_edges[1].from;
+    let to = &drawn_edges[1].to;
     assert_eq!((from.as_str(), to.as_str()), ("service/default/productpage", "version/default/reviews/v1"));
-    assert_eq!(links[1].mutual_tls, Some(true));
+    assert_eq!(drawn_edges[1].mutual_tls, Some(true));
 }
 
 #[test]
 fn one_service_is_shown_with_its_neighbours() {
     let (services, edges) = bookinfo();
     let service = Some(("default".to_owned(), "reviews".to_owned()));
-    let (nodes, links) = drawn(services, &edges, &Selection { service, ..Selection::default() });
-    assert_eq!((nodes.len(), links.len()), (4, 2), "{:?}", ids(&nodes));
+    let (nodes, drawn_edges) = drawn(services, &edges, &Selection { service, ..Selection::default() });
+    assert_eq!((nodes.len(), drawn_edges.len()), (4, 2), "{:?}", ids(&nodes));
 }
 
 #[test]
@@ -108,8 +108,8 @@ fn a_large_mesh_is_merged_until_it_is_readable() {
         let caller = traffic_peer("team-0", "app-0", "v1");
         edges.push(call(caller, traffic_peer(&namespace, &name, "v2"), &host(&namespace, &name), succeeded(1)));
     }
-    let (nodes, links) = drawn(services.clone(), &edges, &Selection::default());
-    assert_eq!((nodes.len(), links.len()), (20, 19));
+    let (nodes, drawn_edges) = drawn(services.clone(), &edges, &Selection::default());
+    assert_eq!((nodes.len(), drawn_edges.len()), (20, 19));
     assert_eq!((nodes[1].kind, nodes[1].services), (NodeKind::Namespace, Some(100)));
 
     let expand = BTreeSet::from(["team-3".to_owned()]);
@@ -133,7 +133,7 @@ fn a_node_that_is_down_has_a_reason() {
     edges.push(Edge { mutual_tls: false, ..unconnected });
     let state = ProxyState { id: "sidecar~127.0.0.1~reviews-v2.default~x".to_owned(), ..ProxyState::default() };
     let disconnected = ObservedProxy { state: Some(state), disconnected_seconds: 7, ..ObservedProxy::default() };
-    let (nodes, links) =
+    let (nodes, drawn_edges) =
         draw(&Catalog::new(Arc::new(services), &edges, &[disconnected]), &edges, &Selection::default(), 10.0);
     let health_status = |id: &str| {
         let node = nodes.iter().find(|node| node.id == id).expect("it is shown");
@@ -144,5 +144,5 @@ fn a_node_that_is_down_has_a_reason() {
     assert_eq!(health_status("service/default/reviews"), (Health::Degraded, disconnected));
     assert_eq!(health_status("version/default/reviews/v1").0, Health::Healthy);
     assert_eq!(health_status("service/default/ratings").0, Health::Down);
-    assert!(links.iter().any(|link| link.to == "service/default/ratings" && link.mutual_tls.is_none()));
+    assert!(drawn_edges.iter().any(|edge| edge.to == "service/default/ratings" && edge.mutual_tls.is_none()));
 }

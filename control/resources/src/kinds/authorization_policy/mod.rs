@@ -210,7 +210,7 @@ pub fn is_dry_run(stored: &Stored) -> bool {
 pub(super) fn validate_dry_run(resource: &Resource, check: &mut Check) {
     if let Some(value) = resource.annotations.get(DRY_RUN).filter(|value| parse_bool(value).is_none()) {
         let field = format!("metadata.annotations.{DRY_RUN}");
-        check.issue(field, format!("{value:?} is not a boolean"), "use \"true\" or \"false\"");
+        check.error(field, format!("{value:?} is not a boolean"), "use \"true\" or \"false\"");
     }
 }
 

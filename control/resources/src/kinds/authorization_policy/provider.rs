@@ -11,16 +11,16 @@ const IDENTITY_KEYS: [&str; 4] =
 pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
     if policy.provider.as_ref().is_none_or(|provider| provider.name.is_empty()) {
         let suggestion = "name one of the extensionProviders in the ConfigMap istio of the namespace istio-system";
-        check.issue("spec.provider.name", "a CUSTOM policy needs a provider", suggestion);
+        check.error("spec.provider.name", "a CUSTOM policy needs a provider", suggestion);
     }
     if policy.rules.is_empty() {
         let suggestion = "add \"rules: [{}]\" to check every request";
-        check.issue("spec.rules", "a CUSTOM policy without rules never calls its provider", suggestion);
+        check.error("spec.rules", "a CUSTOM policy without rules never calls its provider", suggestion);
     }
     for (rule, field) in policy.rules.iter().enumerate().map(|(index, rule)| (rule, format!("spec.rules[{index}]"))) {
         let mut reject = |field: String| {
             let suggestion = "the provider receives the client's identity: check it there";
-            check.issue(field, "not supported with the action CUSTOM", suggestion);
+            check.error(field, "not supported with the action CUSTOM", suggestion);
         };
         for (index, From { source }) in rule.from.iter().flatten().enumerate() {
             for name in source.iter().flat_map(identity_fields) {

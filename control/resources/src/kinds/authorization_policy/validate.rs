@@ -26,7 +26,7 @@ const KEYS: [&str; 12] = [
 pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
     policy.scope().validate(check);
     if policy.action == Action::Deny && policy.rules.is_empty() {
-        check.issue(
+        check.error(
             "spec.rules",
             "a DENY policy without rules denies nothing",
             "add \"rules: [{}]\" to deny everything",
@@ -35,7 +35,7 @@ pub(super) fn validate(policy: &AuthorizationPolicy, check: &mut Check) {
     if policy.action == Action::Custom {
         provider::validate(policy, check);
     } else if policy.provider.is_some() {
-        check.issue("spec.provider", "only the action CUSTOM has a provider", "write \"action: CUSTOM\"");
+        check.error("spec.provider", "only the action CUSTOM has a provider", "write \"action: CUSTOM\"");
     }
     for (index, rule) in policy.rules.iter().enumerate() {
         self::rule(rule, &format!("spec.rules[{index}]"), check);
@@ -47,7 +47,7 @@ pub(in crate::kinds) fn rule(rule: &Rule, field: &str, check: &mut Check) {
         [("from", rule.from.as_ref().map(Vec::is_empty)), ("to", rule.to.as_ref().map(Vec::is_empty))]
     {
         if is_empty == Some(true) {
-            check.issue(
+            check.error(
                 format_args!("{field}.{name}"),
                 "an empty list matches nothing",
                 format!("leave out \"{name}\" to match everything"),
@@ -58,14 +58,14 @@ pub(in crate::kinds) fn rule(rule: &Rule, field: &str, check: &mut Check) {
         let field = format!("{field}.from[{index}].source");
         match source {
             Some(given) if *given != Source::default() => self::source(given, &field, check),
-            _ => check.issue(field, "a source needs at least one field", "leave out \"from\" to match every client"),
+            _ => check.error(field, "a source needs at least one field", "leave out \"from\" to match every client"),
         }
     }
     for (index, To { operation }) in rule.to.iter().flatten().enumerate() {
         let field = format!("{field}.to[{index}].operation");
         match operation {
             Some(given) if *given != Operation::default() => self::operation(given, &field, check),
-            _ => check.issue(field, "an operation needs at least one field", "leave out \"to\" to match every request"),
+            _ => check.error(field, "an operation needs at least one field", "leave out \"to\" to match every request"),
         }
     }
     for (index, when) in rule.when.iter().enumerate() {
@@ -86,7 +86,7 @@ fn source(source: &Source, field: &str, check: &mut Check) {
         let others = [&source.principals, &source.not_principals, &source.namespaces, &source.not_namespaces];
         if !accounts.is_empty() && others.iter().any(|other| !other.is_empty()) {
             let message = format!("{name} cannot be combined with principals or namespaces");
-            check.issue(format_args!("{field}.{name}"), message, "write two sources");
+            check.error(format_args!("{field}.{name}"), message, "write two sources");
         }
     }
     let domains = [("trustDomains", &source.trust_domains), ("notTrustDomains", &source.not_trust_domains)];
@@ -109,7 +109,7 @@ fn operation(operation: &Operation, field: &str, check: &mut Check) {
 
 fn when(when: &When, field: &str, check: &mut Check) {
     if when.values.is_empty() && when.not_values.is_empty() {
-        check.issue(format_args!("{field}.values"), "a condition needs values or notValues", "");
+        check.error(format_args!("{field}.values"), "a condition needs values or notValues", "");
     }
     let key = when.key.as_str();
     let test: fn(&str) -> Result<(), ValueError> = match key {
@@ -123,18 +123,18 @@ fn when(when: &When, field: &str, check: &mut Check) {
     let field = format!("{field}.key");
     if key.starts_with("request.auth.claims") {
         if claim_path(key).is_none() {
-            check.issue(field, format!("{key:?} names no claim"), "write request.auth.claims[NAME]");
+            check.error(field, format!("{key:?} names no claim"), "write request.auth.claims[NAME]");
         }
     } else if let Some(header) = header_name(key) {
         if header.parse::<http::HeaderName>().is_err() {
-            check.issue(field, format!("{header:?} is not a valid header name"), "");
+            check.error(field, format!("{header:?} is not a valid header name"), "");
         }
     } else if key.starts_with("experimental.") {
-        check.issue(field, format!("{key:?} is not supported: proxies have none of Envoy's filters for databases"), "");
+        check.error(field, format!("{key:?} is not supported: proxies have none of Envoy's filters for databases"), "");
     } else if !KEYS.contains(&key) {
         let similar = did_you_mean(key, KEYS);
         let known = format!("use request.headers[NAME], request.auth.claims[NAME], {}", KEYS.join(", "));
-        check.issue(field, format!("there is no key {key:?}"), if similar.is_empty() { known } else { similar });
+        check.error(field, format!("there is no key {key:?}"), if similar.is_empty() { known } else { similar });
     }
 }
 
@@ -143,7 +143,7 @@ fn each(check: &mut Check, field: &str, lists: &[(&str, &Vec<String>)], test: fn
     for (name, values) in lists {
         for (index, value) in values.iter().enumerate() {
             if let Err(error) = test(value) {
-                check.issue(format_args!("{field}.{name}[{index}]"), error.to_string(), "");
+                check.error(format_args!("{field}.{name}[{index}]"), error.to_string(), "");
             }
         }
     }

@@ -68,7 +68,7 @@ pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
     check.duration(field("connectTimeout"), settings.connect_timeout);
     check.duration(field("dnsRefreshRate"), settings.dns_refresh_rate);
     if settings.dns_refresh_rate.is_some_and(|rate| rate.0.as_millis() == 1) {
-        check.issue(field("dnsRefreshRate"), "the duration must be at least 2ms", "");
+        check.error(field("dnsRefreshRate"), "the duration must be at least 2ms", "");
     }
     if let Some(keepalive) = &settings.tcp_keepalive {
         keepalive.validate(check, &field("tcpKeepalive"));
@@ -82,7 +82,7 @@ pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
         check.warn(field("inboundTrafficPolicy.mode"), message, "let workloads listen on 127.0.0.1 or 0.0.0.0");
     }
     if settings.outbound_traffic_policy.as_ref().is_some_and(|policy| policy.egress_proxy.is_some()) {
-        check.issue(
+        check.error(
             field("outboundTrafficPolicy.egressProxy"),
             "only a Sidecar has this field",
             "use one in istio-system",

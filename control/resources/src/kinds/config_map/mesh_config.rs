@@ -180,15 +180,15 @@ impl MeshConfig {
         );
         for (index, alias) in self.trust_domain_aliases.iter().enumerate() {
             if let Err(error) = TrustDomain::parse(alias) {
-                check.issue(format_args!("data.{MESH}.trustDomainAliases[{index}]"), error.to_string(), "");
+                check.error(format_args!("data.{MESH}.trustDomainAliases[{index}]"), error.to_string(), "");
             }
         }
         if let (false, Err(error)) = (self.cluster_domain.is_empty(), ClusterDomain::parse(&self.cluster_domain)) {
-            check.issue(format_args!("data.{MESH}.clusterDomain"), error.to_string(), "");
+            check.error(format_args!("data.{MESH}.clusterDomain"), error.to_string(), "");
         }
         if !matches!(self.root_namespace.as_str(), "" | ROOT_NAMESPACE) {
             let message = format!("the root namespace of this mesh is {ROOT_NAMESPACE}");
-            check.issue(format_args!("data.{MESH}.rootNamespace"), message, "put mesh-wide policies there");
+            check.error(format_args!("data.{MESH}.rootNamespace"), message, "put mesh-wide policies there");
         }
     }
 

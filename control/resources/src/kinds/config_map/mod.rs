@@ -62,7 +62,7 @@ impl ConfigKind for ConfigMap {
     fn validate(&self, check: &mut Check) {
         if self.ca_certificates().is_some_and(|pem| super::secret::has_key(&pem)) {
             let message = "this contains a private key, and proxies would get it";
-            check.issue(format_args!("data.{CA_CERTIFICATES}"), message, "remove the key");
+            check.error(format_args!("data.{CA_CERTIFICATES}"), message, "remove the key");
         }
         if !is_mesh_config(check.id()) {
             if self.ca_certificates().is_some() {
@@ -85,7 +85,7 @@ impl ConfigKind for ConfigMap {
         let (unused, errors): (Vec<_>, _) = findings.into_iter().partition(|finding| finding.is_warning);
         for Finding { field, message, suggestion, .. } in errors {
             let separator = if field.is_empty() { "" } else { "." };
-            check.issue(format_args!("data.{MESH}{separator}{field}"), message, suggestion);
+            check.error(format_args!("data.{MESH}{separator}{field}"), message, suggestion);
         }
         for Finding { field, message, .. } in &unused {
             check.warn(format_args!("data.{MESH}.{field}"), message, "");

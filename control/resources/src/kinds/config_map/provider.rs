@@ -225,13 +225,13 @@ impl Service<'_> {
         let status = self.status_on_error.parse::<i32>().ok().and_then(|status| StatusCode::try_from(status).ok());
         if !self.status_on_error.is_empty() && status.is_none_or(|status| status == StatusCode::Empty) {
             let message = format!("{:?} is not an HTTP status", self.status_on_error);
-            check.issue(format_args!("{field}.statusOnError"), message, "use \"403\" or \"503\"");
+            check.error(format_args!("{field}.statusOnError"), message, "use \"403\" or \"503\"");
         }
         if let Some(RequestBody { max_request_bytes, .. }) = self.body
             && !(1..=BODY_BYTES_MAX).contains(max_request_bytes)
         {
             let message = format!("{max_request_bytes} is not a valid size: use 1 to {BODY_BYTES_MAX}");
-            check.issue(format_args!("{field}.includeRequestBodyInCheck.maxRequestBytes"), message, "");
+            check.error(format_args!("{field}.includeRequestBodyInCheck.maxRequestBytes"), message, "");
         }
     }
 }
@@ -246,7 +246,7 @@ pub(super) fn validate_address(service: &str, port: u32, field: &str, check: &mu
     let (namespace, host) = parts(service);
     if !is_dns_name(host) || namespace.is_some_and(|namespace| types::Namespace::parse(namespace).is_err()) {
         let message = format!("{service:?} is not a service");
-        check.issue(format_args!("{field}.service"), message, "write HOST or NAMESPACE/HOST");
+        check.error(format_args!("{field}.service"), message, "write HOST or NAMESPACE/HOST");
     }
     check.port(format_args!("{field}.port"), port);
 }
@@ -256,20 +256,20 @@ pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check
     for (index, provider) in providers.iter().enumerate() {
         let field = format!("data.{MESH}.extensionProviders[{index}]");
         if provider.name.is_empty() {
-            check.issue(format_args!("{field}.name"), "a provider needs a name, by which policies refer to it", "");
+            check.error(format_args!("{field}.name"), "a provider needs a name, by which policies refer to it", "");
         } else if providers[..index].iter().any(|earlier| earlier.name == provider.name) {
             let message = format!("duplicate provider {:?}", provider.name);
-            check.issue(format_args!("{field}.name"), message, "keep one");
+            check.error(format_args!("{field}.name"), message, "keep one");
         }
         if provider.envoy_ext_authz_http.is_some() && provider.envoy_ext_authz_grpc.is_some() {
             let message = "a provider uses either HTTP or gRPC";
-            check.issue(format_args!("{field}.envoyExtAuthzGrpc"), message, "write two providers");
+            check.error(format_args!("{field}.envoyExtAuthzGrpc"), message, "write two providers");
         }
         telemetry::validate(provider, &field, check);
         let Some(authorizer) = provider.authorizer() else {
             let other = format!("extensionProviders[{index}].");
             if !provider.is_for_telemetry() && !unused.iter().any(|field| field.starts_with(&other)) {
-                check.issue(field, "a provider needs a type", "add envoyExtAuthzHttp or envoyExtAuthzGrpc");
+                check.error(field, "a provider needs a type", "add envoyExtAuthzHttp or envoyExtAuthzGrpc");
             }
             continue;
         };
@@ -287,14 +287,14 @@ pub(super) fn validate(providers: &[ExtensionProvider], unused: &[String], check
 fn validate_cache(cache: &ExtAuthzCache, field: &str, check: &mut Check) {
     let ttl = format!("{field}.cache.ttl");
     match cache.ttl {
-        None => check.issue(ttl, "a cache needs a TTL", "add ttl: 30s"),
+        None => check.error(ttl, "a cache needs a TTL", "add ttl: 30s"),
         Some(GoDuration(duration)) if duration > CACHE_TTL_MAX => {
-            check.issue(ttl, "the TTL must be at most 1h", "use staleIfError to mask longer outages");
+            check.error(ttl, "the TTL must be at most 1h", "use staleIfError to mask longer outages");
         }
         Some(_) => check.duration(ttl, cache.ttl),
     }
     if cache.max_uses == Some(0) {
-        check.issue(format_args!("{field}.cache.maxUses"), "the number must be at least 1", "omit it for no limit");
+        check.error(format_args!("{field}.cache.maxUses"), "the number must be at least 1", "omit it for no limit");
     }
     check.duration(format_args!("{field}.cache.staleIfError"), cache.stale_if_error);
 }
@@ -303,7 +303,7 @@ fn validate_http(http: &ExtAuthzHttpProvider, field: &str, check: &mut Check) {
     let prefix = &http.path_prefix;
     if !prefix.is_empty() && (!prefix.starts_with('/') || prefix.parse::<http::uri::PathAndQuery>().is_err()) {
         let message = format!("{prefix:?} is not a path prefix: it must start with \"/\"");
-        check.issue(format_args!("{field}.pathPrefix"), message, "");
+        check.error(format_args!("{field}.pathPrefix"), message, "");
     }
     let lists = [
         ("includeHeadersInCheck", &http.include_headers_in_check),
@@ -329,7 +329,7 @@ fn header_pattern(field: impl Display, pattern: &str, check: &mut Check) {
     let name = pattern.strip_prefix('*').or_else(|| pattern.strip_suffix('*')).unwrap_or(pattern);
     if name.contains('*') || pattern == "*" {
         let message = format!("{pattern:?} is not a header name, prefix or suffix");
-        check.issue(field, message, "write \"x-user\", \"x-*\" or \"*-id\"");
+        check.error(field, message, "write \"x-user\", \"x-*\" or \"*-id\"");
     } else {
         check.header_name(field, name);
     }

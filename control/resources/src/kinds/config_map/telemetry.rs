@@ -112,7 +112,7 @@ pub(super) fn validate(provider: &ExtensionProvider, field: &str, check: &mut Ch
         }
     }
     if provider.is_for_telemetry() && provider.name == DASHBOARD {
-        check.issue(
+        check.error(
             format_args!("{field}.name"),
             format!("{DASHBOARD} is reserved for the dashboard's access log"),
             "",
@@ -123,7 +123,7 @@ pub(super) fn validate(provider: &ExtensionProvider, field: &str, check: &mut Ch
         log_file(format_args!("{field}.path"), &file.path, check);
         let Some(LogFormat { text, labels }) = &file.log_format else { return };
         if !text.is_empty() && !labels.is_empty() {
-            check.issue(format_args!("{field}.logFormat"), "a format has either text or labels", "keep one of them");
+            check.error(format_args!("{field}.logFormat"), "a format has either text or labels", "keep one of them");
         }
         check.log_format(format_args!("{field}.logFormat.text"), text);
         for (name, value) in labels {
@@ -142,7 +142,7 @@ pub(super) fn validate_settings(settings: &MeshConfig, check: &mut Check) {
         (LogEncoding::Json, None) if format.is_empty() => {}
         (LogEncoding::Json, None) => {
             let message = "with the encoding JSON, the format is an object whose values are strings";
-            check.issue(field, message, r#"for example {"path": "%REQ(:PATH)%"}"#);
+            check.error(field, message, r#"for example {"path": "%REQ(:PATH)%"}"#);
         }
     }
     check.percentage(format_args!("data.{MESH}.defaultConfig.tracing.sampling"), settings.sampling());
@@ -159,6 +159,6 @@ fn log_file(field: impl Display, path: &str, check: &mut Check) {
     let is_allowed = path.is_empty() || STREAMS.contains(&path) || (is_log && is_plain);
     if !is_allowed {
         let message = format!("proxies do not log to {path:?}");
-        check.issue(field, message, format!("use {} or a path below {LOG_DIRECTORY}/", STREAMS.join(", ")));
+        check.error(field, message, format!("use {} or a path below {LOG_DIRECTORY}/", STREAMS.join(", ")));
     }
 }

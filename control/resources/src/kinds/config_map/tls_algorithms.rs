@@ -44,7 +44,7 @@ impl Algorithms {
         match unknown.len() {
             0 => {}
             count if count < chosen.len() => check.warn(field, message, suggestion),
-            _ => check.issue(field, message, suggestion),
+            _ => check.error(field, message, suggestion),
         }
     }
 }
@@ -63,7 +63,7 @@ pub(super) fn validate(settings: &MeshConfig, check: &mut Check) {
         CIPHER_SUITES.validate(check, &format!("data.{MESH}.meshMTLS.cipherSuites"), &tls.cipher_suites);
         if !tls.ecdh_curves.is_empty() {
             let message = "as in Istio, the curves of mesh mTLS are not configurable";
-            check.issue(format_args!("data.{MESH}.meshMTLS.ecdhCurves"), message, "tlsDefaults has those of gateways");
+            check.error(format_args!("data.{MESH}.meshMTLS.ecdhCurves"), message, "tlsDefaults has those of gateways");
         }
     }
 }

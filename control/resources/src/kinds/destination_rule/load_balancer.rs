@@ -133,7 +133,7 @@ impl LoadBalancer {
     pub(super) fn validate(&self, check: &mut Check, field: &str) {
         if let Some(hash) = &self.consistent_hash {
             if self.simple != SimpleLb::Unspecified {
-                check.issue(field, "simple and consistentHash are mutually exclusive", "keep one of them");
+                check.error(field, "simple and consistentHash are mutually exclusive", "keep one of them");
             }
             hash.validate_key(check, &format!("{field}.consistentHash"));
             hash.validate_table(check, &format!("{field}.consistentHash"));
@@ -144,7 +144,7 @@ impl LoadBalancer {
         check.duration_or_zero(format_args!("{field}.warmupDurationSecs"), self.warmup_duration_secs);
         if let Some(warmup) = &self.warmup {
             if self.warmup_duration_secs.is_some() {
-                check.issue(field, "warmup and warmupDurationSecs are mutually exclusive", "keep warmup");
+                check.error(field, "warmup and warmupDurationSecs are mutually exclusive", "keep warmup");
             }
             warmup.validate(check, &format!("{field}.warmup"));
         }
@@ -182,7 +182,7 @@ impl ConsistentHash {
         match keys.into_iter().filter(|is_set| *is_set).count() {
             0 => check.warn(field, "without a key, endpoints are chosen at random", suggestion),
             1 => {}
-            _ => check.issue(field, "there is more than one key", suggestion),
+            _ => check.error(field, "there is more than one key", suggestion),
         }
         if !matches!(&**header, "" | ":authority" | ":method" | ":path") {
             check.header_name(format_args!("{field}.httpHeaderName"), header);
@@ -195,15 +195,15 @@ impl ConsistentHash {
     fn validate_table(&self, check: &mut Check, field: &str) {
         let tables = [self.ring_hash.is_some(), self.maglev.is_some(), self.minimum_ring_size != 0];
         if tables.into_iter().filter(|is_set| *is_set).count() > 1 {
-            check.issue(field, "ringHash, maglev and minimumRingSize are mutually exclusive", "keep one of them");
+            check.error(field, "ringHash, maglev and minimumRingSize are mutually exclusive", "keep one of them");
         }
         if self.ring_size() > RING_SIZE_MAX {
-            check.issue(field, format!("minimumRingSize must be at most {RING_SIZE_MAX}"), "");
+            check.error(field, format!("minimumRingSize must be at most {RING_SIZE_MAX}"), "");
         }
         let size = self.maglev.as_ref().map_or(0, |maglev| maglev.table_size);
         if size == 1 || size > TABLE_SIZE_MAX || (2..=size.isqrt()).any(|divisor| size.is_multiple_of(divisor)) {
             let message = format!("{size} is not a prime number up to {TABLE_SIZE_MAX}");
-            check.issue(format_args!("{field}.maglev.tableSize"), message, "the default is 65537");
+            check.error(format_args!("{field}.maglev.tableSize"), message, "the default is 65537");
         }
     }
 }
@@ -214,10 +214,10 @@ impl HashCookie {
         for (name, value) in attributes.chain([(&self.name, &self.path)]) {
             if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic() && !b"=;,\"".contains(&byte)) {
                 let message = format!("{name:?} is not the name of a cookie or of an attribute");
-                check.issue(field, message, "use letters, digits, '-' and '_'");
+                check.error(field, message, "use letters, digits, '-' and '_'");
             }
             if value.contains(|letter: char| letter == ';' || letter.is_control()) {
-                check.issue(
+                check.error(
                     field,
                     format!("{value:?} cannot be part of a cookie"),
                     "remove ';' and control characters",
@@ -230,12 +230,12 @@ impl HashCookie {
 impl Warmup {
     fn validate(&self, check: &mut Check, field: &str) {
         if self.duration.is_none() {
-            check.issue(field, "warmup needs a duration", "");
+            check.error(field, "warmup needs a duration", "");
         }
         check.duration_or_zero(format_args!("{field}.duration"), self.duration);
         check.percentage(format_args!("{field}.minimumPercent"), self.minimum_percent);
         if self.aggression.is_some_and(|aggression| !aggression.is_finite() || aggression <= 0.0) {
-            check.issue(format_args!("{field}.aggression"), "the aggression must be above 0", "1 is linear");
+            check.error(format_args!("{field}.aggression"), "the aggression must be above 0", "1 is linear");
         }
     }
 }

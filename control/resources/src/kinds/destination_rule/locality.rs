@@ -147,7 +147,7 @@ impl LocalityLbSetting {
     /// Checks the setting at `field`.
     pub(crate) fn validate(&self, check: &mut Check, field: &str) {
         if !self.distribute.is_empty() && self.has_failover() {
-            check.issue(
+            check.error(
                 field,
                 "distribute is mutually exclusive with failover and failoverPriority",
                 "keep one of them",
@@ -155,7 +155,7 @@ impl LocalityLbSetting {
         }
         if self.failover_priority.len() > PRIORITY_LABELS_MAX {
             let message = format!("at most {PRIORITY_LABELS_MAX} labels are allowed");
-            check.issue(format_args!("{field}.failoverPriority"), message, "");
+            check.error(format_args!("{field}.failoverPriority"), message, "");
         }
         check_patterns(check, &format!("{field}.distribute"), self.distribute.iter().map(|entry| &entry.from));
         for (index, entry) in self.distribute.iter().enumerate() {
@@ -163,13 +163,13 @@ impl LocalityLbSetting {
             check_patterns(check, &field, entry.to.keys());
             let sum: u64 = entry.to.values().copied().map(u64::from).sum();
             if sum != 100 {
-                check.issue(field, format!("the weights add up to {sum}, not to 100"), "");
+                check.error(field, format!("the weights add up to {sum}, not to 100"), "");
             }
         }
         for (index, LocalityFailover { from, to }) in self.failover.iter().enumerate() {
             if from == to || [from, to].iter().any(|region| region.is_empty() || region.contains(['/', '*'])) {
                 let suggestion = "failover between the zones of a region needs no setting";
-                check.issue(format_args!("{field}.failover[{index}]"), "from and to must be two regions", suggestion);
+                check.error(format_args!("{field}.failover[{index}]"), "from and to must be two regions", suggestion);
             }
         }
     }
@@ -185,10 +185,10 @@ fn check_patterns<'a>(check: &mut Check, field: &str, patterns: impl Iterator<It
             && fixed.iter().all(|part| !part.is_empty() && !part.contains('*'))
             && pattern.split('/').skip(fixed.len()).all(|part| part == "*");
         if !is_valid {
-            check.issue(field, format!("{pattern:?} is not a locality"), "write REGION/ZONE/SUBZONE, or end with /*");
+            check.error(field, format!("{pattern:?} is not a locality"), "write REGION/ZONE/SUBZONE, or end with /*");
         }
     }
     for pair in patterns.windows(2).filter(|pair| pair[1].0.starts_with(&pair[0].0)) {
-        check.issue(field, format!("{:?} and {:?} overlap", pair[0].1, pair[1].1), "keep one of them");
+        check.error(field, format!("{:?} and {:?} overlap", pair[0].1, pair[1].1), "keep one of them");
     }
 }

@@ -23,10 +23,10 @@ pub(super) fn destination_rule(check: &mut Check, rule: &DestinationRule) {
         let field = format!("spec.subsets[{index}]");
         if !is_dns_name(&subset.name) {
             let message = format!("{:?} is not a valid subset name: use a-z, 0-9, '-' and '.'", subset.name);
-            check.issue(format_args!("{field}.name"), message, "");
+            check.error(format_args!("{field}.name"), message, "");
         }
         if rule.subsets[..index].iter().any(|earlier| earlier.name == subset.name) {
-            check.issue(format_args!("{field}.name"), format!("duplicate subset {:?}", subset.name), "keep one");
+            check.error(format_args!("{field}.name"), format!("duplicate subset {:?}", subset.name), "keep one");
         }
         check.labels(format_args!("{field}.labels"), &subset.labels);
         check_policy(check, &format!("{field}.trafficPolicy"), subset.traffic_policy.as_ref());
@@ -37,7 +37,7 @@ fn check_workload_selector(check: &mut Check, rule: &DestinationRule) {
     if let Some(selector) = rule.selector() {
         crate::kinds::workload_entry::check_selector(check, "spec.workloadSelector.matchLabels", selector);
         if rule.export_to.iter().any(|namespace| namespace != "." && *namespace != check.id().namespace) {
-            check.issue(
+            check.error(
                 "spec.exportTo",
                 "a rule with a workloadSelector is for its own namespace only",
                 "remove exportTo",
@@ -59,7 +59,7 @@ fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) 
         let host = &tunnel.target_host;
         if !is_dns_name(host) && host.parse::<IpAddr>().is_err() {
             let message = format!("{host:?} is neither an IP address nor a DNS name");
-            check.issue(format_args!("{field}.tunnel.targetHost"), message, "");
+            check.error(format_args!("{field}.tunnel.targetHost"), message, "");
         }
         check.port(format_args!("{field}.tunnel.targetPort"), tunnel.target_port);
     }
@@ -71,11 +71,11 @@ fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) 
         let field = format!("{field}.portLevelSettings[{index}]");
         match &port.port {
             Some(port) => check.port(format_args!("{field}.port.number"), port.number),
-            None => check.issue(&field, "portLevelSettings need a port", ""),
+            None => check.error(&field, "portLevelSettings need a port", ""),
         }
         if *port == (PortPolicy { port: port.port.clone(), ..PortPolicy::default() }) {
             let message = "an entry without settings would only cancel the policy for this port, including its TLS";
-            check.issue(&field, message, "add a setting, or remove the entry");
+            check.error(&field, message, "add a setting, or remove the entry");
         } else if port.tls.is_none() && policy.tls.as_ref().is_some_and(|tls| tls.originates_tls()) {
             let message = "as in Istio, this port does not inherit the tls above, so its traffic may be plaintext";
             check.warn(&field, message, "repeat tls here");
@@ -108,14 +108,14 @@ pub(crate) fn check_pool(check: &mut Check, field: &str, pool: Option<&Connectio
     check.duration_or_zero(format_args!("{field}.http.idleTimeout"), http.idle_timeout);
     if i32::try_from(http.max_concurrent_streams).is_err() {
         let message = format!("HTTP/2 allows at most {} streams", i32::MAX);
-        check.issue(format_args!("{field}.http.maxConcurrentStreams"), message, "");
+        check.error(format_args!("{field}.http.maxConcurrentStreams"), message, "");
     }
     if let Some(pings) = &http.http2_keep_alive {
         let field = format!("{field}.http.http2KeepAlive");
         check.duration(format_args!("{field}.interval"), pings.interval);
         check.duration(format_args!("{field}.timeout"), pings.timeout);
         if pings.interval.is_none() || pings.timeout.is_none() {
-            check.issue(field, "http2KeepAlive needs an interval and a timeout", "");
+            check.error(field, "http2KeepAlive needs an interval and a timeout", "");
         }
     }
 }
@@ -125,7 +125,7 @@ impl TcpKeepalive {
     pub(crate) fn validate(&self, check: &mut Check, field: &str) {
         if self.probes > KEEPALIVE_PROBES_MAX {
             let message = format!("at most {KEEPALIVE_PROBES_MAX} probes are allowed");
-            check.issue(format_args!("{field}.probes"), message, "");
+            check.error(format_args!("{field}.probes"), message, "");
         }
         check_whole_seconds(check, &format!("{field}.time"), self.time);
         check_whole_seconds(check, &format!("{field}.interval"), self.interval);
@@ -136,9 +136,9 @@ impl TcpKeepalive {
 fn check_whole_seconds(check: &mut Check, field: &str, duration: Option<GoDuration>) {
     check.duration(field, duration);
     if duration.is_some_and(|duration| duration.0.subsec_nanos() != 0) {
-        check.issue(field, "the duration must be whole seconds", "");
+        check.error(field, "the duration must be whole seconds", "");
     } else if duration.is_some_and(|duration| duration.0 > KEEPALIVE_MAX) {
-        check.issue(field, format!("the duration must be at most {}s", KEEPALIVE_MAX.as_secs()), "");
+        check.error(field, format!("the duration must be at most {}s", KEEPALIVE_MAX.as_secs()), "");
     }
 }
 
@@ -152,11 +152,11 @@ fn check_outlier_detection(check: &mut Check, field: &str, outliers: Option<&Out
     if outliers.consecutive_local_origin_failures.unwrap_or(0) > 0 && !outliers.split_external_local_origin_errors {
         let message = "local-origin failures are not counted separately from responses";
         let suggestion = "set splitExternalLocalOriginErrors: true";
-        check.issue(format_args!("{field}.consecutiveLocalOriginFailures"), message, suggestion);
+        check.error(format_args!("{field}.consecutiveLocalOriginFailures"), message, suggestion);
     }
     for status in outliers.error_statuses.iter().filter(|status| !(100..600).contains(*status)) {
         let message = format!("{status} is not an HTTP status: use 100 to 599");
-        check.issue(format_args!("{field}.outlierDetectionHttpErrorCodes"), message, "");
+        check.error(format_args!("{field}.outlierDetectionHttpErrorCodes"), message, "");
     }
 }
 
@@ -175,26 +175,26 @@ fn check_tls(check: &mut Check, field: &str, tls: Option<&ClientTls>) {
         if !originates_tls {
             check.spiffe_id(field, name);
         } else if !is_dns_name(name) {
-            check.issue(field, format!("{name:?} is not a DNS name"), "with SIMPLE and MUTUAL, use DNS names");
+            check.error(field, format!("{name:?} is not a DNS name"), "with SIMPLE and MUTUAL, use DNS names");
         }
     }
     if tls.mode == ClientTlsMode::Disable && (!tls.sni.is_empty() || !tls.subject_alt_names.is_empty()) {
         let message = "sni and subjectAltNames have no effect with mode DISABLE";
-        check.issue(&field, message, "remove them, or use another mode");
+        check.error(&field, message, "remove them, or use another mode");
     }
     if !originates_tls && (!tls.ca_certificates.is_empty() || tls.insecure_skip_verify) {
         let message = "caCertificates and insecureSkipVerify need the mode SIMPLE or MUTUAL";
-        check.issue(&field, message, "remove them, or set the mode");
+        check.error(&field, message, "remove them, or set the mode");
     }
     if tls.credential_name.is_empty() {
         check_files(check, &field, tls);
     } else if !originates_tls {
-        check.issue(&field, "credentialName needs the mode SIMPLE or MUTUAL", "remove it, or set the mode");
+        check.error(&field, "credentialName needs the mode SIMPLE or MUTUAL", "remove it, or set the mode");
     } else if files(tls).next().is_some() {
-        check.issue(&field, "credentialName and files are mutually exclusive", "put all certificates into the secret");
+        check.error(&field, "credentialName and files are mutually exclusive", "put all certificates into the secret");
     }
     if originates_tls && !tls.sni.is_empty() && !is_dns_name(&tls.sni) {
-        check.issue(format_args!("{field}.sni"), format!("{:?} is not a DNS name", tls.sni), "");
+        check.error(format_args!("{field}.sni"), format!("{:?} is not a DNS name", tls.sni), "");
     }
 }
 
@@ -208,16 +208,16 @@ fn check_files(check: &mut Check, field: &str, tls: &ClientTls) {
     let has = [&tls.client_certificate, &tls.private_key].map(|file| !file.is_empty());
     if has != [tls.mode == ClientTlsMode::Mutual; 2] {
         let message = "the mode MUTUAL needs clientCertificate and privateKey, and other modes cannot have them";
-        check.issue(
+        check.error(
             field,
             message,
             "name a secret in credentialName, or use SIMPLE if the server needs no client certificate",
         );
     }
     if !tls.ca_crl.is_empty() && (tls.ca_certificates.is_empty() || tls.insecure_skip_verify) {
-        check.issue(field, "caCrl needs caCertificates, and excludes insecureSkipVerify", "");
+        check.error(field, "caCrl needs caCertificates, and excludes insecureSkipVerify", "");
     }
     for file in files(tls).filter(|file| !file.starts_with('/')) {
-        check.issue(field, format!("{file:?} is not a path"), "use the absolute path of a PEM file");
+        check.error(field, format!("{file:?} is not a path"), "use the absolute path of a PEM file");
     }
 }

@@ -34,13 +34,13 @@ impl ConfigKind for EditorGrant {
     fn validate(&self, check: &mut Check) {
         if [ROOT_NAMESPACE, SYSTEM_NAMESPACE, HOSTS_NAMESPACE].contains(&check.id().namespace.as_str()) {
             let message = "the resources of this namespace apply to the whole mesh";
-            check.issue("metadata.namespace", message, "make the user an administrator");
+            check.error("metadata.namespace", message, "make the user an administrator");
         }
         for (index, host) in self.hostnames.iter().enumerate() {
             let field = format!("spec.hostnames[{index}]");
             check.host(&field, host);
             if host == "*" {
-                check.issue(field, "\"*\" covers the Services of all namespaces", "name a domain: \"*.example.com\"");
+                check.error(field, "\"*\" covers the Services of all namespaces", "name a domain: \"*.example.com\"");
             }
         }
     }

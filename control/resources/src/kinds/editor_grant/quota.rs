@@ -426,7 +426,7 @@ mod tests {
         };
         let text = resources.iter().enumerate().map(document).collect::<Vec<_>>().join("---\n");
         let documents = Documents::parse(&[SourceText { name: "a.yaml".into(), text }], "shop");
-        assert_eq!(documents.parsed.len(), resources.len(), "{:?}", documents.problems);
+        assert_eq!(documents.parsed.len(), resources.len(), "{:?}", documents.errors);
         let mesh: Vec<_> = documents.parsed.iter().map(|parsed| &parsed.resource).collect();
         Usage::of("shop", &mesh, &ClusterDomain::default()).excess(&Usage::default())
     }

@@ -14,7 +14,7 @@ use super::EditorGrant;
 use crate::{
     host::{MESH, covers},
     kinds::{
-        Id, Issue, Kind, Resource, Spec, Stored,
+        FieldError, Id, Kind, Resource, Spec, Stored,
         acme_issuer::acme_hosts,
         check::Check,
         destination_rule::{ClientTls, ClientTlsMode, DestinationRule},
@@ -58,9 +58,9 @@ impl EditorScope {
     }
 
     /// Why the editor may neither write nor delete the resource, whatever its content.
-    pub fn check_name(&self, id: &Id) -> Option<Issue> {
+    pub fn check_name(&self, id: &Id) -> Option<FieldError> {
         if let Some(reason) = administrators_only(id.kind) {
-            return Some(Issue::new(
+            return Some(FieldError::new(
                 id,
                 "kind",
                 format!("an editor cannot change a {}: {reason}", id.kind.name()),
@@ -74,25 +74,25 @@ impl EditorScope {
             format!("it may change {}", own.join(", "))
         };
         let message = format!("this editor cannot change the namespace {}", id.namespace);
-        (!self.has_namespace(&id.namespace)).then(|| Issue::new(id, "metadata.namespace", message, suggestion))
+        (!self.has_namespace(&id.namespace)).then(|| FieldError::new(id, "metadata.namespace", message, suggestion))
     }
 
     /// Why the editor may not write the resource; empty if it may.
-    pub fn check(&self, resource: &Resource) -> Vec<Issue> {
-        if let Some(issue) = self.check_name(&resource.id) {
-            return vec![issue];
+    pub fn check(&self, resource: &Resource) -> Vec<FieldError> {
+        if let Some(error) = self.check_name(&resource.id) {
+            return vec![error];
         }
         let mut check = Check::new(&resource.id);
         match &resource.spec {
             Spec::Service(service) if service.external_name().is_some() => {
-                check.issue(
+                check.error(
                     "spec.type",
                     "an editor cannot send the callers of a Service to another host",
                     ASK_ADMINISTRATOR,
                 );
             }
             Spec::Service(service) if service.cluster_ips().next().is_some() => {
-                check.issue("spec.clusterIP", "an editor cannot claim an IP address for the whole mesh", "remove it");
+                check.error("spec.clusterIP", "an editor cannot claim an IP address for the whole mesh", "remove it");
             }
             Spec::ServiceEntry(entry) => self.service_entry(entry, &mut check),
             Spec::VirtualService(service) if !self.is_namespace_local(&service.export_to) || service.is_delegate() => {
@@ -100,7 +100,7 @@ impl EditorScope {
             }
             Spec::DestinationRule(rule) if names_file(rule) => {
                 let message = "an editor cannot make a proxy read a file of its host";
-                check.issue("spec.trafficPolicy", message, "name a Secret in credentialName");
+                check.error("spec.trafficPolicy", message, "name a Secret in credentialName");
             }
             Spec::DestinationRule(rule) if !self.is_namespace_local(&rule.export_to) && rule.selector().is_none() => {
                 self.destination_rule(rule, &mut check);
@@ -113,7 +113,7 @@ impl EditorScope {
                     .any(|mtls| mtls.mode == MutualTlsMode::Disable) =>
             {
                 let message = "an editor cannot make the callers of other namespaces send plaintext";
-                check.issue("spec", message, "use PERMISSIVE, or ask an administrator");
+                check.error("spec", message, "use PERMISSIVE, or ask an administrator");
             }
             Spec::ApiProduct(product) => {
                 for (index, host) in product.hosts.iter().enumerate() {
@@ -123,14 +123,14 @@ impl EditorScope {
             Spec::BackendTlsPolicy(policy) => self.backend_names(&policy.validation, &mut check),
             Spec::KubernetesGateway(_) => self.acme(resource, &mut check),
             Spec::ListenerSet(set) if !self.has_namespace(set.parent_ref.target(&resource.id.namespace).namespace) => {
-                check.issue(
+                check.error(
                     "spec.parentRef",
                     "an editor cannot add listeners to another namespace's Gateway",
                     ASK_ADMINISTRATOR,
                 );
             }
             Spec::Sidecar(sidecar) if sidecar.ingress.iter().any(|listener| listener.endpoint().is_some()) => {
-                check.issue(
+                check.error(
                     "spec.ingress",
                     "an editor cannot expose a port of a host by defaultEndpoint",
                     ASK_ADMINISTRATOR,
@@ -138,14 +138,14 @@ impl EditorScope {
             }
             Spec::Sidecar(sidecar) if opens_port(sidecar) => {
                 let message = "an editor cannot make a sidecar open a port of its host";
-                check.issue(
+                check.error(
                     "spec",
                     message,
                     "leave out captureMode: NONE, HTTP_PROXY and bind, or ask an administrator",
                 );
             }
             Spec::Telemetry(telemetry) if reads_environment(telemetry) => {
-                check.issue("spec.tracing", "an editor cannot read the environment of proxies", "use a literal");
+                check.error("spec.tracing", "an editor cannot read the environment of proxies", "use a literal");
             }
             Spec::ProxySettings(settings) => proxy_settings(settings, &mut check),
             Spec::Objective(objective) => self.objective(objective, &mut check),
@@ -157,7 +157,7 @@ impl EditorScope {
             }
             _ => {}
         }
-        let [errors, _] = check.into_issues();
+        let [errors, _] = check.into_errors_and_warnings();
         errors
     }
 
@@ -175,7 +175,7 @@ impl EditorScope {
         if !self.hosts.iter().any(|own| covers(own, &host)) {
             let message =
                 format!("{host} is neither in this editor's namespaces nor in the hostnames of its EditorGrant");
-            check.issue(field, message, suggestion);
+            check.error(field, message, suggestion);
         }
     }
 
@@ -184,7 +184,7 @@ impl EditorScope {
         for wanted in acme_hosts(gateway) {
             if !self.hostnames.iter().any(|own| covers(own, wanted.host)) {
                 let message = format!("{} is not in the hostnames of this editor's EditorGrant", wanted.host);
-                check.issue(&wanted.field, message, ASK_ADMINISTRATOR);
+                check.error(&wanted.field, message, ASK_ADMINISTRATOR);
             }
         }
     }
@@ -192,7 +192,7 @@ impl EditorScope {
     fn service_entry(&self, entry: &ServiceEntry, check: &mut Check) {
         if !self.is_namespace_local(&entry.export_to) {
             let message = "an editor's ServiceEntry would decide where other namespaces connect";
-            check.issue("spec.exportTo", message, MAKE_NAMESPACE_LOCAL);
+            check.error("spec.exportTo", message, MAKE_NAMESPACE_LOCAL);
         }
         let is_local = |host: &str| {
             let ip = host.parse::<std::net::IpAddr>().map(|ip| ip.to_canonical());
@@ -200,7 +200,7 @@ impl EditorScope {
         };
         if entry.hosts.iter().chain(entry.endpoints.iter().map(|endpoint| &endpoint.address)).any(|host| is_local(host))
         {
-            check.issue("spec", "an editor cannot let workloads reach the loopback of their hosts", ASK_ADMINISTRATOR);
+            check.error("spec", "an editor cannot let workloads reach the loopback of their hosts", ASK_ADMINISTRATOR);
         }
     }
 
@@ -209,7 +209,7 @@ impl EditorScope {
             self.host(&format!("spec.hosts[{index}]"), host, MAKE_NAMESPACE_LOCAL, check);
         }
         if !service.tcp.is_empty() && service.gateways.iter().any(|gateway| gateway != MESH) {
-            check.issue("spec.tcp", "a tcp route would take a whole port of a shared gateway", MAKE_NAMESPACE_LOCAL);
+            check.error("spec.tcp", "a tcp route would take a whole port of a shared gateway", MAKE_NAMESPACE_LOCAL);
         }
         for (index, route) in service.http.iter().enumerate() {
             let field = format!("spec.http[{index}]");
@@ -219,7 +219,7 @@ impl EditorScope {
                 self.host(&field, &destination.host, MAKE_NAMESPACE_LOCAL, check);
             }
             if route.delegate.as_ref().is_some_and(|delegate| !self.has_namespace(&delegate.id(check.id()).namespace)) {
-                check.issue(
+                check.error(
                     format_args!("{field}.delegate"),
                     "an editor cannot delegate to another namespace",
                     ASK_ADMINISTRATOR,
@@ -243,7 +243,7 @@ impl EditorScope {
             let mut settings = policy.port_level_settings.iter().map(|port| &port.tls).chain([&policy.tls]).flatten();
             if policy.tunnel.is_some() || !settings.all(|tls| is_plain(tls)) {
                 let message = "for callers of other namespaces, an editor can set only a mode of tls other than DISABLE, and no tunnel";
-                check.issue("spec.trafficPolicy", message, MAKE_NAMESPACE_LOCAL);
+                check.error("spec.trafficPolicy", message, MAKE_NAMESPACE_LOCAL);
             }
         }
     }
@@ -255,14 +255,14 @@ impl EditorScope {
             self.host("spec.validation", &fully_qualified(host), "use a DestinationRule with exportTo: [\".\"]", check);
         }
         if alternatives.iter().any(|name| name.uri.is_some()) {
-            check.issue("spec.validation.subjectAltNames", "an editor cannot name a URI", ASK_ADMINISTRATOR);
+            check.error("spec.validation.subjectAltNames", "an editor cannot name a URI", ASK_ADMINISTRATOR);
         }
     }
 
     fn objective(&self, objective: &Objective, check: &mut Check) {
         self.host("spec.service", &objective.service, ASK_ADMINISTRATOR, check);
         if objective.rollback_id(check.id()).is_some_and(|route| !self.has_namespace(&route.namespace)) {
-            check.issue(
+            check.error(
                 "spec.rollback",
                 "an editor cannot roll back the routes of another namespace",
                 ASK_ADMINISTRATOR,
@@ -284,7 +284,7 @@ impl EditorScope {
             is_namespace_local &= is_own && target.kind == Kind::KubernetesGateway.name();
             if !is_own && route.hostnames.is_empty() {
                 let message = format!("without hostnames, the route would take all traffic of a listener of {target}");
-                check.issue("spec.hostnames", message, "name hostnames of the EditorGrant");
+                check.error("spec.hostnames", message, "name hostnames of the EditorGrant");
             }
             for (index, host) in route.hostnames.iter().enumerate().filter(|_| !is_own) {
                 self.host(&format!("spec.hostnames[{index}]"), &fully_qualified(host), ASK_ADMINISTRATOR, check);
@@ -297,7 +297,7 @@ impl EditorScope {
                 if target.kind != Kind::Service.name() || !self.has_namespace(target.namespace) {
                     let message =
                         format!("other namespaces follow this route, and {target} is not a Service of this editor");
-                    check.issue(format_args!("spec.rules[{index}]"), message, ASK_ADMINISTRATOR);
+                    check.error(format_args!("spec.rules[{index}]"), message, ASK_ADMINISTRATOR);
                 }
             }
         }
@@ -380,11 +380,11 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
 
 fn proxy_settings(settings: &ProxySettings, check: &mut Check) {
     if settings.joins_headers() {
-        check.issue("spec.headers", "an editor cannot join several headers in one value", ASK_ADMINISTRATOR);
+        check.error("spec.headers", "an editor cannot join several headers in one value", ASK_ADMINISTRATOR);
     }
     let connection = settings.connection.as_ref();
     if connection.is_some_and(|one| one.proxy_protocol.is_some() || one.num_trusted_proxies.is_some()) {
         let message = "an editor cannot set proxyProtocol or numTrustedProxies, which let clients spoof their address";
-        check.issue("spec.connection", message, ASK_ADMINISTRATOR);
+        check.error("spec.connection", message, ASK_ADMINISTRATOR);
     }
 }

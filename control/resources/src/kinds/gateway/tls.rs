@@ -154,7 +154,7 @@ impl ServerTls {
             self.check_certificates(check, field);
         } else if !self.certificate_secrets().is_empty() || !self.certificate_files().is_empty() {
             let message = "only the modes SIMPLE, MUTUAL and OPTIONAL_MUTUAL use a certificate from a Secret or a file";
-            check.issue(format_args!("{field}.credentialName"), message, "set mode: SIMPLE, or remove it");
+            check.error(format_args!("{field}.credentialName"), message, "set mode: SIMPLE, or remove it");
         }
         if self.verifies_clients() {
             self.check_ca_certificates(check, field);
@@ -170,31 +170,31 @@ impl ServerTls {
         let files = self.certificate_files();
         if (secrets.is_empty() && files.is_empty()) || !secrets.iter().copied().all(is_dns_name) {
             let message = "the name of a Secret with the certificate is required";
-            check.issue(format_args!("{field}.credentialName"), message, "the Secret must be in the proxy's namespace");
+            check.error(format_args!("{field}.credentialName"), message, "the Secret must be in the proxy's namespace");
         }
         if secrets.len().max(files.len()) > CERTIFICATES_MAX {
             let message = "a server has at most two certificates, one for RSA and one for ECDSA";
-            check.issue(field, message, "add a server for each further host");
+            check.error(field, message, "add a server for each further host");
         }
         if !secrets.is_empty() && !files.is_empty() {
             check.warn(field, "the files of the certificate are not used, since a Secret is named", "remove them");
         } else if files.iter().any(|(chain, key)| chain.is_empty() || key.is_empty()) {
-            check.issue(field, "serverCertificate and privateKey belong together", "add the other one");
+            check.error(field, "serverCertificate and privateKey belong together", "add the other one");
         }
     }
 
     fn check_ca_certificates(&self, check: &mut Check, field: &str) {
         if !self.ca_cert_credential_name.is_empty() && !is_dns_name(&self.ca_cert_credential_name) {
             let message = "this must be the name of a Secret in the proxy's namespace";
-            check.issue(format_args!("{field}.caCertCredentialName"), message, "");
+            check.error(format_args!("{field}.caCertCredentialName"), message, "");
         }
         match (self.ca_secret(), self.ca_file()) {
             (None, None) if !self.certificate_files().is_empty() => {
-                check.issue(field, "this mode needs CA certificates to verify clients", "add caCertificates");
+                check.error(field, "this mode needs CA certificates to verify clients", "add caCertificates");
             }
             (Some(secret), _) if !self.ca_crl.is_empty() => {
                 let suggestion = format!("put it into the Secret {secret:?} as ca.crl");
-                check.issue(
+                check.error(
                     format_args!("{field}.caCrl"),
                     "the CRL must be in the same place as its CA certificates",
                     suggestion,
@@ -215,19 +215,19 @@ impl ServerTls {
     fn check_clients(&self, check: &mut Check, field: &str) {
         for (index, name) in self.subject_alt_names.iter().enumerate() {
             if let (TlsMode::IstioMutual, Err(error)) = (self.mode, types::SpiffeId::parse(name)) {
-                check.issue(format_args!("{field}.subjectAltNames[{index}]"), error.to_string(), "");
+                check.error(format_args!("{field}.subjectAltNames[{index}]"), error.to_string(), "");
             }
         }
         for (index, hash) in self.verify_certificate_spki.iter().enumerate() {
             if !STANDARD.decode(hash).is_ok_and(|bytes| bytes.len() == SHA256_BYTES) {
                 let message = "this is not a SHA-256 hash in Base64";
-                check.issue(format_args!("{field}.verifyCertificateSpki[{index}]"), message, "");
+                check.error(format_args!("{field}.verifyCertificateSpki[{index}]"), message, "");
             }
         }
         for (index, digits) in self.verify_certificate_hash.iter().map(|hash| hash.replace(':', "")).enumerate() {
             if digits.len() != 2 * SHA256_BYTES || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
                 let message = "this is not a SHA-256 hash in hexadecimal digits";
-                check.issue(format_args!("{field}.verifyCertificateHash[{index}]"), message, "");
+                check.error(format_args!("{field}.verifyCertificateHash[{index}]"), message, "");
             }
         }
     }
@@ -244,7 +244,7 @@ impl ServerTls {
             (_, V1_2) if self.mode == TlsMode::IstioMutual => "mesh mTLS uses TLS 1.3",
             _ => return,
         };
-        check.issue(format_args!("{field}.maxProtocolVersion"), message, "remove it");
+        check.error(format_args!("{field}.maxProtocolVersion"), message, "remove it");
     }
 
     /// Istio accepts settings that the mode has no use for.
@@ -274,7 +274,7 @@ impl ServerTls {
 
 #[cfg(test)]
 mod tests {
-    use crate::testing::problems;
+    use crate::testing::errors;
     #[test]
     fn settings_that_no_proxy_can_honour_are_rejected() {
         for (tls, expected) in [
@@ -294,7 +294,7 @@ mod tests {
                 "apiVersion: networking.istio.io/v1\nkind: Gateway\nmetadata: {{name: edge}}\n\
                  spec: {{servers: [{{port: {{number: 443, protocol: HTTPS}}, hosts: ['*'], tls: {{{tls}}}}}]}}"
             );
-            let found: String = problems(&text).into_iter().map(|problem| problem.message).collect();
+            let found: String = errors(&text).into_iter().map(|diagnostic| diagnostic.message).collect();
             assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{tls}: {found}");
         }
     }

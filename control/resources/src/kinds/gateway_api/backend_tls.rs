@@ -99,7 +99,7 @@ impl BackendValidation {
     fn validate(&self, check: &mut Check, field: &str) {
         check_precise_hostname(check, format_args!("{field}.hostname"), &self.hostname);
         if self.ca_certificate_refs.is_empty() == self.well_known_ca_certificates.is_none() {
-            check.issue(field, "exactly one of caCertificateRefs and wellKnownCACertificates is required", "");
+            check.error(field, "exactly one of caCertificateRefs and wellKnownCACertificates is required", "");
         }
         for (field, ca_certificate) in
             items(check, format_args!("{field}.caCertificateRefs"), &self.ca_certificate_refs, 0..=8)
@@ -110,7 +110,7 @@ impl BackendValidation {
             match (name.r#type, &name.hostname, &name.uri) {
                 (Some(NameType::Hostname), Some(hostname), None) => check_hostname(check, field, hostname),
                 (Some(NameType::Uri), None, Some(uri)) if uri.contains("://") => {}
-                _ => check.issue(
+                _ => check.error(
                     field,
                     "the name is not valid",
                     "use type Hostname with hostname, or URI with an absolute uri",
@@ -123,7 +123,7 @@ impl BackendValidation {
 fn check_local(check: &mut Check, field: &str, name: &str, namespace: Option<&String>) {
     check_required(check, format_args!("{field}.name"), name);
     if namespace.is_some_and(|namespace| *namespace != check.id().namespace) {
-        check.issue(
+        check.error(
             format_args!("{field}.namespace"),
             "a policy can only refer to its own namespace",
             "move the policy",

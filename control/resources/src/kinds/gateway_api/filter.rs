@@ -194,22 +194,22 @@ pub(super) fn validate(check: &mut Check, field: &str, filters: &[Filter], match
     let mut seen = BTreeSet::new();
     for (field, filter) in items(check, format_args!("{field}.filters"), filters, 0..=16) {
         let Some(kind) = filter.r#type else {
-            check.issue(field, "a filter needs a type", "");
+            check.error(field, "a filter needs a type", "");
             continue;
         };
         if !seen.insert(kind) && !matches!(kind, FilterType::Mirror | FilterType::Extension) {
-            check.issue(&field, "a filter of this type cannot be repeated", "merge the two");
+            check.error(&field, "a filter of this type cannot be repeated", "merge the two");
         }
         if check.id().kind == Kind::GrpcRoute
             && matches!(kind, FilterType::Redirect | FilterType::Rewrite | FilterType::Cors)
         {
-            check.issue(format_args!("{field}.type"), "a GRPCRoute has no filter of this type", "use an HTTPRoute");
+            check.error(format_args!("{field}.type"), "a GRPCRoute has no filter of this type", "use an HTTPRoute");
         }
         filter.validate_type(check, &field, kind);
         filter.validate_settings(check, &field, matches);
     }
     if seen.contains(&FilterType::Redirect) && seen.contains(&FilterType::Rewrite) {
-        check.issue(
+        check.error(
             format_args!("{field}.filters"),
             "RequestRedirect and URLRewrite are mutually exclusive",
             "keep one",
@@ -229,9 +229,9 @@ impl Filter {
             (FilterType::Extension, "extensionRef", self.extension_ref.is_some()),
         ] {
             if kind == own && !is_set {
-                check.issue(field, format!("a filter of this type needs {name}"), "");
+                check.error(field, format!("a filter of this type needs {name}"), "");
             } else if kind != own && is_set {
-                check.issue(
+                check.error(
                     format_args!("{field}.{name}"),
                     "this belongs to another type",
                     "make it a filter of its own",
@@ -267,7 +267,7 @@ impl HeaderModifier {
         let check_name = |check: &mut Check, field: &str, name: &str, may_be_host: bool| {
             check.header_name(field, name);
             if name.eq_ignore_ascii_case("host") && !may_be_host {
-                check.issue(field, "the host can only be replaced, in a request", "use a URLRewrite filter");
+                check.error(field, "the host can only be replaced, in a request", "use a URLRewrite filter");
             }
         };
         for (list, headers, may_be_host) in [("set", &self.set, is_request), ("add", &self.add, false)] {
@@ -275,7 +275,7 @@ impl HeaderModifier {
                 check_name(check, &format!("{field}.name"), &header.name, may_be_host);
                 check_required(check, format_args!("{field}.value"), &header.value);
                 if header.value.len() > VALUE_BYTES_MAX {
-                    check.issue(
+                    check.error(
                         format_args!("{field}.value"),
                         format!("a value must have at most {VALUE_BYTES_MAX} bytes"),
                         "",
@@ -308,7 +308,7 @@ impl Redirect {
             check.port(format_args!("{field}.port"), port);
         }
         if let Some(code) = self.status_code.filter(|code| !matches!(code, 301..=303 | 307 | 308)) {
-            check.issue(
+            check.error(
                 format_args!("{field}.statusCode"),
                 format!("{code} is not a redirect"),
                 "use 301, 302, 303, 307 or 308",
@@ -328,7 +328,7 @@ fn check_url(check: &mut Check, field: &str, hostname: Option<&str>, path: Optio
         (Some(PathModifierType::PrefixMatch), None, Some(_))
             if !matches!(matches, [Match { path: Path::Prefix(_), .. }]) =>
         {
-            check.issue(
+            check.error(
                 field,
                 "replacePrefixMatch needs exactly one match, of type PathPrefix",
                 "write one rule for each prefix",
@@ -342,7 +342,7 @@ fn check_url(check: &mut Check, field: &str, hostname: Option<&str>, path: Optio
         }
         _ => {
             let suggestion = "use ReplaceFullPath with replaceFullPath, or ReplacePrefixMatch with replacePrefixMatch";
-            check.issue(field, "the type does not fit the other fields", suggestion);
+            check.error(field, "the type does not fit the other fields", suggestion);
         }
     }
 }
@@ -366,9 +366,9 @@ impl Mirror {
     fn validate(&self, check: &mut Check, field: &str) {
         self.backend("").validate(check, &format!("{field}.backendRef"));
         if self.percent.is_some() && self.fraction.is_some() {
-            check.issue(field, "percent and fraction are mutually exclusive", "keep one");
+            check.error(field, "percent and fraction are mutually exclusive", "keep one");
         } else if !(0.0..=100.0).contains(&self.percentage()) {
-            check.issue(field, "the share of the requests must be from 0 to 100 percent", "");
+            check.error(field, "the share of the requests must be from 0 to 100 percent", "");
         }
     }
 }
@@ -377,7 +377,7 @@ impl Cors {
     fn validate(&self, check: &mut Check, field: &str) {
         for (field, origin) in items(check, format_args!("{field}.allowOrigins"), &self.allow_origins, 0..=64) {
             if origin != "*" && !is_origin(origin) {
-                check.issue(field, format!("{origin:?} is not an origin"), "use SCHEME://HOST[:PORT], or \"*\"");
+                check.error(field, format!("{origin:?} is not an origin"), "use SCHEME://HOST[:PORT], or \"*\"");
             }
         }
         if self.allow_methods != ["*"] {

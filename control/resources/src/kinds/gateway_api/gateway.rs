@@ -208,10 +208,10 @@ fn validate_listeners(check: &mut Check, listeners: &[ListenerSpec]) {
     for (field, listener) in items(check, "spec.listeners", listeners, 1..=64) {
         listener.validate(check, &field);
         if !names.insert(&listener.name) {
-            check.issue(format_args!("{field}.name"), format!("two listeners have the name {:?}", listener.name), "");
+            check.error(format_args!("{field}.name"), format!("two listeners have the name {:?}", listener.name), "");
         }
         if let Some(other) = endpoints.insert((listener.port, &listener.protocol, &listener.hostname), &listener.name) {
-            check.issue(field, format!("listener {other:?} has the same port, protocol and hostname"), "keep one");
+            check.error(field, format!("listener {other:?} has the same port, protocol and hostname"), "keep one");
         }
     }
 }
@@ -257,15 +257,15 @@ impl ListenerSpec {
         if let Some(hostname) = &self.hostname {
             check_hostname(check, format_args!("{field}.hostname"), hostname);
             if self.protocol() == Some(ListenerProtocol::Tcp) {
-                check.issue(format_args!("{field}.hostname"), "a TCP connection has no hostname", "remove it");
+                check.error(format_args!("{field}.hostname"), "a TCP connection has no hostname", "remove it");
             }
         }
         let Some(protocol) = self.protocol() else { return };
         let field = format!("{field}.tls");
         match (&self.tls, protocol.has_tls()) {
             (Some(tls), true) => tls.validate(check, &field, protocol),
-            (None, true) => check.issue(field, "a listener for HTTPS or TLS needs tls", "add certificateRefs"),
-            (Some(_), false) => check.issue(field, "only listeners for HTTPS and TLS have tls", "remove it"),
+            (None, true) => check.error(field, "a listener for HTTPS or TLS needs tls", "add certificateRefs"),
+            (Some(_), false) => check.error(field, "only listeners for HTTPS and TLS have tls", "remove it"),
             (None, false) => {}
         }
     }

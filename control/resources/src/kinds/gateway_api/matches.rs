@@ -225,9 +225,9 @@ impl MethodMatch {
     fn validate(&self, check: &mut Check, field: &str) {
         let is_name = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         if self.service.is_empty() && self.method.is_empty() {
-            check.issue(field, "service, method or both are required", "");
+            check.error(field, "service, method or both are required", "");
         } else if self.r#type == MatchType::Exact && !self.service.split('.').chain([&*self.method]).all(is_name) {
-            check.issue(
+            check.error(
                 field,
                 "service or method is not a valid name",
                 "write for example service: shop.Orders, method: Get",
@@ -248,7 +248,7 @@ impl HttpRouteMatch {
                 || path.to_ascii_lowercase().contains("%2f")
                 || path.split('/').any(|part| matches!(part, "." | ".."))
             {
-                check.issue(field, "a path must not have \"//\", \"%2F\", or the segments \".\" and \"..\"", "");
+                check.error(field, "a path must not have \"//\", \"%2F\", or the segments \".\" and \"..\"", "");
             } else {
                 check_path(check, &field, path);
             }
@@ -282,15 +282,15 @@ fn check_values(check: &mut Check, field: &str, matches: &[ValueMatch]) {
 
 pub(super) fn check_method(check: &mut Check, field: &str, method: &str) {
     if !METHODS.contains(&method) {
-        check.issue(field, format!("{method:?} is not a method"), format!("use one of {}", METHODS.join(", ")));
+        check.error(field, format!("{method:?} is not a method"), format!("use one of {}", METHODS.join(", ")));
     }
 }
 
 pub(super) fn check_path(check: &mut Check, field: &str, path: &str) {
     let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "-/._~!$&'()*+,;=:@%".contains(letter);
     if !path.starts_with('/') || path.len() > PATH_BYTES_MAX {
-        check.issue(field, format!("a path must start with \"/\" and have at most {PATH_BYTES_MAX} bytes"), "");
+        check.error(field, format!("a path must start with \"/\" and have at most {PATH_BYTES_MAX} bytes"), "");
     } else if let Some(letter) = path.chars().find(|letter| !is_allowed(*letter)) {
-        check.issue(field, format!("a path must not have {letter:?}"), "use percent-encoding");
+        check.error(field, format!("a path must not have {letter:?}"), "use percent-encoding");
     }
 }

@@ -74,23 +74,23 @@ fn items<'a, T>(
     lengths: std::ops::RangeInclusive<usize>,
 ) -> Vec<(String, &'a T)> {
     if list.len() < *lengths.start() {
-        check.issue(&field, "at least one entry is required", "");
+        check.error(&field, "at least one entry is required", "");
     } else if list.len() > *lengths.end() {
-        check.issue(&field, format!("the list has {} entries, at most {} are allowed", list.len(), lengths.end()), "");
+        check.error(&field, format!("the list has {} entries, at most {} are allowed", list.len(), lengths.end()), "");
     }
     list.iter().take(*lengths.end()).enumerate().map(|(index, item)| (format!("{field}[{index}]"), item)).collect()
 }
 
 fn check_required(check: &mut Check, field: impl Display, text: &str) {
     if text.is_empty() {
-        check.issue(field, "a value is required", "");
+        check.error(field, "a value is required", "");
     }
 }
 
 /// A hostname without a wildcard.
 fn check_precise_hostname(check: &mut Check, field: impl Display, hostname: &str) {
     if !is_dns_name(hostname) {
-        check.issue(
+        check.error(
             field,
             format!("{hostname:?} is not a valid hostname"),
             "use a DNS name in lower case, without a port",
@@ -101,7 +101,7 @@ fn check_precise_hostname(check: &mut Check, field: impl Display, hostname: &str
 /// A hostname, which may start with `*.`.
 fn check_hostname(check: &mut Check, field: impl Display, hostname: &str) {
     if hostname == "*" {
-        check.issue(field, "\"*\" is not a valid hostname", "leave it out to match every host");
+        check.error(field, "\"*\" is not a valid hostname", "leave it out to match every host");
     } else {
         check_precise_hostname(check, field, hostname.strip_prefix("*.").unwrap_or(hostname));
     }

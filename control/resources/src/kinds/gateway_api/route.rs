@@ -166,13 +166,13 @@ impl<'a> Rule<'a> {
         }
         if !self.backends.is_empty() && self.filters.iter().any(|filter| filter.request_redirect.is_some()) {
             let message = "a rule with a RequestRedirect filter cannot have backendRefs";
-            check.issue(format_args!("{field}.backendRefs"), message, "remove one of them");
+            check.error(format_args!("{field}.backendRefs"), message, "remove one of them");
         }
         self.timeouts.validate(check, &format!("{field}.timeouts"));
         if let Some(retry) = self.retry {
             check.duration(format_args!("{field}.retry.backoff"), retry.backoff);
             for code in retry.codes.iter().filter(|code| !(400..600).contains(*code)) {
-                check.issue(format_args!("{field}.retry.codes"), format!("{code} is not an error"), "use 400 to 599");
+                check.error(format_args!("{field}.retry.codes"), format!("{code} is not an error"), "use 400 to 599");
             }
         }
     }
@@ -184,7 +184,7 @@ impl Timeouts {
         check.duration_or_zero(format_args!("{field}.backendRequest"), self.backend_request);
         if self.request.is_some_and(|request| !request.0.is_zero()) && self.backend_request > self.request {
             let message = "the timeout backendRequest cannot be longer than request, which includes it";
-            check.issue(format_args!("{field}.backendRequest"), message, "");
+            check.error(format_args!("{field}.backendRequest"), message, "");
         }
     }
 }
@@ -198,11 +198,11 @@ impl<'a> Backend<'a> {
         check_required(check, format_args!("{field}.name"), self.target.name);
         match self.port {
             Some(port) => check.port(format_args!("{field}.port"), port),
-            None if self.target.kind == "Service" => check.issue(field, "a Service needs a port here", "add port"),
+            None if self.target.kind == "Service" => check.error(field, "a Service needs a port here", "add port"),
             None => {}
         }
         if self.weight > WEIGHT_MAX {
-            check.issue(format_args!("{field}.weight"), format!("a weight must be at most {WEIGHT_MAX}"), "");
+            check.error(format_args!("{field}.weight"), format!("a weight must be at most {WEIGHT_MAX}"), "");
         }
     }
 }

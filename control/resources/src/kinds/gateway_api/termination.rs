@@ -117,7 +117,7 @@ impl ListenerTls {
     pub(super) fn validate(&self, check: &mut Check, field: &str, protocol: ListenerProtocol) {
         let terminates = self.mode == ListenerTlsMode::Terminate;
         if !terminates && protocol == ListenerProtocol::Https {
-            check.issue(format_args!("{field}.mode"), "a listener for HTTPS terminates TLS", "use protocol TLS");
+            check.error(format_args!("{field}.mode"), "a listener for HTTPS terminates TLS", "use protocol TLS");
         }
         let needs_certificate = terminates && self.istio_mode() != Some(TlsMode::IstioMutual);
         let certificates = format!("{field}.certificateRefs");
@@ -129,7 +129,7 @@ impl ListenerTls {
         }
         if self.istio_mode().is_none() {
             let message = format!("{MODE_OPTION} has an unknown value");
-            check.issue(format_args!("{field}.options"), message, "use MUTUAL, OPTIONAL_MUTUAL or ISTIO_MUTUAL");
+            check.error(format_args!("{field}.options"), message, "use MUTUAL, OPTIONAL_MUTUAL or ISTIO_MUTUAL");
         }
         for option in self.options.keys().filter(|option| *option != MODE_OPTION) {
             let message = format!("the option {option} has no effect");
@@ -148,7 +148,7 @@ impl GatewayTls {
             check.port(format_args!("{field}.port"), *port);
             tls.validate(check, &format!("{field}.tls"));
             if !ports.insert(port) {
-                check.issue(field, format!("duplicate port {port}"), "keep one");
+                check.error(field, format!("duplicate port {port}"), "keep one");
             }
         }
     }

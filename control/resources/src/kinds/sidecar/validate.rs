@@ -13,7 +13,7 @@ pub(super) fn sidecar(check: &mut Check, sidecar: &Sidecar) {
     }
     if *sidecar == (Sidecar { workload_selector: sidecar.workload_selector.clone(), ..Sidecar::default() }) {
         let message = "a Sidecar without settings would only cancel those of the namespace and the mesh";
-        check.issue("spec", message, "set egress, ingress, outboundTrafficPolicy or inboundConnectionPool");
+        check.error("spec", message, "set egress, ingress, outboundTrafficPolicy or inboundConnectionPool");
     }
     ports(check, "spec.ingress", sidecar.ingress.iter().map(|listener| listener.port.as_ref()));
     ports(check, "spec.egress", sidecar.egress.iter().map(|listener| listener.port.as_ref()));
@@ -31,7 +31,7 @@ pub(super) fn sidecar(check: &mut Check, sidecar: &Sidecar) {
         check.host(format_args!("{field}.host"), &proxy.host);
         check.port(format_args!("{field}.port.number"), proxy.port.as_ref().map_or(0, |port| port.number));
         if policy.mode == OutboundTrafficMode::RegistryOnly {
-            check.issue(field, "with REGISTRY_ONLY, no traffic would reach the egressProxy", "use the mode ALLOW_ANY");
+            check.error(field, "with REGISTRY_ONLY, no traffic would reach the egressProxy", "use the mode ALLOW_ANY");
         }
     }
 }
@@ -45,7 +45,7 @@ fn ports<'a>(check: &mut Check, field: &str, ports: impl Iterator<Item = Option<
             check.protocol(format_args!("{field}.protocol"), &port.protocol);
         }
         if numbers.contains(&port.number) {
-            check.issue(field, format!("duplicate port {}", port.number), "keep one");
+            check.error(field, format!("duplicate port {}", port.number), "keep one");
         }
         numbers.push(port.number);
     }
@@ -53,16 +53,16 @@ fn ports<'a>(check: &mut Check, field: &str, ports: impl Iterator<Item = Option<
 
 fn ingress(check: &mut Check, field: &str, listener: &IngressListener) {
     if listener.port.is_none() {
-        check.issue(field, "an ingress listener needs a port", "");
+        check.error(field, "an ingress listener needs a port", "");
     }
     bind(check, field, &listener.bind);
     let endpoint = &listener.default_endpoint;
     let endpoint_field = format!("{field}.defaultEndpoint");
     let is_needed = !endpoint.is_empty() || listener.capture_mode == CaptureMode::None;
     if endpoint.starts_with("unix:") {
-        check.issue(endpoint_field, NO_UNIX, "use 127.0.0.1:PORT");
+        check.error(endpoint_field, NO_UNIX, "use 127.0.0.1:PORT");
     } else if is_needed && listener.endpoint().is_none() {
-        check.issue(
+        check.error(
             endpoint_field,
             format!("{endpoint:?} is not 127.0.0.1, 0.0.0.0, [::1] or [::] with a port"),
             "use 127.0.0.1:PORT",
@@ -70,7 +70,7 @@ fn ingress(check: &mut Check, field: &str, listener: &IngressListener) {
     } else if let (Some(own), Some(endpoint)) = (listener.bind_address(), listener.endpoint())
         && (own == endpoint || own.ip().is_unspecified() && own.port() == endpoint.port())
     {
-        check.issue(
+        check.error(
             endpoint_field,
             "the listener would forward to itself",
             "use another port, or bind another address",
@@ -85,17 +85,17 @@ fn egress(check: &mut Check, field: &str, listener: &EgressListener) {
         check.warn(field, "without a port, the sidecar opens no listener for these hosts", "add port");
     }
     if listener.hosts.is_empty() {
-        check.issue(format_args!("{field}.hosts"), "at least one host is required", "\"~/*\" imports none");
+        check.error(format_args!("{field}.hosts"), "at least one host is required", "\"~/*\" imports none");
     }
     for (index, entry) in listener.hosts.iter().enumerate() {
         let field = format!("{field}.hosts[{index}]");
         let Some((namespace, host)) = entry.split_once('/') else {
-            check.issue(field, format!("{entry:?} is not NAMESPACE/HOST"), format!("use \"*/{entry}\""));
+            check.error(field, format!("{entry:?} is not NAMESPACE/HOST"), format!("use \"*/{entry}\""));
             continue;
         };
         let name = namespace.strip_prefix('~').unwrap_or(namespace);
         if namespace != "~" && !matches!(name, "*" | ".") && Namespace::parse(name).is_err() {
-            check.issue(&field, format!("{namespace:?} is not a valid namespace"), "use \"*\", \".\" or a namespace");
+            check.error(&field, format!("{namespace:?} is not a valid namespace"), "use \"*\", \".\" or a namespace");
         }
         check.host(&field, host);
         if host != "*" && !host.contains('.') {
@@ -106,7 +106,7 @@ fn egress(check: &mut Check, field: &str, listener: &EgressListener) {
 
 fn bind(check: &mut Check, field: &str, address: &str) {
     if address.starts_with("unix:") {
-        check.issue(format_args!("{field}.bind"), NO_UNIX, "use 127.0.0.1");
+        check.error(format_args!("{field}.bind"), NO_UNIX, "use 127.0.0.1");
     } else if !address.is_empty() {
         check.ip(format_args!("{field}.bind"), address);
     }

@@ -31,13 +31,13 @@ fn custom_tag(tag: &CustomTag, field: &str, check: &mut Check) {
     let CustomTag { literal, environment, header, formatter } = tag;
     let given = [literal.is_some(), environment.is_some(), header.is_some(), formatter.is_some()];
     if given.into_iter().filter(|given| *given).count() != 1 {
-        check.issue(field, "exactly one of literal, environment, header and formatter is required", "");
+        check.error(field, "exactly one of literal, environment, header and formatter is required", "");
     }
     if literal.as_ref().is_some_and(|literal| literal.value.is_empty()) {
-        check.issue(format_args!("{field}.literal.value"), "the value must not be empty", "");
+        check.error(format_args!("{field}.literal.value"), "the value must not be empty", "");
     }
     if environment.as_ref().is_some_and(|variable| variable.name.is_empty()) {
-        check.issue(format_args!("{field}.environment.name"), "the variable needs a name", "");
+        check.error(format_args!("{field}.environment.name"), "the variable needs a name", "");
     }
     if let Some(header) = header {
         check.header_name(format_args!("{field}.header.name"), &header.name);
@@ -45,7 +45,7 @@ fn custom_tag(tag: &CustomTag, field: &str, check: &mut Check) {
     if let Some(FormattedTag { value }) = formatter {
         let field = format!("{field}.formatter.value");
         if value.is_empty() {
-            check.issue(&field, "the format must not be empty", "");
+            check.error(&field, "the format must not be empty", "");
         }
         check.log_format(field, value);
     }
@@ -57,13 +57,13 @@ fn metric(given: &MetricsOverride, field: &str, check: &mut Check) {
         let is_name = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
         if !name.bytes().all(is_name) || name.starts_with(|first: char| first.is_ascii_digit()) || name.is_empty() {
             let message = format!("{name:?} is not the name of a label: use letters, digits and '_'");
-            check.issue(&field, message, "");
+            check.error(&field, message, "");
         }
         match operation {
             TagOperation::Upsert => check.expression(format_args!("{field}.value"), value),
             TagOperation::Remove if value.is_empty() => {}
             TagOperation::Remove => {
-                check.issue(format_args!("{field}.value"), "a label that is removed has no value", "leave it out");
+                check.error(format_args!("{field}.value"), "a label that is removed has no value", "leave it out");
             }
         }
     }

@@ -28,7 +28,7 @@ pub fn path(header: &str) -> Option<Vec<&str>> {
 
 pub(super) fn validate(check: &mut Check, field: &str, header: &str) {
     if path(header).is_none() {
-        check.issue(field, format!("{header:?} names no claim"), format!("write \"{PREFIX}[NAME]\""));
+        check.error(field, format!("{header:?} names no claim"), format!("write \"{PREFIX}[NAME]\""));
     }
 }
 
@@ -43,7 +43,7 @@ pub(super) fn validate_gateways(check: &mut Check, service: &VirtualService) {
                 for header in map.keys().filter(|header| is_claim(header)) {
                     let message = "only gateways can route by JWT claims, not sidecars";
                     let field = format!("spec.http[{index}].match[{at}].{name}.{header}");
-                    check.issue(field, message, "add a gateway to spec.gateways");
+                    check.error(field, message, "add a gateway to spec.gateways");
                 }
             }
         }
@@ -53,7 +53,7 @@ pub(super) fn validate_gateways(check: &mut Check, service: &VirtualService) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::problems;
+    use crate::testing::errors;
 
     #[test]
     fn claims_are_named_in_two_ways() {
@@ -88,8 +88,8 @@ mod tests {
             ("mesh", "@request.auth.claims.sub", "only gateways can route by JWT claims"),
             ("edge", "@request.auth.claims", "names no claim"),
         ] {
-            let found = problems(&route(gateways, header));
-            let found: Vec<_> = found.into_iter().map(|problem| problem.message).collect();
+            let found = errors(&route(gateways, header));
+            let found: Vec<_> = found.into_iter().map(|diagnostic| diagnostic.message).collect();
             assert!(found.len() == usize::from(!expected.is_empty()), "{gateways} {header}: {found:?}");
             assert!(found.iter().all(|message| message.contains(expected)), "{gateways} {header}: {found:?}");
         }

@@ -65,7 +65,7 @@ impl CorsPolicy {
             check.header_text(format_args!("{field}.{name}"), &list.join(","));
         }
         if self.max_age.is_some_and(|age| age.0.subsec_nanos() != 0) {
-            check.issue(
+            check.error(
                 format_args!("{field}.maxAge"),
                 "Access-Control-Max-Age has whole seconds only",
                 "round the duration",

@@ -34,10 +34,10 @@ impl Delegate {
 pub(super) fn validate(check: &mut Check, service: &VirtualService) {
     if !service.gateways.is_empty() || !service.tcp.is_empty() || !service.tls.is_empty() {
         let suggestion = "only a delegate has none, and it has no gateways, tcp or tls either";
-        check.issue("spec.hosts", "at least one host is required", suggestion);
+        check.error("spec.hosts", "at least one host is required", suggestion);
     }
     for (index, _) in service.http.iter().enumerate().filter(|(_, entry)| entry.delegate.is_some()) {
         let message = "a VirtualService without hosts is a delegate, which cannot delegate in turn";
-        check.issue(format_args!("spec.http[{index}].delegate"), message, "delegate from the one with the hosts");
+        check.error(format_args!("spec.http[{index}].delegate"), message, "delegate from the one with the hosts");
     }
 }

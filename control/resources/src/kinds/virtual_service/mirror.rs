@@ -26,12 +26,12 @@ pub(super) fn validate(check: &mut Check, field: &str, entry: &HttpRoute) {
         destination(check, &format!("{field}.mirror"), entry.mirror.as_ref());
     }
     if !entry.mirrors.is_empty() && entry.mirror.is_some() {
-        check.issue(field, "mirror and mirrors are mutually exclusive", "move mirror into mirrors");
+        check.error(field, "mirror and mirrors are mutually exclusive", "move mirror into mirrors");
     } else if !entry.mirrors.is_empty() && (entry.mirror_percent.is_some() || entry.mirror_percentage.is_some()) {
         check.warn(field, "mirrorPercentage has no effect on mirrors", "give each of them a percentage");
     }
     if entry.mirrors.len() > MIRRORS_MAX {
-        check.issue(format_args!("{field}.mirrors"), format!("at most {MIRRORS_MAX} mirrors are allowed"), "");
+        check.error(format_args!("{field}.mirrors"), format!("at most {MIRRORS_MAX} mirrors are allowed"), "");
     }
     for (index, mirror) in entry.mirrors.iter().enumerate() {
         let field = format!("{field}.mirrors[{index}]");

@@ -133,7 +133,7 @@ message! {
         /// Its share is this weight divided by the sum of all weights. A single destination gets everything. Default:
         /// 0.
         weight: u32,
-        /// Header changes for this destination only.
+        /// Header operations for this destination only.
         headers: Option<Headers>,
     }
 }

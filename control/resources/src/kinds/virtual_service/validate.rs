@@ -44,11 +44,11 @@ pub(super) fn virtual_service(check: &mut Check, service: &VirtualService) {
     }
     if let Some(index) = service.hosts.iter().position(|host| host == "*").filter(|_| service.is_for_sidecars()) {
         let message = "the host \"*\" would take all calls of all sidecars";
-        check.issue(format_args!("spec.hosts[{index}]"), message, "name a Gateway in spec.gateways, and not \"mesh\"");
+        check.error(format_args!("spec.hosts[{index}]"), message, "name a Gateway in spec.gateways, and not \"mesh\"");
     }
     check.export_to("spec.exportTo", &service.export_to);
     if service.http.is_empty() && service.tcp.is_empty() && service.tls.is_empty() {
-        check.issue("spec", "a VirtualService needs an http, tls or tcp route", "");
+        check.error("spec", "a VirtualService needs an http, tls or tcp route", "");
     }
     claims::validate_gateways(check, service);
     subnets_at_gateways(check, service);
@@ -86,7 +86,7 @@ fn subnets_at_gateways(check: &mut Check, service: &VirtualService) {
 
 fn tls_route(check: &mut Check, field: &str, route: &TlsRoute, service: &VirtualService) {
     if route.r#match.is_empty() {
-        check.issue(format_args!("{field}.match"), "a tls route needs a match with sniHosts", "");
+        check.error(format_args!("{field}.match"), "a tls route needs a match with sniHosts", "");
     }
     for (index, matched) in route.r#match.iter().enumerate() {
         let field = format!("{field}.match[{index}]");
@@ -97,7 +97,7 @@ fn tls_route(check: &mut Check, field: &str, route: &TlsRoute, service: &Virtual
         for (at, name) in matched.sni_hosts.iter().enumerate() {
             if !service.hosts.iter().any(|host| covers(host, name)) {
                 let message = format!("no host of spec.hosts covers {name:?}");
-                check.issue(format_args!("{field}.sniHosts[{at}]"), message, format!("add {name:?} to spec.hosts"));
+                check.error(format_args!("{field}.sniHosts[{at}]"), message, format!("add {name:?} to spec.hosts"));
             }
         }
     }
@@ -130,15 +130,15 @@ fn action(check: &mut Check, field: &str, route: &HttpRoute) {
     let actions =
         [!route.route.is_empty(), route.redirect.is_some(), route.direct_response.is_some(), route.delegate.is_some()];
     if actions.into_iter().filter(|set| *set).count() != 1 {
-        check.issue(field, "an http route needs exactly one of route, redirect, directResponse and delegate", "");
+        check.error(field, "an http route needs exactly one of route, redirect, directResponse and delegate", "");
     }
     if route.delegate.as_ref().is_some_and(|delegate| delegate.name.is_empty()) {
-        check.issue(format_args!("{field}.delegate.name"), "the name of a VirtualService is required", "");
+        check.error(format_args!("{field}.delegate.name"), "the name of a VirtualService is required", "");
     }
     if route.route.is_empty() && route.delegate.is_none() {
         let misplaced = [("rewrite", route.rewrite.is_some()), ("fault", route.fault.is_some())];
         for (name, _) in misplaced.iter().filter(|(_, set)| *set) {
-            check.issue(format_args!("{field}.{name}"), format!("{name} works only together with route"), "remove it");
+            check.error(format_args!("{field}.{name}"), format!("{name} works only together with route"), "remove it");
         }
         // Istio accepts these.
         let unused = [
@@ -161,13 +161,13 @@ fn action(check: &mut Check, field: &str, route: &HttpRoute) {
 
 fn redirect(check: &mut Check, field: &str, redirect: &HttpRedirect) {
     if !matches!(redirect.redirect_code, 0 | 301 | 302 | 303 | 307 | 308) {
-        check.issue(format_args!("{field}.redirectCode"), "the code must be 301, 302, 303, 307 or 308", "");
+        check.error(format_args!("{field}.redirectCode"), "the code must be 301, 302, 303, 307 or 308", "");
     }
     if !redirect.uri.is_empty() && !redirect.prefix_rewrite.is_empty() {
-        check.issue(field, "uri and prefixRewrite are mutually exclusive", "keep one");
+        check.error(field, "uri and prefixRewrite are mutually exclusive", "keep one");
     }
     if !matches!(redirect.scheme.as_str(), "" | "http" | "https") {
-        check.issue(format_args!("{field}.scheme"), "the scheme must be http or https", "");
+        check.error(format_args!("{field}.scheme"), "the scheme must be http or https", "");
     }
     let parts =
         [("uri", &redirect.uri), ("prefixRewrite", &redirect.prefix_rewrite), ("authority", &redirect.authority)];
@@ -176,25 +176,25 @@ fn redirect(check: &mut Check, field: &str, redirect: &HttpRedirect) {
     }
     check.port_or_zero(format_args!("{field}.port"), redirect.port);
     if redirect.port != 0 && redirect.derive_port.is_some() {
-        check.issue(field, "port and derivePort are mutually exclusive", "keep one");
+        check.error(field, "port and derivePort are mutually exclusive", "keep one");
     }
 }
 
 fn direct_response(check: &mut Check, field: &str, response: &HttpDirectResponse) {
     if !(200..=599).contains(&response.status) {
-        check.issue(format_args!("{field}.status"), "the status must be from 200 to 599", "");
+        check.error(format_args!("{field}.status"), "the status must be from 200 to 599", "");
     }
     let Some(body) = &response.body else { return };
     if body.string.is_some() && body.bytes.is_some() {
-        check.issue(format_args!("{field}.body"), "string and bytes are mutually exclusive", "keep one");
+        check.error(format_args!("{field}.body"), "string and bytes are mutually exclusive", "keep one");
     }
     let Some(bytes) = body.content().as_ref().map(Vec::len) else {
-        return check.issue(format_args!("{field}.body.bytes"), "the value is not Base64", "write text into string");
+        return check.error(format_args!("{field}.body.bytes"), "the value is not Base64", "write text into string");
     };
     if bytes > DIRECT_BODY_BYTES_MAX as usize {
         let message = format!("the body has {bytes} bytes, but the limit is {DIRECT_BODY_BYTES_MAX}");
         let name = if body.bytes.is_some() { "bytes" } else { "string" };
-        check.issue(format_args!("{field}.body.{name}"), message, "serve it from a workload");
+        check.error(format_args!("{field}.body.{name}"), message, "serve it from a workload");
     }
 }
 
@@ -217,7 +217,7 @@ fn http_match(check: &mut Check, field: &str, matched: &HttpMatch) {
         && let Err(error) = types::full_match_regex(&case_insensitive(regex))
     {
         let message = format!("{regex:?} is not valid together with ignoreUriCase: {error}");
-        check.issue(format_args!("{field}.uri.regex"), message, "");
+        check.error(format_args!("{field}.uri.regex"), message, "");
     }
     let maps = [("headers", &matched.headers), ("withoutHeaders", &matched.without_headers)];
     for (name, map) in maps {
@@ -233,7 +233,7 @@ fn http_match(check: &mut Check, field: &str, matched: &HttpMatch) {
     }
     string_matches(check, &format!("{field}.queryParams"), &matched.query_params);
     if matched.query_params.contains_key("") {
-        check.issue(format_args!("{field}.queryParams"), "a query parameter needs a name", "");
+        check.error(format_args!("{field}.queryParams"), "a query parameter needs a name", "");
     }
     check.labels(format_args!("{field}.sourceLabels"), &matched.source_labels);
     if !matched.stat_prefix.is_empty() {
@@ -253,17 +253,17 @@ fn string_matches(check: &mut Check, field: &str, matches: &BTreeMap<String, Str
 fn weights(check: &mut Check, field: &str, weights: &[u32]) {
     let sum: u64 = weights.iter().copied().map(u64::from).sum();
     if weights.len() > 1 && sum == 0 {
-        check.issue(format_args!("{field}.route"), "at least one destination needs a weight above 0", "");
+        check.error(format_args!("{field}.route"), "at least one destination needs a weight above 0", "");
     }
     if sum > u64::from(u32::MAX) {
-        check.issue(format_args!("{field}.route"), "the sum of the weights is too large", "use percentages");
+        check.error(format_args!("{field}.route"), "the sum of the weights is too large", "use percentages");
     }
 }
 
 pub(super) fn destination(check: &mut Check, field: &str, destination: Option<&Destination>) {
-    let Some(destination) = destination else { return check.issue(field, "the route needs a destination", "") };
+    let Some(destination) = destination else { return check.error(field, "the route needs a destination", "") };
     if destination.host == "*" {
-        check.issue(
+        check.error(
             format_args!("{field}.host"),
             "a destination cannot be all hosts",
             "name the host of a Service or ServiceEntry",
@@ -288,7 +288,7 @@ const ADDED_HEADERS_MAX: usize = 1000;
 fn operations(check: &mut Check, field: &str, operations: Option<&HeaderOperations>, is_request: bool) {
     let Some(HeaderOperations { set, add, remove }) = operations else { return };
     if set.len() + add.len() > ADDED_HEADERS_MAX {
-        check.issue(field, format!("set and add may have at most {ADDED_HEADERS_MAX} headers together"), "");
+        check.error(field, format!("set and add may have at most {ADDED_HEADERS_MAX} headers together"), "");
     }
     for (name, value) in set {
         let field = format!("{field}.set.{name}");
@@ -311,14 +311,14 @@ fn operations(check: &mut Check, field: &str, operations: Option<&HeaderOperatio
 
 fn authority(check: &mut Check, field: &str, host: &str) {
     if host.contains('%') {
-        check.issue(field, "a host cannot have command operators: it is sent as it is written", "remove the %");
+        check.error(field, "a host cannot have command operators: it is sent as it is written", "remove the %");
     }
     check.header_text(field, host);
 }
 
 fn header(check: &mut Check, field: &str, name: &str) {
     if is_authority(name) {
-        check.issue(field, format!("{name} can only be set, and only on requests"), "use rewrite.authority");
+        check.error(field, format!("{name} can only be set, and only on requests"), "use rewrite.authority");
     } else {
         check.header_name(field, name);
     }
@@ -328,7 +328,7 @@ fn header(check: &mut Check, field: &str, name: &str) {
 pub(crate) fn retries(check: &mut Check, field: &str, retries: Option<&HttpRetry>) {
     let Some(retries) = retries else { return };
     if retries.attempts > ATTEMPTS_MAX {
-        check.issue(format_args!("{field}.attempts"), format!("at most {ATTEMPTS_MAX} attempts are allowed"), "");
+        check.error(format_args!("{field}.attempts"), format!("at most {ATTEMPTS_MAX} attempts are allowed"), "");
     }
     check.duration_or_zero(format_args!("{field}.perTryTimeout"), retries.per_try_timeout);
     check.duration(format_args!("{field}.backoff"), retries.backoff);
@@ -336,7 +336,7 @@ pub(crate) fn retries(check: &mut Check, field: &str, retries: Option<&HttpRetry
         let status = condition.parse().is_ok_and(|status: u32| (100..=599).contains(&status));
         if !status && !RETRY_CONDITIONS.contains(&condition) {
             let suggestion = did_you_mean(condition, RETRY_CONDITIONS.iter().copied());
-            check.issue(format_args!("{field}.retryOn"), format!("unknown condition {condition:?}"), suggestion);
+            check.error(format_args!("{field}.retryOn"), format!("unknown condition {condition:?}"), suggestion);
         }
     }
 }
@@ -344,7 +344,7 @@ pub(crate) fn retries(check: &mut Check, field: &str, retries: Option<&HttpRetry
 fn fault(check: &mut Check, field: &str, fault: Option<&HttpFault>) {
     let Some(fault) = fault else { return };
     if fault.delay.is_none() && fault.abort.is_none() {
-        check.issue(field, "a fault needs a delay or an abort", "");
+        check.error(field, "a fault needs a delay or an abort", "");
     }
     if let Some(delay) = &fault.delay {
         let field = format!("{field}.delay");
@@ -352,7 +352,7 @@ fn fault(check: &mut Check, field: &str, fault: Option<&HttpFault>) {
         check.percentage(format_args!("{field}.percent"), Some(delay.percent));
         match delay.fixed_delay {
             Some(duration) => check.duration(format_args!("{field}.fixedDelay"), Some(duration)),
-            None => check.issue(&field, "a delay needs a fixedDelay", ""),
+            None => check.error(&field, "a delay needs a fixedDelay", ""),
         }
     }
     if let Some(abort) = &fault.abort {
@@ -361,13 +361,13 @@ fn fault(check: &mut Check, field: &str, fault: Option<&HttpFault>) {
         match (&abort.http_status, &abort.grpc_status) {
             (Some(status), None) if (200..=599).contains(status) => {}
             (Some(_), None) => {
-                check.issue(format_args!("{field}.httpStatus"), "the status must be from 200 to 599", "");
+                check.error(format_args!("{field}.httpStatus"), "the status must be from 200 to 599", "");
             }
             (None, Some(status)) if grpc_status(status).is_some() => {}
             (None, Some(status)) => {
-                check.issue(format_args!("{field}.grpcStatus"), format!("{status:?} is not a gRPC status"), "");
+                check.error(format_args!("{field}.grpcStatus"), format!("{status:?} is not a gRPC status"), "");
             }
-            _ => check.issue(field, "an abort needs exactly one of httpStatus and grpcStatus", ""),
+            _ => check.error(field, "an abort needs exactly one of httpStatus and grpcStatus", ""),
         }
     }
 }
@@ -376,10 +376,10 @@ fn rewrite(check: &mut Check, field: &str, route: &HttpRoute) {
     let Some(rewrite) = &route.rewrite else { return };
     let field = format!("{field}.rewrite");
     if rewrite.uri.is_empty() && rewrite.authority.is_empty() && rewrite.uri_regex_rewrite.is_none() {
-        check.issue(&field, "a rewrite needs one of uri, authority and uriRegexRewrite", "");
+        check.error(&field, "a rewrite needs one of uri, authority and uriRegexRewrite", "");
     }
     if !rewrite.uri.is_empty() && !rewrite.uri.starts_with('/') {
-        check.issue(
+        check.error(
             format_args!("{field}.uri"),
             "a path must start with /",
             format!("use {:?}", format!("/{}", rewrite.uri)),
@@ -389,7 +389,7 @@ fn rewrite(check: &mut Check, field: &str, route: &HttpRoute) {
     if let Some(regex) = &rewrite.uri_regex_rewrite {
         check.regex_rewrite(&format!("{field}.uriRegexRewrite"), &regex.r#match, &regex.rewrite);
         if !rewrite.uri.is_empty() {
-            check.issue(&field, "uri and uriRegexRewrite are mutually exclusive", "keep one");
+            check.error(&field, "uri and uriRegexRewrite are mutually exclusive", "keep one");
         }
     }
     if !rewrite.authority.is_empty() {
@@ -408,7 +408,7 @@ fn tcp_route(check: &mut Check, field: &str, route: &TcpRoute) {
 
 fn tcp_destinations(check: &mut Check, field: &str, route: &[TcpDestination]) {
     if route.is_empty() {
-        check.issue(format_args!("{field}.route"), "the route needs a destination", "");
+        check.error(format_args!("{field}.route"), "the route needs a destination", "");
     }
     weights(check, field, &route.iter().map(|to| to.weight).collect::<Vec<_>>());
     for (index, to) in route.iter().enumerate() {

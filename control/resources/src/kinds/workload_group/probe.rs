@@ -106,12 +106,12 @@ impl ReadinessProbe {
 
     pub(super) fn validate(&self, check: &mut Check) {
         let Some((method, host, port)) = self.target() else {
-            return check.issue("spec.probe", "exactly one of httpGet, tcpSocket and grpc is required", "");
+            return check.error("spec.probe", "exactly one of httpGet, tcpSocket and grpc is required", "");
         };
         check.port(format_args!("spec.probe.{method}.port"), port);
         if ip(host).is_none() {
             let message = format!("{host:?} is not an IP address: a proxy probes its own workload");
-            check.issue(
+            check.error(
                 format_args!("spec.probe.{method}.host"),
                 message,
                 "for a virtual host, set Host in httpHeaders",

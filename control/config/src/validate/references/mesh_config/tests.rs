@@ -5,7 +5,7 @@ use resources::{
 
 use crate::{
     mesh::Snapshot,
-    testing::{mesh, problems, warnings},
+    testing::{errors, mesh, warnings},
 };
 
 /// The `ConfigMap` with these settings. Their first line is line 6.
@@ -16,10 +16,10 @@ fn istio(settings: &str) -> String {
     )
 }
 
-/// The lines and fields of the problems.
+/// The lines and fields of the errors.
 fn rejected(settings: &str) -> Vec<(u32, String)> {
-    let found = problems(&mesh(""), &istio(settings));
-    found.into_iter().map(|problem| (problem.line, problem.field)).collect()
+    let found = errors(&mesh(""), &istio(settings));
+    found.into_iter().map(|diagnostic| (diagnostic.line, diagnostic.field)).collect()
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn errors_have_the_lines_of_the_file() {
     }
     let quoted = r#"{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"istio","namespace":"istio-system"},
         "data":{"mesh":"a: 1\nb: 2\n"}}"#;
-    let found: Vec<_> = problems(&mesh(""), quoted).into_iter().map(|problem| problem.line).collect();
+    let found: Vec<_> = errors(&mesh(""), quoted).into_iter().map(|diagnostic| diagnostic.line).collect();
     assert_eq!(found, [2, 2]);
 }
 

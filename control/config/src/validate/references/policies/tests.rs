@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use resources::Problem;
+use resources::Diagnostic;
 
 use crate::{
     mesh::policies::authorization_policies,
-    testing::{mesh, problems, warnings},
+    testing::{errors, mesh, warnings},
 };
 
 fn policy(spec: &str) -> String {
@@ -51,9 +51,9 @@ fn errors_are_rejected_with_their_field() {
         (when("{key: 'request.headers[a b]', values: [a]}"), "spec.rules[0].when[0].key", "not a valid header name"),
     ];
     for (spec, field, message) in cases {
-        let found = problems(&mesh(""), &policy(&spec));
-        let fits = |problem: &Problem| problem.field == field && problem.message.contains(message);
-        assert!(matches!(&found[..], [problem] if fits(problem)), "{spec}: {found:?}");
+        let found = errors(&mesh(""), &policy(&spec));
+        let fits = |diagnostic: &Diagnostic| diagnostic.field == field && diagnostic.message.contains(message);
+        assert!(matches!(&found[..], [diagnostic] if fits(diagnostic)), "{spec}: {found:?}");
     }
 }
 

@@ -7,7 +7,7 @@ use crate::{ledger::CaPhase, signer::SignError};
 
 /// The roots and the revocation lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TrustSnapshot {
+pub struct TrustBundleSnapshot {
     /// The number of ledger entries that this state contains at least. It increases monotonically.
     pub version: u64,
     /// The roots, PEM. The first one is that of the active CA.
@@ -16,7 +16,7 @@ pub struct TrustSnapshot {
     pub crls: String,
 }
 
-impl TrustSnapshot {
+impl TrustBundleSnapshot {
     /// Whether both have the same content, ignoring their versions.
     pub fn has_same_content(&self, other: &Self) -> bool {
         (&self.roots, &self.crls) == (&other.roots, &other.crls)
@@ -25,7 +25,7 @@ impl TrustSnapshot {
 
 impl Issuer {
     /// The current roots and revocation lists. Blocks: do not call it on an async worker.
-    pub fn trust(&self) -> Result<TrustSnapshot, IssueError> {
+    pub fn trust_bundle(&self) -> Result<TrustBundleSnapshot, IssueError> {
         // Read first, so that the rest is at least as new.
         let version = self.ledger.tree_head()?.size;
         let mut trusted_cas = self.ledger.trusted_cas()?;
@@ -46,6 +46,6 @@ impl Issuer {
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(TrustSnapshot { version, roots, crls })
+        Ok(TrustBundleSnapshot { version, roots, crls })
     }
 }

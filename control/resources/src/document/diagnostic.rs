@@ -4,7 +4,7 @@ use super::Code;
 
 /// An error: its location, a message, and a suggestion.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Problem {
+pub struct Diagnostic {
     /// The name of the source; empty for a resource that is already stored.
     pub source: String,
     /// From 1; 0 if unknown.

@@ -1,7 +1,7 @@
-// A link of the map: its line, and a label with its metrics.
+// An edge of the map: its line, and a label with its metrics.
 import { useMemo } from "preact/hooks";
 import { accessibleText, failures, Lock, p99, traffic } from "../parts/health";
-import type { Drawing, Link } from "./cards";
+import type { Drawing, Edge } from "./cards";
 import type { Layout } from "./layout";
 import { line } from "./lines";
 import { selected } from "./state";
@@ -13,24 +13,24 @@ export const LABEL = { width: 92, height: 36 };
 const STRAIGHT = { right: 50, down: 30 };
 
 interface LineProperties {
-  link: Link;
+  edge: Edge;
   drawing: Drawing;
   layout: Layout;
   emphasis: string;
 }
 
-export function LinkLine({ link, drawing, layout, emphasis }: LineProperties) {
+export function EdgeLine({ edge, drawing, layout, emphasis }: LineProperties) {
   const { direction } = layout;
   const straight = layout.isFolded ? 0 : STRAIGHT[direction];
   const { path, arrow } = useMemo(
-    () => line(link, layout.links[link.id]!, drawing.cards, layout, straight),
+    () => line(edge, layout.edges[edge.id]!, drawing.cards, layout, straight),
     [layout, drawing.key],
   );
-  const { stats, health } = link.edge;
+  const { stats, health } = edge.data;
   const calls = stats.requestsPerSecond + stats.connectionsPerSecond;
   return (
-    // biome-ignore lint/a11y/noStaticElementInteractions: the link's label is a button that does the same
-    <g class={`line ${health} ${emphasis}`} stroke-width={width(calls)} onClick={() => (selected.value = link.id)}>
+    // biome-ignore lint/a11y/noStaticElementInteractions: the edge's label is a button that does the same
+    <g class={`line ${health} ${emphasis}`} stroke-width={width(calls)} onClick={() => (selected.value = edge.id)}>
       <path class="hit-area" d={path} />
       <path class="stroke" d={path} />
       {calls > 0 && <path class="flow" d={path} />}
@@ -43,30 +43,30 @@ export function LinkLine({ link, drawing, layout, emphasis }: LineProperties) {
 const width = (calls: number) => Math.min(5, Math.max(1.25, 1.75 + Math.log10(Math.max(calls, 0.1)))).toFixed(1);
 
 interface LabelProperties {
-  link: Link;
+  edge: Edge;
   drawing: Drawing;
   at: { x: number; y: number };
   emphasis: string;
   view: View;
 }
 
-export function LinkLabel({ link, drawing, at, emphasis, view }: LabelProperties) {
-  const { stats, mutualTls, health } = link.edge;
+export function EdgeLabel({ edge, drawing, at, emphasis, view }: LabelProperties) {
+  const { stats, mutualTls, health } = edge.data;
   const failed = failures(stats);
   const name = (card: string, row: number) => {
     const { node, versions } = drawing.cards.get(card)!;
     return [node.name, versions[row]?.name].filter(Boolean).join(" ");
   };
-  const calls = `${name(link.from, link.fromRow)} calls ${name(link.to, link.toRow)}: `;
+  const calls = `${name(edge.from, edge.fromRow)} calls ${name(edge.to, edge.toRow)}: `;
   return (
     <button
       type="button"
       class={`label ${health} ${emphasis}`}
       style={{ left: `${at.x}px`, top: `${at.y}px` }}
-      onClick={() => (selected.value = link.id)}
+      onClick={() => (selected.value = edge.id)}
       onFocus={() => view.reveal({ left: at.x - LABEL.width / 2, top: at.y - LABEL.height / 2, ...LABEL })}
       title={calls + accessibleText(stats)}
-      aria-pressed={selected.value === link.id}
+      aria-pressed={selected.value === edge.id}
     >
       <span class="hidden">{calls}</span>
       <span>

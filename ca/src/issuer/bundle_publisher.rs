@@ -7,7 +7,7 @@ use tls::{Credentials, Revocations, TrustBundle};
 use tokio::sync::watch;
 use tracing::error;
 
-use super::{IssueError, Issuer, ServerIdentityError, TrustSnapshot};
+use super::{IssueError, Issuer, ServerIdentityError, TrustBundleSnapshot};
 
 /// The backoff after the ledger could not be read.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
@@ -17,13 +17,13 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_s
 ///
 /// # Errors
 /// The ledger cannot be read, or its roots and CRLs are unusable.
-pub async fn publish_trust<T: Send + Sync + 'static>(
+pub async fn publish_trust_bundle<T: Send + Sync + 'static>(
     issuer: Arc<Issuer>,
     credentials: Credentials,
-    encode: fn(&TrustSnapshot) -> T,
+    encode: fn(&TrustBundleSnapshot) -> T,
     tasks: &TaskGroup,
 ) -> Result<watch::Receiver<T>, ServerIdentityError> {
-    let mut changes = issuer.ledger().trust_changes();
+    let mut changes = issuer.ledger().trust_bundle_changes();
     changes.mark_unchanged();
     let mut last = read(&issuer).await?;
     apply(&last, &credentials)?;
@@ -34,13 +34,13 @@ pub async fn publish_trust<T: Send + Sync + 'static>(
         while changes.changed().await.is_ok() {
             match read(&issuer).await {
                 // The version of equal content stays, so that no proxy has to acknowledge it again.
-                Ok(trust) if last.has_same_content(&trust) => {}
-                Ok(trust) => {
-                    match apply(&trust, &credentials) {
-                        Ok(()) => drop(sender.send_replace(encode(&trust))),
+                Ok(trust_bundle) if last.has_same_content(&trust_bundle) => {}
+                Ok(trust_bundle) => {
+                    match apply(&trust_bundle, &credentials) {
+                        Ok(()) => drop(sender.send_replace(encode(&trust_bundle))),
                         Err(error) => error!(%error, "cannot use the roots and CRLs in the ledger"),
                     }
-                    last = trust;
+                    last = trust_bundle;
                     backoff.reset();
                 }
                 Err(error) => {
@@ -54,14 +54,14 @@ pub async fn publish_trust<T: Send + Sync + 'static>(
     Ok(receiver)
 }
 
-async fn read(issuer: &Arc<Issuer>) -> Result<TrustSnapshot, IssueError> {
+async fn read(issuer: &Arc<Issuer>) -> Result<TrustBundleSnapshot, IssueError> {
     let issuer = Arc::clone(issuer);
-    tokio::task::spawn_blocking(move || issuer.trust()).await.map_err(|_| IssueError::Interrupted)?
+    tokio::task::spawn_blocking(move || issuer.trust_bundle()).await.map_err(|_| IssueError::Interrupted)?
 }
 
-fn apply(trust: &TrustSnapshot, credentials: &Credentials) -> Result<(), ServerIdentityError> {
-    let revocations = Revocations::from_pem(trust.crls.as_bytes())?;
-    credentials.replace_bundle(&TrustBundle::from_pem(trust.roots.as_bytes())?)?;
+fn apply(trust_bundle: &TrustBundleSnapshot, credentials: &Credentials) -> Result<(), ServerIdentityError> {
+    let revocations = Revocations::from_pem(trust_bundle.crls.as_bytes())?;
+    credentials.replace_bundle(&TrustBundle::from_pem(trust_bundle.roots.as_bytes())?)?;
     credentials.replace_revocations(&revocations);
     Ok(())
 }

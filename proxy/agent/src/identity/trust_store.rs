@@ -125,26 +125,28 @@ mod tests {
         Ok(TrustStore::new(credentials, configured.into(), dir))
     }
 
-    fn trusted(trust: &TrustStore) -> String {
-        trust.0.credentials.bundle().to_pem()
+    fn trusted(trust_store: &TrustStore) -> String {
+        trust_store.0.credentials.bundle().to_pem()
     }
 
     #[test]
     fn roots_are_replaced_permanently() {
         let dir = tempfile::tempdir().expect("a directory");
         let [first, second, third] = [(); 3].map(|()| root());
-        let trust = start(dir.path(), &first).expect("a new proxy");
-        trust.add(first.as_bytes()).expect("known");
-        trust.replace((first.clone() + &second).as_bytes(), b"").expect("valid");
-        assert!(trust.replace(b"no PEM", b"").is_err());
-        assert_eq!(trusted(&trust), first.clone() + &second);
-        trust.replace(second.as_bytes(), b"").expect("valid");
-        drop(trust);
-        let trust = start(dir.path(), &first).expect("the same mesh, though no root is left of the operator's bundle");
-        assert_eq!(trusted(&trust), second, "a removed root does not come back");
-        drop(trust);
+        let trust_store = start(dir.path(), &first).expect("a new proxy");
+        trust_store.add(first.as_bytes()).expect("known");
+        trust_store.replace((first.clone() + &second).as_bytes(), b"").expect("valid");
+        assert!(trust_store.replace(b"no PEM", b"").is_err());
+        assert_eq!(trusted(&trust_store), first.clone() + &second);
+        trust_store.replace(second.as_bytes(), b"").expect("valid");
+        drop(trust_store);
+        let trust_store =
+            start(dir.path(), &first).expect("the same mesh, though no root is left of the operator's bundle");
+        assert_eq!(trusted(&trust_store), second, "a removed root does not come back");
+        drop(trust_store);
         assert!(matches!(start(dir.path(), &third), Err(IdentityError::OtherMesh(_))));
-        let trust = start(dir.path(), &(second.clone() + &third)).expect("a bundle that the operator has renewed");
-        assert_eq!(trusted(&trust), second + &third);
+        let trust_store =
+            start(dir.path(), &(second.clone() + &third)).expect("a bundle that the operator has renewed");
+        assert_eq!(trusted(&trust_store), second + &third);
     }
 }
