@@ -9,8 +9,10 @@ use bytes::Bytes;
 use harness::{Mesh, eventually, free_port};
 use http::{HeaderMap, Request};
 use http_body_util::{BodyExt, Empty};
-use hyper_util::{client::legacy::Client, rt::TokioExecutor};
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use proto::ratelimit::{LeaseTokensRequest, ReportUsageRequest, TokenRequest, rate_limits_client::RateLimitsClient};
+use tokio::net::TcpStream;
 
 use crate::envoy::{
     envoy_binary,
@@ -43,11 +45,18 @@ impl Reply {
 async fn try_send(to: SocketAddr, line: &str, headers: &[(&str, &str)]) -> Option<Reply> {
     let (method, url) = line.split_once(' ').unwrap();
     let (host, path) = url.split_at(url.find('/').unwrap());
-    let request = Request::builder().method(method).uri(format!("http://{to}{path}")).header("host", host);
-    let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-    let is_grpc = headers.contains(&("content-type", "application/grpc"));
-    let client = Client::builder(TokioExecutor::new()).http2_only(is_grpc).build_http();
-    let (head, body) = client.request(request.body(Empty::<Bytes>::new()).unwrap()).await.ok()?.into_parts();
+    let request = headers.iter().fold(Request::builder().method(method), |request, (name, value)| request.header(*name, *value));
+    let stream = TokioIo::new(TcpStream::connect(to).await.ok()?);
+    let response = if headers.contains(&("content-type", "application/grpc")) {
+        let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.ok()?;
+        tokio::spawn(connection);
+        sender.send_request(request.uri(format!("http://{url}")).body(Empty::<Bytes>::new()).unwrap()).await
+    } else {
+        let (mut sender, connection) = http1::handshake(stream).await.ok()?;
+        tokio::spawn(connection);
+        sender.send_request(request.uri(path).header("host", host).body(Empty::<Bytes>::new()).unwrap()).await
+    };
+    let (head, body) = response.ok()?.into_parts();
     let body = String::from_utf8(body.collect().await.ok()?.to_bytes().into()).unwrap();
     Some(Reply { status: head.status.as_u16(), headers: head.headers, body })
 }

@@ -8,6 +8,13 @@ use prost::Message;
 /// The prefix of each message: its compressed flag and its length.
 const PREFIX_BYTES: usize = 5;
 
+/// Whether a message's content type is gRPC's.
+pub fn is_grpc(headers: &http::HeaderMap) -> bool {
+    let kind = headers.get(http::header::CONTENT_TYPE).map(http::HeaderValue::as_bytes);
+    kind.and_then(|kind| kind.strip_prefix(b"application/grpc"))
+        .is_some_and(|rest| matches!(rest, [] | [b'+' | b';', ..]))
+}
+
 /// The body of a request or response with one message.
 pub fn frame<M: Message>(message: &M) -> Bytes {
     let message = message.encode_to_vec();

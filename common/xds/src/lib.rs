@@ -12,6 +12,7 @@
 
 mod access_log;
 mod action;
+mod api_clients;
 mod api_products;
 mod check;
 mod claims;
@@ -53,7 +54,8 @@ mod wire;
 
 pub use access_log::{LogConfig, LogSink};
 pub use action::{Action, DirectResponse, Forward, Redirect, Target};
-pub use api_products::{ApiClientShard, ApiProducts, Credential, PathTemplate, Secrets, TemplateError};
+pub use api_clients::{ApiClientShard, Credential};
+pub use api_products::{ApiProducts, PathTemplate, Secrets, TemplateError};
 pub use check::{CheckError, UnknownName, check_expression, check_log_format};
 pub use client_certificate::ClientCertificate;
 pub use cluster::{
@@ -69,6 +71,7 @@ pub use ext_authz::{
 };
 pub use flags::ResponseFlags;
 pub use format::EXPANDED_BYTES_MAX;
+pub use grpc::is_grpc;
 pub use hosts::without_port;
 pub use http_filters::{
     AuditedRules, Compressor, ContentCoding, Decision, ExtAuthzCheck, GrpcWebCall, HeaderMutation, RequestAge,
@@ -88,7 +91,7 @@ pub use rate_limits::{LimitAttribute, RateLimits, bucket_key, is_route};
 pub use record::{HttpRecord, Record};
 pub use request::{DryRun, FilterRequest, LocalReply};
 pub use retry::RetryPolicy;
-pub use route::{Route, RouteTable, is_grpc};
+pub use route::{Route, RouteTable};
 pub use secret::{MeshRoots, Secret, SecretContent};
 pub use tls_context::{DownstreamTls, TlsOrigination, Transport};
 pub use tracing::{SpanTarget, Tracing};

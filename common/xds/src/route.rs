@@ -32,7 +32,7 @@ use super::{
     matcher::{Fraction, HeaderMatch, MATCH_STEPS_MAX, PathMatch, QueryMatch, RequestView},
     mesh_domains::MeshDomains,
     mutation::{Mutations, take_mutations},
-    wire::{Within, XdsError, flag, metadata_strings, number, reject_unread_fields},
+    wire::{ErrorContext, XdsError, flag, metadata_strings, number, reject_unread_fields},
 };
 use crate::wire::take_all;
 
@@ -110,7 +110,7 @@ impl RouteTable {
         let hasher = earlier.map_or_else(RandomState::new, |earlier| earlier.by_content.hasher().clone());
         let settings = hasher.hash_one(wire.encode_to_vec());
         let (request, response) = take_mutations!(wire);
-        let outer = Inherited {
+        let outer = InheritedSettings {
             request,
             response,
             filters: RouteFilters::compile(mem::take(&mut wire.typed_per_filter_config), &RouteFilters::default())?,
@@ -139,7 +139,7 @@ impl RouteTable {
     }
 
     /// Adds a virtual host, or its fallback if it is rejected.
-    fn add(&mut self, mut wire: WireHost, content: u64, outer: &Inherited, earlier: Option<&Self>) {
+    fn add(&mut self, mut wire: WireHost, content: u64, outer: &InheritedSettings, earlier: Option<&Self>) {
         let name = wire.name.clone();
         let mut free = Ok(());
         for domain in mem::take(&mut wire.domains) {
@@ -221,9 +221,9 @@ impl RouteTable {
 }
 
 impl VirtualHost {
-    fn compile(mut wire: WireHost, outer: &Inherited) -> Result<Self, XdsError> {
+    fn compile(mut wire: WireHost, outer: &InheritedSettings) -> Result<Self, XdsError> {
         let (request, response) = take_mutations!(wire);
-        let inherited = Inherited {
+        let inherited = InheritedSettings {
             request: request.then(&outer.request),
             response: response.then(&outer.response),
             filters: RouteFilters::compile(mem::take(&mut wire.typed_per_filter_config), &outer.filters)?,
@@ -295,7 +295,7 @@ fn source_resource(metadata: Option<&Metadata>) -> Option<String> {
 }
 
 /// The settings that routes inherit from their table or virtual host.
-struct Inherited {
+struct InheritedSettings {
     request: Mutations,
     response: Mutations,
     filters: RouteFilters,
@@ -330,7 +330,7 @@ impl Route {
 
 fn compile_route(
     mut wire: WireRoute,
-    outer: &Inherited,
+    outer: &InheritedSettings,
     retry: Option<&WireRetry>,
 ) -> Result<(RouteMatch, Route), XdsError> {
     let matcher = RouteMatch::compile(wire.r#match.take().ok_or(XdsError::Missing("match"))?)?;
@@ -397,7 +397,7 @@ impl RouteMatch {
         (request.method == http::Method::CONNECT) == matches!(self.path, PathMatch::Connect)
             && within_budget(self.path.steps(request.path))
             && self.path.matches(request.path, self.ignore_case)
-            && (!self.grpc_only || is_grpc(request.headers))
+            && (!self.grpc_only || crate::is_grpc(request.headers))
             && self.headers.iter().all(|header| within_budget(header.steps(request)) && header.matches(request))
             && self
                 .query
@@ -408,13 +408,6 @@ impl RouteMatch {
                 .iter()
                 .all(|claim| within_budget(claim.steps(request.claims)) && claim.matches(request.claims))
     }
-}
-
-/// Whether a message's content type is gRPC's.
-pub fn is_grpc(headers: &http::HeaderMap) -> bool {
-    let kind = headers.get(http::header::CONTENT_TYPE).map(http::HeaderValue::as_bytes);
-    kind.and_then(|kind| kind.strip_prefix(b"application/grpc"))
-        .is_some_and(|rest| matches!(rest, [] | [b'+' | b';', ..]))
 }
 
 #[cfg(test)]

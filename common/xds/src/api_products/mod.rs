@@ -6,7 +6,6 @@
 //!
 //! The members run the same code for an Envoy.
 
-mod clients;
 mod path;
 
 use std::{
@@ -28,17 +27,14 @@ use types::{
     rate::{ApiCall, Charge, Enforcement, Rate},
 };
 
-use self::clients::Client;
-pub use self::{
-    clients::{ApiClientShard, Credential},
-    path::{PathTemplate, TemplateError},
-};
+pub use self::path::{PathTemplate, TemplateError};
 use crate::{
     DryRun, LocalReply, SecretContent,
+    api_clients::{Client, Credential},
     matcher::Claims,
     query,
     rate_limits::{bare_host, rate},
-    wire::{Within, XdsError},
+    wire::{ErrorContext, XdsError},
 };
 
 /// The headers that name the client and its product to the application.

@@ -101,7 +101,7 @@ impl Record {
         // A target of an unknown kind is readable, but would select nothing.
         let selects = |resource: &Resource| {
             let [errors, _] = resource.validate();
-            !errors.iter().any(|issue| SCOPE.iter().any(|field| issue.field.starts_with(&format!("spec.{field}"))))
+            !errors.iter().any(|error| SCOPE.iter().any(|field| error.field.starts_with(&format!("spec.{field}"))))
         };
         let found = self.with_spec(kind, &scoped).filter(selects);
         found.or_else(|| {
@@ -150,8 +150,8 @@ mod tests {
         let kinds = Kind::ALL.iter().filter(|kind| substitute(**kind, &json!({})).is_some());
         let mut names: Vec<_> = kinds.map(|kind| kind.name()).collect();
         names.sort_unstable();
-        let expected = "AuthorizationPolicy BackendTLSPolicy DestinationRule GRPCRoute HTTPRoute PeerAuthentication \
-                        ProxySettings RequestAuthentication Service ServiceEntry Sidecar TCPRoute TLSRoute \
+        let expected = "ApiProduct AuthorizationPolicy BackendTLSPolicy DestinationRule GRPCRoute HTTPRoute \
+                        PeerAuthentication ProxySettings RequestAuthentication Service ServiceEntry Sidecar TCPRoute TLSRoute \
                         VirtualService WorkloadGroup";
         assert_eq!(names.join(" "), expected);
     }

@@ -18,7 +18,7 @@ pub struct Credential {
     /// SHA-256.
     pub digest: [u8; 32],
     /// No API key stands for a JWT, whatever its bytes.
-    pub(super) is_jwt: bool,
+    pub(crate) is_jwt: bool,
 }
 
 impl Credential {
@@ -37,25 +37,25 @@ impl Credential {
 #[derive(Debug)]
 pub struct ApiClientShard {
     /// By the key of their buckets.
-    pub(super) clients: HashMap<BucketKey, Client>,
-    pub(super) credentials: HashMap<Credential, CredentialOwner>,
+    pub(crate) clients: HashMap<BucketKey, Client>,
+    pub(crate) credentials: HashMap<Credential, CredentialOwner>,
 }
 
 #[derive(Debug)]
-pub(super) struct Client {
-    pub(super) name: Arc<str>,
-    pub(super) key: BucketKey,
-    pub(super) products: Vec<String>,
-    pub(super) is_suspended: bool,
-    pub(super) limit: Option<Rate>,
-    pub(super) quota: Option<Rate>,
+pub(crate) struct Client {
+    pub(crate) name: Arc<str>,
+    pub(crate) key: BucketKey,
+    pub(crate) products: Vec<String>,
+    pub(crate) is_suspended: bool,
+    pub(crate) limit: Option<Rate>,
+    pub(crate) quota: Option<Rate>,
 }
 
 #[derive(Debug)]
-pub(super) struct CredentialOwner {
-    pub(super) client: BucketKey,
+pub(crate) struct CredentialOwner {
+    pub(crate) client: BucketKey,
     /// Seconds of Unix time.
-    pub(super) expires: Option<u64>,
+    pub(crate) expires: Option<u64>,
 }
 
 impl ApiClientShard {
