@@ -45,7 +45,8 @@ impl Reply {
 async fn try_send(to: SocketAddr, line: &str, headers: &[(&str, &str)]) -> Option<Reply> {
     let (method, url) = line.split_once(' ').unwrap();
     let (host, path) = url.split_at(url.find('/').unwrap());
-    let request = headers.iter().fold(Request::builder().method(method), |request, (name, value)| request.header(*name, *value));
+    let request =
+        headers.iter().fold(Request::builder().method(method), |request, (name, value)| request.header(*name, *value));
     let stream = TokioIo::new(TcpStream::connect(to).await.ok()?);
     let response = if headers.contains(&("content-type", "application/grpc")) {
         let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.ok()?;

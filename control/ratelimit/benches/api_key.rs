@@ -3,8 +3,6 @@
 //! It calls the functions that the proxy calls, on one thread. The coordinator is a function that grants what it is asked for, so the
 //! figures include the proxy's work for leases, but not the network or a member. Run `make bench BENCH=api_key`.
 
-#![expect(clippy::print_stdout, reason = "a benchmark prints what it measured")]
-
 use std::{
     error::Error,
     hint::black_box,

@@ -1295,7 +1295,10 @@ pub mod peering_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(
-                    GrpcMethod::new("meshstore.federation.v1.Peering", "ConfirmTrustBundle"),
+                    GrpcMethod::new(
+                        "meshstore.federation.v1.Peering",
+                        "ConfirmTrustBundle",
+                    ),
                 );
             self.inner.unary(req, path, codec).await
         }

@@ -30,7 +30,10 @@ fn blocks(document: &str) -> Vec<(&str, String)> {
 
 /// `yaml`, or `yaml` and the name of a file. Prometheus' configuration and an OpenAPI document are no resources.
 fn is_example(info: &str) -> bool {
-    info == "yaml" || info.strip_prefix("yaml ").is_some_and(|rest| !["rejected", "prometheus.yml", "openapi.yaml"].contains(&rest))
+    info == "yaml"
+        || info
+            .strip_prefix("yaml ")
+            .is_some_and(|rest| !["rejected", "prometheus.yml", "openapi.yaml"].contains(&rest))
 }
 
 fn in_repository(path: &str) -> PathBuf {

@@ -187,7 +187,7 @@ fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a NodeKey, &'a
 
 /// The endpoints of a service, and the workloads that have disconnected.
 fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
-    let stats = |workload: &str| {
+    let stats_of = |workload: &str| {
         let edges = view.traffic.edges.iter().filter(|edge| is_call(edge, host, workload));
         TrafficStats::new(&sum(edges.filter_map(|edge| edge.traffic.as_ref())), view.traffic.seconds)
     };
@@ -202,7 +202,7 @@ fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
                 address: endpoint.addresses.join(", "),
                 state,
                 reason,
-                stats: stats(&endpoint.workload),
+                stats: stats_of(&endpoint.workload),
             }
         })
         .collect();
@@ -222,7 +222,7 @@ fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
                 InstanceState::Serving
             },
             reason: workload.disconnected.map(disconnected),
-            stats: stats(name),
+            stats: stats_of(name),
         });
     }
     instances
