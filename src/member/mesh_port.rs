@@ -147,7 +147,6 @@ impl MeshPort {
             limits: limits.rate_limits,
         };
         let rate_limits = ratelimit::RateLimitService::start(rate_limits, &tasks);
-        let clients = observe::Clients { store: client.clone(), config_store: control.config_store() };
         let observe = observe::service(observe::Config {
             own_server,
             connected: control.connected.clone(),
@@ -158,7 +157,7 @@ impl MeshPort {
             streams: control.stream_limiter(),
             log_streams: control.stream_limiter(),
             envoy_streams: control.thread_stream_limiter(),
-            clients,
+            clients: observe::Clients { store: client.clone(), config_store: control.config_store() },
             telemetry_directory: telemetry,
             credentials: credentials.clone(),
             cipher: cipher.clone(),

@@ -22,6 +22,10 @@ use proto::{
 use types::names::{API_SHARDS, api_shard};
 use xds::{ApiProducts, Credential, Secrets};
 
+/// As in the binary.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const KEYS: usize = 100_000;
 /// The default of the proxy's `buckets-max`.
 const BUCKETS_MAX: usize = 50_000;

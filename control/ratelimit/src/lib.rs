@@ -4,9 +4,9 @@
 //! In:   the configuration; requests for tokens and reports of usage, from proxies; the checks of Envoys.
 //! Out:  four gRPC services of the mesh port.
 //!
-//! - Every member serves its own proxies, and forwards their requests for tokens to the [`coordinator`].
+//! - Every member serves its own proxies, and forwards their requests for tokens to the `coordinator`.
 //! - Only a proxy that enforces a limit gets its tokens. Its labels and role are those that its xDS stream has proved.
-//! - For an Envoy, the member does what our proxy does by itself: see [`envoy`].
+//! - For an Envoy, the member does what our proxy does by itself: see `envoy`.
 //! - Beside these, [`AuthzCacheService`] caches the responses of external authorization providers.
 
 mod authz_cache;

@@ -26,8 +26,7 @@ use proto::{
     google::rpc::Status,
 };
 
-use super::{BoxResponse, application, apply, full, grpc, serve};
-use crate::envoy::{envoy_binary, get};
+use super::{super::get, BoxResponse, application, apply, envoy_binary, full, grpc, serve};
 
 const MEMBER_HITS: &str = r#"meshstore_ext_authz_cache_lookups_total{result="member_hit"}"#;
 const PROXY_HITS: &str = r#"meshstore_ext_authz_cache_lookups_total{result="proxy_hit"}"#;
