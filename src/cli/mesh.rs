@@ -332,6 +332,7 @@ pub(crate) const CREATED_BY: &str = "meshstore.io/created-by";
 pub(crate) async fn apply_one(client: &Client, name: &str, resource: &serde_json::Value) -> Result<(), Failure> {
     let sources = vec![Source { name: name.to_owned(), text: resource.to_string() }];
     let applied = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await.map_err(failed)?;
+    print_warnings(&applied.warnings)?;
     let Some(diagnostic) = applied.errors.into_iter().next() else { return Ok(()) };
     Err(Failure::error(format!("cannot create {name}: {}", diagnostic.message)).hint(diagnostic.suggestion))
 }

@@ -63,6 +63,9 @@ pub const GRPC_CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
+/// The virtual host of a sidecar for the ports that Services do not have. It has every name by which the workload may call a Service.
+pub const OTHER_PORTS_HOST: &str = "other_ports";
+
 /// The name and the namespace in `NAME.NAMESPACE.svc.DOMAIN`, whatever the cluster domain is. `None` for another host.
 pub fn service_of_host(host: &str) -> Option<(&str, &str)> {
     host.split_once(".svc.")?.0.rsplit_once('.')

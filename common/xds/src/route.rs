@@ -214,6 +214,11 @@ impl RouteTable {
         self.virtual_host(authority).is_some()
     }
 
+    /// The name of the virtual host for this authority.
+    pub fn virtual_host_name(&self, authority: &str) -> Option<&str> {
+        self.virtual_host(authority).map(|host| &*host.name)
+    }
+
     fn virtual_host(&self, authority: &str) -> Option<&Arc<VirtualHost>> {
         let host = if self.ignore_port { without_port(authority) } else { authority };
         Some(&self.virtual_hosts[self.hosts.find(host)?])

@@ -63,7 +63,7 @@ impl CapturedRoutes<'_> {
 
     /// A Service has only its virtual IP, whatever the upstream DNS returns for its short name.
     fn is_service(self, name: &str) -> bool {
-        self.state.names.find(self.shared.snapshot.load().services(), name).is_some_and(|name| name.is_service)
+        self.state.names.find(&self.shared.snapshot.load(), name).is_some_and(|name| name.is_service)
     }
 
     /// Whether the destination is a Service, with a port that neither it nor a route has.

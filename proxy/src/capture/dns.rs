@@ -23,7 +23,7 @@ use tokio::{
     task::JoinSet,
     time::{sleep, timeout},
 };
-use types::names::{NAME_SERVER, service_of_host};
+use types::names::NAME_SERVER;
 
 use super::{
     Egress,
@@ -108,13 +108,13 @@ pub(super) async fn respond(
     let own = |code, records| local_response(&message, code, records, transport);
     // An instance's name has one label more than its host, and an SRV record's has two.
     let host = port_and_host(&name).map_or(&*name, |(_, host)| host);
-    let parent = host.split_once('.').map(|(_, parent)| parent).filter(|parent| service_of_host(parent).is_some());
+    let parent = host.split_once('.').map(|(_, parent)| parent).filter(|parent| parent.contains('.'));
     for host in [host].into_iter().chain(parent) {
         if shared.load_host(host).await.is_err() {
             return own(ResponseCode::ServFail, Vec::new());
         }
     }
-    let records = records::find(&state.names, shared.snapshot.load().services(), query);
+    let records = records::find(&state.names, &shared.snapshot.load(), query);
     let without_server = match records {
         MeshRecords::Complete(records) => return own(ResponseCode::NoError, records),
         MeshRecords::NameOnly => Some(ResponseCode::NoError),

@@ -2,6 +2,7 @@
 //!
 //! - A host has one virtual IP. A headless Service has those of its instances.
 //! - `INSTANCE.SERVICE` is one instance of a Service. The application's own name has its real address, on which it can listen.
+//! - `SERVICE.NAMESPACE` exists only if the routes have it: the control plane withholds it where it is ambiguous.
 //! - A name that matches a wildcard has a virtual IP only if the mesh has endpoints for it.
 
 use std::{collections::BTreeSet, net::Ipv4Addr};
@@ -12,7 +13,7 @@ use types::{ClusterDomain, Namespace, names::service_of_host};
 use super::addresses::AddressAllocator;
 use crate::{
     downstream::{Destination, Instance},
-    snapshot::{HostPort, ServiceIndex},
+    snapshot::{HostPort, ServiceIndex, Snapshot},
 };
 
 /// Separates an instance from its host in the table of addresses. No DNS name has it.
@@ -67,10 +68,11 @@ impl MeshNames {
     }
 
     /// What a name means, which may be short.
-    pub(super) fn find(&self, services: &ServiceIndex, name: &str) -> Option<MeshName> {
+    pub(super) fn find(&self, snapshot: &Snapshot, name: &str) -> Option<MeshName> {
+        let services = snapshot.services();
         let instance = || {
             let (instance, service) = name.split_once('.')?;
-            let name = MeshName { instance: Some(instance.to_owned()), ..self.host(services, service)? };
+            let name = MeshName { instance: Some(instance.to_owned()), ..self.host(snapshot, service)? };
             let exists = || instance_names(services.ports(&name.host)).contains(instance);
             (name.is_service && (self.is_own(services, &name) || exists())).then_some(name)
         };
@@ -78,18 +80,16 @@ impl MeshNames {
             let has_endpoints = services.wildcard_ports(name).iter().any(|port| !port.cluster.endpoints.is_empty());
             has_endpoints.then(|| self.of_host(name))
         };
-        self.host(services, name).or_else(instance).or_else(below_wildcard)
+        self.host(snapshot, name).or_else(instance).or_else(below_wildcard)
     }
 
-    fn host(&self, services: &ServiceIndex, name: &str) -> Option<MeshName> {
+    fn host(&self, snapshot: &Snapshot, name: &str) -> Option<MeshName> {
         let Self { namespace, domain, .. } = self;
-        let fqdns = [
-            name.to_owned(),
-            format!("{name}.{namespace}.svc.{domain}"),
-            format!("{name}.svc.{domain}"),
-            format!("{name}.{domain}"),
-        ];
-        let host = fqdns.into_iter().find(|host| !services.ports(host).is_empty())?;
+        let existing = |host: String| (!snapshot.services().ports(&host).is_empty()).then_some(host);
+        let host = existing(name.to_owned())
+            .or_else(|| existing(format!("{name}.{namespace}.svc.{domain}")))
+            .or_else(|| existing(format!("{name}.svc.{domain}")).filter(|_| snapshot.is_service_name(name)))
+            .or_else(|| existing(format!("{name}.{domain}")))?;
         Some(self.of_host(&host))
     }
 

@@ -9,7 +9,7 @@ use hickory_resolver::proto::{
 };
 
 use super::names::{MeshName, MeshNames};
-use crate::snapshot::ServiceIndex;
+use crate::snapshot::{ServiceIndex, Snapshot};
 
 /// Instances are short-lived. Source: the default of the `kubernetes` plugin of `CoreDNS`.
 const TTL_SECONDS: u32 = 5;
@@ -33,12 +33,13 @@ pub(super) fn port_and_host(name: &str) -> Option<(&str, &str)> {
     name.strip_prefix('_')?.split_once("._tcp.")
 }
 
-pub(super) fn find(names: &MeshNames, services: &ServiceIndex, query: &Query) -> MeshRecords {
+pub(super) fn find(names: &MeshNames, snapshot: &Snapshot, query: &Query) -> MeshRecords {
+    let services = snapshot.services();
     let text = name_of(query);
-    let data = match (query.query_type(), names.find(services, &text)) {
+    let data = match (query.query_type(), names.find(snapshot, &text)) {
         (RecordType::PTR, None) => ptr_record(names, services, query.name()).map(|data| vec![data]),
         (RecordType::SRV, found) if found.as_ref().is_none_or(|name| !name.is_service) => {
-            let (port, name) = port_and_host(&text).map(|(port, host)| (port, names.find(services, host))).unzip();
+            let (port, name) = port_and_host(&text).map(|(port, host)| (port, names.find(snapshot, host))).unzip();
             let records = name.flatten().map(|name| srv_records(services, &name, port));
             records.filter(|records| !records.is_empty())
         }

@@ -19,7 +19,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use types::names::HTTP_PROXY_ROUTES;
+use types::names::{HTTP_PROXY_ROUTES, OTHER_PORTS_HOST};
 use xds::{RouteTable, Routes, without_port};
 
 use super::Snapshot;
@@ -52,6 +52,15 @@ impl Snapshot {
             None if domains.contains(host) => None,
             _ => Some(table),
         }
+    }
+
+    /// Whether the control plane lets the workload call a Service by this name. `false` if the name is not loaded.
+    pub(crate) fn is_service_name(&self, name: &str) -> bool {
+        let routes = Routes::Named(HTTP_PROXY_ROUTES.into());
+        // No Service has port 0.
+        let authority = format!("{name}:0");
+        self.route_table(&routes, &authority).and_then(|table| table.virtual_host_name(&authority))
+            == Some(OTHER_PORTS_HOST)
     }
 
     /// Whether the host of `authority` may belong to the mesh, and is not loaded.

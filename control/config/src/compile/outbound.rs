@@ -14,7 +14,14 @@ pub(super) use routes::forwarded_connect;
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use proto::envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost};
-use resources::{MESH, Protocol, Resolution, Subnet, covers, kinds::sidecar::OutboundTrafficMode, more_specific};
+use resources::{
+    MESH, Protocol, Resolution, Subnet, covers,
+    kinds::{
+        editor_grant::{EditorGrant, is_top_level_domain},
+        sidecar::OutboundTrafficMode,
+    },
+    more_specific,
+};
 
 use super::{
     listener,
@@ -29,7 +36,7 @@ use crate::{
 };
 pub(super) use listeners::listeners;
 use routes::{block, host_regex, only_for, tunnel, tunnels, with_any_port};
-use types::names::{ALLOW_ANY_ROUTE, HTTP_PROXY_ROUTES, PASSTHROUGH_CLUSTER};
+use types::names::{ALLOW_ANY_ROUTE, HTTP_PROXY_ROUTES, OTHER_PORTS_HOST, PASSTHROUGH_CLUSTER};
 
 /// The port of HTTP requests whose host has none.
 const HTTP_PORT: u16 = 80;
@@ -45,8 +52,8 @@ pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy, selection: &Selectio
     }
     // A Service gets no requests for other ports, and they are not sent outside the mesh either.
     let services_seen = hosts.iter().filter(|host| host.is_service());
-    let other_ports = services_seen.flat_map(|host| names_of(host, &proxy.namespace)).map(|name| format!("{name}:*"));
-    table.add("other_ports".to_owned(), other_ports.collect(), block());
+    let other_ports = services_seen.flat_map(|host| router.names_of(host)).map(|name| format!("{name}:*"));
+    table.add(OTHER_PORTS_HOST.to_owned(), other_ports.collect(), block());
     let mut added: BTreeSet<_> = hosts.iter().map(|host| &host.name).collect();
     hosts.retain(|host| host.name.starts_with('*'));
     hosts.sort_by(|left, right| more_specific(&left.name, &right.name));
@@ -159,10 +166,34 @@ impl<'a> Router<'a> {
         }
     }
 
+    /// The names of a host: `reviews.default.svc.cluster.local`, `reviews.default.svc`, `reviews.default` unless that is
+    /// ambiguous, and `reviews` for clients of the same namespace.
+    fn names_of(&self, host: &Host) -> Vec<String> {
+        let mut names = vec![host.name.clone()];
+        if host.is_service() {
+            let name = &host.stored.id().name;
+            let namespace = host.namespace();
+            let is_own = namespace == self.proxy.namespace;
+            names.push(format!("{name}.{namespace}.svc"));
+            names.extend((is_own || !self.is_ambiguous(namespace)).then(|| format!("{name}.{namespace}")));
+            names.extend(is_own.then(|| name.clone()));
+        }
+        names
+    }
+
+    /// Whether the workload may mean something else by `NAME.NAMESPACE`, which another namespace must not capture: an instance
+    /// of a Service in its own namespace, which comes first in Kubernetes' search order, or an external host.
+    fn is_ambiguous(&self, namespace: &str) -> bool {
+        let Mesh { snapshot, registry, .. } = self.mesh;
+        let own = registry.named(&snapshot.domain.fqdn(namespace, &self.proxy.namespace));
+        own.iter().any(|host| host.is_service())
+            || (is_top_level_domain(namespace) && snapshot.all_in::<EditorGrant>(namespace).next().is_some())
+    }
+
     fn add_host(&self, table: &mut Table, host: &'a Host) {
         let target = self.target(host);
         let addresses = host.addresses();
-        let mut names = names_of(host, &self.proxy.namespace);
+        let mut names = self.names_of(host);
         names.extend(addresses.iter().filter_map(|address| address.host()));
         for port in self.ports(host) {
             let has_own_routes = host.name != target.name && self.service(&host.name, port.number).is_some();
@@ -273,17 +304,4 @@ fn is_default(host: &Host, port: &Port) -> bool {
     let http = || host.ports.iter().filter(|port| port.protocol.is_http());
     let first = || http().next().filter(|_| host.resolution != Resolution::Passthrough);
     http().find(|port| port.number == HTTP_PORT).or_else(first).is_some_and(|default| default.number == port.number)
-}
-
-/// The names of a host: `reviews.default.svc.cluster.local`, `reviews.default.svc`, `reviews.default`, and `reviews` for
-/// clients of the same namespace.
-fn names_of(host: &Host, client_namespace: &str) -> Vec<String> {
-    let mut names = vec![host.name.clone()];
-    if host.is_service() {
-        let name = &host.stored.id().name;
-        let namespace = host.namespace();
-        names.extend([format!("{name}.{namespace}.svc"), format!("{name}.{namespace}")]);
-        names.extend((namespace == client_namespace).then(|| name.clone()));
-    }
-    names
 }

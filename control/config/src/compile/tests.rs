@@ -286,6 +286,41 @@ fn requests_are_routed_by_every_name_of_a_host() {
 }
 
 #[test]
+fn another_namespace_captures_neither_an_instance_name_nor_an_external_name() {
+    let service = |namespace: &str, name: &str| {
+        let metadata = format!("{{name: {name}, namespace: {namespace}}}");
+        format!(
+            "---\n{{apiVersion: v1, kind: Service, metadata: {metadata}, spec: {{ports: [{{name: http, port: 80}}]}}}}\n"
+        )
+    };
+    let grant = |namespace: &str| {
+        format!(
+            "---\n{{apiVersion: meshstore.io/v1, kind: EditorGrant, metadata: {{name: ed, namespace: {namespace}}}}}\n"
+        )
+    };
+    let has_domain = |config: &ProxyConfig, domain: &str| {
+        let table: RouteConfiguration = get(config, ResourceType::Route, "http_proxy");
+        table.virtual_hosts.iter().flat_map(|host| &host.domains).any(|known| known == domain)
+    };
+    let proxy = sidecar("web");
+    let first = compiled(mesh(&[service("db", "db-0"), service("dev", "other"), grant("db")].concat()));
+    let before = first.for_proxy(&proxy, None);
+    for (change, namespace, name) in [(service("default", "db"), "db", "db-0.db"), (grant("dev"), "dev", "other.dev")] {
+        let second = Compiled::new(with(&first.snapshot, &change), &trust_domain(), Some(&first));
+        let after = second.for_proxy(&proxy, Some(&before));
+        let within = second.for_proxy(&Proxy { namespace: namespace.to_owned(), ..sidecar("web") }, None);
+        for domain in [name.to_owned(), format!("{name}:80"), format!("{name}:*")] {
+            assert_eq!(
+                [&before, &after, &within].map(|config| has_domain(config, &domain)),
+                [true, false, true],
+                "{domain}"
+            );
+        }
+        assert!(has_domain(&after, &format!("{name}.svc")), "{name}");
+    }
+}
+
+#[test]
 fn unknown_hosts_pass_through_unless_a_sidecar_forbids_it() {
     let text = "\
 apiVersion: networking.istio.io/v1

@@ -327,7 +327,9 @@ fn resolv_conf(host: &str, servers: &[Ipv4Addr], namespace: &str, domain: &str) 
     let words =
         |key: &str| host.lines().rev().find_map(|line| line.trim().strip_prefix(key)).unwrap_or_default().trim();
     let domains = if words("search").is_empty() { words("domain") } else { words("search") };
-    let search = format!("search {namespace}.svc.{domain} svc.{domain} {domain} {domains}");
+    // Unlike in Kubernetes, `svc.DOMAIN` is missing. It would expand every `SERVICE.NAMESPACE`, which the DNS proxy does only
+    // where that name is unambiguous.
+    let search = format!("search {namespace}.svc.{domain} {domain} {domains}");
     let options = host.lines().filter(|line| line.trim().starts_with("options"));
     let servers = servers.iter().map(|server| format!("nameserver {server}"));
     let lines: Vec<_> = servers.chain([search.trim()].into_iter().chain(options).map(str::to_owned)).collect();
@@ -349,9 +351,11 @@ mod tests {
     #[test]
     fn servers_and_search_domains_are_kept() {
         let host = "# by hand\nnameserver 10.0.0.1\nnameserver fe80::1%eth0\nsearch corp.example\noptions ndots:2\n";
-        let own = "nameserver 10.0.0.1\nnameserver 169.254.99.53\nsearch shop.svc.cluster.local svc.cluster.local cluster.local corp.example\noptions ndots:2\n";
+        let own = "nameserver 10.0.0.1\nnameserver 169.254.99.53\nsearch shop.svc.cluster.local cluster.local corp.example\noptions ndots:2\n";
         assert_eq!(resolv_conf(host, &name_servers(host), "shop", "cluster.local"), own);
-        assert!(resolv_conf("", &[], "shop", "cluster.local").ends_with("svc.cluster.local cluster.local\n"));
+        assert!(
+            resolv_conf("", &[], "shop", "cluster.local").ends_with("search shop.svc.cluster.local cluster.local\n")
+        );
         let switch = "passwd: files\nhosts: files resolve [!UNAVAIL=return] dns\n";
         assert_eq!(nsswitch_conf(switch).as_deref(), Some("passwd: files\nhosts: files dns\n"));
         assert_eq!(nsswitch_conf("hosts: files dns\n"), None);

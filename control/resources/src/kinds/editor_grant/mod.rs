@@ -13,6 +13,9 @@ use crate::{document::field::message, host::ROOT_NAMESPACE};
 pub use quota::{Usage, jwks_urls};
 pub use scope::EditorScope;
 
+/// Top-level domains of private networks, which the Public Suffix List lacks. Source: RFC 6761, RFC 6762 with its appendix G.
+const PRIVATE_DOMAINS: [&str; 8] = ["corp", "home", "internal", "intranet", "lan", "local", "localhost", "private"];
+
 message! {
     /// Lets a user with the role `editor` change the configuration of a namespace.
     ///
@@ -36,6 +39,14 @@ impl ConfigKind for EditorGrant {
             let message = "the resources of this namespace apply to the whole mesh";
             check.error("metadata.namespace", message, "make the user an administrator");
         }
+        let namespace = check.id().namespace.clone();
+        if is_top_level_domain(&namespace) {
+            let message = format!(
+                "{namespace:?} is also a top-level domain, so other namespaces cannot call its Services as SERVICE.{namespace} \
+                 while it has editors"
+            );
+            check.warn("metadata.namespace", message, format!("call them as SERVICE.{namespace}.svc"));
+        }
         for (index, host) in self.hostnames.iter().enumerate() {
             let field = format!("spec.hostnames[{index}]");
             check.host(&field, host);
@@ -44,4 +55,11 @@ impl ConfigKind for EditorGrant {
             }
         }
     }
+}
+
+/// Whether `SERVICE.NAMESPACE` can also be a DNS name outside the mesh.
+pub fn is_top_level_domain(namespace: &str) -> bool {
+    // For some countries, the list has only second-level domains, such as `co.za`.
+    PRIVATE_DOMAINS.contains(&namespace)
+        || psl::suffix(format!("co.{namespace}").as_bytes()).is_some_and(|suffix| suffix.is_known())
 }

@@ -122,3 +122,12 @@ fn an_editor_hijacks_nothing_of_another_namespace() {
         assert_eq!(rejected_fields(kind, spec), [field], "{kind} {spec}");
     }
 }
+
+#[test]
+fn a_grant_warns_if_its_namespace_is_a_top_level_domain() {
+    for (namespace, expected) in [("dev", 1), ("za", 1), ("internal", 1), ("db", 0), ("default", 0)] {
+        let text = "{apiVersion: meshstore.io/v1, kind: EditorGrant, metadata: {name: ed}}".to_owned();
+        let documents = Documents::parse(&[SourceText { name: "a.yaml".into(), text }], namespace);
+        assert_eq!(documents.parsed[0].validate().map(|found| found.len()), [0, expected], "{namespace}");
+    }
+}
