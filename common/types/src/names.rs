@@ -63,6 +63,9 @@ pub const GRPC_CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
+/// The longest SNI that Envoy accepts in a cluster, in bytes.
+pub const SNI_BYTES_MAX: usize = 255;
+
 /// The virtual host of a sidecar for the ports that Services do not have. It has every name by which the workload may call a Service.
 pub const OTHER_PORTS_HOST: &str = "other_ports";
 

@@ -1,6 +1,6 @@
 //! Resources for tests.
 
-use crate::{Diagnostic, Documents, SourceText};
+use crate::{Diagnostic, Documents, Kind, SourceText};
 
 /// The errors in the resources of `text`, each validated by itself.
 pub(crate) fn errors(text: &str) -> Vec<Diagnostic> {
@@ -9,4 +9,11 @@ pub(crate) fn errors(text: &str) -> Vec<Diagnostic> {
     let mut errors = documents.all_errors();
     errors.sort();
     errors
+}
+
+/// The fields with errors in a resource of this kind with this `spec`.
+pub(crate) fn error_fields(kind: &str, spec: &str) -> Vec<String> {
+    let version = Kind::named(kind).next().expect("a kind").api_version();
+    let text = format!("{{apiVersion: {version}, kind: {kind}, metadata: {{name: a}}, spec: {spec}}}");
+    errors(&text).into_iter().map(|diagnostic| diagnostic.field).collect()
 }

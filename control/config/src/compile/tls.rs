@@ -60,6 +60,9 @@ pub(super) enum SanPolicy {
 
 /// The upstream TLS context.
 pub(super) fn upstream(accept: &SanPolicy, server_name: String, protocol: Protocol) -> TransportSocket {
+    // The names of a subset and its host can add up to more, and Envoy would reject the cluster.
+    let mut sni = server_name;
+    sni.truncate(sni.floor_char_boundary(types::names::SNI_BYTES_MAX));
     let names = match accept {
         SanPolicy::OneOf(uris) => uris.iter().map(|uri| san(exact_matcher(uri))).collect(),
         SanPolicy::Prefix(prefix) => vec![san(prefix_matcher(prefix))],
@@ -68,7 +71,7 @@ pub(super) fn upstream(accept: &SanPolicy, server_name: String, protocol: Protoc
     transport_socket(
         "envoy.transport_sockets.tls",
         // Envoy does not verify the certificate of a resumed session again.
-        &UpstreamTlsContext { common_tls_context, sni: server_name, max_session_keys: number(0), ..Default::default() },
+        &UpstreamTlsContext { common_tls_context, sni, max_session_keys: number(0), ..Default::default() },
     )
 }
 

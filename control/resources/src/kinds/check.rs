@@ -16,7 +16,9 @@ use crate::{
 /// The longest regular expression, in bytes. Istio has the same limit.
 const REGEX_BYTES_MAX: usize = 1024;
 /// The longest value of a header, in bytes. Envoy has the same limit.
-const HEADER_BYTES_MAX: usize = 16_384;
+pub(super) const HEADER_BYTES_MAX: usize = 16_384;
+/// The longest name of a query parameter, in bytes. Envoy has the same limit.
+const PARAMETER_BYTES_MAX: usize = 1024;
 /// The longest DNS name, in bytes.
 const NAME_BYTES_MAX: usize = 253;
 /// The longest name and the longest value of a label, in bytes.
@@ -216,6 +218,17 @@ impl Check {
         let token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
         if name.is_empty() || !name.bytes().all(token) {
             self.error(field, format!("{name:?} is not a valid header name"), "");
+        }
+    }
+
+    /// The name of a query parameter that a route matches.
+    pub(crate) fn query_parameter(&mut self, field: impl Display, name: &str) {
+        if name.len() > PARAMETER_BYTES_MAX {
+            self.error(
+                field,
+                format!("the name of a query parameter must have at most {PARAMETER_BYTES_MAX} bytes"),
+                "",
+            );
         }
     }
 

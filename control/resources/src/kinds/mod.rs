@@ -52,6 +52,7 @@ pub mod service_entry;
 pub mod service_export;
 pub mod service_import;
 pub mod sidecar;
+mod strings;
 mod table;
 pub mod telemetry;
 pub mod telemetry_backend;

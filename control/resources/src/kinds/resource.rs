@@ -260,6 +260,19 @@ impl Resource {
         check.into_errors_and_warnings()
     }
 
+    /// Like [`Self::validate`], with the rules that apply only to a write. A stored resource that breaks them stays in effect.
+    pub(crate) fn validate_write(&self) -> [Vec<super::FieldError>; 2] {
+        let [errors, warnings] = self.validate();
+        // A kind's own error for a field is the more helpful one.
+        if !errors.is_empty() {
+            return [errors, warnings];
+        }
+        let mut check = super::Check::new(&self.id);
+        super::strings::validate(self, &mut check);
+        let [errors, _] = check.into_errors_and_warnings();
+        [errors, warnings]
+    }
+
     /// Redacts confidential values, for the mesh API.
     pub fn redact_secrets(&mut self) {
         self.spec.redact_secrets();

@@ -12,6 +12,8 @@ use crate::{
 /// The largest ring and the largest Maglev table that Envoy accepts.
 const RING_SIZE_MAX: u32 = 8_388_608;
 const TABLE_SIZE_MAX: u32 = 5_000_011;
+/// Envoy rejects a duration whose nanoseconds overflow 63 bits, which is after 292 years.
+const COOKIE_TTL_YEARS_MAX: u64 = 200;
 
 message! {
     /// How a client proxy chooses an endpoint.
@@ -210,6 +212,13 @@ impl ConsistentHash {
 
 impl HashCookie {
     fn validate(&self, check: &mut Check, field: &str) {
+        if self.ttl.is_some_and(|ttl| ttl.0 > std::time::Duration::from_hours(COOKIE_TTL_YEARS_MAX * 365 * 24)) {
+            check.error(
+                format_args!("{field}.ttl"),
+                format!("the TTL must be at most {COOKIE_TTL_YEARS_MAX} years"),
+                "",
+            );
+        }
         let attributes = self.attributes.iter().map(|attribute| (&attribute.name, &attribute.value));
         for (name, value) in attributes.chain([(&self.name, &self.path)]) {
             if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic() && !b"=;,\"".contains(&byte)) {

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, time::Duration};
 
-use types::is_dns_name;
+use types::{is_dns_name, names::SNI_BYTES_MAX};
 
 use super::{
     ClientTls, ClientTlsMode, ConnectionPool, DestinationRule, LoadBalancer, OutlierDetection, PortPolicy,
@@ -195,6 +195,8 @@ fn check_tls(check: &mut Check, field: &str, tls: Option<&ClientTls>) {
     }
     if originates_tls && !tls.sni.is_empty() && !is_dns_name(&tls.sni) {
         check.error(format_args!("{field}.sni"), format!("{:?} is not a DNS name", tls.sni), "");
+    } else if tls.sni.len() > SNI_BYTES_MAX {
+        check.error(format_args!("{field}.sni"), format!("an SNI must have at most {SNI_BYTES_MAX} bytes"), "");
     }
 }
 

@@ -12,7 +12,10 @@ use super::{
 };
 use crate::{
     document::field::{enumeration, message},
-    kinds::{Kind, check::Check},
+    kinds::{
+        Kind,
+        check::{Check, HEADER_BYTES_MAX},
+    },
 };
 
 /// The specification's limit for the value of a header.
@@ -279,6 +282,13 @@ impl HeaderModifier {
                         format_args!("{field}.value"),
                         format!("a value must have at most {VALUE_BYTES_MAX} bytes"),
                         "",
+                    );
+                } else if 2 * (header.value.len() + header.value.matches('%').count()) >= HEADER_BYTES_MAX {
+                    // Envoy gets each % escaped, and the values of a rule and its backend joined by a comma.
+                    check.error(
+                        format_args!("{field}.value"),
+                        "the value is too long once its % are escaped",
+                        "shorten it",
                     );
                 } else {
                     check.header_text(format_args!("{field}.value"), &header.value);

@@ -258,6 +258,9 @@ impl HttpRouteMatch {
         }
         check_values(check, &format!("{field}.headers"), &self.headers);
         check_values(check, &format!("{field}.queryParams"), &self.query_params);
+        for (index, parameter) in self.query_params.iter().enumerate() {
+            check.query_parameter(format_args!("{field}.queryParams[{index}].name"), &parameter.name);
+        }
     }
 }
 

@@ -232,6 +232,9 @@ fn http_match(check: &mut Check, field: &str, matched: &HttpMatch) {
         string_matches(check, &format!("{field}.{name}"), map);
     }
     string_matches(check, &format!("{field}.queryParams"), &matched.query_params);
+    for name in matched.query_params.keys() {
+        check.query_parameter(format_args!("{field}.queryParams"), name);
+    }
     if matched.query_params.contains_key("") {
         check.error(format_args!("{field}.queryParams"), "a query parameter needs a name", "");
     }
