@@ -80,7 +80,7 @@ impl Parsed {
     pub fn validate(&self) -> [Vec<Diagnostic>; 2] {
         let locate =
             |errors: Vec<FieldError>| errors.into_iter().map(|error| self.origin.locate(error)).collect::<Vec<_>>();
-        let [errors, warnings] = self.resource.validate_write().map(locate);
+        let [errors, warnings] = self.resource.validate_write(self.origin.document.as_deref()).map(locate);
         [errors, [warnings, self.warnings.clone()].concat()]
     }
 }

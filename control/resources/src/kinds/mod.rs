@@ -27,6 +27,7 @@ pub mod destination_rule;
 #[cfg(test)]
 mod documentation;
 pub mod editor_grant;
+mod empty_fields;
 pub mod endpoints;
 mod envoy_filter;
 pub mod gateway;

@@ -261,7 +261,7 @@ impl Resource {
     }
 
     /// Like [`Self::validate`], with the rules that apply only to a write. A stored resource that breaks them stays in effect.
-    pub(crate) fn validate_write(&self) -> [Vec<super::FieldError>; 2] {
+    pub(crate) fn validate_write(&self, document: Option<&Node>) -> [Vec<super::FieldError>; 2] {
         let [errors, warnings] = self.validate();
         // A kind's own error for a field is the more helpful one.
         if !errors.is_empty() {
@@ -269,6 +269,9 @@ impl Resource {
         }
         let mut check = super::Check::new(&self.id);
         super::strings::validate(self, &mut check);
+        if let Some(document) = document {
+            super::empty_fields::validate(self, document, &mut check);
+        }
         let [errors, _] = check.into_errors_and_warnings();
         [errors, warnings]
     }

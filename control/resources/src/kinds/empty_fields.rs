@@ -1,0 +1,165 @@
+//! Refuses a null or an empty list that makes a security policy allow more.
+//!
+//! Such a field decodes like one that is left out, which often means "any". Its author has rather commented out the last entry,
+//! or a template has lacked a value. Only the document shows the difference, so stored resources are not affected.
+
+use super::{
+    Resource, Spec, authorization_policy::Action, check::Check, peer_authentication::MutualTlsMode, policy_scope::Scope,
+};
+use crate::document::{Node, Value, camel_case};
+
+/// The conditions of a rule, below `spec.rules.*`. An empty list of exceptions, such as `notPaths`, means what it says.
+const CONDITIONS: [&str; 15] = [
+    "from",
+    "from.*.source.principals",
+    "from.*.source.namespaces",
+    "from.*.source.trustDomains",
+    "from.*.source.serviceAccounts",
+    "from.*.source.ipBlocks",
+    "from.*.source.remoteIpBlocks",
+    "from.*.source.requestPrincipals",
+    "to",
+    "to.*.operation.hosts",
+    "to.*.operation.ports",
+    "to.*.operation.methods",
+    "to.*.operation.paths",
+    "when",
+    "when.*.values",
+];
+
+pub(super) fn validate(resource: &Resource, document: &Node, check: &mut Check) {
+    let mut fields = Fields { document, check };
+    match &resource.spec {
+        // With another action, a rule that matches more allows less.
+        Spec::AuthorizationPolicy(policy) if policy.action == Action::Allow => {
+            fields.refuse("spec.action", "means ALLOW");
+            fields.conditions();
+            if !policy.rules.is_empty() {
+                fields.scope(policy.scope());
+            }
+        }
+        Spec::PeerAuthentication(policy) => {
+            for path in ["spec", "spec.mtls", "spec.mtls.mode", "spec.portLevelMtls.*.mode"] {
+                fields.refuse(path, "inherits a mode that may accept plaintext");
+            }
+            if policy.mtls.as_ref().is_none_or(|mtls| mtls.mode != MutualTlsMode::Strict) {
+                fields.refuse("spec.selector", "selects all workloads");
+            }
+        }
+        Spec::RequestAuthentication(policy) => {
+            fields.refuse("spec.jwtRules", "verifies no JWT");
+            fields.refuse("spec.jwtRules.*.audiences", "accepts any audience");
+            fields.scope(policy.scope());
+        }
+        // The first rule that matches sets the cost, which may be 0.
+        Spec::RateLimit(_) => fields.conditions(),
+        Spec::ApiProduct(product) => {
+            if product.operations.is_none() {
+                fields.refuse("spec.operations", "offers every operation");
+            }
+            fields.refuse("spec.operations.*.methods", "offers every method");
+            fields.refuse("spec.limit", "sets no limit");
+            fields.refuse("spec.quota", "sets no quota");
+        }
+        _ => {}
+    }
+}
+
+/// The fields of one document.
+struct Fields<'a> {
+    document: &'a Node,
+    check: &'a mut Check,
+}
+
+impl Fields<'_> {
+    fn conditions(&mut self) {
+        for condition in CONDITIONS {
+            self.refuse(&format!("spec.rules.*.{condition}"), "matches everything");
+        }
+    }
+
+    fn scope(&mut self, scope: Scope<'_>) {
+        if scope.selector.is_none() && !scope.has_targets() {
+            for path in ["spec.selector", "spec.targetRef", "spec.targetRefs"] {
+                self.refuse(path, "selects all workloads");
+            }
+        }
+    }
+
+    /// Records an error for each empty field at `path`, in which `*` is any item of a list or entry of a map.
+    fn refuse(&mut self, path: &str, effect: &str) {
+        let mut found = vec![(String::new(), self.document)];
+        for segment in path.split('.') {
+            found = found.into_iter().flat_map(|(field, node)| children(&field, node, segment)).collect();
+        }
+        for (field, node) in found {
+            if node.value == Value::Null || node.value == Value::List(Vec::new()) {
+                let message = format!("the field is empty, which {effect}");
+                let suggestion = "give it a value, or leave it out if you mean that";
+                self.check.error(field.trim_start_matches('.'), message, suggestion);
+            }
+        }
+    }
+}
+
+/// The children of `node` that a segment of a path selects, each with its field.
+fn children<'a>(field: &str, node: &'a Node, segment: &str) -> Vec<(String, &'a Node)> {
+    match &node.value {
+        Value::List(items) if segment == "*" => {
+            items.iter().enumerate().map(|(index, item)| (format!("{field}[{index}]"), item)).collect()
+        }
+        Value::Map(entries) => {
+            let named = entries.iter().map(|entry| (camel_case(&entry.key), &entry.node));
+            let selected = named.filter(|(key, _)| segment == "*" || *key == segment);
+            selected.map(|(key, child)| (format!("{field}.{key}"), child)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{error_fields, errors};
+
+    #[test]
+    fn an_empty_field_that_allows_more_is_refused() {
+        let source = |fields: &str| format!("rules: [{{from: [{{source: {{{fields}, notNamespaces: [a]}}}}]}}]");
+        let issuer = "issuer: 'https://a.example'";
+        for (kind, spec, field) in [
+            ("AuthorizationPolicy", "rules: [{from: null}]", "rules[0].from"),
+            ("AuthorizationPolicy", "rules: [{}, {when: []}]", "rules[1].when"),
+            ("AuthorizationPolicy", &source("principals: []"), "rules[0].from[0].source.principals"),
+            ("AuthorizationPolicy", &source("ip_blocks: null"), "rules[0].from[0].source.ipBlocks"),
+            ("AuthorizationPolicy", "action: null, rules: [{}]", "action"),
+            ("AuthorizationPolicy", "targetRefs: [], rules: [{}]", "targetRefs"),
+            ("PeerAuthentication", "mtls: {mode: null}", "mtls.mode"),
+            ("PeerAuthentication", "selector: null, mtls: {mode: PERMISSIVE}", "selector"),
+            ("RequestAuthentication", &format!("jwtRules: [{{{issuer}, audiences: []}}]"), "jwtRules[0].audiences"),
+            ("RateLimit", "requests: 1, per: second, rules: [{from: null, cost: 0}]", "rules[0].from"),
+            ("ApiProduct", "hosts: [a.example], operations: null", "operations"),
+            ("ApiProduct", "hosts: [a.example], operations: [{path: /a, methods: []}]", "operations[0].methods"),
+        ] {
+            assert_eq!(error_fields(kind, &format!("{{{spec}}}")), [format!("spec.{field}")], "{kind} {spec}");
+        }
+    }
+
+    #[test]
+    fn an_empty_field_that_allows_no_more_is_accepted() {
+        for (kind, spec) in [
+            ("AuthorizationPolicy", "null"),
+            ("AuthorizationPolicy", "{rules: []}"),
+            ("AuthorizationPolicy", "{action: DENY, rules: [{from: null}]}"),
+            ("AuthorizationPolicy", "{rules: [{to: [{operation: {methods: [GET], notPaths: []}}]}]}"),
+            ("ApiProduct", "{hosts: [a.example], operations: []}"),
+        ] {
+            assert_eq!(error_fields(kind, spec), [""; 0], "{kind} {spec}");
+        }
+    }
+
+    #[test]
+    fn the_error_has_the_line_of_the_field() {
+        let text = "apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\nmetadata: {name: a}\nspec:\n  rules:\n  - from:\n\
+                    #   - source: {namespaces: [bank]}\n    to: [{operation: {methods: [GET]}}]\n";
+        assert_eq!(errors(text).iter().map(|error| error.line).collect::<Vec<_>>(), [6]);
+    }
+}
