@@ -13,6 +13,9 @@ use crate::{
     upstream::ConnectFailure,
 };
 
+/// Each response has its own copy of `grpc-message`, unlike of a body. By default, gRPC clients accept 8 KiB of metadata.
+const GRPC_MESSAGE_BYTES_MAX: usize = 4096;
+
 /// In a response from a sidecar: its workload did not get the request, because its port is closed.
 pub(crate) const WORKLOAD_CLOSED: HeaderName = HeaderName::from_static("x-meshstore-workload-closed");
 /// In the response of an open circuit breaker, as in Envoy.
@@ -201,7 +204,7 @@ fn grpc_reply(code: u32, text: &[u8]) -> Response<ResponseBody> {
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     headers.insert("grpc-status", HeaderValue::from(code));
-    if let Ok(message) = HeaderValue::from_bytes(text)
+    if let Ok(message) = HeaderValue::from_bytes(&text[..text.len().min(GRPC_MESSAGE_BYTES_MAX)])
         && !text.is_empty()
     {
         headers.insert("grpc-message", message);
@@ -231,5 +234,11 @@ mod tests {
         let reply = Failure::NoHealthyUpstream.reply(true);
         assert_eq!((reply.status().as_u16(), &reply.headers()["grpc-status"]), (200, &HeaderValue::from(14)));
         assert_eq!(reply.headers()["grpc-message"], "no healthy upstream");
+    }
+
+    #[test]
+    fn a_long_body_is_not_copied_into_a_grpc_message() {
+        let response = direct_reply(StatusCode::OK, vec![b'a'; 1 << 20].into(), true);
+        assert_eq!(response.headers()["grpc-message"].len(), GRPC_MESSAGE_BYTES_MAX);
     }
 }

@@ -17,6 +17,9 @@ use crate::{
 const REGEX_BYTES_MAX: usize = 1024;
 /// The longest value of a header, in bytes. Envoy has the same limit.
 pub(super) const HEADER_BYTES_MAX: usize = 16_384;
+/// What one route, or the `ProxySettings` of an editor, may add to a message, in bytes. The proxy holds a copy for each
+/// request in flight, and by default Envoy accepts no larger headers.
+pub(super) const ADDED_BYTES_MAX: usize = 64 << 10;
 /// The longest name of a query parameter, in bytes. Envoy has the same limit.
 const PARAMETER_BYTES_MAX: usize = 1024;
 /// The longest DNS name, in bytes.
@@ -258,6 +261,17 @@ impl Check {
         self.error(field, error.message, similar.filter(|similar| !similar.is_empty()).unwrap_or(error.suggestion));
     }
 
+    /// The bytes that a route adds to the headers of one request and of its response.
+    pub(crate) fn added_bytes(&mut self, field: impl Display, added: AddedBytes, bytes_max: usize) {
+        for (direction, bytes) in [("request", added.request), ("response", added.response)] {
+            if bytes > bytes_max {
+                let message =
+                    format!("this adds {bytes} bytes of headers to a {direction}, but the limit is {bytes_max}");
+                self.error(&field, message, "set fewer or shorter headers");
+            }
+        }
+    }
+
     /// Text that becomes a part of a header.
     pub(crate) fn header_text(&mut self, field: impl Display, text: &str) {
         if text.bytes().any(|byte| byte < b' ' && byte != b'\t' || byte == 0x7f) {
@@ -315,6 +329,35 @@ impl Check {
             }
         }
     }
+}
+
+/// What a part of a route adds to the headers of a request and of its response.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct AddedBytes {
+    request: usize,
+    response: usize,
+}
+
+impl AddedBytes {
+    /// Counts names or values for the request.
+    pub(crate) fn request<'a>(self, texts: impl IntoIterator<Item = &'a String>) -> Self {
+        Self { request: self.request + text_bytes(texts), ..self }
+    }
+
+    /// Counts names or values for the response.
+    pub(crate) fn response<'a>(self, texts: impl IntoIterator<Item = &'a String>) -> Self {
+        Self { response: self.response + text_bytes(texts), ..self }
+    }
+
+    /// The larger of two alternatives, in each direction.
+    pub(crate) fn or(self, other: Self) -> Self {
+        Self { request: self.request.max(other.request), response: self.response.max(other.response) }
+    }
+}
+
+/// Each text is followed by a separator: `: `, a line break or a comma.
+fn text_bytes<'a>(texts: impl IntoIterator<Item = &'a String>) -> usize {
+    texts.into_iter().map(|text| text.len() + 2).sum()
 }
 
 /// A suggestion to write `name` in lower case, if that makes it valid.

@@ -6,7 +6,7 @@ use crate::{
         GoDuration,
         field::{enumeration, message},
     },
-    kinds::check::Check,
+    kinds::check::{AddedBytes, Check, HEADER_BYTES_MAX},
 };
 
 /// The largest ring and the largest Maglev table that Envoy accepts.
@@ -220,7 +220,13 @@ impl HashCookie {
             );
         }
         let attributes = self.attributes.iter().map(|attribute| (&attribute.name, &attribute.value));
-        for (name, value) in attributes.chain([(&self.name, &self.path)]) {
+        let parts = attributes.chain([(&self.name, &self.path)]);
+        check.added_bytes(
+            field,
+            AddedBytes::default().response(parts.clone().flat_map(<[_; 2]>::from)),
+            HEADER_BYTES_MAX,
+        );
+        for (name, value) in parts {
             if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic() && !b"=;,\"".contains(&byte)) {
                 let message = format!("{name:?} is not the name of a cookie or of an attribute");
                 check.error(field, message, "use letters, digits, '-' and '_'");

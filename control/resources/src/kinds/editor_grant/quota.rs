@@ -15,6 +15,7 @@ use crate::{
     host::covers,
     kinds::{
         Kind, Resource, Spec,
+        check::ADDED_BYTES_MAX,
         destination_rule::{ConsistentHash, DestinationRule},
         request_authentication::JwtRule,
         virtual_service::case_insensitive,
@@ -27,7 +28,7 @@ const CLUSTERS_MAX: usize = 1_000;
 const HASH_ENTRIES_MAX: usize = 4 << 20;
 const BYTES_MAX: usize = 32 << 20;
 /// Each filter chain of a proxy gets a copy, and each request passes all header operations.
-const SETTINGS_BYTES_MAX: usize = 64 << 10;
+const SETTINGS_BYTES_MAX: usize = ADDED_BYTES_MAX;
 /// For each one with a command operator, the proxy copies the message's header map.
 const HEADER_OPERATIONS_MAX: usize = 128;
 /// The control plane fetches and stores the JWKS of each.

@@ -14,7 +14,7 @@ use crate::{
     document::field::{enumeration, message},
     kinds::{
         Kind,
-        check::{Check, HEADER_BYTES_MAX},
+        check::{AddedBytes, Check, HEADER_BYTES_MAX},
     },
 };
 
@@ -221,6 +221,15 @@ pub(super) fn validate(check: &mut Check, field: &str, filters: &[Filter], match
 }
 
 impl Filter {
+    /// `added`, with what the filter adds to headers. Hosts and paths are too short to matter.
+    pub(super) fn add_bytes(&self, added: AddedBytes) -> AddedBytes {
+        let cors = self.cors.iter().flat_map(|cors| cors.allow_headers.iter().chain(&cors.expose_headers));
+        added
+            .request(self.request_header_modifier.iter().flat_map(HeaderModifier::texts))
+            .response(self.response_header_modifier.iter().flat_map(HeaderModifier::texts))
+            .response(cors)
+    }
+
     fn validate_type(&self, check: &mut Check, field: &str, own: FilterType) {
         for (kind, name, is_set) in [
             (FilterType::RequestHeaders, "requestHeaderModifier", self.request_header_modifier.is_some()),
@@ -266,6 +275,11 @@ impl Filter {
 }
 
 impl HeaderModifier {
+    /// The names and values that it adds.
+    fn texts(&self) -> impl Iterator<Item = &String> {
+        self.set.iter().chain(&self.add).flat_map(|header| [&header.name, &header.value])
+    }
+
     fn validate(&self, check: &mut Check, field: &str, is_request: bool) {
         let check_name = |check: &mut Check, field: &str, name: &str, may_be_host: bool| {
             check.header_name(field, name);

@@ -12,7 +12,7 @@ use crate::{
     host::intersection,
     kinds::{
         Kind, Spec,
-        check::Check,
+        check::{ADDED_BYTES_MAX, AddedBytes, Check},
         resource::{Id, Stored},
     },
 };
@@ -168,6 +168,11 @@ impl<'a> Rule<'a> {
             let message = "a rule with a RequestRedirect filter cannot have backendRefs";
             check.error(format_args!("{field}.backendRefs"), message, "remove one of them");
         }
+        let with =
+            |added: AddedBytes, filters: &[Filter]| filters.iter().fold(added, |added, one| one.add_bytes(added));
+        let own = with(AddedBytes::default(), self.filters);
+        let added = self.backends.iter().map(|backend| with(own, backend.filters)).fold(own, AddedBytes::or);
+        check.added_bytes(field, added, ADDED_BYTES_MAX);
         self.timeouts.validate(check, &format!("{field}.timeouts"));
         if let Some(retry) = self.retry {
             check.duration(format_args!("{field}.retry.backoff"), retry.backoff);
@@ -274,3 +279,20 @@ impl<'a> Route<'a> {
 
 /// The kinds that declare hosts of the mesh.
 pub const SERVICES: [Kind; 2] = [Kind::Service, Kind::ServiceEntry];
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::error_fields;
+
+    #[test]
+    fn the_headers_of_a_rule_and_its_backend_are_bounded_together() {
+        let headers = vec![format!("{{name: a, value: {}}}", "a".repeat(4_000)); 10].join(", ");
+        let filters =
+            format!("filters: [{{type: ResponseHeaderModifier, responseHeaderModifier: {{add: [{headers}]}}}}]");
+        let backends = format!("backendRefs: [{{name: a, port: 80, {filters}}}]");
+        for kind in ["HTTPRoute", "GRPCRoute"] {
+            assert_eq!(error_fields(kind, &format!("{{rules: [{{{backends}}}]}}")), [""; 0]);
+            assert_eq!(error_fields(kind, &format!("{{rules: [{{{filters}, {backends}}}]}}")), ["spec.rules[0]"]);
+        }
+    }
+}

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     document::{StringMatch, did_you_mean},
     host::{MESH, covers},
-    kinds::check::Check,
+    kinds::check::{ADDED_BYTES_MAX, AddedBytes, Check},
 };
 
 /// Largest body of a direct response, bytes: Istio's limit.
@@ -53,7 +53,11 @@ pub(super) fn virtual_service(check: &mut Check, service: &VirtualService) {
     claims::validate_gateways(check, service);
     subnets_at_gateways(check, service);
     for (index, route) in service.http.iter().enumerate() {
-        http_route(check, &format!("spec.http[{index}]"), route);
+        let field = format!("spec.http[{index}]");
+        http_route(check, &field, route);
+        // A delegate inherits settings, and either resource can change without the other.
+        let shares = if service.is_delegate() || route.delegate.is_some() { 2 } else { 1 };
+        check.added_bytes(field, added_bytes(route), ADDED_BYTES_MAX / shares);
     }
     for (index, route) in service.tcp.iter().enumerate() {
         tcp_route(check, &format!("spec.tcp[{index}]"), route);
@@ -123,6 +127,29 @@ fn http_route(check: &mut Check, field: &str, route: &HttpRoute) {
     if let Some(cors) = &route.cors_policy {
         cors.validate(check, &format!("{field}.corsPolicy"));
     }
+}
+
+/// What a route adds to headers, with the destination that adds the most.
+fn added_bytes(route: &HttpRoute) -> AddedBytes {
+    fn texts(operations: Option<&HeaderOperations>) -> impl Iterator<Item = &String> {
+        let headers = operations.into_iter().flat_map(|operations| operations.set.iter().chain(&operations.add));
+        headers.flat_map(<[_; 2]>::from)
+    }
+    let with = |added: AddedBytes, headers: Option<&Headers>| {
+        headers.map_or(added, |one| added.request(texts(one.request.as_ref())).response(texts(one.response.as_ref())))
+    };
+    let mut added = with(AddedBytes::default(), route.headers.as_ref());
+    if let Some(rewrite) = &route.rewrite {
+        let substitution = rewrite.uri_regex_rewrite.iter().map(|regex| &regex.rewrite);
+        added = added.request([&rewrite.uri, &rewrite.authority]).request(substitution);
+    }
+    if let Some(redirect) = &route.redirect {
+        added = added.response([&redirect.uri, &redirect.prefix_rewrite, &redirect.authority]);
+    }
+    if let Some(cors) = &route.cors_policy {
+        added = added.response(&cors.allow_methods).response(&cors.allow_headers).response(&cors.expose_headers);
+    }
+    route.route.iter().map(|to| with(added, to.headers.as_ref())).fold(added, AddedBytes::or)
 }
 
 /// A route has exactly one action: `route`, `redirect`, `directResponse` or `delegate`.
@@ -422,4 +449,27 @@ fn tcp_destinations(check: &mut Check, field: &str, route: &[TcpDestination]) {
 /// The case-insensitive form of a regular expression.
 pub fn case_insensitive(regex: &str) -> String {
     format!("(?i){regex}")
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::error_fields;
+
+    #[test]
+    fn the_headers_that_a_route_adds_are_bounded_together() {
+        let value = "a".repeat(16_000);
+        let headers = format!("headers: {{response: {{set: {{a: {value}, b: {value}}}}}}}");
+        let cors = format!("corsPolicy: {{allowOrigin: [a], exposeHeaders: [{value}]}}");
+        let to = format!("{{destination: {{host: a}}, weight: 1, {headers}}}");
+        for (hosts, route, is_valid) in [
+            ("a", format!("{headers}, route: [{to}, {to}]"), true),
+            ("a", format!("{headers}, {cors}, route: [{to}]"), false),
+            ("a", format!("{headers}, {cors}, delegate: {{name: b}}"), false),
+            ("", format!("route: [{to}]"), true),
+            ("", format!("{headers}, route: [{to}]"), false),
+        ] {
+            let found = error_fields("VirtualService", &format!("{{hosts: [{hosts}], http: [{{{route}}}]}}"));
+            assert_eq!(found, Vec::from_iter((!is_valid).then_some("spec.http[0]")), "{}", route.replace(&value, "…"));
+        }
+    }
 }
