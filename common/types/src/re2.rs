@@ -63,6 +63,13 @@ pub fn regex_bytes(expression: &str) -> Option<usize> {
     [PROGRAM_BYTES_MAX / 64, PROGRAM_BYTES_MAX / 8, PROGRAM_BYTES_MAX].into_iter().find(fits)
 }
 
+/// Whether every match of an expression begins at the start of the text, so that there is at most one. `false` if it is invalid.
+pub fn is_anchored_regex(expression: &str) -> bool {
+    let Ok(translation) = translate(expression) else { return false };
+    let parsed = regex_syntax::ParserBuilder::new().utf8(false).build().parse(&translation.text);
+    parsed.is_ok_and(|hir| hir.properties().look_set_prefix().contains(regex_syntax::hir::Look::Start))
+}
+
 /// Replaces every match of an expression in a string.
 #[derive(Clone, Debug)]
 pub struct Substitution {

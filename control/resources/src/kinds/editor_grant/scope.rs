@@ -31,6 +31,8 @@ use crate::{
 
 const MAKE_NAMESPACE_LOCAL: &str = "set exportTo: [\".\"], or ask an administrator";
 const ASK_ADMINISTRATOR: &str = "ask an administrator";
+/// Enough to use each capture group of a rewrite once.
+const REFERENCES_MAX: usize = 9;
 
 /// The namespaces and hosts of one editor.
 #[derive(Debug)]
@@ -83,6 +85,9 @@ impl EditorScope {
             return vec![error];
         }
         let mut check = Check::new(&resource.id);
+        if let Spec::VirtualService(service) = &resource.spec {
+            regex_rewrites(service, &mut check);
+        }
         match &resource.spec {
             Spec::Service(service) if service.external_name().is_some() => {
                 check.error(
@@ -318,6 +323,25 @@ fn names_file(rule: &DestinationRule) -> bool {
             paths.iter().any(|path| !path.is_empty())
         })
     })
+}
+
+/// Envoy replaces all matches without a limit: each search may read the rest of the path, and each reference copy all of it.
+fn regex_rewrites(service: &VirtualService, check: &mut Check) {
+    for (index, route) in service.http.iter().enumerate() {
+        let Some(regex) = route.rewrite.as_ref().and_then(|rewrite| rewrite.uri_regex_rewrite.as_ref()) else {
+            continue;
+        };
+        let field = format!("spec.http[{index}].rewrite.uriRegexRewrite");
+        if !types::is_anchored_regex(&regex.r#match) {
+            let message =
+                "an editor's pattern must match at most once, since replacing many matches can stall a shared proxy";
+            check.error(format_args!("{field}.match"), message, "write a valid pattern with ^ before each alternative");
+        }
+        if regex.rewrite.matches('\\').count() > REFERENCES_MAX {
+            let message = format!("an editor's rewrite can have at most {REFERENCES_MAX} references to groups");
+            check.error(format_args!("{field}.rewrite"), message, ASK_ADMINISTRATOR);
+        }
+    }
 }
 
 /// The environment of a proxy can hold its secrets.

@@ -131,3 +131,18 @@ fn a_grant_warns_if_its_namespace_is_a_top_level_domain() {
         assert_eq!(documents.parsed[0].validate().map(|found| found.len()), [0, expected], "{namespace}");
     }
 }
+
+#[test]
+fn an_editors_rewrite_matches_at_most_once() {
+    let rejected = |pattern: &str, rewrite: &str| {
+        let rewrite = format!("{{uriRegexRewrite: {{match: '{pattern}', rewrite: '{rewrite}'}}}}");
+        rejected_fields("VirtualService", &format!("{{hosts: [web], exportTo: [.], http: [{{rewrite: {rewrite}}}]}}"))
+    };
+    for pattern in ["^/a/(.*)", "^/a|^/b", r"(?i)\A/(a|b)"] {
+        assert_eq!(rejected(pattern, "/"), [""; 0], "{pattern}");
+    }
+    for pattern in ["a*b|(a)", "^a*b|a", "(?m)^a", "(^a)?", "a$"] {
+        assert_eq!(rejected(pattern, "/"), ["spec.http[0].rewrite.uriRegexRewrite.match"], "{pattern}");
+    }
+    assert_eq!(rejected("^(.*)", &r"\1".repeat(10)), ["spec.http[0].rewrite.uriRegexRewrite.rewrite"]);
+}
