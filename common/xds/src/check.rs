@@ -107,22 +107,16 @@ fn check_command(text: &str) -> Result<&str, CheckError> {
     }
 }
 
-/// Checks an expression in CEL, such as `response.code >= 400`: its syntax, and the names of attributes and functions.
+/// Checks an expression in CEL, such as `response.code >= 400`: its syntax and depth, and the names of attributes and functions.
 pub fn check_expression(text: &str) -> Result<(), CheckError> {
     if text.trim().is_empty() || text.len() > BYTES_MAX {
         return Err(CheckError::new(format!("an expression must have 1 to {BYTES_MAX} bytes"), ""));
     }
-    let compile = |environment: Env| {
-        environment.compile(text).map_err(|errors| {
-            let first = errors.errors.first();
-            let reason = first.map(|error| format!(": {} at character {}", error.msg, error.pos.1)).unwrap_or_default();
-            CheckError::new(format!("{text:?} is not valid CEL{reason}"), "")
-        })
-    };
-    // The parser's macros have rules of their own, such as that `has` takes a field.
-    compile(Env::stdlib())?;
+    // This includes the rules of the parser's macros, such as that `has` takes a field.
+    expression::check_syntax(text).map_err(|reason| CheckError::new(reason, ""))?;
     // Without macros, `exists` and the like are functions, which an Envoy does not have.
-    let program = compile(Env::default().with_optional_support(false))?;
+    let program = Env::default().with_optional_support(false).compile(text);
+    let program = program.map_err(|errors| CheckError::new(expression::syntax_error(text, &errors), ""))?;
     let references = program.references();
     let mut roots: Vec<_> = expression::roots().collect();
     roots.sort_unstable();

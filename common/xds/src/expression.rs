@@ -1,6 +1,7 @@
 //! CEL expressions about requests and connections, with Envoy's attributes.
 //!
 //! - An attribute without a value is absent: `has(response.code)` is false without a response.
+//! - Parsing and evaluation are recursive, so the depth of an expression is bounded before either.
 
 use std::{
     collections::HashMap,
@@ -10,12 +11,21 @@ use std::{
     time::Duration,
 };
 
-use cel::{Context, Env, Program, Value, objects::Key};
+use cel::{
+    Context, Env, IdedExpr, ParseErrors, Program, Value,
+    common::ast::{EntryExpr, Expr, IdedEntryExpr},
+    objects::Key,
+};
 use http::HeaderMap;
 
 use super::{Direction, HttpRecord, Record, wire::XdsError};
 
 static ENVIRONMENT: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(Env::stdlib()));
+
+/// The deepest syntax tree. Source: the recursion limit of Envoy's CEL parser.
+const DEPTH_MAX: u16 = 32;
+/// The parser limits nesting, but not the length of a chain such as `1+1+…`. This many operators take less than 1 MiB of its stack.
+const OPERATORS_MAX: usize = 512;
 
 /// A root and its attributes in a record.
 type Root = (&'static str, fn(&Record) -> Attributes);
@@ -62,6 +72,7 @@ impl Hash for Expression {
 
 impl Expression {
     pub(crate) fn compile(source: &str) -> Result<Self, XdsError> {
+        check_syntax(source).map_err(|reason| XdsError::invalid("expression", reason))?;
         let program = ENVIRONMENT
             .compile(source)
             .map_err(|error| XdsError::invalid("expression", format!("{source:?}: {error}")))?;
@@ -95,6 +106,49 @@ impl Expression {
             context.add_variable_from_value(name, Value::from(attributes(record)));
         }
         self.program.execute(&context).ok()
+    }
+}
+
+/// Checks the syntax and the depth of an expression, with a bounded stack.
+pub(crate) fn check_syntax(source: &str) -> Result<(), String> {
+    // Those in string literals count too: skipping them would take a second lexer that agrees with the parser's.
+    let operators = source.bytes().filter(|byte| b"+-*/%<>=!?.[".contains(byte)).count() + source.matches("in").count();
+    if operators > OPERATORS_MAX {
+        return Err(format!("the expression has more than {OPERATORS_MAX} operator characters: shorten it"));
+    }
+    let parser = ENVIRONMENT.parser().max_recursion_depth(DEPTH_MAX);
+    let tree = parser.parse(source).map_err(|errors| syntax_error(source, &errors))?;
+    if is_within(&tree, DEPTH_MAX) {
+        Ok(())
+    } else {
+        Err(format!("the expression is nested more than {DEPTH_MAX} levels deep: simplify it"))
+    }
+}
+
+/// The message for the first of `errors`.
+pub(crate) fn syntax_error(source: &str, errors: &ParseErrors) -> String {
+    let reason = errors.errors.first().map(|error| format!(": {} at character {}", error.msg, error.pos.1));
+    format!("{source:?} is not valid CEL{}", reason.unwrap_or_default())
+}
+
+/// Whether a syntax tree has at most `depth` levels.
+fn is_within(tree: &IdedExpr, depth: u16) -> bool {
+    let Some(below) = depth.checked_sub(1) else { return false };
+    let fits = |child: &IdedExpr| is_within(child, below);
+    let entry_fits = |entry: &IdedEntryExpr| match &entry.expr {
+        EntryExpr::StructField(field) => fits(&field.value),
+        EntryExpr::MapEntry(pair) => fits(&pair.key) && fits(&pair.value),
+    };
+    match &tree.expr {
+        Expr::Unspecified | Expr::Ident(_) | Expr::Literal(_) => true,
+        Expr::Call(call) => call.target.as_deref().into_iter().chain(&call.args).all(fits),
+        Expr::Comprehension(each) => {
+            [&each.iter_range, &each.accu_init, &each.loop_cond, &each.loop_step, &each.result].into_iter().all(fits)
+        }
+        Expr::List(list) => list.elements.iter().all(fits),
+        Expr::Map(map) => map.entries.iter().all(entry_fits),
+        Expr::Select(select) => fits(&select.operand),
+        Expr::Struct(message) => message.entries.iter().all(entry_fits),
     }
 }
 
@@ -250,5 +304,25 @@ mod tests {
         }
         assert!(Expression::compile("filter_state.x == 1").expect_err("rejected").to_string().contains("filter_state"));
         assert!(Expression::compile("request.").is_err());
+    }
+
+    #[test]
+    fn no_expression_overflows_the_stack() {
+        let shapes: [fn(usize) -> String; 6] = [
+            |count| format!("1{} == 1", "+1".repeat(count)),
+            |count| format!("request{}", ".a".repeat(count)),
+            |count| format!("request{}", "[0]".repeat(count)),
+            |count| format!("1{}", " in request".repeat(count)),
+            |count| format!("{}true", "false ? true : ".repeat(count)),
+            |count| format!("{}1{}", "int(".repeat(count), ")".repeat(count)),
+        ];
+        // The thread of a test has 2 MiB of stack, as a worker does.
+        for shape in shapes {
+            let _value = Expression::compile(&shape(29)).expect("within the limit").value(&record());
+            for count in [40, 500, 2_040] {
+                assert!(Expression::compile(&shape(count)).is_err(), "{count} times {}", shape(1));
+            }
+        }
+        assert!(Expression::compile(&["response.code == 503"; 100].join(" || ")).expect("flat").matches(&record()));
     }
 }
