@@ -256,6 +256,12 @@ impl SidecarArgs {
         if self.capture.is_empty() && self.capture_user.is_none() {
             return serve_until_stopped(config, None, host, restarter).await;
         }
+        if self.capture_user.is_none() {
+            tracing::warn!(
+                "only the ports in --capture are protected: the service's other ports stay open, and its outbound \
+                 connections bypass the mesh; add --capture-user USER"
+            );
+        }
         request_service(&mut config.labels);
         let guard = Guard::of(&config.namespace, &config.name)?;
         let release = format!("meshstore proxy release {} --namespace {}", config.name, config.namespace);
