@@ -328,12 +328,15 @@ impl Mesh {
 /// The annotation of a resource that a command has created, so that `--prune` keeps it. Applying a file over it removes the annotation.
 pub(crate) const CREATED_BY: &str = "meshstore.io/created-by";
 
-/// Applies a resource that a command has made. `name`: how errors call it.
-pub(crate) async fn apply_one(client: &Client, name: &str, resource: &serde_json::Value) -> Result<(), Failure> {
+/// Applies a resource that a command has made. `name`: how errors call it. Returns the warnings.
+pub(crate) async fn apply_one(
+    client: &Client,
+    name: &str,
+    resource: &serde_json::Value,
+) -> Result<Vec<Diagnostic>, Failure> {
     let sources = vec![Source { name: name.to_owned(), text: resource.to_string() }];
     let applied = client.mesh_apply(ApplyRequest { sources, ..ApplyRequest::default() }).await.map_err(failed)?;
-    print_warnings(&applied.warnings)?;
-    let Some(diagnostic) = applied.errors.into_iter().next() else { return Ok(()) };
+    let Some(diagnostic) = applied.errors.into_iter().next() else { return Ok(applied.warnings) };
     Err(Failure::error(format!("cannot create {name}: {}", diagnostic.message)).hint(diagnostic.suggestion))
 }
 
@@ -441,7 +444,7 @@ impl GetArgs {
 }
 
 /// Prints warnings on standard error.
-fn print_warnings(warnings: &[Diagnostic]) -> io::Result<()> {
+pub(crate) fn print_warnings(warnings: &[Diagnostic]) -> io::Result<()> {
     warnings.iter().try_for_each(|warning| writeln!(io::stderr(), "warning: {}", render::diagnostic(warning)))
 }
 

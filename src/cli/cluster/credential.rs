@@ -21,7 +21,7 @@ use types::UserRole;
 
 use crate::cli::{
     failure::{Failure, unwritable},
-    mesh::{AdminFlags, apply_one},
+    mesh::{AdminFlags, apply_one, print_warnings},
 };
 
 /// From this long before the certificate expires, a failed renewal is reported.
@@ -93,7 +93,7 @@ impl Credential {
                 "metadata": {"name": name, "namespace": namespace},
                 "spec": {"hostnames": hostnames},
             });
-            apply_one(&client, &format!("EditorGrant {name}"), &grant).await?;
+            print_warnings(&apply_one(&client, &format!("EditorGrant {name}"), &grant).await?)?;
         }
         let chain = client.create_credential(role, &name, &csr(&key)?).await?;
         let (chain_pem, root) = split(&chain)?;
