@@ -27,6 +27,7 @@ pub mod destination_rule;
 #[cfg(test)]
 mod documentation;
 pub mod editor_grant;
+mod empty_fields;
 pub mod endpoints;
 mod envoy_filter;
 pub mod gateway;
@@ -52,6 +53,7 @@ pub mod service_entry;
 pub mod service_export;
 pub mod service_import;
 pub mod sidecar;
+mod strings;
 mod table;
 pub mod telemetry;
 pub mod telemetry_backend;

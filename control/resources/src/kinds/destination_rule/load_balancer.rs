@@ -6,12 +6,14 @@ use crate::{
         GoDuration,
         field::{enumeration, message},
     },
-    kinds::check::Check,
+    kinds::check::{AddedBytes, Check, HEADER_BYTES_MAX},
 };
 
 /// The largest ring and the largest Maglev table that Envoy accepts.
 const RING_SIZE_MAX: u32 = 8_388_608;
 const TABLE_SIZE_MAX: u32 = 5_000_011;
+/// Envoy rejects a duration whose nanoseconds overflow 63 bits, which is after 292 years.
+const COOKIE_TTL_YEARS_MAX: u64 = 200;
 
 message! {
     /// How a client proxy chooses an endpoint.
@@ -210,8 +212,21 @@ impl ConsistentHash {
 
 impl HashCookie {
     fn validate(&self, check: &mut Check, field: &str) {
+        if self.ttl.is_some_and(|ttl| ttl.0 > std::time::Duration::from_hours(COOKIE_TTL_YEARS_MAX * 365 * 24)) {
+            check.error(
+                format_args!("{field}.ttl"),
+                format!("the TTL must be at most {COOKIE_TTL_YEARS_MAX} years"),
+                "",
+            );
+        }
         let attributes = self.attributes.iter().map(|attribute| (&attribute.name, &attribute.value));
-        for (name, value) in attributes.chain([(&self.name, &self.path)]) {
+        let parts = attributes.chain([(&self.name, &self.path)]);
+        check.added_bytes(
+            field,
+            AddedBytes::default().response(parts.clone().flat_map(<[_; 2]>::from)),
+            HEADER_BYTES_MAX,
+        );
+        for (name, value) in parts {
             if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_graphic() && !b"=;,\"".contains(&byte)) {
                 let message = format!("{name:?} is not the name of a cookie or of an attribute");
                 check.error(field, message, "use letters, digits, '-' and '_'");

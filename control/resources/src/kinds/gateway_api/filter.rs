@@ -12,7 +12,10 @@ use super::{
 };
 use crate::{
     document::field::{enumeration, message},
-    kinds::{Kind, check::Check},
+    kinds::{
+        Kind,
+        check::{AddedBytes, Check, HEADER_BYTES_MAX},
+    },
 };
 
 /// The specification's limit for the value of a header.
@@ -218,6 +221,15 @@ pub(super) fn validate(check: &mut Check, field: &str, filters: &[Filter], match
 }
 
 impl Filter {
+    /// `added`, with what the filter adds to headers. Hosts and paths are too short to matter.
+    pub(super) fn add_bytes(&self, added: AddedBytes) -> AddedBytes {
+        let cors = self.cors.iter().flat_map(|cors| cors.allow_headers.iter().chain(&cors.expose_headers));
+        added
+            .request(self.request_header_modifier.iter().flat_map(HeaderModifier::texts))
+            .response(self.response_header_modifier.iter().flat_map(HeaderModifier::texts))
+            .response(cors)
+    }
+
     fn validate_type(&self, check: &mut Check, field: &str, own: FilterType) {
         for (kind, name, is_set) in [
             (FilterType::RequestHeaders, "requestHeaderModifier", self.request_header_modifier.is_some()),
@@ -263,6 +275,11 @@ impl Filter {
 }
 
 impl HeaderModifier {
+    /// The names and values that it adds.
+    fn texts(&self) -> impl Iterator<Item = &String> {
+        self.set.iter().chain(&self.add).flat_map(|header| [&header.name, &header.value])
+    }
+
     fn validate(&self, check: &mut Check, field: &str, is_request: bool) {
         let check_name = |check: &mut Check, field: &str, name: &str, may_be_host: bool| {
             check.header_name(field, name);
@@ -279,6 +296,13 @@ impl HeaderModifier {
                         format_args!("{field}.value"),
                         format!("a value must have at most {VALUE_BYTES_MAX} bytes"),
                         "",
+                    );
+                } else if 2 * (header.value.len() + header.value.matches('%').count()) >= HEADER_BYTES_MAX {
+                    // Envoy gets each % escaped, and the values of a rule and its backend joined by a comma.
+                    check.error(
+                        format_args!("{field}.value"),
+                        "the value is too long once its % are escaped",
+                        "shorten it",
                     );
                 } else {
                     check.header_text(format_args!("{field}.value"), &header.value);
