@@ -1,6 +1,7 @@
 //! The tokens that this process has leased from global buckets.
 //!
-//! - A lease grows with the demand, to a fraction of a second of it, and is renewed before it runs out. Then no request waits.
+//! - A lease grows with the demand, to a fraction of a second of it, or seconds for a quota. It is renewed before it runs out. Then no request waits.
+//! - It is renewed when half of the last granted prefetch is left. So it holds at most one and a half prefetches.
 //! - A key's first request leases only its own cost. So keys that occur once hold no tokens.
 //! - Tokens are never returned. They expire when their bucket is refilled.
 //! - One call is in flight at a time, for all buckets that need tokens.
@@ -29,6 +30,10 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// A lease that is used up within this time is doubled. One that lasts longer is halved.
 const LEASE_TARGET: Duration = Duration::from_millis(200);
+/// The same for a quota, whose tokens last for a day or longer. Its lease outlasts a failover of the coordinator.
+const QUOTA_LEASE_TARGET: Duration = Duration::from_secs(10);
+/// The smallest prefetch that is requested of a quota, so that a client with little traffic outlasts a failover, too.
+const QUOTA_PREFETCH_MIN: u64 = 8;
 /// How long an empty bucket is not asked again. Its limit may be raised at any time.
 const DENIAL_TTL: Duration = Duration::from_millis(500);
 
@@ -74,7 +79,7 @@ struct Lease {
     expires: Instant,
     /// What the bucket had left, and when that was. `None` before the first response.
     remaining: Option<(u64, Instant)>,
-    /// The tokens to prefetch.
+    /// The tokens that the last grant had beyond those that were needed.
     size: u64,
     /// Whether the bucket has granted the last prefetch.
     may_prefetch: bool,
@@ -123,10 +128,12 @@ impl Lease {
 
     fn request(&mut self, (limit, key): &LeaseKey, now: Instant) -> TokenRequest {
         self.waiters.retain(|(_, waiter)| !waiter.is_closed());
-        self.size = match self.remaining {
+        let (target, least) =
+            if self.rate.is_quota() { (QUOTA_LEASE_TARGET, QUOTA_PREFETCH_MIN) } else { (LEASE_TARGET, 1) };
+        let prefetch = match self.remaining {
             None => 0,
-            Some((_, at)) if now < at + LEASE_TARGET => self.size.saturating_mul(2).clamp(1, self.rate.burst()),
-            Some(_) => (self.size / 2).max(1),
+            Some((_, at)) if now < at + target => self.size.saturating_mul(2).max(least),
+            Some(_) => (self.size / 2).max(least),
         };
         let waiting = self.waiters.iter().fold(0, |sum: u64, (cost, _)| sum.saturating_add(*cost));
         TokenRequest {
@@ -134,7 +141,7 @@ impl Lease {
             key: key.to_vec().into(),
             client: self.client.as_deref().unwrap_or_default().to_owned(),
             needed: waiting.saturating_sub(if now < self.expires { self.tokens } else { 0 }),
-            prefetch: self.size,
+            prefetch: prefetch.min(self.rate.burst()),
         }
     }
 
@@ -145,8 +152,10 @@ impl Lease {
         let kept = if now < self.expires { self.tokens } else { 0 };
         self.tokens = kept.saturating_add(granted.tokens);
         self.expires = expires;
+        self.size = granted.tokens.saturating_sub(needed);
+        // The first call asks for no prefetch.
+        self.may_prefetch = self.remaining.is_none() || self.size > 0;
         self.remaining = Some((granted.remaining, now));
-        self.may_prefetch = self.size == 0 || granted.tokens > needed;
         // Tokens that have expired in flight still serve the waiters. Otherwise a bucket that is refilled faster than a round trip would serve none.
         while let Some((cost, waiter)) = self.waiters.pop_front() {
             match self.try_take(cost, sent) {

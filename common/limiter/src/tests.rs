@@ -81,6 +81,25 @@ async fn steady_traffic_hardly_waits_and_leases_a_fraction_of_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_lease_of_a_quota_outlasts_a_failover() {
+    let limiter = Limiter::new(10);
+    let is_up = AtomicBool::new(true);
+    let members =
+        |request| if is_up.load(Relaxed) { Ok(grant_all(&request)) } else { Err(Status::unavailable("down")) };
+    let rate = Rate::new(1 << 30, Period::Month, 0).expect("not zero");
+    let quota = [Charge { rate, ..charge("quota", 1, true) }];
+    let traffic = async {
+        // Twenty requests a second. After half a minute, the members are away for five seconds.
+        for request in 0..700 {
+            is_up.store(request < 600, Relaxed);
+            assert_eq!(limiter.charge(&quota).await.denial, None, "{request}");
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    with_members(&limiter, members, traffic).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_members_a_limit_fails_closed_or_open_and_recovers() {
     let limiter = Limiter::new(10);
     let is_up = AtomicBool::new(false);

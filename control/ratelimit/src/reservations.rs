@@ -21,9 +21,9 @@ use crate::limit::GlobalBucket;
 /// A key is `PREFIX/LIMIT/BUCKET`, with the bucket in hexadecimal, or `PREFIX/LIMIT/any` for the [`LimitRecord`].
 pub(crate) const PREFIX: &str = "/mesh/rate-limits/";
 const ANY: &str = "any";
-/// A bucket that is full again after this time is never stored. A failover takes longer.
+/// A bucket that is full again after this time is never stored. A new coordinator takes it as empty.
 const SHORT_RECOVERY: Duration = Duration::from_secs(5);
-/// The steps of a bucket; and those of a quota, of which a failover must cost little.
+/// The steps of a bucket; and those of a quota, of which a failover must cost little. A prefetch gets at most one step of a quota.
 const STEPS: u64 = 8;
 const QUOTA_STEPS: u64 = 1_000;
 /// The reservations of a limit whose keys clients can make up.
@@ -108,6 +108,8 @@ impl Reservations {
         let worst_case = reserved.filter(|reserved| reserved.used >= inherited.used).unwrap_or(inherited);
         let before = limit.buckets.get(&key).map_or(worst_case, |known| known.at(rate, now));
         let needed = needed.min(before.available(rate));
+        // What a proxy does not use of a quota is lost until the end of the day or month.
+        let prefetch = if rate.is_quota() { prefetch.min((rate.burst() / QUOTA_STEPS).max(1)) } else { prefetch };
         let tokens = needed + prefetch.min((before.available(rate) - needed) / PREFETCH_DIVISOR);
         let bucket = before.without(tokens, rate);
         limit.buckets.insert(key, bucket, self.buckets_max, now);
@@ -203,8 +205,14 @@ fn json(value: &impl Serialize) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use std::future::ready;
+
+    use limiter::Limiter;
+    use parking_lot::Mutex;
     use proptest::{collection::vec, prelude::*, sample::select};
-    use types::rate::{Period, Rate};
+    use proto::ratelimit::{LeaseTokensRequest, LeaseTokensResponse, TokenRequest};
+    use tokio::time::sleep;
+    use types::rate::{Charge, Enforcement, Period, Rate};
 
     use super::*;
 
@@ -302,6 +310,41 @@ mod tests {
         assert!(cluster.writes <= 10);
         cluster.fail_over(SECOND);
         assert!((99_900..=100_000).contains(&(before + cluster.grant(quota, u64::MAX, 0, SECOND))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_strands_little_of_a_quota() {
+        for requests in [1_000, 10_000, 100_000] {
+            let quota = bucket(0, requests, Period::Month, false);
+            let cluster = Mutex::new(Cluster::new());
+            let members = |request: LeaseTokensRequest| {
+                let coordinator = &mut cluster.lock().coordinator;
+                let grant = |one: &TokenRequest| coordinator.grant(&one.limit, quota, one.needed, one.prefetch, 1);
+                ready(Ok(LeaseTokensResponse { leases: request.buckets.iter().map(grant).collect() }))
+            };
+            let enforcement = Enforcement { is_global: true, is_dry_run: false, fails_open: false };
+            let charges = [Charge {
+                limit: "ratelimit/a/b".into(),
+                key: quota.key,
+                client: None,
+                rate: quota.rate,
+                cost: 1,
+                enforcement,
+            }];
+            let limiter = Limiter::new(10);
+            let burst = async {
+                for _ in 0..500 {
+                    assert_eq!(limiter.charge(&charges).await.denial, None);
+                    sleep(Duration::from_millis(1)).await;
+                }
+            };
+            tokio::select! {
+                () = limiter.run(members) => unreachable!("it never returns"),
+                () = burst => {}
+            }
+            let stranded = requests - 500 - cluster.lock().grant(quota, u64::MAX, 0, 1);
+            assert!(stranded <= requests / 500 + 1, "{stranded} of {requests}");
+        }
     }
 
     proptest! {
