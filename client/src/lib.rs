@@ -77,6 +77,8 @@ pub use txn::{Compare, CompareTarget, Comparison, Op, OpResponse, Txn, TxnRespon
 pub use versions::Versions;
 pub use watch::{Event, EventFilter, Progress, Watch, WatchBatch, WatchOptions};
 
+use leader::Campaigns;
+use std::sync::Arc;
 use tonic::{service::Routes, transport::Channel};
 use transport::Transport;
 
@@ -84,6 +86,7 @@ use transport::Transport;
 #[derive(Clone, Debug)]
 pub struct Client {
     transport: Transport,
+    campaigns: Arc<Campaigns>,
 }
 
 impl Client {
@@ -92,7 +95,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Config`] if there is no endpoint, or one is invalid.
     pub fn connect(config: &Config) -> Result<Self, ClientError> {
-        Ok(Self { transport: Transport::network(config)? })
+        Ok(Self { transport: Transport::network(config)?, campaigns: Arc::default() })
     }
 
     /// Creates a client with its own network, such as a simulated one. `dial` creates a lazy and reconnecting channel
@@ -101,11 +104,11 @@ impl Client {
     /// # Errors
     /// [`ClientError::Config`] if there is no endpoint.
     pub fn with_dialer(config: &Config, dial: impl Fn(&str) -> Channel) -> Result<Self, ClientError> {
-        Ok(Self { transport: Transport::with_dialer(config, dial)? })
+        Ok(Self { transport: Transport::with_dialer(config, dial)?, campaigns: Arc::default() })
     }
 
     /// Creates a client for services in the same process, without a socket.
     pub fn in_process(routes: Routes) -> Self {
-        Self { transport: Transport::in_process(routes) }
+        Self { transport: Transport::in_process(routes), campaigns: Arc::default() }
     }
 }

@@ -16,9 +16,10 @@ use observe::DashboardAccess;
 use server::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MetricsCollector, workload_ca_keys};
 use tasks::{Supervisor, TaskGroup};
 use tls::ClientAuth;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
-use tracing::info;
+use tracing::{info, warn};
 use types::Revision;
 
 use super::{
@@ -30,6 +31,8 @@ use super::{
 
 /// How long a stopping member waits until backends have received the last telemetry.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
+/// How long it tries to release its locks. Without a quorum it cannot.
+const RESIGN_MAX: Duration = Duration::from_secs(2);
 /// The directory of the data directory for files with telemetry.
 const TELEMETRY: &str = "telemetry";
 
@@ -173,7 +176,7 @@ impl MeshPort {
             &tasks,
         );
         let federation = Federation::new(federation::Config {
-            store: client,
+            store: client.clone(),
             config_store: control.config_store(),
             configuration: control.federation.clone(),
             directory: control.directory.clone(),
@@ -213,12 +216,20 @@ impl MeshPort {
         let listening = supervisor.group(stop.clone());
         listening.spawn_fallible("mesh-listener", server.serve(services, listener, stop.clone()));
         stop.cancelled().await;
+        resign(&client).await;
         // This ends all xDS streams, so that the connections can finish.
         control.shutdown().await;
         tokio::join!(observe.flush(FLUSH_MAX), rate_limits.flush(FLUSH_MAX));
         tasks.shutdown().await;
         listening.shutdown().await;
         Ok(())
+    }
+}
+
+/// Hands the leader-only work over to other members, such as the coordination of rate limits. The store has to be running.
+async fn resign(client: &Client) {
+    if timeout(RESIGN_MAX, client.resign_all()).await.is_err() {
+        warn!("cannot release the locks of leader-only work: other members take over when they expire");
     }
 }
 

@@ -38,3 +38,31 @@ async fn a_stale_leaders_write_fails() {
     assert_eq!(rejection.code(), Some(Code::FailedPrecondition));
     assert_eq!(store.get(Get::key("state")).await.unwrap().kvs[0].value, "second");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_resigns_leaves_the_queue_and_releases_its_lock() {
+    let server = Server::start().await;
+    let connect = || Client::connect(&Config::new([server.endpoint()])).unwrap();
+    let store = connect();
+    let queued = || async { store.get(Get::prefix("lock/")).await.unwrap().kvs.len() };
+    let clients = [connect(), connect(), connect()];
+    let (elected, mut leaders) = mpsc::channel(3);
+    let mut candidates = Vec::new();
+    for (index, candidate) in clients.iter().cloned().enumerate() {
+        let elected = elected.clone();
+        candidates.push(AbortOnDropHandle::new(tokio::spawn(async move {
+            let work = |_fence| async {
+                elected.send(index).await.unwrap();
+                pending().await
+            };
+            candidate.run_as_leader("lock", Duration::from_hours(1), || async {}, work).await;
+        })));
+        eventually("the candidate is queued", || async { (queued().await > index).then_some(()) }).await;
+    }
+    assert_eq!(leaders.recv().await, Some(0));
+    clients[1].resign_all().await;
+    clients[0].resign_all().await;
+    assert_eq!(queued().await, 1);
+    assert_eq!(leaders.recv().await, Some(2));
+    drop(candidates);
+}

@@ -1,4 +1,4 @@
-//! A global limit holds under load while members and proxies die.
+//! A global limit holds under load while members and proxies die. A coordinator that stops hands over.
 
 use harness::eventually;
 
@@ -55,6 +55,23 @@ async fn served(cluster: &Cluster) -> u32 {
     cluster.run("cat served").await.ok().and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
+/// The member that has published its address as the coordinator, as `member` reads it.
+async fn coordinator_at(cluster: &Cluster, member: usize) -> Option<usize> {
+    let get =
+        format!("meshstore get /mesh/rate-limits-address --print-value-only --endpoints 127.0.0.1:{}", 3_370 + member);
+    let address = cluster.run(&get).await.ok()?;
+    Some(address.trim().rsplit(':').next()?.parse::<usize>().ok()? - 15_012)
+}
+
+/// The members that hold the coordinator's lock or wait for it, as `member` reads them.
+async fn candidates_at(cluster: &Cluster, member: usize) -> Option<usize> {
+    let get = format!(
+        "meshstore get --prefix /mesh/rate-limits-member/ --keys-only --endpoints 127.0.0.1:{}",
+        3_370 + member
+    );
+    Some(cluster.run(&get).await.ok()?.split_whitespace().count())
+}
+
 /// Waits until the application has served another twentieth of the limit.
 async fn progress(cluster: &Cluster, after: &str) {
     let before = served(cluster).await;
@@ -84,11 +101,7 @@ async fn holds_with(proxies: u16) {
     cluster.start("load", &format!("python3 load.py {}", listed.join(" ")));
     progress(&cluster, "the start").await;
 
-    let address = cluster
-        .run("meshstore get /mesh/rate-limits-address --print-value-only --endpoints 127.0.0.1:3370")
-        .await
-        .unwrap();
-    let coordinator = address.trim().rsplit(':').next().unwrap().parse::<usize>().unwrap() - 15_012;
+    let coordinator = coordinator_at(&cluster, 0).await.unwrap();
     cluster.process(&format!("member-{coordinator}")).kill();
     progress(&cluster, "the death of the coordinator").await;
     if proxies > 1 {
@@ -116,4 +129,18 @@ async fn a_global_limit_is_never_exceeded() {
     for proxies in if is_long { &[1, 10, 50][..] } else { &[10] } {
         holds_with(*proxies).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopping_coordinator_releases_its_lock() {
+    let Some([mut cluster]) = Cluster::several([3]).await else { return };
+    cluster.apply("{apiVersion: meshstore.io/v1, kind: RateLimit, metadata: {name: all}, spec: {requests: 9, per: hour, scope: Global}}").await;
+    eventually("all members campaign", || async { candidates_at(&cluster, 0).await.filter(|count| *count == 3) }).await;
+    let stopped = eventually("a member is the coordinator", || coordinator_at(&cluster, 0)).await;
+    cluster.terminate(&format!("member-{stopped}")).await;
+
+    let other = (stopped + 1) % 3;
+    assert_eq!(eventually("the store responds", || candidates_at(&cluster, other)).await, 2);
+    let successor = || async { coordinator_at(&cluster, other).await.filter(|member| *member != stopped) };
+    eventually("another member is the coordinator", successor).await;
 }
