@@ -41,6 +41,7 @@ mod reauthentication;
 mod reports;
 mod resolve;
 mod run;
+mod saved_usage;
 mod snapshot;
 mod sock_diag;
 mod tcp;

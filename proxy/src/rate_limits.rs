@@ -2,12 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use agent::ServerConnections;
+use agent::{ServerConnections, StateDir};
 use proto::ratelimit::{ReportUsageRequest, rate_limits_client::RateLimitsClient};
 use tasks::TaskGroup;
 use tonic::{Response, Status};
 
-use crate::worker::ProxyShared;
+use crate::{saved_usage, worker::ProxyShared};
 
 /// How long a stopping proxy tries to store its usage.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,7 +29,16 @@ pub(crate) fn spawn(shared: Arc<ProxyShared>, connections: ServerConnections, ta
     });
 }
 
-/// Stores the usage that is left. The ADS stream has to be open, since that proves the proxy to be a gateway.
+/// Reports the usage that other processes have saved in the state directory.
+pub(crate) fn spawn_saved_usage(dir: StateDir, connections: ServerConnections, tasks: &TaskGroup) {
+    tasks.spawn_restarting("saved-usage", move || {
+        let dir = dir.clone();
+        let connections = connections.clone();
+        async move { saved_usage::run(&dir, |usage| report(connections.clone(), usage)).await }
+    });
+}
+
+/// Tries to store the usage that is left. The ADS stream has to be open, since that proves the proxy to be a gateway.
 pub(crate) async fn flush(shared: &ProxyShared, connections: &ServerConnections) {
     shared.usage.flush(|usage| report(connections.clone(), usage), FLUSH_TIMEOUT).await;
 }

@@ -1,13 +1,14 @@
 //! Starts a proxy, runs it and stops it.
 
 use std::{
+    convert::Infallible,
     io,
     net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use agent::{Agent, AppNetwork, Config, Identity, ProxyError, Role, StateDir, cannot};
+use agent::{Agent, AppNetwork, Config, Identity, ProxyError, Role, ServerConnections, StateDir, cannot};
 use arc_swap::ArcSwap;
 use futures_util::FutureExt;
 use limiter::{Limiter, UsageCounters};
@@ -31,6 +32,7 @@ use crate::{
     reauthentication::InboundBindings,
     reports::Reporter,
     resolve::{DnsClusters, DynamicForwardProxy, Resolver},
+    saved_usage,
     snapshot::{AwaitedHosts, Snapshot, SnapshotBuilder},
     telemetry::{LocalWorkload, SharedFlag, Telemetry},
     upstream::ClusterBuilder,
@@ -41,6 +43,8 @@ use crate::{
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A proxy without inbound ports stops after this time, in which its last report is sent.
 const LAST_REPORT_DELAY: Duration = Duration::from_millis(100);
+/// How long a replaced proxy keeps its control plane while it drains. The requests that it has accepted lease their tokens in this time.
+const HANDOVER_DELAY: Duration = Duration::from_secs(2);
 /// How long the data of a client that has exited waits for its server. Linux retransmits for about as long. A service must restart sooner.
 const BACKLOG_TIMEOUT: Duration = Duration::from_mins(15);
 /// Grace period for forwarding the data that an application sent before it exited.
@@ -82,12 +86,17 @@ pub async fn run_captured(
     let mut agent = Agent::start(&config, &dir, identity, telemetry.gauges.issuance.clone(), &tasks, &stop).await?;
     agent.register(client.open_listeners(), telemetry.problems.clone(), telemetry.refused_locally.clone())?;
     rate_limits::spawn(shared.clone(), agent.connections.clone(), &tasks);
+    if config.role != Role::Sidecar {
+        rate_limits::spawn_saved_usage(dir.clone(), agent.connections.clone(), &tasks);
+    }
     shared.authz_cache.clone().connect(agent.connections.clone(), &tasks);
     let reporter =
         Reporter { config: config.clone(), shared: shared.clone(), admin: admin_address, stopping: stop.clone() };
     reporter.spawn(agent.connections.clone(), &tasks);
-    tasks
-        .spawn_graceful("configuration-cache", ads::persist(dir, client.resources.clone(), tasks.stop_token().clone()));
+    tasks.spawn_graceful(
+        "configuration-cache",
+        ads::persist(dir.clone(), client.resources.clone(), tasks.stop_token().clone()),
+    );
     // The ADS client owns the listeners. It outlasts the drain, since open connections need new policies, CRLs and endpoints.
     let draining = client.draining.clone();
     let updates = config.supervisor.group(CancellationToken::new());
@@ -99,20 +108,19 @@ pub async fn run_captured(
         () = config.hot_restart.replaced.cancelled() => None,
         error = agent.failure() => Some(error),
     };
-    if config.hot_restart.replaced.is_cancelled() {
-        draining.cancel();
-        rate_limits::flush(&shared, &agent.connections).await;
+    let is_replaced = config.hot_restart.replaced.is_cancelled();
+    if is_replaced {
         // The child process keeps the workload's entry.
         agent.stop_without_deregistering();
-        tasks.stop_token().cancel();
-        // It also has the state directory, to which the ADS client would write the roots.
-        updates.stop_token().cancel();
     } else {
         ready.set(false);
         deregister_and_wait(failure.as_ref(), &mut agent, &config).await;
     }
     draining.cancel();
-    let aborted = drain(&workers, &shared.upload_backlogs, &config).await;
+    let aborted = tokio::select! {
+        aborted = drain(&workers, &shared.upload_backlogs, &config) => aborted,
+        never = hand_over(&shared, &agent.connections, [&tasks, &updates]), if is_replaced => match never {},
+    };
     if !tasks.stop_token().is_cancelled() {
         rate_limits::flush(&shared, &agent.connections).await;
     }
@@ -121,9 +129,20 @@ pub async fn run_captured(
         workers.stop().await;
     }
     tasks.shutdown().await;
+    saved_usage::save(&dir, shared.usage.unreported()).await;
     tracing::info!(aborted, "stopped");
     // A task may also have failed while the proxy drained.
     failure.or_else(|| agent.failure().now_or_never()).map_or(Ok(()), Err)
+}
+
+/// Stops the tasks of a replaced proxy while it drains. They would write to the state directory, which the child process has now.
+async fn hand_over(shared: &ProxyShared, connections: &ServerConnections, groups: [&TaskGroup; 2]) -> Infallible {
+    tokio::time::sleep(HANDOVER_DELAY).await;
+    rate_limits::flush(shared, connections).await;
+    for group in groups {
+        group.stop_token().cancel();
+    }
+    std::future::pending().await
 }
 
 /// The data plane. It has no listeners until the ADS client applies a configuration.

@@ -95,8 +95,8 @@ impl UsageCounters {
         }
     }
 
-    /// Reports everything, before the process exits. It gives up after `limit`.
-    pub async fn flush<Call>(&self, call: impl Fn(ReportUsageRequest) -> Call, limit: Duration)
+    /// Reports everything, before the process exits. It gives up after `limit`. Returns the number of requests that are not stored.
+    pub async fn flush<Call>(&self, call: impl Fn(ReportUsageRequest) -> Call, limit: Duration) -> u64
     where
         Call: Future<Output = Result<(), Status>>,
     {
@@ -107,10 +107,15 @@ impl UsageCounters {
                 }
             }
         };
-        if timeout(limit, flushed).await.is_err() {
-            let requests: u64 = self.rows.lock().totals.values().map(|total| total.requests - total.reported).sum();
-            tracing::error!(requests, "cannot store the usage of APIs: these requests are missing from the reports");
-        }
+        let _timed_out = timeout(limit, flushed).await;
+        self.rows.lock().totals.values().map(|total| total.requests - total.reported).sum()
+    }
+
+    /// All totals that are not stored, for another process to report. They may be more than one call takes.
+    pub fn unreported(&self) -> ReportUsageRequest {
+        let Rows { totals, unreported, .. } = &*self.rows.lock();
+        let usage = unreported.iter().filter_map(|key| Some(row(key, totals.get(key)?.requests))).collect();
+        ReportUsageRequest { reporter: self.reporter, usage }
     }
 
     /// Cancel-safe: rows leave the queue only when they are stored.

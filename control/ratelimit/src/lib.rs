@@ -146,7 +146,10 @@ impl RateLimitService {
 
     /// Stores the usage of this member's Envoys, before it stops. It gives up after `limit`.
     pub async fn flush(&self, limit: Duration) {
-        self.0.usage.flush(|report| usage::write(&self.0.store, report), limit).await;
+        let requests = self.0.usage.flush(|report| usage::write(&self.0.store, report), limit).await;
+        if requests > 0 {
+            tracing::error!(requests, "cannot store the usage of APIs: these requests are missing from the reports");
+        }
     }
 }
 

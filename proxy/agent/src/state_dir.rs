@@ -73,6 +73,11 @@ impl StateDir {
         }
     }
 
+    /// The names of its files, in any order.
+    pub fn names(&self) -> io::Result<Vec<String>> {
+        fs::read_dir(&self.path)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    }
+
     /// Removes a file, if it exists.
     pub fn remove(&self, name: &str) -> io::Result<()> {
         match fs::remove_file(self.path.join(name)) {
