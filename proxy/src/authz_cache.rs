@@ -6,9 +6,10 @@
 //!
 //! - A request waits for the member only briefly, and not at all while the proxy is disconnected.
 //! - Requests cause a bounded number of concurrent calls to the member.
+//! - Concurrent misses of one key wait for the first, once. They share its response only through the cache.
 
 use std::{
-    collections::VecDeque,
+    collections::{HashMap, VecDeque, hash_map::Entry},
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
@@ -22,10 +23,13 @@ use tokio::{
     sync::{Notify, Semaphore},
     time::timeout,
 };
+use tokio_util::sync::CancellationToken;
 use xds::{AuthzResponse, CacheEntry, CacheKey, ResponseCache};
 
 /// How long a request waits for the member before the proxy calls the authorization service.
 const LOOKUP_WAIT: Duration = Duration::from_millis(50);
+/// How long a request waits for an equal check in flight. It bounds the delay that a slow or failing service adds.
+const COALESCE_WAIT: Duration = Duration::from_secs(1);
 /// A call to the member is cancelled after this time.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Concurrent lookups. Further requests skip the member.
@@ -36,6 +40,8 @@ const CHANGES_MAX: usize = 512;
 /// The cache that all workers share.
 pub(crate) struct AuthzCache {
     local: Mutex<ResponseCache>,
+    /// The keys with a [`PendingCheck`], and what signals its end.
+    pending: Mutex<HashMap<CacheKey, CancellationToken>>,
     /// Set once the agent has started.
     connections: OnceLock<ServerConnections>,
     lookups: Arc<Semaphore>,
@@ -44,10 +50,26 @@ pub(crate) struct AuthzCache {
     changed: Notify,
 }
 
+/// The first of the concurrent misses of a key. The others continue when it is dropped, so also if its request is cancelled.
+pub(crate) struct PendingCheck<'a> {
+    cache: &'a AuthzCache,
+    key: CacheKey,
+}
+
+impl Drop for PendingCheck<'_> {
+    fn drop(&mut self) {
+        let ended = self.cache.pending.lock().remove(&self.key);
+        if let Some(ended) = ended {
+            ended.cancel();
+        }
+    }
+}
+
 impl AuthzCache {
     pub(crate) fn new(bytes_max: u64) -> Self {
         Self {
             local: Mutex::new(ResponseCache::new(bytes_max)),
+            pending: Mutex::default(),
             connections: OnceLock::new(),
             lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
             changes: Mutex::default(),
@@ -65,6 +87,23 @@ impl AuthzCache {
     pub(crate) fn get(&self, key: CacheKey) -> Option<AuthzResponse> {
         let entry = self.local.lock().take(key, Instant::now())?;
         entry.into_response()
+    }
+
+    /// After a miss, waits for the pending check of this key. If there is none, the caller's check becomes the pending one.
+    pub(crate) async fn coalesce(&self, key: CacheKey) -> Option<PendingCheck<'_>> {
+        // The last response may have been uncacheable, and then waiting is pointless.
+        if self.local.lock().is_denied(key) {
+            return None;
+        }
+        let ended = match self.pending.lock().entry(key) {
+            Entry::Occupied(pending) => pending.get().clone(),
+            Entry::Vacant(vacant) => {
+                vacant.insert(CancellationToken::new());
+                return Some(PendingCheck { cache: self, key });
+            }
+        };
+        let _timed_out = timeout(COALESCE_WAIT, ended.cancelled()).await;
+        None
     }
 
     /// A fresh response from the second level. A stale one is kept for [`Self::get_stale`].
@@ -127,5 +166,25 @@ impl AuthzCache {
             entry: entry.map(|entry| entry.into_wire(now)),
         };
         changes.drain(..count).map(change).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn concurrent_misses_wait_for_the_first_and_not_for_each_other() {
+        let cache = AuthzCache::new(1 << 20);
+        let key = CacheKey([1; 32]);
+        let first = cache.coalesce(key).await.expect("no check is pending");
+        let mut waiters = [(); 2].map(|()| Box::pin(cache.coalesce(key)));
+        assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+        assert!(cache.coalesce(CacheKey([2; 32])).await.is_some(), "another key does not wait");
+        drop(first);
+        assert!(waiters.iter_mut().all(|waiter| matches!(waiter.now_or_never(), Some(None))));
+        assert!(cache.pending.lock().is_empty());
     }
 }

@@ -39,7 +39,9 @@ async fn check_with_cache(
 ) -> Result<AuthzResponse, AuthzError> {
     let cache = &connection.shared.authz_cache;
     let gauges = &connection.shared.telemetry.gauges;
-    if let Some(response) = cache.get(key) {
+    let cached = cache.get(key);
+    let _pending = if cached.is_none() { cache.coalesce(key).await } else { None };
+    if let Some(response) = cached.or_else(|| cache.get(key)) {
         gauges.authz_proxy_hits.add();
         return Ok(response);
     }
