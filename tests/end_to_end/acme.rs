@@ -24,6 +24,14 @@ const LIFETIME_SECONDS: u32 = 45;
 /// The MAC key of the external account, in base64url.
 const MAC_KEY: &str = "zWNDZM6eQGHWpSRTPal5eIUYFTu7EajVIoguysqZ9wG44nMEtx3MUAsUDkMTQ12W";
 
+/// Each of these would deny the challenges of `shop.example.com`.
+const PROTECTION: &str = "
+{apiVersion: meshstore.io/v1, kind: ApiProduct, metadata: {name: shop}, spec: {hosts: [shop.example.com]}}
+---
+{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: shop},
+ spec: {action: DENY, rules: [{to: [{operation: {hosts: ['shop.example.com*'], paths: ['/.well-known/*']}}]}]}}
+";
+
 /// A running Pebble.
 struct Pebble {
     /// The `AcmeIssuer` for it, and the Secret of its external account.
@@ -139,6 +147,14 @@ async fn start_gateways(mesh: &mut Mesh) -> [[SocketAddr; 2]; 2] {
     for address in http {
         eventually("the gateway redirects to HTTPS", || async {
             get(address, "shop.example.com", "/").await.filter(|(status, _)| *status == 301)
+        })
+        .await;
+    }
+    mesh.apply_text("protection.yaml", PROTECTION).await;
+    for address in http {
+        eventually("the gateway denies what is no challenge", || async {
+            let path = "/.well-known/acme-challenge/other";
+            get(address, "shop.example.com", path).await.filter(|(status, _)| *status == 403)
         })
         .await;
     }

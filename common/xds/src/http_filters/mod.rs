@@ -2,7 +2,8 @@
 //!
 //! - Filters run in the order of the listener's `http_filters`. They see every request, whatever its route's action,
 //!   and also when no route matches.
-//! - A route's `typed_per_filter_config` replaces the listener's configuration of the filter with the same name.
+//! - A route's `typed_per_filter_config` replaces the listener's configuration of the filter with the same name,
+//!   or disables it.
 //! - A filter decides and does no I/O. The proxy carries the decision out.
 //!
 //! To add a filter, write a module that parses its configuration and implements [`HttpFilter`], and add one line to
@@ -29,9 +30,12 @@ use std::{
 use http::{Extensions, HeaderMap};
 use prost::Name;
 use proto::{
-    envoy::extensions::filters::{
-        http::{dynamic_forward_proxy::v3::FilterConfig as ForwardProxy, router::v3::Router},
-        network::http_connection_manager::v3::{HttpFilter as WireFilter, http_filter::ConfigType},
+    envoy::{
+        config::route::v3::FilterConfig,
+        extensions::filters::{
+            http::{dynamic_forward_proxy::v3::FilterConfig as ForwardProxy, router::v3::Router},
+            network::http_connection_manager::v3::{HttpFilter as WireFilter, http_filter::ConfigType},
+        },
     },
     google::protobuf::Any,
 };
@@ -39,7 +43,7 @@ use proto::{
 use super::{
     AuthzError, AuthzResponse, FilterRequest, LocalReply,
     ext_authz::Authorizer,
-    wire::{ErrorContext, XdsError, unpack},
+    wire::{ErrorContext, XdsError, reject_unread_fields, unpack},
 };
 
 pub use buffer::RequestBodyLimit;
@@ -207,11 +211,31 @@ impl RouteFilters {
     pub(crate) fn compile(wire: HashMap<String, Any>, outer: &Self) -> Result<Self, XdsError> {
         let mut filters = outer.clone();
         for (name, config) in wire {
-            let filter = compile(&config).within(|| format!("typed_per_filter_config {name:?}"))?;
+            let filter = if config.type_url == FilterConfig::type_url() { disabled(&config) } else { compile(&config) };
+            let filter = filter.within(|| format!("typed_per_filter_config {name:?}"))?;
             filters.0.insert(name, filter);
         }
         Ok(filters)
     }
+}
+
+/// Takes the place of a filter that a route disables.
+#[derive(Debug)]
+struct Disabled;
+
+impl HttpFilter for Disabled {
+    fn request(&self, _request: &mut FilterRequest<'_>) -> Decision {
+        Decision::Continue
+    }
+}
+
+fn disabled(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
+    let mut wire: FilterConfig = unpack(config)?;
+    if !std::mem::take(&mut wire.disabled) {
+        return Err(XdsError::Unsupported("FilterConfig without disabled".to_owned()));
+    }
+    reject_unread_fields(&wire)?;
+    Ok(Arc::new(Disabled))
 }
 
 fn find(config: &Any) -> Option<Compile> {
@@ -268,10 +292,11 @@ mod tests {
         let connection = ConnectionInfo::plaintext(address, address);
         let mut request = FilterRequest { head: &mut head, connection: &connection, client: |_| None };
         let status = |filter: &dyn HttpFilter| match filter.request(&mut request) {
-            Decision::LocalReply(reply) => reply.status.as_u16(),
+            Decision::LocalReply(reply) => Some(reply.status.as_u16()),
+            Decision::Continue => None,
             other => panic!("{other:?}"),
         };
-        filters.map(status).collect()
+        filters.filter_map(status).collect()
     }
 
     #[test]
@@ -286,6 +311,19 @@ mod tests {
         let own = HashMap::from([("two".to_owned(), abort(512)), ("absent".to_owned(), abort(599))]);
         let route = RouteFilters::compile(own, &outer.expect("valid")).expect("valid");
         assert_eq!(statuses(filters.of_route(Some(&route))), [511, 512]);
+    }
+
+    #[test]
+    fn a_route_disables_all_filters_of_a_name() {
+        let router = filter("router", any(&Router::default()));
+        let wire = vec![filter("one", abort(501)), filter("two", abort(502)), filter("one", abort(503)), router];
+        let filters = HttpFilters::compile(wire).expect("valid");
+        let route = |disabled| {
+            let config = any(&FilterConfig { disabled, ..FilterConfig::default() });
+            RouteFilters::compile([("one".to_owned(), config)].into(), &RouteFilters::default())
+        };
+        assert_eq!(statuses(filters.of_route(Some(&route(true).expect("valid")))), [502]);
+        assert!(route(false).is_err());
     }
 
     #[test]

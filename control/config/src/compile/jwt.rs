@@ -32,7 +32,7 @@ use super::{http_filters, wire::any};
 use crate::mesh::{Snapshot, policies::jwt_rules};
 
 /// The filter's name, by which policies refer to what it found.
-const JWT_AUTHN: &str = types::names::JWT_METADATA[0];
+pub(super) const JWT_AUTHN: &str = types::names::JWT_METADATA[0];
 /// The dynamic metadata key of the JWT payload.
 const CLAIMS: &str = types::names::JWT_METADATA[1];
 /// The JWKS of an issuer whose own is not fetched yet: it verifies no JWT. Envoy would reject a listener with an empty JWKS, and

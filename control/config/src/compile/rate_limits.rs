@@ -37,8 +37,9 @@ use crate::{
     proxy::{Proxy, Role},
 };
 
-const API_PRODUCTS: &str = "meshstore.api_products";
-const RATE_LIMITS: &str = "meshstore.rate_limits";
+pub(super) const API_PRODUCTS: &str = "meshstore.api_products";
+pub(super) const RATE_LIMITS: &str = "meshstore.rate_limits";
+pub(super) const ENVOY_RATE_LIMIT: &str = "envoy.filters.http.ratelimit";
 
 /// A `RateLimit` for one port.
 struct PortLimit<'a> {

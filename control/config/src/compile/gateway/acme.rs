@@ -1,19 +1,30 @@
 //! Serves the pending HTTP-01 challenges of ACME (RFC 8555, section 8.3) at a gateway's ports for plain HTTP.
 //!
 //! - A gateway serves only the challenges of its own namespace. So it does not validate its hosts for another namespace.
+//! - The CA has no credentials, so a challenge's route disables the filters that could deny it. That route forwards nothing.
 //! - All other requests are routed or redirected as they are without a challenge.
 
 use proto::envoy::config::route::v3::{
-    DirectResponseAction, HeaderMatcher, RedirectAction, Route, RouteMatch, header_matcher::HeaderMatchSpecifier,
-    redirect_action::SchemeRewriteSpecifier, route::Action, route_match::PathSpecifier,
+    DirectResponseAction, FilterConfig, HeaderMatcher, RedirectAction, Route, RouteMatch,
+    header_matcher::HeaderMatchSpecifier, redirect_action::SchemeRewriteSpecifier, route::Action,
+    route_match::PathSpecifier,
 };
 use resources::{covers, kinds::acme_certificate::AcmeCertificate, more_specific};
 
 use super::{Gateways, Hosts};
 use crate::compile::{
+    authorization, ext_authz,
+    jwt::JWT_AUTHN,
+    proxy_settings::BUFFER,
+    rate_limits::{API_PRODUCTS, ENVOY_RATE_LIMIT, RATE_LIMITS},
     routes::{every_path, plain_route},
-    wire::{exact_matcher, inline, match_header},
+    wire::{any, exact_matcher, inline, match_header},
 };
+
+/// The filters that a challenge skips. It must include every filter that clears the route cache, as JWT and `ext_authz` do: Envoy
+/// keeps the filters disabled when a request gets another route. The buffer is here so that an unauthorized client cannot fill it.
+const DISABLED_FILTERS: [&str; 7] =
+    [JWT_AUTHN, ext_authz::HTTP, authorization::HTTP, API_PRODUCTS, RATE_LIMITS, ENVOY_RATE_LIMIT, BUFFER];
 
 /// The virtual hosts that have a challenge: its route, and then those that `hosts` has for the host.
 ///
@@ -47,7 +58,9 @@ fn challenge_route(key_authorization: &str) -> Route {
     let path = PathSpecifier::Path(format!("/.well-known/acme-challenge/{token}"));
     let matched = RouteMatch { path_specifier: Some(path), ..Default::default() };
     let response = DirectResponseAction { status: 200, body: inline(key_authorization.into()), ..Default::default() };
-    plain_route("acme-challenge", matched, Action::DirectResponse(response))
+    let disabled = any(&FilterConfig { disabled: true, ..Default::default() });
+    let typed_per_filter_config = DISABLED_FILTERS.map(|name| (name.to_owned(), disabled.clone())).into();
+    Route { typed_per_filter_config, ..plain_route("acme-challenge", matched, Action::DirectResponse(response)) }
 }
 
 /// Like `require_tls`, it skips the requests for which a load balancer has terminated TLS.
@@ -88,6 +101,9 @@ mod tests {
         let tables = Gateways { compiled: &compiled, proxy: &gateway() }.route_tables();
         let mut found = Vec::new();
         for host in &tables[0].virtual_hosts {
+            for route in &host.routes {
+                assert_eq!(route.typed_per_filter_config.contains_key(API_PRODUCTS), route.name == "acme-challenge");
+            }
             let routes: Vec<_> = host.routes.iter().map(|route| route.name.as_str()).collect();
             found.push(format!("{} {} {}", host.domains[0], host.require_tls, routes.join(",")));
         }
@@ -98,6 +114,7 @@ mod tests {
             "tls.example.com 0 acme-challenge,https-redirect,all",
         ];
         assert_eq!(found, expected);
+        assert_eq!(xds::RouteTable::compile(tables[0].clone(), None).unwrap().rejected, []);
         assert!(https_redirect().r#match.unwrap().headers[0].invert_match);
     }
 }

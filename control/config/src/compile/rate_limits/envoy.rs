@@ -51,7 +51,7 @@ use proto::{
 use types::names::{API_CLIENT_METADATA, API_HEADERS, DESCRIPTOR_KEYS, JWT_METADATA, RATE_LIMIT_METADATA};
 use xds::LimitAttribute;
 
-use super::PortLimit;
+use super::{ENVOY_RATE_LIMIT, PortLimit};
 use crate::compile::{
     authorization, ext_authz,
     http_filters::filter,
@@ -60,7 +60,6 @@ use crate::compile::{
     wire::{any, duration, exact_matcher, match_header, safe_regex_matcher},
 };
 
-const RATE_LIMIT: &str = "envoy.filters.http.ratelimit";
 /// Longer than a member waits for tokens.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 const API_PREFIX: &str = "api_products_";
@@ -157,7 +156,7 @@ pub(super) fn requests(limits: &[&PortLimit<'_>]) -> Vec<HttpFilter> {
             rate_limits,
             ..RateLimitFilter::default()
         };
-        (!config.rate_limits.is_empty()).then(|| filter(RATE_LIMIT, any(&config)))
+        (!config.rate_limits.is_empty()).then(|| filter(ENVOY_RATE_LIMIT, any(&config)))
     };
     let shadows = limits.iter().map(|limit| shadow(shadow_prefix(limit), limit.rules.clone()));
     shadows.chain([true, false].into_iter().filter_map(rate_limit)).collect()
