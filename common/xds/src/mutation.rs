@@ -11,6 +11,7 @@ use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::Hea
 use super::{
     Record,
     format::{EXPANDED_BYTES_MAX, Format},
+    matcher::StringMatcher,
     wire::{XdsError, header_option},
 };
 
@@ -36,6 +37,8 @@ pub(crate) use take_mutations;
 #[derive(Clone, Debug, Default)]
 pub struct Mutations {
     remove: Vec<HeaderName>,
+    /// They match the names of further headers to remove.
+    remove_on_match: Vec<StringMatcher>,
     add: Vec<(HeaderName, Value, HeaderAppendAction)>,
     /// The new `host`, which `:authority` sets too.
     host: Option<HeaderValue>,
@@ -57,6 +60,11 @@ impl Mutations {
             mutations.push(option)?;
         }
         Ok(mutations)
+    }
+
+    /// Removes the headers whose names match, except for `host`.
+    pub(crate) fn removing(names: StringMatcher) -> Self {
+        Self { remove_on_match: vec![names], ..Self::default() }
     }
 
     fn push(&mut self, option: HeaderValueOption) -> Result<(), XdsError> {
@@ -83,12 +91,13 @@ impl Mutations {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.remove.is_empty() && self.add.is_empty() && self.host.is_none()
+        self.remove.is_empty() && self.remove_on_match.is_empty() && self.add.is_empty() && self.host.is_none()
     }
 
     /// These mutations, then those of the outer level. Envoy uses the same order.
     pub(crate) fn then(mut self, outer: &Self) -> Self {
         self.remove.extend(outer.remove.iter().cloned());
+        self.remove_on_match.extend(outer.remove_on_match.iter().cloned());
         self.add.extend(outer.add.iter().cloned());
         self.host = self.host.or_else(|| outer.host.clone());
         self
@@ -133,6 +142,9 @@ impl Mutations {
         for name in &self.remove {
             headers.remove(name);
         }
+        for names in &self.remove_on_match {
+            remove_if(headers, |name| name != "host" && names.matches(name.as_bytes()));
+        }
         let record = if *budget > 0 && self.has_operators() { record(headers) } else { None };
         for (name, value, action) in &self.add {
             let value = match (value, record) {
@@ -166,6 +178,22 @@ impl Mutations {
                 }
             }
         }
+    }
+}
+
+/// Removes headers, also where they are spelled with any mix of `_` and `-`: CGI and WSGI applications read both as the same name.
+/// `names` are in lower case, and have only `-`.
+pub(crate) fn remove_all_spellings(headers: &mut HeaderMap, names: &[impl AsRef<str>]) {
+    remove_if(headers, |name| {
+        let dashed = || name.bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
+        names.iter().any(|own| own.as_ref().bytes().eq(dashed()))
+    });
+}
+
+fn remove_if(headers: &mut HeaderMap, is_removed: impl Fn(&str) -> bool) {
+    let removed: Vec<_> = headers.keys().filter(|name| is_removed(name.as_str())).cloned().collect();
+    for name in removed {
+        headers.remove(name);
     }
 }
 

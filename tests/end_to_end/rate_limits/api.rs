@@ -99,6 +99,23 @@ async fn only_a_client_with_a_product_reaches_an_operation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_client_cannot_forge_a_header_with_underscores() {
+    let mut gateways = Gateways::start().await;
+    let settings =
+        "---\n{apiVersion: meshstore.io/v1, kind: ProxySettings, metadata: {name: all}, spec: {headers: {request:
+                    {set: {x-set-here: ours}, copy: [{from: x-absent, to: x-copy}], remove: [x-gone]}}}}\n";
+    gateways.apply(&format!("{PRODUCTS}{settings}")).await;
+    let forged = ["x_api_client", "x-api_product", "x_set-here", "x_copy", "x_gone"].map(|name| (name, "forged"));
+    for to in gateways.both() {
+        for line in ["GET api.test/docs", "GET other.test/"] {
+            let seen = send(to, line, &[&forged[..], &[("x_other", "kept")]].concat()).await.body;
+            assert!(seen.contains("x-set-here: ours\n") && seen.contains("x_other: kept\n"), "{to} {seen}");
+            assert!(!seen.contains("forged"), "{to} {seen}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_key_loses_its_open_stream() {
     let mut gateways = Gateways::start().await;
     let app = TcpListener::bind("127.0.0.1:0").await.unwrap();

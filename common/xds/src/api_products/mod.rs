@@ -32,6 +32,7 @@ use crate::{
     DryRun, LocalReply, SecretContent,
     api_clients::{Client, Credential},
     matcher::Claims,
+    mutation::remove_all_spellings,
     query,
     rate_limits::{bare_host, rate},
     wire::{ErrorContext, XdsError},
@@ -146,8 +147,7 @@ impl ApiProducts {
     /// the key stays for the application.
     pub fn take_key(&self, head: &mut Parts) {
         // On all hosts, since the route of another one may lead to the same application.
-        head.headers.remove(CLIENT_HEADER);
-        head.headers.remove(PRODUCT_HEADER);
+        remove_all_spellings(&mut head.headers, &API_HEADERS);
         let products = self.of_host(head);
         if let Some(credential) = products.iter().find_map(|product| product.key_of(head)) {
             head.extensions.insert(credential);

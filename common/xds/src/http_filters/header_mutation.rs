@@ -15,6 +15,7 @@ use proto::{
 
 use super::{Decision, FilterRequest, HttpFilter};
 use crate::{
+    matcher::StringMatcher,
     mutation::Mutations,
     wire::{XdsError, reject_unread_fields, take_all, unpack},
 };
@@ -45,7 +46,9 @@ fn operation(wire: Operation) -> Result<Mutations, XdsError> {
     let mutations = match wire.action.ok_or(XdsError::Missing("action"))? {
         Action::Remove(name) => Mutations::compile(Vec::new(), vec![name])?,
         Action::Append(option) => Mutations::compile(vec![option], Vec::new())?,
-        Action::RemoveOnMatch(_) => return Err(XdsError::Unsupported("HeaderMutation.remove_on_match".to_owned())),
+        Action::RemoveOnMatch(removal) => {
+            Mutations::removing(StringMatcher::compile(removal.key_matcher.ok_or(XdsError::Missing("key_matcher"))?)?)
+        }
     };
     if mutations.host().is_some() {
         return Err(XdsError::invalid("header name", "only a route can set host"));

@@ -6,12 +6,7 @@
 //! - A client cannot set the headers in which the workload gets claims, not even with `_` for `-`: many applications read
 //!   both as the same name.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    mem,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, mem, sync::Arc, time::Duration};
 
 use http::{
     Extensions, HeaderMap, HeaderName, HeaderValue, StatusCode,
@@ -35,6 +30,7 @@ use super::{Decision, FilterRequest, HttpFilter, LocalReply, cors::is_preflight}
 use crate::{
     claims::{CLAIMS, find},
     matcher::Claims,
+    mutation::remove_all_spellings,
     query::with_parameters,
     wire::{ErrorContext, XdsError, inline, reject_unread_fields, unpack},
 };
@@ -54,7 +50,7 @@ struct JwtAuthn {
     /// The locations of JWTs, each with the providers that expect one there. Headers come first.
     locations: BTreeMap<JwtLocation, Vec<usize>>,
     /// The headers that only this filter sets, with `-` for `_`.
-    claim_header_names: BTreeSet<String>,
+    claim_header_names: Vec<String>,
     allows_missing: bool,
     bypasses_preflight: bool,
 }
@@ -167,17 +163,6 @@ impl JwtAuthn {
         Ok(())
     }
 
-    fn remove_claim_headers(&self, headers: &mut HeaderMap) {
-        let is_own = |name: &&HeaderName| {
-            let dashed = || name.as_str().bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
-            self.claim_header_names.iter().any(|own| own.bytes().eq(dashed()))
-        };
-        let forged: Vec<_> = headers.keys().filter(is_own).cloned().collect();
-        for name in forged {
-            headers.remove(name);
-        }
-    }
-
     /// Verifies all JWTs of a request. The first one provides the claims. Returns whether they may change the route.
     fn verify(&self, head: &mut Parts) -> Result<bool, JwtError> {
         let age = head.extensions.get().copied().unwrap_or_default();
@@ -220,7 +205,7 @@ impl JwtAuthn {
 
 impl HttpFilter for JwtAuthn {
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
-        self.remove_claim_headers(&mut request.head.headers);
+        remove_all_spellings(&mut request.head.headers, &self.claim_header_names);
         if self.bypasses_preflight && is_preflight(request.head) {
             return Decision::Continue;
         }

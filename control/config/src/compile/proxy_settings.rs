@@ -8,7 +8,10 @@
 use proto::{
     envoy::{
         config::{
-            common::mutation_rules::v3::{HeaderMutation as Operation, header_mutation::Action},
+            common::mutation_rules::v3::{
+                HeaderMutation as Operation,
+                header_mutation::{Action, RemoveOnMatch},
+            },
             core::v3::{HeaderValue, HeaderValueOption, TypedExtensionConfig, header_value_option::HeaderAppendAction},
             listener::v3::{Listener, filter::ConfigType},
         },
@@ -53,7 +56,7 @@ use resources::kinds::proxy_settings::{CompressionAlgorithm, HeaderOperations};
 
 use super::{
     http_filters::{GRPC_WEB, filter},
-    wire::{any, duration, edit, exact_matcher, number},
+    wire::{any, duration, edit, exact_matcher, number, safe_regex_matcher},
 };
 use crate::{
     mesh::proxy_settings::AppliedSettings,
@@ -81,6 +84,10 @@ const CONTENT_TYPES: [&str; 10] = [
 ];
 /// The range of a partial response refers to the uncompressed body.
 const PARTIAL_CONTENT: u32 = 206;
+/// The command operator that reads a header of the request.
+const REQUEST_OPERATOR: &str = "REQ";
+/// A longer header name is removed only as it is spelled. A proxy could reject its regular expression as too large.
+const MATCHED_NAME_BYTES_MAX: usize = 256;
 
 /// Applies the settings to the HTTP connection managers of a gateway's listeners, or of a sidecar's inbound ones.
 pub(super) fn apply(listeners: &mut [Listener], settings: &AppliedSettings<'_>, proxy: &Proxy) {
@@ -107,7 +114,7 @@ fn add_filters(manager: &mut HttpConnectionManager, settings: &AppliedSettings<'
         // Envoy holds the request back until its body is complete, so the endpoint could not send `100 Continue`.
         manager.proxy_100_continue = false;
     }
-    let request_mutations = operations(&settings.all(|one| one.headers.as_ref()?.request.as_ref()), "REQ");
+    let request_mutations = operations(&settings.all(|one| one.headers.as_ref()?.request.as_ref()), REQUEST_OPERATOR);
     filters.extend(header_mutation(REQUEST_HEADERS, Mutations { request_mutations, ..Default::default() }));
     filters.extend(router);
     let response_mutations = operations(&settings.all(|one| one.headers.as_ref()?.response.as_ref()), "RESP");
@@ -143,20 +150,36 @@ fn operations(all: &[&HeaderOperations], operator: &str) -> Vec<Operation> {
         let header = Some(HeaderValue { key: name.to_owned(), value: value.to_owned(), ..Default::default() });
         Action::Append(HeaderValueOption { header, append_action: action.into(), ..Default::default() })
     };
+    // Another spelling stays if the value reads it, or if an earlier operation has written it.
+    let remove = |name: &str, value: &str, written: &[&str]| {
+        let is_needed = headers_read(value, operator).any(|read| is_other_spelling(name, read))
+            || written.iter().any(|other| is_other_spelling(name, other));
+        if operator == REQUEST_OPERATOR && !is_needed {
+            remove_all_spellings(name)
+        } else {
+            Action::Remove(name.to_owned())
+        }
+    };
     let mut actions = Vec::new();
+    let mut written: Vec<&str> = Vec::new();
     for header_operations in all {
         for copy in &header_operations.copy {
+            let value = format!("%{operator}({})%", copy.from);
             // Without the source, the target would keep what the client has sent.
-            actions.push(Action::Remove(copy.to.clone()));
-            actions.push(append(&copy.to, &format!("%{operator}({})%", copy.from), OverwriteIfExistsOrAdd));
+            actions.push(remove(&copy.to, &value, &written));
+            actions.push(append(&copy.to, &value, OverwriteIfExistsOrAdd));
+            written.push(copy.to.as_str());
         }
-        actions.extend(header_operations.remove.iter().cloned().map(Action::Remove));
+        actions.extend(header_operations.remove.iter().map(|name| remove(name, "", &written)));
         for (name, value) in &header_operations.set {
-            // An empty value is not set, so the header would keep what the client has sent.
-            if (value.is_empty() || value.contains('%')) && !reads_header(value, operator, name) {
-                actions.push(Action::Remove(name.clone()));
+            // An empty value is not set, so the header would keep what the client has sent. So would its other spellings.
+            let has_spellings = operator == REQUEST_OPERATOR && name.contains(['-', '_']);
+            let is_read = headers_read(value, operator).any(|read| read.eq_ignore_ascii_case(name));
+            if (value.is_empty() || value.contains('%') || has_spellings) && !is_read {
+                actions.push(remove(name, value, &written));
             }
             actions.push(append(name, value, OverwriteIfExistsOrAdd));
+            written.push(name.as_str());
         }
         for (headers, action) in
             [(&header_operations.add, AppendIfExistsOrAdd), (&header_operations.set_if_absent, AddIfAbsent)]
@@ -167,11 +190,25 @@ fn operations(all: &[&HeaderOperations], operator: &str) -> Vec<Operation> {
     actions.into_iter().map(|action| Operation { action: Some(action) }).collect()
 }
 
-/// Whether a value has `%OPERATOR(NAME)%`, also with an alternative as in `%REQ(A?B)%`.
-fn reads_header(value: &str, operator: &str, name: &str) -> bool {
-    let start = format!("%{operator}(");
-    let arguments = value.split(&start).skip(1).filter_map(|rest| rest.split(')').next());
-    arguments.flat_map(|list| list.split('?')).any(|read| read.eq_ignore_ascii_case(name))
+/// The names in each `%OPERATOR(NAME)%` of a value, also with an alternative as in `%REQ(A?B)%`.
+fn headers_read<'a>(value: &'a str, operator: &str) -> impl Iterator<Item = &'a str> {
+    let commands = value.split('%').skip(1);
+    let arguments = commands.filter_map(move |rest| rest.strip_prefix(operator)?.strip_prefix('(')?.split(')').next());
+    arguments.flat_map(|list| list.split('?'))
+}
+
+/// Whether two header names differ, but only in `_` for `-`.
+fn is_other_spelling(name: &str, other: &str) -> bool {
+    !name.eq_ignore_ascii_case(other) && name.replace('_', "-").eq_ignore_ascii_case(&other.replace('_', "-"))
+}
+
+/// Removes a header, also where it is spelled with any mix of `_` and `-`: CGI and WSGI applications read both as the same name.
+pub(super) fn remove_all_spellings(name: &str) -> Action {
+    if !name.contains(['-', '_']) || name.len() > MATCHED_NAME_BYTES_MAX {
+        return Action::Remove(name.to_owned());
+    }
+    let words: Vec<_> = name.to_ascii_lowercase().split(['-', '_']).map(regex::escape).collect();
+    Action::RemoveOnMatch(RemoveOnMatch { key_matcher: Some(safe_regex_matcher(&words.join("(?:-|_)"))) })
 }
 
 /// One filter for each algorithm.
@@ -260,6 +297,10 @@ fn extension(name: &str, config: Any) -> TypedExtensionConfig {
 
 #[cfg(test)]
 mod tests {
+    use proto::envoy::{
+        extensions::filters::network::http_connection_manager::v3::http_filter, r#type::matcher::v3::string_matcher,
+    };
+
     use super::*;
     use crate::{
         compile::{Compiled, ResourceType},
@@ -297,6 +338,33 @@ mod tests {
             names.join(" "),
             "compressor header_mutation rbac buffer grpc_web fault cors dynamic_forward_proxy request_headers router"
         );
+    }
+
+    #[test]
+    fn other_spellings_are_removed_unless_an_operation_needs_them() {
+        for (operations, expected) in [
+            ("remove: [X-a.b_c, d]", r"x(?:-|_)a\.b(?:-|_)c d"),
+            ("set: {x-a: v}", "x(?:-|_)a +"),
+            ("set: {x-a: '%REQ(x-a)%'}", "+"),
+            ("set: {x-a: v, x_a: v}", "x(?:-|_)a + x_a +"),
+            ("copy: [{from: x-a, to: x-b}], remove: [x-a]", "x(?:-|_)b + x(?:-|_)a"),
+            ("copy: [{from: x_a, to: x-a}], remove: [x_a]", "x-a + x_a"),
+        ] {
+            let (_, manager) = compiled(&format!("headers: {{request: {{{operations}}}}}"));
+            let filter = manager.http_filters.into_iter().find(|one| one.name == REQUEST_HEADERS).unwrap();
+            let Some(http_filter::ConfigType::TypedConfig(packed)) = filter.config_type else { panic!("{operations}") };
+            let mutations = xds::unpack::<HeaderMutation>(&packed).unwrap().mutations.unwrap();
+            let describe = |operation: Operation| match operation.action.unwrap() {
+                Action::Append(_) => "+".to_owned(),
+                Action::Remove(name) => name,
+                Action::RemoveOnMatch(removal) => match removal.key_matcher.unwrap().match_pattern.unwrap() {
+                    string_matcher::MatchPattern::SafeRegex(matcher) => matcher.regex,
+                    other => panic!("{other:?}"),
+                },
+            };
+            let found: Vec<_> = mutations.request_mutations.into_iter().map(describe).collect();
+            assert_eq!(found.join(" "), expected, "{operations}");
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use proto::{
     envoy::{
         config::{
-            common::mutation_rules::v3::{HeaderMutation, header_mutation},
+            common::mutation_rules::v3::HeaderMutation,
             core::v3::{ApiVersion, GrpcService, HeaderValue, TypedExtensionConfig},
             listener::v3::Filter,
             ratelimit::v3::RateLimitServiceConfig,
@@ -56,6 +56,7 @@ use crate::compile::{
     authorization, ext_authz,
     http_filters::filter,
     listener::network_filter,
+    proxy_settings::remove_all_spellings,
     telemetry::members,
     wire::{any, duration, exact_matcher, match_header, safe_regex_matcher},
 };
@@ -120,7 +121,7 @@ pub(super) fn api_products(products: &ApiProductsFilter) -> [HttpFilter; 3] {
         ..ExtAuthz::default()
     };
     let rules = Rbac { policies: [("hosts".to_owned(), policy)].into(), ..Rbac::default() };
-    let remove = |name: &str| HeaderMutation { action: Some(header_mutation::Action::Remove(name.to_owned())) };
+    let remove = |name: &str| HeaderMutation { action: Some(remove_all_spellings(name)) };
     let mutations = Mutations { request_mutations: API_HEADERS.map(remove).into(), ..Mutations::default() };
     let forged = MutationFilter { mutations: Some(mutations), ..MutationFilter::default() };
     [
