@@ -7,18 +7,26 @@ fn name(pair: &str) -> &str {
     pair.split_once('=').map_or(pair, |(name, _)| name)
 }
 
+/// The name and the value of each parameter, not decoded.
+pub(crate) fn pairs(query: &str) -> impl Iterator<Item = (&str, &str)> {
+    query.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+}
+
 /// The value of a parameter. As in Envoy, the first with the name decides.
 pub(crate) fn parameter<'a>(query: &'a str, name: &str) -> Option<&'a str> {
-    let mut pairs =
-        query.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    pairs.find(|(found, _)| *found == name).map(|(_, value)| value)
+    pairs(query).find(|(found, _)| *found == name).map(|(_, value)| value)
 }
 
 /// The target without the parameters of these names, and with `added` pairs behind the others. `None` if the result is not
 /// a valid target.
 pub(crate) fn with_parameters(uri: &Uri, removed: &[&str], added: &[String]) -> Option<Uri> {
+    edited(uri, |name| removed.contains(&name), added)
+}
+
+/// As [`with_parameters`], for the names that `is_removed` chooses.
+pub(crate) fn edited(uri: &Uri, is_removed: impl Fn(&str) -> bool, added: &[String]) -> Option<Uri> {
     let pairs = uri.query().unwrap_or_default().split('&');
-    let kept = pairs.filter(|pair| !pair.is_empty() && !removed.contains(&name(pair)));
+    let kept = pairs.filter(|pair| !pair.is_empty() && !is_removed(name(pair)));
     let pairs: Vec<_> = kept.chain(added.iter().map(String::as_str)).collect();
     let query = if pairs.is_empty() { String::new() } else { format!("?{}", pairs.join("&")) };
     let mut parts = uri.clone().into_parts();

@@ -75,7 +75,12 @@ async fn only_a_client_with_a_product_reaches_an_operation() {
             assert_eq!(send(to, line, headers).await.status, expected, "{to} {line} {headers:?}");
         }
         let forged = ("x-api-client", "bob");
-        for (query, header) in [("a=1", ANN), ("key=annann&a=1", forged), ("a=1", ("cookie", "b=2; key=annann"))] {
+        for (query, header) in [
+            ("a=1", ANN),
+            ("key=annann&a=1", forged),
+            ("k%65y=annann&a=1&%6Bey=annann", forged),
+            ("a=1", ("cookie", "b=2; key=annann")),
+        ] {
             let seen = send(to, &format!("{ORDER}?{query}"), &[header, forged]).await.body;
             let expected = ["x-api-client: ann\n", "x-api-product: free\n", "x-target: /v1/orders/7?a=1\n"];
             assert!(expected.iter().all(|line| seen.contains(line)), "{to} {seen}");

@@ -294,11 +294,22 @@ impl Product {
             Credential::of_key(bearer.map_or(value, |(_, key)| key))
         });
         let in_query = || {
-            let value = query::parameter(head.uri.query().filter(|_| !self.query.is_empty())?, &self.query)?;
+            let value = self.key_parameter(head)?;
             Some(Credential::of_key(&percent_decode_str(value).collect::<Vec<_>>()))
         };
         let in_cookie = || cookies(head).find_map(|cookie| self.key_in(cookie)).map(Credential::of_key);
         in_header.or_else(in_query).or_else(in_cookie)
+    }
+
+    /// The value of the product's query parameter, not decoded.
+    fn key_parameter<'a>(&self, head: &'a Parts) -> Option<&'a str> {
+        let query = head.uri.query().filter(|_| !self.query.is_empty())?;
+        query::pairs(query).find(|(name, _)| self.is_key_parameter(name)).map(|(_, value)| value)
+    }
+
+    /// Applications decode the names of parameters, too.
+    fn is_key_parameter(&self, name: &str) -> bool {
+        percent_decode_str(name).eq(self.query.bytes())
     }
 
     /// The value of `NAME=VALUE`, if that is the product's cookie.
@@ -310,9 +321,8 @@ impl Product {
         if let Some(name) = self.key_header(head) {
             head.headers.remove(name);
         }
-        if !self.query.is_empty()
-            && head.uri.query().is_some_and(|query| query::parameter(query, &self.query).is_some())
-            && let Some(uri) = query::with_parameters(&head.uri, &[&self.query], &[])
+        if self.key_parameter(head).is_some()
+            && let Some(uri) = query::edited(&head.uri, |name| self.is_key_parameter(name), &[])
         {
             head.uri = uri;
         }
