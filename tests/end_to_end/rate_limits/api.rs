@@ -35,6 +35,10 @@ fn client(name: &str, spec: &str) -> String {
     )
 }
 
+fn product(name: &str, spec: &str) -> String {
+    format!("---\n{{apiVersion: meshstore.io/v1, kind: ApiProduct, metadata: {{name: {name}}}, spec: {{{spec}}}}}\n")
+}
+
 const ORDER: &str = "GET api.test/v1/orders/7";
 const ANN: (&str, &str) = ("x-api-key", "annann");
 
@@ -99,6 +103,37 @@ async fn only_a_client_with_a_product_reaches_an_operation() {
             let is_denied =
                 || async { (try_send(to, line, &[("x-api-key", key)]).await?.status == expected).then_some(()) };
             eventually(&format!("{to} denies {key}"), is_denied).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_concrete_path_of_another_product_wins_over_a_parameter() {
+    let mut gateways = Gateways::start().await;
+    let resources = [
+        product("gold", "hosts: [api.test], operations: [{methods: [GET], path: /v1/orders/admin}]"),
+        product("trial", "hosts: [api.test], dryRun: true, operations: [{path: /v1/orders/7}]"),
+        product("both", "hosts: [api.test], operations: [{path: '/v1/orders/{id}'}, {path: '/**'}]"),
+        client("ann", "products: [free]"),
+        client("bob", "products: [pro]"),
+        client("cat", "products: [free, gold]"),
+        client("dan", "products: [both]"),
+    ];
+    gateways.apply(&(PRODUCTS.to_owned() + &resources.concat())).await;
+    await_coordinator(&gateways.mesh).await;
+    for to in gateways.both() {
+        for (id, key, expected) in [
+            ("7", "annann", 200),
+            ("admin", "annann", 403),
+            ("ADMIN;a", "annann", 403),
+            ("%61dmin", "annann", 403),
+            ("%2561dmin", "annann", 403),
+            ("admin", "bobbob", 200),
+            ("admin", "catcat", 200),
+            ("admin", "dandan", 200),
+        ] {
+            let status = send(to, &format!("GET api.test/v1/orders/{id}"), &[("x-api-key", key)]).await.status;
+            assert_eq!(status, expected, "{to} {id} {key}");
         }
     }
 }

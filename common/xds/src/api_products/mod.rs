@@ -1,6 +1,7 @@
 //! API products at a gateway: which client a request belongs to, and whether one of its products has the operation.
 //!
 //! - A host that no product names is untouched, but for two headers that only the gateway sets. On the others, a request needs an anonymous operation, or a client with a product for it.
+//! - As in OpenAPI, a concrete path wins: a parameter does not match where another product of the namespace has a literal.
 //! - The API key leaves the request before anything is logged. Only its digest stays, in the extensions.
 //! - An unknown key costs one hash and some lookups, and no call to the control plane.
 //!
@@ -192,19 +193,29 @@ fn is_dry_run(products: &[&Product]) -> bool {
 /// Whether the most specific operation is anonymous, in each namespace that protects the host. So no namespace opens another's API, and no dry run does.
 fn is_anonymous(products: &[&Product], matched: &[Option<&Operation>]) -> bool {
     let is_dry_run = is_dry_run(products);
-    let deciding = || products.iter().zip(matched).filter(|(product, _)| is_dry_run || !product.enforcement.is_dry_run);
+    let mut deciding = products.iter().filter(|product| is_dry_run || !product.enforcement.is_dry_run);
     matched.iter().flatten().any(|operation| operation.is_anonymous)
-        && deciding().all(|(own, _)| {
-            let of_namespace =
-                deciding().filter(|(other, _)| other.namespace == own.namespace).filter_map(|(_, one)| *one);
-            of_namespace.max_by_key(|operation| &operation.precedence).is_some_and(|best| best.is_anonymous)
-        })
+        && deciding.all(|own| most_specific(products, matched, &own.namespace).is_some_and(|best| best.is_anonymous))
+}
+
+/// The most specific operation that has matched in a namespace. A product in a dry run counts only if all products are.
+fn most_specific<'a>(
+    products: &[&Product],
+    matched: &[Option<&'a Operation>],
+    namespace: &str,
+) -> Option<&'a Operation> {
+    let is_dry_run = is_dry_run(products);
+    let counts =
+        |product: &Product| *product.namespace == *namespace && (is_dry_run || !product.enforcement.is_dry_run);
+    let operations = products.iter().zip(matched).filter_map(|(product, one)| one.filter(|_| counts(product)));
+    operations.max_by_key(|operation| &operation.precedence)
 }
 
 fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<Vec<Charge>, Denial> {
     let path = head.uri.path();
-    let operations =
-        |path: &str| -> Vec<_> { products.iter().map(|product| product.operation(&head.method, path)).collect() };
+    let operations = |path: &str| -> Vec<_> {
+        products.iter().map(|product| product.operations(&head.method, path).next()).collect()
+    };
     let mut matched = operations(path);
     match path::decoded(path) {
         Some(decoded) if decoded == path => {}
@@ -223,16 +234,21 @@ fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<
     let mut denial = Denial::NoCredential;
     let mut known = None;
     let mut subscribed = Vec::new();
-    for (product, operation) in products.iter().zip(matched) {
+    for (product, operation) in products.iter().zip(&matched) {
         let mut credentials = head.extensions.get().copied().into_iter().chain(product.jwt_of(head)).peekable();
         if credentials.peek().is_some() {
             denial = Denial::UnknownCredential;
         }
         let Some(client) = credentials.find_map(|credential| product.client(&credential, secrets)) else { continue };
         known = Some((product, client));
-        let is_subscribed = client.products.iter().position(|name| **name == *product.name);
-        subscribed
-            .extend(is_subscribed.zip(operation.filter(|one| !one.is_anonymous)).map(|found| (found, product, client)));
+        let position = client.products.iter().position(|name| **name == *product.name);
+        let Some((position, operation)) = position.zip(*operation) else { continue };
+        let best = most_specific(products, &matched, &product.namespace).filter(|best| !best.is_anonymous);
+        let is_offered = |one: &&Operation| best.is_none_or(|best| !one.path.is_shadowed_by(&best.path));
+        // The product may still have the path by `**`.
+        let operation =
+            Some(operation).filter(is_offered).or_else(|| product.operations(&head.method, path).find(is_offered));
+        subscribed.extend(operation.filter(|one| !one.is_anonymous).map(|one| ((position, one), product, client)));
     }
     // The client's own order decides among its products.
     let Some(((_, operation), product, client)) = subscribed.into_iter().min_by_key(|((position, _), ..)| *position)
@@ -340,11 +356,11 @@ impl Product {
         Some(Credential::of_jwt(claims.get("iss")?.as_str()?, claims.get(&self.jwt_claim)?.as_str()?))
     }
 
-    /// The most specific operation that matches.
-    fn operation(&self, method: &Method, path: &str) -> Option<&Operation> {
+    /// The operations that match, the most specific first.
+    fn operations(&self, method: &Method, path: &str) -> impl Iterator<Item = &Operation> {
         // Servers handle HEAD as GET.
-        let is_method = |listed: &Method| listed == method || (listed == Method::GET && method == Method::HEAD);
-        self.operations.iter().find(|operation| {
+        let is_method = move |listed: &Method| listed == method || (listed == Method::GET && method == Method::HEAD);
+        self.operations.iter().filter(move |operation| {
             (operation.methods.is_empty() || operation.methods.iter().any(is_method))
                 && operation.path.matches(path, operation.is_anonymous)
         })

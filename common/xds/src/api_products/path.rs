@@ -53,11 +53,14 @@ impl PathTemplate {
 
     /// Of two templates that match, the one with the greater value is more specific.
     pub(super) fn specificity(&self) -> Vec<usize> {
-        let of_segment = |segment: &Segment| match segment {
-            Segment::Literal(_) => usize::MAX,
-            Segment::Parameter(before, after) => 2 + before.len() + after.len(),
-        };
-        self.segments.iter().map(of_segment).chain([usize::from(!self.has_rest)]).collect()
+        self.segments.iter().map(Segment::specificity).chain([usize::from(!self.has_rest)]).collect()
+    }
+
+    /// Whether another template that matches the same path is more specific because it has literal text in place of a parameter.
+    /// A final `**` is no parameter.
+    pub(super) fn is_shadowed_by(&self, other: &Self) -> bool {
+        let own = self.segments.iter().take(other.segments.len()).map(Segment::specificity);
+        own.lt(other.segments.iter().take(self.segments.len()).map(Segment::specificity))
     }
 }
 
@@ -72,6 +75,13 @@ impl Segment {
                 Ok(Self::Parameter(before.to_owned(), after.to_owned()))
             }
             _ => Err(TemplateError("a segment has at most one {NAME}, or is *; only the last one may be **")),
+        }
+    }
+
+    fn specificity(&self) -> usize {
+        match self {
+            Self::Literal(_) => usize::MAX,
+            Self::Parameter(before, after) => 2 + before.len() + after.len(),
         }
     }
 
@@ -137,6 +147,22 @@ mod tests {
     fn literals_are_the_most_specific() {
         let ascending = ["/**", "/{a}/b", "/a/**", "/a/{b}", "/a/{b}.json", "/a/b/**", "/a/b"];
         assert!(ascending.map(|text| template(text).specificity()).is_sorted_by(|less, more| less < more));
+    }
+
+    #[test]
+    fn literal_text_shadows_a_parameter_but_not_the_rest() {
+        for (text, other, expected) in [
+            ("/a/{id}", "/a/b", true),
+            ("/a/{id}", "/a/{id}.csv", true),
+            ("/{id}/**", "/a/b", true),
+            ("/{id}/b", "/a/**", true),
+            ("/a/{id}", "/a/{name}", false),
+            ("/a/{id}", "/{id}/b", false),
+            ("/a/**", "/a/b", false),
+            ("/{id}/**", "/{id}/b", false),
+        ] {
+            assert_eq!(template(text).is_shadowed_by(&template(other)), expected, "{text} {other}");
+        }
     }
 
     #[test]

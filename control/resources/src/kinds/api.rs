@@ -30,7 +30,8 @@ message! {
     ApiProduct {
         /// Required. Host names, or `*.SUFFIX`.
         hosts: Vec<String>,
-        /// What clients may call. Of several that match, the one with the most specific path applies. Default: everything.
+        /// What clients may call. Of several that match, the one with the most specific path applies. A parameter does not match
+        /// where another product of this namespace and host has a more specific operation with a literal; `**` does. Default: everything.
         operations: Option<Vec<ApiOperation>>,
         /// Where a request has its credential. Default: the header `x-api-key`.
         credentials: Option<ApiCredentials>,
