@@ -139,6 +139,23 @@ async fn a_concrete_path_of_another_product_wins_over_a_parameter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_editor_admits_no_client_to_a_host_that_another_namespace_protects() {
+    let mut gateways = Gateways::start().await;
+    let grant = "---\n{apiVersion: meshstore.io/v1, kind: EditorGrant, metadata: {name: ed}, spec: {hostnames: ['*.ed.test']}}\n";
+    let own = product("own", "hosts: [a.ed.svc.cluster.local, a.ed.test]") + &client("eve", "products: [own]") + grant;
+    let own = own.replace("metadata: {", "metadata: {namespace: ed, ");
+    for (all, expected) in [("hosts: ['*'], dryRun: true", 200), ("hosts: ['*']", 401)] {
+        gateways.apply(&(product("all", all) + &own)).await;
+        for to in gateways.both() {
+            let key = [("x-api-key", "eveeve")];
+            assert_eq!(send(to, "GET a.ed.svc.cluster.local/", &key).await.status, expected, "{to} {all}");
+            assert_eq!(send(to, "GET a.ed.svc.cluster.local/", &[]).await.status, 401, "{to} {all}");
+            assert_eq!(send(to, "GET a.ed.test/", &key).await.status, 200, "{to} {all}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_client_cannot_forge_a_header_with_underscores() {
     let mut gateways = Gateways::start().await;
     let settings =

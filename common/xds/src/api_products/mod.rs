@@ -2,6 +2,7 @@
 //!
 //! - A host that no product names is untouched, but for two headers that only the gateway sets. On the others, a request needs an anonymous operation, or a client with a product for it.
 //! - As in OpenAPI, a concrete path wins: a parameter does not match where another product of the namespace has a literal.
+//! - An editor's product admits no client to a host that another namespace protects, unless an administrator has granted that host.
 //! - The API key leaves the request before anything is logged. Only its digest stays, in the extensions.
 //! - An unknown key costs one hash and some lookups, and no call to the control plane.
 //!
@@ -57,12 +58,12 @@ struct ProductIndex {
     secret_names: Vec<Arc<str>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Product {
     namespace: Arc<str>,
     name: Arc<str>,
     /// The most specific first.
-    operations: Vec<Operation>,
+    operations: Arc<[Operation]>,
     header: Option<HeaderName>,
     query: String,
     cookie: String,
@@ -72,6 +73,8 @@ struct Product {
     enforcement: Enforcement,
     /// The names of its namespace's secrets, by shard.
     shards: Vec<Arc<str>>,
+    /// Whether it may admit clients to a host that another namespace protects.
+    is_granted: bool,
 }
 
 #[derive(Debug)]
@@ -122,7 +125,9 @@ impl ApiProducts {
         for wire in &wire.products {
             let product = Arc::new(Product::compile(wire).within(|| format!("API product {:?}", wire.name))?);
             secret_names.extend(product.shards.iter().cloned());
+            let ungranted = Arc::new(Product { is_granted: false, ..Product::clone(&product) });
             for host in &wire.hosts {
+                let product = if wire.ungranted_hosts.contains(host) { &ungranted } else { &product };
                 by_host.entry(host.trim_start_matches('*').to_owned()).or_default().push(product.clone());
             }
         }
@@ -239,6 +244,11 @@ fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<
         if credentials.peek().is_some() {
             denial = Denial::UnknownCredential;
         }
+        // The route of such a host may lead to the other namespace's application, which trusts the client's name.
+        let protects = |other: &&Product| other.namespace != product.namespace && !other.enforcement.is_dry_run;
+        if !product.is_granted && products.iter().any(protects) {
+            continue;
+        }
         let Some(client) = credentials.find_map(|credential| product.client(&credential, secrets)) else { continue };
         known = Some((product, client));
         let position = client.products.iter().position(|name| **name == *product.name);
@@ -285,7 +295,7 @@ impl Product {
         Ok(Self {
             namespace: namespace.as_str().into(),
             name: name.as_str().into(),
-            operations,
+            operations: operations.into(),
             header: header.transpose().map_err(|error| XdsError::invalid("header", error))?,
             query: wire.query.clone(),
             cookie: wire.cookie.clone(),
@@ -293,6 +303,7 @@ impl Product {
             limits: [limit("limit", &wire.limit)?, limit("quota", &wire.quota)?],
             enforcement: Enforcement { is_global: true, is_dry_run: wire.dry_run, fails_open: wire.fail_open },
             shards: (0..API_SHARDS).map(|shard| api_shard(namespace, shard).into()).collect(),
+            is_granted: true,
         })
     }
 

@@ -8,8 +8,11 @@ use proto::{
     ratelimit::{ApiClientShard, ApiProductsFilter, Client, Credential, Operation, Product},
 };
 use resources::{
-    Stored,
-    kinds::api::{ApiClient, ApiKey, ApiOperation, ApiProduct},
+    Stored, covers,
+    kinds::{
+        api::{ApiClient, ApiKey, ApiOperation, ApiProduct},
+        editor_grant::EditorGrant,
+    },
 };
 use types::names::{API_SHARDS, api_shard};
 
@@ -29,7 +32,7 @@ pub struct ApiConfig {
 pub(super) type ApiCache = parking_lot::Mutex<Option<(Arc<ApiConfig>, Provenance)>>;
 
 impl Compiled {
-    /// It is the same allocation until a product, client or key changes.
+    /// It is the same allocation until a product, client, key or `EditorGrant` changes.
     pub fn api(&self) -> Arc<ApiConfig> {
         // The lock is held while compiling, so that many gateways cost one pass over all keys.
         let mut cached = self.api_cache.lock();
@@ -45,7 +48,7 @@ impl Compiled {
 }
 
 fn compile(snapshot: &Snapshot) -> ApiConfig {
-    let products: Vec<_> = snapshot.all::<ApiProduct>().map(|(stored, spec)| product(stored, spec)).collect();
+    let products: Vec<_> = snapshot.all::<ApiProduct>().map(|(stored, spec)| product(snapshot, stored, spec)).collect();
     let mut namespaces: Vec<_> = products.iter().map(|product| &product.namespace).collect();
     namespaces.dedup();
     let secret = |(name, shard): (String, ApiClientShard)| {
@@ -57,7 +60,11 @@ fn compile(snapshot: &Snapshot) -> ApiConfig {
     ApiConfig { filter: ApiProductsFilter { products }, secrets }
 }
 
-fn product(stored: &Stored, spec: &ApiProduct) -> Product {
+fn product(snapshot: &Snapshot, stored: &Stored, spec: &ApiProduct) -> Product {
+    let grants = snapshot.all_in::<EditorGrant>(&stored.id().namespace);
+    let grants: Vec<_> = grants.filter_map(|grant| grant.spec::<EditorGrant>()).collect();
+    let is_granted =
+        |host: &str| grants.is_empty() || grants.iter().flat_map(|grant| &grant.hostnames).any(|own| covers(own, host));
     let credentials = spec.all_credentials();
     let operation = |operation: ApiOperation| Operation {
         name: operation.display_name(),
@@ -70,6 +77,7 @@ fn product(stored: &Stored, spec: &ApiProduct) -> Product {
         namespace: stored.id().namespace.clone(),
         name: stored.id().name.clone(),
         hosts: spec.hosts.clone(),
+        ungranted_hosts: spec.hosts.iter().filter(|host| !is_granted(host)).cloned().collect(),
         operations: spec.all_operations().into_iter().map(operation).collect(),
         header: credentials.header,
         query: credentials.query,
