@@ -1,4 +1,4 @@
-//! Re-authorizes an in-flight request when policies change.
+//! Re-authorizes an in-flight request when policies change, or its API key expires.
 //!
 //! - When the listener changes, the request's original head passes the new filters that control access. The request pauses
 //!   meanwhile, and ends if they deny it. The other requests of its connection are not affected.
@@ -9,7 +9,7 @@ use std::{pin::Pin, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use http::{StatusCode, request::Parts};
-use xds::{Authorizer, AuthzError, AuthzResponse, BufferedBody, Decision, LocalReply, RequestAge, Route};
+use xds::{Authorizer, AuthzError, AuthzResponse, BufferedBody, Decision, KeyExpiry, LocalReply, RequestAge, Route};
 
 use super::{
     connection::{ConnectionVersions, HttpConnection},
@@ -34,6 +34,7 @@ pub(super) struct AuthorizedRequest {
     pub(super) has_body: bool,
     pub(super) started: Instant,
     pub(super) checks: Vec<ExtAuthzResult>,
+    pub(super) key_expiry: Option<KeyExpiry>,
 }
 
 /// The reply of an external authorization service. Later filters may depend on the headers that it sets.
@@ -67,6 +68,7 @@ impl RequestAuthorization {
             tokio::select! {
                 biased;
                 Ok(()) = self.versions.changed() => {}
+                () = net::expiry(authorized.key_expiry.map(|KeyExpiry(time)| time)) => {}
                 done = step.as_mut() => return Ok(done),
             }
             let connection = self.versions.borrow_and_update().clone();
@@ -115,6 +117,7 @@ impl AuthorizedRequest {
                 return Err(Failure::Filter(Box::new(local_reply)));
             }
         }
+        self.key_expiry = request.head.extensions.get().copied();
         Ok(())
     }
 }

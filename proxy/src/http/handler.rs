@@ -249,6 +249,7 @@ async fn serve(
                 has_body,
                 started: report.started(),
                 checks,
+                key_expiry: filter_state.get().copied(),
             }));
             access.guard(pin!(run_action(connection, last, destination, received, report))).await.flatten()
         }

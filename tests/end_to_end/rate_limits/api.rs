@@ -173,7 +173,7 @@ async fn a_client_cannot_forge_a_header_with_underscores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revoked_key_loses_its_open_stream() {
+async fn a_revoked_or_expired_key_loses_its_open_stream() {
     let mut gateways = Gateways::start().await;
     let app = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent = format!(
@@ -201,6 +201,12 @@ async fn a_revoked_key_loses_its_open_stream() {
     assert_eq!(of_ann.await.unwrap(), 401);
     upstream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
     assert_eq!(of_bob.await.unwrap(), 204);
+
+    // The application never responds, so only the expiry ends the request.
+    let expires = (chrono::Utc::now() + std::time::Duration::from_secs(3)).to_rfc3339();
+    let expiring = format!("client: bob, expires: '{expires}',");
+    gateways.mesh.apply_text("bob.yaml", &client("bob", "products: [free]").replace("client: bob,", &expiring)).await;
+    assert_eq!(send(gateways.ours, ORDER, &[("x-api-key", "bobbob")]).await.status, 401);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,7 +13,7 @@ mod path;
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 use http::{
@@ -46,6 +46,10 @@ const PRODUCT_HEADER: HeaderName = HeaderName::from_static(API_HEADERS[1]);
 
 /// SDS secrets by name.
 pub type Secrets = HashMap<Arc<str>, SecretContent>;
+
+/// Stored in the extensions of an admitted request whose API key expires.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyExpiry(pub SystemTime);
 
 /// All products. Clones share them.
 #[derive(Clone, Debug)]
@@ -166,7 +170,7 @@ impl ApiProducts {
     }
 
     /// Decides about a normalized request, after [`Self::take_key`] and the JWT filter. Returns what it costs. If its client is known,
-    /// it gets an [`ApiCall`] as an extension.
+    /// it gets an [`ApiCall`] as an extension. It may get a [`KeyExpiry`], too.
     ///
     /// # Errors
     /// The response to a denied request.
@@ -249,7 +253,9 @@ fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<
         if !product.is_granted && products.iter().any(protects) {
             continue;
         }
-        let Some(client) = credentials.find_map(|credential| product.client(&credential, secrets)) else { continue };
+        let Some((client, expiry)) = credentials.find_map(|credential| product.client(&credential, secrets)) else {
+            continue;
+        };
         known = Some((product, client));
         let position = client.products.iter().position(|name| **name == *product.name);
         let Some((position, operation)) = position.zip(*operation) else { continue };
@@ -258,10 +264,11 @@ fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<
         // The product may still have the path by `**`.
         let operation =
             Some(operation).filter(is_offered).or_else(|| product.operations(&head.method, path).find(is_offered));
-        subscribed.extend(operation.filter(|one| !one.is_anonymous).map(|one| ((position, one), product, client)));
+        subscribed
+            .extend(operation.filter(|one| !one.is_anonymous).map(|one| (position, one, product, client, expiry)));
     }
     // The client's own order decides among its products.
-    let Some(((_, operation), product, client)) = subscribed.into_iter().min_by_key(|((position, _), ..)| *position)
+    let Some((_, operation, product, client, expiry)) = subscribed.into_iter().min_by_key(|(position, ..)| *position)
     else {
         let Some((product, client)) = known else { return Err(denial) };
         let (namespace, client_name) = (product.namespace.clone(), client.name.clone());
@@ -279,6 +286,9 @@ fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<
     }
     for (header, name) in [(CLIENT_HEADER, &client.name), (PRODUCT_HEADER, &product.name)] {
         head.headers.extend(HeaderValue::from_str(name).ok().map(|value| (header, value)));
+    }
+    if let Some(expiry) = expiry {
+        head.extensions.insert(KeyExpiry(expiry));
     }
     Ok(product.charges(client, operation.cost))
 }
@@ -377,18 +387,16 @@ impl Product {
         })
     }
 
-    /// The client of the product's namespace that has this credential now.
-    fn client<'a>(&self, credential: &Credential, secrets: &'a Secrets) -> Option<&'a Client> {
+    /// The client of the product's namespace that has this credential now, and when the credential expires.
+    fn client<'a>(&self, credential: &Credential, secrets: &'a Secrets) -> Option<(&'a Client, Option<SystemTime>)> {
         let shard = |first_byte: u8| match secrets.get(self.shards.get(usize::from(first_byte % API_SHARDS))?)? {
             SecretContent::ApiClients(shard) => Some(shard),
             _ => None,
         };
         let owner = shard(credential.digest[0])?.credentials.get(credential)?;
-        let now = || SystemTime::UNIX_EPOCH.elapsed().map_or(u64::MAX, |time| time.as_secs());
-        shard(owner.client[0])?
-            .clients
-            .get(&owner.client)
-            .filter(|_| owner.expires.is_none_or(|expires| now() < expires))
+        let expiry = owner.expires.and_then(|seconds| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds)));
+        let client = shard(owner.client[0])?.clients.get(&owner.client)?;
+        expiry.is_none_or(|expiry| SystemTime::now() < expiry).then_some((client, expiry))
     }
 
     fn charges(&self, client: &Client, cost: u64) -> Vec<Charge> {
