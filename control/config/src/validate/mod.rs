@@ -9,6 +9,7 @@ mod conditions;
 mod dependents;
 #[cfg(test)]
 mod documentation;
+mod opened_hosts;
 mod references;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +31,7 @@ pub struct ValidationResult {
     /// The references of the changed resources that cannot be resolved, and those of others that the change breaks. Also the resources
     /// that an older one shadows.
     pub unresolved: Vec<Diagnostic>,
-    /// What the changed resources say without effect, or with an unexpected one.
+    /// What the changed resources say without effect, or with an unexpected one. Also the hosts that lose their last API product.
     pub warnings: Vec<Diagnostic>,
 }
 
@@ -76,12 +77,13 @@ fn verdict(
     };
     // Warnings about other resources would repeat on every apply. Their authors saw them when they applied those.
     let own_warnings = now.warnings.into_iter().filter(|warning| origins.contains_key(&warning.id));
+    let opened_hosts = opened_hosts::warnings(&before.snapshot, &after.snapshot);
     let mut verdict = ValidationResult {
         // Only conflicts reject a change. A missing or shadowed resource is normal while a tool applies files one by
         // one.
         errors: caused(now.conflicts, &earlier.conflicts),
         unresolved: [caused(now.unresolved, &earlier.unresolved), caused(now.shadowed, &earlier.shadowed)].concat(),
-        warnings: own_warnings.map(|warning| located(warning, &origins)).collect(),
+        warnings: own_warnings.chain(opened_hosts).map(|warning| located(warning, &origins)).collect(),
     };
     for parsed in changed {
         let [errors, warnings] = parsed.validate();
