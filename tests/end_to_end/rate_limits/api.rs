@@ -35,6 +35,10 @@ fn client(name: &str, spec: &str) -> String {
     )
 }
 
+fn product(name: &str, spec: &str) -> String {
+    format!("---\n{{apiVersion: meshstore.io/v1, kind: ApiProduct, metadata: {{name: {name}}}, spec: {{{spec}}}}}\n")
+}
+
 const ORDER: &str = "GET api.test/v1/orders/7";
 const ANN: (&str, &str) = ("x-api-key", "annann");
 
@@ -75,7 +79,12 @@ async fn only_a_client_with_a_product_reaches_an_operation() {
             assert_eq!(send(to, line, headers).await.status, expected, "{to} {line} {headers:?}");
         }
         let forged = ("x-api-client", "bob");
-        for (query, header) in [("a=1", ANN), ("key=annann&a=1", forged), ("a=1", ("cookie", "b=2; key=annann"))] {
+        for (query, header) in [
+            ("a=1", ANN),
+            ("key=annann&a=1", forged),
+            ("k%65y=annann&a=1&%6Bey=annann", forged),
+            ("a=1", ("cookie", "b=2; key=annann")),
+        ] {
             let seen = send(to, &format!("{ORDER}?{query}"), &[header, forged]).await.body;
             let expected = ["x-api-client: ann\n", "x-api-product: free\n", "x-target: /v1/orders/7?a=1\n"];
             assert!(expected.iter().all(|line| seen.contains(line)), "{to} {seen}");
@@ -99,7 +108,72 @@ async fn only_a_client_with_a_product_reaches_an_operation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_revoked_key_loses_its_open_stream() {
+async fn a_concrete_path_of_another_product_wins_over_a_parameter() {
+    let mut gateways = Gateways::start().await;
+    let resources = [
+        product("gold", "hosts: [api.test], operations: [{methods: [GET], path: /v1/orders/admin}]"),
+        product("trial", "hosts: [api.test], dryRun: true, operations: [{path: /v1/orders/7}]"),
+        product("both", "hosts: [api.test], operations: [{path: '/v1/orders/{id}'}, {path: '/**'}]"),
+        client("ann", "products: [free]"),
+        client("bob", "products: [pro]"),
+        client("cat", "products: [free, gold]"),
+        client("dan", "products: [both]"),
+    ];
+    gateways.apply(&(PRODUCTS.to_owned() + &resources.concat())).await;
+    await_coordinator(&gateways.mesh).await;
+    for to in gateways.both() {
+        for (id, key, expected) in [
+            ("7", "annann", 200),
+            ("admin", "annann", 403),
+            ("ADMIN;a", "annann", 403),
+            ("%61dmin", "annann", 403),
+            ("%2561dmin", "annann", 403),
+            ("admin", "bobbob", 200),
+            ("admin", "catcat", 200),
+            ("admin", "dandan", 200),
+        ] {
+            let status = send(to, &format!("GET api.test/v1/orders/{id}"), &[("x-api-key", key)]).await.status;
+            assert_eq!(status, expected, "{to} {id} {key}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_editor_admits_no_client_to_a_host_that_another_namespace_protects() {
+    let mut gateways = Gateways::start().await;
+    let grant = "---\n{apiVersion: meshstore.io/v1, kind: EditorGrant, metadata: {name: ed}, spec: {hostnames: ['*.ed.test']}}\n";
+    let own = product("own", "hosts: [a.ed.svc.cluster.local, a.ed.test]") + &client("eve", "products: [own]") + grant;
+    let own = own.replace("metadata: {", "metadata: {namespace: ed, ");
+    for (all, expected) in [("hosts: ['*'], dryRun: true", 200), ("hosts: ['*']", 401)] {
+        gateways.apply(&(product("all", all) + &own)).await;
+        for to in gateways.both() {
+            let key = [("x-api-key", "eveeve")];
+            assert_eq!(send(to, "GET a.ed.svc.cluster.local/", &key).await.status, expected, "{to} {all}");
+            assert_eq!(send(to, "GET a.ed.svc.cluster.local/", &[]).await.status, 401, "{to} {all}");
+            assert_eq!(send(to, "GET a.ed.test/", &key).await.status, 200, "{to} {all}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_cannot_forge_a_header_with_underscores() {
+    let mut gateways = Gateways::start().await;
+    let settings =
+        "---\n{apiVersion: meshstore.io/v1, kind: ProxySettings, metadata: {name: all}, spec: {headers: {request:
+                    {set: {x-set-here: ours}, copy: [{from: x-absent, to: x-copy}], remove: [x-gone]}}}}\n";
+    gateways.apply(&format!("{PRODUCTS}{settings}")).await;
+    let forged = ["x_api_client", "x-api_product", "x_set-here", "x_copy", "x_gone"].map(|name| (name, "forged"));
+    for to in gateways.both() {
+        for line in ["GET api.test/docs", "GET other.test/"] {
+            let seen = send(to, line, &[&forged[..], &[("x_other", "kept")]].concat()).await.body;
+            assert!(seen.contains("x-set-here: ours\n") && seen.contains("x_other: kept\n"), "{to} {seen}");
+            assert!(!seen.contains("forged"), "{to} {seen}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_or_expired_key_loses_its_open_stream() {
     let mut gateways = Gateways::start().await;
     let app = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let silent = format!(
@@ -127,6 +201,12 @@ async fn a_revoked_key_loses_its_open_stream() {
     assert_eq!(of_ann.await.unwrap(), 401);
     upstream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
     assert_eq!(of_bob.await.unwrap(), 204);
+
+    // The application never responds, so only the expiry ends the request.
+    let expires = (chrono::Utc::now() + std::time::Duration::from_secs(3)).to_rfc3339();
+    let expiring = format!("client: bob, expires: '{expires}',");
+    gateways.mesh.apply_text("bob.yaml", &client("bob", "products: [free]").replace("client: bob,", &expiring)).await;
+    assert_eq!(send(gateways.ours, ORDER, &[("x-api-key", "bobbob")]).await.status, 401);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,8 @@
 //! API products at a gateway: which client a request belongs to, and whether one of its products has the operation.
 //!
 //! - A host that no product names is untouched, but for two headers that only the gateway sets. On the others, a request needs an anonymous operation, or a client with a product for it.
+//! - As in OpenAPI, a concrete path wins: a parameter does not match where another product of the namespace has a literal.
+//! - An editor's product admits no client to a host that another namespace protects, unless an administrator has granted that host.
 //! - The API key leaves the request before anything is logged. Only its digest stays, in the extensions.
 //! - An unknown key costs one hash and some lookups, and no call to the control plane.
 //!
@@ -11,7 +13,7 @@ mod path;
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 use http::{
@@ -32,6 +34,7 @@ use crate::{
     DryRun, LocalReply, SecretContent,
     api_clients::{Client, Credential},
     matcher::Claims,
+    mutation::remove_all_spellings,
     query,
     rate_limits::{bare_host, rate},
     wire::{ErrorContext, XdsError},
@@ -44,6 +47,10 @@ const PRODUCT_HEADER: HeaderName = HeaderName::from_static(API_HEADERS[1]);
 /// SDS secrets by name.
 pub type Secrets = HashMap<Arc<str>, SecretContent>;
 
+/// Stored in the extensions of an admitted request whose API key expires.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyExpiry(pub SystemTime);
+
 /// All products. Clones share them.
 #[derive(Clone, Debug)]
 pub struct ApiProducts(Arc<ProductIndex>);
@@ -55,12 +62,12 @@ struct ProductIndex {
     secret_names: Vec<Arc<str>>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Product {
     namespace: Arc<str>,
     name: Arc<str>,
     /// The most specific first.
-    operations: Vec<Operation>,
+    operations: Arc<[Operation]>,
     header: Option<HeaderName>,
     query: String,
     cookie: String,
@@ -70,6 +77,8 @@ struct Product {
     enforcement: Enforcement,
     /// The names of its namespace's secrets, by shard.
     shards: Vec<Arc<str>>,
+    /// Whether it may admit clients to a host that another namespace protects.
+    is_granted: bool,
 }
 
 #[derive(Debug)]
@@ -120,7 +129,9 @@ impl ApiProducts {
         for wire in &wire.products {
             let product = Arc::new(Product::compile(wire).within(|| format!("API product {:?}", wire.name))?);
             secret_names.extend(product.shards.iter().cloned());
+            let ungranted = Arc::new(Product { is_granted: false, ..Product::clone(&product) });
             for host in &wire.hosts {
+                let product = if wire.ungranted_hosts.contains(host) { &ungranted } else { &product };
                 by_host.entry(host.trim_start_matches('*').to_owned()).or_default().push(product.clone());
             }
         }
@@ -146,8 +157,7 @@ impl ApiProducts {
     /// the key stays for the application.
     pub fn take_key(&self, head: &mut Parts) {
         // On all hosts, since the route of another one may lead to the same application.
-        head.headers.remove(CLIENT_HEADER);
-        head.headers.remove(PRODUCT_HEADER);
+        remove_all_spellings(&mut head.headers, &API_HEADERS);
         let products = self.of_host(head);
         if let Some(credential) = products.iter().find_map(|product| product.key_of(head)) {
             head.extensions.insert(credential);
@@ -160,7 +170,7 @@ impl ApiProducts {
     }
 
     /// Decides about a normalized request, after [`Self::take_key`] and the JWT filter. Returns what it costs. If its client is known,
-    /// it gets an [`ApiCall`] as an extension.
+    /// it gets an [`ApiCall`] as an extension. It may get a [`KeyExpiry`], too.
     ///
     /// # Errors
     /// The response to a denied request.
@@ -192,19 +202,29 @@ fn is_dry_run(products: &[&Product]) -> bool {
 /// Whether the most specific operation is anonymous, in each namespace that protects the host. So no namespace opens another's API, and no dry run does.
 fn is_anonymous(products: &[&Product], matched: &[Option<&Operation>]) -> bool {
     let is_dry_run = is_dry_run(products);
-    let deciding = || products.iter().zip(matched).filter(|(product, _)| is_dry_run || !product.enforcement.is_dry_run);
+    let mut deciding = products.iter().filter(|product| is_dry_run || !product.enforcement.is_dry_run);
     matched.iter().flatten().any(|operation| operation.is_anonymous)
-        && deciding().all(|(own, _)| {
-            let of_namespace =
-                deciding().filter(|(other, _)| other.namespace == own.namespace).filter_map(|(_, one)| *one);
-            of_namespace.max_by_key(|operation| &operation.precedence).is_some_and(|best| best.is_anonymous)
-        })
+        && deciding.all(|own| most_specific(products, matched, &own.namespace).is_some_and(|best| best.is_anonymous))
+}
+
+/// The most specific operation that has matched in a namespace. A product in a dry run counts only if all products are.
+fn most_specific<'a>(
+    products: &[&Product],
+    matched: &[Option<&'a Operation>],
+    namespace: &str,
+) -> Option<&'a Operation> {
+    let is_dry_run = is_dry_run(products);
+    let counts =
+        |product: &Product| *product.namespace == *namespace && (is_dry_run || !product.enforcement.is_dry_run);
+    let operations = products.iter().zip(matched).filter_map(|(product, one)| one.filter(|_| counts(product)));
+    operations.max_by_key(|operation| &operation.precedence)
 }
 
 fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<Vec<Charge>, Denial> {
     let path = head.uri.path();
-    let operations =
-        |path: &str| -> Vec<_> { products.iter().map(|product| product.operation(&head.method, path)).collect() };
+    let operations = |path: &str| -> Vec<_> {
+        products.iter().map(|product| product.operations(&head.method, path).next()).collect()
+    };
     let mut matched = operations(path);
     match path::decoded(path) {
         Some(decoded) if decoded == path => {}
@@ -223,19 +243,32 @@ fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<
     let mut denial = Denial::NoCredential;
     let mut known = None;
     let mut subscribed = Vec::new();
-    for (product, operation) in products.iter().zip(matched) {
+    for (product, operation) in products.iter().zip(&matched) {
         let mut credentials = head.extensions.get().copied().into_iter().chain(product.jwt_of(head)).peekable();
         if credentials.peek().is_some() {
             denial = Denial::UnknownCredential;
         }
-        let Some(client) = credentials.find_map(|credential| product.client(&credential, secrets)) else { continue };
+        // The route of such a host may lead to the other namespace's application, which trusts the client's name.
+        let protects = |other: &&Product| other.namespace != product.namespace && !other.enforcement.is_dry_run;
+        if !product.is_granted && products.iter().any(protects) {
+            continue;
+        }
+        let Some((client, expiry)) = credentials.find_map(|credential| product.client(&credential, secrets)) else {
+            continue;
+        };
         known = Some((product, client));
-        let is_subscribed = client.products.iter().position(|name| **name == *product.name);
+        let position = client.products.iter().position(|name| **name == *product.name);
+        let Some((position, operation)) = position.zip(*operation) else { continue };
+        let best = most_specific(products, &matched, &product.namespace).filter(|best| !best.is_anonymous);
+        let is_offered = |one: &&Operation| best.is_none_or(|best| !one.path.is_shadowed_by(&best.path));
+        // The product may still have the path by `**`.
+        let operation =
+            Some(operation).filter(is_offered).or_else(|| product.operations(&head.method, path).find(is_offered));
         subscribed
-            .extend(is_subscribed.zip(operation.filter(|one| !one.is_anonymous)).map(|found| (found, product, client)));
+            .extend(operation.filter(|one| !one.is_anonymous).map(|one| (position, one, product, client, expiry)));
     }
     // The client's own order decides among its products.
-    let Some(((_, operation), product, client)) = subscribed.into_iter().min_by_key(|((position, _), ..)| *position)
+    let Some((_, operation, product, client, expiry)) = subscribed.into_iter().min_by_key(|(position, ..)| *position)
     else {
         let Some((product, client)) = known else { return Err(denial) };
         let (namespace, client_name) = (product.namespace.clone(), client.name.clone());
@@ -254,6 +287,9 @@ fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<
     for (header, name) in [(CLIENT_HEADER, &client.name), (PRODUCT_HEADER, &product.name)] {
         head.headers.extend(HeaderValue::from_str(name).ok().map(|value| (header, value)));
     }
+    if let Some(expiry) = expiry {
+        head.extensions.insert(KeyExpiry(expiry));
+    }
     Ok(product.charges(client, operation.cost))
 }
 
@@ -269,7 +305,7 @@ impl Product {
         Ok(Self {
             namespace: namespace.as_str().into(),
             name: name.as_str().into(),
-            operations,
+            operations: operations.into(),
             header: header.transpose().map_err(|error| XdsError::invalid("header", error))?,
             query: wire.query.clone(),
             cookie: wire.cookie.clone(),
@@ -277,6 +313,7 @@ impl Product {
             limits: [limit("limit", &wire.limit)?, limit("quota", &wire.quota)?],
             enforcement: Enforcement { is_global: true, is_dry_run: wire.dry_run, fails_open: wire.fail_open },
             shards: (0..API_SHARDS).map(|shard| api_shard(namespace, shard).into()).collect(),
+            is_granted: true,
         })
     }
 
@@ -294,11 +331,22 @@ impl Product {
             Credential::of_key(bearer.map_or(value, |(_, key)| key))
         });
         let in_query = || {
-            let value = query::parameter(head.uri.query().filter(|_| !self.query.is_empty())?, &self.query)?;
+            let value = self.key_parameter(head)?;
             Some(Credential::of_key(&percent_decode_str(value).collect::<Vec<_>>()))
         };
         let in_cookie = || cookies(head).find_map(|cookie| self.key_in(cookie)).map(Credential::of_key);
         in_header.or_else(in_query).or_else(in_cookie)
+    }
+
+    /// The value of the product's query parameter, not decoded.
+    fn key_parameter<'a>(&self, head: &'a Parts) -> Option<&'a str> {
+        let query = head.uri.query().filter(|_| !self.query.is_empty())?;
+        query::pairs(query).find(|(name, _)| self.is_key_parameter(name)).map(|(_, value)| value)
+    }
+
+    /// Applications decode the names of parameters, too.
+    fn is_key_parameter(&self, name: &str) -> bool {
+        percent_decode_str(name).eq(self.query.bytes())
     }
 
     /// The value of `NAME=VALUE`, if that is the product's cookie.
@@ -310,9 +358,8 @@ impl Product {
         if let Some(name) = self.key_header(head) {
             head.headers.remove(name);
         }
-        if !self.query.is_empty()
-            && head.uri.query().is_some_and(|query| query::parameter(query, &self.query).is_some())
-            && let Some(uri) = query::with_parameters(&head.uri, &[&self.query], &[])
+        if self.key_parameter(head).is_some()
+            && let Some(uri) = query::edited(&head.uri, |name| self.is_key_parameter(name), &[])
         {
             head.uri = uri;
         }
@@ -330,28 +377,26 @@ impl Product {
         Some(Credential::of_jwt(claims.get("iss")?.as_str()?, claims.get(&self.jwt_claim)?.as_str()?))
     }
 
-    /// The most specific operation that matches.
-    fn operation(&self, method: &Method, path: &str) -> Option<&Operation> {
+    /// The operations that match, the most specific first.
+    fn operations(&self, method: &Method, path: &str) -> impl Iterator<Item = &Operation> {
         // Servers handle HEAD as GET.
-        let is_method = |listed: &Method| listed == method || (listed == Method::GET && method == Method::HEAD);
-        self.operations.iter().find(|operation| {
+        let is_method = move |listed: &Method| listed == method || (listed == Method::GET && method == Method::HEAD);
+        self.operations.iter().filter(move |operation| {
             (operation.methods.is_empty() || operation.methods.iter().any(is_method))
                 && operation.path.matches(path, operation.is_anonymous)
         })
     }
 
-    /// The client of the product's namespace that has this credential now.
-    fn client<'a>(&self, credential: &Credential, secrets: &'a Secrets) -> Option<&'a Client> {
+    /// The client of the product's namespace that has this credential now, and when the credential expires.
+    fn client<'a>(&self, credential: &Credential, secrets: &'a Secrets) -> Option<(&'a Client, Option<SystemTime>)> {
         let shard = |first_byte: u8| match secrets.get(self.shards.get(usize::from(first_byte % API_SHARDS))?)? {
             SecretContent::ApiClients(shard) => Some(shard),
             _ => None,
         };
         let owner = shard(credential.digest[0])?.credentials.get(credential)?;
-        let now = || SystemTime::UNIX_EPOCH.elapsed().map_or(u64::MAX, |time| time.as_secs());
-        shard(owner.client[0])?
-            .clients
-            .get(&owner.client)
-            .filter(|_| owner.expires.is_none_or(|expires| now() < expires))
+        let expiry = owner.expires.and_then(|seconds| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds)));
+        let client = shard(owner.client[0])?.clients.get(&owner.client)?;
+        expiry.is_none_or(|expiry| SystemTime::now() < expiry).then_some((client, expiry))
     }
 
     fn charges(&self, client: &Client, cost: u64) -> Vec<Charge> {

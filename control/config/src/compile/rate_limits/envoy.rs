@@ -7,7 +7,7 @@ use std::time::Duration;
 use proto::{
     envoy::{
         config::{
-            common::mutation_rules::v3::{HeaderMutation, header_mutation},
+            common::mutation_rules::v3::HeaderMutation,
             core::v3::{ApiVersion, GrpcService, HeaderValue, TypedExtensionConfig},
             listener::v3::Filter,
             ratelimit::v3::RateLimitServiceConfig,
@@ -51,16 +51,16 @@ use proto::{
 use types::names::{API_CLIENT_METADATA, API_HEADERS, DESCRIPTOR_KEYS, JWT_METADATA, RATE_LIMIT_METADATA};
 use xds::LimitAttribute;
 
-use super::PortLimit;
+use super::{ENVOY_RATE_LIMIT, PortLimit};
 use crate::compile::{
     authorization, ext_authz,
     http_filters::filter,
     listener::network_filter,
+    proxy_settings::remove_all_spellings,
     telemetry::members,
     wire::{any, duration, exact_matcher, match_header, safe_regex_matcher},
 };
 
-const RATE_LIMIT: &str = "envoy.filters.http.ratelimit";
 /// Longer than a member waits for tokens.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 const API_PREFIX: &str = "api_products_";
@@ -121,7 +121,7 @@ pub(super) fn api_products(products: &ApiProductsFilter) -> [HttpFilter; 3] {
         ..ExtAuthz::default()
     };
     let rules = Rbac { policies: [("hosts".to_owned(), policy)].into(), ..Rbac::default() };
-    let remove = |name: &str| HeaderMutation { action: Some(header_mutation::Action::Remove(name.to_owned())) };
+    let remove = |name: &str| HeaderMutation { action: Some(remove_all_spellings(name)) };
     let mutations = Mutations { request_mutations: API_HEADERS.map(remove).into(), ..Mutations::default() };
     let forged = MutationFilter { mutations: Some(mutations), ..MutationFilter::default() };
     [
@@ -157,7 +157,7 @@ pub(super) fn requests(limits: &[&PortLimit<'_>]) -> Vec<HttpFilter> {
             rate_limits,
             ..RateLimitFilter::default()
         };
-        (!config.rate_limits.is_empty()).then(|| filter(RATE_LIMIT, any(&config)))
+        (!config.rate_limits.is_empty()).then(|| filter(ENVOY_RATE_LIMIT, any(&config)))
     };
     let shadows = limits.iter().map(|limit| shadow(shadow_prefix(limit), limit.rules.clone()));
     shadows.chain([true, false].into_iter().filter_map(rate_limit)).collect()
