@@ -44,7 +44,7 @@ pub(crate) async fn save(dir: &StateDir, mut totals: ReportUsageRequest) {
     let path = dir.path();
     match written.await {
         Ok(()) => {
-            tracing::info!(?path, "saved the unreported usage of APIs for the next gateway with this state directory")
+            tracing::info!(?path, "saved the unreported usage of APIs for the next gateway with this state directory");
         }
         Err(error) => tracing::error!(?path, %error, "cannot save the usage of APIs: it is missing from the reports"),
     }

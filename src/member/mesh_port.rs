@@ -170,10 +170,8 @@ impl MeshPort {
         });
         site.open(observe.dashboard());
         let proxies = all_proxies(observe.clone());
-        acme::start(
-            acme::Config { store: client.clone(), config_store: control.config_store(), cipher, proxies },
-            &tasks,
-        );
+        let acme = acme::Config { store: client.clone(), config_store: control.config_store(), cipher, proxies };
+        acme::start(acme, &tasks);
         let federation = Federation::new(federation::Config {
             store: client.clone(),
             config_store: control.config_store(),

@@ -76,6 +76,7 @@ pub struct Target {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most routes have one target")]
 enum Targets {
     One(Target),
     /// Targets with cumulative weights; the total is not 0.

@@ -80,7 +80,8 @@ impl MeshNames {
             let has_endpoints = services.wildcard_ports(name).iter().any(|port| !port.cluster.endpoints.is_empty());
             has_endpoints.then(|| self.of_host(name))
         };
-        self.host(snapshot, name).or_else(instance).or_else(below_wildcard)
+        // As in Kubernetes' search order, `INSTANCE.SERVICE` comes before `SERVICE.NAMESPACE`.
+        instance().or_else(|| self.host(snapshot, name)).or_else(below_wildcard)
     }
 
     fn host(&self, snapshot: &Snapshot, name: &str) -> Option<MeshName> {

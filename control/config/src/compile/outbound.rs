@@ -181,13 +181,13 @@ impl<'a> Router<'a> {
         names
     }
 
-    /// Whether the workload may mean something else by `NAME.NAMESPACE`, which another namespace must not capture: an instance
+    /// Whether the workload may mean something else by `NAME.NAMESPACE`, which the editors of that namespace must not capture: an instance
     /// of a Service in its own namespace, which comes first in Kubernetes' search order, or an external host.
     fn is_ambiguous(&self, namespace: &str) -> bool {
         let Mesh { snapshot, registry, .. } = self.mesh;
-        let own = registry.named(&snapshot.domain.fqdn(namespace, &self.proxy.namespace));
-        own.iter().any(|host| host.is_service())
-            || (is_top_level_domain(namespace) && snapshot.all_in::<EditorGrant>(namespace).next().is_some())
+        let own = || registry.named(&snapshot.domain.fqdn(namespace, &self.proxy.namespace));
+        snapshot.all_in::<EditorGrant>(namespace).next().is_some()
+            && (is_top_level_domain(namespace) || own().iter().any(|host| host.is_service()))
     }
 
     fn add_host(&self, table: &mut Table, host: &'a Host) {
