@@ -6,7 +6,7 @@
 //!
 //! - Only one member fetches, once for the whole mesh. Its writes are fenced.
 //! - A URL cannot reach the server's own host, or a cloud's metadata service.
-//! - If a fetch fails, the issuer's last JWKS stays in use.
+//! - If a fetch fails, the issuer's last JWKS stays in use. An issuer that publishes no usable key has withdrawn its keys.
 
 mod fetch;
 
@@ -15,6 +15,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use client::{Client, ClientError, Comparison, Op};
 use config::{Compiled, Snapshot, jwks_urls};
 use futures_util::{StreamExt, stream};
+use resources::kinds::request_authentication::JwksError;
 use tasks::Backoff;
 use tokio::{
     sync::watch,
@@ -23,7 +24,7 @@ use tokio::{
 use tracing::{info, warn};
 
 use crate::Limits;
-use fetch::Fetcher;
+use fetch::{FetchError, Fetcher};
 
 /// The key prefix of every fetched JWKS in the store. It begins like the configuration's, so one watch covers both.
 const KEY_PREFIX: &str = "/mesh/config-issuer-keys/";
@@ -97,7 +98,11 @@ async fn refresh(
                     limits.jwks_refresh_interval
                 }
                 Err(error) => {
-                    let has_keys = snapshot.jwks.contains_key(&url);
+                    let mut has_keys = snapshot.jwks.contains_key(&url);
+                    if has_keys && matches!(error, FetchError::Jwks(JwksError::NoUsableKey)) {
+                        client.write_fenced(&fence, vec![Op::delete(format!("{KEY_PREFIX}{url}"))]).await?;
+                        has_keys = false;
+                    }
                     let effect = if has_keys { "its last JWKS stays in use" } else { "its JWTs are rejected" };
                     warn!(%url, %error, "cannot fetch the JWKS of an issuer, {effect}");
                     backoff.next_delay()

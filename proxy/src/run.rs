@@ -114,6 +114,8 @@ pub async fn run_captured(
         agent.stop_without_deregistering();
     } else {
         ready.set(false);
+        // Without members, stopping takes longer than a container's grace period. The last save replaces this one.
+        saved_usage::save(&dir, shared.usage.unreported()).await;
         deregister_and_wait(failure.as_ref(), &mut agent, &config).await;
     }
     draining.cancel();

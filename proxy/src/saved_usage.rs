@@ -24,9 +24,11 @@ const ROWS_MAX: usize = 100_000;
 /// The time between two scans of the directory, and between two attempts of a report.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Writes the totals to a file, if there are any.
+/// Writes the totals to their reporter's file. Without any, it removes that file.
 pub(crate) async fn save(dir: &StateDir, mut totals: ReportUsageRequest) {
     if totals.usage.is_empty() {
+        // A file that stays is reported again, which changes nothing.
+        let _removed = blocking(dir, move |dir| dir.remove(&file_name(totals.reporter))).await;
         return;
     }
     if totals.usage.len() > ROWS_MAX {

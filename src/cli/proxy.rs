@@ -158,7 +158,7 @@ pub(crate) struct ProxyArgs {
     /// Labels of the workload, for selectors and subsets
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = label)]
     labels: Vec<(String, String)>,
-    /// IP address where other proxies reach this one [default: this host's address on the route to the mesh]
+    /// IP address where other proxies reach this one [default: this host's address on the route to the control plane]
     #[arg(long, value_name = "IP")]
     address: Option<IpAddr>,
     /// Unix socket where workloads of this host get certificates, by the SPIFFE Workload API or Envoy's SDS

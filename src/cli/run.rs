@@ -107,7 +107,7 @@ pub(crate) struct Args {
     /// PEM file of the mesh's root certificates [default: ca.crt of the credentials]
     #[arg(long, value_name = "FILE")]
     trust_bundle: Option<PathBuf>,
-    /// IP address where other hosts reach this one [default: this host's address on the route to the mesh]
+    /// IP address where other hosts reach this one [default: this host's address on the route to the control plane]
     #[arg(long, value_name = "IP")]
     address: Option<IpAddr>,
     /// Directory for the proxy's certificate and last configuration, to start without the control plane [default: in memory]

@@ -39,6 +39,8 @@ pub use limits::{Limit, LimitError, LimitValue, Limits, limit_name};
 pub use network::host_prefix;
 pub use printable::printable;
 pub use rate_limiter::RateLimiter;
-pub use re2::{RegexError, Substitution, SubstitutionError, full_match_regex, is_anchored_regex, regex_bytes};
+pub use re2::{
+    RegexError, Substitution, SubstitutionError, full_match_regex, is_anchored_regex, regex_bytes, submatch_steps,
+};
 pub use release::{Release, UnknownRelease};
 pub use revision::{LeaseId, Revision};

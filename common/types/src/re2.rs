@@ -49,8 +49,12 @@ pub fn full_match_regex(expression: &str) -> Result<Regex, RegexError> {
 /// An upper bound of the memory of [`full_match_regex`] with all states of its DFA, bytes. 0 if the expression is invalid.
 ///
 /// `None` if the DFA is too large, as that of `[ab]*a[ab]{20}`. Such an expression takes about a hundred times longer per byte.
+/// Also `None` if it ignores case and has a large Unicode class: compiling that folds up to a million characters, one by one.
 pub fn regex_bytes(expression: &str) -> Option<usize> {
     let Ok(translation) = translate(expression) else { return Some(0) };
+    if translation.ignores_case && translation.has_large_class {
+        return None;
+    }
     let fits = |bytes: &usize| {
         let limits = dense::Config::new().dfa_size_limit(Some(2 * bytes)).determinize_size_limit(Some(bytes / 4));
         dense::Builder::new()
@@ -68,6 +72,12 @@ pub fn is_anchored_regex(expression: &str) -> bool {
     let Ok(translation) = translate(expression) else { return false };
     let parsed = regex_syntax::ParserBuilder::new().utf8(false).build().parse(&translation.text);
     parsed.is_ok_and(|hir| hir.properties().look_set_prefix().contains(regex_syntax::hir::Look::Start))
+}
+
+/// The most steps for each byte that RE2 takes to find the capture groups of a match. 0 if the expression is invalid.
+pub fn submatch_steps(expression: &str) -> usize {
+    // Each state of the NFA carries the positions of all groups.
+    translate(expression).map_or(0, |translation| translation.size * translation.groups.max(1))
 }
 
 /// Replaces every match of an expression in a string.
@@ -157,13 +167,15 @@ fn translate(expression: &str) -> Result<Translation<'_>, RegexError> {
         return Err(error(format!("it must have 1 to {TEXT_BYTES_MAX} bytes")));
     }
     let ast = Parser::new().parse(expression).map_err(|failure| error(last_line(&failure.to_string())))?;
-    let mut translation = Translation { expression, text: String::with_capacity(expression.len()), copied: 0, size: 0 };
+    let mut translation =
+        Translation { expression, text: String::with_capacity(expression.len()), ..Translation::default() };
     translation.node(&ast, 1)?;
     translation.text.push_str(&expression[translation.copied..]);
     Ok(translation)
 }
 
 /// Copies an expression and replaces some parts, in the order of the text.
+#[derive(Default)]
 struct Translation<'a> {
     expression: &'a str,
     text: String,
@@ -171,6 +183,12 @@ struct Translation<'a> {
     copied: usize,
     /// The number of nodes of the syntax tree, each as often as it is repeated. The NFA grows with it.
     size: usize,
+    /// The number of capture groups.
+    groups: usize,
+    /// Whether any part has the flag `i`.
+    ignores_case: bool,
+    /// Whether a class has more than 256 characters before it is negated.
+    has_large_class: bool,
 }
 
 impl Translation<'_> {
@@ -193,7 +211,7 @@ impl Translation<'_> {
         self.size += repeats as usize;
         match ast {
             Ast::Empty(_) | Ast::Dot(_) => Ok(()),
-            Ast::Flags(set) => flags(&set.flags),
+            Ast::Flags(set) => self.flags(&set.flags),
             Ast::Literal(one) => literal(one),
             Ast::Assertion(assertion) => match assertion.kind {
                 AssertionKind::WordBoundary => {
@@ -210,7 +228,10 @@ impl Translation<'_> {
                 | AssertionKind::EndText => Ok(()),
                 _ => Err(error(r"of the word boundaries, only \b and \B are supported")),
             },
-            Ast::ClassUnicode(class) => unicode(&class.kind),
+            Ast::ClassUnicode(class) => {
+                self.has_large_class = true;
+                unicode(&class.kind)
+            }
             Ast::ClassPerl(class) => {
                 self.perl(class);
                 Ok(())
@@ -249,12 +270,12 @@ impl Translation<'_> {
             Ast::Group(group) => {
                 let is_word = |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
                 match &group.kind {
-                    GroupKind::NonCapturing(set) => flags(set)?,
+                    GroupKind::NonCapturing(set) => self.flags(set)?,
                     // Older versions of RE2 lack the form without P.
                     GroupKind::CaptureName { starts_with_p, name } if !starts_with_p || !is_word(&name.name) => {
                         return Err(error("a named group must be written as (?P<NAME>…), with letters, digits and _"));
                     }
-                    GroupKind::CaptureName { .. } | GroupKind::CaptureIndex(_) => {}
+                    GroupKind::CaptureName { .. } | GroupKind::CaptureIndex(_) => self.groups += 1,
                 }
                 if group.capture_index().is_some_and(|index| index > GROUPS_MAX) {
                     self.replace(&Span::new(group.span.start, group.ast.span().start), "(?:");
@@ -275,6 +296,13 @@ impl Translation<'_> {
     }
 
     fn item(&mut self, item: &ClassSetItem) -> Result<(), RegexError> {
+        self.has_large_class |= match item {
+            ClassSetItem::Ascii(class) => class.negated,
+            ClassSetItem::Perl(class) => class.negated,
+            ClassSetItem::Range(range) => u32::from(range.end.c).abs_diff(range.start.c.into()) > 0xff,
+            ClassSetItem::Unicode(_) => true,
+            _ => false,
+        };
         match item {
             ClassSetItem::Empty(_) | ClassSetItem::Ascii(_) => Ok(()),
             ClassSetItem::Literal(one) => literal(one),
@@ -300,17 +328,18 @@ impl Translation<'_> {
         };
         self.replace(&class.span, ascii);
     }
-}
 
-fn flags(flags: &Flags) -> Result<(), RegexError> {
-    let known = |flag: &Flag| {
-        matches!(flag, Flag::CaseInsensitive | Flag::MultiLine | Flag::DotMatchesNewLine | Flag::SwapGreed)
-    };
-    let all_known = flags.items.iter().all(|item| match &item.kind {
-        FlagsItemKind::Negation => true,
-        FlagsItemKind::Flag(flag) => known(flag),
-    });
-    if all_known { Ok(()) } else { Err(error("of the flags, only i, m, s and U are supported")) }
+    fn flags(&mut self, flags: &Flags) -> Result<(), RegexError> {
+        self.ignores_case |= flags.flag_state(Flag::CaseInsensitive) == Some(true);
+        let known = |flag: &Flag| {
+            matches!(flag, Flag::CaseInsensitive | Flag::MultiLine | Flag::DotMatchesNewLine | Flag::SwapGreed)
+        };
+        let all_known = flags.items.iter().all(|item| match &item.kind {
+            FlagsItemKind::Negation => true,
+            FlagsItemKind::Flag(flag) => known(flag),
+        });
+        if all_known { Ok(()) } else { Err(error("of the flags, only i, m, s and U are supported")) }
+    }
 }
 
 fn literal(literal: &Literal) -> Result<(), RegexError> {

@@ -156,7 +156,7 @@ pub struct HttpConfig {
 #[derive(Debug)]
 pub enum Routes {
     /// By RDS, under this name.
-    Named(Arc<str>),
+    Rds(Arc<str>),
     /// From the listener itself.
     Inline(Arc<RouteTable>),
 }
@@ -165,7 +165,7 @@ pub enum Routes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Codec {
     /// Either version, by ALPN or by the first bytes.
-    Detect,
+    Auto,
     /// HTTP/1.x only.
     Http1,
     /// HTTP/2 only.
@@ -282,7 +282,7 @@ impl ListenerConfig {
             TerminalFilter::Tcp(tcp) => Some(tcp.target()),
             TerminalFilter::Http(http) => match &http.routes {
                 Routes::Inline(table) => table.clusters.first(),
-                Routes::Named(_) => None,
+                Routes::Rds(_) => None,
             },
         })
     }
@@ -302,7 +302,7 @@ impl ListenerConfig {
     pub fn route_names(&self) -> HashSet<Arc<str>> {
         let named = |chain: &Arc<FilterChain>| match &chain.terminal {
             TerminalFilter::Http(http) => match &http.routes {
-                Routes::Named(name) => Some(name.clone()),
+                Routes::Rds(name) => Some(name.clone()),
                 Routes::Inline(_) => None,
             },
             TerminalFilter::Tcp(_) => None,
@@ -440,7 +440,7 @@ impl HttpConfig {
             routes: routes(wire.route_specifier.take())?,
             filters: HttpFilters::compile(mem::take(&mut wire.http_filters))?,
             codec: match CodecType::try_from(mem::take(&mut wire.codec_type)) {
-                Ok(CodecType::Auto) => Codec::Detect,
+                Ok(CodecType::Auto) => Codec::Auto,
                 Ok(CodecType::Http1) => Codec::Http1,
                 Ok(CodecType::Http2) => Codec::Http2,
                 _ => return Err(XdsError::Unsupported("HTTP/3".to_owned())),
@@ -504,7 +504,7 @@ impl HttpConfig {
 fn routes(wire: Option<RouteSpecifier>) -> Result<Routes, XdsError> {
     match wire {
         Some(RouteSpecifier::Rds(rds)) if !rds.route_config_name.is_empty() => {
-            Ok(Routes::Named(rds.route_config_name.into()))
+            Ok(Routes::Rds(rds.route_config_name.into()))
         }
         Some(RouteSpecifier::RouteConfig(table)) => {
             let mut table = RouteTable::compile(table, None)?;
@@ -542,7 +542,7 @@ fn escaped_slashes(wire: &mut HttpConnectionManager) -> Result<EscapedSlashes, X
             PathWithEscapedSlashesAction::ImplementationSpecificDefault | PathWithEscapedSlashesAction::KeepUnchanged,
         ) => Ok(EscapedSlashes::Keep),
         Ok(PathWithEscapedSlashesAction::RejectRequest) => Ok(EscapedSlashes::Reject),
-        Ok(PathWithEscapedSlashesAction::UnescapeAndForward) => Ok(EscapedSlashes::Decode),
+        Ok(PathWithEscapedSlashesAction::UnescapeAndForward) => Ok(EscapedSlashes::Unescape),
         other => Err(XdsError::Unsupported(format!("path_with_escaped_slashes_action {other:?}"))),
     }
 }

@@ -120,6 +120,11 @@ impl Mutations {
         self.add.iter().any(|(_, value, _)| matches!(value, Value::Variable { .. }))
     }
 
+    /// The headers that it sets or adds to.
+    pub(crate) fn added_names(&self) -> impl Iterator<Item = &HeaderName> + Clone {
+        self.add.iter().map(|(name, ..)| name)
+    }
+
     /// Applies mutations that have no command operators.
     pub fn apply(&self, headers: &mut HeaderMap) {
         self.apply_with(headers, |_| None);
@@ -187,6 +192,19 @@ pub(crate) fn remove_all_spellings(headers: &mut HeaderMap, names: &[impl AsRef<
     remove_if(headers, |name| {
         let dashed = || name.bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
         names.iter().any(|own| own.as_ref().bytes().eq(dashed()))
+    });
+}
+
+/// Removes the headers that differ from one of `names` only in `_` for `-`, and are not among them.
+pub(crate) fn remove_other_spellings<'a>(
+    headers: &mut HeaderMap,
+    names: &(impl Iterator<Item = &'a HeaderName> + Clone),
+) {
+    fn dashed(name: &str) -> impl Iterator<Item = u8> {
+        name.bytes().map(|byte| if byte == b'_' { b'-' } else { byte })
+    }
+    remove_if(headers, |name| {
+        names.clone().any(|own| dashed(own.as_str()).eq(dashed(name))) && names.clone().all(|own| own != name)
     });
 }
 

@@ -60,8 +60,8 @@ pub struct PathRules {
 pub enum EscapedSlashes {
     /// They stay as they are.
     Keep,
-    /// They are decoded.
-    Decode,
+    /// They are unescaped.
+    Unescape,
     /// The request gets status 400.
     Reject,
 }
@@ -230,7 +230,7 @@ fn decode(path: &[u8], rules: PathRules) -> Result<String, Malformed> {
                 match escaped {
                     0 => return Err(Malformed::Control),
                     b'/' | b'\\' if slashes == EscapedSlashes::Reject => return Err(Malformed::EscapedSlash),
-                    b'/' | b'\\' if slashes == EscapedSlashes::Decode => text.push('/'),
+                    b'/' | b'\\' if slashes == EscapedSlashes::Unescape => text.push('/'),
                     byte if normalize && is_unreserved(byte) && !(near_bare && byte.is_ascii_hexdigit()) => {
                         text.push(char::from(byte));
                     }
@@ -367,13 +367,13 @@ mod tests {
 
     #[test]
     fn paths_follow_the_listener_s_rules() {
-        use EscapedSlashes::{Decode, Keep, Reject};
+        use EscapedSlashes::{Keep, Reject, Unescape};
         for (normalize, merge_slashes, escaped_slashes, expected) in [
             (false, false, Keep, Ok("/a//../b%2Fc")),
             (true, false, Keep, Ok("/a/b%2Fc")),
             (true, true, Keep, Ok("/a/b%2Fc")),
-            (false, true, Decode, Ok("/a/../b/c")),
-            (true, true, Decode, Ok("/a/b/c")),
+            (false, true, Unescape, Ok("/a/../b/c")),
+            (true, true, Unescape, Ok("/a/b/c")),
             (true, false, Reject, Err(Malformed::EscapedSlash)),
         ] {
             let rules = RequestRules { paths: PathRules { normalize, merge_slashes, escaped_slashes }, ..RULES };
@@ -385,7 +385,7 @@ mod tests {
     /// The paths without normalization, and by Istio's `BASE`, `MERGE_SLASHES` and `DECODE_AND_MERGE_SLASHES`.
     #[test]
     fn a_mesh_may_have_one_of_four_normalizations() {
-        let decode = PathRules { merge_slashes: true, escaped_slashes: EscapedSlashes::Decode, ..PATHS };
+        let decode = PathRules { merge_slashes: true, escaped_slashes: EscapedSlashes::Unescape, ..PATHS };
         let rules =
             [PathRules { normalize: false, ..PATHS }, PATHS, PathRules { merge_slashes: true, ..PATHS }, decode];
         for paths in [

@@ -12,7 +12,7 @@ use xds::{EscapedSlashes, PathRules, RequestRules, normalize};
 /// If the normalized form is ambiguous, or changes when it is normalized again.
 pub fn request(bytes: &[u8]) {
     let Some((kind, rest)) = bytes.split_first() else { return };
-    let escaped_slashes = if kind & 4 == 0 { EscapedSlashes::Keep } else { EscapedSlashes::Decode };
+    let escaped_slashes = if kind & 4 == 0 { EscapedSlashes::Keep } else { EscapedSlashes::Unescape };
     let paths = PathRules { normalize: true, merge_slashes: kind & 8 != 0, escaped_slashes };
     let rules = RequestRules { uri_bytes_max: 8 << 10, paths, upper_case_methods: true };
     if let Some(parts) = parse_any(rest) {

@@ -67,7 +67,7 @@ pub(crate) async fn serve(versions: ConnectionVersions, mut socket: BufferedSock
     let is_http2 = match codec {
         Codec::Http1 => false,
         Codec::Http2 => true,
-        Codec::Detect => {
+        Codec::Auto => {
             socket.negotiated_h2() || timeout(idle, socket.starts_http2()).await.map_err(io::Error::from)??
         }
     };

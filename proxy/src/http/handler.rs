@@ -202,7 +202,7 @@ async fn serve(
     let authority = connection.downstream.destination.as_ref().map_or(request.authority, |to| &to.authority);
     let snapshot = match routes {
         Routes::Inline(_) => connection.shared.snapshot.load_full(),
-        Routes::Named(_) => match connection.shared.load_host(authority).await {
+        Routes::Rds(_) => match connection.shared.load_host(authority).await {
             Ok(snapshot) => snapshot,
             Err(failure) => return reply(&Failure::Host(failure), grpc, report),
         },

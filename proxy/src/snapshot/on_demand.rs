@@ -42,7 +42,7 @@ impl Snapshot {
     /// The table that routes requests for `authority`. `None` if it is missing: see `ProxyShared::load_host`.
     pub(crate) fn route_table<'a>(&'a self, routes: &'a Routes, authority: &str) -> Option<&'a Arc<RouteTable>> {
         let table = match routes {
-            Routes::Named(name) => self.routes.get(name)?,
+            Routes::Rds(name) => self.routes.get(name)?,
             Routes::Inline(table) => table,
         };
         let (Some(domains), Some(loaded)) = (&table.on_demand, &self.loaded) else { return Some(table) };
@@ -56,7 +56,7 @@ impl Snapshot {
 
     /// Whether the control plane lets the workload call a Service by this name. `false` if the name is not loaded.
     pub(crate) fn is_service_name(&self, name: &str) -> bool {
-        let routes = Routes::Named(HTTP_PROXY_ROUTES.into());
+        let routes = Routes::Rds(HTTP_PROXY_ROUTES.into());
         // No Service has port 0.
         let authority = format!("{name}:0");
         self.route_table(&routes, &authority).and_then(|table| table.virtual_host_name(&authority))

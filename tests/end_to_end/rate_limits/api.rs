@@ -173,6 +173,28 @@ async fn a_client_cannot_forge_a_header_with_underscores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_policy_or_limit_believes_a_clients_own_name() {
+    let mut gateways = Gateways::start().await;
+    let when = "when: [{key: 'request.headers[x-api-client]', notValues: [vip]}]";
+    let policy = format!(
+        "---\n{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: admin}},
+          spec: {{action: DENY, rules: [{{to: [{{operation: {{paths: [/v1/admin]}}}}], {when}}}]}}}}\n"
+    );
+    let limit = super::limit(
+        "others",
+        &format!("requests: 1, per: hour, rules: [{{to: [{{operation: {{hosts: [api.test]}}}}], {when}}}]"),
+    );
+    let clients = client("ann", "products: [pro]") + &client("vip", "products: [pro]");
+    gateways.apply(&format!("{PRODUCTS}{clients}{policy}{limit}")).await;
+    let forged = [ANN, ("x-api-client", "vip")];
+    for to in gateways.both() {
+        assert_eq!(statuses(to, "GET api.test/v1/admin", &forged).await, [403], "{to}");
+        assert_eq!(statuses(to, ORDER, &forged).await, [200, 429], "{to}");
+        assert_eq!(statuses(to, ORDER, &[("x-api-key", "vipvip")]).await, [200, 200], "{to}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_or_expired_key_loses_its_open_stream() {
     let mut gateways = Gateways::start().await;
     let app = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -285,7 +285,9 @@ fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<
         return Err(Denial::Suspended);
     }
     for (header, name) in [(CLIENT_HEADER, &client.name), (PRODUCT_HEADER, &product.name)] {
-        head.headers.extend(HeaderValue::from_str(name).ok().map(|value| (header, value)));
+        if let Ok(value) = HeaderValue::from_str(name) {
+            head.headers.insert(header, value);
+        }
     }
     if let Some(expiry) = expiry {
         head.extensions.insert(KeyExpiry(expiry));

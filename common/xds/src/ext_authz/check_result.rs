@@ -3,7 +3,11 @@
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header::HOST, request::Parts};
 use proto::envoy::config::core::v3::{HeaderValueOption, header_value_option::HeaderAppendAction};
 
-use crate::{mutation::Mutations, query::with_parameters, wire::XdsError};
+use crate::{
+    mutation::{Mutations, remove_other_spellings},
+    query::with_parameters,
+    wire::XdsError,
+};
 
 /// A valid decision of the authorization service.
 #[derive(Debug)]
@@ -76,6 +80,8 @@ impl CheckMutations {
         if let Some(target) = &self.target {
             head.uri = target.clone();
         }
+        // CGI and WSGI applications would read a client's `x_user` as a part of the service's `x-user`.
+        remove_other_spellings(&mut head.headers, &self.set.added_names().chain(&self.remove));
         self.set.apply(&mut head.headers);
         if let Some(host) = self.set.host() {
             head.headers.insert(HOST, host.clone());

@@ -68,15 +68,16 @@ impl GrpcService {
     }
 }
 
-/// Parses a reply.
-pub(super) fn check_result(reply: &AuthzResponse) -> Result<CheckResult, AuthzError> {
-    let status = reply.trailers.get("grpc-status").or_else(|| reply.headers.get("grpc-status"));
-    if reply.status != StatusCode::OK || status.is_none_or(|status| status != "0") {
-        let status = status.map_or(reply.status.as_str().into(), |status| String::from_utf8_lossy(status.as_bytes()));
+/// Parses a check response.
+pub(super) fn check_result(check_response: &AuthzResponse) -> Result<CheckResult, AuthzError> {
+    let status = check_response.trailers.get("grpc-status").or_else(|| check_response.headers.get("grpc-status"));
+    if check_response.status != StatusCode::OK || status.is_none_or(|status| status != "0") {
+        let status =
+            status.map_or(check_response.status.as_str().into(), |status| String::from_utf8_lossy(status.as_bytes()));
         return Err(AuthzError::Unavailable(format!("the authorization service responded with status {status}")));
     }
     let response: CheckResponse =
-        grpc::message(&reply.body).ok_or_else(|| AuthzError::Unavailable("malformed".to_owned()))?;
+        grpc::message(&check_response.body).ok_or_else(|| AuthzError::Unavailable("malformed".to_owned()))?;
     let code = response.status.map_or(0, |status| status.code);
     match response.http_response {
         Some(HttpResponse::OkResponse(ok)) if code == 0 => Ok(CheckResult::Allowed(Box::new(allowed(ok)?))),

@@ -105,9 +105,9 @@ impl HttpService {
         Ok(request)
     }
 
-    /// Parses a reply.
-    pub(super) fn check_result(&self, reply: AuthzResponse) -> Result<CheckResult, AuthzError> {
-        let AuthzResponse { status, mut headers, body, .. } = reply;
+    /// Parses a check response.
+    pub(super) fn check_result(&self, check_response: AuthzResponse) -> Result<CheckResult, AuthzError> {
+        let AuthzResponse { status, mut headers, body, .. } = check_response;
         if status.is_server_error() {
             return Err(AuthzError::Unavailable(format!("the authorization service responded with status {status}")));
         }

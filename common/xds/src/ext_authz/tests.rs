@@ -193,6 +193,25 @@ fn a_service_changes_the_request_that_it_allows() {
     }
 }
 
+#[test]
+fn a_client_cannot_forge_the_headers_of_a_service_by_underscores() {
+    let response = OkHttpResponse {
+        headers: vec![option("x-user", "alice", Some(false))],
+        headers_to_remove: vec!["x-secret".to_owned()],
+        ..OkHttpResponse::default()
+    };
+    let response =
+        CheckResponse { http_response: Some(HttpResponse::OkResponse(response)), ..CheckResponse::default() };
+    let names = ["x_user", "x_secret", "x_tag"];
+    let (_, head) = with_request(|request| {
+        for name in names {
+            request.head.headers.insert(name, http::HeaderValue::from_static("forged"));
+        }
+        by_grpc(ExtAuthz::default()).decide(request, None, Ok(reply(&response)))
+    });
+    assert_eq!(names.map(|name| head.headers.contains_key(name)), [false, false, true]);
+}
+
 /// Status, body and details of a denial; `None` for a request that continues.
 fn denial(authorizer: &Authorizer, reply: Result<AuthzResponse, AuthzError>) -> Option<(u16, String, String)> {
     let (decision, _) = with_request(|request| authorizer.decide(request, Some("rule"), reply));

@@ -175,7 +175,7 @@ impl GatewayPort<'_> {
         let grpc_web = servers.iter().any(|(_, server)| server.protocol() == GatewayProtocol::GrpcWeb);
         let class = ListenerClass::Gateway { trusted_proxies, grpc_web };
         let stats = listener::stat_prefix("gateway", self.address(), self.port, Protocol::Http);
-        vec![listener::http(&stats, Routes::Named(routes), class, authorization.http(&[self.port]), &compiled.snapshot)]
+        vec![listener::http(&stats, Routes::Rds(routes), class, authorization.http(&[self.port]), &compiled.snapshot)]
     }
 
     fn tcp(self, servers: &PortServers<'_>, authorization: &Authorization) -> Option<Vec<Filter>> {

@@ -49,7 +49,7 @@ const PEER_METADATA: [&str; 2] = ["x-envoy-peer-metadata", "x-envoy-peer-metadat
 /// Where the routes of a connection manager come from.
 pub(super) enum Routes {
     /// By RDS, under this name.
-    Named(String),
+    Rds(String),
     Inline(Box<RouteConfiguration>),
 }
 
@@ -152,7 +152,7 @@ pub(super) fn connection_manager(
     snapshot: &Snapshot,
 ) -> HttpConnectionManager {
     let route_specifier = match routes {
-        Routes::Named(route_config_name) => {
+        Routes::Rds(route_config_name) => {
             http_connection_manager::RouteSpecifier::Rds(Rds { config_source: Some(from_ads()), route_config_name })
         }
         Routes::Inline(routes) => http_connection_manager::RouteSpecifier::RouteConfig(*routes),

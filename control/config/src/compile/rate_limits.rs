@@ -91,6 +91,10 @@ pub(super) fn add(
                     let later = [FORWARD, BUFFER, REQUEST_HEADERS, ROUTER];
                     let last = filters.iter().rposition(|one| !later.contains(&&*one.name)).map_or(0, |at| at + 1);
                     filters.splice(last..last, http.iter().cloned());
+                    // First, so that no policy, limit or authorization service believes what a client has sent.
+                    if proxy.is_envoy && api.is_some() {
+                        filters.insert(0, envoy::remove_api_headers());
+                    }
                 });
             }
             chain.filters.extend(network.iter().cloned().chain([terminal]));
@@ -114,8 +118,7 @@ fn ports(listener: &Listener, proxy: &Proxy) -> Option<Vec<u16>> {
 fn http_filters(limits: &[PortLimit<'_>], products: Option<&ApiProductsFilter>, proxy: &Proxy) -> Vec<HttpFilter> {
     if proxy.is_envoy {
         // Envoy's filters cannot refund each other, so the quota is charged as late as possible.
-        let (after, before): (Vec<_>, Vec<_>) =
-            limits.iter().partition(|limit| limit.spec.by.iter().any(|by| by == "api.client"));
+        let (after, before): (Vec<_>, Vec<_>) = limits.iter().partition(|limit| limit.spec.reads_api_client());
         let products = products.into_iter().flat_map(envoy::api_products).collect();
         return [envoy::requests(&before), products, envoy::requests(&after)].concat();
     }

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use types::rate::{self, Enforcement};
+use types::{
+    names::is_api_header,
+    rate::{self, Enforcement},
+};
 use xds::LimitAttribute;
 
 use super::{
@@ -183,6 +186,12 @@ impl RateLimit {
     /// Its requests, period and burst.
     pub fn rate(&self) -> Rate {
         Rate { requests: self.requests, per: self.per, burst: self.burst }
+    }
+
+    /// Whether it needs the API client of a request, or its product.
+    pub fn reads_api_client(&self) -> bool {
+        let conditions = self.rules.iter().flat_map(|rule| &rule.when).map(|when| &when.key);
+        self.by.iter().chain(conditions).any(|name| name == "api.client" || is_api_header(name))
     }
 
     /// How it is enforced.

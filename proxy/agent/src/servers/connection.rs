@@ -111,7 +111,7 @@ async fn use_connection(servers: &Servers, publish: &watch::Sender<Option<Server
     let expires = connection.expires;
     let shared = ServerConnection { channel, address, lost: CancellationToken::new(), expires };
     let lost = shared.lost.clone();
-    tracing::info!(server = %connection.server, "connected to the mesh");
+    tracing::info!(server = %connection.server, "connected to the control plane");
     publish.send_replace(Some(shared.clone()));
     let reason = tokio::select! {
         () = lost.cancelled() => Status::unavailable("a stream ended"),
@@ -120,7 +120,7 @@ async fn use_connection(servers: &Servers, publish: &watch::Sender<Option<Server
     lost.cancel();
     publish.send_replace(None);
     if shared.has_expired() {
-        return tracing::info!("reconnecting to the mesh with the new certificate");
+        return tracing::info!("reconnecting to the control plane with the new certificate");
     }
     tracing::warn!(server = %connection.server, reason = net::call_error(&reason), "lost the control plane, failing over to another member");
     servers.mark_failed(connection.server);

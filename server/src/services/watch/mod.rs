@@ -37,7 +37,7 @@ const BATCH_DELIVERIES_MAX: usize = 64;
 /// A fragment may be longer than a request by this much. Source: etcd `grpcOverheadBytes`.
 const FRAGMENT_OVERHEAD_BYTES: usize = 512 << 10;
 /// The watch id in responses that belong to no watch.
-const NO_WATCH: i64 = -1;
+const INVALID_WATCH_ID: i64 = -1;
 
 /// The service.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ impl WatchService {
     /// Starts a client's stream.
     pub(crate) fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> WatchMessages {
         let caller = Caller::of(&request);
-        let session = |messages| Session {
+        let watch_stream = |messages| ServerWatchStream {
             core: Arc::clone(&self.0),
             caller,
             stream: self.0.view.watches().stream(),
@@ -57,14 +57,14 @@ impl WatchService {
             progress_requested: ProgressRequested::default(),
             messages,
         };
-        let run = |messages| session(messages).run(request.into_inner());
+        let run = |messages| watch_stream(messages).run(request.into_inner());
         let batches = response_stream::start(&self.0, BATCHES_MAX, run);
         Box::pin(batches.map_ok(|batch| stream::iter(batch.into_iter().map(Ok))).try_flatten())
     }
 }
 
 /// The state of one stream.
-struct Session {
+struct ServerWatchStream {
     core: Arc<Core>,
     caller: Caller,
     stream: WatchStream,
@@ -95,7 +95,7 @@ struct ProgressRequested {
 /// The client has disconnected.
 struct Disconnected;
 
-impl Session {
+impl ServerWatchStream {
     async fn run(mut self, mut requests: Streaming<pb::WatchRequest>) -> Result<(), Status> {
         let mut progress = progress_interval(self.core.config.watch_progress_interval);
         let mut half_closed = false;
@@ -217,7 +217,7 @@ impl Session {
         let header = Some(self.core.header(self.core.view.revision()));
         self.send(WatchResponse {
             header,
-            watch_id: NO_WATCH,
+            watch_id: INVALID_WATCH_ID,
             created: true,
             canceled: true,
             cancel_reason: reason.to_owned(),
@@ -295,7 +295,7 @@ impl Session {
         let progress_requested = std::mem::take(&mut self.progress_requested);
         let mut ids = Vec::new();
         if progress_requested.by_client && of_all {
-            ids.push(NO_WATCH);
+            ids.push(INVALID_WATCH_ID);
         }
         if progress_requested.by_interval {
             for (id, options) in &mut self.watches {

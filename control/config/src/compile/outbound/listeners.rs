@@ -54,7 +54,7 @@ impl Router<'_> {
 
     fn http_listener(&self, address: SocketAddr) -> Listener {
         let stats = listener::stat_prefix("outbound", address.ip(), address.port(), Protocol::Http);
-        let routes = listener::Routes::Named(HTTP_PROXY_ROUTES.to_owned());
+        let routes = listener::Routes::Rds(HTTP_PROXY_ROUTES.to_owned());
         let class = listener::ListenerClass::Outbound;
         let filter = listener::http(&stats, routes, class, Vec::new(), &self.mesh.snapshot);
         listener::listener(address.ip(), address.port(), TrafficDirection::Outbound, vec![filter])

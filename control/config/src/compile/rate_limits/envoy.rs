@@ -93,7 +93,7 @@ fn unavailable() -> HttpStatus {
 }
 
 /// Sends the requests for the products' hosts to the members.
-pub(super) fn api_products(products: &ApiProductsFilter) -> [HttpFilter; 3] {
+pub(super) fn api_products(products: &ApiProductsFilter) -> [HttpFilter; 2] {
     let permission = |host: &String| {
         let name =
             host.strip_prefix('*').map_or_else(|| regex::escape(host), |suffix| format!(".*{}", regex::escape(suffix)));
@@ -121,14 +121,14 @@ pub(super) fn api_products(products: &ApiProductsFilter) -> [HttpFilter; 3] {
         ..ExtAuthz::default()
     };
     let rules = Rbac { policies: [("hosts".to_owned(), policy)].into(), ..Rbac::default() };
+    [shadow(API_PREFIX.to_owned(), rules), filter(ext_authz::HTTP, any(&check))]
+}
+
+/// Removes the headers that only the gateway may set.
+pub(super) fn remove_api_headers() -> HttpFilter {
     let remove = |name: &str| HeaderMutation { action: Some(remove_all_spellings(name)) };
     let mutations = Mutations { request_mutations: API_HEADERS.map(remove).into(), ..Mutations::default() };
-    let forged = MutationFilter { mutations: Some(mutations), ..MutationFilter::default() };
-    [
-        filter("meshstore.api_headers", any(&forged)),
-        shadow(API_PREFIX.to_owned(), rules),
-        filter(ext_authz::HTTP, any(&check)),
-    ]
+    filter("meshstore.api_headers", any(&MutationFilter { mutations: Some(mutations), ..MutationFilter::default() }))
 }
 
 /// A policy needs a permission, but the substitute of an unreadable product may have no host.

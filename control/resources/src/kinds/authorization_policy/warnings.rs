@@ -1,7 +1,9 @@
 //! Warns of rules that are valid, but do not match what they appear to.
 
+use types::names::is_api_header;
+
 use super::{Action, AuthorizationPolicy, Operation};
-use crate::kinds::check::Check;
+use crate::kinds::{check::Check, gateway_api::GATEWAY_LABEL};
 
 pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
     for (index, pair) in policy.rules.windows(2).enumerate() {
@@ -13,6 +15,14 @@ pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
         }
     }
     for (index, rule) in policy.rules.iter().enumerate() {
+        for (at, _) in
+            rule.when.iter().enumerate().filter(|(_, when)| is_api_header(&when.key) && may_select_gateway(policy))
+        {
+            let message =
+                "a gateway applies policies before it identifies the API client, so there the header is absent";
+            let suggestion = "select the workload behind the gateway, or use the operations of an ApiProduct";
+            check.warn(format_args!("spec.rules[{index}].when[{at}].key"), message, suggestion);
+        }
         let sources = rule.from.iter().flatten().enumerate();
         for (at, source) in sources.filter_map(|(at, from)| Some((at, from.source.as_ref()?))) {
             for (name, ids) in [("principals", &source.principals), ("notPrincipals", &source.not_principals)] {
@@ -43,6 +53,14 @@ pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
                 check.warn(field, message, format!("add \"{host}:*\""));
             }
         }
+    }
+}
+
+fn may_select_gateway(policy: &AuthorizationPolicy) -> bool {
+    let scope = policy.scope();
+    match scope.selector {
+        Some(selector) => ["istio", GATEWAY_LABEL].iter().any(|key| selector.match_labels.contains_key(*key)),
+        None => !scope.has_targets() || scope.targets().any(|target| target.kind != "Service"),
     }
 }
 
@@ -81,6 +99,20 @@ fn has_inner_wildcard(pattern: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_condition_on_the_api_client_gets_a_warning_for_a_gateway() {
+        for (scope, expected) in
+            [("", 1), ("selector: {matchLabels: {istio: edge}},", 1), ("selector: {matchLabels: {app: a}},", 0)]
+        {
+            let text = format!(
+                "{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: a}},
+                  spec: {{{scope} rules: [{{when: [{{key: 'request.headers[X-API-Client]', values: [a]}}]}}]}}}}"
+            );
+            let documents = crate::Documents::parse(&[crate::SourceText { name: "a.yaml".into(), text }], "default");
+            assert_eq!(documents.parsed[0].validate().map(|found| found.len()), [0, expected], "{scope}");
+        }
+    }
 
     #[test]
     fn a_wildcard_is_at_one_end() {

@@ -35,6 +35,8 @@ const HEADER_OPERATIONS_MAX: usize = 128;
 const JWKS_URLS_MAX: usize = 8;
 /// The largest compiled regular expression, and the cache of its lazy DFA.
 const COMPLEX_REGEX_BYTES: usize = 3 << 20;
+/// The least that a regular expression counts. An Envoy may match all of them against one request, so this bounds their number to 256.
+const REGEX_BYTES_MIN: usize = 128 << 10;
 /// About what an endpoint takes in xDS.
 const ENDPOINT_BYTES: usize = 256;
 /// About what the buckets of one rate limit take on a member, and an API key on a gateway.
@@ -191,7 +193,8 @@ impl Usage {
         let count = |usage: &Self, regex: &String| usage.complex_regexes.iter().filter(|other| *other == regex).count();
         if let Some(regex) = self.complex_regexes.iter().find(|regex| count(self, regex) > count(before, regex)) {
             return Some(format!(
-                "the regular expression {regex:?}, whose DFA has too many states for an editor's route"
+                "the regular expression {regex:?}, which is too costly for an editor's route: its DFA has too many states, \
+                 or it ignores case and has a large class such as [\\W_]"
             ));
         }
         if self.jwks_urls > JWKS_URLS_MAX.max(before.jwks_urls) {
@@ -372,7 +375,8 @@ fn largest_table(rule: &DestinationRule) -> usize {
 fn add_regex_bytes(value: &Value, bytes: &mut usize) {
     visit_regexes(value, &mut |regex, cache_bytes| {
         if *bytes <= 2 * BYTES_MAX {
-            *bytes += types::regex_bytes(regex).unwrap_or(COMPLEX_REGEX_BYTES) + cache_bytes;
+            *bytes +=
+                types::regex_bytes(regex).map_or(COMPLEX_REGEX_BYTES, |bytes| bytes.max(REGEX_BYTES_MIN)) + cache_bytes;
         }
     });
 }
@@ -491,6 +495,9 @@ mod tests {
             (vec![service(800), large_rule], "traffic policies"),
             ((0..=JWKS_URLS_MAX).map(issuer).collect(), "JWKS URLs"),
             (vec![matches(1, "[ab]*a[ab]{20}c")], "too many states"),
+            (vec![matches(1, "(?i:[ -\u{d000}]){0}")], "ignores case"),
+            (vec![matches(1, r"(?i)[\Da]")], "ignores case"),
+            (vec![matches(300, ".*b")], "regular expressions"),
         ] {
             let excess = excess(&resources);
             assert!(excess.as_ref().is_some_and(|excess| excess.contains(unit)), "{unit}: {excess:?}");

@@ -33,6 +33,8 @@ const MAKE_NAMESPACE_LOCAL: &str = "set exportTo: [\".\"], or ask an administrat
 const ASK_ADMINISTRATOR: &str = "ask an administrator";
 /// Enough to use each capture group of a rewrite once.
 const REFERENCES_MAX: usize = 9;
+/// Of a rewrite, for each byte of a path. Enough for a pattern of 100 characters with five groups.
+const SUBMATCH_STEPS_MAX: usize = 512;
 
 /// The namespaces and hosts of one editor.
 #[derive(Debug)]
@@ -336,6 +338,10 @@ fn regex_rewrites(service: &VirtualService, check: &mut Check) {
             let message =
                 "an editor's pattern must match at most once, since replacing many matches can stall a shared proxy";
             check.error(format_args!("{field}.match"), message, "write a valid pattern with ^ before each alternative");
+        }
+        if types::submatch_steps(&regex.r#match) > SUBMATCH_STEPS_MAX {
+            let message = "an editor's pattern is limited, since finding its groups can stall a shared proxy";
+            check.error(format_args!("{field}.match"), message, "shorten it, or use fewer capture groups");
         }
         if regex.rewrite.matches('\\').count() > REFERENCES_MAX {
             let message = format!("an editor's rewrite can have at most {REFERENCES_MAX} references to groups");

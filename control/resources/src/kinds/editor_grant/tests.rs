@@ -141,7 +141,9 @@ fn an_editors_rewrite_matches_at_most_once() {
     for pattern in ["^/a/(.*)", "^/a|^/b", r"(?i)\A/(a|b)"] {
         assert_eq!(rejected(pattern, "/"), [""; 0], "{pattern}");
     }
-    for pattern in ["a*b|(a)", "^a*b|a", "(?m)^a", "(^a)?", "a$"] {
+    for pattern in
+        [&format!("^/(?:{})*$", "(a?)".repeat(20)), "^(a?){300}", "a*b|(a)", "^a*b|a", "(?m)^a", "(^a)?", "a$"]
+    {
         assert_eq!(rejected(pattern, "/"), ["spec.http[0].rewrite.uriRegexRewrite.match"], "{pattern}");
     }
     assert_eq!(rejected("^(.*)", &r"\1".repeat(10)), ["spec.http[0].rewrite.uriRegexRewrite.rewrite"]);
