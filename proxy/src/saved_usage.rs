@@ -38,10 +38,11 @@ pub(crate) async fn save(dir: &StateDir, mut totals: ReportUsageRequest) {
         totals.usage.truncate(ROWS_MAX);
     }
     let written = blocking(dir, move |dir| {
-        if file_names(dir)?.len() >= FILES_MAX {
+        let own = file_name(totals.reporter);
+        if file_names(dir)?.iter().filter(|name| **name != own).count() >= FILES_MAX {
             return Err(io::Error::other(format!("{FILES_MAX} earlier files are not reported yet")));
         }
-        dir.write(&file_name(totals.reporter), &totals.encode_to_vec())
+        dir.write(&own, &totals.encode_to_vec())
     });
     let path = dir.path();
     match written.await {

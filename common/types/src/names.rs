@@ -123,14 +123,14 @@ pub const RATE_LIMIT_METADATA: &str = "x-meshstore-rate-limit";
 pub const DESCRIPTOR_KEYS: [&str; 2] = ["limit", "rule"];
 /// The namespace of the dynamic metadata of Envoy's JWT filter, and the key of the claims in it.
 pub const JWT_METADATA: [&str; 2] = ["envoy.filters.http.jwt_authn", "payload"];
+/// The key of the dynamic metadata that has the `ApiClient` of an Envoy's request.
+pub const API_CLIENT_METADATA: &str = "api_client";
+
 /// Whether an attribute is `request.headers[NAME]` for one of the [`API_HEADERS`].
 pub fn is_api_header(attribute: &str) -> bool {
     let name = attribute.strip_prefix("request.headers[").and_then(|rest| rest.strip_suffix(']'));
     name.is_some_and(|name| API_HEADERS.iter().any(|own| own.eq_ignore_ascii_case(name)))
 }
-
-/// The key of the dynamic metadata that has the `ApiClient` of an Envoy's request.
-pub const API_CLIENT_METADATA: &str = "api_client";
 
 /// The secret that has the client or credential whose digest begins with this byte.
 pub fn api_shard(namespace: &str, first_byte: u8) -> String {

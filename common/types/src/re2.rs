@@ -52,7 +52,7 @@ pub fn full_match_regex(expression: &str) -> Result<Regex, RegexError> {
 /// Also `None` if it ignores case and has a large Unicode class: compiling that folds up to a million characters, one by one.
 pub fn regex_bytes(expression: &str) -> Option<usize> {
     let Ok(translation) = translate(expression) else { return Some(0) };
-    if translation.ignores_case && translation.has_large_class {
+    if translation.is_slow_to_compile() {
         return None;
     }
     let fits = |bytes: &usize| {
@@ -67,9 +67,14 @@ pub fn regex_bytes(expression: &str) -> Option<usize> {
     [PROGRAM_BYTES_MAX / 64, PROGRAM_BYTES_MAX / 8, PROGRAM_BYTES_MAX].into_iter().find(fits)
 }
 
-/// Whether every match of an expression begins at the start of the text, so that there is at most one. `false` if it is invalid.
+/// Whether every match of an expression begins at the start of the text, so that there is at most one.
+///
+/// `false` if it is invalid, or ignores case and has a large Unicode class.
 pub fn is_anchored_regex(expression: &str) -> bool {
     let Ok(translation) = translate(expression) else { return false };
+    if translation.is_slow_to_compile() {
+        return false;
+    }
     let parsed = regex_syntax::ParserBuilder::new().utf8(false).build().parse(&translation.text);
     parsed.is_ok_and(|hir| hir.properties().look_set_prefix().contains(regex_syntax::hir::Look::Start))
 }
@@ -192,6 +197,10 @@ struct Translation<'a> {
 }
 
 impl Translation<'_> {
+    fn is_slow_to_compile(&self) -> bool {
+        self.ignores_case && self.has_large_class
+    }
+
     fn anchored(&self) -> String {
         format!("^(?:{})$", self.text)
     }

@@ -77,7 +77,11 @@ impl MeshApi {
         let documents = read(sources, default_namespace).await?;
         if !documents.errors.is_empty() {
             self.metrics.validated(false);
-            let errors = blocking(move || documents.all_errors()).await.map_err(|error| status(&error))?;
+            // Validation compiles regular expressions, which an editor may cause only within its quota.
+            let is_editor = matches!(author.user(), Some((UserRole::Editor, _)));
+            let errors = blocking(move || if is_editor { documents.errors } else { documents.all_errors() })
+                .await
+                .map_err(|error| status(&error))?;
             return Ok(ApplyResponse { errors: wire::diagnostics(errors), ..Default::default() });
         }
         let deletions = documents.deleted.iter().map(Change::delete_document);

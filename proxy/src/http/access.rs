@@ -80,6 +80,8 @@ impl RequestAuthorization {
 
 impl AuthorizedRequest {
     async fn authorize(&mut self, connection: &HttpConnection) -> Result<(), Failure> {
+        // After a denial, the expiry must not interrupt the local reply, too.
+        self.key_expiry = None;
         let mut head = self.head.clone();
         head.extensions.insert(RequestAge(self.started.elapsed()));
         let mut request = connection.filter_request(&mut head);

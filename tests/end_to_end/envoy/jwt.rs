@@ -1,6 +1,13 @@
 //! JWT authentication: our proxy and Envoy accept the same JWTs, and policies decide the same by their claims.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{
+    collections::BTreeMap,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 
 use bytes::Bytes;
 use harness::{Mesh, eventually, free_port};
@@ -181,7 +188,7 @@ async fn gateways_route_by_jwt_claims() {
 }
 
 /// An issuer whose JWKS has the key "secret", and its URL.
-async fn start_issuer() -> (String, JoinHandle<()>) {
+async fn start_issuer(is_withdrawn: Arc<AtomicBool>) -> (String, JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let issuer = format!("http://{}", listener.local_addr().unwrap());
     let url = issuer.clone();
@@ -190,6 +197,7 @@ async fn start_issuer() -> (String, JoinHandle<()>) {
             let response = async |request: http::Request<hyper::body::Incoming>| {
                 let response = match request.uri().path() {
                     "/.well-known/openid-configuration" => json!({"issuer": url, "jwks_uri": format!("{url}/keys")}),
+                    _ if is_withdrawn.load(Relaxed) => json!({"keys": []}),
                     _ => json!({"keys": [{"kty": "oct", "alg": "HS256", "kid": "1", "k": "c2VjcmV0"}]}),
                 };
                 Ok::<_, std::convert::Infallible>(http::Response::new(Full::new(Bytes::from(response.to_string()))))
@@ -209,7 +217,8 @@ async fn a_jwks_is_fetched_once_and_outlives_its_issuer() {
     let late = free_port();
     let flags = |inbound| [format!("--inbound=http={inbound}:{}", app.port()), "--health=none".to_owned()];
     start_proxy(&mut mesh, "sidecar", "early", None, &flags(inbound)).await;
-    let (issuer, serving) = start_issuer().await;
+    let is_withdrawn = Arc::new(AtomicBool::new(false));
+    let (issuer, serving) = start_issuer(is_withdrawn.clone()).await;
     let policy = format!(
         "apiVersion: security.istio.io/v1\nkind: RequestAuthentication\nmetadata: {{name: users}}\n\
          spec: {{jwtRules: [{{issuer: '{issuer}'}}]}}\n"
@@ -223,6 +232,11 @@ async fn a_jwks_is_fetched_once_and_outlives_its_issuer() {
         [status(&forged).await, status(&good).await]
     };
     eventually("the keys", || async { (verdicts(inbound).await == expected).then_some(()) }).await;
+
+    for (withdraws, expected) in [(true, [Some(401); 2]), (false, expected)] {
+        is_withdrawn.store(withdraws, Relaxed);
+        eventually("the issuer's new JWKS", || async { (verdicts(inbound).await == expected).then_some(()) }).await;
+    }
 
     serving.abort();
     start_proxy(&mut mesh, "sidecar", "late", None, &flags(late)).await;

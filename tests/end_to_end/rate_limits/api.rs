@@ -185,6 +185,10 @@ async fn no_policy_or_limit_believes_a_clients_own_name() {
         &format!("requests: 1, per: hour, rules: [{{to: [{{operation: {{hosts: [api.test]}}}}], {when}}}]"),
     );
     let clients = client("ann", "products: [pro]") + &client("vip", "products: [pro]");
+    let route = "---\n{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: vip}, spec: {hosts: [api.test],
+        gateways: [ours, envoy], http: [{match: [{headers: {x-api-client: {exact: vip}}}], directResponse: {status: 202}},
+                                        {route: [{destination: {host: app.test}}]}]}}";
+    gateways.apply(route).await;
     gateways.apply(&format!("{PRODUCTS}{clients}{policy}{limit}")).await;
     let forged = [ANN, ("x-api-client", "vip")];
     for to in gateways.both() {

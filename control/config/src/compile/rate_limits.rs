@@ -87,15 +87,20 @@ pub(super) fn add(
         for chain in listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain) {
             let Some(mut terminal) = chain.filters.pop() else { continue };
             if let Some(ConfigType::TypedConfig(config)) = &mut terminal.config_type {
-                edit(config, |HttpConnectionManager { http_filters: filters, .. }| {
-                    let later = [FORWARD, BUFFER, REQUEST_HEADERS, ROUTER];
-                    let last = filters.iter().rposition(|one| !later.contains(&&*one.name)).map_or(0, |at| at + 1);
-                    filters.splice(last..last, http.iter().cloned());
-                    // First, so that no policy, limit or authorization service believes what a client has sent.
-                    if proxy.is_envoy && api.is_some() {
-                        filters.insert(0, envoy::remove_api_headers());
-                    }
-                });
+                edit(
+                    config,
+                    |HttpConnectionManager {
+                         http_filters: filters, early_header_mutation_extensions: early, ..
+                     }| {
+                        let later = [FORWARD, BUFFER, REQUEST_HEADERS, ROUTER];
+                        let last = filters.iter().rposition(|one| !later.contains(&&*one.name)).map_or(0, |at| at + 1);
+                        filters.splice(last..last, http.iter().cloned());
+                        // Before routing, so that no route, policy, limit or authorization service believes what a client has sent.
+                        if proxy.is_envoy && api.is_some() {
+                            early.push(envoy::remove_api_headers());
+                        }
+                    },
+                );
             }
             chain.filters.extend(network.iter().cloned().chain([terminal]));
         }

@@ -25,7 +25,6 @@ use proto::{
             filters::{
                 http::{
                     ext_authz::v3::{ExtAuthz, ext_authz::Services},
-                    header_mutation::v3::{HeaderMutation as MutationFilter, Mutations},
                     ratelimit::v3::RateLimit as RateLimitFilter,
                     rbac::v3::Rbac as HttpRbac,
                 },
@@ -34,6 +33,7 @@ use proto::{
                     rbac::v3::Rbac as NetworkRbac,
                 },
             },
+            http::early_header_mutation::header_mutation::v3::HeaderMutation as EarlyHeaderMutation,
             rate_limit_descriptors::expr::v3::{Descriptor as Expression, descriptor::ExprSpecifier},
         },
         r#type::{
@@ -125,10 +125,10 @@ pub(super) fn api_products(products: &ApiProductsFilter) -> [HttpFilter; 2] {
 }
 
 /// Removes the headers that only the gateway may set.
-pub(super) fn remove_api_headers() -> HttpFilter {
+pub(super) fn remove_api_headers() -> TypedExtensionConfig {
     let remove = |name: &str| HeaderMutation { action: Some(remove_all_spellings(name)) };
-    let mutations = Mutations { request_mutations: API_HEADERS.map(remove).into(), ..Mutations::default() };
-    filter("meshstore.api_headers", any(&MutationFilter { mutations: Some(mutations), ..MutationFilter::default() }))
+    let mutations = EarlyHeaderMutation { mutations: API_HEADERS.map(remove).into() };
+    TypedExtensionConfig { name: "meshstore.api_headers".to_owned(), typed_config: Some(any(&mutations)) }
 }
 
 /// A policy needs a permission, but the substitute of an unreadable product may have no host.

@@ -35,8 +35,8 @@ const HEADER_OPERATIONS_MAX: usize = 128;
 const JWKS_URLS_MAX: usize = 8;
 /// The largest compiled regular expression, and the cache of its lazy DFA.
 const COMPLEX_REGEX_BYTES: usize = 3 << 20;
-/// The least that a regular expression counts. An Envoy may match all of them against one request, so this bounds their number to 256.
-const REGEX_BYTES_MIN: usize = 128 << 10;
+/// An Envoy may try all of them on one request, while the other requests of its worker wait.
+const REGEX_MATCHES_MAX: usize = 256;
 /// About what an endpoint takes in xDS.
 const ENDPOINT_BYTES: usize = 256;
 /// About what the buckets of one rate limit take on a member, and an API key on a gateway.
@@ -50,6 +50,8 @@ pub struct Usage {
     hash_entries: usize,
     /// Of routes with their compiled regular expressions, of cluster settings, and of listed endpoints. Each service port has its own copy.
     bytes: usize,
+    /// The regular expressions in the matches of routes, with the copies that delegates get.
+    regex_matches: usize,
     jwks_urls: usize,
     /// Of the JSON of all `ProxySettings`.
     settings_bytes: usize,
@@ -157,7 +159,8 @@ impl Usage {
                 Spec::VirtualService(_) | Spec::HttpRoute(_) | Spec::GrpcRoute(_) => {
                     let route = json_of(resource);
                     let copies = routed_hosts(&route, namespace, domain).map(|host| hosts.ports(&host)).sum::<usize>();
-                    let bytes = route_bytes(&route, namespace, &delegates);
+                    let (bytes, regex_matches) = route_size(&route, namespace, &delegates);
+                    usage.regex_matches += regex_matches;
                     if (COMPLEX_REGEX_BYTES..=2 * BYTES_MAX).contains(&bytes) {
                         visit_regexes(&route["spec"], &mut |regex, _| {
                             usage.complex_regexes.extend(types::regex_bytes(regex).is_none().then(|| regex.to_owned()));
@@ -204,6 +207,7 @@ impl Usage {
             (self.clusters, before.clusters, CLUSTERS_MAX, "xDS clusters, one for each port and subset of a host"),
             (self.settings_bytes, before.settings_bytes, SETTINGS_BYTES_MAX, "bytes of ProxySettings"),
             (self.header_operations, before.header_operations, HEADER_OPERATIONS_MAX, "header operations"),
+            (self.regex_matches, before.regex_matches, REGEX_MATCHES_MAX, "regular expressions in matches"),
             (self.hash_entries, before.hash_entries, HASH_ENTRIES_MAX, "entries of consistent hashing tables"),
             (
                 self.bytes,
@@ -283,16 +287,19 @@ fn json_of(resource: &Resource) -> Value {
 }
 
 /// The size of an entry of a route, with its compiled regular expressions.
+#[derive(Clone, Copy)]
 struct EntrySize {
     /// At least 1. Each becomes an xDS route with its own copy of the action.
     matches: usize,
     match_bytes: usize,
+    /// In all its matches.
+    regexes: usize,
     action_bytes: usize,
 }
 
 impl EntrySize {
     fn of(entry: &Value) -> Self {
-        let mut size = Self { matches: 1, match_bytes: 0, action_bytes: 0 };
+        let mut size = Self { matches: 1, match_bytes: 0, regexes: 0, action_bytes: 0 };
         for (name, value) in entry.as_object().into_iter().flatten() {
             let is_match = name == "match" || name == "matches";
             let bytes = if is_match { &mut size.match_bytes } else { &mut size.action_bytes };
@@ -300,21 +307,23 @@ impl EntrySize {
             add_regex_bytes(value, bytes);
             if is_match {
                 size.matches = value.as_array().map_or(1, |matches| matches.len().max(1));
+                visit_regexes(value, &mut |_, _| size.regexes += 1);
             }
         }
         size
     }
 
     /// An entry of a delegate, below each match of this one and with its settings.
-    fn with_delegated(&self, inner: &Self) -> Self {
+    fn with_delegated(self, inner: Self) -> Self {
         Self {
             matches: self.matches * inner.matches,
             match_bytes: self.match_bytes * inner.matches + inner.match_bytes * self.matches,
+            regexes: self.regexes * inner.matches + inner.regexes * self.matches,
             action_bytes: self.action_bytes + inner.action_bytes,
         }
     }
 
-    fn bytes(&self) -> usize {
+    fn bytes(self) -> usize {
         self.action_bytes.saturating_mul(self.matches).saturating_add(self.match_bytes)
     }
 }
@@ -323,23 +332,25 @@ fn entries(route: &Value) -> impl Iterator<Item = &Value> {
     ["http", "tls", "tcp", "rules"].into_iter().filter_map(|list| route["spec"][list].as_array()).flatten()
 }
 
-/// The bytes of the xDS routes for one port, with those of delegates.
-fn route_bytes(route: &Value, namespace: &str, delegates: &Delegates<'_>) -> usize {
+/// The bytes of the xDS routes for one port, and the regular expressions in their matches. Both include those of delegates.
+fn route_size(route: &Value, namespace: &str, delegates: &Delegates<'_>) -> (usize, usize) {
     let mut bytes = 0_usize;
+    let mut regexes = 0;
     for entry in entries(route) {
         let size = EntrySize::of(entry);
         let named = |field: &str| entry["delegate"][field].as_str().filter(|text| !text.is_empty());
         let delegate = named("name").and_then(|name| delegates.get(&(named("namespace").unwrap_or(namespace), name)));
         let delegate = delegate.map(|delegate| json_of(delegate)).unwrap_or_default();
-        let copies = entries(&delegate).map(|inner| size.with_delegated(&EntrySize::of(inner)).bytes());
-        for more in copies.chain([size.bytes()]) {
-            bytes = bytes.saturating_add(more);
+        let copies = entries(&delegate).map(|inner| size.with_delegated(EntrySize::of(inner)));
+        for more in copies.chain([size]) {
+            bytes = bytes.saturating_add(more.bytes());
+            regexes += more.regexes;
             if bytes > 2 * BYTES_MAX {
-                return bytes;
+                return (bytes, regexes);
             }
         }
     }
-    bytes
+    (bytes, regexes)
 }
 
 /// The hosts of a virtual service, or the parents and host names of a route of the Gateway API.
@@ -375,8 +386,7 @@ fn largest_table(rule: &DestinationRule) -> usize {
 fn add_regex_bytes(value: &Value, bytes: &mut usize) {
     visit_regexes(value, &mut |regex, cache_bytes| {
         if *bytes <= 2 * BYTES_MAX {
-            *bytes +=
-                types::regex_bytes(regex).map_or(COMPLEX_REGEX_BYTES, |bytes| bytes.max(REGEX_BYTES_MIN)) + cache_bytes;
+            *bytes += types::regex_bytes(regex).unwrap_or(COMPLEX_REGEX_BYTES) + cache_bytes;
         }
     });
 }
@@ -497,7 +507,7 @@ mod tests {
             (vec![matches(1, "[ab]*a[ab]{20}c")], "too many states"),
             (vec![matches(1, "(?i:[ -\u{d000}]){0}")], "ignores case"),
             (vec![matches(1, r"(?i)[\Da]")], "ignores case"),
-            (vec![matches(300, ".*b")], "regular expressions"),
+            (vec![matches(300, ".*b")], "regular expressions in matches"),
         ] {
             let excess = excess(&resources);
             assert!(excess.as_ref().is_some_and(|excess| excess.contains(unit)), "{unit}: {excess:?}");

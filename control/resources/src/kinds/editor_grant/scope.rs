@@ -337,7 +337,7 @@ fn regex_rewrites(service: &VirtualService, check: &mut Check) {
         if !types::is_anchored_regex(&regex.r#match) {
             let message =
                 "an editor's pattern must match at most once, since replacing many matches can stall a shared proxy";
-            check.error(format_args!("{field}.match"), message, "write a valid pattern with ^ before each alternative");
+            check.error(format_args!("{field}.match"), message, r"write a valid pattern with ^ before each alternative, and without both (?i) and a class such as [\W_]");
         }
         if types::submatch_steps(&regex.r#match) > SUBMATCH_STEPS_MAX {
             let message = "an editor's pattern is limited, since finding its groups can stall a shared proxy";
