@@ -71,6 +71,7 @@ pub enum Author {
     /// A caller of the mesh API, by SPIFFE ID.
     Administrator(String),
     /// A peering handshake, by the name of the other cluster.
+    #[serde(rename = "invitation")]
     Peering(String),
     /// The automatic rollback of an SLO, by `NAMESPACE/NAME` of its `Objective`.
     Rollback(String),
