@@ -37,7 +37,7 @@ struct Rows {
     totals: HashMap<RowKey, Total>,
     /// Those whose total is not stored, in the order of their turns.
     unreported: VecDeque<RowKey>,
-    /// The latest day. A clock that is set back across midnight must not begin a forgotten total again.
+    /// The latest day. A clock that steps backwards across midnight must not begin a forgotten total again.
     today: u64,
 }
 

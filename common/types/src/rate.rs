@@ -135,7 +135,7 @@ impl Bucket {
     /// The bucket at `now`, after the refills that are due.
     #[must_use]
     pub fn at(mut self, rate: Rate, now: u64) -> Self {
-        // The period may have been shortened. A clock that is set back across midnight must not repeat a day.
+        // The period may have been shortened. A clock that steps backwards across midnight must not repeat a day.
         let longest = rate.interval_micros().unwrap_or(if rate.per == Period::Day { 2 * DAY } else { 62 * DAY });
         if self.refill_at > now.saturating_add(longest) {
             self.refill_at = rate.first_refill(now);

@@ -102,7 +102,7 @@ type Settings = Omit<uPlot.Options, "width" | "height">;
 
 function withDailyBars({ scales, axes = [], series, ...others }: Settings): Settings {
   const paths = uPlot.paths.bars?.({ size: [0.7, 48] });
-  // Half a day on each side leaves room for the outer bars.
+  // Half a day of padding on each side fits the outer bars.
   const range = ({ data: [times] }: uPlot): uPlot.Range.MinMax => [
     times[0]! - DAY_SECONDS / 2,
     times[times.length - 1]! + DAY_SECONDS / 2,
