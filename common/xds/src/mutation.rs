@@ -189,10 +189,7 @@ impl Mutations {
 /// Removes headers, also where they are spelled with any mix of `_` and `-`: CGI and WSGI applications read both as the same name.
 /// `names` are in lower case, and have only `-`.
 pub(crate) fn remove_all_spellings(headers: &mut HeaderMap, names: &[impl AsRef<str>]) {
-    remove_if(headers, |name| {
-        let dashed = || name.bytes().map(|byte| if byte == b'_' { b'-' } else { byte });
-        names.iter().any(|own| own.as_ref().bytes().eq(dashed()))
-    });
+    remove_if(headers, |name| names.iter().any(|own| own.as_ref().bytes().eq(dashed(name))));
 }
 
 /// Removes the headers that differ from one of `names` only in `_` for `-`, and are not among them.
@@ -200,12 +197,13 @@ pub(crate) fn remove_other_spellings<'a>(
     headers: &mut HeaderMap,
     names: &(impl Iterator<Item = &'a HeaderName> + Clone),
 ) {
-    fn dashed(name: &str) -> impl Iterator<Item = u8> {
-        name.bytes().map(|byte| if byte == b'_' { b'-' } else { byte })
-    }
     remove_if(headers, |name| {
         names.clone().any(|own| dashed(own.as_str()).eq(dashed(name))) && names.clone().all(|own| own != name)
     });
+}
+
+fn dashed(name: &str) -> impl Iterator<Item = u8> {
+    name.bytes().map(|byte| if byte == b'_' { b'-' } else { byte })
 }
 
 fn remove_if(headers: &mut HeaderMap, is_removed: impl Fn(&str) -> bool) {
