@@ -294,3 +294,64 @@ async fn an_invalid_limit_or_product_is_rejected_with_its_line_and_field() {
         assert!(error.contains("invalid.yaml:4") && error.contains(field), "{spec}: {error}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sidecar_trusts_the_client_address_and_the_api_client_only_from_a_gateway() {
+    let mut gateways = Gateways::start().await;
+    let app = start_echo().await.port();
+    let hash = const_hex::encode(<sha2::Sha256 as sha2::Digest>::digest("secret"));
+    let own = |kind: &str, spec: &str| {
+        format!("---\n{{apiVersion: meshstore.io/v1, kind: {kind}, metadata: {{name: web}}, spec: {{{spec}}}}}\n")
+    };
+    let web = "selector: {matchLabels: {app: web}}";
+    let resources = [
+        own("ApiProduct", "hosts: ['*.web.test']"),
+        own("ApiClient", "products: [web]"),
+        own("ApiKey", &format!("client: web, sha256: '{hash}'")),
+        own("RateLimit", &format!("{web}, requests: 1, per: hour, by: [remote.ip], rules: [{{to: [{{operation: {{paths: [/once]}}}}]}}]")),
+        "---\n{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: open}, spec: {mtls: {mode: PERMISSIVE}}}\n".to_owned(),
+        format!(
+            "---\n{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: web}}, spec: {{{web},
+              action: DENY, rules: [{{from: [{{source: {{remoteIpBlocks: [203.0.113.0/24]}}}}]}}]}}}}\n"
+        ),
+    ];
+    gateways.apply(&resources.concat()).await;
+    let forged = [("x-forwarded-for", "203.0.113.7"), ("x-api-client", "forged"), ("x_api_product", "forged")];
+    let mut sidecars = Vec::new();
+    for (name, binary) in [("web-ours", None), ("web-envoy", Some(envoy_binary()))] {
+        let inbound = free_port();
+        let flags = [
+            format!("--inbound=http={inbound}:{app}"),
+            format!("--labels=app=web,own={name}"),
+            "--health=none".to_owned(),
+        ];
+        start_proxy(&mut gateways.mesh, "sidecar", name, binary.as_deref(), &flags).await;
+        let routed = format!(
+            "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}},
+              spec: {{selector: {{own: {name}}}, ports: [{{name: http, port: 80, targetPort: http}}]}}}}\n---\n\
+             {{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {{name: {name}}}, spec: {{hosts: [{name}.web.test],
+              gateways: [ours, envoy], http: [{{route: [{{destination: {{host: {name}}}}}]}}]}}}}"
+        );
+        gateways.apply(&routed).await;
+        let line = format!("GET {name}.web.test/");
+        for to in gateways.both() {
+            let is_named = || async {
+                let seen = try_send(to, &line, &[("x-api-key", "secret"), forged[0]]).await?.body;
+                (seen.contains("x-api-client: web\n") && seen.contains("x-forwarded-client-cert")).then_some(())
+            };
+            eventually(&format!("{name} trusts {to}"), is_named).await;
+        }
+        let seen = send(inbound, "GET app/", &forged).await.body;
+        assert!(seen.contains("x-forwarded-for: 203.0.113.7\n"), "{name}: {seen}");
+        assert!(!seen.contains("forged") && !seen.contains("x-meshstore"), "{name}: {seen}");
+        for (address, expected) in [("198.51.100.1", 200), ("198.51.100.2", 429)] {
+            assert_eq!(send(inbound, "GET app/once", &[("x-forwarded-for", address)]).await.status, expected, "{name}");
+        }
+        sidecars.push(inbound);
+    }
+    gateways.apply(&own("ProxySettings", &format!("{web}, connection: {{numTrustedProxies: 1}}"))).await;
+    for to in sidecars {
+        let is_denied = || async { (try_send(to, "GET app/", &forged).await?.status == 403).then_some(()) };
+        eventually(&format!("{to} trusts a proxy in front of it"), is_denied).await;
+    }
+}

@@ -31,6 +31,8 @@ pub const PEER_KEY: &str = "peer";
 pub const SNI_KEY: &str = "server_name";
 /// The field of an inbound listener's [`DISCOVERY_METADATA`] with the SPIFFE IDs of the mesh's gateways, separated by commas.
 pub const GATEWAYS_KEY: &str = "gateways";
+/// The field beside [`GATEWAYS_KEY`] with the request headers that pass only from those gateways, separated by commas.
+pub const GATEWAY_HEADERS_KEY: &str = "gateway_headers";
 /// The prefix of the dynamic metadata by which shadow rules select requests for external authorization.
 pub const EXT_AUTHZ_PREFIX: &str = "istio_ext_authz_";
 /// The label by which a workload requests a Service with the name of its service account.

@@ -86,6 +86,7 @@ pub use metrics::{Labels, Metric, MetricOverrides};
 pub use network_filters::{Admission, FilterState};
 pub use normalize::{EscapedSlashes, Malformed, OriginalPath, PathRules, RequestRules, URI_BYTES_MAX, normalize};
 pub use peer::PeerLabels;
+pub use proxy_headers::GatewayHeaders;
 pub use proxy_protocol::ProxyProtocol;
 pub use rate_limits::{LimitAttribute, RateLimits, bucket_key, is_route};
 pub use record::{HttpRecord, Record};

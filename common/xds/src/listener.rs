@@ -27,14 +27,14 @@ use proto::{
     },
     google::protobuf::Any,
 };
-use types::names::{DISCOVERY_METADATA, GATEWAYS_KEY};
+use types::names::{DISCOVERY_METADATA, GATEWAY_HEADERS_KEY, GATEWAYS_KEY};
 
 use super::{
     ConnectionInfo, Direction, EscapedSlashes, LogConfig, MetricOverrides, PathRules, RequestRules, Tracing,
     access_log,
     http_filters::{HttpFilter, HttpFilters},
     network_filters::{self, NetworkFilter},
-    proxy_headers::ProxyHeaders,
+    proxy_headers::{GatewayHeaders, ProxyHeaders},
     route::{Route, RouteTable},
     tls_context::{self, DownstreamTls},
     wire::{
@@ -131,10 +131,13 @@ pub struct HttpConfig {
     pub upgrades: Upgrades,
     /// The headers that the proxy adds.
     pub headers: ProxyHeaders,
+    /// The headers that only gateways may send.
+    pub gateway_headers: GatewayHeaders,
     /// Envoy's `use_remote_address`: requests come from outside the mesh, so the proxy appends its peer to
     /// `x-forwarded-for`.
     pub edge: bool,
-    /// The number of proxies in front of this one whose `x-forwarded-for` entries are trusted.
+    /// The number of proxies in front of this one whose `x-forwarded-for` entries are trusted. Unlike in Envoy, it counts the peer
+    /// on an inbound listener too, so that 0 trusts no workload.
     pub xff_num_trusted_hops: u32,
     /// How paths are normalized.
     pub paths: PathRules,
@@ -198,11 +201,13 @@ impl ListenerConfig {
         for filter in mem::take(&mut wire.listener_filters) {
             proxy_protocol |= is_proxy_protocol(&filter.name, filter.config_type)?;
         }
-        let gateways = metadata_strings(wire.metadata.as_ref(), DISCOVERY_METADATA).remove(GATEWAYS_KEY);
+        let mut discovery = metadata_strings(wire.metadata.as_ref(), DISCOVERY_METADATA);
+        let gateways = discovery.remove(GATEWAYS_KEY);
+        let gateway_headers = GatewayHeaders::parse(&discovery.remove(GATEWAY_HEADERS_KEY).unwrap_or_default());
         let metrics = MetricOverrides::compile(wire.metadata.take().as_ref()).within(|| "metadata".to_owned())?;
         let chain = |wire: WireChain| {
             let name = wire.name.clone();
-            FilterChain::compile(wire, direction, metrics.as_ref())
+            FilterChain::compile(wire, direction, metrics.as_ref(), gateway_headers)
                 .map(Arc::new)
                 .within(|| format!("filter chain {name:?}"))
         };
@@ -339,12 +344,13 @@ impl FilterChain {
         mut wire: WireChain,
         direction: Direction,
         metrics: Option<&Arc<MetricOverrides>>,
+        gateway_headers: GatewayHeaders,
     ) -> Result<Self, XdsError> {
         let matches = chain_match(wire.filter_chain_match.take())?;
         let tls = tls_context::downstream(wire.transport_socket.take())?;
         let mut filters = mem::take(&mut wire.filters);
-        let terminal =
-            terminal_filter(filters.pop().ok_or(XdsError::Missing("filters"))?, direction, metrics.cloned())?;
+        let last = filters.pop().ok_or(XdsError::Missing("filters"))?;
+        let terminal = terminal_filter(last, direction, metrics.cloned(), gateway_headers)?;
         let filters = filters.into_iter().map(|filter| {
             let name = filter.name.clone();
             network_filters::compile(&typed_config(filter)?).within(|| format!("network filter {name:?}"))
@@ -409,11 +415,13 @@ fn terminal_filter(
     filter: WireFilter,
     direction: Direction,
     metrics: Option<Arc<MetricOverrides>>,
+    gateway_headers: GatewayHeaders,
 ) -> Result<TerminalFilter, XdsError> {
     let name = filter.name.clone();
     let config = typed_config(filter)?;
     if config.type_url == HttpConnectionManager::type_url() {
-        Ok(TerminalFilter::Http(Arc::new(HttpConfig { metrics, ..HttpConfig::compile(unpack(&config)?, direction)? })))
+        let http = HttpConfig::compile(unpack(&config)?, direction)?;
+        Ok(TerminalFilter::Http(Arc::new(HttpConfig { gateway_headers, metrics, ..http })))
     } else if config.type_url == TcpProxy::type_url() {
         Ok(TerminalFilter::Tcp(Arc::new(TcpConfig { metrics, ..TcpConfig::compile(unpack(&config)?, direction)? })))
     } else {
@@ -447,6 +455,7 @@ impl HttpConfig {
             },
             upgrades: upgrades(&mut wire)?,
             headers: ProxyHeaders::compile(&mut wire)?,
+            gateway_headers: GatewayHeaders::default(),
             edge: flag(wire.use_remote_address.take()),
             xff_num_trusted_hops: mem::take(&mut wire.xff_num_trusted_hops),
             paths: PathRules {

@@ -7,9 +7,11 @@ use proto::envoy::extensions::filters::network::http_connection_manager::v3::{
     HttpConnectionManager,
     http_connection_manager::{ForwardClientCertDetails, ServerHeaderTransformation, SetCurrentClientCertDetails},
 };
+use types::names::API_HEADERS;
 
 use super::{
     ClientCertificate, ConnectionInfo,
+    mutation::remove_all_spellings,
     wire::{XdsError, enabled, flag, optional_header_value, reject_unread_fields},
 };
 
@@ -34,6 +36,30 @@ pub struct ClientCertHeader {
     mode: ForwardClientCertDetails,
     /// The parts of a certificate that the header has in addition to its hash.
     details: SetCurrentClientCertDetails,
+}
+
+/// The request headers that pass an inbound listener only from the mesh's gateways.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GatewayHeaders {
+    /// The earlier entries of `x-forwarded-client-cert`.
+    pub client_cert: bool,
+    /// Those that name an API client and its product.
+    api: bool,
+}
+
+impl GatewayHeaders {
+    /// `names` are separated by commas.
+    pub(super) fn parse(names: &str) -> Self {
+        let has = |wanted: &str| names.split(',').any(|name| name == wanted);
+        Self { client_cert: has(X_FORWARDED_CLIENT_CERT.as_str()), api: API_HEADERS.into_iter().any(has) }
+    }
+
+    /// Removes the headers of API products, unless a gateway has sent them.
+    pub fn sanitize(self, headers: &mut HeaderMap, is_from_gateway: bool) {
+        if self.api && !is_from_gateway {
+            remove_all_spellings(headers, &API_HEADERS);
+        }
+    }
 }
 
 impl ProxyHeaders {

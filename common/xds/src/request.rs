@@ -13,14 +13,14 @@ pub struct FilterRequest<'a> {
     pub head: &'a mut Parts,
     /// The connection that it came by.
     pub connection: &'a ConnectionInfo,
-    /// Finds the client's address, which proxies may have forwarded.
-    pub client: fn(&HeaderMap) -> Option<IpAddr>,
+    /// The client's address, if a trusted proxy has forwarded it.
+    pub client: Option<IpAddr>,
 }
 
 impl FilterRequest<'_> {
     /// The original client's address, or the peer's if no proxy forwarded the request.
     pub(crate) fn client(&self) -> IpAddr {
-        (self.client)(&self.head.headers).unwrap_or(self.connection.peer_address.ip())
+        self.client.unwrap_or(self.connection.peer_address.ip())
     }
 
     /// The request as matchers see it.

@@ -51,7 +51,7 @@ pub fn request_verdict(
     let mut is_allowed = true;
     let mut ext_authz = Vec::new();
     for filter in config.filters.of_route(None) {
-        let mut request = FilterRequest { head: &mut head, connection, client: |_| None };
+        let mut request = FilterRequest { head: &mut head, connection, client: None };
         match filter.request(&mut request) {
             Decision::LocalReply(reply) => {
                 is_allowed = false;

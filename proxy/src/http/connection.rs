@@ -9,10 +9,7 @@ use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 use xds::{Codec, FilterRequest, HttpConfig, RequestView, Route, RouteTable};
 
-use super::{
-    headers::{client_at_edge, client_behind_proxies},
-    http1_server, http2_server,
-};
+use super::{headers::client_address, http1_server, http2_server};
 use crate::{
     body::BodyError, downstream::Downstream, telemetry::TagsId, upstream::PinnedConnections, worker::ProxyShared,
 };
@@ -55,7 +52,7 @@ impl HttpConnection {
 
     /// A request of this connection, as filters see it.
     pub(super) fn filter_request<'a>(&'a self, head: &'a mut Parts) -> FilterRequest<'a> {
-        let client = if self.config.edge { client_at_edge } else { client_behind_proxies };
+        let client = client_address(&head.headers, &self.config, &self.downstream);
         FilterRequest { head, connection: &self.downstream.info, client }
     }
 }

@@ -19,8 +19,8 @@ use super::{
     exchange::{AttemptStats, Exchange, Outcome},
     filters, grpc_web,
     headers::{
-        HOPS, HOPS_MAX, RETRYING_HOPS_MAX, client_at_edge, client_behind_proxies, join_cookies, set_forwarded,
-        strip_hop_by_hop, strip_internal, take_hops, upgrade,
+        HOPS, HOPS_MAX, RETRYING_HOPS_MAX, client_address, join_cookies, set_forwarded, strip_hop_by_hop,
+        strip_internal, take_hops, upgrade,
     },
     http2_server,
     layers::{self, Handle},
@@ -162,6 +162,7 @@ fn receive(
         head.headers.remove(header::PROXY_AUTHORIZATION);
     }
     strip_internal(&mut head.headers, connection.config.edge);
+    connection.config.gateway_headers.sanitize(&mut head.headers, connection.downstream.is_gateway);
     if head.version == Version::HTTP_2 {
         join_cookies(&mut head.headers);
     }
@@ -424,8 +425,8 @@ fn hash(
     request: &Request<RequestBody>,
 ) -> Option<(u64, Option<HeaderValue>)> {
     cluster.config.http.hash_key.as_ref()?.hash(request, || {
-        let client = if connection.config.edge { client_at_edge } else { client_behind_proxies };
-        client(request.headers()).unwrap_or(connection.downstream.info.peer_address.ip())
+        let client = client_address(request.headers(), &connection.config, &connection.downstream);
+        client.unwrap_or(connection.downstream.info.peer_address.ip())
     })
 }
 

@@ -6,7 +6,7 @@ use http::{
     HeaderMap, HeaderName, HeaderValue,
     header::{CONNECTION, COOKIE, TE, TRANSFER_ENCODING, UPGRADE},
 };
-use xds::{HttpConfig, X_FORWARDED_PROTO};
+use xds::{Direction, HttpConfig, X_FORWARDED_PROTO};
 
 use crate::downstream::Downstream;
 
@@ -146,7 +146,8 @@ pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downst
         headers
             .insert(&X_FORWARDED_PROTO, HeaderValue::from_static(if downstream.info.tls { "https" } else { "http" }));
     }
-    config.headers.client_cert.apply(headers, downstream.client_cert.as_ref(), downstream.is_gateway);
+    let keeps_entries = downstream.is_gateway && config.gateway_headers.client_cert;
+    config.headers.client_cert.apply(headers, downstream.client_cert.as_ref(), keeps_entries);
     // A client outside the mesh cannot choose the ID by which its request is found in logs.
     if config.headers.request_id && (config.edge || !headers.contains_key(&X_REQUEST_ID)) {
         headers.insert(&X_REQUEST_ID, request_id());
@@ -166,14 +167,14 @@ fn trusted_client(forwarded: &str, trusted: u32) -> Option<IpAddr> {
     forwarded.rsplit(',').nth(index)?.trim().parse().ok()
 }
 
-/// The client's address at a gateway, as [`set_forwarded`] has found it.
-pub(crate) fn client_at_edge(headers: &HeaderMap) -> Option<IpAddr> {
-    headers.get(&X_ENVOY_EXTERNAL_ADDRESS)?.to_str().ok()?.parse().ok()
-}
-
-/// The client's address as the last proxy before this one saw it.
-pub(crate) fn client_behind_proxies(headers: &HeaderMap) -> Option<IpAddr> {
-    forwarded_for(headers).rsplit(',').next()?.trim().parse().ok()
+/// The client's address after [`set_forwarded`]. `None` if no trusted proxy has forwarded the request.
+pub(crate) fn client_address(headers: &HeaderMap, config: &HttpConfig, downstream: &Downstream) -> Option<IpAddr> {
+    if config.edge {
+        return headers.get(&X_ENVOY_EXTERNAL_ADDRESS)?.to_str().ok()?.parse().ok();
+    }
+    // A gateway has appended its own peer, also as an egress gateway. On an outbound listener, the peer is the proxy's own workload.
+    let trusts_peer = downstream.is_gateway || config.direction == Direction::Outbound;
+    trusted_client(&forwarded_for(headers), config.xff_num_trusted_hops.max(trusts_peer.into()))
 }
 
 /// A random version 4 UUID. It identifies a request in logs and is not secret.

@@ -8,7 +8,7 @@ use xds::{AuditedRules, DryRun, HttpRecord, Record, ResponseFlags, is_grpc};
 use super::{
     connection::HttpConnection,
     exchange::AttemptStats,
-    headers::{X_REQUEST_ID, client_at_edge, client_behind_proxies},
+    headers::{X_REQUEST_ID, client_address},
     reply::Failure,
 };
 use crate::{
@@ -150,11 +150,14 @@ impl Report {
     }
 
     fn record_head(&mut self, head: &Parts) {
-        let edge = self.connection.config.edge;
+        if self.record.is_none() {
+            return;
+        }
+        let client = client_address(&head.headers, &self.connection.config, &self.connection.downstream);
         let own = self.trace.as_ref().map(|trace| (trace.id, trace.server_span_id));
         let Some(http) = self.http() else { return };
         http.headers = head.headers.clone();
-        http.client = if edge { client_at_edge(&head.headers) } else { client_behind_proxies(&head.headers) };
+        http.client = client;
         let id = head.headers.get(&X_REQUEST_ID).and_then(|id| id.to_str().ok());
         http.request_id = id.map(str::to_owned).unwrap_or_default();
         let named = own.or_else(|| trace_of(&head.headers).map(|(trace, span)| (trace, Some(span))));

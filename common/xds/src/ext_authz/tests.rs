@@ -78,7 +78,7 @@ fn with_request<T>(test: impl FnOnce(&mut FilterRequest<'_>) -> T) -> (T, Parts)
         tls: true,
         server_name: None,
     };
-    let result = test(&mut FilterRequest { head: &mut head, connection: &connection, client: |_| None });
+    let result = test(&mut FilterRequest { head: &mut head, connection: &connection, client: None });
     (result, head)
 }
 

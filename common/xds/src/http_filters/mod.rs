@@ -290,7 +290,7 @@ mod tests {
         let (mut head, ()) = http::Request::new(()).into_parts();
         let address = ([127, 0, 0, 1], 1).into();
         let connection = ConnectionInfo::plaintext(address, address);
-        let mut request = FilterRequest { head: &mut head, connection: &connection, client: |_| None };
+        let mut request = FilterRequest { head: &mut head, connection: &connection, client: None };
         let status = |filter: &dyn HttpFilter| match filter.request(&mut request) {
             Decision::LocalReply(reply) => Some(reply.status.as_u16()),
             Decision::Continue => None,

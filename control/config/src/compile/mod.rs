@@ -21,6 +21,7 @@ mod envoy_hardening;
 mod ext_authz;
 mod gateway;
 mod gateway_api;
+mod gateway_trust;
 pub(crate) mod http_filters;
 mod inbound;
 #[cfg(test)]
@@ -323,9 +324,7 @@ impl Compiled {
             Role::Sidecar => {
                 let mut listeners = outbound::listeners(&self.mesh, proxy);
                 let mut inbound_listeners = inbound::listeners(self, proxy, &authorization);
-                if !proxy.is_envoy {
-                    proxy_headers::trust_gateways(&mut inbound_listeners, &self.mesh, &self.trust_domain);
-                }
+                gateway_trust::apply(&mut inbound_listeners, self, proxy, &settings);
                 proxy_settings::apply(&mut inbound_listeners, &settings, proxy);
                 listeners.extend(inbound_listeners);
                 let mut clusters = inbound::clusters(&self.registry, proxy, sidecar);

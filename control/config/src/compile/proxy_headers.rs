@@ -4,7 +4,6 @@
 //!   Istio's appends to every caller's, so any workload can forge the earlier entries. Envoy cannot distinguish callers, and replaces all.
 //! - If a mesh configures the header at its gateways, all sidecars append, as Istio's do.
 
-use proto::envoy::config::listener::v3::Listener;
 use proto::envoy::extensions::filters::network::http_connection_manager::v3::{
     HttpConnectionManager,
     http_connection_manager::{
@@ -12,16 +11,8 @@ use proto::envoy::extensions::filters::network::http_connection_manager::v3::{
     },
 };
 use resources::kinds::config_map::{ForwardClientCert, MeshConfig};
-use types::{
-    TrustDomain,
-    names::{DISCOVERY_METADATA, GATEWAYS_KEY},
-};
 
-use super::{
-    listener::ListenerClass,
-    wire::{boolean, fields, text},
-};
-use crate::mesh::Mesh;
+use super::{listener::ListenerClass, wire::boolean};
 
 /// A connection manager that has only these settings.
 pub(super) fn manager(class: ListenerClass, settings: &MeshConfig) -> HttpConnectionManager {
@@ -47,16 +38,9 @@ pub(super) fn manager(class: ListenerClass, settings: &MeshConfig) -> HttpConnec
     }
 }
 
-/// Names the gateways to whose `x-forwarded-client-cert` inbound listeners append, unless the mesh has chosen a mode for sidecars.
-pub(super) fn trust_gateways(listeners: &mut [Listener], mesh: &Mesh, trust_domain: &TrustDomain) {
-    if listeners.is_empty() || mode(mesh.snapshot.mesh_config.proxy_headers().forwarded_client_cert).is_some() {
-        return;
-    }
-    let gateways = mesh.gateway_accounts.identities(trust_domain).join(",");
-    for listener in listeners.iter_mut().filter(|_| !gateways.is_empty()) {
-        let metadata = &mut listener.metadata.get_or_insert_default().filter_metadata;
-        metadata.insert(DISCOVERY_METADATA.to_owned(), fields([(GATEWAYS_KEY, text(&gateways))]));
-    }
+/// Whether inbound listeners append to the `x-forwarded-client-cert` of gateways: unless the mesh has chosen a mode for sidecars.
+pub(super) fn appends_for_gateways(settings: &MeshConfig) -> bool {
+    mode(settings.proxy_headers().forwarded_client_cert).is_none()
 }
 
 fn client_cert_mode(class: ListenerClass, settings: &MeshConfig) -> Mode {

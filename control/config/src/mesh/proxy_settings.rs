@@ -17,9 +17,7 @@ impl<'a> AppliedSettings<'a> {
             .filter(|(stored, settings)| applies_to(settings.scope(), stored, snapshot, namespace, labels))
             .collect();
         found.sort_by_key(|&(stored, settings)| {
-            let has_labels = settings.selector.as_ref().is_some_and(|selector| !selector.match_labels.is_empty());
-            let selects_workloads = has_labels || settings.scope().has_targets();
-            (selects_workloads, stored.id().namespace != ROOT_NAMESPACE, Reverse(stored.age()))
+            (selects_workloads(settings), stored.id().namespace != ROOT_NAMESPACE, Reverse(stored.age()))
         });
         Self(found.into_iter().map(|(_, settings)| settings).collect())
     }
@@ -37,6 +35,17 @@ impl<'a> AppliedSettings<'a> {
     pub(crate) fn get<T>(&self, field: impl Fn(&'a ProxySettings) -> Option<T>) -> Option<T> {
         self.0.iter().rev().copied().find_map(field)
     }
+
+    /// The number of proxies that a sidecar trusts. Settings for a whole namespace or mesh set it only for gateways, since any
+    /// caller of such a sidecar can choose its address.
+    pub(crate) fn trusted_proxies_of_sidecar(&self) -> u32 {
+        self.get(|one| one.connection.as_ref()?.num_trusted_proxies.filter(|_| selects_workloads(one))).unwrap_or(0)
+    }
+}
+
+fn selects_workloads(settings: &ProxySettings) -> bool {
+    settings.selector.as_ref().is_some_and(|selector| !selector.match_labels.is_empty())
+        || settings.scope().has_targets()
 }
 
 #[cfg(test)]
@@ -68,6 +77,18 @@ mod tests {
             let applied = AppliedSettings::of(&snapshot, namespace, &labels(&[("app", app)]));
             assert_eq!(applied.all(|settings| settings.max_request_body_bytes), expected, "{namespace} {app}");
             assert_eq!(applied.get(|settings| settings.max_request_body_bytes), expected.last().copied());
+        }
+    }
+
+    #[test]
+    fn a_sidecar_trusts_proxies_only_by_settings_that_select_it() {
+        for (scope, expected) in [("", 0), ("selector: {matchLabels: {app: web}},", 2)] {
+            let snapshot = mesh(&format!(
+                "{{apiVersion: meshstore.io/v1, kind: ProxySettings, metadata: {{name: a}}, \
+                 spec: {{{scope} connection: {{numTrustedProxies: 2}}}}}}"
+            ));
+            let applied = AppliedSettings::of(&snapshot, "default", &labels(&[("app", "web")]));
+            assert_eq!(applied.trusted_proxies_of_sidecar(), expected, "{scope}");
         }
     }
 }

@@ -126,9 +126,9 @@ message! {
         /// Whether connections must begin with a header of the PROXY protocol. Only for gateways: sidecars ignore it.
         /// Default: `gatewayTopology.proxyProtocol` of the mesh config.
         proxy_protocol: Option<bool>,
-        /// The number of proxies in front of a gateway whose `x-forwarded-for` entries are trusted. Only for gateways:
-        /// sidecars ignore it. The flag `--trusted-proxies` overrides it. Default: `gatewayTopology.numTrustedProxies`
-        /// of the mesh config.
+        /// The number of proxies in front whose `x-forwarded-for` entries are trusted. A sidecar needs a `selector` or
+        /// `targetRefs` for it, and then trusts every caller. A gateway's flag `--trusted-proxies` overrides it. Default: for a gateway,
+        /// `gatewayTopology.numTrustedProxies` of the mesh config; a sidecar trusts only the mesh's gateways.
         num_trusted_proxies: Option<u32>,
         /// Closes an HTTP connection that has had no request for this long. Default: that of the proxy.
         idle_timeout: Option<GoDuration>,

@@ -194,6 +194,12 @@ impl RateLimit {
         self.by.iter().chain(conditions).any(|name| name == "api.client" || is_api_header(name))
     }
 
+    /// Whether it needs the address of the original client.
+    pub fn reads_client_address(&self) -> bool {
+        self.by.iter().any(|name| name == "remote.ip")
+            || self.rules.iter().any(|rule| rule.rule().reads_client_address())
+    }
+
     /// How it is enforced.
     pub fn enforcement(&self) -> Enforcement {
         Enforcement {

@@ -34,7 +34,7 @@ fn key_of(authorizer: &Authorizer, own: &str, body: &'static str, change: Change
     let (key, _) = with_request(|request| {
         let mut connection = request.connection.clone();
         change(request.head, &mut connection);
-        let request = FilterRequest { head: &mut *request.head, connection: &connection, client: |_| None };
+        let request = FilterRequest { head: &mut *request.head, connection: &connection, client: None };
         let body = BufferedBody { bytes: body.into(), received: 4, is_partial: false };
         let check = authorizer.check_request(&request, own, Some(body)).expect("a check request");
         authorizer.cache_key(&check, &request, own)

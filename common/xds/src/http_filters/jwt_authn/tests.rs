@@ -56,7 +56,7 @@ fn pass(filter: &dyn HttpFilter, request: http::request::Builder) -> Result<Part
     let (mut head, ()) = request.body(()).expect("a request").into_parts();
     let address = ([127, 0, 0, 1], 1).into();
     let connection = ConnectionInfo::plaintext(address, address);
-    let mut request = FilterRequest { head: &mut head, connection: &connection, client: |_| None };
+    let mut request = FilterRequest { head: &mut head, connection: &connection, client: None };
     match filter.request(&mut request) {
         Decision::Continue => Ok(head),
         Decision::LocalReply(local_reply) => Err((local_reply.status.as_u16(), local_reply.body)),

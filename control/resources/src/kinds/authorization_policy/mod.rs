@@ -121,7 +121,8 @@ message! {
         ip_blocks: Vec<String>,
         /// Peer addresses that must not match.
         not_ip_blocks: Vec<String>,
-        /// IP addresses or CIDR ranges of the original client, from `x-forwarded-for` or the PROXY protocol.
+        /// IP addresses or CIDR ranges of the original client, from `x-forwarded-for` or the PROXY protocol. A sidecar
+        /// trusts only the `x-forwarded-for` of the mesh's gateways, unless its `ProxySettings` has `numTrustedProxies`.
         remote_ip_blocks: Vec<String>,
         /// Client addresses that must not match.
         not_remote_ip_blocks: Vec<String>,
@@ -199,6 +200,15 @@ impl ConfigKind for AuthorizationPolicy {
     fn validate(&self, check: &mut Check) {
         validate::validate(self, check);
         warnings::check(self, check);
+    }
+}
+
+impl Rule {
+    /// Whether it matches on the address of the original client.
+    pub fn reads_client_address(&self) -> bool {
+        let mut sources = self.from.iter().flatten().filter_map(|from| from.source.as_ref());
+        sources.any(|source| !source.remote_ip_blocks.is_empty() || !source.not_remote_ip_blocks.is_empty())
+            || self.when.iter().any(|when| when.key == "remote.ip")
     }
 }
 
