@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Display, net::IpAddr};
 
-use types::{Namespace, Substitution, SubstitutionError, is_dns_name};
+use types::{Namespace, Substitution, SubstitutionError, is_dns_name, names::API_HEADERS};
 
 use super::{
     Kind, authorization_policy,
@@ -221,6 +221,14 @@ impl Check {
         let token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
         if name.is_empty() || !name.bytes().all(token) {
             self.error(field, format!("{name:?} is not a valid header name"), "");
+        }
+    }
+
+    /// Rejects a request header that a resource sets, if applications trust it to name the API client.
+    pub(crate) fn not_api_header(&mut self, field: impl Display, name: &str) {
+        // Many applications treat `_` in a header name as `-`.
+        if API_HEADERS.contains(&name.to_ascii_lowercase().replace('_', "-").as_str()) {
+            self.error(field, format!("only an ApiProduct sets the header {name:?}"), "use another header");
         }
     }
 

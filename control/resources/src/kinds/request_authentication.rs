@@ -157,10 +157,12 @@ impl JwtRule {
         }
         if !self.output_payload_to_header.is_empty() {
             check.header_name(format_args!("{field}.outputPayloadToHeader"), &self.output_payload_to_header);
+            check.not_api_header(format_args!("{field}.outputPayloadToHeader"), &self.output_payload_to_header);
         }
         for (index, output) in self.output_claim_to_headers.iter().enumerate() {
             let field = format!("{field}.outputClaimToHeaders[{index}]");
             check.header_name(format_args!("{field}.header"), &output.header);
+            check.not_api_header(format_args!("{field}.header"), &output.header);
             if output.claim.is_empty() {
                 check.error(format_args!("{field}.claim"), "the name of the claim is missing", "");
             }

@@ -290,6 +290,9 @@ impl HeaderModifier {
         for (list, headers, may_be_host) in [("set", &self.set, is_request), ("add", &self.add, false)] {
             for (field, header) in items(check, format_args!("{field}.{list}"), headers, 0..=16) {
                 check_name(check, &format!("{field}.name"), &header.name, may_be_host);
+                if is_request {
+                    check.not_api_header(format_args!("{field}.name"), &header.name);
+                }
                 check_required(check, format_args!("{field}.value"), &header.value);
                 if header.value.len() > VALUE_BYTES_MAX {
                     check.error(

@@ -320,6 +320,11 @@ fn operations(check: &mut Check, field: &str, operations: Option<&HeaderOperatio
     if set.len() + add.len() > ADDED_HEADERS_MAX {
         check.error(field, format!("set and add may have at most {ADDED_HEADERS_MAX} headers together"), "");
     }
+    for (operation, headers) in [("set", set), ("add", add)] {
+        for name in headers.keys().filter(|_| is_request) {
+            check.not_api_header(format_args!("{field}.{operation}.{name}"), name);
+        }
+    }
     for (name, value) in set {
         let field = format!("{field}.set.{name}");
         if is_request && is_authority(name) {
@@ -470,6 +475,20 @@ mod tests {
         ] {
             let found = error_fields("VirtualService", &format!("{{hosts: [{hosts}], http: [{{{route}}}]}}"));
             assert_eq!(found, Vec::from_iter((!is_valid).then_some("spec.http[0]")), "{}", route.replace(&value, "…"));
+        }
+    }
+
+    #[test]
+    fn no_resource_sets_the_headers_of_api_products() {
+        let route = "{hosts: [a], http: [{route: [{destination: {host: a}}], headers: {request: {add: {NAME: a}}}}]}";
+        let filter = "{parentRefs: [{name: a}], rules: [{filters: [{type: RequestHeaderModifier, \
+                      requestHeaderModifier: {set: [{name: NAME, value: a}]}}]}]}";
+        let jwt =
+            "{jwtRules: [{issuer: a, jwksUri: 'https://a.test', outputClaimToHeaders: [{header: NAME, claim: a}]}]}";
+        for (kind, spec) in [("VirtualService", route), ("HTTPRoute", filter), ("RequestAuthentication", jwt)] {
+            for (name, expected) in [("x-client", 0), ("x-api-client", 1), ("X_Api_Product", 1)] {
+                assert_eq!(error_fields(kind, &spec.replace("NAME", name)).len(), expected, "{kind} {name}");
+            }
         }
     }
 }
