@@ -80,9 +80,12 @@ const JWT: &str = r#"{apiVersion: security.istio.io/v1, kind: RequestAuthenticat
 
 /// The `authorization` header with a JWT that [`JWT`] accepts.
 fn bearer(subject: &str) -> String {
+    bearer_of(&serde_json::json!({"iss": "id", "sub": subject}))
+}
+
+fn bearer_of(claims: &serde_json::Value) -> String {
     let key = jsonwebtoken::EncodingKey::from_secret(b"secret").unwrap();
-    let claims = serde_json::json!({"iss": "id", "sub": subject});
-    format!("Bearer {}", jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).unwrap())
+    format!("Bearer {}", jsonwebtoken::encode(&jsonwebtoken::Header::default(), claims, &key).unwrap())
 }
 
 impl Gateways {

@@ -43,6 +43,8 @@ use crate::{MemberState, RateLimitService, is_trusted, limit::LimitId};
 const DESCRIPTORS_MAX: usize = 256;
 /// The key of Envoy's own entry for the client's address.
 const REMOTE_ADDRESS: &str = "remote_address";
+/// Envoy sends a numeric claim as a double. A larger one may have been rounded to the number of another client.
+const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
 
 /// The products and clients, as a gateway has them.
 pub(crate) struct DecodedApi {
@@ -187,6 +189,9 @@ fn head(attributes: &AttributeContext) -> Option<Parts> {
     if let Some(Kind::StructValue(claims)) = claims.and_then(|claims| claims.kind.as_ref()) {
         let text = |(name, value): (&String, &Value)| match value.kind.as_ref()? {
             Kind::StringValue(text) => Some((name.clone(), text.clone())),
+            Kind::NumberValue(number) if number.fract() == 0.0 && number.abs() <= EXACT_INTEGER_MAX => {
+                Some((name.clone(), number.to_string()))
+            }
             _ => None,
         };
         ApiProducts::set_claims(&mut head, claims.fields.iter().filter_map(text).collect());

@@ -8,7 +8,7 @@ use tokio::{
     net::TcpListener,
 };
 
-use super::{Gateways, await_coordinator, bearer, send, statuses, try_send};
+use super::{Gateways, await_coordinator, bearer, bearer_of, send, statuses, try_send};
 
 const PRODUCTS: &str = "
 apiVersion: meshstore.io/v1
@@ -281,4 +281,38 @@ async fn a_quota_and_the_usage_are_exact_over_a_restart() {
     eventually("the quota is available", is_served).await;
     assert_eq!(statuses(ours, ORDER, &[ANN]).await, [200, 429]);
     usage(&mesh, &[(0, 1), (200, 4), (403, 1), (429, 1), (503, unavailable.get())]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_product_accepts_only_its_own_credentials_and_a_claim_may_be_a_number() {
+    let mut gateways = Gateways::start().await;
+    let resources = [
+        product("keys", "hosts: [api.test], operations: [{path: /keys}]"),
+        product("query", "hosts: [api.test], credentials: {query: key}, operations: [{path: /query}]"),
+        product("jwts", "hosts: [api.test], credentials: {jwtClaim: uid}, operations: [{path: /jwts}]"),
+        client("ann", "products: [keys, query, jwts], jwt: [{issuer: id, value: '12345678'}]"),
+        super::limit("users", "requests: 1, per: hour, by: ['request.auth.claims[uid]']"),
+    ];
+    gateways.apply(&resources.concat()).await;
+    let [ann, other] = [12_345_678, 12_345_679].map(|uid| bearer_of(&serde_json::json!({"iss": "id", "uid": uid})));
+    let jwt = ("authorization", ann.as_str());
+    for to in gateways.both() {
+        for (path, header, expected) in [
+            ("keys", ANN, 200),
+            ("keys", jwt, 403),
+            ("query", ANN, 403),
+            ("query?key=annann", ANN, 200),
+            ("jwts", ANN, 403),
+            ("jwts", jwt, 200),
+        ] {
+            assert_eq!(
+                send(to, &format!("GET api.test/{path}"), &[header]).await.status,
+                expected,
+                "{to} {path} {header:?}"
+            );
+        }
+        for user in [&ann, &other] {
+            assert_eq!(statuses(to, "GET users/", &[("authorization", user)]).await, [200, 429], "{to}");
+        }
+    }
 }

@@ -51,6 +51,17 @@ pub type Secrets = HashMap<Arc<str>, SecretContent>;
 #[derive(Clone, Copy, Debug)]
 pub struct KeyExpiry(pub SystemTime);
 
+/// Stored in the extensions of a request in place of its API keys. A product accepts only a key from one of its own places.
+#[derive(Clone, Debug)]
+struct PresentedKeys(Vec<(KeyPlace, Credential)>);
+
+#[derive(Clone, Debug)]
+enum KeyPlace {
+    Header(HeaderName),
+    Query(String),
+    Cookie(String),
+}
+
 /// All products. Clones share them.
 #[derive(Clone, Debug)]
 pub struct ApiProducts(Arc<ProductIndex>);
@@ -159,8 +170,14 @@ impl ApiProducts {
         // On all hosts, since the route of another one may lead to the same application.
         remove_all_spellings(&mut head.headers, &API_HEADERS);
         let products = self.of_host(head);
-        if let Some(credential) = products.iter().find_map(|product| product.key_of(head)) {
-            head.extensions.insert(credential);
+        let mut keys = PresentedKeys(Vec::new());
+        for product in &products {
+            if product.key_among(&keys).is_none() {
+                keys.0.extend(product.key_of(head));
+            }
+        }
+        if !keys.0.is_empty() {
+            head.extensions.insert(keys);
         }
         if !is_dry_run(&products) {
             for product in products {
@@ -244,7 +261,8 @@ fn decide(products: &[&Product], head: &mut Parts, secrets: &Secrets) -> Result<
     let mut known = None;
     let mut subscribed = Vec::new();
     for (product, operation) in products.iter().zip(&matched) {
-        let mut credentials = head.extensions.get().copied().into_iter().chain(product.jwt_of(head)).peekable();
+        let key = head.extensions.get().and_then(|keys| product.key_among(keys));
+        let mut credentials = key.into_iter().chain(product.jwt_of(head)).peekable();
         if credentials.peek().is_some() {
             denial = Denial::UnknownCredential;
         }
@@ -325,19 +343,32 @@ impl Product {
         self.header.as_ref().filter(|name| self.jwt_claim.is_empty() || !head.headers.get(*name).is_some_and(is_jwt))
     }
 
-    fn key_of(&self, head: &Parts) -> Option<Credential> {
-        let in_header = self.key_header(head).and_then(|name| head.headers.get(name)).map(|value| {
-            let value = value.as_bytes();
+    fn key_of(&self, head: &Parts) -> Option<(KeyPlace, Credential)> {
+        let in_header = self.key_header(head).and_then(|name| {
+            let value = head.headers.get(name)?.as_bytes();
             let bearer =
                 value.split_at_checked("Bearer ".len()).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"Bearer "));
-            Credential::of_key(bearer.map_or(value, |(_, key)| key))
+            Some((KeyPlace::Header(name.clone()), Credential::of_key(bearer.map_or(value, |(_, key)| key))))
         });
         let in_query = || {
-            let value = self.key_parameter(head)?;
-            Some(Credential::of_key(&percent_decode_str(value).collect::<Vec<_>>()))
+            let key: Vec<_> = percent_decode_str(self.key_parameter(head)?).collect();
+            Some((KeyPlace::Query(self.query.clone()), Credential::of_key(&key)))
         };
-        let in_cookie = || cookies(head).find_map(|cookie| self.key_in(cookie)).map(Credential::of_key);
+        let in_cookie = || {
+            let key = cookies(head).find_map(|cookie| self.key_in(cookie))?;
+            Some((KeyPlace::Cookie(self.cookie.clone()), Credential::of_key(key)))
+        };
         in_header.or_else(in_query).or_else(in_cookie)
+    }
+
+    /// The first key that was in one of this product's places.
+    fn key_among(&self, keys: &PresentedKeys) -> Option<Credential> {
+        let own = keys.0.iter().find(|(place, _)| match place {
+            KeyPlace::Header(name) => self.header.as_ref() == Some(name),
+            KeyPlace::Query(name) => self.query == *name,
+            KeyPlace::Cookie(name) => self.cookie == *name,
+        });
+        own.map(|(_, credential)| *credential)
     }
 
     /// The value of the product's query parameter, not decoded.
@@ -376,7 +407,12 @@ impl Product {
 
     fn jwt_of(&self, head: &Parts) -> Option<Credential> {
         let Claims(claims) = head.extensions.get().filter(|_| !self.jwt_claim.is_empty())?;
-        Some(Credential::of_jwt(claims.get("iss")?.as_str()?, claims.get(&self.jwt_claim)?.as_str()?))
+        let issuer = claims.get("iss")?.as_str()?;
+        match claims.get(&self.jwt_claim)? {
+            Value::String(text) => Some(Credential::of_jwt(issuer, text)),
+            Value::Number(number) if !number.is_f64() => Some(Credential::of_jwt(issuer, &number.to_string())),
+            _ => None,
+        }
     }
 
     /// The operations that match, the most specific first.

@@ -100,7 +100,7 @@ message! {
     JwtIdentity {
         /// Required. The claim `iss`.
         issuer: String,
-        /// Required. The value of the product's `jwtClaim`.
+        /// Required. The value of the product's `jwtClaim`. Write an integer in quotes.
         value: String,
     }
 }

@@ -195,7 +195,11 @@ fn attribute(name: &str) -> Option<ActionSpecifier> {
         LimitAttribute::Principal => "connection.uri_san_peer_certificate".to_owned(),
         LimitAttribute::Route => "xds.route_name".to_owned(),
         LimitAttribute::ApiClient => metadata(&mut [ext_authz::HTTP, API_CLIENT_METADATA].into_iter()),
-        LimitAttribute::Claim(path) => metadata(&mut JWT_METADATA.into_iter().chain(path.iter().map(String::as_str))),
+        LimitAttribute::Claim(path) => {
+            let claim = metadata(&mut JWT_METADATA.into_iter().chain(path.iter().map(String::as_str)));
+            // A numeric claim is a double, of which Envoy prints only six digits.
+            format!("type({claim}) == type(0.5) ? int({claim}) : {claim}")
+        }
     };
     let expression =
         Expression { descriptor_key, skip_if_error: true, expr_specifier: Some(ExprSpecifier::Text(text)) };
