@@ -87,7 +87,8 @@ impl MemberState {
                 caller.id
             )));
         }
-        if !spec.routes.is_empty() && !spec.routes.iter().any(|name| xds::is_route(name, value("route.name"))) {
+        let routes = spec.route_names(limit.namespace);
+        if !routes.is_empty() && !routes.iter().any(|name| xds::is_route(name, value("route.name"))) {
             return Ok(None);
         }
         let enforcement = spec.enforcement();

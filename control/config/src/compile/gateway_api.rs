@@ -123,8 +123,7 @@ impl<'a> Resolver<'a> {
         let mut entries = Vec::new();
         for route in routes {
             for (index, rule) in route.rules().iter().enumerate() {
-                let own = if rule.name.is_empty() { index.to_string() } else { rule.name.to_owned() };
-                let name = format!("{}.{}.{own}", route.id.namespace, route.id.name);
+                let name = route.rule_name(index, rule);
                 let translation = Translation { resolver: self, route: route.id, rule, name, listener_context };
                 entries.extend(translation.entries().into_iter().map(|entry| (route.id, entry)));
             }

@@ -81,7 +81,7 @@ fn edit_managers(listeners: &mut [Listener], change: impl Fn(&mut HttpConnection
     let chains = listeners.iter_mut().flat_map(|one| one.filter_chains.iter_mut().chain(&mut one.default_filter_chain));
     for filter in chains.flat_map(|chain| &mut chain.filters) {
         if let Some(ConfigType::TypedConfig(config)) = &mut filter.config_type {
-            edit(config, &change);
+            edit::<HttpConnectionManager>(config, &change);
         }
     }
 }

@@ -45,6 +45,7 @@ pub(super) const ENVOY_RATE_LIMIT: &str = "envoy.filters.http.ratelimit";
 struct PortLimit<'a> {
     id: String,
     spec: &'a RateLimit,
+    routes: Vec<String>,
     /// Each policy is named by the index of its rule, so that the first one wins.
     rules: Rbac,
 }
@@ -142,7 +143,7 @@ fn network_filters(limits: &[PortLimit<'_>], proxy: &Proxy) -> Vec<Filter> {
 }
 
 fn own_filter(limits: &[PortLimit<'_>]) -> Option<RateLimitFilter> {
-    let limit = |PortLimit { id, spec, rules }: &PortLimit<'_>| wire::Limit {
+    let limit = |PortLimit { id, spec, routes, rules }: &PortLimit<'_>| wire::Limit {
         id: id.clone(),
         rate: Some(rate(&spec.rate())),
         global: spec.enforcement().is_global,
@@ -150,7 +151,7 @@ fn own_filter(limits: &[PortLimit<'_>]) -> Option<RateLimitFilter> {
         fail_open: spec.fail_open,
         rules: any(rules).value.into(),
         costs: spec.costs(),
-        routes: spec.routes.clone(),
+        routes: routes.clone(),
         by: spec.by.clone(),
     };
     (!limits.is_empty()).then(|| RateLimitFilter { limits: limits.iter().map(limit).collect() })
@@ -176,7 +177,8 @@ impl<'a> PortLimit<'a> {
             Some((format!("{index:03}"), policy(conditions)))
         };
         let policies: HashMap<_, _> = rules.iter().enumerate().filter_map(compile).collect();
+        let routes = spec.route_names(&id.namespace);
         let id = format!("ratelimit/{}/{}", id.namespace, id.name);
-        (!policies.is_empty()).then(|| Self { id, spec, rules: Rbac { policies, ..Rbac::default() } })
+        (!policies.is_empty()).then(|| Self { id, spec, routes, rules: Rbac { policies, ..Rbac::default() } })
     }
 }

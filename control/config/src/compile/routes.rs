@@ -152,11 +152,7 @@ pub(super) fn is_for_gateway(gateways: &[String], context: Context<'_>) -> bool 
 }
 
 fn http_route(entry: &HttpRoute, matched: Option<&HttpMatch>, context: Context<'_>) -> Route {
-    let name = if entry.name.is_empty() { "default" } else { &entry.name };
-    let name = match matched.map(|matched| matched.name.as_str()) {
-        Some(part) if !part.is_empty() => format!("{name}.{part}"),
-        _ => name.to_owned(),
-    };
+    let name = entry.route_name(matched);
     let action = if let Some(redirect) = &entry.redirect {
         route::Action::Redirect(redirect_action(redirect, context.port))
     } else if let Some(response) = &entry.direct_response {

@@ -9,6 +9,7 @@ mod gateway;
 mod gateway_api;
 mod mesh_config;
 mod policies;
+mod rate_limit;
 mod services;
 mod telemetry;
 mod virtual_service;
@@ -70,7 +71,11 @@ fn check_resource(stored: &Arc<Stored>, mesh: &Mesh, references: &mut References
             policies::check_targets(policy.scope(), stored.id(), &mesh.snapshot, references);
             policies::check_deny_rules(stored, policy, mesh, references);
         }
-        Spec::RateLimit(limit) => policies::check_targets(limit.targets(), stored.id(), &mesh.snapshot, references),
+        Spec::RateLimit(limit) => {
+            policies::check_targets(limit.targets(), stored.id(), &mesh.snapshot, references);
+            rate_limit::check(limit, stored.id(), &mesh.snapshot, references);
+        }
+        Spec::ApiProduct(product) => api::check_product(product, stored.id(), &mesh.snapshot, references),
         Spec::ApiClient(client) => api::check_client(client, stored.id(), &mesh.snapshot, references),
         Spec::ApiKey(key) => api::check_key(key, stored.id(), &mesh.snapshot, references),
         Spec::ProxySettings(settings) => {
@@ -88,6 +93,7 @@ fn check_kind(kind: Kind, mesh: &Mesh, trust_domain: &TrustDomain, references: &
     match kind {
         Kind::Gateway => gateway::check(mesh, references),
         Kind::AcmeIssuer => acme::check_hosts(&mesh.snapshot, references),
+        Kind::ApiClient => api::check_jwts(&mesh.snapshot, references),
         Kind::AuthorizationPolicy => policies::check_providers(mesh, references),
         Kind::ConfigMap => mesh_config::check(mesh, trust_domain, references),
         Kind::Telemetry => telemetry::check(mesh, references),

@@ -48,7 +48,8 @@ message! {
         by: Vec<String>,
         /// What is counted, and its cost. The first rule that matches applies. Default: everything, at a cost of 1.
         rules: Vec<LimitRule>,
-        /// At a gateway, counts only the requests of the routes with these names. Default: all routes.
+        /// At a gateway, counts only the requests of the routes with these names. An `HTTPRoute` or `GRPCRoute` is
+        /// `[NAMESPACE.]NAME[.RULE]`; without a namespace, it is in that of the limit. Default: all routes.
         routes: Vec<String>,
         /// Only reports what it would deny, in `meshstore mesh tap` and access logs.
         dry_run: bool,
@@ -186,6 +187,11 @@ impl RateLimit {
     /// Its requests, period and burst.
     pub fn rate(&self) -> Rate {
         Rate { requests: self.requests, per: self.per, burst: self.burst }
+    }
+
+    /// The names that `routes` stands for in a limit of `namespace`. In xDS, a route of the Gateway API begins with its namespace.
+    pub fn route_names(&self, namespace: &str) -> Vec<String> {
+        self.routes.iter().flat_map(|name| [name.clone(), format!("{namespace}.{name}")]).collect()
     }
 
     /// Whether it needs the API client of a request, or its product.

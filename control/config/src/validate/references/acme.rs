@@ -15,6 +15,9 @@ use crate::mesh::{
     acme::{issuer_of, requests_by_namespace},
 };
 
+/// Source: RFC 8555, section 8.3.
+const CHALLENGE_PORT: u32 = 80;
+
 /// Reports why the annotation of this resource has no effect.
 pub(super) fn check(stored: &Stored, snapshot: &Snapshot, references: &mut References) {
     let Some(issuer) = stored.resource.annotations.get(ISSUER_ANNOTATION) else { return };
@@ -40,8 +43,15 @@ pub(super) fn check_hosts(snapshot: &Snapshot, references: &mut References) {
         for (gateway, wanted) in requests.accepted {
             let host = wanted.host;
             if !has_plain_http(gateway, snapshot, host) {
-                let message = format!("no gateway serves {host} over plain HTTP, so its HTTP-01 challenge will fail");
-                references.warn(gateway.id(), &wanted.field, message, "add a server or listener for HTTP on port 80");
+                let message = format!(
+                    "no gateway serves {host} over plain HTTP on port 80, where the CA sends its HTTP-01 challenge"
+                );
+                references.warn(
+                    gateway.id(),
+                    &wanted.field,
+                    message,
+                    "add a server or listener for HTTP on port 80, or forward that port to one",
+                );
             }
         }
     }
@@ -49,8 +59,10 @@ pub(super) fn check_hosts(snapshot: &Snapshot, references: &mut References) {
 
 /// An Istio Gateway does not name its proxies, so the server of any may share them.
 fn has_plain_http(stored: &Stored, snapshot: &Snapshot, host: &str) -> bool {
-    let mut listeners = stored.spec::<KubernetesGateway>().into_iter().flat_map(|gateway| &gateway.listeners);
+    let listeners = stored.spec::<KubernetesGateway>().into_iter().flat_map(|gateway| &gateway.listeners);
+    let mut listeners = listeners.filter(|listener| listener.port == CHALLENGE_PORT);
     let servers = snapshot.all::<Gateway>().flat_map(|(_, gateway)| &gateway.servers);
+    let servers = servers.filter(|server| server.port.as_ref().is_some_and(|port| port.number == CHALLENGE_PORT));
     let mut plain = servers.filter(|server| server.tls().is_none() && !server.protocol().is_tcp());
     listeners.any(|listener| listener.protocol() == Some(ListenerProtocol::Http) && covers(listener.hostname(), host))
         || plain.any(|server| server.host_names().any(|served| covers(served, host)))
@@ -94,5 +106,11 @@ mod tests {
             assert!(warning.is_none_or(|warning| found[0].message.contains(warning)), "{found:?}");
             assert_eq!(acme_requests(&with(&before, &text)).len(), requests, "{text}");
         }
+    }
+
+    #[test]
+    fn plain_http_on_another_port_has_a_warning() {
+        let text = gateway("new", "ca", "a.example.com", "name: a").replace("port: 80,", "port: 8080,");
+        assert!(warnings(&mesh(ISSUER), &text).iter().any(|warning| warning.message.contains("on port 80")));
     }
 }

@@ -1,8 +1,13 @@
-//! Checks that API clients name products, and keys clients.
+//! Checks that API clients name products, and keys clients, and that their credentials can work.
+
+use std::collections::BTreeMap;
 
 use resources::{
     Id, Kind,
-    kinds::api::{ApiClient, ApiKey},
+    kinds::{
+        api::{ApiClient, ApiKey, ApiProduct},
+        request_authentication::RequestAuthentication,
+    },
 };
 
 use super::References;
@@ -28,5 +33,62 @@ pub(super) fn check_key(key: &ApiKey, id: &Id, snapshot: &Snapshot, references: 
         let message = format!("there is no ApiClient {:?} in the namespace {}", key.client, id.namespace);
         let suggestion = "apply it, or revoke the key: it would work again for a new client of that name";
         references.unresolved(None, id, "spec.client", message, suggestion);
+    }
+}
+
+/// Finds the JWT identities that an older client of the namespace has, too.
+pub(super) fn check_jwts(snapshot: &Snapshot, references: &mut References) {
+    let mut clients: Vec<_> = snapshot.all::<ApiClient>().filter(|(_, client)| !client.jwt.is_empty()).collect();
+    clients.sort_by(|(left, _), (right, _)| left.age().cmp(&right.age()));
+    let mut owners = BTreeMap::new();
+    for (stored, client) in clients {
+        let id = stored.id();
+        for (index, jwt) in client.jwt.iter().enumerate() {
+            let owner = *owners.entry((&id.namespace, &jwt.issuer, &jwt.value)).or_insert(id);
+            if owner != id {
+                let message = format!("{owner} has the same issuer and value");
+                references.shadowed(None, id, format_args!("spec.jwt[{index}]"), &message, "remove it from one client");
+            }
+        }
+    }
+}
+
+/// Our proxy removes an API key before it verifies JWTs. An Envoy verifies them first.
+pub(super) fn check_product(product: &ApiProduct, id: &Id, snapshot: &Snapshot, references: &mut References) {
+    if !product.all_credentials().header.eq_ignore_ascii_case("authorization") {
+        return;
+    }
+    if snapshot.all::<RequestAuthentication>().next().is_some() {
+        let message = "an Envoy gateway with a RequestAuthentication denies a key after \"Bearer \" as an invalid JWT";
+        references.warn(id, "spec.credentials.header", message, "use x-api-key, or the built-in gateway");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{mesh, warnings};
+
+    fn resource(kind: &str, name: &str, spec: &str) -> String {
+        format!("---\n{{apiVersion: meshstore.io/v1, kind: {kind}, metadata: {{name: {name}}}, spec: {{{spec}}}}}\n")
+    }
+
+    #[test]
+    fn a_jwt_identity_of_an_older_client_has_a_warning() {
+        let client =
+            |name, value| resource("ApiClient", name, &format!("products: [a], jwt: [{{issuer: id, value: {value}}}]"));
+        let before = mesh(&(resource("ApiProduct", "a", "hosts: [a.test]") + &client("old", "ann")));
+        assert_eq!(warnings(&before, &client("new", "bob")), []);
+        let found = warnings(&before, &client("new", "ann"));
+        assert!(matches!(&found[..], [one] if one.field == "spec.jwt[0]"), "{found:?}");
+    }
+
+    #[test]
+    fn a_bearer_key_beside_jwts_has_a_warning() {
+        let jwts = "{apiVersion: security.istio.io/v1, kind: RequestAuthentication, metadata: {name: a}, \
+                    spec: {jwtRules: [{issuer: a, jwksUri: 'https://a.test'}]}}";
+        for (header, expected) in [("Authorization", 1), ("x-key", 0)] {
+            let product = resource("ApiProduct", "a", &format!("hosts: [a.test], credentials: {{header: {header}}}"));
+            assert_eq!(warnings(&mesh(jwts), &product).len(), expected, "{header}");
+        }
     }
 }

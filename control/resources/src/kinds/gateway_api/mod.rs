@@ -30,8 +30,8 @@ pub use gateway::{GATEWAY_LABEL, GatewayAddress, KubernetesGateway, ListenerProt
 pub use matches::{MatchType, Path, Precedence};
 pub use reference::{ObjectRef, ReferenceGrant};
 pub use route::{AttachmentPoint, Backend, Route, Rule, SERVICES};
-pub use route_kinds::ParentRef;
-pub(crate) use route_kinds::{GrpcRoute, HttpRoute, TcpRoute, TlsRoute};
+pub use route_kinds::{GrpcRoute, HttpRoute, ParentRef};
+pub(crate) use route_kinds::{TcpRoute, TlsRoute};
 pub use selector::{FromNamespaces, Namespaces};
 pub use termination::{FrontendMode, ListenerTlsMode, MODE_OPTION};
 

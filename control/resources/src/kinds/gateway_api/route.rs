@@ -98,6 +98,12 @@ impl<'a> Route<'a> {
         }
     }
 
+    /// The name of the rule at `index` in xDS, metrics and logs.
+    pub fn rule_name(self, index: usize, rule: &Rule<'_>) -> String {
+        let own = if rule.name.is_empty() { index.to_string() } else { rule.name.to_owned() };
+        format!("{}.{}.{own}", self.id.namespace, self.id.name)
+    }
+
     pub(super) fn validate(self, check: &mut Check) {
         if self.parent_refs.is_empty() {
             check.warn("spec.parentRefs", "a route without a parent has no effect", "name a Gateway or a Service");
