@@ -262,6 +262,9 @@ async fn serve(
             Err(Failure::Filter(local_reply)) => local_reply.status.as_u16(),
             Err(failure) => failure.reply(false).status().as_u16(),
         };
+        if outcome.is_ok() && usage.status == StatusCode::OK.as_u16() {
+            report.take_grpc_call(&mut usage.call);
+        }
     }
     let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc || web_call.is_some(), report));
     if let Some(last) = &last {

@@ -48,18 +48,41 @@ pub(super) fn add_headers(verdict: &Verdict, headers: &mut HeaderMap) {
 /// Counts the request of an API client when it is dropped, so also if the client cancels it.
 pub(super) struct UsageGuard<'a> {
     counters: &'a UsageCounters,
-    call: &'a ApiCall,
+    /// `None` once another owner counts it.
+    pub(super) call: Option<&'a ApiCall>,
     pub(super) status: u16,
 }
 
 impl<'a> UsageGuard<'a> {
     pub(super) fn new(counters: &'a UsageCounters, call: &'a ApiCall) -> Self {
-        Self { counters, call, status: CLIENT_CLOSED }
+        Self { counters, call: Some(call), status: CLIENT_CLOSED }
     }
 }
 
 impl Drop for UsageGuard<'_> {
     fn drop(&mut self) {
-        self.counters.count(self.call.clone(), self.status);
+        if let Some(call) = self.call {
+            self.counters.count(call.clone(), self.status);
+        }
+    }
+}
+
+/// The status in the usage of a gRPC call that has status 200 in HTTP. Source: `google/rpc/code.proto`.
+///
+/// A call without a gRPC status counts as served. Otherwise a client could cancel each stream once it has what it wants.
+pub(super) fn usage_status(grpc_status: Option<u32>) -> u16 {
+    match grpc_status {
+        None | Some(0) => 200,
+        Some(1) => CLIENT_CLOSED,
+        Some(3 | 9 | 11) => 400,
+        Some(4) => 504,
+        Some(5) => 404,
+        Some(6 | 10) => 409,
+        Some(7) => 403,
+        Some(8) => 429,
+        Some(12) => 501,
+        Some(14) => 503,
+        Some(16) => 401,
+        Some(_) => 500,
     }
 }

@@ -3,12 +3,14 @@
 use std::{sync::Arc, time::Instant};
 
 use http::{Extensions, HeaderMap, Method, Request, StatusCode, Uri, Version, header, request::Parts};
+use types::rate::ApiCall;
 use xds::{AuditedRules, DryRun, HttpRecord, Record, ResponseFlags, is_grpc};
 
 use super::{
     connection::HttpConnection,
     exchange::AttemptStats,
     headers::{X_REQUEST_ID, client_address},
+    limits::usage_status,
     reply::Failure,
 };
 use crate::{
@@ -40,6 +42,8 @@ pub(crate) struct Report {
     record: Option<Box<Record>>,
     trace: Option<Box<Trace>>,
     sent: Option<ClientSpans>,
+    /// Only for a gRPC call of an API client, whose status comes at the end of the response.
+    api_call: Option<Box<ApiCall>>,
 }
 
 impl Report {
@@ -66,6 +70,7 @@ impl Report {
             record: None,
             trace: None,
             sent: None,
+            api_call: None,
         };
         if connection.config.records_requests() || report.telemetry().records_all() {
             report.record(request.method(), request.uri(), request.version(), request.headers());
@@ -223,6 +228,13 @@ impl Report {
         }
     }
 
+    /// Takes the call of an API client if it is a gRPC call, and counts it by its gRPC status when it ends.
+    pub(super) fn take_grpc_call(&mut self, call: &mut Option<&ApiCall>) {
+        if self.grpc {
+            self.api_call = call.take().cloned().map(Box::new);
+        }
+    }
+
     pub(crate) fn flag(&mut self, flags: ResponseFlags) {
         self.flags.add(flags);
     }
@@ -291,6 +303,9 @@ impl Report {
 
 impl Drop for Report {
     fn drop(&mut self) {
+        if let Some(call) = self.api_call.take() {
+            self.connection.shared.usage.count(*call, usage_status(self.grpc_status));
+        }
         if !self.complete {
             self.flags.add(ResponseFlags::DOWNSTREAM);
         }

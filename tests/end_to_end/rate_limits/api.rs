@@ -316,3 +316,19 @@ async fn a_product_accepts_only_its_own_credentials_and_a_claim_may_be_a_number(
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_grpc_call_is_counted_by_its_grpc_status() {
+    let mut gateways = Gateways::start().await;
+    let route = "---\n{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: down}, spec: {hosts: [api.test],
+        gateways: [ours], http: [{directResponse: {status: 503}}]}}\n";
+    // A change of its own, so that the route is there before the next one shows.
+    gateways.apply(route).await;
+    gateways.apply(&(product("all", "hosts: [api.test]") + &client("ann", "products: [all]"))).await;
+    let reply = send(gateways.ours, "POST api.test/a.B/C", &[ANN, ("content-type", "application/grpc")]).await;
+    assert_eq!((reply.status, reply.header("grpc-status")), (200, "14"));
+    let by = vec!["status".to_owned()];
+    let all = GetUsageRequest { from: "2000-01-01".into(), to: "9999-01-01".into(), namespace: String::new(), by };
+    let is_stored = || async { gateways.mesh.administrator().api_usage(all.clone()).await.ok()?.pop() };
+    assert_eq!(eventually("the usage is stored", is_stored).await.status, 503);
+}
