@@ -1,27 +1,55 @@
 //! Calls the control plane for the tokens of global rate limits, and stores the usage of APIs there.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use agent::{ServerConnections, StateDir};
+use parking_lot::Mutex;
 use proto::ratelimit::{ReportUsageRequest, rate_limits_client::RateLimitsClient};
 use tasks::TaskGroup;
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
 use crate::{saved_usage, worker::ProxyShared};
 
 /// How long a stopping proxy tries to store its usage.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a member may reach no coordinator before the proxy tries another one. A failover of the coordinator takes less.
+const OUTAGE_MAX: Duration = Duration::from_secs(10);
+
+/// The member that has reached no coordinator in the last calls, and the time of the first of them.
+#[derive(Default)]
+struct Outage(Option<(SocketAddr, Instant)>);
+
+impl Outage {
+    /// Records the result of a call. Returns whether the proxy should fail over to another member.
+    fn record(&mut self, member: SocketAddr, is_unavailable: bool, now: Instant) -> bool {
+        let since = self.0.filter(|(known, _)| *known == member).map_or(now, |(_, since)| since);
+        let is_lasting = is_unavailable && now.duration_since(since) >= OUTAGE_MAX;
+        self.0 = (is_unavailable && !is_lasting).then_some((member, since));
+        is_lasting
+    }
+}
 
 pub(crate) fn spawn(shared: Arc<ProxyShared>, connections: ServerConnections, tasks: &TaskGroup) {
     tasks.spawn_restarting("rate-limits", move || {
         let shared = shared.clone();
         let connections = connections.clone();
         async move {
+            let outage = &Mutex::new(Outage::default());
             let lease = |request| {
                 let mut connections = connections.clone();
                 async move {
-                    let mut client = RateLimitsClient::new(connections.next().await.channel);
-                    client.lease_tokens(request).await.map(Response::into_inner)
+                    let connection = connections.next().await;
+                    let leased = RateLimitsClient::new(connection.channel).lease_tokens(request).await;
+                    let is_unavailable = leased.as_ref().is_err_and(|status| status.code() == Code::Unavailable);
+                    if outage.lock().record(connection.address, is_unavailable, Instant::now()) {
+                        tracing::warn!(member = %connection.address, "the member reaches no coordinator of rate limits");
+                        connection.lost.cancel();
+                    }
+                    leased.map(Response::into_inner)
                 }
             };
             tokio::join!(shared.limiter.run(lease), shared.usage.run(|usage| report(connections.clone(), usage)));
@@ -45,4 +73,30 @@ pub(crate) async fn flush(shared: &ProxyShared, connections: &ServerConnections)
 
 async fn report(mut connections: ServerConnections, usage: ReportUsageRequest) -> Result<(), Status> {
     RateLimitsClient::new(connections.next().await.channel).report_usage(usage).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_leaves_a_member_only_after_a_lasting_outage() {
+        let start = Instant::now();
+        let mut outage = Outage::default();
+        for (seconds, port, is_unavailable, expected) in [
+            (0, 1, true, false),
+            (5, 1, false, false),
+            (11, 1, true, false),
+            (21, 1, true, true),
+            (22, 1, true, false),
+            (40, 2, true, false),
+        ] {
+            let member = SocketAddr::from(([127, 0, 0, 1], port));
+            assert_eq!(
+                outage.record(member, is_unavailable, start + Duration::from_secs(seconds)),
+                expected,
+                "{seconds}"
+            );
+        }
+    }
 }
