@@ -204,7 +204,14 @@ impl Record {
 
     /// The resource with its revisions, if it can be decoded.
     pub fn into_stored(self) -> Option<Stored> {
-        Some(Stored::new(self.content.ok()?, self.version.created, self.version.modified))
+        let is_by_editor = self.is_by_editor();
+        Some(Stored { is_by_editor, ..Stored::new(self.content.ok()?, self.version.created, self.version.modified) })
+    }
+
+    /// Whether its last author is an editor.
+    pub fn is_by_editor(&self) -> bool {
+        let Some(Author::Administrator(author)) = &self.status.author else { return false };
+        types::SpiffeId::parse(author).is_ok_and(|id| matches!(id.user(), Some((types::UserRole::Editor, _))))
     }
 
     /// The kind of author that manages it.

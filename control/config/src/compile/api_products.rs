@@ -63,8 +63,9 @@ fn compile(snapshot: &Snapshot) -> ApiConfig {
 fn product(snapshot: &Snapshot, stored: &Stored, spec: &ApiProduct) -> Product {
     let grants = snapshot.all_in::<EditorGrant>(&stored.id().namespace);
     let grants: Vec<_> = grants.filter_map(|grant| grant.spec::<EditorGrant>()).collect();
+    let is_administrators = grants.is_empty() && !stored.is_by_editor;
     let is_granted =
-        |host: &str| grants.is_empty() || grants.iter().flat_map(|grant| &grant.hostnames).any(|own| covers(own, host));
+        |host: &str| is_administrators || grants.iter().flat_map(|grant| &grant.hostnames).any(|own| covers(own, host));
     let credentials = spec.all_credentials();
     let operation = |operation: ApiOperation| Operation {
         name: operation.display_name(),
@@ -132,4 +133,21 @@ fn shards(snapshot: &Snapshot, namespace: &str) -> impl Iterator<Item = (String,
         shards[index(&credential.digest)].credentials.push(credential);
     }
     (0..).zip(shards).map(move |(number, shard)| (api_shard(namespace, number), shard))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::mesh;
+
+    #[test]
+    fn an_editors_product_gains_no_host_when_the_last_grant_is_deleted() {
+        let snapshot =
+            mesh("{apiVersion: meshstore.io/v1, kind: ApiProduct, metadata: {name: a}, spec: {hosts: [a.test]}}");
+        let (stored, spec) = snapshot.all::<ApiProduct>().next().unwrap();
+        for is_by_editor in [false, true] {
+            let stored = Stored { is_by_editor, ..Stored::clone(stored) };
+            assert_eq!(product(&snapshot, &stored, spec).ungranted_hosts.len(), usize::from(is_by_editor));
+        }
+    }
 }

@@ -69,8 +69,9 @@ impl Snapshot {
     /// Adds or replaces what the store holds under a key. An unreadable resource fails closed: see [`Record::substitute`].
     pub fn load(&mut self, record: Record) {
         let Version { created, modified, .. } = record.version;
+        let is_by_editor = record.is_by_editor();
         let reason = match record.content {
-            Ok(resource) => return self.replace(Stored::new(resource, created, modified)),
+            Ok(resource) => return self.replace(Stored { is_by_editor, ..Stored::new(resource, created, modified) }),
             Err(ref unreadable) => unreadable.to_string(),
         };
         self.delete(&record.key);

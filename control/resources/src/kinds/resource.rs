@@ -305,12 +305,14 @@ pub struct Stored {
     pub modified: Revision,
     /// The cluster domain of the snapshot that has it, which qualifies its short host names. Source: Istio's `config.Meta`.
     pub domain: ClusterDomain,
+    /// Whether an editor has written this version. That remains so after its `EditorGrant` is deleted.
+    pub is_by_editor: bool,
 }
 
 impl Stored {
     /// A resource that is in no snapshot yet.
     pub fn new(resource: Resource, created: Revision, modified: Revision) -> Self {
-        Self { resource, created, modified, domain: ClusterDomain::default() }
+        Self { resource, created, modified, domain: ClusterDomain::default(), is_by_editor: false }
     }
 
     /// The FQDN of a host that it names.
