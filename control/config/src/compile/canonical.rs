@@ -31,6 +31,7 @@ static ASSIGNMENT: MapFields = MapFields(&[(2, Message(&LOCALITY))]);
 static SOCKET_MATCH: MapFields = MapFields(&[(2, Message(&STRUCT))]);
 static CLUSTER: MapFields =
     MapFields(&[(25, Message(&METADATA)), (33, Message(&ASSIGNMENT)), (36, Map(&LEAF)), (43, Message(&SOCKET_MATCH))]);
+static LISTENER: MapFields = MapFields(&[(6, Message(&METADATA))]);
 static ROUTE: MapFields = MapFields(&[(4, Message(&METADATA)), (13, Map(&LEAF))]);
 static VIRTUAL_HOST: MapFields = MapFields(&[(3, Message(&ROUTE)), (15, Map(&LEAF))]);
 static ROUTES: MapFields = MapFields(&[(2, Message(&VIRTUAL_HOST))]);
@@ -49,6 +50,7 @@ pub(super) fn canonical(name: &str, message: &[u8]) -> Vec<u8> {
     let map_fields = match name {
         "envoy.config.cluster.v3.Cluster" => &CLUSTER,
         "envoy.config.endpoint.v3.ClusterLoadAssignment" => &ASSIGNMENT,
+        "envoy.config.listener.v3.Listener" => &LISTENER,
         "envoy.config.rbac.v3.RBAC" => &RBAC,
         "envoy.config.route.v3.RouteConfiguration" => &ROUTES,
         "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager" => &CONNECTION_MANAGER,
