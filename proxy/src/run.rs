@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent::{Agent, AppNetwork, Config, Identity, ProxyError, Role, ServerConnections, StateDir, cannot};
+use agent::{Agent, AppNetwork, Config, Identity, ProxyError, Role, StateDir, cannot};
 use arc_swap::ArcSwap;
 use futures_util::FutureExt;
 use limiter::{Limiter, UsageCounters};
@@ -43,7 +43,7 @@ use crate::{
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A proxy without inbound ports stops after this time, in which its last report is sent.
 const LAST_REPORT_DELAY: Duration = Duration::from_millis(100);
-/// How long a replaced proxy keeps its control plane while it drains. The requests that it has accepted lease their tokens in this time.
+/// How long a replaced proxy still reports. Most of the requests that it has accepted finish in this time.
 const HANDOVER_DELAY: Duration = Duration::from_secs(2);
 /// How long the data of a client that has exited waits for its server. Linux retransmits for about as long. A service must restart sooner.
 const BACKLOG_TIMEOUT: Duration = Duration::from_mins(15);
@@ -68,34 +68,41 @@ pub async fn run_captured(
     if let Some(program) = config.envoy.clone() {
         return Box::pin(envoy::run(config, &program, stop)).await;
     }
-    let dir = StateDir::open(&config.state_dir, &config.hot_restart).map_err(cannot("open the state directory"))?;
+    // Each process saves its usage in a file of its own, also after it is replaced.
+    let usage_dir =
+        StateDir::open(&config.state_dir, &config.hot_restart).map_err(cannot("open the state directory"))?;
+    let dir = usage_dir.until_replaced(&config.hot_restart);
     let identity = Identity::load(&config, dir.clone())?;
     // These tasks stop last, since deregistration and the last connections need them.
     let tasks = config.supervisor.group(CancellationToken::new());
     let _stopped = tasks.stop_token().clone().drop_guard();
-    let DataPlane { shared, workers, mut client, ready } = DataPlane::start(&config, &identity, &tasks, egress)?;
+    // The child process of a hot restart takes these over.
+    let exclusive = config.supervisor.group(tasks.stop_token().child_token());
+    let DataPlane { shared, workers, mut client, ready } =
+        DataPlane::start(&config, &identity, &tasks, &exclusive, egress)?;
     let (admin, admin_address) = bind_admin(&config)?.unzip();
     if let Some(admin) = admin {
         let state = AdminState { shared: shared.clone(), resources: client.resources.clone(), ready: ready.clone() };
-        tasks.spawn_graceful("admin", admin.run(state, tasks.stop_token().clone()));
+        exclusive.spawn_graceful("admin", admin.run(state, exclusive.stop_token().clone()));
     }
     if shared.credentials.svid().is_some() {
         client.restore(&dir);
     }
     let telemetry = &shared.telemetry;
-    let mut agent = Agent::start(&config, &dir, identity, telemetry.gauges.issuance.clone(), &tasks, &stop).await?;
+    let mut agent =
+        Agent::start(&config, &dir, identity, telemetry.gauges.issuance.clone(), &tasks, &exclusive, &stop).await?;
     agent.register(client.open_listeners(), telemetry.problems.clone(), telemetry.refused_locally.clone())?;
     rate_limits::spawn(shared.clone(), agent.connections.clone(), &tasks);
     if config.role != Role::Sidecar {
-        rate_limits::spawn_saved_usage(dir.clone(), agent.connections.clone(), &tasks);
+        rate_limits::spawn_saved_usage(usage_dir.clone(), agent.connections.clone(), &exclusive);
     }
     shared.authz_cache.clone().connect(agent.connections.clone(), &tasks);
     let reporter =
         Reporter { config: config.clone(), shared: shared.clone(), admin: admin_address, stopping: stop.clone() };
-    reporter.spawn(agent.connections.clone(), &tasks);
-    tasks.spawn_graceful(
+    reporter.spawn(agent.connections.clone(), &exclusive);
+    exclusive.spawn_graceful(
         "configuration-cache",
-        ads::persist(dir.clone(), client.resources.clone(), tasks.stop_token().clone()),
+        ads::persist(dir.clone(), client.resources.clone(), exclusive.stop_token().clone()),
     );
     // The ADS client owns the listeners. It outlasts the drain, since open connections need new policies, CRLs and endpoints.
     let draining = client.draining.clone();
@@ -115,35 +122,31 @@ pub async fn run_captured(
     } else {
         ready.set(false);
         // Without members, stopping takes longer than a container's grace period. The last save replaces this one.
-        saved_usage::save(&dir, shared.usage.unreported()).await;
+        saved_usage::save(&usage_dir, shared.usage.unreported()).await;
         deregister_and_wait(failure.as_ref(), &mut agent, &config).await;
     }
     draining.cancel();
     let aborted = tokio::select! {
         aborted = drain(&workers, &shared.upload_backlogs, &config) => aborted,
-        never = hand_over(&shared, &agent.connections, [&tasks, &updates]), if is_replaced => match never {},
+        never = hand_over(&exclusive), if is_replaced => match never {},
     };
-    if !tasks.stop_token().is_cancelled() {
-        rate_limits::flush(&shared, &agent.connections).await;
-    }
+    rate_limits::flush(&shared, &agent.connections).await;
     updates.shutdown().await;
     if let Some(workers) = Arc::into_inner(workers) {
         workers.stop().await;
     }
+    exclusive.shutdown().await;
     tasks.shutdown().await;
-    saved_usage::save(&dir, shared.usage.unreported()).await;
+    saved_usage::save(&usage_dir, shared.usage.unreported()).await;
     tracing::info!(aborted, "stopped");
     // A task may also have failed while the proxy drained.
     failure.or_else(|| agent.failure().now_or_never()).map_or(Ok(()), Err)
 }
 
-/// Stops the tasks of a replaced proxy while it drains. They would write to the state directory, which the child process has now.
-async fn hand_over(shared: &ProxyShared, connections: &ServerConnections, groups: [&TaskGroup; 2]) -> Infallible {
+/// Stops the tasks of a replaced proxy that would compete with its child process. It keeps its control plane while it drains.
+async fn hand_over(exclusive: &TaskGroup) -> Infallible {
     tokio::time::sleep(HANDOVER_DELAY).await;
-    rate_limits::flush(shared, connections).await;
-    for group in groups {
-        group.stop_token().cancel();
-    }
+    exclusive.stop_token().cancel();
     std::future::pending().await
 }
 
@@ -160,6 +163,7 @@ impl DataPlane {
         config: &Config,
         identity: &Identity,
         tasks: &TaskGroup,
+        exclusive: &TaskGroup,
         decisions: oneshot::Sender<Egress>,
     ) -> Result<Self, ProxyError> {
         let credentials = identity.credentials();
@@ -201,8 +205,8 @@ impl DataPlane {
         if let Some(state) = captured.clone() {
             let egress = Egress { shared: shared.clone(), state };
             let _unused = decisions.send(egress.clone());
-            let served = tasks.stop_token().clone().run_until_cancelled_owned(capture::serve_dns(egress));
-            tasks.spawn_fallible("dns-server", served.map(|served| served.unwrap_or(Ok(()))));
+            let served = exclusive.stop_token().clone().run_until_cancelled_owned(capture::serve_dns(egress));
+            exclusive.spawn_fallible("dns-server", served.map(|served| served.unwrap_or(Ok(()))));
         }
         let swept = shared.clone();
         let swept_capture = captured.clone();

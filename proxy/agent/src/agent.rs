@@ -47,19 +47,20 @@ pub struct Agent {
 
 impl Agent {
     /// Gets the first certificate, unless `stop` comes first, and keeps it valid until `tasks` stop. After `stop` the
-    /// workload is deregistered.
+    /// workload is deregistered. The Workload API runs in `exclusive`, which a hot restart stops earlier.
     pub async fn start(
         config: &Config,
         dir: &StateDir,
         identity: Identity,
         counters: Arc<IssuanceCounters>,
         tasks: &TaskGroup,
+        exclusive: &TaskGroup,
         stop: &CancellationToken,
     ) -> Result<Self, ProxyError> {
         let credentials = identity.credentials();
         let servers =
             Servers::load(&config.servers, &credentials, dir.clone()).map_err(cannot("read the known servers"))?;
-        let workload_api = WorkloadApiTasks::open(config, &credentials, &servers, dir, counters.clone(), tasks)?;
+        let workload_api = WorkloadApiTasks::open(config, &credentials, &servers, dir, counters.clone(), exclusive)?;
         tokio::select! {
             biased;
             ensured = identity.ensure(&servers, &counters) => ensured?,
@@ -68,7 +69,7 @@ impl Agent {
         }
         let connections = keep_connected(servers.clone(), tasks);
         if let Some(workload_api) = workload_api {
-            workload_api.subscribe(connections.clone(), tasks);
+            workload_api.subscribe(connections.clone(), exclusive);
         }
         let cause = Arc::<Mutex<Option<ProxyError>>>::default();
         if credentials.svid().is_some() {

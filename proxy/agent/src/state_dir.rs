@@ -12,6 +12,8 @@ use std::{
     sync::Arc,
 };
 
+use tokio_util::sync::CancellationToken;
+
 use crate::hot_restart::HotRestart;
 
 const LOCK_FILE: &str = "lock";
@@ -23,6 +25,8 @@ pub struct StateDir {
     path: PathBuf,
     /// Locked until the last clone is dropped.
     _lock: Arc<File>,
+    /// Once it is cancelled, this handle changes no file.
+    handed_over: CancellationToken,
 }
 
 impl StateDir {
@@ -37,7 +41,7 @@ impl StateDir {
         options.create(true).truncate(false).write(true).mode(0o600);
         let lock = hot_restart.open(LOCK_FILE, || options.open(path.join(LOCK_FILE)))?;
         match lock.try_lock() {
-            Ok(()) => Ok(Self { path: path.to_owned(), _lock: Arc::new(lock) }),
+            Ok(()) => Ok(Self { path: path.to_owned(), _lock: Arc::new(lock), handed_over: CancellationToken::new() }),
             Err(TryLockError::Error(error)) => Err(error),
             Err(TryLockError::WouldBlock) => {
                 let text = format!(
@@ -47,6 +51,12 @@ impl StateDir {
                 Err(io::Error::new(io::ErrorKind::ResourceBusy, text))
             }
         }
+    }
+
+    /// A handle that ignores writes and removals once the proxy is replaced. The files belong to the child process then.
+    #[must_use]
+    pub fn until_replaced(&self, hot_restart: &HotRestart) -> Self {
+        Self { handed_over: hot_restart.replaced.clone(), ..self.clone() }
     }
 
     /// Its path, for messages.
@@ -80,6 +90,9 @@ impl StateDir {
 
     /// Removes a file, if it exists.
     pub fn remove(&self, name: &str) -> io::Result<()> {
+        if self.handed_over.is_cancelled() {
+            return Ok(());
+        }
         match fs::remove_file(self.path.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -91,6 +104,9 @@ impl StateDir {
         // During a hot restart, two processes write.
         let dir = File::open(&self.path)?;
         dir.lock()?;
+        if self.handed_over.is_cancelled() {
+            return Ok(());
+        }
         let temporary = format!(".{name}.new");
         self.remove(&temporary)?;
         let temporary = self.path.join(temporary);
@@ -132,5 +148,17 @@ mod tests {
             StateDir::open(root.path(), &HotRestart::default()).expect("free").instance().expect("readable"),
             instance
         );
+    }
+
+    #[test]
+    fn a_replaced_proxy_changes_no_file() {
+        let root = tempfile::tempdir().expect("a directory");
+        let hot_restart = HotRestart::default();
+        let dir = StateDir::open(root.path(), &hot_restart).expect("opened").until_replaced(&hot_restart);
+        dir.write("crl", b"one").expect("written");
+        hot_restart.replaced.cancel();
+        dir.write("crl", b"two").expect("ignored");
+        dir.remove("crl").expect("ignored");
+        assert_eq!(dir.read("crl").expect("readable").as_deref(), Some(&b"one"[..]));
     }
 }

@@ -43,7 +43,7 @@ pub(crate) async fn run(config: Config, binary: &Path, stop: CancellationToken) 
     let trust_store = identity.trust_store();
     let tasks = config.supervisor.group(CancellationToken::new());
     let _stopped = tasks.stop_token().clone().drop_guard();
-    let mut agent = Agent::start(&config, &dir, identity, Arc::default(), &tasks, &stop).await?;
+    let mut agent = Agent::start(&config, &dir, identity, Arc::default(), &tasks, &tasks, &stop).await?;
     let mut connections = agent.connections.clone();
     let connection = tokio::select! {
         connection = connections.next() => connection,

@@ -234,10 +234,6 @@ async fn a_draining_proxy_applies_new_policies() {
     let workload = ProtectedWorkload::start(Mesh::start()).await;
     let mut denied = Kind::Tcp.open(&workload, "shop").await;
     let mut allowed = Kind::Tcp.open(&workload, "blog").await;
-    let assert_echoes = async |socket: &mut Socket| {
-        socket.write_all(b"\0ping").await.unwrap();
-        receive(socket, "ping").await.unwrap();
-    };
     assert_echoes(&mut denied).await;
     assert_echoes(&mut allowed).await;
     let denying = workload.listener(&Policies { denied_tcp: vec!["shop"], ..Policies::default() }, "/");
@@ -251,4 +247,26 @@ async fn a_draining_proxy_applies_new_policies() {
         drop(allowed);
     };
     tokio::join!(workload.proxy.stop(), deny);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_that_drains_for_a_hot_restart_applies_new_policies() {
+    let workload = ProtectedWorkload::start(Mesh::start()).await;
+    let mut denied = Kind::Tcp.open(&workload, "shop").await;
+    let mut allowed = Kind::Tcp.open(&workload, "blog").await;
+    assert_echoes(&mut denied).await;
+    assert_echoes(&mut allowed).await;
+    workload.proxy.replaced.cancel();
+    eventually("the admin port is handed over", async || TcpStream::connect(workload.proxy.admin).await.is_err()).await;
+    let denying = workload.listener(&Policies { denied_tcp: vec!["shop"], ..Policies::default() }, "/");
+    workload.mesh.state.put("inbound", &denying);
+    read_until_closed(&mut denied).await;
+    assert_echoes(&mut allowed).await;
+    drop(allowed);
+    workload.proxy.stop().await;
+}
+
+async fn assert_echoes(socket: &mut Socket) {
+    socket.write_all(b"\0ping").await.unwrap();
+    receive(socket, "ping").await.unwrap();
 }

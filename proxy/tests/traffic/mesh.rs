@@ -271,6 +271,8 @@ impl Mesh {
 /// A proxy that runs inside the test.
 pub(crate) struct Proxy {
     pub(crate) admin: SocketAddr,
+    /// Cancelling it tells the proxy that a hot restart has replaced it.
+    pub(crate) replaced: CancellationToken,
     stop: CancellationToken,
     task: JoinHandle<Result<(), proxy::ProxyError>>,
 }
@@ -279,8 +281,9 @@ impl Proxy {
     pub(crate) fn start(config: Config) -> Self {
         let admin = config.admin.unwrap();
         let stop = CancellationToken::new();
+        let replaced = config.hot_restart.replaced.clone();
         let task = tokio::spawn(proxy::run(config, stop.clone()));
-        Self { admin, stop, task }
+        Self { admin, replaced, stop, task }
     }
 
     /// Starts a proxy and waits until it is ready.
