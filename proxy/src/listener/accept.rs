@@ -48,8 +48,12 @@ pub(crate) struct AcceptLoop {
     pub(crate) connections: TaskTracker,
     /// Cancelled when the listener accepts no more connections.
     pub(crate) closed: CancellationToken,
-    /// Only under `meshstore run`. Cancelled when the listener gets no more configuration.
-    pub(super) removed: Option<CancellationToken>,
+    /// Cancelled when the listener gets no more configuration.
+    pub(super) removed: CancellationToken,
+    /// How long its connections may drain after that.
+    pub(super) removal_grace: Duration,
+    /// Whether the proxy runs under `meshstore run`.
+    pub(super) has_program: bool,
     /// Only if the kernel redirects an application's connections to this listener.
     pub(crate) captured: Option<Arc<CaptureState>>,
     /// Only if the listener is for some users of this host.
@@ -157,6 +161,9 @@ impl AcceptLoop {
         let Some(SecuredConnection { io, identity, certificate, binding, server_name }) = secured else {
             return Ok(());
         };
+        if self.removed.is_cancelled() {
+            return Err(CloseReason::Changed);
+        }
         // For TLS passthrough, the ClientHello has supplied the SNI.
         let server_name = server_name.or(start.server_name.as_deref().map(Into::into));
         // A later version of the listener may match on what this one has not inspected.
@@ -239,9 +246,12 @@ impl AcceptLoop {
 
     /// Waits for the drain timeout. On shutdown, a program's connections last until it exits, as long as they get new policies.
     async fn drain_timeout(&self) {
-        sleep(self.shared.limits.drain_timeout).await;
-        if let Some(removed) = self.removed.as_ref().filter(|_| self.closed.is_cancelled()) {
-            removed.cancelled().await;
+        // Boxed, so that the future of every connection does not grow by it.
+        let drained = Box::pin(self.removed.run_until_cancelled(sleep(self.shared.limits.drain_timeout)));
+        if drained.await.is_none() {
+            sleep(self.removal_grace).await;
+        } else if self.has_program && self.closed.is_cancelled() {
+            self.removed.cancelled().await;
         }
     }
 

@@ -8,6 +8,7 @@
 //! - A listener with unchanged configuration is not touched. A listener with the same address keeps its sockets.
 //! - The listener of an application that the proxy's caller runs stays open until the application has exited.
 //! - New configuration also applies to open connections, at once: see [`serve`].
+//! - No policy reaches the connections of a removed listener, so they are closed within a second.
 
 mod accept;
 mod captured;
@@ -48,6 +49,8 @@ const BACKLOG: i32 = 1_024;
 const HOT_RESTART_PREFIX: &str = "listener ";
 /// Initial and maximum backoff before the next attempt to bind a port.
 const BIND_RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
+/// How long the requests of a removed listener may take to finish.
+const REMOVAL_GRACE: Duration = Duration::from_millis(500);
 
 /// One version of a listener's configuration, ready for use.
 pub(crate) struct ListenerGeneration {
@@ -225,6 +228,10 @@ impl Listeners {
             outlives_drain,
             _removed: removed.clone().drop_guard(),
         };
+        // The callees enforce the policies on a sidecar's outbound connections.
+        let is_egress = self.users.is_some() && config.direction == Direction::Outbound;
+        let drain_timeout = self.shared.limits.drain_timeout;
+        let removal_grace = if is_egress { drain_timeout } else { drain_timeout.min(REMOVAL_GRACE) };
         let loops = self.shared.telemetry.supervisor.group(listener.stop.clone());
         for (index, worker, socket) in sockets {
             let accept = accept::AcceptLoop {
@@ -237,7 +244,9 @@ impl Listeners {
                     worker.connections.clone()
                 },
                 closed: listener.stop.clone(),
-                removed: self.has_program.then(|| removed.clone()),
+                removed: removed.clone(),
+                removal_grace,
+                has_program: self.has_program,
                 captured: captured.cloned(),
                 users: self.users_of(config, captured),
                 rejections: RejectionReporter::default(),

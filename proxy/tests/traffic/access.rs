@@ -266,6 +266,17 @@ async fn a_proxy_that_drains_for_a_hot_restart_applies_new_policies() {
     workload.proxy.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_connections_of_a_removed_listener_end_before_the_drain_timeout() {
+    let workload = ProtectedWorkload::start(Mesh::start()).await;
+    let mut tcp = Kind::Tcp.open(&workload, "shop").await;
+    assert_echoes(&mut tcp).await;
+    let mut websocket = Kind::WebSocket("/a").open(&workload, "shop").await;
+    workload.mesh.state.delete::<Listener>("inbound");
+    read_until_closed(&mut tcp).await;
+    read_until_closed(&mut websocket).await;
+}
+
 async fn assert_echoes(socket: &mut Socket) {
     socket.write_all(b"\0ping").await.unwrap();
     receive(socket, "ping").await.unwrap();
