@@ -137,6 +137,7 @@ impl Client {
                     self.listeners.close();
                 }
                 () = endpoints_changed.notified() => {}
+                () = self.listeners.ca_files_changed() => {}
                 Some(()) = OptionFuture::from(self.reapply_at.map(|at| sleep_until(at.into()))) => {}
             }
             self.apply();

@@ -1,6 +1,6 @@
 //! The content of a listener's secret at the time of a handshake.
 //!
-//! - Files are reloaded by a handshake, at most once a second. While they are unusable, their last valid content is used.
+//! - Files are reloaded when their content is needed, at most twice a second. While they are unusable, their last valid content is used.
 
 use std::{
     fmt, fs, io,
@@ -15,7 +15,7 @@ use xds::{SecretContent, SecretFiles, SecretSource};
 use crate::worker::ProxyShared;
 
 /// How often, at most, files are checked for changes.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The largest file. The configuration may name any path.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
@@ -32,6 +32,8 @@ pub(super) struct LoadedFiles {
     checked: Option<Instant>,
     /// The mtime and size of each file when they were last read.
     versions: Vec<Option<(SystemTime, u64)>>,
+    /// The same when they were last logged as unusable.
+    unusable: Vec<Option<(SystemTime, u64)>>,
 }
 
 impl CurrentSecret {
@@ -80,7 +82,11 @@ impl LoadedFiles {
         }
         match load(files) {
             Ok(content) => (self.content, self.versions) = (Some(content), versions),
-            Err(error) => tracing::warn!(?files, %error, "the TLS files of a listener are unusable"),
+            Err(_) if versions == self.unusable => {}
+            Err(error) => {
+                tracing::warn!(?files, %error, "the TLS files of a listener are unusable");
+                self.unusable = versions;
+            }
         }
     }
 }

@@ -57,20 +57,38 @@ pub(crate) struct ListenerGeneration {
     pub(crate) config: Arc<ListenerConfig>,
     /// Cancelled when the next version replaces this one.
     replaced: CancellationToken,
-    tls: HashMap<DownstreamTls, TlsServer>,
+    tls: Arc<HashMap<DownstreamTls, TlsServer>>,
     access_secrets: Vec<SecretContent>,
 }
 
 impl ListenerGeneration {
     fn new(config: Arc<ListenerConfig>, shared: &Arc<ProxyShared>) -> Self {
         let contexts = config.tls_contexts().map(|context| (context.clone(), TlsServer::new(context, shared)));
-        let access_secrets = access_secrets(&config, shared);
-        Self { tls: contexts.collect(), replaced: CancellationToken::new(), access_secrets, config }
+        let tls = Arc::new(contexts.collect::<HashMap<_, _>>());
+        Self::with_tls(config, tls, shared)
+    }
+
+    fn with_tls(
+        config: Arc<ListenerConfig>,
+        tls: Arc<HashMap<DownstreamTls, TlsServer>>,
+        shared: &ProxyShared,
+    ) -> Self {
+        let access_secrets = access_secrets(&config, &tls, shared);
+        Self { tls, replaced: CancellationToken::new(), access_secrets, config }
+    }
+
+    /// The next version. If only secrets have changed, it keeps the last valid content of the TLS files.
+    fn successor(&self, config: &Arc<ListenerConfig>, shared: &Arc<ProxyShared>) -> Self {
+        if Arc::ptr_eq(&self.config, config) {
+            Self::with_tls(config.clone(), self.tls.clone(), shared)
+        } else {
+            Self::new(config.clone(), shared)
+        }
     }
 
     /// Whether `config` and the current secrets admit the same connections.
     fn is_current(&self, config: &Arc<ListenerConfig>, shared: &ProxyShared) -> bool {
-        let now = access_secrets(config, shared);
+        let now = access_secrets(config, &self.tls, shared);
         let is_same = |pair: (&SecretContent, &SecretContent)| match pair {
             (SecretContent::CaCertificates(now), SecretContent::CaCertificates(before)) => Arc::ptr_eq(now, before),
             (SecretContent::ApiClients(now), SecretContent::ApiClients(before)) => Arc::ptr_eq(now, before),
@@ -82,13 +100,18 @@ impl ListenerGeneration {
     }
 }
 
-/// The secrets that decide about a listener's clients, in the order of their names: CAs with their CRLs, and API keys.
-fn access_secrets(config: &ListenerConfig, shared: &ProxyShared) -> Vec<SecretContent> {
+/// The secrets that decide about a listener's clients, in a stable order: CAs with their CRLs, and API keys.
+fn access_secrets(
+    config: &ListenerConfig,
+    tls: &HashMap<DownstreamTls, TlsServer>,
+    shared: &ProxyShared,
+) -> Vec<SecretContent> {
     let snapshot = shared.snapshot.load();
     let secrets = BTreeSet::from_iter(config.secret_names()).into_iter().filter_map(|name| snapshot.secrets.get(&name));
     secrets
         .filter(|secret| matches!(secret, SecretContent::CaCertificates(_) | SecretContent::ApiClients(_)))
         .cloned()
+        .chain(tls.values().filter_map(|server| server.ca_files()?.content()))
         .collect()
 }
 
@@ -167,8 +190,8 @@ impl Listeners {
             match self.open.get(&config.name) {
                 Some(listener) if listener.current.load().is_current(config, &self.shared) => {}
                 Some(listener) => {
-                    let old = listener.current.swap(Arc::new(ListenerGeneration::new(config.clone(), &self.shared)));
-                    old.replaced.cancel();
+                    let next = listener.current.load().successor(config, &self.shared);
+                    listener.current.swap(Arc::new(next)).replaced.cancel();
                 }
                 None if self.is_closed => {}
                 None if self.failed.get(&config.name).is_some_and(|failed| now < failed.next) => {}
@@ -190,6 +213,21 @@ impl Listeners {
         problems.sort();
         self.shared.telemetry.problems.set(ProblemSource::Listeners, problems);
         self.failed.values().map(|failed| failed.next).min()
+    }
+
+    /// Waits until the CAs or CRLs in the files of a listener have changed. [`Self::apply`] then checks its open connections.
+    pub(crate) async fn ca_files_changed(&self) {
+        let all = self.open.values().map(|listener| listener.current.load_full());
+        let watched: Vec<_> = all.filter(|one| one.tls.values().any(|server| server.ca_files().is_some())).collect();
+        if watched.is_empty() {
+            std::future::pending::<()>().await;
+        }
+        loop {
+            tokio::time::sleep(current_secret::CHECK_INTERVAL).await;
+            if watched.iter().any(|one| !one.is_current(&one.config, &self.shared)) {
+                return;
+            }
+        }
     }
 
     /// Logs a new failure, and backs off after each further one.

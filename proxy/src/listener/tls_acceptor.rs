@@ -65,6 +65,12 @@ impl TlsServer {
         start.into_stream(config.clone()).await
     }
 
+    /// The CAs and CRLs of clients outside the mesh, if they are in files.
+    pub(super) fn ca_files(&self) -> Option<&CurrentSecret> {
+        let secret = &self.clients.as_ref()?.ca_certificates;
+        matches!(secret, CurrentSecret::Files(..)).then_some(secret)
+    }
+
     /// Whether the current CAs and CRLs accept what a client outside the mesh has presented at the time of `handshake`.
     pub(super) fn accepts_edge_client(&self, certificate: Option<&ClientCertificate>, handshake: UnixTime) -> bool {
         self.clients.as_ref().is_none_or(|verifier| match certificate.map(ClientCertificate::chain) {

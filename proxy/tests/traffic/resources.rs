@@ -287,12 +287,22 @@ pub(crate) fn tcp_listener(name: &str, port: u16, clusters: &[(&str, u32)]) -> L
 }
 
 /// An HTTP listener that presents the certificate of a secret.
-/// `client_cas`: the secret that validates the certificates of clients.
+/// `client_cas`: the secret that validates the certificates of clients, or the absolute path of a file.
 pub(crate) fn https_listener(name: &str, port: u16, routes: &str, secret: &str, client_cas: Option<&str>) -> Listener {
     let by_ads = |name: &str| SdsSecretConfig { name: name.to_owned(), sds_config: ads() };
+    let validation = |source: &str| {
+        if !source.starts_with('/') {
+            return ValidationContextType::ValidationContextSdsSecretConfig(by_ads(source));
+        }
+        let file = DataSource { specifier: Some(Specifier::Filename(source.to_owned())), ..Default::default() };
+        ValidationContextType::ValidationContext(CertificateValidationContext {
+            trusted_ca: Some(file),
+            ..Default::default()
+        })
+    };
     let common = CommonTlsContext {
         tls_certificate_sds_secret_configs: vec![by_ads(secret)],
-        validation_context_type: client_cas.map(by_ads).map(ValidationContextType::ValidationContextSdsSecretConfig),
+        validation_context_type: client_cas.map(validation),
         ..Default::default()
     };
     let require_client_certificate = client_cas.and(bool_true());

@@ -28,6 +28,8 @@ use crate::{
     routing::Fixture,
 };
 
+const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nping";
+
 fn certificate() -> CertifiedKey<KeyPair> {
     generate_simple_self_signed(["shop.example".to_owned()]).unwrap()
 }
@@ -43,6 +45,21 @@ async fn connect(port: u16) -> std::io::Result<TlsStream<TcpStream>> {
     let config = tls::web::client_config(&tls::web::ServerVerification::Insecure, None, &[]).unwrap();
     let name = ServerName::try_from("shop.example").unwrap();
     TlsConnector::from(config).connect(name, TcpStream::connect(local(port)).await?).await
+}
+
+/// A connection with a client certificate, after its first response.
+async fn open_as(client: &CertifiedKey<KeyPair>, server: &CertifiedKey<KeyPair>, port: u16) -> TlsStream<TcpStream> {
+    let mut roots = RootCertStore::empty();
+    roots.add(server.cert.der().clone()).unwrap();
+    let key = PrivateKeyDer::try_from(client.signing_key.serialize_der()).unwrap();
+    let builder = ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions().unwrap();
+    let config = builder.with_root_certificates(roots).with_client_auth_cert(vec![client.cert.der().clone()], key);
+    let tcp = TcpStream::connect(local(port)).await.unwrap();
+    let connector = TlsConnector::from(Arc::new(config.unwrap()));
+    let mut stream = connector.connect("shop.example".try_into().unwrap(), tcp).await.unwrap();
+    stream.write_all(REQUEST).await.unwrap();
+    receive(&mut stream, "ping").await.unwrap();
+    stream
 }
 
 /// Whether the listener presents this certificate.
@@ -94,28 +111,35 @@ async fn a_client_loses_its_connection_when_its_ca_is_removed_or_its_certificate
     state.put("shop", &secret("shop", &server.cert.pem(), &server.signing_key.serialize_pem()));
     state.put("https", &https_listener("https", port, "routes", "shop", Some("clients")));
     eventually("the listener is active", async || presents(port, &server).await).await;
-    let request = b"GET / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\n\r\nping";
-    let open = async |client: &CertifiedKey<KeyPair>| {
-        let mut roots = RootCertStore::empty();
-        roots.add(server.cert.der().clone()).unwrap();
-        let key = PrivateKeyDer::try_from(client.signing_key.serialize_der()).unwrap();
-        let builder =
-            ClientConfig::builder_with_provider(tls::provider()).with_safe_default_protocol_versions().unwrap();
-        let config = builder.with_root_certificates(roots).with_client_auth_cert(vec![client.cert.der().clone()], key);
-        let tcp = TcpStream::connect(local(port)).await.unwrap();
-        let connector = TlsConnector::from(Arc::new(config.unwrap()));
-        let mut stream = connector.connect("shop.example".try_into().unwrap(), tcp).await.unwrap();
-        stream.write_all(request).await.unwrap();
-        receive(&mut stream, "ping").await.unwrap();
-        stream
-    };
+    let open = async |client: &CertifiedKey<KeyPair>| open_as(client, &server, port).await;
     let mut of_expiring = open(&expiring).await;
     let mut of_kept = open(&kept).await;
     let mut of_removed = open(&removed).await;
     trust(&(kept.cert.pem() + &expiring.cert.pem()));
     read_until_closed(&mut of_removed).await;
     read_until_closed(&mut of_expiring).await;
-    of_kept.write_all(request).await.unwrap();
+    of_kept.write_all(REQUEST).await.unwrap();
+    receive(&mut of_kept, "ping").await.unwrap();
+    fixture.proxy.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_loses_its_connection_when_its_ca_is_removed_from_a_file() {
+    let fixture = Fixture::start(vec![route_to("a")]).await;
+    let state = &fixture.mesh.state;
+    let port = free_port();
+    let server = certificate();
+    let [kept, removed] = [certificate(), certificate()];
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, kept.cert.pem() + &removed.cert.pem()).unwrap();
+    state.put("shop", &secret("shop", &server.cert.pem(), &server.signing_key.serialize_pem()));
+    state.put("https", &https_listener("https", port, "routes", "shop", file.path().to_str()));
+    eventually("the listener is active", async || presents(port, &server).await).await;
+    let mut of_kept = open_as(&kept, &server, port).await;
+    let mut of_removed = open_as(&removed, &server, port).await;
+    std::fs::write(&file, kept.cert.pem()).unwrap();
+    read_until_closed(&mut of_removed).await;
+    of_kept.write_all(REQUEST).await.unwrap();
     receive(&mut of_kept, "ping").await.unwrap();
     fixture.proxy.stop().await;
 }
