@@ -63,6 +63,14 @@ impl Connector {
         self.network.source_for(client?.source.ip())
     }
 
+    /// Whether the cluster's settings retire connections, which can be as often as clients send requests.
+    pub(super) fn limits_reuse(&self) -> bool {
+        let settings = &self.settings;
+        settings.proxy_protocol.is_some()
+            || settings.requests_per_connection.is_some()
+            || settings.max_connection_duration.is_some()
+    }
+
     /// Whether a connection has reached its maximum number of requests or its max connection duration, or has expiring or rotated certificates.
     pub(super) fn is_retired(&self, served: u32, opened: Instant, certificates: Option<&CertificateExpiry>) -> bool {
         let settings = &self.settings;

@@ -312,9 +312,10 @@ impl Endpoint {
             }
             // As in Envoy, each worker may always open one connection, even beyond the circuit breaker's limit.
             // Otherwise the idle connections of other workers, which this one cannot use, could starve it.
-            // A retired HTTP/2 connection does not count: its streams may last for hours.
+            // An HTTP/2 connection that a certificate or a GOAWAY has retired does not count: its streams may last for hours.
             let has_h2 = || pool.state.lock().h2.iter().any(|one| one.source == source && one.is_usable(connector));
-            let first = pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && !has_h2());
+            let first =
+                pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && !connector.limits_reuse() && !has_h2());
             let permit = match breakers.acquire(Resource::Connections, thresholds.connections) {
                 Some(permit) => Some(permit),
                 // At the limit, uploaders share connections after all, and one attempt to open them.
