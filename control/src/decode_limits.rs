@@ -1,6 +1,7 @@
 //! How many fields a request to each method of the mesh port may have.
 
 use net::DecodeLimit;
+use prost::Message;
 use proto::{
     envoy::{
         config::core::v3::Extension,
@@ -15,16 +16,38 @@ use proto::{
     opentelemetry::{collector::trace::v1::ExportTraceServiceRequest, trace::v1::Span},
 };
 
+/// The fields of `StreamAccessLogsMessage` that enclose its entries.
+#[derive(Message)]
+struct AccessLogsOutline {
+    #[prost(message, optional, tag = "2")]
+    http_logs: Option<()>,
+    #[prost(message, optional, tag = "3")]
+    tcp_logs: Option<()>,
+}
+
+/// The fields of `ExportTraceServiceRequest` that enclose its spans.
+#[derive(Message)]
+struct ExportOutline {
+    #[prost(message, optional, tag = "1")]
+    resource_spans: Option<ResourceSpansOutline>,
+}
+
+#[derive(Message)]
+struct ResourceSpansOutline {
+    #[prost(message, optional, tag = "2")]
+    scope_spans: Option<()>,
+}
+
 /// The limit that keeps a decoded request to the gRPC method `/SERVICE/METHOD` at about `bytes_max`. A method whose requests can be
 /// longer than some 500 KB needs its own arm.
 pub fn decode_limit(path: &str, bytes_max: usize) -> DecodeLimit {
     let of = match path.rsplit('/').next().unwrap_or_default() {
         "DeltaAggregatedResources" => DecodeLimit::of::<DeltaDiscoveryRequest, Extension>,
         "StreamAggregatedResources" => DecodeLimit::of::<DiscoveryRequest, Extension>,
-        "StreamAccessLogs" => DecodeLimit::of::<StreamAccessLogsMessage, HttpAccessLogEntry>,
-        "Export" => DecodeLimit::of::<ExportTraceServiceRequest, Span>,
-        "LogRequests" => DecodeLimit::of::<LoggedRequests, LoggedRequest>,
-        "Report" => DecodeLimit::of::<ProxyReport, ReportedEdge>,
+        "StreamAccessLogs" => DecodeLimit::of_batch::<StreamAccessLogsMessage, HttpAccessLogEntry, AccessLogsOutline>,
+        "Export" => DecodeLimit::of_batch::<ExportTraceServiceRequest, Span, ExportOutline>,
+        "LogRequests" => DecodeLimit::of_batch::<LoggedRequests, LoggedRequest, ()>,
+        "Report" => DecodeLimit::of_batch::<ProxyReport, ReportedEdge, ()>,
         "Apply" => DecodeLimit::of::<ApplyRequest, ResourceName>,
         "Delete" => DecodeLimit::of::<DeleteRequest, ResourceName>,
         "WatchUpdates" => DecodeLimit::of::<WatchUpdatesRequest, [String; 2]>,

@@ -19,6 +19,8 @@ use tonic::Status;
 const PREFIX_BYTES: usize = 5;
 /// A field has at least two bytes, and takes as many reads: its tag, and its value or length.
 const FIELD_READS_MIN: usize = 2;
+/// The items of a batch may be one in this many of its fields. A real item has more fields than that.
+const FIELDS_PER_ITEM: usize = 16;
 
 /// How many fields one message may have, at any depth.
 #[derive(Clone, Copy, Debug)]
@@ -26,26 +28,54 @@ pub struct DecodeLimit {
     fields_max: usize,
     /// `None` if the type is unknown.
     decode: Option<fn(&mut CountedReads<'_>)>,
+    /// Only for a batch. Reads its items without keeping them.
+    skip_items: Option<fn(&mut CountedReads<'_>)>,
 }
 
 impl DecodeLimit {
     /// For messages `M` of about `bytes_max` in memory. `Item`: the largest type that they repeat.
     pub const fn of<M: Message + Default, Item>(bytes_max: usize) -> Self {
-        Self { fields_max: bytes_max / size_of::<Item>(), decode: Some(|reads| drop(M::decode(reads))) }
+        Self {
+            fields_max: bytes_max / size_of::<Item>(),
+            decode: Some(|reads| drop(M::decode(reads))),
+            skip_items: None,
+        }
+    }
+
+    /// As [`Self::of`], for a batch of large items. These are counted first, which takes no memory. `Outline` has the fields
+    /// that enclose the items, none of them repeated; `()` if the items are fields of `M` itself.
+    pub const fn of_batch<M: Message + Default, Item, Outline: Message + Default>(bytes_max: usize) -> Self {
+        Self { skip_items: Some(|reads| drop(Outline::decode(reads))), ..Self::of::<M, Item>(bytes_max) }
     }
 
     /// For messages of any type. Only short ones pass.
     pub const fn of_any<Item>(bytes_max: usize) -> Self {
-        Self { fields_max: bytes_max / size_of::<Item>(), decode: None }
+        Self { fields_max: bytes_max / size_of::<Item>(), decode: None, skip_items: None }
     }
 
     /// A message of at most this length cannot have too many fields.
     fn unchecked_bytes_max(self) -> usize {
+        if self.skip_items.is_some() { self.reads_max() / FIELDS_PER_ITEM } else { self.reads_max() }
+    }
+
+    fn reads_max(self) -> usize {
         self.fields_max.saturating_mul(FIELD_READS_MIN)
     }
 
     fn check(self, message: &[u8]) -> Result<(), Status> {
-        let mut reads = CountedReads { bytes: message, left: self.unchecked_bytes_max() };
+        if let Some(skip_items) = self.skip_items {
+            let mut reads = CountedReads { bytes: message, left: self.reads_max() / FIELDS_PER_ITEM };
+            skip_items(&mut reads);
+            if reads.left == 0 {
+                let items = self.fields_max / FIELDS_PER_ITEM;
+                let text = format!("a batch has about {items} repeated fields or more: send smaller batches");
+                return Err(Status::resource_exhausted(text));
+            }
+            if message.len() <= self.reads_max() {
+                return Ok(());
+            }
+        }
+        let mut reads = CountedReads { bytes: message, left: self.reads_max() };
         let text = match self.decode.inspect(|decode| decode(&mut reads)) {
             Some(_) if reads.left > 0 => return Ok(()),
             Some(_) => format!("a message has about {} fields or more: send smaller messages", self.fields_max),
@@ -212,6 +242,16 @@ mod tests {
             assert_eq!([1, 3, 10_000].map(|piece| passes(LIMIT, &stream, piece)), [expected; 3], "{stream:?}");
         }
         assert!(!passes(DecodeLimit::of_any::<u8>(10), &framed(&long), 100));
+    }
+
+    #[test]
+    fn the_items_of_a_batch_are_counted_before_it_is_decoded() {
+        let limit = DecodeLimit::of_batch::<Tree, u8, ()>(1600);
+        let tree = |count, child: Tree| Tree { children: vec![child; count], data: Vec::new() };
+        let batch = |items, fields| framed(&tree(items, tree(fields, Tree::default())).encode_to_vec());
+        assert!(passes(limit, &batch(50, 20), 100));
+        assert!(!passes(limit, &batch(200, 0), 100));
+        assert!(!passes(limit, &batch(50, 100), 100));
     }
 
     proptest! {

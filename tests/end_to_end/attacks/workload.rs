@@ -121,9 +121,9 @@ async fn a_message_of_empty_items_is_not_decoded() {
         let scope_spans = vec![ScopeSpans { spans: vec![Span::default(); 1000], ..ScopeSpans::default() }; scopes];
         ExportTraceServiceRequest { resource_spans: vec![ResourceSpans { scope_spans, ..ResourceSpans::default() }] }
     };
-    let rejection = api.export(spans(500)).await.unwrap_err();
+    let rejection = api.export(spans(100)).await.unwrap_err();
     assert!(rejection.code() == Code::ResourceExhausted && rejection.message().contains("fields"), "{rejection}");
-    api.export(spans(100)).await.expect("within the limit");
+    api.export(spans(5)).await.expect("within the limit");
 }
 
 /// Regression test: 320 MiB were logged in 4 seconds.
