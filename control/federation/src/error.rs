@@ -70,6 +70,8 @@ pub(crate) enum UpdateRejection {
     TooManyServices,
     #[error("the peer exports more ports, subsets and service accounts than the limit peer-service-items-max allows")]
     TooManyItems,
+    #[error("the peer exports more ports and subsets than the limit peer-xds-clusters-max allows")]
+    TooManyClusters,
     /// The service does not make a valid `ServiceImport`.
     #[error(transparent)]
     InvalidService(#[from] ImportError),

@@ -60,6 +60,8 @@ types::limits! {
         pub peer_services_max: usize = 5000,
         /// Ports, subsets, service accounts and instances of all these services together, with each port counted ten times; further services are ignored.
         pub peer_service_items_max: usize = 60_000,
+        /// The xDS clusters of all these services together, one for each port and subset; further services are ignored. An Envoy applies no policy while it updates them, so raise it only in a mesh without Envoys.
+        pub peer_xds_clusters_max: usize = 500,
         /// Bytes of a federated cluster's roots and CRLs.
         pub peer_trust_bundle_bytes_max: usize = 1 << 20,
         /// Bytes that the updates of one federated cluster write to the store in an hour; further updates wait.

@@ -29,6 +29,8 @@ pub struct Import {
     pub digest: String,
     /// The number of its ports, subsets, service accounts and ports of instances. Each takes memory on every member.
     pub items: usize,
+    /// The number of its xDS clusters: one for each subset of each port.
+    pub clusters: usize,
 }
 
 impl Import {
@@ -47,6 +49,7 @@ impl Import {
             items: import.service_accounts.len()
                 + ports.chain(instances).sum::<usize>()
                 + resource.to_json().len() / ITEM_BYTES,
+            clusters: import.ports.iter().map(|port| port.subsets.len().max(1)).sum(),
         })
     }
 

@@ -104,6 +104,23 @@ async fn a_peer_cannot_fill_the_members_with_ports() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_peer_exports_no_more_xds_clusters_than_an_envoy_updates_quickly() {
+    let Some([east, west]) = Cluster::several([1, 1]).await else { return };
+    let ports: Vec<_> = (1..=60).map(|port| format!("{{name: p{port}, port: {port}}}")).collect();
+    let ports = ports.join(", ");
+    let exported = |number| {
+        format!(
+            "---\n{{apiVersion: v1, kind: Service, metadata: {{name: s{number}}}, spec: {{selector: {{app: a}}, ports: [{ports}]}}}}\n\
+             ---\n{{apiVersion: meshstore.io/v1, kind: ServiceExport, metadata: {{name: s{number}}}}}\n"
+        )
+    };
+    east.apply(&(0..10).map(exported).collect::<String>()).await;
+    east.federate(&west).await;
+    west.expect_peer_status("east", "the limit", |east| east.to_string().contains("peer-xds-clusters-max")).await;
+    assert_eq!(west.admin("mesh get serviceimports").await.lines().skip(1).count(), 8);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_envoy_gets_policies_after_the_loss_of_its_member() {
     let Some([mut east]) = Cluster::several([3]).await else { return };
     east.start_shop().await;

@@ -54,6 +54,8 @@ struct UpdateReceiver<'a> {
     imports: BTreeMap<String, Import>,
     /// The sum of their [`Import::items`].
     items: usize,
+    /// The sum of their [`Import::clusters`].
+    clusters: usize,
     /// The parts that were rejected on this stream, each with the reason.
     rejections: BTreeMap<String, String>,
 }
@@ -62,8 +64,9 @@ struct UpdateReceiver<'a> {
 pub(super) async fn watch(peering: &Peering<'_>) -> Result<Infallible, PeeringError> {
     let imports = read_imports(peering.peer, &peering.config.config_store).await?;
     let items = imports.iter().map(|import| import.items).sum();
+    let clusters = imports.iter().map(|import| import.clusters).sum();
     let imports = imports.into_iter().map(|import| (import.service.clone(), import)).collect();
-    let mut receiver = UpdateReceiver { peering, imports, items, rejections: BTreeMap::new() };
+    let mut receiver = UpdateReceiver { peering, imports, items, clusters, rejections: BTreeMap::new() };
     let mut backoff = RECONNECT;
     let mut failures = 0;
     let mut next_reason = Instant::now();
@@ -186,6 +189,7 @@ impl UpdateReceiver<'_> {
             self.record_outcome(&format!("service {name}"), Ok(()));
             let import = self.imports.remove(name)?;
             self.items -= import.items;
+            self.clusters -= import.clusters;
             Some(import.delete())
         };
         names.iter().filter_map(remove).collect()
@@ -214,7 +218,12 @@ impl UpdateReceiver<'_> {
         if items > self.items.max(self.peering.config.limits.peer_service_items_max) {
             return Err(UpdateRejection::TooManyItems);
         }
+        let clusters = self.clusters - self.imports.get(name).map_or(0, |replaced| replaced.clusters) + import.clusters;
+        if clusters > self.clusters.max(self.peering.config.limits.peer_xds_clusters_max) {
+            return Err(UpdateRejection::TooManyClusters);
+        }
         self.items = items;
+        self.clusters = clusters;
         self.imports.insert(import.service.clone(), import);
         Ok(put)
     }
