@@ -59,6 +59,18 @@ async fn a_connection_drains_at_its_max_connection_duration() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_wait_for_a_free_stream() {
+    let http2 = Http2ProtocolOptions { max_concurrent_streams: number(1), ..Default::default() };
+    assert_one_request_for_each_worker(http2, None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retired_http2_connections_count_against_max_connections() {
+    let common = CommonOptions { max_requests_per_connection: number(1), ..Default::default() };
+    assert_one_request_for_each_worker(Http2ProtocolOptions::default(), Some(common)).await;
+}
+
+/// With these options and `max_connections: 1`, each worker sends one request at a time.
+async fn assert_one_request_for_each_worker(http2: Http2ProtocolOptions, common: Option<CommonOptions>) {
     let slots = Arc::new(Semaphore::new(WORKERS));
     let app = App::start(move |_, _| {
         let slot = slots.clone().try_acquire_owned();
@@ -68,9 +80,9 @@ async fn requests_wait_for_a_free_stream() {
         })
     })
     .await;
-    let http2 = Http2ProtocolOptions { max_concurrent_streams: number(1), ..Default::default() };
     let explicit = ExplicitHttpConfig { protocol_config: Some(ProtocolConfig::Http2ProtocolOptions(http2)) };
     let options = HttpProtocolOptions {
+        common_http_protocol_options: common,
         upstream_protocol_options: Some(UpstreamProtocolOptions::ExplicitHttpConfig(explicit)),
         ..Default::default()
     };
