@@ -122,11 +122,11 @@ fn exceeded_quotas(snapshot: &Snapshot, namespaces: &[String], changes: &[Change
     let replaced: BTreeSet<_> = changes.iter().filter_map(Change::id).collect();
     let kept = before.iter().copied().filter(|resource| !replaced.contains(&resource.id));
     let after: Vec<_> = kept.chain(changes.iter().filter_map(Change::resource)).collect();
-    let diagnostic = |namespace: &String| {
-        let usage = |mesh| Usage::of(namespace, mesh, &snapshot.domain);
-        let excess = usage(&after).excess(&usage(&before))?;
+    let [before, after] = [before, after].map(|mesh| Usage::of_editor(namespaces, &mesh, &snapshot.domain));
+    let diagnostic = |(index, namespace): (usize, &String)| {
+        let excess = after[index].excess(&before[index])?;
         let message = format!("the namespace {namespace} would have {excess}");
         Some(last.diagnostic("spec", message, "use fewer, or ask an administrator"))
     };
-    namespaces.iter().filter_map(diagnostic).collect()
+    namespaces.iter().enumerate().filter_map(diagnostic).collect()
 }

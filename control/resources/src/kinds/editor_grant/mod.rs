@@ -1,5 +1,6 @@
 //! `EditorGrant`: which namespaces an editor may change. `meshstore cluster credential create` writes it.
 
+mod copies;
 mod quota;
 mod scope;
 #[cfg(test)]

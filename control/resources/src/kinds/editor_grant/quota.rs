@@ -8,15 +8,17 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use serde_json::Value;
-use types::{ClusterDomain, Substitution};
+use serde_json::{Value, json};
+use types::{ClusterDomain, Revision, Substitution};
 
+use super::copies::{RouteCopies, per_virtual_host};
 use crate::{
     host::covers,
     kinds::{
-        Kind, Resource, Spec,
+        Kind, Resource, Spec, Stored,
         check::ADDED_BYTES_MAX,
         destination_rule::{ConsistentHash, DestinationRule},
+        gateway_api::Route,
         request_authentication::JwtRule,
         virtual_service::case_insensitive,
     },
@@ -37,6 +39,8 @@ const JWKS_URLS_MAX: usize = 8;
 const COMPLEX_REGEX_BYTES: usize = 3 << 20;
 /// An Envoy may try all of them on one request, while the other requests of its worker wait.
 const REGEX_MATCHES_MAX: usize = 256;
+/// The same holds for these, each of which is much cheaper.
+const ROUTES_MAX: usize = 10_000;
 /// About what an endpoint takes in xDS.
 const ENDPOINT_BYTES: usize = 256;
 /// About what the buckets of one rate limit take on a member, and an API key on a gateway.
@@ -50,7 +54,9 @@ pub struct Usage {
     hash_entries: usize,
     /// Of routes with their compiled regular expressions, of cluster settings, and of listed endpoints. Each service port has its own copy.
     bytes: usize,
-    /// The regular expressions in the matches of routes, with the copies that delegates get.
+    /// The xDS routes that a proxy may try on one request.
+    routes: usize,
+    /// The regular expressions in their matches.
     regex_matches: usize,
     jwks_urls: usize,
     /// Of the JSON of all `ProxySettings`.
@@ -88,6 +94,8 @@ impl Usage {
             Secret,
             ConfigMap,
             RequestAuthentication,
+            Kind::KubernetesGateway,
+            Kind::ListenerSet,
             Kind::ProxySettings,
             Kind::RateLimit,
             Kind::ApiProduct,
@@ -110,6 +118,8 @@ impl Usage {
             .filter(|resource| matches!(&resource.spec, Spec::VirtualService(service) if service.is_delegate()))
             .map(|resource| ((resource.id.namespace.as_str(), resource.id.name.as_str()), *resource))
             .collect();
+        usage.add_foreign_roots(namespace, mesh, &delegates);
+        let route_copies = RouteCopies::new(mesh);
         let certificates = CaCertificates::new(mesh);
         // The bytes that backend TLS policies add to each cluster, by the name of their target.
         let mut backend_tls = BTreeMap::<String, usize>::new();
@@ -157,16 +167,17 @@ impl Usage {
                         (entry.endpoints.len() * ENDPOINT_BYTES + names) * entry.hosts.len() * entry.ports.len();
                 }
                 Spec::VirtualService(_) | Spec::HttpRoute(_) | Spec::GrpcRoute(_) => {
-                    let route = json_of(resource);
-                    let copies = routed_hosts(&route, namespace, domain).map(|host| hosts.ports(&host)).sum::<usize>();
-                    let (bytes, regex_matches) = route_size(&route, namespace, &delegates);
-                    usage.regex_matches += regex_matches;
-                    if (COMPLEX_REGEX_BYTES..=2 * BYTES_MAX).contains(&bytes) {
+                    let route = with_translated_matches(resource);
+                    let ports = routed_hosts(&route, namespace, domain).map(|host| hosts.ports(&host)).sum::<usize>();
+                    let copies = ports.max(route_copies.total(resource)).max(1);
+                    let size = route_size(entries(&route), namespace, &delegates);
+                    usage.add_matches(&size, resource);
+                    if (COMPLEX_REGEX_BYTES..=2 * BYTES_MAX).contains(&size.bytes) {
                         visit_regexes(&route["spec"], &mut |regex, _| {
                             usage.complex_regexes.extend(types::regex_bytes(regex).is_none().then(|| regex.to_owned()));
                         });
                     }
-                    usage.bytes = usage.bytes.saturating_add(bytes.saturating_mul(copies.max(1)));
+                    usage.bytes = usage.bytes.saturating_add(size.bytes.saturating_mul(copies));
                 }
                 _ => {}
             }
@@ -190,6 +201,32 @@ impl Usage {
         usage
     }
 
+    fn add_matches(&mut self, size: &RouteSize, route: &Resource) {
+        let copies = per_virtual_host(route);
+        self.routes = self.routes.saturating_add(size.routes.saturating_mul(copies));
+        self.regex_matches = self.regex_matches.saturating_add(size.regexes.saturating_mul(copies));
+    }
+
+    /// Adds the copies that the virtual services of other namespaces make of the delegates in `namespace`.
+    fn add_foreign_roots(&mut self, namespace: &str, mesh: &[&Resource], delegates: &Delegates<'_>) {
+        for root in mesh.iter().filter(|resource| resource.id.namespace != namespace) {
+            let Spec::VirtualService(service) = &root.spec else { continue };
+            if service.http.iter().any(|entry| entry.delegate.is_some()) {
+                let route = json_of(root);
+                let delegating = entries(&route).filter(|entry| entry["delegate"]["namespace"] == namespace);
+                self.add_matches(&route_size(delegating, &root.id.namespace, delegates), root);
+            }
+        }
+    }
+
+    /// The usage of each namespace of one editor. Its routes in all of them can match the same request, so each gets their sum.
+    pub fn of_editor(namespaces: &[String], mesh: &[&Resource], domain: &ClusterDomain) -> Vec<Self> {
+        let all: Vec<_> = namespaces.iter().map(|namespace| Self::of(namespace, mesh, domain)).collect();
+        let routes = all.iter().map(|usage| usage.routes).fold(0, usize::saturating_add);
+        let regex_matches = all.iter().map(|usage| usage.regex_matches).fold(0, usize::saturating_add);
+        all.into_iter().map(|usage| Self { routes, regex_matches, ..usage }).collect()
+    }
+
     /// What exceeds the quota, and more than it was `before`. So an editor can reduce what an administrator has written,
     /// unless that is too much to be counted.
     pub fn excess(&self, before: &Self) -> Option<String> {
@@ -207,7 +244,12 @@ impl Usage {
             (self.clusters, before.clusters, CLUSTERS_MAX, "xDS clusters, one for each port and subset of a host"),
             (self.settings_bytes, before.settings_bytes, SETTINGS_BYTES_MAX, "bytes of ProxySettings"),
             (self.header_operations, before.header_operations, HEADER_OPERATIONS_MAX, "header operations"),
-            (self.regex_matches, before.regex_matches, REGEX_MATCHES_MAX, "regular expressions in matches"),
+            (
+                self.regex_matches,
+                before.regex_matches,
+                REGEX_MATCHES_MAX,
+                "regular expressions in matches, counted for each backend, Gateway and wildcard hostname, and over all namespaces of the editor",
+            ),
             (self.hash_entries, before.hash_entries, HASH_ENTRIES_MAX, "entries of consistent hashing tables"),
             (
                 self.bytes,
@@ -215,6 +257,7 @@ impl Usage {
                 BYTES_MAX,
                 "bytes of routes, regular expressions, traffic policies and endpoints over all ports, and of rate limits and APIs",
             ),
+            (self.routes, before.routes, ROUTES_MAX, "xDS routes, one for each match, backend and Gateway"),
         ];
         let (used, _, max, unit) =
             all.into_iter().find(|(used, before, max, _)| used > max && (used > before || *used > 2 * max))?;
@@ -286,6 +329,22 @@ fn json_of(resource: &Resource) -> Value {
     serde_json::from_str(&resource.to_json()).unwrap_or_default()
 }
 
+/// The JSON of a route. The matches of the Gateway API are replaced by those of a virtual service that they are translated to.
+fn with_translated_matches(resource: &Resource) -> Value {
+    let mut document = json_of(resource);
+    let stored = Stored::new(resource.clone(), Revision::FIRST, Revision::FIRST);
+    let rules = Route::of(&stored).map(Route::rules).unwrap_or_default();
+    let written = document.pointer_mut("/spec/rules").and_then(Value::as_array_mut);
+    for (entry, rule) in written.into_iter().flatten().zip(rules) {
+        let mut matches = Vec::new();
+        for matched in &rule.matches {
+            matches.extend(matched.alternatives());
+        }
+        entry["matches"] = json!(matches);
+    }
+    document
+}
+
 /// The size of an entry of a route, with its compiled regular expressions.
 #[derive(Clone, Copy)]
 struct EntrySize {
@@ -310,7 +369,26 @@ impl EntrySize {
                 visit_regexes(value, &mut |_, _| size.regexes += 1);
             }
         }
-        size
+        // In the Gateway API, a backend that has filters or is missing gives each backend its own copy of the matches.
+        let backends = entry["backendRefs"].as_array().map_or(&[][..], Vec::as_slice);
+        let filters = backends.iter().chain([entry]).filter_map(|owner| owner["filters"].as_array()).flatten();
+        let mut redirects = filters.map(|filter| &filter["requestRedirect"]);
+        if redirects.any(|redirect| redirect.is_object() && redirect["hostname"].is_null()) {
+            // Another copy has a regular expression for requests that name a port.
+            let matches = size.matches;
+            size = size.times(2);
+            size.regexes += matches;
+        }
+        size.times(backends.len().max(1))
+    }
+
+    fn times(self, copies: usize) -> Self {
+        Self {
+            matches: self.matches.saturating_mul(copies),
+            match_bytes: self.match_bytes.saturating_mul(copies),
+            regexes: self.regexes.saturating_mul(copies),
+            ..self
+        }
     }
 
     /// An entry of a delegate, below each match of this one and with its settings.
@@ -332,25 +410,33 @@ fn entries(route: &Value) -> impl Iterator<Item = &Value> {
     ["http", "tls", "tcp", "rules"].into_iter().filter_map(|list| route["spec"][list].as_array()).flatten()
 }
 
-/// The bytes of the xDS routes for one port, and the regular expressions in their matches. Both include those of delegates.
-fn route_size(route: &Value, namespace: &str, delegates: &Delegates<'_>) -> (usize, usize) {
-    let mut bytes = 0_usize;
-    let mut regexes = 0;
-    for entry in entries(route) {
+/// The xDS routes of one copy of a route, with those of its delegates.
+#[derive(Default)]
+struct RouteSize {
+    routes: usize,
+    /// In their matches.
+    regexes: usize,
+    bytes: usize,
+}
+
+fn route_size<'a>(own: impl Iterator<Item = &'a Value>, namespace: &str, delegates: &Delegates<'_>) -> RouteSize {
+    let mut total = RouteSize::default();
+    for entry in own {
         let size = EntrySize::of(entry);
         let named = |field: &str| entry["delegate"][field].as_str().filter(|text| !text.is_empty());
         let delegate = named("name").and_then(|name| delegates.get(&(named("namespace").unwrap_or(namespace), name)));
         let delegate = delegate.map(|delegate| json_of(delegate)).unwrap_or_default();
         let copies = entries(&delegate).map(|inner| size.with_delegated(EntrySize::of(inner)));
         for more in copies.chain([size]) {
-            bytes = bytes.saturating_add(more.bytes());
-            regexes += more.regexes;
-            if bytes > 2 * BYTES_MAX {
-                return (bytes, regexes);
+            total.bytes = total.bytes.saturating_add(more.bytes());
+            total.routes += more.matches;
+            total.regexes += more.regexes;
+            if total.bytes > 2 * BYTES_MAX {
+                return total;
             }
         }
     }
-    (bytes, regexes)
+    total
 }
 
 /// The hosts of a virtual service, or the parents and host names of a route of the Gateway API.
@@ -396,7 +482,6 @@ fn visit_regexes(value: &Value, visit: &mut impl FnMut(&str, usize)) {
     let Value::Object(fields) = value else {
         return value.as_array().into_iter().flatten().for_each(|item| visit_regexes(item, visit));
     };
-    let is_typed = fields.get("type").is_some_and(|kind| kind == "RegularExpression");
     let ignores_case = fields.get("ignoreUriCase").is_some_and(|ignores| ignores == true);
     for (name, value) in fields {
         match (name.as_str(), value) {
@@ -406,7 +491,6 @@ fn visit_regexes(value: &Value, visit: &mut impl FnMut(&str, usize)) {
             ("regex", Value::String(regex)) => visit(regex, 0),
             ("match", Value::String(regex)) => visit(regex, Substitution::CACHE_BYTES),
             // The rest is of the Gateway API.
-            ("value" | "service" | "method", Value::String(regex)) if is_typed => visit(regex, 0),
             ("replaceFullPath", _) => visit("^/.*", 0),
             ("allowOrigins", Value::Array(origins)) if origins.iter().all(Value::is_string) => {
                 let wildcards = origins.iter().filter_map(Value::as_str).filter(|origin| origin.contains('*'));
@@ -433,7 +517,7 @@ mod tests {
                 }
                 "Service" => "v1",
                 "ProxySettings" => "meshstore.io/v1",
-                "BackendTLSPolicy" => "gateway.networking.k8s.io/v1",
+                "BackendTLSPolicy" | "HTTPRoute" | "GRPCRoute" => "gateway.networking.k8s.io/v1",
                 "RequestAuthentication" => "security.istio.io/v1",
                 _ => "networking.istio.io/v1",
             };
@@ -548,6 +632,43 @@ mod tests {
         };
         assert_eq!(excess(&[delegate.clone(), root(1)]), None);
         assert!(excess(&[delegate, root(100)]).is_some());
+    }
+
+    #[test]
+    fn each_copy_of_a_match_counts() {
+        let regexes = list(100, |number| format!("{{path: {{type: RegularExpression, value: '.*b{number}'}}}}"));
+        let route = |fields: &str, matches: &str, rule: &str| {
+            ("HTTPRoute", format!("{{{fields} rules: [{{{rule} matches: [{matches}]}}]}}"))
+        };
+        let backends = |count| format!("backendRefs: [{}],", list(count, |port| format!("{{name: a, port: {port}}}")));
+        let headers =
+            list(130, |number| format!("{{headers: [{{type: RegularExpression, name: a, value: b{number}}}]}}"));
+        let methods = list(300, |number| format!("{{method: {{method: M{number}}}}}"));
+        let (kind, service) = matches(100, ".*b");
+        assert_eq!(excess(&[route("hostnames: [a.test, b.test, c.test],", &regexes, &backends(2))]), None);
+        for resource in [
+            route("", &regexes, &backends(3)),
+            route("hostnames: [a.b.test, '*.b.test', '*.test'],", &regexes, ""),
+            route("", &regexes, "filters: [{type: RequestRedirect, requestRedirect: {scheme: https}}],"),
+            route("", &headers, ""),
+            ("GRPCRoute", format!("{{rules: [{{matches: [{methods}]}}]}}")),
+            (kind, service.replace("hosts:", "gateways: [edge/a, edge/b, edge/c], hosts:")),
+        ] {
+            let excess = excess(std::slice::from_ref(&resource));
+            assert!(excess.is_some_and(|excess| excess.contains("regular expressions in matches")), "{}", resource.1);
+        }
+        let paths = list(300, |number| format!("{{path: {{value: /a{number}}}}}"));
+        assert!(excess(&[route("", &paths, &backends(20))]).is_some_and(|excess| excess.contains("xDS routes")));
+    }
+
+    #[test]
+    fn a_route_counts_for_each_host_of_a_gateway() {
+        let hosts = list(100, |number| format!("h{number}.test"));
+        let server = format!("{{port: {{number: 80, name: a, protocol: HTTP}}, hosts: [{hosts}]}}");
+        let (kind, service) = large_body(10);
+        let bound = (kind, service.replace("hosts: [r0]", "hosts: ['*.test'], gateways: [r0]"));
+        let excess = excess(&[("Gateway", format!("{{servers: [{server}]}}")), bound]);
+        assert!(excess.is_some_and(|excess| excess.contains("bytes of routes")));
     }
 
     #[test]
