@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use types::{LeaseId, Revision};
 
-use crate::kinds::{Id, KEY_PREFIX, Kind, Resource, Stored, UnreadableResource, config_map};
+use crate::kinds::{Id, KEY_PREFIX, Kind, Resource, Stored, UnreadableResource, config_map, redact_document};
 
 /// The name of a stored resource. Unlike an [`Id`], it may name a kind that this release does not know.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -221,9 +221,7 @@ impl Record {
     /// passed to `mesh delete -f`.
     pub fn document(&self) -> Value {
         if let Ok(resource) = &self.content {
-            let mut shown = resource.clone();
-            shown.redact_secrets();
-            return serde_json::from_str(&shown.to_json()).unwrap_or_default();
+            return resource.redacted_document();
         }
         let Key { group, kind, namespace, name } = &self.key;
         // Without a `spec`, `mesh get | mesh apply` would replace a corrupt policy by an empty one, which allows more.
@@ -233,6 +231,7 @@ impl Record {
         document["kind"] = kind.as_str().into();
         document["metadata"]["name"] = name.as_str().into();
         document["metadata"]["namespace"] = namespace.as_str().into();
+        redact_document(&mut document);
         document
     }
 }

@@ -269,13 +269,12 @@ fn address(host: &str, port: u16) -> String {
 }
 
 fn resource(stored: &Stored, effect: String) -> ResourceDescription {
-    let mut shown = stored.resource.clone();
-    shown.redact_secrets();
-    let document: serde_json::Value = serde_json::from_str(&shown.to_json()).unwrap_or_default();
+    let id = stored.id();
+    let document = stored.resource.redacted_document();
     ResourceDescription {
-        kind: shown.id.kind.name().to_owned(),
-        namespace: shown.id.namespace,
-        name: shown.id.name,
+        kind: id.kind.name().to_owned(),
+        namespace: id.namespace.clone(),
+        name: id.name.clone(),
         effect,
         yaml: serde_saphyr::to_string(&document).unwrap_or_default(),
     }

@@ -10,18 +10,23 @@ use super::exporter::SettingsError;
 /// The shortest value that is redacted. Shorter ones would match parts of ordinary words.
 const LENGTH_MIN: usize = 4;
 
-/// The values of headers, which often are credentials.
+/// The values of headers and query parameters, which often are credentials.
 pub(super) struct Secrets(Vec<String>);
 
 impl Secrets {
     pub(super) fn of(target: &BackendTarget) -> Self {
-        let headers = match target {
-            BackendTarget::Otlp { headers, .. } | BackendTarget::PrometheusRemoteWrite { headers, .. } => headers,
+        let (url, headers) = match target {
+            BackendTarget::Otlp { endpoint: url, headers } | BackendTarget::PrometheusRemoteWrite { url, headers } => {
+                (url, headers)
+            }
             BackendTarget::File { .. } => return Self(Vec::new()),
         };
         // "Bearer TOKEN": a server may repeat only the token.
         let parts = headers.values().flat_map(|value| value.split_whitespace().chain([value.as_str()]));
-        let mut secrets: Vec<_> = parts.filter(|part| part.len() >= LENGTH_MIN).map(str::to_owned).collect();
+        let query = url.split_once('?').map_or("", |(_, query)| query);
+        let values = query.split('&').map(|parameter| parameter.split_once('=').map_or(parameter, |(_, value)| value));
+        let mut secrets: Vec<_> =
+            parts.chain(values).filter(|part| part.len() >= LENGTH_MIN).map(str::to_owned).collect();
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         Self(secrets)
     }
@@ -64,7 +69,8 @@ mod tests {
     #[test]
     fn credentials_that_a_server_echoes_are_redacted() {
         let headers = [("authorization".to_owned(), "Bearer s3cret".to_owned())].into();
-        let secrets = Secrets::of(&BackendTarget::Otlp { endpoint: String::new(), headers });
+        let secrets = Secrets::of(&BackendTarget::Otlp { endpoint: "http://a.test/?key=t0ken".to_owned(), headers });
+        assert_eq!(secrets.redact("no route for /?key=t0ken"), "no route for /?key=(redacted)");
         assert_eq!(secrets.redact("s3cret is no valid token"), "(redacted) is no valid token");
         assert_eq!(secrets.redact("got Bearer s3cret"), "got (redacted)");
     }

@@ -44,6 +44,7 @@ pub mod peer_state;
 pub mod policy_scope;
 pub mod proxy_settings;
 pub mod rate_limit;
+mod redaction;
 pub mod registration_entry;
 pub mod request_authentication;
 mod resource;
@@ -70,6 +71,7 @@ pub(crate) use envoy_filter::replacements;
 pub use names::KindFilter;
 pub(crate) use names::Names;
 pub(crate) use other_kinds::other_kind;
+pub(crate) use redaction::redact_document;
 pub use resource::{CipherError, Id, KEY_PREFIX, Metadata, Resource, Stored, UnreadableResource};
 
 /// Everything that the rest of the crate has to know about a kind. The struct of the kind's `spec` implements it.

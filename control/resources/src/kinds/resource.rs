@@ -131,7 +131,7 @@ struct StoredDocument<S> {
 const ENVELOPE: [&str; 4] = ["apiVersion", "kind", "metadata", "status"];
 const SPEC: &str = "spec";
 /// The annotation in which `kubectl apply` keeps a copy of the whole resource.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+pub(super) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// The content of a document: metadata and spec.
 pub(crate) type Content = (Metadata, Spec);
@@ -263,6 +263,12 @@ impl Resource {
     /// Like [`Self::validate`], with the rules that apply only to a write. A stored resource that breaks them stays in effect.
     pub(crate) fn validate_write(&self, document: Option<&Node>) -> [Vec<super::FieldError>; 2] {
         let [errors, warnings] = self.validate();
+        let mut check = super::Check::new(&self.id);
+        super::redaction::validate(self, &mut check);
+        let [placeholders, _] = check.into_errors_and_warnings();
+        if !placeholders.is_empty() {
+            return [placeholders, warnings];
+        }
         // A kind's own error for a field is the more helpful one.
         if !errors.is_empty() {
             return [errors, warnings];
@@ -276,10 +282,13 @@ impl Resource {
         [errors, warnings]
     }
 
-    /// Redacts confidential values, for the mesh API.
-    pub fn redact_secrets(&mut self) {
-        self.spec.redact_secrets();
-        self.annotations.remove(LAST_APPLIED);
+    /// Its JSON with confidential values redacted, for the mesh API.
+    pub fn redacted_document(&self) -> Json {
+        let mut shown = self.clone();
+        shown.spec.redact_secrets();
+        let mut document: Json = serde_json::from_str(&shown.to_json()).unwrap_or_default();
+        super::redact_document(&mut document);
+        document
     }
 
     /// The canonical JSON that the store keeps.

@@ -74,7 +74,7 @@ const CRLS: [&str; 2] = ["crl", "ca.crl"];
 /// The keys of an OCSP staple.
 const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
 /// What the mesh API shows instead of a confidential value. It is not valid base64.
-const REDACTED: &str = "(redacted)";
+pub(super) const REDACTED: &str = "(redacted)";
 
 /// Some tools keep a certificate and its key in one file.
 pub(super) fn has_key(pem: &[u8]) -> bool {

@@ -227,9 +227,7 @@ mod backend_tests {
         let BackendTarget::Otlp { headers, .. } = settings.target else { panic!("{:?}", settings.target) };
         assert_eq!(headers["authorization"], "Bearer x");
         assert!(stored.id().kind.is_confidential());
-        let mut shown = stored.resource.clone();
-        shown.redact_secrets();
-        let json = shown.to_json();
+        let json = stored.resource.redacted_document().to_string();
         assert!(!json.contains("Bearer") && json.contains("(redacted)"), "{json}");
     }
 }
