@@ -6,6 +6,7 @@ mod admission;
 mod check;
 mod connected;
 mod get;
+mod grants;
 mod scope;
 mod wire;
 
@@ -145,9 +146,14 @@ impl MeshApi {
             if !errors.is_empty() {
                 return Ok(Outcome { errors, ..Outcome::default() });
             }
+            let grants = self.check_grants(&changes).await?;
+            if !grants.errors.is_empty() {
+                return Ok(grants);
+            }
             let fetched_bytes = if bytes_max == 0 { 0 } else { self.new_jwks_bytes(&changes).await? };
             let outcome = self.config_store.commit(changes, Author::Administrator(author.to_string()), mode).await;
             let mut outcome = outcome.map_err(|error| status(&error))?;
+            outcome.warnings.extend(grants.warnings);
             if outcome.written_bytes > 0 {
                 outcome.written_bytes += fetched_bytes;
             }

@@ -409,3 +409,31 @@ async fn only_the_administrator_may_call_the_api() {
     let unknown = fixture.api.get(Request::new(request())).await.expect_err("rejected");
     assert_eq!(unknown.code(), tonic::Code::Unauthenticated);
 }
+
+#[tokio::test]
+async fn a_grant_loses_no_hostname_that_its_editor_still_routes() {
+    let fixture = Fixture::new();
+    let grant = |hostnames: &str| {
+        format!(
+            "{{apiVersion: meshstore.io/v1, kind: EditorGrant, metadata: {{name: ed}}, spec: {{hostnames: [{hostnames}]}}}}"
+        )
+    };
+    let route = |name: &str| {
+        format!(
+            "{{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {{name: {name}}}, \
+             spec: {{hosts: [{name}.test], http: [{{directResponse: {{status: 200}}}}]}}}}"
+        )
+    };
+    assert!(fixture.apply(&grant("a.test, b.test"), false).await.errors.is_empty());
+    assert!(fixture.apply(&route("b"), false).await.errors.is_empty());
+    let request = ApplyRequest { sources: sources(&route("a")), ..Default::default() };
+    let applied = fixture.api.apply(by("spiffe://cluster.local/ns/meshstore-system/sa/editor-ed", request)).await;
+    assert!(applied.expect("a response").into_inner().errors.is_empty());
+
+    let errors = fixture.apply(&grant("b.test"), false).await.errors;
+    assert!(matches!(&errors[..], [error] if error.message.contains("VirtualService default/a")), "{errors:?}");
+    assert!(fixture.apply(&grant("a.test"), false).await.errors.is_empty(), "an administrator has written b");
+    let deleted = fixture.delete("editorgrant", "ed").await;
+    assert!(deleted.errors.is_empty());
+    assert!(deleted.warnings.iter().any(|warning| warning.message.contains("VirtualService default/a")));
+}
