@@ -636,16 +636,17 @@ mod tests {
 
     #[test]
     fn each_copy_of_a_match_counts() {
-        let regexes = list(100, |number| format!("{{path: {{type: RegularExpression, value: '.*b{number}'}}}}"));
+        let regexes = list(100, |number| format!("{{path: {{type: RegularExpression, value: '/a/[0-9]+/{number}'}}}}"));
         let route = |fields: &str, matches: &str, rule: &str| {
             ("HTTPRoute", format!("{{{fields} rules: [{{{rule} matches: [{matches}]}}]}}"))
         };
         let backends = |count| format!("backendRefs: [{}],", list(count, |port| format!("{{name: a, port: {port}}}")));
-        let headers =
-            list(130, |number| format!("{{headers: [{{type: RegularExpression, name: a, value: b{number}}}]}}"));
+        let headers = list(130, |number| {
+            format!("{{path: {{value: /a}}, headers: [{{type: RegularExpression, name: a, value: b{number}}}]}}")
+        });
         let methods = list(300, |number| format!("{{method: {{method: M{number}}}}}"));
         let (kind, service) = matches(100, ".*b");
-        assert_eq!(excess(&[route("hostnames: [a.test, b.test, c.test],", &regexes, &backends(2))]), None);
+        assert_eq!(excess(&[route("hostnames: [a.test, b.test],", &regexes, &backends(2))]), None);
         for resource in [
             route("", &regexes, &backends(3)),
             route("hostnames: [a.b.test, '*.b.test', '*.test'],", &regexes, ""),
