@@ -303,6 +303,7 @@ impl ClusterBuilder {
             tls,
             credentials: self.credentials.clone(),
             network,
+            accept_queue: is_inbound.then(Arc::default),
             window_budget: self.window_budget.clone(),
         }
     }

@@ -17,7 +17,7 @@ use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use xds::{EndpointId, Keepalive, PeerLabels, Protocol, ProxyProtocol, Service, Transport, Workload};
 
 use super::{
-    ClientAddresses, connect::CertificateExpiry, outlier::OutlierState, pool::Pool,
+    ClientAddresses, accept_queue::AcceptQueue, connect::CertificateExpiry, outlier::OutlierState, pool::Pool,
     tls_origination::TlsOriginationError,
 };
 use crate::telemetry::{PeerLabelsId, Telemetry};
@@ -32,6 +32,8 @@ pub(crate) struct Connector {
     pub(crate) credentials: Credentials,
     /// The network namespace of the endpoints. Only the workload's own ports may be in another one.
     pub(crate) network: AppNetwork,
+    /// Only for the workload's own ports.
+    pub(super) accept_queue: Option<Arc<AcceptQueue>>,
     pub(crate) window_budget: WindowBudget,
 }
 

@@ -1,6 +1,6 @@
 //! The connection pool of one worker for one endpoint.
 //!
-//! - Only the pool's worker and the periodic sweep of idle connections lock the pool, so requests do not wait for the
+//! - Besides the pool's worker, only the occasional eviction of idle connections locks the pool, so requests do not wait for the
 //!   lock.
 //! - A connection returns to the pool only after its request was sent and its response was read completely.
 //! - A connection gets no more requests well before a certificate of its handshake expires. Those in flight continue.
@@ -25,17 +25,22 @@ use tokio::{
     sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard},
     time::timeout,
 };
+use tokio_util::task::AbortOnDropHandle;
 use xds::{TcpTimeouts, Thresholds};
 
 use super::{
     CircuitBreakers, ClientAddresses, Cluster, ConnectFailure, Endpoint, Permit, PinnedConnections, Requester,
     Resource,
+    accept_queue::{AcceptQueue, AcceptedGuard},
     connect::CertificateExpiry,
     endpoint::{Connector, InFlightGuard},
     http1_client::Client,
     http2_client,
 };
 use crate::telemetry::PeerLabelsId;
+
+/// A connection to the workload that has been idle this long may be about to close: keep-alive timeouts begin at one second.
+const STALE_AFTER: Duration = Duration::from_millis(500);
 
 /// Idle and shared connections.
 #[derive(Default)]
@@ -90,6 +95,8 @@ pub(crate) struct H1 {
     opened: Instant,
     since: Instant,
     open: OpenConnectionGuard,
+    /// From its first response, if it leads to the workload.
+    pub(super) accepted: Option<AcceptedGuard>,
 }
 
 /// An HTTP/2 connection, shared by its streams.
@@ -114,6 +121,11 @@ pub(crate) struct H2 {
 impl H1 {
     pub(super) fn is_usable(&mut self, connector: &Connector) -> bool {
         !connector.is_retired(self.served, self.opened, self.certificates.as_ref()) && self.client.is_reusable()
+    }
+
+    /// Whether the workload might close it while a request is on its way, and a new connection can take its place.
+    pub(super) fn is_stale(&self) -> bool {
+        self.accepted.is_some() && self.owner.is_none() && self.since.elapsed() >= STALE_AFTER
     }
 }
 
@@ -188,7 +200,12 @@ impl Pool {
         let mut state = self.state.lock();
         let idle = connector.settings.idle_timeout;
         let expired = |connection: &H1| now.saturating_duration_since(connection.since) >= idle;
-        state.idle.retain_mut(|connection| !expired(connection) && connection.is_usable(connector));
+        // Health checks and TCP connections wait in the same accept queue, and evict nothing.
+        let may_be_serial = connector.accept_queue.as_deref().is_some_and(AcceptQueue::may_be_serial);
+        state.idle.retain_mut(|connection| {
+            let may_starve_others = may_be_serial && connection.is_stale();
+            !expired(connection) && !may_starve_others && connection.is_usable(connector)
+        });
         state.connect_locks.retain(|_, lock| lock.strong_count() > 0);
         let mut unused = 0;
         state.h2.retain(|connection| {
@@ -342,6 +359,14 @@ impl Endpoint {
         }
     }
 
+    /// Closes idle connections of all workers for a request that may wait in the workload's accept queue, until the handle is dropped.
+    pub(super) fn relieve_accept_queue(&self) -> Option<AbortOnDropHandle<()>> {
+        let queue = self.connector.accept_queue.clone()?;
+        let pools = self.pools.clone();
+        let evict = move || pools.iter().any(|pool| pool.state.lock().idle.pop().is_some());
+        Some(AbortOnDropHandle::new(tokio::spawn(async move { queue.relieve(evict).await })))
+    }
+
     /// Opens a connection that is never reused.
     pub(crate) async fn tunnel(
         self: &Arc<Self>,
@@ -416,6 +441,7 @@ impl Endpoint {
             opened: Instant::now(),
             since: Instant::now(),
             open,
+            accepted: None,
         })))
     }
 }
@@ -541,6 +567,7 @@ impl PooledConnection {
             match connection.owner.as_ref().map(Weak::upgrade) {
                 Some(Some(owner)) => owner.put(endpoint.clone(), connection),
                 Some(None) => {}
+                None if connector.accept_queue.as_deref().is_some_and(AcceptQueue::take_eviction) => {}
                 None => {
                     let mut state = pool.state.lock();
                     if state.idle.len() < connector.settings.idle_max && connection.client.is_shareable() {

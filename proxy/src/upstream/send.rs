@@ -14,6 +14,7 @@ use xds::Protocol;
 use super::{
     ClientAddresses, Cluster, ConnectFailure, Endpoint, H2Upload, InterimResponses, Permit, PooledConnection,
     Requester,
+    accept_queue::AcceptQueue,
     http1_client::ExchangeFailure,
     outlier::RequestResult,
     pinned::has_connection_auth,
@@ -84,6 +85,10 @@ pub(crate) async fn send(
                 return Err(SendFailure::Connect(request, failure));
             }
         };
+        // Such a request could not be sent again, and a new connection to the workload is cheap.
+        if matches!(&held, Checkout::H1(connection) if !request.method().is_idempotent() && connection.is_stale()) {
+            continue;
+        }
         if let Checkout::H1(connection) = &mut held
             && has_connection_auth(request.headers())
         {
@@ -92,8 +97,12 @@ pub(crate) async fn send(
         let reused = held.is_reused();
         let labels = held.labels();
         let address = held.address();
+        let _relief = if reused { None } else { endpoint.relieve_accept_queue() };
         match held.exchange(request, requester.interim.as_deref()).await {
             Ok((parts, body)) => {
+                if !reused && let Checkout::H1(connection) = &mut held {
+                    connection.accepted = endpoint.connector.accept_queue.as_ref().map(AcceptQueue::count_accepted);
+                }
                 cluster.record_response(endpoint, &parts);
                 let is_tunnel = is_connect && parts.status.is_success();
                 // A tunnel has no framing (RFC 9110, section 9.3.6). With it, the server is no proxy, and continues to parse requests.

@@ -7,11 +7,12 @@ use super::host::{Host, User};
 /// The cases of `programs/transparency.py` that hold for any destination.
 const CASES: &str = "addresses server_resets client_resets client_closes half_close refused header_case early_hints \
                      half_closed_request upgrade latin1 options paths not_modified expect_continue early_response \
-                     half_closed_slow_requests absolute_form";
+                     half_closed_slow_requests absolute_form single_threaded_server post_after_a_pause";
 
 /// Nothing serves the last port.
 const SERVICES: &str = "{apiVersion: v1, kind: Service, metadata: {name: peer}, spec: {selector: {app: peer},
- ports: [{name: tcp, port: 7001}, {name: http, port: 7002}, {name: tcp-closed, port: 7004, targetPort: closed}]}}";
+ ports: [{name: tcp, port: 7001}, {name: http, port: 7002}, {name: http-serial, port: 7006},
+         {name: tcp-closed, port: 7004, targetPort: closed}]}}";
 
 /// A server on the first host, and a second host that has joined.
 async fn two_hosts() -> Option<[Host; 2]> {
@@ -42,7 +43,12 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     first.terminate("alone").await;
 
     first.apply(SERVICES).await;
-    first.serve("peer", "--name one --port 7001 --port 7002 --udp-port 7003 -- python3 transparency.py serve").await;
+    first
+        .serve(
+            "peer",
+            "--name one --port 7001 --port 7002 --port 7006 --udp-port 7003 -- python3 transparency.py serve",
+        )
+        .await;
     let (direct, by_udp) = direct.split_at(direct.find("datagrams").unwrap());
     let echoed = by_udp.lines().next().unwrap();
     let datagrams = "python3 transparency.py call 10.0.0.1 datagrams";

@@ -1,12 +1,12 @@
 """A server and a client that print what each side has seen of a series of exchanges.
 
-    transparency.py serve               on the ports 7001 (TCP) and 7002 (HTTP), and by UDP on 7003
+    transparency.py serve               on the ports 7001 (TCP), 7002 (HTTP) and 7006 (HTTP, single-threaded), and by UDP on 7003
     transparency.py call HOST CASE...   prints one line for each case
 """
 
-import os, queue, re, socket, struct, sys, threading, time
+import contextlib, os, queue, re, socket, struct, sys, threading, time
 
-TCP, HTTP, UDP, CLOSED, UNDECLARED = 7001, 7002, 7003, 7004, 7005
+TCP, HTTP, UDP, CLOSED, UNDECLARED, SERIAL = 7001, 7002, 7003, 7004, 7005, 7006
 # More than the socket buffers hold.
 EARLY_BYTES = 16 << 20
 # What proxies add to a message of HTTP.
@@ -62,8 +62,13 @@ def serve_tcp(connection):
 
 
 def serve_http(connection):
+    used = time.monotonic()
     while connection.recv(1, socket.MSG_PEEK):
         request = head(connection)
+        # As if its keep-alive timeout had expired just now.
+        if b"/expiring" in request[0] and time.monotonic() - used > 2:
+            return
+        used = time.monotonic()
         if b"/upgrade" in request[0]:
             connection.sendall(b"HTTP/1.1 101 Go Ahead\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n")
             return serve_tcp(connection)
@@ -104,6 +109,13 @@ def serve():
         while True:
             threading.Thread(target=one, args=(handle, listener.accept()[0]), daemon=True).start()
 
+    def accept_serially():
+        listener = socket.create_server(("", SERIAL))
+        while True:
+            with contextlib.suppress(OSError):
+                one(serve_http, listener.accept()[0])
+
+    threading.Thread(target=accept_serially, daemon=True).start()
     datagrams = socket.socket(type=socket.SOCK_DGRAM)
     datagrams.bind(("", UDP))
     for arguments in (TCP, serve_tcp), (HTTP, serve_http):
@@ -219,6 +231,19 @@ class Cases:
         time.sleep(1)
         late.shutdown(socket.SHUT_WR)
         return response(prompt), response(late)
+
+    def single_threaded_server(host):
+        def finish(connection):
+            with connection:
+                return response(connection)
+
+        return [finish(one) for one in [send(host, SERIAL, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n") for _ in range(3)]]
+
+    def post_after_a_pause(host):
+        for connection in [request(host, b"/") for _ in range(8)]:
+            response(connection)
+        time.sleep(2)
+        return response(send(host, HTTP, b"POST /expiring HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n"))
 
     def absolute_form(host):
         return response(request(host, b"http://www.example/a?b"))
