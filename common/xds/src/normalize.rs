@@ -89,22 +89,24 @@ pub struct RequestRules {
     pub upper_case_methods: bool,
 }
 
-/// Normalizes a request. Afterwards the URI has only a path and a query, unless the method is CONNECT, and one `host`
+/// Normalizes a request. Afterwards the URI has only a path and a query, unless it is the host of a CONNECT, and one `host`
 /// header holds the authority in lower case.
 pub fn normalize(parts: &mut Parts, rules: RequestRules) -> Result<(), Malformed> {
     if rules.upper_case_methods && parts.method.as_str().bytes().any(|byte| byte.is_ascii_lowercase()) {
         return Err(Malformed::Method);
     }
-    if parts.method == Method::CONNECT && (parts.uri.port().is_none() || parts.uri.scheme().is_some()) {
+    let origin = parts.uri.scheme().is_none() && parts.uri.authority().is_none();
+    // Go's `net/rpc` sends CONNECT to a path.
+    let connects_to_host = parts.method == Method::CONNECT && !(origin && parts.uri.path().starts_with('/'));
+    if connects_to_host && (parts.uri.port().is_none() || parts.uri.scheme().is_some()) {
         return Err(Malformed::Connect);
     }
     let host = authority(parts)?;
     if let Some(host) = host {
         parts.headers.insert(HOST, host);
     }
-    let origin = parts.uri.scheme().is_none() && parts.uri.authority().is_none();
     let path = match parts.uri.path() {
-        _ if parts.method == Method::CONNECT => return Ok(()),
+        _ if connects_to_host => return Ok(()),
         "*" if parts.method == Method::OPTIONS => return Ok(()),
         "" => Cow::Borrowed("/"),
         path => normal_path(path, rules)?,

@@ -13,7 +13,7 @@ pub enum Malformed {
     /// Not the grammar of RFC 9112.
     #[error("the start line or a header is malformed")]
     Syntax,
-    /// A bare LF in a request.
+    /// A bare LF in trailers, or in a head that requires CR LF.
     #[error("a line does not end with CR LF")]
     LineEnd,
     /// Neither origin form, absolute form nor `*`.

@@ -27,6 +27,8 @@ pub struct HeadLimits {
     pub headers: usize,
     /// Bytes of a request's target.
     pub target_bytes: usize,
+    /// Whether each line must end with CR LF. Otherwise a bare LF ends it, too (RFC 9112, section 2.2).
+    pub requires_crlf: bool,
 }
 
 /// The head of a request.
@@ -84,10 +86,14 @@ pub fn take_request(
     limits: HeadLimits,
 ) -> Result<Option<RequestHead>, MalformedHead> {
     // Some clients send an empty line after the body of the request before.
-    while *searched == 0 && input.starts_with(b"\r\n") {
-        input.advance(2);
+    while *searched == 0 {
+        match &input[..] {
+            [b'\r', b'\n', ..] => input.advance(2),
+            [b'\n', ..] if !limits.requires_crlf => input.advance(1),
+            _ => break,
+        }
     }
-    let length = match head_length(input, searched, true) {
+    let length = match head_length(input, searched, limits.requires_crlf) {
         Ok(length) if length.unwrap_or(input.len()) > limits.bytes => Err(too_long(input, limits)),
         other => other,
     };
@@ -159,7 +165,7 @@ pub fn expects_continue(head: &request::Parts) -> bool {
     head.version != Version::HTTP_10 && head.headers.get(header::EXPECT).is_some_and(is_continue)
 }
 
-/// Parses a request target: a path, a URL, or `*`. For CONNECT it is a host and a port.
+/// Parses a request target: a path, a URL, or `*`. That of CONNECT is checked when it is normalized.
 fn uri(method: &Method, target: &Bytes) -> Result<Uri, Malformed> {
     let lower = |start: &[u8]| target.get(..start.len()).is_some_and(|found| found.eq_ignore_ascii_case(start));
     let known = match target.first() {
@@ -182,7 +188,7 @@ pub fn take_response(
     method: &Method,
     limits: HeadLimits,
 ) -> Result<Option<ResponseHead>, Malformed> {
-    let length = head_length(input, searched, false)?;
+    let length = head_length(input, searched, limits.requires_crlf)?;
     if length.unwrap_or(input.len()) > limits.bytes {
         return Err(Malformed::HeadTooLong);
     }
@@ -299,7 +305,7 @@ pub fn request_line(input: &[u8]) -> (String, String) {
 mod tests {
     use super::*;
 
-    const LIMITS: HeadLimits = HeadLimits { bytes: 200, headers: 4, target_bytes: 50 };
+    const LIMITS: HeadLimits = HeadLimits { bytes: 200, headers: 4, target_bytes: 50, requires_crlf: false };
 
     fn request(text: &str) -> Result<Option<RequestHead>, Malformed> {
         take_request(&mut BytesMut::from(text.as_bytes()), &mut 0, LIMITS).map_err(|malformed| malformed.why)
@@ -339,7 +345,6 @@ mod tests {
             (lines("a: 1\r\n b"), Malformed::Syntax),
             (lines("a: \0"), Malformed::Syntax),
             (lines("a: 1\rb: 2"), Malformed::Syntax),
-            (lines("a: 1\nb: 2"), Malformed::LineEnd),
             (lines("a"), Malformed::Syntax),
             (lines("a: 1\r\na: 1\r\na: 1\r\na: 1"), Malformed::TooManyHeaders),
             (lines(&format!("a: {}", "x".repeat(200))), Malformed::HeadTooLong),
@@ -347,6 +352,15 @@ mod tests {
             (format!("GET /{}", "x".repeat(300)), Malformed::TargetTooLong),
         ] {
             assert_eq!(request(&text).map(|head| head.is_some()), Err(expected), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_bare_lf_ends_a_line_unless_crlf_is_required() {
+        for text in ["GET / HTTP/1.0\na: 1\n\n", "\n\nGET / HTTP/1.1\r\na: 1\nb: 2\r\n\n"] {
+            assert_eq!(request(text).expect("well formed").expect("complete").parts.headers["a"], "1");
+            let strict = take_request(&mut BytesMut::from(text), &mut 0, HeadLimits { requires_crlf: true, ..LIMITS });
+            assert_eq!(strict.err().map(|malformed| malformed.why), Some(Malformed::LineEnd));
         }
     }
 

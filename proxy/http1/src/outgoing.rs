@@ -51,7 +51,7 @@ impl Outgoing {
         self.preserved_case.load(&head.extensions);
         put(&mut self.head, &[head.method.as_str().as_bytes(), b" "]);
         let host = head.headers.get(HOST).map(HeaderValue::as_bytes).unwrap_or_default();
-        if head.method == Method::CONNECT {
+        if head.method == Method::CONNECT && head.uri.authority().is_some() {
             self.head.put_slice(host);
         } else {
             if let Some(AbsoluteForm(scheme)) = head.extensions.get() {
@@ -301,7 +301,7 @@ mod tests {
     use super::*;
     use crate::{HeadLimits, take_request, take_response};
 
-    const LIMITS: HeadLimits = HeadLimits { bytes: 1_000, headers: 10, target_bytes: 100 };
+    const LIMITS: HeadLimits = HeadLimits { bytes: 1_000, headers: 10, target_bytes: 100, requires_crlf: false };
 
     fn forwarded(request: &str, change: impl FnOnce(&mut request::Parts)) -> BytesMut {
         let mut head = take_request(&mut request.into(), &mut 0, LIMITS).expect("well formed").expect("complete");
@@ -317,6 +317,8 @@ mod tests {
             "POST /a?b={\"c\":\"<%22>\"} HTTP/1.1\r\nHOST: h\r\nSOAPAction: a\r\nlower: b\r\nContent-Length: 3\r\n\r\n",
             "GET /? HTTP/1.1\r\nhost: h\r\n\r\n",
             "OPTIONS * HTTP/1.1\r\nHost: h\r\n\r\n",
+            "CONNECT h:443 HTTP/1.1\r\nHost: h:443\r\n\r\n",
+            "CONNECT /_goRPC_ HTTP/1.1\r\nHost: h\r\n\r\n",
         ] {
             assert_eq!(forwarded(request, |_| ()), request);
         }

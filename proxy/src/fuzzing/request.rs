@@ -36,7 +36,7 @@ pub fn request(bytes: &[u8]) {
 
 /// Parses arbitrary bytes as a request or a response, with its body.
 fn parse_any(bytes: &[u8]) -> Option<Parts> {
-    let limits = HeadLimits { bytes: 16 << 10, headers: 100, target_bytes: 8 << 10 };
+    let limits = HeadLimits { bytes: 16 << 10, headers: 100, target_bytes: 8 << 10, requires_crlf: false };
     let body = |length: BodyLength, mut input: BytesMut| {
         let mut decoder = Decoder::from(length);
         while let Ok(Decoded::Data(_) | Decoded::Trailers(_)) = decoder.decode(&mut input) {}

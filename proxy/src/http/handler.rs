@@ -149,6 +149,15 @@ fn receive(
     // The workload may be an HTTP proxy. Over HTTP/2, every request has a scheme.
     let is_for_workload = connection.config.direction == Direction::Inbound && !connection.config.edge;
     let scheme = head.uri.scheme().filter(|_| is_for_workload && head.version != Version::HTTP_2).cloned();
+    if head.method == Method::CONNECT && head.uri.authority().is_none() {
+        // A path means something to the workload, but is no destination for a proxy.
+        if !is_for_workload {
+            return Err(Failure::Malformed(Malformed::Connect));
+        }
+        if let Ok(host) = HeaderValue::try_from(connection.downstream.info.local_address.to_string()) {
+            head.headers.entry(header::HOST).or_insert(host);
+        }
+    }
     normalize(&mut head, rules).map_err(Failure::Malformed)?;
     let metadata = peer_metadata::take(&mut head.headers);
     report.sent_by(connection.downstream.labels_of(metadata, &connection.shared.telemetry));
@@ -335,7 +344,7 @@ async fn forward(
 ) -> Outcome {
     let Destination { forward, target, cluster } = destination;
     let NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme } = received;
-    // CONNECT has no path that such a policy could check.
+    // Such a policy could not check the paths inside the tunnel.
     if head.method == Method::CONNECT && forward.forwards_connect && connection.config.filters_read_path(route) {
         return Err(Failure::UpgradeRejected);
     }

@@ -59,6 +59,8 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
             bytes: limits.h1_header_bytes_max,
             headers: limits.headers_max,
             target_bytes: limits.uri_bytes_max,
+            // A load balancer in front of a gateway might pass a bare LF as part of a header's value.
+            requires_crlf: connection.config.edge,
         },
         searched: 0,
         outgoing: Outgoing::default(),

@@ -115,13 +115,13 @@ fn client_hello(mut start: &[u8]) -> Poll<InspectedConnection> {
     Poll::Pending
 }
 
-/// The version of HTTP as Envoy's HTTP inspector names it; `None` for another protocol. A request to an HTTP proxy counts
+/// The version of HTTP as Envoy's HTTP inspector names it; `None` for another protocol. CONNECT or a request to an HTTP proxy counts
 /// as another protocol, since it has to arrive unchanged.
 fn http_version(start: &[u8]) -> Poll<Option<&'static str>> {
     let method = start.iter().take_while(|byte| byte.is_ascii_uppercase()).count();
     match &start[method..] {
         [] | [b' '] if (1..START_BYTES_MAX - 1).contains(&method) => return Poll::Pending,
-        [b' ', b'/' | b'*', ..] if method > 0 => {}
+        [b' ', b'/' | b'*', ..] if method > 0 && !start.starts_with(b"CONNECT ") => {}
         _ => return Poll::Ready(None),
     }
     let Some(end) = memchr::memchr(b'\n', start) else {
@@ -151,6 +151,7 @@ mod tests {
             ("POST ", Poll::Pending),
             ("POST /orders HT", Poll::Pending),
             ("CONNECT example.com:443 HTTP/1.1\r\n", Poll::Ready(None)),
+            ("CONNECT /_goRPC_ HTTP/1.0\n", Poll::Ready(None)),
             ("GET http://example.com/ HTTP/1.1\r\n", Poll::Ready(None)),
             ("OPTIONS * RTSP/1.0\r\n", Poll::Ready(None)),
             ("KEYS *\r\n", Poll::Ready(None)),

@@ -60,7 +60,7 @@ pub(crate) enum ExchangeFailure {
 
 impl Client {
     pub(crate) fn new(io: Io, head_bytes_max: usize) -> Self {
-        let limits = HeadLimits { bytes: head_bytes_max, headers: usize::MAX, target_bytes: 0 };
+        let limits = HeadLimits { bytes: head_bytes_max, headers: usize::MAX, target_bytes: 0, requires_crlf: false };
         Self {
             socket: BufferedSocket::new(io),
             limits,

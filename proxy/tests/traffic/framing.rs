@@ -168,7 +168,7 @@ const REQUESTS: &[(&str, &str, Result<&str, u16>)] = &[
     ("POST /", "transfer-encoding: chunked\r\n\r\nx\r\n", Err(400)),
     ("POST /", "transfer-encoding: chunked\r\n\r\n0\r\nx: 1\n\r\n", Err(400)),
     ("POST /", "transfer-encoding: chunked\r\n\r\n0\r\nx y: 1\r\n\r\n\r\n", Err(400)),
-    ("GET /", "x: 1\ny: 2\r\n\r\n", Err(400)),
+    ("GET /", "x: 1\ncontent-length: 4\n\nbody", Ok("GET / HTTP/1.1|host: a|content-length: 4|body")),
     ("GET /", "x y: 1\r\n\r\n", Err(400)),
 ];
 
@@ -258,6 +258,9 @@ async fn each_request_gets_a_complete_response() {
     let responses =
         round_trip(fixture.port, &format!("POST / HTTP/1.1\r\ncontent-length: {}\r\n\r\n{long}", long.len())).await;
     assert_eq!(statuses(&responses), [400], "the host is missing");
+
+    let responses = round_trip(fixture.port, "CONNECT /rpc HTTP/1.0\r\nhost: a\r\n\r\n").await;
+    assert_eq!(statuses(&responses), [400], "only a workload gets CONNECT to a path");
 
     // Persistent connections, and an HTTP/1.0 client.
     endpoint.seen.lock().unwrap().clear();

@@ -7,7 +7,7 @@ use super::host::{Host, User};
 /// The cases of `programs/transparency.py` that hold for any destination.
 const CASES: &str = "addresses server_resets client_resets client_closes half_close refused header_case early_hints \
                      half_closed_request upgrade latin1 options paths not_modified expect_continue early_response \
-                     half_closed_slow_requests absolute_form single_threaded_server post_after_a_pause";
+                     half_closed_slow_requests absolute_form bare_lf single_threaded_server post_after_a_pause";
 
 /// Nothing serves the last port.
 const SERVICES: &str = "{apiVersion: v1, kind: Service, metadata: {name: peer}, spec: {selector: {app: peer},
@@ -111,6 +111,8 @@ async fn a_path_policy_enables_path_normalization() {
     host.expect(&call("/admin/../public"), "GET /admin/../public").await;
     let tunnel = |case| format!("meshstore run --service shop -- python3 transparency.py call peer {case}");
     host.expect(&(tunnel("tunnel") + " | grep -o 'CONNECT db:443.*Basic YQ==.*hello' | wc -l"), "1").await;
+    let go_rpc = "go_rpc: (b'200 Connected to Go RPC', (b'half', (b'', 'ConnectionResetError')))";
+    host.expect(&tunnel("go_rpc"), go_rpc).await;
     host.expect(&tunnel("request_in_tunnel"), "request_in_tunnel: closed").await;
     host.expect(&tunnel("connect_to_no_proxy"), "connect_to_no_proxy: b'502'").await;
     let stream = "python3 transparency.py call peer held_upgrade";

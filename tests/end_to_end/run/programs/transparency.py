@@ -33,7 +33,7 @@ def read_until(connection, end):
 
 
 def head(connection):
-    first, *headers = ADDED.sub(b"", read_until(connection, b"\r\n\r\n")).splitlines()
+    first, *headers = ADDED.sub(b"", read_until(connection, (b"\n\r\n", b"\n\n"))).splitlines()
     return first, sorted(headers)
 
 
@@ -71,6 +71,9 @@ def serve_http(connection):
         used = time.monotonic()
         if b"/upgrade" in request[0]:
             connection.sendall(b"HTTP/1.1 101 Go Ahead\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n")
+            return serve_tcp(connection)
+        if request[0].startswith(b"CONNECT /_goRPC_ "):
+            connection.sendall(b"HTTP/1.0 200 Connected to Go RPC\n\n")
             return serve_tcp(connection)
         if request[0].startswith(b"CONNECT"):
             framing = b"Content-Length: 0\r\n" if b"no-proxy" in request[0] else b""
@@ -254,6 +257,15 @@ class Cases:
             return "rejected"
         connection.sendall(first_line)
         return read_to_eof(connection)[0] or "closed"
+
+    def go_rpc(host):
+        connection = send(host, HTTP, b"CONNECT /_goRPC_ HTTP/1.0\n\n")
+        status = head(connection)[0].split(b" ", 1)[1]
+        connection.sendall(b"abort\n")
+        return status, abort(connection)
+
+    def bare_lf(host):
+        return response(send(host, HTTP, b"GET / HTTP/1.1\nHost: a\n\n"))
 
     def connect_to_no_proxy(host):
         return head(send(host, HTTP, b"CONNECT no-proxy:80 HTTP/1.1\r\nHost: no-proxy:80\r\n\r\n"))[0].split()[1]
