@@ -11,7 +11,7 @@ use std::{
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version,
-    header::{CONNECTION, CONTENT_LENGTH, DATE, HOST, TRANSFER_ENCODING},
+    header::{CONNECTION, CONTENT_LENGTH, DATE, HOST, TRANSFER_ENCODING, UPGRADE},
     request, response,
     uri::Scheme,
 };
@@ -108,6 +108,9 @@ impl Outgoing {
             && (to.method == Method::HEAD || head.status == StatusCode::NOT_MODIFIED)
         {
             self.header(&CONTENT_LENGTH, length.as_bytes());
+        }
+        if head.status == StatusCode::UPGRADE_REQUIRED && head.headers.contains_key(UPGRADE) {
+            self.header(&CONNECTION, b"upgrade");
         }
         let keep_alive = keep_alive && !until_close;
         if head.status == StatusCode::SWITCHING_PROTOCOLS {

@@ -127,6 +127,8 @@ enum ClientFin {
     Undecided { request_read: Option<Instant> },
     /// It has arrived before the response.
     Arrived(Box<FinProbe>),
+    /// It has arrived during the response, when no probe is possible. The endpoint gets it, and decides as it would without a proxy.
+    ToForward,
 }
 
 struct Server {
@@ -241,7 +243,7 @@ impl Server {
         matches!(&self.fin, ClientFin::Arrived(probe) if probe.is_sent())
     }
 
-    /// Waits until the client no longer wants the response.
+    /// Waits until the client no longer wants the response, or its FIN has to be forwarded.
     fn poll_disconnected(&mut self, cx: &mut Context<'_>, has_responded: bool) -> Poll<()> {
         if let ClientFin::Undecided { request_read: read @ None } = &mut self.fin {
             *read = self.shared.is_request_read().then(Instant::now);
@@ -255,15 +257,18 @@ impl Server {
                 (true, true) => {
                     // Until the next write, which a closed socket resets.
                     self.timer.set(PROMPT_FIN_GRACE);
-                    ClientFin::HalfCloses
+                    ClientFin::ToForward
                 }
-                (true, false) => ClientFin::Cancels,
+                (true, false) => {
+                    self.fin = ClientFin::ToForward;
+                    return Poll::Ready(());
+                }
                 (false, true) => ClientFin::Arrived(Box::new(FinProbe::after(PROMPT_FIN_GRACE))),
                 (false, false) => ClientFin::Arrived(Box::new(FinProbe::after(Duration::ZERO))),
             };
         }
         match &mut self.fin {
-            ClientFin::HalfCloses => self.timer.poll(cx),
+            ClientFin::HalfCloses | ClientFin::ToForward => self.timer.poll(cx),
             ClientFin::Arrived(probe) => match probe.poll_closed(&self.shared, cx) {
                 Poll::Pending => self.timer.poll(cx),
                 closed @ Poll::Ready(()) => closed,
@@ -378,7 +383,13 @@ impl Server {
                         }
                     }
                     Poll::Pending if self.outgoing.is_flushed() => {
-                        return self.poll_disconnected(cx, true).map(|()| Err(io::ErrorKind::ConnectionAborted.into()));
+                        ready!(self.poll_disconnected(cx, true));
+                        if !matches!(self.fin, ClientFin::ToForward) || !body.half_close(cx) {
+                            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+                        }
+                        self.fin = ClientFin::HalfCloses;
+                        self.timer.set(self.connection.idle_timeout());
+                        continue;
                     }
                     Poll::Pending => {}
                 }

@@ -21,6 +21,7 @@ use http1::{
     BodyLength, BufferedSocket, Decoded, Decoder, HeadLimits, Malformed, Outgoing, ResponseHead, take_response,
 };
 use net::Io;
+use tokio::io::AsyncWrite;
 
 use super::InterimResponses;
 use crate::body::{BodyError, RequestBody};
@@ -242,6 +243,12 @@ impl Client {
             Poll::Ready(result) => result,
             Poll::Pending => Ok(()),
         }
+    }
+
+    /// Sends a FIN after the request. Returns false if that is not possible at once.
+    pub(crate) fn half_close(&mut self, cx: &mut Context<'_>) -> bool {
+        self.keep_alive = false;
+        !self.is_uploading() && matches!(Pin::new(&mut self.socket.io).poll_shutdown(cx), Poll::Ready(Ok(())))
     }
 
     /// Whether a part of the request is not sent yet.

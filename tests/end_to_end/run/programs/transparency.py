@@ -90,6 +90,12 @@ def serve_http(connection):
                 left -= len(part)
             seen_by_server.put(left)
             continue
+        if b"/until-fin" in request[0]:
+            connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\none\n")
+            read_to_eof(connection)
+            return connection.sendall(b"two\n")
+        if b"/websocket-only" in request[0]:
+            return connection.sendall(b"HTTP/1.1 426 No\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 0\r\n\r\n")
         if b"/unchanged" in request[0]:
             return connection.sendall(b"HTTP/1.1 304 Not Modified\r\nContent-Length: 7\r\n\r\n")
         if b"/too-large" in request[0]:
@@ -234,6 +240,16 @@ class Cases:
         time.sleep(1)
         late.shutdown(socket.SHUT_WR)
         return response(prompt), response(late)
+
+    def half_close_during_response(host):
+        connection = request(host, b"/until-fin")
+        begun = response(connection)
+        time.sleep(0.5)
+        connection.shutdown(socket.SHUT_WR)
+        return begun, read_to_eof(connection)
+
+    def upgrade_required(host):
+        return head(request(host, b"/websocket-only"))
 
     def single_threaded_server(host):
         def finish(connection):
