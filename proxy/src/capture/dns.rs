@@ -126,6 +126,10 @@ pub(super) async fn respond(
     match (forwarded, without_server) {
         (Ok(Ok(response)), None) => Some(response),
         (Ok(Ok(response)), Some(_)) if code(&response) == Some(ResponseCode::NoError) => Some(response),
+        // glibc reports the result of the last search domain. NXDOMAIN would turn an outage into a name that does not exist.
+        (Ok(Err(_)), Some(ResponseCode::NXDomain)) if is_external_with_suffix(&name, state.names.domain.as_str()) => {
+            own(ResponseCode::ServFail, Vec::new())
+        }
         (_, Some(code)) => own(code, Vec::new()),
         (Ok(Err(error)), None) => {
             tracing::debug!(?server, %error, "cannot query a DNS server");
@@ -200,6 +204,13 @@ async fn forward(
 
 fn is_subdomain(name: &str, domain: &str) -> bool {
     name.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+}
+
+/// Whether a resolver has made this name from one outside the mesh, such as `www.example.com`, and the cluster domain. A single label
+/// does not count: it is tried by itself afterwards, and musl stops searching at SERVFAIL.
+fn is_external_with_suffix(name: &str, domain: &str) -> bool {
+    let searched = name.strip_suffix(domain).and_then(|rest| rest.strip_suffix('.'));
+    searched.and_then(|searched| searched.rsplit_once('.')).is_some_and(|(_, last)| last != "svc")
 }
 
 async fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {

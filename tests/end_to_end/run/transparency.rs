@@ -343,6 +343,9 @@ on_host('echo nameserver 10.0.0.2 > /etc/resolv.conf')
 while (address := socket.gethostbyname('www.example.')) != '10.0.0.2':
     time.sleep(0.1)
 print(address)
+on_host('echo search edited.example >> /etc/resolv.conf')
+while 'cluster.local edited.example' not in open('/etc/resolv.conf').read():
+    time.sleep(0.1)
 on_host('cd /etc && (cat resolv.conf; echo search corp.example) > next && mv next resolv.conf')
 while 'cluster.local corp.example' not in open('/etc/resolv.conf').read():
     time.sleep(0.1)
@@ -362,6 +365,18 @@ async fn a_program_follows_a_change_of_the_hosts_dns_server() {
                      mount --bind etc /etc && exec 9< /proc/self/ns/mnt";
     let run = format!("unshare --mount sh -c '{configure} && meshstore run --service shop -- python3 change.py'");
     host.expect(&run, "10.0.0.1\n10.0.0.2").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lookup_fails_temporarily_while_the_dns_server_is_down() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    host.start("server", "meshstore server");
+    host.write("resolv.conf", "nameserver 10.0.0.1\n");
+    host.write("lookup.py", "import socket; socket.getaddrinfo('www.example.com', 80, socket.AF_INET)");
+    for run in ["", "meshstore run --service shop --"] {
+        let lookup = format!("mount --bind resolv.conf /etc/resolv.conf && {run} python3 lookup.py");
+        host.expect(&format!("unshare --mount sh -c '{lookup}' 2>&1 | grep -o 'Errno -[0-9]*'"), "Errno -3").await;
+    }
 }
 
 /// Counts the datagrams that its command sends. Option 33 is `SO_RCVBUFFORCE`.

@@ -8,11 +8,11 @@
 
 use std::{
     fs,
-    io::{self, Write},
+    io::{self, Seek, Write},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::{
         fd::{AsFd, OwnedFd},
-        unix::fs::PermissionsExt,
+        unix::fs::{FileExt, PermissionsExt},
     },
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -155,7 +155,7 @@ fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
         Err(error) if has_ipv6_route => return Err(error),
         added => added.is_ok(),
     };
-    let name_servers = use_own_dns(&args.namespace, &args.cluster_domain)
+    let (name_servers, resolv_conf) = use_own_dns(&args.namespace, &args.cluster_domain)
         .context("cannot bind-mount the application's resolv.conf")?;
     let table = rules::Table {
         addresses: &args.addresses,
@@ -165,7 +165,7 @@ fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
     };
     run_with_input("nft", &["-f", "-"], &table.rules())
         .context("capture needs the kernel modules nft_tproxy, nft_socket, nft_limit, nft_log and nfnetlink_log")?;
-    use_own_hostname(args.addresses[0]).context("cannot bind-mount the application's /etc/hosts")?;
+    let hosts = use_own_hostname(args.addresses[0]).context("cannot bind-mount the application's /etc/hosts")?;
     for path in &args.hide {
         hide(path).with_context(|| format!("cannot hide {} from the application", path.display()))?;
     }
@@ -174,6 +174,8 @@ fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
         domain: args.cluster_domain.clone(),
         name_servers,
         address: args.addresses[0],
+        resolv_conf,
+        hosts,
         hidden: args.hide.iter().filter(|path| !path.is_dir()).cloned().collect(),
     };
     thread::Builder::new().name("mounts".to_owned()).spawn(move || mounts.maintain())?;
@@ -206,25 +208,57 @@ struct FileMounts {
     /// Those of the nftables rules. The proxy forwards their queries to the host's current servers.
     name_servers: Vec<Ipv4Addr>,
     address: Ipv4Addr,
+    resolv_conf: Option<MountedFile>,
+    hosts: Option<MountedFile>,
     hidden: Vec<PathBuf>,
 }
 
 impl FileMounts {
-    /// Mounts them again, until the process exits. What fails is retried.
-    fn maintain(self) {
+    /// Mounts them again, and follows in-place edits, until the process exits. What fails is retried.
+    fn maintain(mut self) {
         let search = format!("search {}.svc.{} ", self.namespace, self.domain);
         loop {
             thread::sleep(REMOUNT_INTERVAL);
+            let own_resolv_conf = |host: &str| resolv_conf(host, &self.name_servers, &self.namespace, &self.domain);
             if let Some(host) = fs::read_to_string(RESOLV_CONF).ok().filter(|text| !text.contains(&search)) {
-                let own = resolv_conf(&host, &self.name_servers, &self.namespace, &self.domain);
-                let _retried = replace(Path::new(RESOLV_CONF), &own);
+                self.resolv_conf = replace(Path::new(RESOLV_CONF), &own_resolv_conf(&host)).ok();
             }
-            let _retried = use_own_hostname(self.address);
+            if let Some(file) = &mut self.resolv_conf {
+                let _retried = file.refresh(own_resolv_conf);
+            }
+            if let Ok(Some(file)) = use_own_hostname(self.address) {
+                self.hosts = Some(file);
+            }
+            if let Some(file) = &mut self.hosts {
+                let _retried = file.refresh(|host| own_hosts(host, self.address).unwrap_or_else(|| host.to_owned()));
+            }
             // A masked file is a device.
             for path in self.hidden.iter().filter(|path| path.is_file()) {
                 let _retried = hide(path);
             }
         }
+    }
+}
+
+/// A file that is bind-mounted over one of the host. Both stay open, since their path may lead to either.
+struct MountedFile {
+    host: fs::File,
+    own: fs::File,
+    content: String,
+}
+
+impl MountedFile {
+    /// Derives the content from that of the host's file again.
+    fn refresh(&mut self, derive: impl FnOnce(&str) -> String) -> io::Result<()> {
+        self.host.rewind()?;
+        let content = derive(&io::read_to_string(&self.host)?);
+        if content != self.content {
+            // In this order, no reader finds it empty.
+            self.own.write_all_at(content.as_bytes(), 0)?;
+            self.own.set_len(content.len() as u64)?;
+            self.content = content;
+        }
+        Ok(())
     }
 }
 
@@ -274,13 +308,12 @@ fn hide(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Redirects the application's DNS queries to the proxy, and returns its servers. Only processes in its mount namespace see these files.
-fn use_own_dns(namespace: &str, domain: &str) -> io::Result<Vec<Ipv4Addr>> {
+/// Redirects the application's DNS queries to the proxy, and returns its servers and its resolv.conf. Only processes in its mount namespace see these files.
+fn use_own_dns(namespace: &str, domain: &str) -> io::Result<(Vec<Ipv4Addr>, Option<MountedFile>)> {
     let resolv = Path::new(RESOLV_CONF);
     let host = fs::read_to_string(resolv).ok();
-    if let Some(host) = &host {
-        replace(resolv, &resolv_conf(host, &name_servers(host), namespace, domain))?;
-    }
+    let servers = name_servers(host.as_deref().unwrap_or_default());
+    let mounted = host.map(|host| replace(resolv, &resolv_conf(&host, &servers, namespace, domain))).transpose()?;
     let switch = Path::new("/etc/nsswitch.conf");
     if let Some(own) = fs::read_to_string(switch).ok().and_then(|host| nsswitch_conf(&host)) {
         replace(switch, &own)?;
@@ -290,23 +323,29 @@ fn use_own_dns(namespace: &str, domain: &str) -> io::Result<Vec<Ipv4Addr>> {
     if cache.exists() {
         mount_bind("/dev/null", cache)?;
     }
-    Ok(name_servers(&host.unwrap_or_default()))
+    Ok((servers, mounted))
 }
 
-fn use_own_hostname(own: Ipv4Addr) -> io::Result<()> {
+fn use_own_hostname(own: Ipv4Addr) -> io::Result<Option<MountedFile>> {
     let path = Path::new("/etc/hosts");
     let hosts = fs::read_to_string(path).unwrap_or_default();
-    let changed = addresses::hosts_file(&hosts, &gethostname()?.to_string_lossy(), own);
-    changed.map_or(Ok(()), |hosts| replace(path, &hosts))
+    own_hosts(&hosts, own).map(|hosts| replace(path, &hosts)).transpose()
+}
+
+/// The application's `/etc/hosts`, if it differs from the host's.
+fn own_hosts(hosts: &str, own: Ipv4Addr) -> Option<String> {
+    addresses::hosts_file(hosts, &gethostname().ok()?.to_string_lossy(), own)
 }
 
 /// Bind-mounts other content over a file.
-fn replace(path: &Path, content: &str) -> io::Result<()> {
+fn replace(path: &Path, content: &str) -> io::Result<MountedFile> {
+    let host = fs::File::open(path)?;
     let file = tempfile::NamedTempFile::new()?;
     fs::write(file.path(), content)?;
     fs::set_permissions(file.path(), fs::Permissions::from_mode(0o644))?;
+    mount_bind(file.path(), path)?;
     // The content stays when the file is removed.
-    Ok(mount_bind(file.path(), path)?)
+    Ok(MountedFile { host, own: file.into_file(), content: content.to_owned() })
 }
 
 /// The servers of a resolv.conf, or its default. The namespace may lack a route to one with an IPv6 address, which gets an alias.
@@ -347,6 +386,18 @@ fn nsswitch_conf(host: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_mounted_file_follows_an_edit_in_place() {
+        let [host, own] = [(); 2].map(|()| tempfile::NamedTempFile::new().expect("a file"));
+        let open = |file: &tempfile::NamedTempFile| file.reopen().expect("readable");
+        let mut mounted = MountedFile { host: open(&host), own: open(&own), content: String::new() };
+        for text in ["a long text", "short"] {
+            fs::write(host.path(), text).expect("written");
+            mounted.refresh(str::to_uppercase).expect("refreshed");
+            assert_eq!(fs::read_to_string(own.path()).expect("readable"), text.to_uppercase());
+        }
+    }
 
     #[test]
     fn servers_and_search_domains_are_kept() {
