@@ -6,10 +6,11 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use nix::ifaddrs::getifaddrs;
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 
 /// The address of an application whose host has none.
 const FALLBACK: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 1);
+const FALLBACK_INTERFACE: &str = "eth0";
 /// A caller without an IPv4 address, such as a probe. It belongs to no interface, so the application does not take it for its own.
 pub(super) const CALLER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 2);
 /// The same two for IPv6.
@@ -29,6 +30,16 @@ pub(super) fn of_host(preferred: &[IpAddr]) -> Vec<Ipv4Addr> {
     addresses.dedup();
     addresses.truncate(ADDRESSES_MAX);
     if addresses.is_empty() { vec![FALLBACK] } else { addresses }
+}
+
+/// The name of the host's interface that has this address.
+pub(super) fn interface_of(address: Ipv4Addr) -> String {
+    let has_address = |interface: &InterfaceAddress| {
+        interface.address.as_ref().and_then(|found| found.as_sockaddr_in()).is_some_and(|found| found.ip() == address)
+    };
+    let label = getifaddrs().into_iter().flatten().find(has_address).map(|interface| interface.interface_name);
+    // An alias has a label such as `eth0:1`.
+    label.as_deref().and_then(|label| label.split(':').next()).unwrap_or(FALLBACK_INTERFACE).to_owned()
 }
 
 /// The host's IPv6 addresses of global scope. With one, it reaches at least its own networks, also without a default route.

@@ -85,6 +85,9 @@ pub struct Args {
     /// An address of the namespace; the first is the source of connections
     #[arg(long = "address", required = true)]
     addresses: Vec<Ipv4Addr>,
+    /// The interface of the address at the same position
+    #[arg(long = "interface")]
+    interfaces: Vec<String>,
     /// An empty directory for the socket of the Workload API, which the holder removes
     #[arg(long)]
     api_directory: PathBuf,
@@ -148,8 +151,9 @@ fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
         // In a container, `/proc/sys` may be read-only.
         let _default = fs::write(path, value);
     }
-    let has_interface = run_with_input("ip", &["-batch", "-"], rules::INTERFACE_COMMANDS).is_ok();
-    run_with_input("ip", &["-batch", "-"], &rules::ipv4_commands(&args.addresses, has_interface))?;
+    let has_interfaces = run_with_input("ip", &["-batch", "-"], &rules::interface_commands(&args.interfaces)).is_ok();
+    let interfaces: &[String] = if has_interfaces { &args.interfaces } else { &[] };
+    run_with_input("ip", &["-batch", "-"], &rules::ipv4_commands(&args.addresses, interfaces))?;
     let has_ipv6_route = !args.ipv6_addresses.is_empty();
     let has_ipv6 = match run_with_input("ip", &["-6", "-batch", "-"], &rules::ipv6_commands(&args.ipv6_addresses)) {
         Err(error) if has_ipv6_route => return Err(error),

@@ -142,6 +142,7 @@ impl NetworkNamespace {
         command.args(inherited_sysctls().map(|sysctl| format!("--sysctl={sysctl}")));
         let addresses = addresses::of_host(preferred_addresses);
         command.args(addresses.iter().map(|address| format!("--address={address}")));
+        command.args(addresses.iter().map(|address| format!("--interface={}", addresses::interface_of(*address))));
         let api_mount_point = tempfile::Builder::new().prefix("meshstore-run-").tempdir()?;
         command.arg("--api-directory").arg(api_mount_point.path());
         let ipv6_addresses = addresses::ipv6_of_host();

@@ -3,7 +3,10 @@
 //! The default route points to loopback, so every packet comes back at `prerouting`. There TPROXY diverts it to a socket of the proxy,
 //! with its addresses unchanged. Nothing needs connection tracking, whose entries would expire under an idle connection.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::{
+    collections::BTreeSet,
+    net::{Ipv4Addr, Ipv6Addr},
+};
 
 use super::addresses::{CALLER_V6, OWN_V6};
 
@@ -18,18 +21,33 @@ pub(super) const INJECTED_MARK: u32 = 2;
 /// The NFLOG group that gets the SYN of each connection, and ICMP echo requests.
 pub(super) const LOG_GROUP: u16 = 1;
 
-/// Commands of `ip`. `addresses` is not empty.
-pub(super) fn ipv4_commands(addresses: &[Ipv4Addr], has_interface: bool) -> String {
-    let device = if has_interface { "eth0" } else { "lo" };
+/// Commands of `ip`. `addresses` is not empty, and each is on the interface at its position, or else on loopback.
+pub(super) fn ipv4_commands(addresses: &[Ipv4Addr], interfaces: &[String]) -> String {
     let mut commands = vec!["link set lo up".to_owned()];
-    commands.extend(addresses.iter().map(|address| format!("address add {address}/32 dev {device}")));
+    for (at, address) in addresses.iter().enumerate() {
+        let device = interfaces.get(at).map_or("lo", String::as_str);
+        commands.push(format!("address add {address}/32 dev {device}"));
+        if device != "lo" {
+            // For a socket with `SO_BINDTODEVICE`, which cannot take the default route. A local route leads to loopback, too.
+            commands.push(format!("route add local default dev {device} src {address} table main metric {}", at + 1));
+        }
+    }
     commands.extend(addresses.first().map(|own| format!("route add default dev lo src {own}")));
     commands.join("\n") + "\n"
 }
 
-/// Applications that look for their address skip loopback. The interface carries no packets.
-pub(super) const INTERFACE_COMMANDS: &str =
-    "link add eth0 type veth peer name eth0-peer\nlink set eth0 up\nlink set eth0-peer up\n";
+/// Commands of `ip` that create interfaces with the names of the host's. Applications look for their address there. They carry no packets.
+pub(super) fn interface_commands(interfaces: &[String]) -> String {
+    let distinct: BTreeSet<_> = interfaces.iter().filter(|name| *name != "lo").collect();
+    let commands = distinct.into_iter().enumerate().flat_map(|(at, name)| {
+        [
+            format!("link add name {name} type veth peer name mesh-peer{at}\n"),
+            format!("link set dev {name} up\n"),
+            format!("link set dev mesh-peer{at} up\n"),
+        ]
+    });
+    commands.collect()
+}
 
 /// Commands of `ip -6`. Without `addresses`, the application learns at once that it cannot reach other hosts.
 pub(super) fn ipv6_commands(addresses: &[Ipv6Addr]) -> String {

@@ -164,6 +164,15 @@ class Cases:
     def addresses(host):
         return read_to_eof(send(host, TCP, b"address\n"))
 
+    def bound_source(host):
+        with socket.socket() as connection:
+            connection.settimeout(30)
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
+            connection.bind(("10.0.0.2", 0))
+            connection.connect((host, TCP))
+            connection.sendall(b"address\n")
+            return read_to_eof(connection)
+
     def server_resets(host):
         return abort(send(host, TCP, b"abort\n"))
 
