@@ -321,6 +321,14 @@ async fn a_supervisor_sees_the_signal_and_the_daemon_of_a_program() {
     host.expect(&format!("{run} --wait-for-daemon -- {daemonize}"), "finished\n0 READY=1").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_reader_of_stdout_gets_eof_when_the_program_closes_it() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    let program = "sh -c 'echo ready; exec >&-; until test -e eof; do sleep 0.1; done'";
+    host.expect(&format!("rm -f eof; meshstore run --service shop -- {program} | (cat; touch eof)"), "ready").await;
+}
+
 const REGISTRY_ONLY: &str = "{apiVersion: networking.istio.io/v1, kind: Sidecar, metadata: {name: default},
  spec: {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}}";
 

@@ -12,6 +12,7 @@ use std::{
 use anyhow::{Context, anyhow};
 use rustix::{
     process::{Resource, Rlimit, Signal, getrlimit, set_parent_process_death_signal, setrlimit},
+    stdio::dup2_stdout,
     thread::{CapabilitySet, remove_capability_from_bounding_set},
 };
 use tokio::process::{Child, Command};
@@ -78,7 +79,12 @@ pub(super) fn start(
     if let Some(socket) = notify_socket {
         helper.env("NOTIFY_SOCKET", socket);
     }
-    helper.spawn().with_context(|| format!("cannot run {}", helper.as_std().get_program().display()))
+    let child = helper.spawn().with_context(|| format!("cannot run {}", helper.as_std().get_program().display()))?;
+    // From now on, stdout is the program's alone: its reader gets EOF when the program closes it, and no access log of the proxy.
+    if let Err(error) = dup2_stdout(io::stderr()) {
+        tracing::warn!(%error, "cannot leave stdout to the program");
+    }
+    Ok(child)
 }
 
 /// Executes the program. Returns only if that fails.
