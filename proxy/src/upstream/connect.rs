@@ -31,7 +31,11 @@ const SLOW_CONNECT: Duration = Duration::from_secs(1);
 /// Without settings of the cluster, a connection to a proxy closes 40 s after its host has failed. It outlasts an outage of 25 s.
 const MESH_KEEPALIVE: Keepalive =
     Keepalive { probes: Some(6), idle: Some(Duration::from_secs(10)), interval: Some(Duration::from_secs(5)) };
-/// Other peers have not configured keepalive, so their connections outlast half an hour. Source: ztunnel's defaults.
+/// The keepalive of an application ends at its sidecar, so this one stands in for it. A server that has restarted is detected after 30 s.
+/// The connection closes 5 minutes after the server has failed, and outlasts a shorter outage.
+const SERVER_KEEPALIVE: Keepalive =
+    Keepalive { probes: Some(18), idle: Some(Duration::from_secs(30)), interval: Some(Duration::from_secs(15)) };
+/// Clients have not configured keepalive, so their connections outlast half an hour. Source: ztunnel's defaults.
 pub(crate) const SLOW_KEEPALIVE: Keepalive =
     Keepalive { probes: Some(9), idle: Some(Duration::from_mins(3)), interval: Some(Duration::from_mins(3)) };
 
@@ -179,7 +183,7 @@ impl Connector {
         let mut tcp = self.network.connect(address, self.source_for(client)).await?;
         tcp.set_nodelay(true)?;
         let settings = &self.settings;
-        let default = if matches!(settings.transport, Transport::Tls(_)) { MESH_KEEPALIVE } else { SLOW_KEEPALIVE };
+        let default = if matches!(settings.transport, Transport::Tls(_)) { MESH_KEEPALIVE } else { SERVER_KEEPALIVE };
         keep_alive(&SockRef::from(&tcp), &settings.keepalive.unwrap_or(default))?;
         if let Some(version) = settings.proxy_protocol {
             proxy_protocol::write(&mut tcp, version, client).await?;
