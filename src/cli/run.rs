@@ -37,6 +37,8 @@ use types::{ClusterDomain, Namespace, ServiceAccount};
 const TOKEN_TTL: Duration = Duration::from_mins(10);
 /// How long a server may take to start that was started together with the program.
 const START_DEADLINE: Duration = Duration::from_secs(5);
+/// Each port has a listener, and a cluster in the sidecars of its callers.
+const RANGE_PORTS_MAX: usize = 50;
 const START_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs a program in the mesh, unchanged
@@ -61,9 +63,9 @@ pub(crate) struct Args {
     /// Version label of the program, for subsets
     #[arg(long, value_name = "NAME")]
     version: Option<String>,
-    /// Port on which the program serves, repeatable; without one, it only calls others
-    #[arg(long = "port", value_name = "PORT")]
-    ports: Vec<u16>,
+    /// Port on which the program serves, repeatable; without one, it only calls others. FIRST-LAST for ports that it chooses at run time
+    #[arg(long = "port", value_name = "PORT", value_parser = served_ports)]
+    ports: Vec<RangeInclusive<u16>>,
     /// UDP port on which the program serves, repeatable; it is open to all that reach this host, without mTLS or policies
     #[arg(long = "udp-port", value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     udp_ports: Vec<u16>,
@@ -200,6 +202,7 @@ impl Args {
             service_account: self.account()?,
             address: self.address,
             inbound,
+            dynamic_ports: self.ports.iter().filter(|range| range.start() < range.end()).cloned().flatten().collect(),
             health: self.health.clone().unwrap_or_else(|| default_health_check(network.as_ref())),
             http_outbound: Some(http_outbound),
             app_route: Some(app_route),
@@ -243,6 +246,10 @@ impl Args {
         })
     }
 
+    fn port_numbers(&self) -> Vec<u16> {
+        self.ports.iter().cloned().flatten().collect()
+    }
+
     fn labels(&self) -> BTreeMap<String, String> {
         let own = [("app", Some(&self.service)), ("version", self.version.as_ref())];
         let own = own.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.clone())));
@@ -266,7 +273,7 @@ impl Args {
         // Only the control plane can create the Service now.
         let mut labels = self.labels();
         request_service(&mut labels);
-        Ok((Config { labels, ..join_config }, default_ports(&self.ports, &self.protocol)))
+        Ok((Config { labels, ..join_config }, default_ports(&self.port_numbers(), &self.protocol)))
     }
 
     /// Creates a token, and the Service if there is none.
@@ -286,7 +293,7 @@ impl Args {
             Vec::new()
         } else {
             let service = (self.namespace.as_str(), self.service.as_str());
-            service_ports(&client, service, &labels, &self.ports, &self.protocol).await?
+            service_ports(&client, service, &labels, &self.port_numbers(), &self.protocol).await?
         };
         let created = client.create_join_token(&self.namespace, &self.account()?, &labels, Some(TOKEN_TTL)).await;
         let token = JoinToken::new(&created.map_err(super::mesh::failed)?.token);
@@ -388,6 +395,12 @@ fn port_range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let range = first.parse().ok().zip(last.parse().ok()).map(|(first, last)| first..=last);
     range.filter(|range| !range.is_empty() && *range.start() > 0).ok_or("write two ports in order, such as 20000-20099")
+}
+
+/// Parses a value of `--port`.
+fn served_ports(text: &str) -> Result<RangeInclusive<u16>, String> {
+    let range = port_range(text).ok().filter(|range| range.len() <= RANGE_PORTS_MAX);
+    range.ok_or_else(|| format!("write a port, or a range of at most {RANGE_PORTS_MAX} ports such as 30000-30009"))
 }
 
 /// Accepts a DNS label (RFC 1123).

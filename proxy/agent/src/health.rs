@@ -77,7 +77,8 @@ pub(crate) struct HealthChecker {
 
 impl HealthChecker {
     pub(crate) fn new(config: &Config, problems: Problems) -> Self {
-        let app_ports = config.inbound.iter().map(|port: &InboundPort| port.app_port).collect();
+        let app_ports = config.inbound.iter().map(|port: &InboundPort| port.app_port);
+        let app_ports = app_ports.filter(|port| !config.dynamic_ports.contains(port)).collect();
         let healthy = watch::Sender::new(config.health == HealthCheck::None);
         let app = AppNetwork::new(config);
         Self {

@@ -76,6 +76,32 @@ async fn a_service_without_endpoints_refuses_connections() {
     host.expect(wait, "Connection refused").await;
 }
 
+/// As in passive FTP, tells each client another port, and greets it there. It also listens on a port outside its range.
+const PASSIVE: &str = "import itertools, socket, sys
+if sys.argv[1] == 'call':
+    port = int(socket.create_connection(('ftp', 7001)).recv(9))
+    sys.exit(print(socket.create_connection(('ftp', port)).recv(9).decode()))
+control = socket.create_server(('', 7001))
+unnamed = socket.create_server(('', 7103))
+for port in itertools.cycle(range(7100, 7103)):
+    with control.accept()[0] as client, socket.create_server(('', port)) as data:
+        client.sendall(b'%d' % port)
+        data.accept()[0].sendall(b'file')
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_opens_the_ports_of_a_range_at_run_time() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.write("passive.py", PASSIVE);
+    host.serve("ftp", "--port 7001 --port 7100-7102 -- python3 passive.py serve").await;
+    let run = "meshstore run --service shop --";
+    for _ in 0..2 {
+        host.expect(&format!("{run} python3 passive.py call"), "file").await;
+    }
+    host.expect(&format!("{run} curl --silent ftp:7103; echo $?"), "7").await;
+}
+
 /// Uses one port for TCP and UDP.
 const GOSSIP: &str = "import socket
 tcp = socket.create_server(('', 7003))

@@ -230,6 +230,8 @@ pub struct Config {
     pub address: Option<IpAddr>,
     /// Inbound listeners. Default none.
     pub inbound: Vec<InboundPort>,
+    /// Ports of the workload that it opens only at times, so that its health does not depend on them. Default none.
+    pub dynamic_ports: Vec<u16>,
     /// How the proxy probes the workload's health. Other proxies send it no requests while it is unhealthy. Default
     /// TCP.
     pub health: HealthCheck,
@@ -291,6 +293,7 @@ impl Default for Config {
             labels: BTreeMap::new(),
             address: None,
             inbound: Vec::new(),
+            dynamic_ports: Vec::new(),
             health: HealthCheck::Tcp { port: None },
             http_outbound: None,
             tcp_outbound: Vec::new(),
