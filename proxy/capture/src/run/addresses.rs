@@ -35,7 +35,7 @@ pub(super) fn of_host(preferred: &[IpAddr]) -> Vec<Ipv4Addr> {
 /// The name of the host's interface that has this address.
 pub(super) fn interface_of(address: Ipv4Addr) -> String {
     let has_address = |interface: &InterfaceAddress| {
-        interface.address.as_ref().and_then(|found| found.as_sockaddr_in()).is_some_and(|found| found.ip() == address)
+        interface.address.is_some_and(|found| found.as_sockaddr_in().is_some_and(|found| found.ip() == address))
     };
     let label = getifaddrs().into_iter().flatten().find(has_address).map(|interface| interface.interface_name);
     // An alias has a label such as `eth0:1`.
