@@ -11,7 +11,7 @@ use std::{
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version,
-    header::{CONNECTION, CONTENT_LENGTH, DATE, HOST, TRANSFER_ENCODING},
+    header::{CONNECTION, CONTENT_LENGTH, DATE, HOST, TRANSFER_ENCODING, UPGRADE},
     request, response,
     uri::Scheme,
 };
@@ -51,7 +51,7 @@ impl Outgoing {
         self.preserved_case.load(&head.extensions);
         put(&mut self.head, &[head.method.as_str().as_bytes(), b" "]);
         let host = head.headers.get(HOST).map(HeaderValue::as_bytes).unwrap_or_default();
-        if head.method == Method::CONNECT {
+        if head.method == Method::CONNECT && head.uri.authority().is_some() {
             self.head.put_slice(host);
         } else {
             if let Some(AbsoluteForm(scheme)) = head.extensions.get() {
@@ -108,6 +108,9 @@ impl Outgoing {
             && (to.method == Method::HEAD || head.status == StatusCode::NOT_MODIFIED)
         {
             self.header(&CONTENT_LENGTH, length.as_bytes());
+        }
+        if head.status == StatusCode::UPGRADE_REQUIRED && head.headers.contains_key(UPGRADE) {
+            self.header(&CONNECTION, b"upgrade");
         }
         let keep_alive = keep_alive && !until_close;
         if head.status == StatusCode::SWITCHING_PROTOCOLS {
@@ -301,7 +304,7 @@ mod tests {
     use super::*;
     use crate::{HeadLimits, take_request, take_response};
 
-    const LIMITS: HeadLimits = HeadLimits { bytes: 1_000, headers: 10, target_bytes: 100 };
+    const LIMITS: HeadLimits = HeadLimits { bytes: 1_000, headers: 10, target_bytes: 100, requires_crlf: false };
 
     fn forwarded(request: &str, change: impl FnOnce(&mut request::Parts)) -> BytesMut {
         let mut head = take_request(&mut request.into(), &mut 0, LIMITS).expect("well formed").expect("complete");
@@ -317,6 +320,8 @@ mod tests {
             "POST /a?b={\"c\":\"<%22>\"} HTTP/1.1\r\nHOST: h\r\nSOAPAction: a\r\nlower: b\r\nContent-Length: 3\r\n\r\n",
             "GET /? HTTP/1.1\r\nhost: h\r\n\r\n",
             "OPTIONS * HTTP/1.1\r\nHost: h\r\n\r\n",
+            "CONNECT h:443 HTTP/1.1\r\nHost: h:443\r\n\r\n",
+            "CONNECT /_goRPC_ HTTP/1.1\r\nHost: h\r\n\r\n",
         ] {
             assert_eq!(forwarded(request, |_| ()), request);
         }

@@ -7,11 +7,13 @@ use super::host::{Host, User};
 /// The cases of `programs/transparency.py` that hold for any destination.
 const CASES: &str = "addresses server_resets client_resets client_closes half_close refused header_case early_hints \
                      half_closed_request upgrade latin1 options paths not_modified expect_continue early_response \
-                     half_closed_slow_requests absolute_form";
+                     half_closed_slow_requests absolute_form bare_lf single_threaded_server post_after_a_pause \
+                     half_close_during_response upgrade_required bound_source";
 
 /// Nothing serves the last port.
 const SERVICES: &str = "{apiVersion: v1, kind: Service, metadata: {name: peer}, spec: {selector: {app: peer},
- ports: [{name: tcp, port: 7001}, {name: http, port: 7002}, {name: tcp-closed, port: 7004, targetPort: closed}]}}";
+ ports: [{name: tcp, port: 7001}, {name: http, port: 7002}, {name: http-serial, port: 7006},
+         {name: tcp-closed, port: 7004, targetPort: closed}]}}";
 
 /// A server on the first host, and a second host that has joined.
 async fn two_hosts() -> Option<[Host; 2]> {
@@ -42,7 +44,12 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     first.terminate("alone").await;
 
     first.apply(SERVICES).await;
-    first.serve("peer", "--name one --port 7001 --port 7002 --udp-port 7003 -- python3 transparency.py serve").await;
+    first
+        .serve(
+            "peer",
+            "--name one --port 7001 --port 7002 --port 7006 --udp-port 7003 -- python3 transparency.py serve",
+        )
+        .await;
     let (direct, by_udp) = direct.split_at(direct.find("datagrams").unwrap());
     let echoed = by_udp.lines().next().unwrap();
     let datagrams = "python3 transparency.py call 10.0.0.1 datagrams";
@@ -67,6 +74,32 @@ async fn a_service_without_endpoints_refuses_connections() {
     host.expect(wait, "Success").await;
     host.terminate("db").await;
     host.expect(wait, "Connection refused").await;
+}
+
+/// As in passive FTP, tells each client another port, and greets it there. It also listens on a port outside its range.
+const PASSIVE: &str = "import itertools, socket, sys
+if sys.argv[1] == 'call':
+    port = int(socket.create_connection(('ftp', 7001)).recv(9))
+    sys.exit(print(socket.create_connection(('ftp', port)).recv(9).decode()))
+control = socket.create_server(('', 7001))
+unnamed = socket.create_server(('', 7103))
+for port in itertools.cycle(range(7100, 7103)):
+    with control.accept()[0] as client, socket.create_server(('', port)) as data:
+        client.sendall(b'%d' % port)
+        data.accept()[0].sendall(b'file')
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_opens_the_ports_of_a_range_at_run_time() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.write("passive.py", PASSIVE);
+    host.serve("ftp", "--port 7001 --port 7100-7102 -- python3 passive.py serve").await;
+    let run = "meshstore run --service shop --";
+    for _ in 0..2 {
+        host.expect(&format!("{run} python3 passive.py call"), "file").await;
+    }
+    host.expect(&format!("{run} curl --silent ftp:7103; echo $?"), "7").await;
 }
 
 /// Uses one port for TCP and UDP.
@@ -105,6 +138,8 @@ async fn a_path_policy_enables_path_normalization() {
     host.expect(&call("/admin/../public"), "GET /admin/../public").await;
     let tunnel = |case| format!("meshstore run --service shop -- python3 transparency.py call peer {case}");
     host.expect(&(tunnel("tunnel") + " | grep -o 'CONNECT db:443.*Basic YQ==.*hello' | wc -l"), "1").await;
+    let go_rpc = "go_rpc: (b'200 Connected to Go RPC', (b'half', (b'', 'ConnectionResetError')))";
+    host.expect(&tunnel("go_rpc"), go_rpc).await;
     host.expect(&tunnel("request_in_tunnel"), "request_in_tunnel: closed").await;
     host.expect(&tunnel("connect_to_no_proxy"), "connect_to_no_proxy: b'502'").await;
     let stream = "python3 transparency.py call peer held_upgrade";
@@ -312,6 +347,14 @@ async fn a_supervisor_sees_the_signal_and_the_daemon_of_a_program() {
     host.expect(&format!("{run} --wait-for-daemon -- {daemonize}"), "finished\n0 READY=1").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_reader_of_stdout_gets_eof_when_the_program_closes_it() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    let program = "sh -c 'echo ready; exec >&-; until test -e eof; do sleep 0.1; done'";
+    host.expect(&format!("rm -f eof; meshstore run --service shop -- {program} | (cat; touch eof)"), "ready").await;
+}
+
 const REGISTRY_ONLY: &str = "{apiVersion: networking.istio.io/v1, kind: Sidecar, metadata: {name: default},
  spec: {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}}";
 
@@ -334,6 +377,9 @@ on_host('echo nameserver 10.0.0.2 > /etc/resolv.conf')
 while (address := socket.gethostbyname('www.example.')) != '10.0.0.2':
     time.sleep(0.1)
 print(address)
+on_host('echo search edited.example >> /etc/resolv.conf')
+while 'cluster.local edited.example' not in open('/etc/resolv.conf').read():
+    time.sleep(0.1)
 on_host('cd /etc && (cat resolv.conf; echo search corp.example) > next && mv next resolv.conf')
 while 'cluster.local corp.example' not in open('/etc/resolv.conf').read():
     time.sleep(0.1)
@@ -353,6 +399,18 @@ async fn a_program_follows_a_change_of_the_hosts_dns_server() {
                      mount --bind etc /etc && exec 9< /proc/self/ns/mnt";
     let run = format!("unshare --mount sh -c '{configure} && meshstore run --service shop -- python3 change.py'");
     host.expect(&run, "10.0.0.1\n10.0.0.2").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lookup_fails_temporarily_while_the_dns_server_is_down() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    host.start("server", "meshstore server");
+    host.write("resolv.conf", "nameserver 10.0.0.1\n");
+    host.write("lookup.py", "import socket; socket.getaddrinfo('www.example.com', 80, socket.AF_INET)");
+    for run in ["", "meshstore run --service shop --"] {
+        let lookup = format!("mount --bind resolv.conf /etc/resolv.conf && {run} python3 lookup.py");
+        host.expect(&format!("unshare --mount sh -c '{lookup}' 2>&1 | grep -o 'Errno -[0-9]*'"), "Errno -3").await;
+    }
 }
 
 /// Counts the datagrams that its command sends. Option 33 is `SO_RCVBUFFORCE`.

@@ -1,12 +1,12 @@
 """A server and a client that print what each side has seen of a series of exchanges.
 
-    transparency.py serve               on the ports 7001 (TCP) and 7002 (HTTP), and by UDP on 7003
+    transparency.py serve               on the ports 7001 (TCP), 7002 (HTTP) and 7006 (HTTP, single-threaded), and by UDP on 7003
     transparency.py call HOST CASE...   prints one line for each case
 """
 
-import os, queue, re, socket, struct, sys, threading, time
+import contextlib, os, queue, re, socket, struct, sys, threading, time
 
-TCP, HTTP, UDP, CLOSED, UNDECLARED = 7001, 7002, 7003, 7004, 7005
+TCP, HTTP, UDP, CLOSED, UNDECLARED, SERIAL = 7001, 7002, 7003, 7004, 7005, 7006
 # More than the socket buffers hold.
 EARLY_BYTES = 16 << 20
 # What proxies add to a message of HTTP.
@@ -33,7 +33,7 @@ def read_until(connection, end):
 
 
 def head(connection):
-    first, *headers = ADDED.sub(b"", read_until(connection, b"\r\n\r\n")).splitlines()
+    first, *headers = ADDED.sub(b"", read_until(connection, (b"\n\r\n", b"\n\n"))).splitlines()
     return first, sorted(headers)
 
 
@@ -62,10 +62,18 @@ def serve_tcp(connection):
 
 
 def serve_http(connection):
+    used = time.monotonic()
     while connection.recv(1, socket.MSG_PEEK):
         request = head(connection)
+        # As if its keep-alive timeout had expired just now.
+        if b"/expiring" in request[0] and time.monotonic() - used > 2:
+            return
+        used = time.monotonic()
         if b"/upgrade" in request[0]:
             connection.sendall(b"HTTP/1.1 101 Go Ahead\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n")
+            return serve_tcp(connection)
+        if request[0].startswith(b"CONNECT /_goRPC_ "):
+            connection.sendall(b"HTTP/1.0 200 Connected to Go RPC\n\n")
             return serve_tcp(connection)
         if request[0].startswith(b"CONNECT"):
             framing = b"Content-Length: 0\r\n" if b"no-proxy" in request[0] else b""
@@ -82,6 +90,12 @@ def serve_http(connection):
                 left -= len(part)
             seen_by_server.put(left)
             continue
+        if b"/until-fin" in request[0]:
+            connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\none\n")
+            read_to_eof(connection)
+            return connection.sendall(b"two\n")
+        if b"/websocket-only" in request[0]:
+            return connection.sendall(b"HTTP/1.1 426 No\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nContent-Length: 0\r\n\r\n")
         if b"/unchanged" in request[0]:
             return connection.sendall(b"HTTP/1.1 304 Not Modified\r\nContent-Length: 7\r\n\r\n")
         if b"/too-large" in request[0]:
@@ -104,6 +118,13 @@ def serve():
         while True:
             threading.Thread(target=one, args=(handle, listener.accept()[0]), daemon=True).start()
 
+    def accept_serially():
+        listener = socket.create_server(("", SERIAL))
+        while True:
+            with contextlib.suppress(OSError):
+                one(serve_http, listener.accept()[0])
+
+    threading.Thread(target=accept_serially, daemon=True).start()
     datagrams = socket.socket(type=socket.SOCK_DGRAM)
     datagrams.bind(("", UDP))
     for arguments in (TCP, serve_tcp), (HTTP, serve_http):
@@ -142,6 +163,15 @@ def response(connection):
 class Cases:
     def addresses(host):
         return read_to_eof(send(host, TCP, b"address\n"))
+
+    def bound_source(host):
+        with socket.socket() as connection:
+            connection.settimeout(30)
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
+            connection.bind(("10.0.0.2", 0))
+            connection.connect((host, TCP))
+            connection.sendall(b"address\n")
+            return read_to_eof(connection)
 
     def server_resets(host):
         return abort(send(host, TCP, b"abort\n"))
@@ -220,6 +250,29 @@ class Cases:
         late.shutdown(socket.SHUT_WR)
         return response(prompt), response(late)
 
+    def half_close_during_response(host):
+        connection = request(host, b"/until-fin")
+        begun = response(connection)
+        time.sleep(0.5)
+        connection.shutdown(socket.SHUT_WR)
+        return begun, read_to_eof(connection)
+
+    def upgrade_required(host):
+        return head(request(host, b"/websocket-only"))
+
+    def single_threaded_server(host):
+        def finish(connection):
+            with connection:
+                return response(connection)
+
+        return [finish(one) for one in [send(host, SERIAL, b"GET / HTTP/1.1\r\nHost: a\r\n\r\n") for _ in range(3)]]
+
+    def post_after_a_pause(host):
+        for connection in [request(host, b"/") for _ in range(8)]:
+            response(connection)
+        time.sleep(2)
+        return response(send(host, HTTP, b"POST /expiring HTTP/1.1\r\nHost: a\r\nContent-Length: 0\r\n\r\n"))
+
     def absolute_form(host):
         return response(request(host, b"http://www.example/a?b"))
 
@@ -229,6 +282,15 @@ class Cases:
             return "rejected"
         connection.sendall(first_line)
         return read_to_eof(connection)[0] or "closed"
+
+    def go_rpc(host):
+        connection = send(host, HTTP, b"CONNECT /_goRPC_ HTTP/1.0\n\n")
+        status = head(connection)[0].split(b" ", 1)[1]
+        connection.sendall(b"abort\n")
+        return status, abort(connection)
+
+    def bare_lf(host):
+        return response(send(host, HTTP, b"GET / HTTP/1.1\nHost: a\n\n"))
 
     def connect_to_no_proxy(host):
         return head(send(host, HTTP, b"CONNECT no-proxy:80 HTTP/1.1\r\nHost: no-proxy:80\r\n\r\n"))[0].split()[1]
