@@ -201,12 +201,12 @@ fn open_peer_ports(settings: &Settings) -> anyhow::Result<Vec<TcpListener>> {
 
 /// Serves other members on the Raft thread, until that thread exits.
 fn serve_peers(member: &Member, ports: Vec<TcpListener>, raft_thread: &RaftThread) -> anyhow::Result<()> {
-    let Some(PeerPort { tls, routes, proves_members }) = member.peer_port()? else { return Ok(()) };
+    let Some(PeerPort { tls, routes, has_spiffe_ids }) = member.peer_port()? else { return Ok(()) };
     let tasks = member.supervisor().group(CancellationToken::new());
     let _on_raft_thread = raft_thread.runtime.enter();
     for listener in ports {
         info!(address = %listener.local_addr()?, "peer port is open");
-        let security = if proves_members { Security::Mesh(tls.clone()) } else { Security::Web(tls.clone()) };
+        let security = if has_spiffe_ids { Security::Mesh(tls.clone()) } else { Security::Web(tls.clone()) };
         let services = Services::new(Some(GrpcService::uncounted(routes.clone())), None);
         let serve = HttpServer::new(security).serve_on_this_thread(services, listener, CancellationToken::new());
         tasks.spawn_fallible("peer-listener", serve);

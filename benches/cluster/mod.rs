@@ -90,7 +90,7 @@ impl Cluster {
         let member = &mut self.members[at];
         let (client, peer) = (format!("http://{}", member.client), format!("https://{}", member.peer));
         let data = self.dir.path().join(format!("data-{at}"));
-        let mut words = vec![
+        let mut args = vec![
             format!("--name=m{at}"),
             format!("--data-dir={}", data.display()),
             format!("--listen-client-urls={client}"),
@@ -99,19 +99,19 @@ impl Cluster {
             format!("--initial-advertise-peer-urls={peer}"),
             format!("--initial-cluster={}", all.join(",")),
         ];
-        words.extend(self.certificates.iter().cloned());
+        args.extend(self.certificates.iter().cloned());
         if self.name == "meshstore" {
-            words.insert(0, "server".to_owned());
-            words.push(format!("--listen-mesh-addr={}", member.mesh));
+            args.insert(0, "server".to_owned());
+            args.push(format!("--listen-mesh-addr={}", member.mesh));
         }
         let mut program = self.program.clone();
         if let Some(sync_delay) = self.sync_delay.filter(|_| at == SLOW) {
-            words.insert(0, std::mem::replace(&mut program, "strace".to_owned()));
+            args.insert(0, std::mem::replace(&mut program, "strace".to_owned()));
             let slowed = format!("inject=fdatasync,fsync:delay_enter={}", sync_delay.as_micros());
             let strace = ["-D", "-f", "-qq", "--seccomp-bpf", "-o/dev/null", "-etrace=fdatasync,fsync", "-e", &slowed];
-            words.splice(0..0, strace.map(str::to_owned));
+            args.splice(0..0, strace.map(str::to_owned));
         }
-        member.process = Some(Process::start(&format!("{}-{at}", self.name), program, words, self.dir.path()));
+        member.process = Some(Process::start(&format!("{}-{at}", self.name), program, args, self.dir.path()));
     }
 
     /// SIGKILL. Waits until the process has exited.

@@ -214,7 +214,7 @@ impl Issuer {
 
     /// The identity whose limits a caller uses: the host that its certificate descends from, else its own. A host can use
     /// arbitrary service accounts.
-    pub(crate) async fn origin(&self, id: &SpiffeId, serial: Option<[u8; 16]>) -> Result<SpiffeId, IssueError> {
+    pub(crate) async fn quota_identity(&self, id: &SpiffeId, serial: Option<[u8; 16]>) -> Result<SpiffeId, IssueError> {
         let Some(serial) = serial else { return Ok(id.clone()) };
         Ok(self.record(&serial).await?.as_ref().and_then(IssuedRecord::host).unwrap_or(id).clone())
     }
@@ -265,7 +265,7 @@ impl Issuer {
         if id.account().is_none() {
             return Err(Rejection::IdentityNotAllowed(id).into());
         }
-        self.rate_limits.admit_renewal(&self.origin(&id, serial).await?, self.ttl_for(&id, ttl))?;
+        self.rate_limits.admit_renewal(&self.quota_identity(&id, serial).await?, self.ttl_for(&id, ttl))?;
         let _permit = self.acquire_permit()?;
         let caller = match serial.filter(|_| self.log.release() >= WITH_LABELS) {
             Some(serial) => Caller::Certificate(id.clone(), serial),

@@ -63,11 +63,11 @@ impl UsageTable {
 
 fn csv_field(cell: &str) -> String {
     // An editor chooses the names of operations, and a spreadsheet would run these as formulas. Some split at `;`, even in quotes.
-    let defused = |part: &str| {
+    let escape_formula = |part: &str| {
         let is_formula = part.trim_start_matches([' ', '\t', '\r', '\n', '"']).starts_with(['=', '+', '-', '@']);
         if is_formula { format!("'{part}") } else { part.to_owned() }
     };
-    let text = cell.split(';').map(defused).collect::<Vec<_>>().join(";");
+    let text = cell.split(';').map(escape_formula).collect::<Vec<_>>().join(";");
     if text.contains([',', '"', '\r', '\n']) { format!("\"{}\"", text.replace('"', "\"\"")) } else { text }
 }
 

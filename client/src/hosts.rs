@@ -19,12 +19,23 @@ impl Client {
         Ok(rpc!(self, Retry::Always, HostsClient::list_hosts(ListHostsRequest {}))?.hosts)
     }
 
-    /// Takes the workloads of a host out of all endpoints, and returns them. `undo`: uncordons the host, so that they register again.
+    /// Takes the workloads of a host out of all endpoints, and returns them.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if the host has no grant.
-    pub async fn drain_host(&self, name: &str, undo: bool) -> Result<Vec<String>, ClientError> {
-        let request = DrainHostRequest { name: name.to_owned(), undo };
+    pub async fn drain_host(&self, name: &str) -> Result<Vec<String>, ClientError> {
+        self.send_drain(DrainHostRequest { name: name.to_owned(), uncordon: false }).await
+    }
+
+    /// Lets the workloads of a drained host register again.
+    ///
+    /// # Errors
+    /// As for [`Self::drain_host`].
+    pub async fn uncordon_host(&self, name: &str) -> Result<(), ClientError> {
+        self.send_drain(DrainHostRequest { name: name.to_owned(), uncordon: true }).await.map(drop)
+    }
+
+    async fn send_drain(&self, request: DrainHostRequest) -> Result<Vec<String>, ClientError> {
         Ok(rpc!(self, Retry::Always, HostsClient::drain_host(request))?.workloads)
     }
 

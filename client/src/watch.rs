@@ -413,13 +413,13 @@ impl Cursor {
 
     /// Handles a progress notification: all events up to `revision` are delivered.
     fn progress(&mut self, header: Header, revision: Revision) -> Option<WatchBatch> {
-        let report = WatchBatch { header, revision, store_revision: revision, events: Vec::new() };
+        let notification = WatchBatch { header, revision, store_revision: revision, events: Vec::new() };
         let requested = self.progress.requested.swap(false, Ordering::Relaxed);
         if self.next.is_some_and(|next| revision < next) {
-            return requested.then_some(report);
+            return requested.then_some(notification);
         }
         self.next = Some(revision.next());
-        (requested || self.options.progress).then_some(report)
+        (requested || self.options.progress).then_some(notification)
     }
 }
 

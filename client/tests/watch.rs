@@ -120,8 +120,8 @@ async fn a_watch_resumes_from_a_progress_notification() {
         fake.write(&["other"]);
     }
     let mut watch = client.watch(KeyRange::One("mine".into()), options).await.unwrap();
-    let report = next(&mut watch).await.unwrap().unwrap();
-    assert_eq!((report.revision.get(), report.events.len()), (6, 0));
+    let notification = next(&mut watch).await.unwrap().unwrap();
+    assert_eq!((notification.revision.get(), notification.events.len()), (6, 0));
     fake.compact(7);
     fake.write(&["mine"]);
     let batch = next(&mut watch).await.unwrap().unwrap();

@@ -18,7 +18,7 @@ use proto::{
 
 /// The fields of `StreamAccessLogsMessage` that enclose its entries.
 #[derive(Message)]
-struct AccessLogsOutline {
+struct AccessLogsEnvelope {
     #[prost(message, optional, tag = "2")]
     http_logs: Option<()>,
     #[prost(message, optional, tag = "3")]
@@ -27,13 +27,13 @@ struct AccessLogsOutline {
 
 /// The fields of `ExportTraceServiceRequest` that enclose its spans.
 #[derive(Message)]
-struct ExportOutline {
+struct ExportEnvelope {
     #[prost(message, optional, tag = "1")]
-    resource_spans: Option<ResourceSpansOutline>,
+    resource_spans: Option<ResourceSpansEnvelope>,
 }
 
 #[derive(Message)]
-struct ResourceSpansOutline {
+struct ResourceSpansEnvelope {
     #[prost(message, optional, tag = "2")]
     scope_spans: Option<()>,
 }
@@ -44,8 +44,8 @@ pub fn decode_limit(path: &str, bytes_max: usize) -> DecodeLimit {
     let of = match path.rsplit('/').next().unwrap_or_default() {
         "DeltaAggregatedResources" => DecodeLimit::of::<DeltaDiscoveryRequest, Extension>,
         "StreamAggregatedResources" => DecodeLimit::of::<DiscoveryRequest, Extension>,
-        "StreamAccessLogs" => DecodeLimit::of_batch::<StreamAccessLogsMessage, HttpAccessLogEntry, AccessLogsOutline>,
-        "Export" => DecodeLimit::of_batch::<ExportTraceServiceRequest, Span, ExportOutline>,
+        "StreamAccessLogs" => DecodeLimit::of_batch::<StreamAccessLogsMessage, HttpAccessLogEntry, AccessLogsEnvelope>,
+        "Export" => DecodeLimit::of_batch::<ExportTraceServiceRequest, Span, ExportEnvelope>,
         "LogRequests" => DecodeLimit::of_batch::<LoggedRequests, LoggedRequest, ()>,
         "Report" => DecodeLimit::of_batch::<ProxyReport, ReportedEdge, ()>,
         "Apply" => DecodeLimit::of::<ApplyRequest, ResourceName>,

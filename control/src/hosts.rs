@@ -65,20 +65,20 @@ impl hosts_server::Hosts for Hosts {
 
     async fn drain_host(&self, request: Request<DrainHostRequest>) -> Result<Response<DrainHostResponse>, Status> {
         let administrator = peer::require_role(&request, types::UserRole::Administrator)?;
-        let DrainHostRequest { name, undo } = request.into_inner();
+        let DrainHostRequest { name, uncordon } = request.into_inner();
         let mut changes = Vec::new();
         for record in self.grants().await?.into_iter().filter(|record| record.key.name == name) {
             // An unreadable grant lets nothing register.
             let Ok(mut resource) = record.content else { continue };
             if let Spec::HostGrant(grant) = &mut resource.spec {
-                grant.drained = !undo;
+                grant.drained = !uncordon;
             }
             changes.push(Change::put(resource).if_revision(Some(record.version.modified)));
         }
         if changes.is_empty() {
             return Err(unknown(&name));
         }
-        let workloads = if undo { Vec::new() } else { self.workloads_of(&name).await? };
+        let workloads = if uncordon { Vec::new() } else { self.workloads_of(&name).await? };
         self.commit(changes, &administrator).await?;
         Ok(Response::new(DrainHostResponse { workloads }))
     }

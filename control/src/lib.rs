@@ -70,7 +70,7 @@ use source::Source;
 use stream_limiter::LogLimiter;
 pub use stream_limiter::{OpenStream, StreamLimiter};
 pub use trust_bundle::TrustBundleSecret;
-pub use workloads::{Registrations, Workloads};
+pub use workloads::{RegistrationAuthorizer, Workloads};
 
 types::limits! {
     /// The limits of the control plane. The workloads of a joined host count as one service account.
@@ -168,7 +168,7 @@ pub struct Control {
     /// The mesh ports of the cluster's members.
     pub directory: Directory,
     /// Decides which identities proxies may issue to workloads on their hosts.
-    pub registrations: Registrations,
+    pub registrations: RegistrationAuthorizer,
     /// Descriptions of the services, for the dashboard.
     pub description: MeshDescription,
     /// The other clusters of the federation, and what is shared with them.
@@ -210,12 +210,12 @@ impl Control {
             move || jwks::watch(client.clone(), compiled.clone(), limits.clone())
         });
         let (settings, telemetry) = watch::channel(Arc::default());
-        let followed = compiled.clone();
-        tasks.spawn_restarting("telemetry-settings", move || telemetry::watch(followed.clone(), settings.clone()));
+        let watched = compiled.clone();
+        tasks.spawn_restarting("telemetry-settings", move || telemetry::watch(watched.clone(), settings.clone()));
         let newest = compiled.clone();
         let log = LogLimiter::new(&limits);
         Self {
-            registrations: Registrations(compiled.clone()),
+            registrations: RegistrationAuthorizer(compiled.clone()),
             description: MeshDescription::new(move || newest.borrow().clone()),
             federation: FederationWatch(compiled.clone()),
             connected: ConnectedProxies::new(registry.clone(), compiled.clone()),

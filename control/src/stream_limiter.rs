@@ -32,8 +32,8 @@ pub(crate) const KEYS_MAX: usize = 10_000;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Certificate {
     account: SpiffeId,
-    /// See [`OpenStream::origin`].
-    origin: SpiffeId,
+    /// See [`OpenStream::quota_identity`].
+    quota_identity: SpiffeId,
     id: CertificateId,
 }
 
@@ -85,11 +85,11 @@ impl StreamLimiter {
         Self(self.0, ledger)
     }
 
-    /// The [origin](OpenStream::origin) of a request's caller.
+    /// The [quota identity](OpenStream::quota_identity) of a request's caller.
     ///
     /// # Errors
     /// `Unauthenticated` for a caller without a certificate of the mesh.
-    pub fn origin_of<T>(&self, request: &Request<T>) -> Result<SpiffeId, Status> {
+    pub fn quota_identity_of<T>(&self, request: &Request<T>) -> Result<SpiffeId, Status> {
         let account = peer::caller(request)?;
         let serial = request.extensions().get::<PeerInfo>().and_then(|info| info.serial);
         let host = self.1.as_ref().zip(serial).and_then(|(ledger, serial)| ledger.host_of(&serial));
@@ -106,22 +106,26 @@ impl StreamLimiter {
         let info = request.extensions().get::<PeerInfo>();
         let serial = info.and_then(|info| info.serial);
         let id = serial.map_or_else(|| CertificateId::Address(info.map(|info| info.addr.ip())), CertificateId::Serial);
-        let certificate = Certificate { origin: self.origin_of(request)?, account, id };
+        let certificate = Certificate { quota_identity: self.quota_identity_of(request)?, account, id };
         let limits = &self.0.limits;
         let mut open = self.0.open.lock();
         if let Err(wait) = open.opened.take(&certificate, 1, Instant::now()) {
             let max = limits.stream_opens_max;
-            return Err(rate_limited(&certificate.origin, &format!("opened {max} streams within a minute"), wait));
+            return Err(rate_limited(
+                &certificate.quota_identity,
+                &format!("opened {max} streams within a minute"),
+                wait,
+            ));
         }
-        let streams = open.accounts.get(&certificate.origin).map_or(0, |usage| usage.streams);
+        let streams = open.accounts.get(&certificate.quota_identity).map_or(0, |usage| usage.streams);
         if streams >= limits.account_streams_max {
             let text = format!(
                 "{} has {streams} open streams on this member: use another member, or raise --limit account-streams-max",
-                certificate.origin
+                certificate.quota_identity
             );
             return Err(Status::resource_exhausted(text));
         }
-        open.accounts.entry(certificate.origin.clone()).or_default().streams += 1;
+        open.accounts.entry(certificate.quota_identity.clone()).or_default().streams += 1;
         open.last_number += 1;
         let number = open.last_number;
         let replaced = CancellationToken::new();
@@ -164,8 +168,8 @@ impl OpenStream {
     }
 
     /// The identity whose limits the caller uses: the joined host that its certificate descends from, else its own.
-    pub fn origin(&self) -> &SpiffeId {
-        &self.certificate.origin
+    pub fn quota_identity(&self) -> &SpiffeId {
+        &self.certificate.quota_identity
     }
 
     /// The serial number of the caller's certificate, if the mesh's CA has issued it.
@@ -185,13 +189,13 @@ impl OpenStream {
     /// Records that the stream keeps `bytes` of what the client sent.
     pub(crate) fn keep(&mut self, bytes: usize) -> Result<(), Status> {
         let mut open = self.limiter.0.open.lock();
-        let usage = open.accounts.entry(self.certificate.origin.clone()).or_default();
+        let usage = open.accounts.entry(self.certificate.quota_identity.clone()).or_default();
         let others = usage.bytes - self.bytes;
         let max = self.limiter.0.limits.account_names_bytes_max;
         if bytes > self.bytes && others + bytes > max {
             let text = format!(
                 "the proxies of {} have too many ports, or subscribe to too many resources that do not exist: that takes more than {max} bytes (--limit account-names-bytes-max)",
-                self.certificate.origin
+                self.certificate.quota_identity
             );
             return Err(Status::resource_exhausted(text));
         }
@@ -203,11 +207,11 @@ impl OpenStream {
 impl Drop for OpenStream {
     fn drop(&mut self) {
         let mut open = self.limiter.0.open.lock();
-        if let Some(usage) = open.accounts.get_mut(&self.certificate.origin) {
+        if let Some(usage) = open.accounts.get_mut(&self.certificate.quota_identity) {
             usage.streams -= 1;
             usage.bytes -= self.bytes;
             if usage.streams == 0 {
-                open.accounts.remove(&self.certificate.origin);
+                open.accounts.remove(&self.certificate.quota_identity);
             }
         }
         if let Some(streams) = open.certificates.get_mut(&self.certificate) {

@@ -17,7 +17,7 @@
 mod address;
 mod own_service;
 mod owner;
-mod registrations;
+mod registration_entries;
 mod watch_stream;
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
@@ -56,7 +56,7 @@ use crate::{
 use address::{check_address, check_own_address};
 use owner::{INSTANCE, check_owner};
 
-pub use registrations::Registrations;
+pub use registration_entries::RegistrationAuthorizer;
 
 /// How long the creation of a Service holds back the next, until the configuration has it.
 const COMPILATION_WAIT: Duration = Duration::from_secs(3);
@@ -204,7 +204,7 @@ impl workloads_server::Workloads for Workloads {
         request: Request<RegistrationEntriesRequest>,
     ) -> Result<Response<Self::RegistrationEntriesStream>, Status> {
         let open = self.0.identities.open(&request)?;
-        Ok(Response::new(registrations::watch(&self.0.config, open)))
+        Ok(Response::new(registration_entries::watch(&self.0.config, open)))
     }
 
     async fn probes(&self, request: Request<ProbesRequest>) -> Result<Response<Self::ProbesStream>, Status> {
@@ -313,7 +313,7 @@ impl Registration {
     }
 
     fn may_log(&self) -> bool {
-        self.shared.config.log.allows(self.stream.origin())
+        self.shared.config.log.allows(self.stream.quota_identity())
     }
 
     async fn register(&mut self, mut workload: Workload) -> Result<Duration, Status> {
@@ -352,7 +352,7 @@ impl Registration {
             return Ok(());
         };
         if grant_of(&compiled.snapshot, host, namespace.as_str(), account.as_str()).is_some_and(|grant| grant.drained) {
-            let text = format!("the host {host} is drained: 'meshstore host drain {host} --undo' ends that");
+            let text = format!("the host {host} is drained: run 'meshstore host uncordon {host}'");
             return Err(Status::failed_precondition(text));
         }
         Ok(())
@@ -465,9 +465,9 @@ impl Registration {
             Some(found) => check_owner(found, resource)?,
             None => self.check_count(resource)?,
         }
-        let origin = self.stream.origin();
-        let written = self.shared.written.lock().take(origin, bytes as u64, std::time::Instant::now());
-        written.map_err(|wait| rate_limited(origin, "has changed too many registrations", wait))
+        let quota_identity = self.stream.quota_identity();
+        let written = self.shared.written.lock().take(quota_identity, bytes as u64, std::time::Instant::now());
+        written.map_err(|wait| rate_limited(quota_identity, "has changed too many registrations", wait))
     }
 
     /// Checks that the account or the host may have one more workload. A member counts those that it has seen.
@@ -490,8 +490,10 @@ impl Registration {
         if count < max {
             return Ok(());
         }
-        let text =
-            format!("{} has {max} workloads: stop some, or raise --limit account-workloads-max", self.stream.origin());
+        let text = format!(
+            "{} has {max} workloads: stop some, or raise --limit account-workloads-max",
+            self.stream.quota_identity()
+        );
         Err(Status::resource_exhausted(text))
     }
 

@@ -4,7 +4,7 @@
 //!
 //! 1. The client opens another connection to the same endpoint, with the ALPN protocol [`ALPN`]. Both sides present their current certificates.
 //! 2. The client sends its half of the first connection's channel binding, and the server responds with the other half.
-//! 3. Each side now holds the first connection to the peer's new certificate: its expiry, and its revocation.
+//! 3. Each side now binds the first connection to the peer's new certificate: its expiry, and its revocation.
 //!
 //! - Only the two ends of a connection know its channel binding. So the renewal of a certificate does not extend the connection of an
 //!   attacker who has stolen the old one.

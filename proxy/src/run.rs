@@ -257,7 +257,7 @@ fn bind_admin(config: &Config) -> Result<Option<(Admin, SocketAddr)>, ProxyError
     Ok(Some((admin, bound)))
 }
 
-/// Waits for the open connections, and for the caller's application to exit. Returns how many were aborted.
+/// Waits for the open connections, and for the program of `meshstore run` to exit. Returns how many were aborted.
 async fn drain(workers: &Workers, upload_backlogs: &TaskTracker, config: &Config) -> usize {
     let limits = &config.limits;
     if let Some(program) = &config.program {

@@ -81,7 +81,7 @@ where
             Ok(()) => blocking(dir, move |dir| dir.remove(&name)).await,
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 let renamed = dir.path().join(format!("{name}.corrupt"));
-                tracing::error!(?renamed, %error, "a file with the usage of APIs is corrupt, setting it aside");
+                tracing::error!(?renamed, %error, "a file with the usage of APIs is corrupt, renaming it");
                 blocking(dir, move |dir| fs::rename(dir.path().join(name), renamed)).await
             }
             Err(error) => Err(error),
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn saved_usage_is_reported_under_its_old_id_and_a_corrupt_file_is_set_aside() {
+    async fn saved_usage_is_reported_under_its_old_id_and_a_corrupt_file_is_renamed() {
         let root = tempfile::tempdir().expect("a directory");
         let dir = StateDir::open(root.path(), &HotRestart::default()).expect("opened");
         let counters = UsageCounters::default();

@@ -88,7 +88,7 @@ pub(crate) struct Worker {
 /// All workers.
 pub(crate) struct Workers {
     pub(crate) all: Vec<Worker>,
-    /// The outbound connections of an application that the proxy's caller runs. They outlast all others.
+    /// The outbound connections of an application that `meshstore run` starts. They outlast all others.
     pub(crate) program_connections: TaskTracker,
     stop: CancellationToken,
 }

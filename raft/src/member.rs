@@ -467,7 +467,7 @@ impl<M: StateMachine> Raft<M> {
     }
 
     async fn transfer_to_any_voter(&self) {
-        if !self.0.leadership.borrow().acting || self.0.fatal.happened() {
+        if !self.0.leadership.borrow().is_ready_leader || self.0.fatal.happened() {
             return;
         }
         match self.0.changes.transfer_to_any_voter().await {
@@ -499,7 +499,7 @@ impl<M: StateMachine> Raft<M> {
         let mut leadership = self.leadership();
         tokio::select! {
             error = fatal.wait() => Err(error),
-            led = leadership.wait_for(|leadership| leadership.acting) => {
+            led = leadership.wait_for(|leadership| leadership.is_ready_leader) => {
                 let led = led.map_err(|error| stopped(&error))?;
                 info!(%member, term = led.term, "member started as the only voter and leads the cluster");
                 Ok(())

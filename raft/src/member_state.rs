@@ -105,7 +105,7 @@ impl MemberState {
     fn set(&self, leadership: Leadership, is_alone: bool, is_learner: bool) {
         self.is_learner.store(is_learner, Ordering::Relaxed);
         self.term.store(leadership.term, Ordering::Relaxed);
-        self.is_sole_leader.store(leadership.acting && is_alone, Ordering::Release);
+        self.is_sole_leader.store(leadership.is_ready_leader && is_alone, Ordering::Release);
     }
 }
 
@@ -130,7 +130,7 @@ pub(crate) fn watch_leadership(
                 let is_learner = is_member && server.membership_config.voter_ids().all(|voter| voter != member.0);
                 member_state.set(now, is_alone, is_learner);
                 sender.send_if_modified(|before| std::mem::replace(before, now) != now);
-                server.state == ServerState::Leader && !now.acting
+                server.state == ServerState::Leader && !now.is_ready_leader
             };
             tokio::select! {
                 changed = server.changed() => if changed.is_err() { break },
@@ -153,6 +153,6 @@ pub(crate) fn watch_leadership(
 fn current_leadership(server: &RaftServerMetrics<Types>, applied: Option<LogId>) -> Leadership {
     let term = server.vote.leader_id.term;
     let is_current = applied.is_some_and(|applied| applied.leader_id.term == term);
-    let acting = server.state == ServerState::Leader && is_current;
-    Leadership { term, leader: server.current_leader.map(MemberId), acting }
+    let is_ready_leader = server.state == ServerState::Leader && is_current;
+    Leadership { term, leader: server.current_leader.map(MemberId), is_ready_leader }
 }

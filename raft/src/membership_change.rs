@@ -166,7 +166,7 @@ impl MembershipChanges {
 
     /// Rejects changes that are invalid or unsafe.
     fn check(&self, change: &Change) -> Result<(), ChangeError> {
-        if !self.leadership.borrow().acting {
+        if !self.leadership.borrow().is_ready_leader {
             return Err(ChangeError::NoLeader);
         }
         let metrics = self.metrics();
@@ -212,7 +212,7 @@ impl MembershipChanges {
     /// joint configuration, but keep the members that were to be removed.
     async fn leave_joint_config(&self) -> Result<bool, ChangeError> {
         let is_joint = self.metrics().membership_config.get_joint_config().len() > 1;
-        if !is_joint || !self.leadership.borrow().acting {
+        if !is_joint || !self.leadership.borrow().is_ready_leader {
             return Ok(false);
         }
         let _changing = self.member_state.begin_voter_change();

@@ -298,7 +298,7 @@ impl Peer for Service {
             cluster_version: known_peers
                 .releases
                 .version()
-                .filter(|_| leadership.borrow().acting)
+                .filter(|_| leadership.borrow().is_ready_leader)
                 .map_or(0, Release::number),
             boot_ids: own.boot_ids.clone(),
             log_end_at_start: own.log_end.as_ref().map(wire::log_id_to_wire),

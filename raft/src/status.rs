@@ -34,7 +34,7 @@ pub struct Leadership {
     pub leader: Option<MemberId>,
     /// This member leads `term`, and has applied everything that earlier leaders committed. Only then may it act as the
     /// leader, for example expire leases.
-    pub acting: bool,
+    pub is_ready_leader: bool,
 }
 
 /// Another member, as seen from this one.

@@ -46,8 +46,8 @@ impl Watchdog {
                 return self.fatal.report(RaftError::Removed);
             }
             self.changes.member_state.set_stalled(self.stall.now() > self.config.election_timeout * 2);
-            let acting = self.changes.leadership.borrow().acting;
-            if acting {
+            let is_ready_leader = self.changes.leadership.borrow().is_ready_leader;
+            if is_ready_leader {
                 if let Err(error) = self.changes.peers.known.check_release_as_leader() {
                     return self.fatal.report(error);
                 }

@@ -86,7 +86,7 @@ pub struct PeerPort {
     /// Accepts only members of this cluster.
     pub tls: Arc<ServerConfig>,
     /// The certificates name members by SPIFFE ID.
-    pub proves_members: bool,
+    pub has_spiffe_ids: bool,
     /// The services for other members.
     pub routes: Routes,
 }
@@ -150,7 +150,7 @@ impl Member {
     async fn run(resources: Resources, config: Config) -> Result<Self, ServerError> {
         let (member, BackgroundParts { identity, sweeper }) = Self::open(resources, config, false).await?;
         let core = &member.core;
-        if core.raft.leadership().borrow().acting {
+        if core.raft.leadership().borrow().is_ready_leader {
             publish_member::publish(core, &identity)
                 .await
                 .map_err(|error| error.map_or(ServerError::NotInLog, Into::into))?;
@@ -313,8 +313,8 @@ impl Member {
         let traffic = &self.core.metrics.traffic;
         let log = MembersOnly::new(security, traffic, self.core.raft.service());
         let routes = Routes::new(log).add_service(MembersOnly::new(security, traffic, peers));
-        let proves_members = matches!(security, PeerSecurity::ClusterCa { .. });
-        Ok(Some(PeerPort { tls: security.server_config()?, proves_members, routes }))
+        let has_spiffe_ids = matches!(security, PeerSecurity::ClusterCa { .. });
+        Ok(Some(PeerPort { tls: security.server_config()?, has_spiffe_ids, routes }))
     }
 
     /// The services for other members in a simulation, without TLS.

@@ -40,6 +40,7 @@ pub(crate) enum Host {
     Join(JoinArgs),
     List(manage::ListArgs),
     Drain(manage::DrainArgs),
+    Uncordon(manage::UncordonArgs),
     Remove(manage::RemoveArgs),
 }
 
@@ -95,7 +96,7 @@ pub(super) struct HostDir {
 
 /// A host, and how it finds and recognizes its mesh.
 #[derive(Deserialize, Serialize)]
-struct Membership {
+struct HostBootstrap {
     host: String,
     servers: Vec<String>,
     /// The mesh's root certificates when the token was created, PEM.
@@ -104,7 +105,7 @@ struct Membership {
 
 #[derive(Deserialize, Serialize)]
 struct HostToken {
-    membership: Membership,
+    membership: HostBootstrap,
     token: String,
 }
 
@@ -137,6 +138,7 @@ impl Host {
             Self::Join(arguments) => Box::pin(arguments.run()).await,
             Self::List(arguments) => arguments.run().await,
             Self::Drain(arguments) => arguments.run().await,
+            Self::Uncordon(arguments) => arguments.run().await,
             Self::Remove(arguments) => arguments.run().await,
         }
     }
@@ -158,7 +160,7 @@ impl AddArgs {
         apply_one(&client, &format!("HostGrant {}", self.host), &grant).await?;
         let token = client.create_join_token(&hosts(), &self.host, &[].into(), self.ttl).await.map_err(failed)?;
         let servers = if advertised.is_empty() { self.admin.external_servers().await? } else { advertised };
-        let membership = Membership {
+        let membership = HostBootstrap {
             host: self.host.to_string(),
             servers: servers.iter().map(ToString::to_string).collect(),
             roots: fs::read_to_string(self.admin.roots()?)?,
@@ -223,7 +225,7 @@ impl HostDir {
             Err(_) if !file.exists() => return Ok(None),
             saved => saved.map_err(|error| unreadable("--host-dir", &file, &error).hint(ADD_HINT))?,
         };
-        let config = serde_json::from_slice::<Membership>(&saved).ok().and_then(|saved| saved.config(self.path()));
+        let config = serde_json::from_slice::<HostBootstrap>(&saved).ok().and_then(|saved| saved.config(self.path()));
         let config =
             config.ok_or_else(|| Failure::bad_args(format!("{} is corrupt", file.display())).hint(ADD_HINT))?;
         let credentials = proxy::host_credentials(&config).await.map_err(identity_failure)?;
@@ -231,7 +233,7 @@ impl HostDir {
     }
 }
 
-impl Membership {
+impl HostBootstrap {
     fn config(&self, state_dir: PathBuf) -> Option<Config> {
         Some(Config {
             servers: self.servers.iter().map(|server| server.parse().ok()).collect::<Option<_>>()?,

@@ -11,7 +11,7 @@ use super::{
     token::label,
 };
 use crate::{allocator, host_address};
-use capture::{Guard, HotRestarter, Rules};
+use capture::{FailClosedRules, HotRestarter, Rules};
 use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME};
 use futures_util::future::OptionFuture;
 use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, OutboundUser, Role, TcpOutbound};
@@ -46,12 +46,12 @@ pub(crate) enum Proxy {
     Gateway(GatewayArgs),
     /// Removes the rules that block a captured service after its sidecar was killed or has failed
     #[command(after_help = "Example: the service is then open to plaintext, without any policy
-  meshstore proxy release reviews-vm-1")]
-    Release(ReleaseArgs),
+  meshstore proxy cleanup reviews-vm-1")]
+    Cleanup(CleanupArgs),
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct ReleaseArgs {
+pub(crate) struct CleanupArgs {
     /// Name of the sidecar's workload, by default ACCOUNT-HOST
     name: String,
     /// Namespace of the workload
@@ -198,7 +198,7 @@ impl Proxy {
                 let (join_config, host, restarter) = gateway.proxy.start().await?;
                 Box::pin(serve_until_stopped(gateway.resolve(join_config)?, None, host, restarter)).await
             }
-            Self::Release(ReleaseArgs { name, namespace }) => Ok(Guard::of(&namespace, &name)?.release()?),
+            Self::Cleanup(CleanupArgs { name, namespace }) => Ok(FailClosedRules::of(&namespace, &name)?.release()?),
         }
     }
 }
@@ -263,8 +263,8 @@ impl SidecarArgs {
             );
         }
         request_service(&mut config.labels);
-        let guard = Guard::of(&config.namespace, &config.name)?;
-        let release = format!("meshstore proxy release {} --namespace {}", config.name, config.namespace);
+        let fail_closed = FailClosedRules::of(&config.namespace, &config.name)?;
+        let cleanup = format!("meshstore proxy cleanup {} --namespace {}", config.name, config.namespace);
         let replaced = config.hot_restart.replaced.clone();
         let route = capture::host_route(config.address.into_iter().chain(host_address::find()), self.publish_loopback);
         let served = async {
@@ -274,10 +274,10 @@ impl SidecarArgs {
         match Box::pin(served).await {
             // The rules belong to the child process now.
             outcome if replaced.is_cancelled() => outcome,
-            Ok(()) => Ok(guard.remove()?),
+            Ok(()) => Ok(fail_closed.remove()?),
             Err(failure) => {
-                if guard.exists() {
-                    tracing::error!("the service stays closed until a sidecar runs again, or until '{release}'");
+                if fail_closed.exists() {
+                    tracing::error!("the service stays blocked until a sidecar runs again, or until '{cleanup}'");
                 }
                 Err(failure)
             }

@@ -150,7 +150,7 @@ enum CaptureMode {
 }
 
 fn default_health_check(network: Option<&NetworkNamespace>) -> HealthCheck {
-    network.map_or(HealthCheck::Tcp { port: None }, NetworkNamespace::passive_health_check)
+    network.map_or(HealthCheck::Tcp { port: None }, NetworkNamespace::listening_health_check)
 }
 
 fn service_name(name: &str) -> Result<String, &'static str> {

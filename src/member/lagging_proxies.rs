@@ -10,11 +10,11 @@ use proto::mesh::ProxiesResponse;
 pub(super) fn lagging_proxies(observe: ObserveService) -> LaggingProxies {
     Arc::new(move |entries| {
         let observe = observe.clone();
-        Box::pin(async move { with_older_roots(observe.all_proxies().await, entries) })
+        Box::pin(async move { with_stale_trust_bundle(observe.all_proxies().await, entries) })
     })
 }
 
-/// The same query for the federation, which looks at the roots of peers, and for ACME, which looks at routes.
+/// The same query for the federation, which looks at the trust bundles of peers, and for ACME, which looks at routes.
 pub(super) fn all_proxies(observe: ObserveService) -> federation::AllProxies {
     Box::new(move || {
         let observe = observe.clone();
@@ -22,12 +22,12 @@ pub(super) fn all_proxies(observe: ObserveService) -> federation::AllProxies {
     })
 }
 
-/// The names of the connected proxies with older roots than those of a ledger with so many entries.
-fn with_older_roots(all: ProxiesResponse, entries: u64) -> Result<Vec<String>, LaggingUnknown> {
+/// The names of the connected proxies whose trust bundle version is below `entries`, a size of the ledger.
+fn with_stale_trust_bundle(all: ProxiesResponse, entries: u64) -> Result<Vec<String>, LaggingUnknown> {
     if let Some(member) = all.members.iter().find(|member| !member.problem.is_empty()) {
         return Err(LaggingUnknown::Member { name: member.name.clone(), problem: member.problem.clone() });
     }
-    // Beside an Envoy, one stream gets the configuration and another one the roots.
+    // Beside an Envoy, one stream gets the configuration and another one the trust bundle.
     let mut versions = BTreeMap::<(String, String), i64>::new();
     for state in all.proxies.into_iter().filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state)
     {
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connected_proxies_with_older_roots_are_named() {
+    fn connected_proxies_with_a_stale_trust_bundle_are_named() {
         let proxy = |name: &str, trust_bundle_version, disconnected_seconds| ObservedProxy {
             state: Some(ProxyState {
                 id: format!("sidecar~10.0.0.1~{name}~x"),
@@ -66,7 +66,7 @@ mod tests {
             proxy("e.f", 9, 0),
         ];
         let all = ProxiesResponse { proxies, ..Default::default() };
-        let entry = |all: &ProxiesResponse| with_older_roots(all.clone(), 8);
+        let entry = |all: &ProxiesResponse| with_stale_trust_bundle(all.clone(), 8);
         assert_eq!(entry(&all), Ok(vec!["a.b (spiffe://x/ns/b/sa/a)".to_owned()]));
         let unreachable =
             ObservedMember { name: "two".to_owned(), problem: "does not respond".to_owned(), ..Default::default() };

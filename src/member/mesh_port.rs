@@ -54,7 +54,7 @@ pub(super) struct MeshPort {
     key_store: KeyStore,
     /// The sessions of the dashboard.
     dashboard: DashboardAccess,
-    /// What the control plane counts.
+    /// The control plane's metrics.
     metrics: control::Metrics,
     /// The responses of external authorization providers that proxies share.
     authz_cache: ratelimit::AuthzCacheService,
@@ -243,7 +243,7 @@ fn with_control_plane(routes: Routes, control: &Control, issuer: &Arc<Issuer>, l
         .add_service(control.workloads())
 }
 
-fn registration_policy(registrations: control::Registrations) -> RegistrationPolicy {
+fn registration_policy(registrations: control::RegistrationAuthorizer) -> RegistrationPolicy {
     let again = registrations.clone();
     RegistrationPolicy::new(move |proxy, identity, selectors| registrations.allowing(proxy, identity, selectors))
         .with_readiness(move || again.is_ready())

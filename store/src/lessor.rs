@@ -171,7 +171,7 @@ impl Lessor {
     }
 
     /// The earliest time at which [`Lessor::expired`] returns something.
-    pub fn next_due(&self) -> Option<Duration> {
+    pub fn next_expiry(&self) -> Option<Duration> {
         self.leading.as_ref()?.queue.first().map(|&(at, _)| at)
     }
 
@@ -276,10 +276,10 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_due_at_its_deadline_and_never_before() {
+    fn a_lease_expires_at_its_deadline_and_never_before() {
         let mut lessor = leader(&[1]);
         assert_eq!(lessor.expired(Duration::from_nanos(9_999_999_999), 10), []);
-        assert_eq!(lessor.next_due(), Some(TTL));
+        assert_eq!(lessor.next_expiry(), Some(TTL));
         assert_eq!(lessor.expired(TTL, 10), [lease(1)]);
     }
 

@@ -72,6 +72,6 @@ pub use user::{PasswordHash, Permission, PermissionKind, ROOT, Role, User};
 pub use validate::{validate, validate_range, validate_read_only};
 pub use view::View;
 pub use watch::{
-    Change, Delivery, DuplicateWatch, Event, Events, Filter, WatchHub, WatchId, WatchRequest, WatchStart, WatchStats,
-    WatchStream,
+    Change, DuplicateWatch, Event, Events, Filter, WatchHub, WatchId, WatchRequest, WatchResponse, WatchStart,
+    WatchStats, WatchStream,
 };

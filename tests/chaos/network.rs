@@ -23,13 +23,13 @@ pub(crate) struct Link {
     /// A connection is reset after this many bytes, in the middle of a message.
     pub(crate) reset_after_bytes: Option<u64>,
     /// How often all connections of this link were reset.
-    breaks: u64,
+    resets: u64,
 }
 
 impl Link {
     /// Whether connections were reset since the link was `before`.
     pub(crate) fn was_reset_since(&self, before: &Self) -> bool {
-        self.breaks != before.breaks
+        self.resets != before.resets
     }
 
     /// The latency of the next chunk.
@@ -95,14 +95,14 @@ impl Network {
     /// Heals all faults. Connections stay open.
     pub(crate) fn heal(&self) {
         for link in self.links.lock().unwrap().values() {
-            link.send_modify(|link| *link = Link { breaks: link.breaks, ..Link::default() });
+            link.send_modify(|link| *link = Link { resets: link.resets, ..Link::default() });
         }
     }
 }
 
 /// Resets all connections of a link, and loses the data in them.
 pub(crate) fn reset_connections(link: &mut Link) {
-    link.breaks += 1;
+    link.resets += 1;
 }
 
 pub(crate) fn block(link: &mut Link) {

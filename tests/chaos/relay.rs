@@ -108,7 +108,7 @@ impl InTransit {
         self.chunks.push_back((due, chunk.to_vec()));
     }
 
-    /// Takes the next chunk and whether it is complete: the link may break in its middle.
+    /// Takes the next chunk and whether it is complete: the connection may be reset in its middle.
     fn take(&mut self, link: &Link) -> Option<(Vec<u8>, bool)> {
         let (_, mut chunk) = self.chunks.pop_front()?;
         let left = link.reset_after_bytes.map_or(u64::MAX, |limit| limit.saturating_sub(self.forwarded_bytes));
@@ -129,7 +129,7 @@ impl InTransit {
     }
 }
 
-/// Forwards data until a peer closes the connection or the link breaks.
+/// Forwards data until a peer closes the connection or the link resets it.
 async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut link: watch::Receiver<Link>) -> CloseReason {
     let initial = *link.borrow();
     let rng = Xoshiro256PlusPlus::seed_from_u64(rand::random());
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_broken_link_resets_its_connections() {
+    async fn a_link_reset_aborts_its_connections() {
         let (net, _relay, mut near, mut far) = connected().await;
         near.write_all(b"there").await.unwrap();
         assert_eq!(read(&mut far).await.unwrap(), b"there");

@@ -63,7 +63,7 @@ async fn envoy_accepts_our_configuration(protocol: Protocol) {
     })
     .await;
 
-    // From both to an external service that is found by DNS.
+    // From both to an external service with DNS resolution.
     let details = mesh.start_app("details", envoy.outbound).await;
     mesh.apply_text("external.yaml", &service_entry(details.port())).await;
     for outbound in [envoy.outbound, ratings.outbound] {

@@ -22,7 +22,7 @@ use types::SpiffeId;
 
 use crate::envoy::{envoy_binary, get as get_http, obtain};
 
-/// With these certificates, proxies request new ones after seconds.
+/// Proxies renew these certificates after seconds.
 const SHORT_LIVED: [&str; 2] = ["--limit", "svid-ttl=1m"];
 
 const WAIT_MAX: Duration = Duration::from_mins(1);

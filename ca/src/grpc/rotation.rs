@@ -17,7 +17,7 @@ pub(super) async fn rotate(issuer: &Issuer, step: Step, administrator: &SpiffeId
     let (phase, next) = match step {
         Step::Prepare => return issuer.prepare_ca(true, reason).await,
         Step::Activate => (CaPhase::Prepared, RotationStep::Activate),
-        Step::Remove => (CaPhase::Draining, RotationStep::Remove),
+        Step::Remove => (CaPhase::Old, RotationStep::Remove),
     };
     let mut waiting = issuer.ledger().trusted_cas()?;
     waiting.retain(|one| one.phase == phase);
@@ -45,7 +45,7 @@ fn listed(status: CaStatus) -> TrustedCa {
     let phase = match ca.phase {
         CaPhase::Prepared => Phase::Prepared,
         CaPhase::Active => Phase::Active,
-        CaPhase::Draining => Phase::Draining,
+        CaPhase::Old => Phase::Old,
     };
     TrustedCa {
         key: const_hex::encode(ca.issuer_key_id),

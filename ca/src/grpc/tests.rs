@@ -303,7 +303,7 @@ async fn a_proxy_gets_certificates_for_workloads_as_the_policy_says() {
 }
 
 #[tokio::test]
-async fn a_proxy_gets_tokens_for_itself_and_for_workloads() {
+async fn a_proxy_gets_jwt_svids_for_itself_and_for_workloads() {
     let server = TestServer::start().await;
     let own = server.setup.issuer.issue_own(id("default", "reviews"), vec![], vec![], Duration::from_hours(1)).await;
     let mut client = JwtSvidsClient::new(server.channel(Some(own.unwrap().for_tls().unwrap().1)));

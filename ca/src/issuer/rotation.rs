@@ -1,7 +1,7 @@
 //! CA rotation: replaces the CA that issues certificates, without interrupting traffic.
 //!
 //! - A rotation takes four steps, each an entry in the ledger: the new CA is prepared, then active; the previous one
-//!   drains until its certificates are renewed, and is removed.
+//!   is old, and stays trusted until its certificates are renewed; then it is removed.
 //! - It begins when an administrator requests it, or automatically when the active CA reaches the limit `ca-ttl`.
 //! - The new CA issues nothing until all connected proxies have acknowledged its root: a proxy without the root would
 //!   reject every peer with a new certificate. An administrator can force the step. A proxy that never acknowledges
@@ -111,14 +111,14 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
                 issuer.prepare_ca(false, reason).await?;
             }
             // Removing a root while one of its certificates is in use would break that workload's connections.
-            let draining = trusted.iter().find(|one| one.phase == CaPhase::Draining);
-            if let Some(draining) = draining.filter(|_| next_search <= Instant::now()) {
+            let old = trusted.iter().find(|one| one.phase == CaPhase::Old);
+            if let Some(old) = old.filter(|_| next_search <= Instant::now()) {
                 let started = Instant::now();
-                let in_use = issuer.in_use(draining.issuer_key_id).await?;
+                let in_use = issuer.in_use(old.issuer_key_id).await?;
                 next_search = Instant::now() + started.elapsed() * SEARCH_PAUSE_FACTOR;
                 if in_use.is_empty() {
                     let reason = "none of its certificates is in use".to_owned();
-                    issuer.advance_rotation(draining.issuer_key_id, RotationStep::Remove, reason).await?;
+                    issuer.advance_rotation(old.issuer_key_id, RotationStep::Remove, reason).await?;
                 }
             }
             Ok::<_, IssueError>(None)
@@ -219,7 +219,7 @@ impl Issuer {
                 CaPhase::Prepared => {
                     proxies(ca.leaf_index.get() + 1).await.unwrap_or_else(|unknown| vec![unknown.to_string()])
                 }
-                CaPhase::Draining => {
+                CaPhase::Old => {
                     let in_use = self.in_use(ca.issuer_key_id).await?;
                     in_use.iter().map(|one| format!("{} until {}", one.spiffe_id, one.not_after.rfc3339())).collect()
                 }
@@ -258,7 +258,7 @@ impl Issuer {
         if age >= self.limits.ca_ttl {
             return Some("it has reached ca-ttl".to_owned());
         }
-        // Rotate once half of the remaining validity is used, so that the other half is left for draining.
+        // Rotate once half of the remaining validity is used, so that the other half is left for its certificates to be renewed.
         (left <= age).then(|| format!("its certificate expires at {}", active.issuer_not_after.rfc3339()))
     }
 

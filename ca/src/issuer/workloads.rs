@@ -18,8 +18,8 @@ impl Issuer {
         csr: String,
         ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
-        let origin = self.origin(&attestation.proxy, Some(attestation.serial)).await?;
-        self.rate_limits.admit_renewal(&origin, self.ttl_for(&identity, ttl))?;
+        let quota_identity = self.quota_identity(&attestation.proxy, Some(attestation.serial)).await?;
+        self.rate_limits.admit_renewal(&quota_identity, self.ttl_for(&identity, ttl))?;
         let _permit = self.acquire_permit()?;
         self.sign_csr(Caller::AttestedWorkload(attestation), identity, csr, ttl).await
     }

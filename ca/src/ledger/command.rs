@@ -140,7 +140,7 @@ pub struct AdvanceRotation {
 /// A step of a CA rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RotationStep {
-    /// It issues the certificates. The one that did so until now drains.
+    /// It issues the certificates. The one that did so until now becomes old.
     Activate,
     /// It is no longer trusted.
     Remove,

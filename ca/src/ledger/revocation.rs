@@ -289,15 +289,15 @@ impl Ledger {
             RevocationTarget::Token(id) => TokenId::of(hash) == *id,
             RevocationTarget::Serial(_) | RevocationTarget::Key(_) => false,
         };
-        let mut open = Vec::new();
+        let mut unused = Vec::new();
         for_all(&self.rows, vec![key::TOKEN], key::TOKEN, |found| {
             let hash = found[1..].try_into().map_err(|_| DecodeError("token key"))?;
             let token = self.rows.get(found)?.as_deref().map(Token::decode).transpose()?;
             let token = token.filter(|token| !token.used && is_target(&hash, token));
-            open.extend(token.map(|token| (hash, token.expires)));
+            unused.extend(token.map(|token| (hash, token.expires)));
             Ok(())
         })?;
-        Ok(open)
+        Ok(unused)
     }
 
     pub(super) fn revoke(

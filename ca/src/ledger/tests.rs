@@ -395,9 +395,9 @@ fn revoked_tokens_are_unknown_and_certificates_stay() {
     ] {
         log.apply_one(command).unwrap();
     }
-    let open = view.usable_tokens(time(START)).unwrap();
-    assert_eq!(open.tokens.into_iter().collect::<Vec<_>>(), [(id("default", "reviews"), 2)]);
-    assert_eq!(open.member_tokens, ["b"]);
+    let usable = view.usable_tokens(time(START)).unwrap();
+    assert_eq!(usable.tokens.into_iter().collect::<Vec<_>>(), [(id("default", "reviews"), 2)]);
+    assert_eq!(usable.member_tokens, ["b"]);
 
     log.apply_one(LedgerCommand::RevokeTokens).unwrap();
     assert!(view.usable_tokens(time(START)).unwrap().is_empty());
@@ -438,7 +438,7 @@ fn step(key: u8, step: RotationStep) -> LedgerCommand {
 
 #[test]
 fn a_ca_is_rotated() {
-    use CaPhase::{Active, Draining, Prepared};
+    use CaPhase::{Active, Old, Prepared};
     let (log, view) = ledger_with_ca();
     let prepare = |key| LedgerCommand::PrepareCa(next(key, time(START + 90 * 86_400)));
     let phases = || view.trusted_cas().unwrap().iter().map(|one| (one.issuer_key_id[0], one.phase)).collect::<Vec<_>>();
@@ -458,7 +458,7 @@ fn a_ca_is_rotated() {
     log.apply_one(by(7, workload(1))).unwrap();
 
     log.apply_one(step(8, RotationStep::Activate)).unwrap();
-    assert_eq!(phases(), [(7, Draining), (8, Active)]);
+    assert_eq!(phases(), [(7, Old), (8, Active)]);
     assert_eq!(view.ca_init().unwrap().unwrap().issuing, &b"next issuing"[..]);
     assert_eq!(log.apply_one(step(8, RotationStep::Activate)), Err(Rejection::StepAlreadyDone));
     assert_eq!(log.apply_one(by(7, workload(2))), Err(Rejection::WrongIssuer));

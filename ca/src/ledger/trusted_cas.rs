@@ -2,7 +2,7 @@
 //!
 //! - One of them is active: it issues the certificates. [`CaInit`] always describes this one.
 //! - A new CA is prepared first, so that every peer trusts its root before it issues anything. Then it becomes active,
-//!   and the previous one drains: it is still trusted, but no longer issues. Finally it is removed.
+//!   and the previous one becomes old: it is still trusted, but no longer issues. Finally it is removed.
 //! - Each step is an entry. The proposing member decides whether a step is due, because that depends on clocks and on
 //!   connected proxies, which apply must not read: see `issuer::rotation`.
 //! - The row has the issuing keys, encrypted with a secret that all members share. So each member can sign, whenever it joined.
@@ -42,7 +42,7 @@ pub enum CaPhase {
     /// It issues the certificates.
     Active,
     /// Another one issues. Its certificates are valid.
-    Draining,
+    Old,
 }
 
 /// A CA that the mesh trusts.
@@ -71,7 +71,7 @@ pub struct TrustedCa {
 impl TrustedCa {
     /// Whether no member has its key: the ledger was restored from a backup that is older than the next CA.
     pub(crate) fn is_lost(&self) -> bool {
-        self.phase == CaPhase::Draining && self.sealed_key.is_empty()
+        self.phase == CaPhase::Old && self.sealed_key.is_empty()
     }
 }
 
@@ -144,7 +144,7 @@ impl Ledger {
         }
         let trusted_cas = self.trusted_cas()?;
         let named = trusted_cas.iter().find(|one| one.issuer_key_id == issue.issuer_key_id);
-        let signer = named.filter(|one| one.phase == CaPhase::Draining);
+        let signer = named.filter(|one| one.phase == CaPhase::Old);
         Ok(signer
             .map(|one| Signer { key: one.issuer_key_id, not_after: one.issuer_not_after })
             .ok_or(Rejection::WrongIssuer))
@@ -201,7 +201,7 @@ impl Ledger {
         let phase = trusted_cas.iter().find(|one| one.issuer_key_id == step.issuer_key_id).map(|one| one.phase);
         match (step.step, phase) {
             (RotationStep::Activate, Some(CaPhase::Prepared))
-            | (RotationStep::Remove, Some(CaPhase::Prepared | CaPhase::Draining)) => Ok(time),
+            | (RotationStep::Remove, Some(CaPhase::Prepared | CaPhase::Old)) => Ok(time),
             (RotationStep::Remove, Some(CaPhase::Active)) => Err(Rejection::CaActive.into()),
             (RotationStep::Activate, Some(_)) | (_, None) => Err(Rejection::StepAlreadyDone.into()),
         }
@@ -219,7 +219,7 @@ impl Ledger {
         } else {
             for one in &mut trusted_cas {
                 let phase = match one.phase {
-                    CaPhase::Active => CaPhase::Draining,
+                    CaPhase::Active => CaPhase::Old,
                     CaPhase::Prepared if one.issuer_key_id == step.issuer_key_id => CaPhase::Active,
                     _ => continue,
                 };
@@ -275,7 +275,7 @@ fn encode(trusted_cas: &[TrustedCa]) -> Bytes {
         let phase = match phase {
             CaPhase::Prepared => 0,
             CaPhase::Active => 1,
-            CaPhase::Draining => 2,
+            CaPhase::Old => 2,
         };
         out.bytes(root).bytes(issuing).array(issuer_key_id).time(*issuer_not_after);
         out.byte(phase).time(*since).u64(leaf_index.get()).byte((*requested).into()).bytes(sealed_key)
@@ -294,7 +294,7 @@ fn decode(bytes: &[u8]) -> Result<Vec<TrustedCa>, DecodeError> {
             phase: match input.byte()? {
                 0 => CaPhase::Prepared,
                 1 => CaPhase::Active,
-                2 => CaPhase::Draining,
+                2 => CaPhase::Old,
                 _ => return Err(input.error()),
             },
             since: input.time()?,

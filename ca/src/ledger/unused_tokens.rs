@@ -40,17 +40,17 @@ impl LedgerView {
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
     pub fn usable_tokens(&self, now: Time) -> Result<UnusedTokens, LedgerError> {
-        let mut open = UnusedTokens::default();
+        let mut unused = UnusedTokens::default();
         self.scan(key::TOKEN, |_, row| {
             let token = Token::decode(row)?;
             if !token.used && token.expires > now {
-                *open.tokens.entry(token.spiffe_id).or_default() += 1;
+                *unused.tokens.entry(token.spiffe_id).or_default() += 1;
             }
             Ok(())
         })?;
         let member_tokens = self.pending_member_tokens()?.into_iter().map(|(_, member_token)| member_token);
-        open.member_tokens = member_tokens.filter(|one| one.expires > now).map(|one: MemberToken| one.name).collect();
-        Ok(open)
+        unused.member_tokens = member_tokens.filter(|one| one.expires > now).map(|one: MemberToken| one.name).collect();
+        Ok(unused)
     }
 }
 

@@ -100,16 +100,16 @@ impl LedgerView {
     /// The member tokens that are neither used nor expired, with the hashes of their secrets.
     pub fn pending_member_tokens(&self) -> Result<Vec<([u8; 32], MemberToken)>, LedgerError> {
         let now = self.time()?;
-        let mut open = Vec::new();
+        let mut unused = Vec::new();
         self.scan(key::MEMBER_TOKEN, |found, row| {
             let member_token = MemberToken::decode(row)?;
             if member_token.admitted.is_none() && member_token.expires > now {
                 let hash = found[1..].try_into().map_err(|_| DecodeError("member token key"))?;
-                open.push((hash, member_token));
+                unused.push((hash, member_token));
             }
             Ok(())
         })?;
-        Ok(open)
+        Ok(unused)
     }
 }
 

@@ -67,7 +67,7 @@ mod tests {
     use crate::signer::generate;
 
     #[test]
-    fn a_token_is_verified_by_the_published_key() {
+    fn a_jwt_is_verified_by_the_published_key() {
         let (issuing, _) = generate().unwrap();
         let [one, same] = [(); 2].map(|()| JwtKey::derive(&issuing).unwrap());
         assert_eq!(one.public, same.public, "every member derives the same key");

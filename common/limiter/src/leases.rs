@@ -34,7 +34,7 @@ const LEASE_TARGET: Duration = Duration::from_millis(200);
 const QUOTA_LEASE_TARGET: Duration = Duration::from_secs(10);
 /// The smallest prefetch that is requested of a quota, so that a client with little traffic outlasts a failover, too.
 const QUOTA_PREFETCH_MIN: u64 = 8;
-/// How long an empty bucket is not asked again. Its limit may be raised at any time.
+/// How long the denial of an empty bucket is cached. Its limit may be raised at any time.
 const DENIAL_TTL: Duration = Duration::from_millis(500);
 
 type LeaseKey = (Arc<str>, BucketKey);
@@ -66,7 +66,7 @@ impl Failures {
     }
 
     /// Whether waiting is pointless. A short failure may only mean that a member does not have a new limit yet.
-    fn are_lasting(&self, now: Instant) -> bool {
+    fn are_persistent(&self, now: Instant) -> bool {
         self.0.is_some_and(|(first, last)| now > first + WAIT_MAX && now < last + 2 * WAIT_MAX)
     }
 }
@@ -205,7 +205,7 @@ impl Leases {
             queue.push_back(key);
             self.has_queued.notify_one();
         }
-        let is_failing = failures.are_lasting(now) || lease.failures.are_lasting(now);
+        let is_failing = failures.are_persistent(now) || lease.failures.are_persistent(now);
         if outcome.is_none() && !is_failing {
             let (waiter, outcome) = oneshot::channel();
             lease.waiters.push_back((charge.cost, waiter));

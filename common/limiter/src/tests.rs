@@ -89,7 +89,7 @@ async fn the_lease_of_a_quota_outlasts_a_failover() {
     let rate = Rate::new(1 << 30, Period::Month, 0).expect("not zero");
     let quota = [Charge { rate, ..charge("quota", 1, true) }];
     let traffic = async {
-        // Twenty requests a second. After half a minute, the members are away for five seconds.
+        // Twenty requests a second. After half a minute, the members are unavailable for five seconds.
         for request in 0..700 {
             is_up.store(request < 600, Relaxed);
             assert_eq!(limiter.charge(&quota).await.denial, None, "{request}");

@@ -42,10 +42,10 @@ impl DecodeLimit {
         }
     }
 
-    /// As [`Self::of`], for a batch of large items. These are counted first, which takes no memory. `Outline` has the fields
+    /// As [`Self::of`], for a batch of large items. These are counted first, which takes no memory. `Envelope` has the fields
     /// that enclose the items, none of them repeated; `()` if the items are fields of `M` itself.
-    pub const fn of_batch<M: Message + Default, Item, Outline: Message + Default>(bytes_max: usize) -> Self {
-        Self { skip_items: Some(|reads| drop(Outline::decode(reads))), ..Self::of::<M, Item>(bytes_max) }
+    pub const fn of_batch<M: Message + Default, Item, Envelope: Message + Default>(bytes_max: usize) -> Self {
+        Self { skip_items: Some(|reads| drop(Envelope::decode(reads))), ..Self::of::<M, Item>(bytes_max) }
     }
 
     /// For messages of any type. Only short ones pass.

@@ -5,12 +5,12 @@
 //! - Nothing here does IO, reads a clock or uses random numbers.
 
 mod bug;
-mod causes;
 mod date;
 mod duration;
-mod durations;
+mod error_chain;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod histogram;
 mod identity;
 pub mod istio_labels;
 mod key_range;
@@ -26,10 +26,10 @@ mod release;
 mod revision;
 
 pub use bug::Bug;
-pub use causes::error_chain;
 pub use date::rfc3339;
 pub use duration::{DurationError, format_duration, parse_duration, rounded_duration};
-pub use durations::{DurationHistogram, HistogramSnapshot};
+pub use error_chain::error_chain;
+pub use histogram::{DurationHistogram, HistogramSnapshot};
 pub use identity::{
     ClusterDomain, HOSTS_NAMESPACE, IdentityError, Namespace, RESERVED_NAMESPACES, SYSTEM_NAMESPACE, ServiceAccount,
     SpiffeId, TrustDomain, UserRole, is_dns_name,

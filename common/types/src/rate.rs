@@ -90,7 +90,7 @@ impl Rate {
     }
 
     /// How long an empty bucket takes to become full, unless it is a quota.
-    pub fn recovery(self) -> Option<Duration> {
+    pub fn time_to_full(self) -> Option<Duration> {
         Some(Duration::from_micros(self.interval_micros()?.saturating_mul(self.burst.div_ceil(self.fill()))))
     }
 

@@ -43,7 +43,7 @@ pub enum Action {
 /// Forwards the request to a cluster.
 #[derive(Debug)]
 pub struct Forward {
-    targets: Targets,
+    clusters: Clusters,
     /// The route timeout: it covers all retries, and the whole response.
     pub timeout: Option<Duration>,
     /// `None` if requests are not retried.
@@ -64,7 +64,7 @@ pub struct Forward {
 
 /// A weighted cluster, with its header mutations.
 #[derive(Debug, Default)]
-pub struct Target {
+pub struct ClusterEntry {
     /// The name of the xDS cluster.
     pub cluster: Arc<str>,
     /// Request header mutations.
@@ -76,12 +76,12 @@ pub struct Target {
 }
 
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "most routes have one target")]
-enum Targets {
-    One(Target),
-    /// Targets with cumulative weights; the total is not 0.
+#[expect(clippy::large_enum_variant, reason = "most routes have one cluster")]
+enum Clusters {
+    One(ClusterEntry),
+    /// Clusters with cumulative weights; the total is not 0.
     Weighted {
-        targets: Vec<(u64, Target)>,
+        clusters: Vec<(u64, ClusterEntry)>,
         total: u64,
     },
 }
@@ -132,31 +132,31 @@ impl Action {
     /// Every cluster that the action names.
     pub fn clusters(&self) -> impl Iterator<Item = &Arc<str>> {
         let mirrors = if let Self::Forward(forward) = self { &forward.mirrors[..] } else { &[] };
-        self.targets().map(|target| &target.cluster).chain(mirrors.iter().map(|mirror| &mirror.cluster))
+        self.cluster_entries().map(|entry| &entry.cluster).chain(mirrors.iter().map(|mirror| &mirror.cluster))
     }
 
-    /// Every target that the action may choose.
-    pub(super) fn targets(&self) -> impl Iterator<Item = &Target> {
+    /// Every cluster that the action may choose.
+    pub(super) fn cluster_entries(&self) -> impl Iterator<Item = &ClusterEntry> {
         let (one, many) = match self {
-            Self::Forward(forward) => match &forward.targets {
-                Targets::One(target) => (Some(target), &[][..]),
-                Targets::Weighted { targets, .. } => (None, &targets[..]),
+            Self::Forward(forward) => match &forward.clusters {
+                Clusters::One(entry) => (Some(entry), &[][..]),
+                Clusters::Weighted { clusters, .. } => (None, &clusters[..]),
             },
             Self::Redirect(_) | Self::DirectResponse(_) => (None, &[][..]),
         };
-        one.into_iter().chain(many.iter().map(|(_, target)| target))
+        one.into_iter().chain(many.iter().map(|(_, entry)| entry))
     }
 }
 
 impl Forward {
-    /// A random target, by weight.
-    pub fn target(&self) -> &Target {
-        match &self.targets {
-            Targets::One(target) => target,
-            Targets::Weighted { targets, total } => {
+    /// A random cluster, by weight.
+    pub fn pick_cluster(&self) -> &ClusterEntry {
+        match &self.clusters {
+            Clusters::One(entry) => entry,
+            Clusters::Weighted { clusters, total } => {
                 let random_value = rand::random_range(0..*total);
-                let at = targets.partition_point(|(sum, _)| *sum <= random_value);
-                &targets[at].1
+                let at = clusters.partition_point(|(sum, _)| *sum <= random_value);
+                &clusters[at].1
             }
         }
     }
@@ -218,9 +218,11 @@ pub(crate) fn forward(
     matched: &PathMatch,
     virtual_host_retry: Option<&WireRetry>,
 ) -> Result<Action, XdsError> {
-    let targets = match wire.cluster_specifier.take().ok_or(XdsError::Missing("cluster_specifier"))? {
-        ClusterSpecifier::Cluster(name) => Targets::One(Target { cluster: name.into(), ..Target::default() }),
-        ClusterSpecifier::WeightedClusters(weighted) => weighted_targets(weighted)?,
+    let clusters = match wire.cluster_specifier.take().ok_or(XdsError::Missing("cluster_specifier"))? {
+        ClusterSpecifier::Cluster(name) => {
+            Clusters::One(ClusterEntry { cluster: name.into(), ..ClusterEntry::default() })
+        }
+        ClusterSpecifier::WeightedClusters(weighted) => weighted_clusters(weighted)?,
         _ => return Err(XdsError::Unsupported("a cluster specifier other than a name or weights".to_owned())),
     };
     let host = match wire.host_rewrite_specifier.take() {
@@ -239,7 +241,7 @@ pub(crate) fn forward(
     let forwards_connect =
         matches!(matched, PathMatch::Connect) && forwards_connect(mem::take(&mut wire.upgrade_configs))?;
     let forward = Forward {
-        targets,
+        clusters,
         timeout: route_timeout(wire.timeout.take())?,
         retry: retry.map(RetryPolicy::compile).transpose()?.filter(|policy| policy.retries > 0).map(Arc::new),
         path: path_rewrite(mem::take(&mut wire.prefix_rewrite), wire.regex_rewrite.take(), matched)?,
@@ -266,13 +268,13 @@ fn forwards_connect(upgrades: Vec<UpgradeConfig>) -> Result<bool, XdsError> {
 }
 
 #[expect(deprecated, reason = "a total that differs from the sum must be rejected, not ignored")]
-fn weighted_targets(mut wire: WeightedCluster) -> Result<Targets, XdsError> {
-    let mut targets = Vec::new();
+fn weighted_clusters(mut wire: WeightedCluster) -> Result<Clusters, XdsError> {
+    let mut clusters = Vec::new();
     let mut total = 0_u64;
     for mut cluster in mem::take(&mut wire.clusters) {
         total += u64::from(number(cluster.weight.take()).ok_or(XdsError::Missing("weight"))?);
         let (request, response) = take_mutations!(cluster);
-        let target = Target {
+        let entry = ClusterEntry {
             cluster: mem::take(&mut cluster.name).into(),
             request,
             response,
@@ -282,7 +284,7 @@ fn weighted_targets(mut wire: WeightedCluster) -> Result<Targets, XdsError> {
             },
         };
         reject_unread_fields(&cluster)?;
-        targets.push((total, target));
+        clusters.push((total, entry));
     }
     // Deprecated in Envoy, where it must equal the sum.
     if number(wire.total_weight.take()).is_some_and(|stated| u64::from(stated) != total) || total == 0 {
@@ -290,7 +292,7 @@ fn weighted_targets(mut wire: WeightedCluster) -> Result<Targets, XdsError> {
     }
     wire.runtime_key_prefix.clear();
     reject_unread_fields(&wire)?;
-    Ok(Targets::Weighted { targets, total })
+    Ok(Clusters::Weighted { clusters, total })
 }
 
 fn host_value(host: &str) -> Result<HeaderValue, XdsError> {

@@ -73,7 +73,7 @@ impl ClaimMatch {
 impl ValueMatcher {
     fn compile(matcher: WireValueMatcher) -> Result<Self, XdsError> {
         match matcher.match_pattern {
-            Some(MatchPattern::StringMatch(text)) => StringMatcher::compile(text).map(Self::String),
+            Some(MatchPattern::StringMatch(matcher)) => StringMatcher::compile(matcher).map(Self::String),
             Some(MatchPattern::ListMatch(list)) => match list.match_pattern {
                 Some(list_matcher::MatchPattern::OneOf(element)) => {
                     Ok(Self::Element(Box::new(Self::compile(*element)?)))
@@ -91,7 +91,7 @@ impl ValueMatcher {
 
     fn matches(&self, claim: &Value) -> bool {
         match self {
-            Self::String(text) => claim.as_str().is_some_and(|claim| text.matches(claim.as_bytes())),
+            Self::String(matcher) => claim.as_str().is_some_and(|claim| matcher.matches(claim.as_bytes())),
             Self::Element(value) => claim.as_array().is_some_and(|list| list.iter().any(|claim| value.matches(claim))),
             Self::Any(values) => values.iter().any(|value| value.matches(claim)),
         }

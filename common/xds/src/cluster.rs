@@ -2,7 +2,7 @@
 
 mod balancing;
 mod dns;
-mod hash_key;
+mod hash_policy;
 mod health_check;
 mod limits;
 mod options;
@@ -44,7 +44,7 @@ use super::{
 pub use self::{
     balancing::{Algorithm, ConsistentHash, LoadBalancerConfig},
     dns::{Dns, DnsType, Family, HostPort, Refresh},
-    hash_key::{hash_of_ip, xxhash},
+    hash_policy::{hash_of_ip, xxhash},
     health_check::{CheckMethod, HealthCheckConfig, HttpCheck},
     limits::{OutlierDetection, RetryBudget, Thresholds},
     options::{Protocol, TcpTimeouts},

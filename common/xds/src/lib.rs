@@ -53,7 +53,7 @@ mod verdict;
 mod wire;
 
 pub use access_log::{LogConfig, LogSink};
-pub use action::{Action, DirectResponse, Forward, Redirect, Target};
+pub use action::{Action, ClusterEntry, DirectResponse, Forward, Redirect};
 pub use api_clients::{ApiClientShard, Credential};
 pub use api_products::{ApiProducts, KeyExpiry, PathTemplate, Secrets, TemplateError};
 pub use check::{CheckError, UnknownName, check_expression, check_log_format};

@@ -179,7 +179,7 @@ pub enum Codec {
 #[derive(Debug)]
 pub struct TcpConfig {
     /// Clusters with cumulative weights; the last sum is not 0.
-    targets: Vec<(u64, Arc<str>)>,
+    weighted_clusters: Vec<(u64, Arc<str>)>,
     /// `None`: the proxy's default.
     pub idle_timeout: Option<Duration>,
     /// The listener's traffic direction.
@@ -242,8 +242,8 @@ impl ListenerConfig {
     }
 
     /// The chain for a connection: the one with the most specific server name, and of several the one for its protocol.
-    pub fn chain(&self, start: &InspectedConnection) -> Option<&Arc<FilterChain>> {
-        let fitting = self.chains.iter().filter_map(|chain| Some((chain.matches.rank(start)?, chain)));
+    pub fn chain(&self, inspected: &InspectedConnection) -> Option<&Arc<FilterChain>> {
+        let fitting = self.chains.iter().filter_map(|chain| Some((chain.matches.rank(inspected)?, chain)));
         let best = fitting.min_by_key(|(rank, _)| *rank).map(|(_, chain)| chain);
         best.or(self.default_chain.as_ref())
     }
@@ -273,7 +273,7 @@ impl ListenerConfig {
         let named = |chain: &Arc<FilterChain>| {
             let filter_clusters = chain.filters.iter().filter_map(|filter| filter.cluster());
             let last: Vec<_> = match &chain.terminal {
-                TerminalFilter::Tcp(tcp) => tcp.targets.iter().map(|(_, name)| name).collect(),
+                TerminalFilter::Tcp(tcp) => tcp.weighted_clusters.iter().map(|(_, name)| name).collect(),
                 TerminalFilter::Http(http) => http.filters.clusters().collect(),
             };
             filter_clusters.chain(last).cloned().collect::<Vec<_>>()
@@ -284,7 +284,7 @@ impl ListenerConfig {
     /// The cluster of the workload behind an inbound listener.
     pub fn workload_cluster(&self) -> Option<&Arc<str>> {
         self.chains.iter().find_map(|chain| match &chain.terminal {
-            TerminalFilter::Tcp(tcp) => Some(tcp.target()),
+            TerminalFilter::Tcp(tcp) => Some(tcp.pick_cluster()),
             TerminalFilter::Http(http) => match &http.routes {
                 Routes::Inline(table) => table.clusters.first(),
                 Routes::Rds(_) => None,
@@ -365,11 +365,11 @@ impl FilterChain {
 
 impl ChainMatch {
     /// How specifically a connection matches; lower is better. `None` if it does not match.
-    fn rank(&self, start: &InspectedConnection) -> Option<impl Ord + Copy + use<>> {
-        if self.protocol.is_some_and(|protocol| protocol != start.protocol) {
+    fn rank(&self, inspected: &InspectedConnection) -> Option<impl Ord + Copy + use<>> {
+        if self.protocol.is_some_and(|protocol| protocol != inspected.protocol) {
             return None;
         }
-        let covers = |pattern: &&String| match (pattern.strip_prefix('*'), start.server_name.as_deref()) {
+        let covers = |pattern: &&String| match (pattern.strip_prefix('*'), inspected.server_name.as_deref()) {
             (_, None) => false,
             (Some(suffix), Some(name)) => name.ends_with(suffix),
             (None, Some(name)) => name == **pattern,
@@ -381,7 +381,7 @@ impl ChainMatch {
             covering.map(|pattern| (pattern.starts_with('*'), Reverse(pattern.len()))).min()?
         };
         let wanted = &self.application_protocols;
-        let is_offered = wanted.is_empty() || wanted.iter().any(|one| start.application_protocols.contains(one));
+        let is_offered = wanted.is_empty() || wanted.iter().any(|one| inspected.application_protocols.contains(one));
         is_offered.then_some((name, self.protocol.is_none(), wanted.is_empty()))
     }
 }
@@ -558,21 +558,21 @@ fn escaped_slashes(wire: &mut HttpConnectionManager) -> Result<EscapedSlashes, X
 
 impl TcpConfig {
     fn compile(mut wire: TcpProxy, direction: Direction) -> Result<Self, XdsError> {
-        let mut targets: Vec<(u64, Arc<str>)> = Vec::new();
+        let mut weighted_clusters: Vec<(u64, Arc<str>)> = Vec::new();
         match wire.cluster_specifier.take().ok_or(XdsError::Missing("cluster_specifier"))? {
-            ClusterSpecifier::Cluster(name) => targets.push((1, name.into())),
+            ClusterSpecifier::Cluster(name) => weighted_clusters.push((1, name.into())),
             ClusterSpecifier::WeightedClusters(weighted) => {
                 for cluster in weighted.clusters {
-                    let sum = targets.last().map_or(0, |(sum, _)| *sum) + u64::from(cluster.weight);
-                    targets.push((sum, cluster.name.into()));
+                    let sum = weighted_clusters.last().map_or(0, |(sum, _)| *sum) + u64::from(cluster.weight);
+                    weighted_clusters.push((sum, cluster.name.into()));
                 }
             }
         }
-        if targets.last().is_none_or(|(sum, _)| *sum == 0) {
+        if weighted_clusters.last().is_none_or(|(sum, _)| *sum == 0) {
             return Err(XdsError::invalid("weighted_clusters", "weights sum to 0"));
         }
         let config = Self {
-            targets,
+            weighted_clusters,
             idle_timeout: optional_duration("idle_timeout", wire.idle_timeout.take())?,
             direction,
             logs: access_log::compile(mem::take(&mut wire.access_log))?,
@@ -592,13 +592,13 @@ impl TcpConfig {
         let direction = http.direction;
         let logs = http.logs.clone();
         let metrics = http.metrics.clone();
-        Self { targets: vec![(1, Arc::default())], idle_timeout: None, direction, logs, metrics }
+        Self { weighted_clusters: vec![(1, Arc::default())], idle_timeout: None, direction, logs, metrics }
     }
 
     /// A random cluster, by weight.
-    pub fn target(&self) -> &Arc<str> {
-        let total = self.targets.last().map_or(1, |(sum, _)| *sum);
+    pub fn pick_cluster(&self) -> &Arc<str> {
+        let total = self.weighted_clusters.last().map_or(1, |(sum, _)| *sum);
         let random_value = rand::random_range(0..total);
-        &self.targets[self.targets.partition_point(|(sum, _)| *sum <= random_value)].1
+        &self.weighted_clusters[self.weighted_clusters.partition_point(|(sum, _)| *sum <= random_value)].1
     }
 }

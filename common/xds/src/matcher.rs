@@ -211,7 +211,7 @@ impl HeaderMatch {
     /// The most steps that [`Self::matches`] takes.
     pub(crate) fn steps(&self, request: &RequestView<'_>) -> usize {
         let of_value =
-            |bytes| VALUE_STEPS + if let ValueMatcher::String(text) = &self.test { text.steps(bytes) } else { 0 };
+            |bytes| VALUE_STEPS + if let ValueMatcher::String(matcher) = &self.test { matcher.steps(bytes) } else { 0 };
         match &self.of {
             Source::Method => of_value(request.method.as_str().len()),
             Source::Scheme => of_value(request.scheme.len()),
@@ -240,7 +240,7 @@ impl HeaderMatch {
     fn test<'a>(&self, mut values: impl Iterator<Item = &'a [u8]>) -> bool {
         let passes = |value: &[u8]| match &self.test {
             ValueMatcher::Present(_) => true,
-            ValueMatcher::String(text) => text.matches(value),
+            ValueMatcher::String(matcher) => matcher.matches(value),
             ValueMatcher::Range(start, end) => {
                 let number = std::str::from_utf8(value).ok().and_then(|text| text.parse::<i64>().ok());
                 number.is_some_and(|number| (*start..*end).contains(&number))
@@ -262,12 +262,12 @@ impl HeaderMatch {
 #[derive(Clone, Debug)]
 pub(crate) struct QueryMatch {
     name: Box<str>,
-    text: Option<StringMatcher>,
+    string_match: Option<StringMatcher>,
 }
 
 impl QueryMatch {
     pub(crate) fn compile(mut matcher: QueryParameterMatcher) -> Result<Self, XdsError> {
-        let text = match matcher.query_parameter_match_specifier.take() {
+        let string_match = match matcher.query_parameter_match_specifier.take() {
             None | Some(QueryParameterMatchSpecifier::PresentMatch(true)) => None,
             Some(QueryParameterMatchSpecifier::StringMatch(matcher)) => Some(StringMatcher::compile(matcher)?),
             Some(QueryParameterMatchSpecifier::PresentMatch(false)) => {
@@ -276,12 +276,14 @@ impl QueryMatch {
         };
         let name = std::mem::take(&mut matcher.name).into();
         reject_unread_fields(&matcher)?;
-        Ok(Self { name, text })
+        Ok(Self { name, string_match })
     }
 
     pub(crate) fn matches(&self, query: Option<&str>) -> bool {
         let found = crate::query::parameter(query.unwrap_or_default(), &self.name);
-        found.is_some_and(|value| self.text.as_ref().is_none_or(|text| text.matches(value.as_bytes())))
+        found.is_some_and(|value| {
+            self.string_match.as_ref().is_none_or(|string_match| string_match.matches(value.as_bytes()))
+        })
     }
 }
 
@@ -335,7 +337,7 @@ pub enum PathMatch {
     /// The path begins with it.
     Prefix(Box<str>),
     /// A prefix that ends at a segment's end; it has no trailing slash.
-    Segments(Box<str>),
+    SeparatedPrefix(Box<str>),
     /// The whole path.
     Exact(Box<str>),
     /// It matches the whole path.
@@ -349,7 +351,7 @@ impl PathMatch {
         Ok(match wire {
             PathSpecifier::Prefix(prefix) => Self::Prefix(prefix.into()),
             PathSpecifier::Path(path) => Self::Exact(path.into()),
-            PathSpecifier::PathSeparatedPrefix(prefix) => Self::Segments(prefix.into()),
+            PathSpecifier::PathSeparatedPrefix(prefix) => Self::SeparatedPrefix(prefix.into()),
             PathSpecifier::SafeRegex(regex) => Self::Regex(full_match_regex(&regex)?),
             PathSpecifier::ConnectMatcher(_) => Self::Connect,
             PathSpecifier::PathMatchPolicy(_) => return Err(XdsError::Unsupported("path_match_policy".to_owned())),
@@ -362,7 +364,9 @@ impl PathMatch {
             |prefix: &str| path.as_bytes().get(..prefix.len()).is_some_and(|start| same(start, prefix.as_bytes()));
         match self {
             Self::Prefix(prefix) => starts(prefix),
-            Self::Segments(prefix) => starts(prefix) && matches!(path.as_bytes().get(prefix.len()), None | Some(b'/')),
+            Self::SeparatedPrefix(prefix) => {
+                starts(prefix) && matches!(path.as_bytes().get(prefix.len()), None | Some(b'/'))
+            }
             Self::Exact(exact) => same(path.as_bytes(), exact.as_bytes()),
             Self::Regex(regex) => regex.is_match(path.as_bytes()),
             Self::Connect => true,
@@ -377,7 +381,7 @@ impl PathMatch {
     /// The length of the part of a matching path that a prefix rewrite replaces.
     pub(crate) fn matched_length(&self, path: &str) -> usize {
         match self {
-            Self::Prefix(prefix) | Self::Segments(prefix) => prefix.len(),
+            Self::Prefix(prefix) | Self::SeparatedPrefix(prefix) => prefix.len(),
             Self::Exact(_) | Self::Regex(_) | Self::Connect => path.len(),
         }
     }

@@ -97,14 +97,13 @@ fn authorization(config: &Any) -> Result<Arc<dyn NetworkFilter>, XdsError> {
 
 impl NetworkFilter for Authorization {
     fn admits(&self, connection: &ConnectionInfo, filter_state: &mut FilterState) -> Admission {
-        let subject = RbacInput { connection, request: None };
+        let input = RbacInput { connection, request: None };
         let peer = connection.peer_address;
-        let shadow_denial =
-            self.shadow_rules.as_ref().and_then(|rules| rules.check(subject, &mut filter_state.metadata));
+        let shadow_denial = self.shadow_rules.as_ref().and_then(|rules| rules.check(input, &mut filter_state.metadata));
         if let Some(denied) = shadow_denial {
             tracing::debug!(%peer, verdict = %denied, "a dry-run policy would deny this connection");
         }
-        match self.enforced.as_ref().map(|rules| rules.check(subject)).transpose() {
+        match self.enforced.as_ref().map(|rules| rules.check(input)).transpose() {
             Ok(admitted) => {
                 let admitted = admitted.unwrap_or_default();
                 filter_state.audited.extend(admitted.audited);

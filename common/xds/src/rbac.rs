@@ -59,10 +59,10 @@ enum Condition {
     Header(HeaderMatch),
     /// Without the query.
     Path(StringMatcher),
-    PeerIp(IpNet),
-    ClientIp(IpNet),
-    LocalIp(IpNet),
-    LocalPort(u16),
+    DirectRemoteIp(IpNet),
+    RemoteIp(IpNet),
+    DestinationIp(IpNet),
+    DestinationPort(u16),
     /// The SNI.
     ServerName(StringMatcher),
     /// The peer's SPIFFE ID, or a principal (SAN or subject) in the certificate of a gateway's client. Without a matcher, any authenticated peer.
@@ -136,8 +136,8 @@ impl Rules {
     }
 
     /// Allows or denies a request or connection.
-    pub(crate) fn check(&self, subject: RbacInput<'_>) -> Result<Admitted, Denied> {
-        let matched = self.matched(subject);
+    pub(crate) fn check(&self, input: RbacInput<'_>) -> Result<Admitted, Denied> {
+        let matched = self.matched(input);
         match (self.action, matched) {
             (rbac::Action::Log, audited) => Ok(Admitted { by: None, audited }),
             (rbac::Action::Deny, None) => Ok(Admitted::default()),
@@ -152,8 +152,8 @@ impl Rules {
     }
 
     /// The first policy that matches, in the order of their names.
-    pub(crate) fn matched(&self, subject: RbacInput<'_>) -> Option<Arc<str>> {
-        self.policies.iter().find(|(_, policy)| policy.matches(subject)).map(|(name, _)| name.clone())
+    pub(crate) fn matched(&self, input: RbacInput<'_>) -> Option<Arc<str>> {
+        self.policies.iter().find(|(_, policy)| policy.matches(input)).map(|(name, _)| name.clone())
     }
 }
 
@@ -165,11 +165,11 @@ impl ShadowRules {
     }
 
     /// Returns the denial of a dry-run policy. Other shadow rules set dynamic metadata if they match.
-    pub(crate) fn check(&self, subject: RbacInput<'_>, metadata: &mut DynamicMetadata) -> Option<Denied> {
+    pub(crate) fn check(&self, input: RbacInput<'_>, metadata: &mut DynamicMetadata) -> Option<Denied> {
         if self.is_dry_run {
-            return self.rules.check(subject).err();
+            return self.rules.check(input).err();
         }
-        if let Some(rule) = self.rules.matched(subject) {
+        if let Some(rule) = self.rules.matched(input) {
             metadata.0.insert(self.name.clone(), rule);
         }
         None
@@ -223,8 +223,8 @@ impl Policy {
         Ok(Self { permissions, principals })
     }
 
-    fn matches(&self, subject: RbacInput<'_>) -> bool {
-        let any = |conditions: &[Condition]| conditions.iter().any(|condition| condition.matches(subject));
+    fn matches(&self, input: RbacInput<'_>) -> bool {
+        let any = |conditions: &[Condition]| conditions.iter().any(|condition| condition.matches(input));
         any(&self.permissions) && any(&self.principals)
     }
 }
@@ -242,10 +242,10 @@ fn permission(wire: Permission) -> Result<Condition, XdsError> {
         Rule::NotRule(inner) => Condition::Not(Box::new(permission(*inner)?)),
         Rule::Header(matcher) => Condition::Header(HeaderMatch::compile(matcher)?),
         Rule::UrlPath(matcher) => Condition::Path(path(matcher)?),
-        Rule::DestinationIp(range) => Condition::LocalIp(network(&range)?),
-        Rule::DestinationPort(port) => {
-            Condition::LocalPort(u16::try_from(port).map_err(|error| XdsError::invalid("destination_port", error))?)
-        }
+        Rule::DestinationIp(range) => Condition::DestinationIp(network(&range)?),
+        Rule::DestinationPort(port) => Condition::DestinationPort(
+            u16::try_from(port).map_err(|error| XdsError::invalid("destination_port", error))?,
+        ),
         Rule::RequestedServerName(name) => Condition::ServerName(StringMatcher::compile(name)?),
         Rule::DestinationPortRange(_) => return unsupported("destination_port_range"),
         #[expect(deprecated, reason = "it is rejected")]
@@ -266,8 +266,8 @@ fn principal(wire: Principal) -> Result<Condition, XdsError> {
         Identifier::Authenticated(name) => {
             Condition::Identity(name.principal_name.map(StringMatcher::compile).transpose()?)
         }
-        Identifier::DirectRemoteIp(range) => Condition::PeerIp(network(&range)?),
-        Identifier::RemoteIp(range) => Condition::ClientIp(network(&range)?),
+        Identifier::DirectRemoteIp(range) => Condition::DirectRemoteIp(network(&range)?),
+        Identifier::RemoteIp(range) => Condition::RemoteIp(network(&range)?),
         Identifier::Header(matcher) => Condition::Header(HeaderMatch::compile(matcher)?),
         Identifier::UrlPath(matcher) => Condition::Path(path(matcher)?),
         #[expect(deprecated, reason = "it is rejected")]
@@ -282,7 +282,7 @@ fn principal(wire: Principal) -> Result<Condition, XdsError> {
 
 fn path(matcher: PathMatcher) -> Result<StringMatcher, XdsError> {
     match matcher.rule {
-        Some(path_matcher::Rule::Path(text)) => StringMatcher::compile(text),
+        Some(path_matcher::Rule::Path(matcher)) => StringMatcher::compile(matcher),
         None => Err(XdsError::Missing("path")),
     }
 }
@@ -305,30 +305,32 @@ impl Condition {
         }
     }
 
-    fn matches(&self, subject: RbacInput<'_>) -> bool {
-        let RbacInput { connection, request } = subject;
+    fn matches(&self, input: RbacInput<'_>) -> bool {
+        let RbacInput { connection, request } = input;
         let within = |net: &IpNet, address: SocketAddr| net.contains(&address.ip().to_canonical());
         match self {
             Self::Always(always) => *always,
-            Self::All(inner) => inner.iter().all(|condition| condition.matches(subject)),
-            Self::Any(inner) => inner.iter().any(|condition| condition.matches(subject)),
-            Self::Not(inner) => !inner.matches(subject),
+            Self::All(inner) => inner.iter().all(|condition| condition.matches(input)),
+            Self::Any(inner) => inner.iter().any(|condition| condition.matches(input)),
+            Self::Not(inner) => !inner.matches(input),
             Self::Header(matcher) => request.is_some_and(|(request, _)| matcher.matches(&request)),
-            Self::Path(text) => request.is_some_and(|(request, _)| text.matches(request.path.as_bytes())),
-            Self::PeerIp(net) => within(net, connection.peer_address),
-            Self::ClientIp(net) => request.map_or_else(
+            Self::Path(matcher) => request.is_some_and(|(request, _)| matcher.matches(request.path.as_bytes())),
+            Self::DirectRemoteIp(net) => within(net, connection.peer_address),
+            Self::RemoteIp(net) => request.map_or_else(
                 || within(net, connection.peer_address),
                 |(_, client)| net.contains(&client.to_canonical()),
             ),
-            Self::LocalIp(net) => within(net, connection.local_address),
-            Self::LocalPort(port) => connection.local_address.port() == *port,
-            Self::ServerName(text) => text.matches(connection.server_name.as_deref().unwrap_or_default().as_bytes()),
+            Self::DestinationIp(net) => within(net, connection.local_address),
+            Self::DestinationPort(port) => connection.local_address.port() == *port,
+            Self::ServerName(matcher) => {
+                matcher.matches(connection.server_name.as_deref().unwrap_or_default().as_bytes())
+            }
             Self::Claim(matcher) => matcher.matches(request.and_then(|(request, _)| request.claims)),
-            Self::Identity(text) => {
+            Self::Identity(matcher) => {
                 let external = connection.certificate.iter().flat_map(|certificate| certificate.principals.iter());
                 let mut principals =
                     connection.peer_identity.as_deref().into_iter().chain(external.map(String::as_str));
-                principals.any(|name| text.as_ref().is_none_or(|text| text.matches(name.as_bytes())))
+                principals.any(|name| matcher.as_ref().is_none_or(|matcher| matcher.matches(name.as_bytes())))
             }
         }
     }

@@ -311,8 +311,8 @@ struct InheritedSettings {
 impl Route {
     /// Whether a header that it sets has a command operator, which needs the request's record.
     pub fn has_operators(&self) -> bool {
-        let of_targets = self.action.targets().flat_map(|target| [&target.request, &target.response]);
-        of_targets.chain([&self.request, &self.response]).any(Mutations::has_operators)
+        let of_clusters = self.action.cluster_entries().flat_map(|entry| [&entry.request, &entry.response]);
+        of_clusters.chain([&self.request, &self.response]).any(Mutations::has_operators)
     }
 
     fn direct_response(status: StatusCode, body: &'static str) -> Arc<Self> {
@@ -386,7 +386,7 @@ impl RouteMatch {
 
     fn reads_path(&self) -> bool {
         let is_any = match &self.path {
-            PathMatch::Prefix(prefix) | PathMatch::Segments(prefix) => matches!(&**prefix, "" | "/"),
+            PathMatch::Prefix(prefix) | PathMatch::SeparatedPrefix(prefix) => matches!(&**prefix, "" | "/"),
             PathMatch::Exact(_) | PathMatch::Regex(_) => false,
             PathMatch::Connect => true,
         };

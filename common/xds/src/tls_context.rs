@@ -350,9 +350,9 @@ fn common(mut wire: CommonTlsContext) -> Result<CommonContext, XdsError> {
 /// The proxy speaks TLS 1.3, so the context must allow it.
 fn check_versions(parameters: Option<TlsParameters>) -> Result<(), XdsError> {
     let mut parameters = parameters.unwrap_or_default();
-    let least = mem::take(&mut parameters.tls_minimum_protocol_version);
-    let most = mem::take(&mut parameters.tls_maximum_protocol_version);
-    if !matches!(least, 0 | 3 | 4) || !matches!(most, 0 | 4) {
+    let min = mem::take(&mut parameters.tls_minimum_protocol_version);
+    let max = mem::take(&mut parameters.tls_maximum_protocol_version);
+    if !matches!(min, 0 | 3 | 4) || !matches!(max, 0 | 4) {
         return Err(XdsError::Unsupported("TlsParameters without TLS 1.3".to_owned()));
     }
     reject_unread_fields(&parameters)

@@ -178,9 +178,9 @@ description: string, targetPercent: number, observedPercent: number | null,
  */
 budgetLeftPercent: number, burnRates: Array<BurnRate>, state: "ok" | "slow burn" | "fast burn" | "no traffic",
 /**
- * What a bound rollout did; absent without one.
+ * The outcome of the last automatic rollback; absent without one.
  */
-rollout?: string, };
+rollback?: string, };
 
 export type BurnRate = { windowSeconds: number, rate: number, };
 

@@ -227,7 +227,7 @@ const objectives = [
       { windowSeconds: 21600, rate: 2.2 },
     ],
     state: "fast burn",
-    rollout: "reviews v3 is held at 25 % of requests",
+    rollback: "the VirtualService reviews was rolled back",
   },
   {
     namespace: "default",

@@ -13,13 +13,13 @@ mod acknowledgement;
 mod admin;
 mod dial;
 mod error;
-mod feed;
 mod ledger;
 mod peering;
 mod peering_stream;
 mod peering_token;
 mod status;
 mod supervisor;
+mod update_stream;
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
@@ -61,7 +61,7 @@ types::limits! {
         /// Ports, subsets, service accounts and instances of all these services together, with each port counted ten times; further services are ignored.
         pub peer_service_items_max: usize = 60_000,
         /// The xDS clusters of all these services together, one for each port and subset; further services are ignored. An Envoy applies no policy while it updates them, so raise it only in a mesh without Envoys.
-        pub peer_xds_clusters_max: usize = 500,
+        pub peer_xds_clusters_max: usize = 1000,
         /// Bytes of a federated cluster's roots and CRLs.
         pub peer_trust_bundle_bytes_max: usize = 1 << 20,
         /// Bytes that the updates of one federated cluster write to the store in an hour; further updates wait.

@@ -21,7 +21,7 @@ use types::{RateLimiter, SpiffeId};
 
 use crate::{
     Config, acknowledgement,
-    feed::{UpdateStream, peer_of},
+    update_stream::{UpdateStream, peer_of},
 };
 
 /// The peers that the rate limiter tracks.
@@ -56,13 +56,13 @@ impl Peering for PeeringService {
         request: Request<WatchUpdatesRequest>,
     ) -> Result<Response<Self::WatchUpdatesStream>, Status> {
         let open = self.0.streams.open(&request)?;
-        let feed = UpdateStream::new(self.0.clone(), open.spiffe_id().clone(), request.into_inner());
-        let updates = stream::try_unfold((feed, open), |(mut feed, open)| async {
+        let update_stream = UpdateStream::new(self.0.clone(), open.spiffe_id().clone(), request.into_inner());
+        let updates = stream::try_unfold((update_stream, open), |(mut update_stream, open)| async {
             let update = tokio::select! {
-                update = feed.next() => update?,
+                update = update_stream.next() => update?,
                 ended = open.ended() => return Err(ended),
             };
-            Ok(Some((update, (feed, open))))
+            Ok(Some((update, (update_stream, open))))
         });
         Ok(Response::new(Box::pin(updates)))
     }

@@ -63,12 +63,12 @@ fn host(number: usize) -> String {
 
 fn receive(history: &mut History, proxy: usize, report: &[u8], now: Duration) {
     let report = ProxyReport::decode(report).expect("it was encoded");
-    let origin = types::SpiffeId::parse(&format!("spiffe://cluster.local/proxy/{proxy}")).expect("valid");
+    let quota_identity = types::SpiffeId::parse(&format!("spiffe://cluster.local/proxy/{proxy}")).expect("valid");
     for edge in report.edges {
         let destination = TrafficPeer { service: edge.service, ..edge.peer.unwrap_or_default() };
         let key =
             EdgeKey { source: workload(proxy), destination, mutual_tls: true, inbound: false, reporter_host: None };
-        history.add(&origin, key, &edge.traffic.unwrap_or_default(), &edge.responses, now);
+        history.add(&quota_identity, key, &edge.traffic.unwrap_or_default(), &edge.responses, now);
     }
 }
 

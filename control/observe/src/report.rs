@@ -43,20 +43,27 @@ impl ReportingProxy {
     pub(crate) fn receive(&mut self, stream: &OpenStream, mut report: ProxyReport) {
         let account = stream.spiffe_id();
         // A stream belongs to one proxy: the first report names it.
-        let node =
-            || ProxyKey { origin: stream.origin().clone(), account: account.clone(), node: truncate(&report.node) };
+        let node = || ProxyKey {
+            quota_identity: stream.quota_identity().clone(),
+            account: account.clone(),
+            node: truncate(&report.node),
+        };
         let key = self.key.get_or_insert_with(node);
         if !is_own_target(&report.metrics_address, self.address) {
             report.metrics_address.clear();
         }
         self.shared.reports.lock().put(key, self.stream, &report);
-        self.shared.add_edges(stream.origin(), &own_peer(account, report.workload.unwrap_or_default()), report.edges);
+        self.shared.add_edges(
+            stream.quota_identity(),
+            &own_peer(account, report.workload.unwrap_or_default()),
+            report.edges,
+        );
     }
 }
 
 impl ObserveState {
-    /// Counts the traffic of a proxy against the limits of `origin`. `own`: its workload, with the account of its certificate.
-    pub(crate) fn add_edges(&self, origin: &SpiffeId, own: &TrafficPeer, mut edges: Vec<ReportedEdge>) {
+    /// Counts the traffic of a proxy against the limits of `quota_identity`. `own`: its workload, with the account of its certificate.
+    pub(crate) fn add_edges(&self, quota_identity: &SpiffeId, own: &TrafficPeer, mut edges: Vec<ReportedEdge>) {
         let mut served = BTreeMap::new();
         edges.retain(|edge| {
             let may_serve = || self.description.may_serve(&edge.service, &own.service_account);
@@ -65,19 +72,19 @@ impl ObserveState {
         let settings = Arc::clone(&self.settings.borrow());
         let with_rollback = settings.objectives.values().filter(|objective| objective.rollback.is_some());
         let with_rollback = with_rollback.map(|objective| objective.host.as_str()).collect();
-        count_edges(&mut self.history.lock(), origin, own, edges, &with_rollback);
+        count_edges(&mut self.history.lock(), quota_identity, own, edges, &with_rollback);
     }
 }
 
 /// Adds the plausible ones of a proxy's edges to the history. `with_rollback`: the services whose SLO can trigger a rollback.
 pub(crate) fn count_edges(
     history: &mut History,
-    origin: &SpiffeId,
+    quota_identity: &SpiffeId,
     own: &TrafficPeer,
     edges: Vec<ReportedEdge>,
     with_rollback: &BTreeSet<&str>,
 ) {
-    let host = origin.host().map(|_| origin);
+    let host = quota_identity.host().map(|_| quota_identity);
     let now = unix_time();
     for edge in plausible(own, edges) {
         let Some(mut traffic) = edge.traffic else { continue };
@@ -89,7 +96,7 @@ pub(crate) fn count_edges(
         destination.service = truncate(&edge.service);
         let reporter_host = host.filter(|_| !edge.inbound && with_rollback.contains(&*destination.service)).cloned();
         let key = EdgeKey { source, destination, mutual_tls: edge.mutual_tls, inbound: edge.inbound, reporter_host };
-        history.add(origin, key, &traffic, &edge.responses, now);
+        history.add(quota_identity, key, &traffic, &edge.responses, now);
     }
 }
 
@@ -179,8 +186,9 @@ mod tests {
             ..ReportedEdge::default()
         });
         for host in ["a", "b"] {
-            let origin = SpiffeId::parse(&format!("spiffe://mesh/ns/meshstore-hosts/sa/{host}")).expect("valid");
-            count_edges(&mut history, &origin, &TrafficPeer::default(), edges.to_vec(), &["pay"].into());
+            let quota_identity =
+                SpiffeId::parse(&format!("spiffe://mesh/ns/meshstore-hosts/sa/{host}")).expect("valid");
+            count_edges(&mut history, &quota_identity, &TrafficPeer::default(), edges.to_vec(), &["pay"].into());
         }
         let counts = |response: TrafficResponse| {
             let mut counts: Vec<_> = response.edges.iter().flat_map(|edge| &edge.traffic).map(requests).collect();

@@ -1,6 +1,6 @@
 //! The second level of the cache of external authorization, which the replicas of a workload share.
 //!
-//! Owns: the allows that this member's proxies have stored, in memory only.
+//! Owns: the allow decisions that this member's proxies have stored, in memory only.
 //! In:   lookups and changes from proxies.
 //! Out:  entries, each with a part of its remaining uses.
 //!

@@ -1,4 +1,4 @@
-//! The one member that grants the tokens of global buckets, and the way to it.
+//! The coordinator, which grants the tokens of global buckets, and the forwarding of calls to it.
 //!
 //! - It holds a lock, and publishes its address. Its writes are fenced, so a deposed coordinator grants no token that needs one.
 //! - It grants in batches: all calls that wait share one write, if they need any.
@@ -43,7 +43,7 @@ const BATCH_MAX: usize = 32;
 /// The operations of one transaction.
 const WRITES_MAX: usize = 1_000;
 const PRUNE_INTERVAL: Duration = Duration::from_mins(1);
-/// Shorter than a proxy waits, so that it learns why.
+/// Shorter than the proxy's timeout, so that the proxy receives the error.
 const CALL_TIMEOUT: Duration = Duration::from_millis(800);
 
 type Call = (LeaseTokensRequest, oneshot::Sender<LeaseTokensResponse>);
@@ -154,7 +154,7 @@ impl Coordinator {
             if is_pruning {
                 reservations.prune(now(), |id| LimitId::parse(id).is_some_and(|limit| limit.exists(snapshot)));
             }
-            // The tokens of a caller that has given up would be lost.
+            // The tokens of a cancelled call would be lost.
             batch.retain(|(_, response)| !response.is_closed());
             let mut responses = Vec::new();
             for (request, response) in batch {

@@ -56,7 +56,7 @@ pub(crate) struct DecodedApi {
 /// The Envoy of a call.
 struct Caller {
     id: SpiffeId,
-    /// What tells it from the others of its identity. The first half of a serial number stays through renewals.
+    /// Distinguishes it from other Envoys of its identity. The first half of a serial number stays through renewals.
     instance: [u8; 8],
 }
 
@@ -153,7 +153,7 @@ impl MemberState {
                 let headers = header_values(&verdict).map(overwrite).collect();
                 match verdict.denial.as_ref().map(Denial::response) {
                     Some((status, body)) => (status, denial(status, body, headers, &head)),
-                    None => (0, approval(&original, &head, headers, call.as_ref())),
+                    None => (0, ok_response(&original, &head, headers, call.as_ref())),
                 }
             }
             Err(reply) => {
@@ -237,7 +237,7 @@ fn denial(status: u16, body: &str, mut headers: Vec<HeaderValueOption>, head: &P
 }
 
 /// Lets Envoy make the changes that lead from `original` to `head`.
-fn approval(
+fn ok_response(
     original: &Parts,
     head: &Parts,
     response_headers_to_add: Vec<HeaderValueOption>,

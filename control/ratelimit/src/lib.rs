@@ -61,7 +61,7 @@ types::limits! {
     /// The limits of one member.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Limits {
-        /// Buckets of one rate limit. Beyond that, the least used are forgotten.
+        /// Buckets of one rate limit. Beyond that, the least used are evicted.
         pub buckets_max: usize = 50_000,
         /// How long the usage of APIs is kept.
         pub api_usage_retention: Duration = Duration::from_hours(93 * 24),

@@ -22,12 +22,12 @@ use crate::limit::GlobalBucket;
 pub(crate) const PREFIX: &str = "/mesh/rate-limits/";
 const ANY: &str = "any";
 /// A bucket that is full again after this time is never stored. A new coordinator takes it as empty.
-const SHORT_RECOVERY: Duration = Duration::from_secs(5);
+const SHORT_REFILL_TIME: Duration = Duration::from_secs(5);
 /// The steps of a bucket; and those of a quota, of which a failover must cost little. A prefetch gets at most one step of a quota.
 const STEPS: u64 = 8;
 const QUOTA_STEPS: u64 = 1_000;
-/// The reservations of a limit whose keys clients can make up.
-const OPEN_RESERVATIONS_MAX: usize = 10_000;
+/// Maximum number of reservations of a limit whose keys clients choose.
+const UNBOUNDED_KEY_RESERVATIONS_MAX: usize = 10_000;
 /// A prefetch gets at most this fraction of what is left. So the last tokens go only to requests that wait for them.
 const PREFETCH_DIVISOR: u64 = 16;
 
@@ -63,14 +63,14 @@ pub(crate) struct Reservations {
 }
 
 /// The tokens that a bucket may use under one coordinator without a reservation, and that a reservation has to spare.
-fn steps(GlobalBucket { rate, has_open_keys, .. }: GlobalBucket) -> (u64, u64) {
-    let count = match rate.recovery() {
+fn steps(GlobalBucket { rate, has_unbounded_keys, .. }: GlobalBucket) -> (u64, u64) {
+    let count = match rate.time_to_full() {
         None => QUOTA_STEPS,
-        Some(time) if time <= SHORT_RECOVERY => 1,
+        Some(time) if time <= SHORT_REFILL_TIME => 1,
         Some(_) => STEPS,
     };
     // The quota of a known client costs nothing while that is idle.
-    let unreserved = if rate.is_quota() && !has_open_keys { 0 } else { rate.burst().div_ceil(count) };
+    let unreserved = if rate.is_quota() && !has_unbounded_keys { 0 } else { rate.burst().div_ceil(count) };
     (unreserved, rate.burst() / count)
 }
 
@@ -100,7 +100,7 @@ impl Reservations {
 
     /// Takes tokens from a bucket. They may be sent once [`Self::take_unsaved`] is stored.
     pub(crate) fn grant(&mut self, id: &str, global: GlobalBucket, needed: u64, prefetch: u64, now: u64) -> TokenLease {
-        let GlobalBucket { key, rate, has_open_keys } = global;
+        let GlobalBucket { key, rate, has_unbounded_keys } = global;
         let (unreserved, spare) = steps(global);
         let limit = self.limits.entry(id.to_owned()).or_default();
         let inherited = limit.inherited(global, self.began).at(rate, now);
@@ -120,7 +120,7 @@ impl Reservations {
         let is_covered = bucket.used <= inherited_used.saturating_add(unreserved)
             || reserved.is_some_and(|reserved| reserved.used >= bucket.used && reserved.refill_at >= bucket.refill_at);
         if tokens > 0 && !is_covered {
-            if has_open_keys && reserved.is_none() && limit.reserved.len() >= OPEN_RESERVATIONS_MAX {
+            if has_unbounded_keys && reserved.is_none() && limit.reserved.len() >= UNBOUNDED_KEY_RESERVATIONS_MAX {
                 self.unsaved.extend(limit.drop_smaller_half(now).iter().map(|key| (bucket_record(id, key), None)));
                 writes_record = true;
             }
@@ -132,15 +132,15 @@ impl Reservations {
         if writes_record {
             limit.is_recorded = true;
             // No bucket takes longer to be full again, unless the rate changes.
-            let recovers_at = |end: u64| Bucket::default().at(rate, end).without(rate.burst(), rate).full_at;
-            limit.record.terms.retain(|end| *end == self.began || recovers_at(*end) > self.began);
+            let refilled_at = |end: u64| Bucket::default().at(rate, end).without(rate.burst(), rate).full_at;
+            limit.record.terms.retain(|end| *end == self.began || refilled_at(*end) > self.began);
             self.unsaved.insert(format!("{PREFIX}{id}/{ANY}"), Some(json(&limit.record)));
         }
         let ttl_micros = bucket.refill_at.saturating_sub(now);
         TokenLease { tokens, remaining: bucket.available(rate), ttl_micros, error: String::new() }
     }
 
-    /// Forgets the buckets that are full again, and the limits that no longer exist.
+    /// Removes the buckets that are full again, and the limits that no longer exist.
     pub(crate) fn prune(&mut self, now: u64, exists: impl Fn(&str) -> bool) {
         self.limits.retain(|id, limit| {
             let exists = exists(id);
@@ -248,8 +248,12 @@ mod tests {
         }
     }
 
-    fn bucket(key: u128, requests: u64, per: Period, has_open_keys: bool) -> GlobalBucket {
-        GlobalBucket { key: key.to_be_bytes(), rate: Rate::new(requests, per, 0).expect("not zero"), has_open_keys }
+    fn bucket(key: u128, requests: u64, per: Period, has_unbounded_keys: bool) -> GlobalBucket {
+        GlobalBucket {
+            key: key.to_be_bytes(),
+            rate: Rate::new(requests, per, 0).expect("not zero"),
+            has_unbounded_keys,
+        }
     }
 
     #[test]
@@ -273,7 +277,7 @@ mod tests {
         for key in 0..30_000 {
             assert_eq!(cluster.grant(of(key), 11, 0, 1), 11);
         }
-        assert!(cluster.store.len() <= OPEN_RESERVATIONS_MAX + 1);
+        assert!(cluster.store.len() <= UNBOUNDED_KEY_RESERVATIONS_MAX + 1);
         cluster.fail_over(2);
         for key in 0..=30_000 {
             assert!((40..=69).contains(&cluster.grant(of(key), 80, 0, 3)), "{key}");
@@ -291,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_term_that_has_lapsed_covers_no_tokens() {
+    fn an_expired_term_covers_no_tokens() {
         let mut cluster = Cluster::new();
         let (key, minute) = (bucket(0, 80, Period::Hour, true), 60 * SECOND);
         cluster.grant(key, 11, 0, 1);
@@ -352,7 +356,7 @@ mod tests {
         fn no_failover_lets_a_bucket_exceed_its_limit_within_a_period(
             requests in 1..200_u64,
             per in select(&[Period::Second, Period::Minute, Period::Day][..]),
-            has_open_keys: bool,
+            has_unbounded_keys: bool,
             steps in vec((0..3_u128, 0..20_u64, 0..50_u64, prop::bool::weighted(0.1)), 0..200),
         ) {
             let mut cluster = Cluster::new();
@@ -362,7 +366,7 @@ mod tests {
                     cluster.fail_over(now);
                 }
                 cluster.coordinator.prune(now, |_| true);
-                granted[key as usize] += cluster.grant(bucket(key, requests, per, has_open_keys), needed, prefetch, now);
+                granted[key as usize] += cluster.grant(bucket(key, requests, per, has_unbounded_keys), needed, prefetch, now);
             }
             prop_assert!(granted.iter().all(|granted| *granted <= requests), "{granted:?}");
         }

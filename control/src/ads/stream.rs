@@ -170,7 +170,7 @@ impl<F: XdsVariant> Connection<F> {
         if let Some(reason) = &mut request.error {
             truncate(reason, REASON_LENGTH_MAX);
             self.config.metrics.rejected(resource_type);
-            if self.config.log.allows(self.open.origin()) {
+            if self.config.log.allows(self.open.quota_identity()) {
                 warn!(peer = %self.peer(), resource_type = ?resource_type, %reason, "a proxy rejected its configuration");
             }
         }
@@ -239,7 +239,7 @@ impl<F: XdsVariant> Connection<F> {
         let compiled = compiled.ok_or_else(stopping)?;
         self.compiled.mark_unchanged();
         check_node(self.certificate.as_ref(), &compiled, &proxy)?;
-        if self.config.log.allows(self.open.origin()) {
+        if self.config.log.allows(self.open.quota_identity()) {
             info!(peer = %self.peer(), node = %proxy.id, protocol = ?F::PROTOCOL, revision = %compiled.revision(), "proxy connected");
             let domain = &compiled.snapshot.domain;
             if service_of_host(&proxy.id).is_some() && !proxy.id.ends_with(&format!(".svc.{domain}")) {

@@ -59,9 +59,9 @@ fn no_longer_allowed(snapshot: &Snapshot, grant: &Id, changes: &[Change]) -> Vec
         EditorScope::new(grants.iter().map(|(namespace, spec)| (namespace.as_str(), spec)), &snapshot.domain)
     };
     let [wider, narrower] = [&before, &after].map(scope);
-    let changed: BTreeSet<_> = changes.iter().filter_map(Change::id).collect();
+    let replaced_ids: BTreeSet<_> = changes.iter().filter_map(Change::id).collect();
     let own = snapshot.iter().map(|stored| &stored.resource).filter(|one| before.contains_key(&one.id.namespace));
-    own.filter(|one| !changed.contains(&one.id) && narrower.check(one).len() > wider.check(one).len())
+    own.filter(|one| !replaced_ids.contains(&one.id) && narrower.check(one).len() > wider.check(one).len())
         .map(|one| one.id.clone())
         .collect()
 }

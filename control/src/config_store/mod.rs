@@ -251,14 +251,14 @@ impl ConfigStore {
         let Some(compiled) = self.compiled_at(revision).await else { return Ok(None) };
         let earlier = known.take().and_then(Arc::into_inner);
         let trust_domain = self.trust_domain.clone();
-        let followed = blocking(move || match earlier {
+        let advanced = blocking(move || match earlier {
             Some(mut dependents) => {
                 dependents.advance_to(Mesh::clone(&compiled));
                 dependents
             }
             None => Dependents::new(Mesh::clone(&compiled), &trust_domain),
         });
-        *known = Some(Arc::new(followed.await?));
+        *known = Some(Arc::new(advanced.await?));
         Ok(known.clone())
     }
 

@@ -357,7 +357,7 @@ pub mod trusted_ca {
     pub enum Phase {
         Prepared = 0,
         Active = 1,
-        Draining = 2,
+        Old = 2,
     }
     impl Phase {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -368,7 +368,7 @@ pub mod trusted_ca {
             match self {
                 Self::Prepared => "PREPARED",
                 Self::Active => "ACTIVE",
-                Self::Draining => "DRAINING",
+                Self::Old => "OLD",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -376,7 +376,7 @@ pub mod trusted_ca {
             match value {
                 "PREPARED" => Some(Self::Prepared),
                 "ACTIVE" => Some(Self::Active),
-                "DRAINING" => Some(Self::Draining),
+                "OLD" => Some(Self::Old),
                 _ => None,
             }
         }

@@ -473,7 +473,7 @@ pub struct DrainHostRequest {
     pub name: ::prost::alloc::string::String,
     /// Lets its workloads register again.
     #[prost(bool, tag = "2")]
-    pub undo: bool,
+    pub uncordon: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrainHostResponse {
@@ -2548,7 +2548,7 @@ pub struct ObjectiveState {
     pub state: ::prost::alloc::string::String,
     /// What a rollback did, or would do; empty without one.
     #[prost(string, tag = "11")]
-    pub rollout: ::prost::alloc::string::String,
+    pub rollback: ::prost::alloc::string::String,
 }
 /// How fast the error budget is spent: at 1 it lasts exactly for the window.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]

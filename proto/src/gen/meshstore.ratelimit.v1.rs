@@ -64,7 +64,7 @@ pub struct GetUsageRequest {
     /// Empty for all.
     #[prost(string, tag = "3")]
     pub namespace: ::prost::alloc::string::String,
-    /// The fields that tell rows apart: day, client, product, operation, status. The others are empty, and their rows are summed.
+    /// The fields to group by: day, client, product, operation, status. The others are empty, and their rows are summed.
     /// A client or a product comes with its namespace.
     #[prost(string, repeated, tag = "4")]
     pub by: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,

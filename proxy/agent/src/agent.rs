@@ -21,7 +21,7 @@ use crate::{
     health::HealthChecker,
     identity::Identity,
     problems::Problems,
-    register::{Registration, watch_admission},
+    register::{Registration, watch_probes},
     servers::{ServerConnections, Servers, keep_connected},
     settings::Config,
     state_dir::StateDir,
@@ -81,7 +81,7 @@ impl Agent {
             });
         }
         let (publish, probes) = watch::channel(None);
-        let denied = watch_admission(config.clone(), connections.clone(), publish);
+        let denied = watch_probes(config.clone(), connections.clone(), publish);
         tasks.spawn("admission", {
             let cause = cause.clone();
             async move {

@@ -31,7 +31,7 @@ use crate::{
 
 /// Minimum interval between two checks.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
-/// An application that the proxy's caller starts is checked at the shortest interval for this time, until it is healthy.
+/// An application that `meshstore run` starts is checked at the shortest interval for this time, until it is healthy.
 const STARTUP_PERIOD: Duration = Duration::from_secs(30);
 
 /// Why a check failed.
@@ -71,7 +71,7 @@ pub(crate) struct HealthChecker {
     healthy: watch::Sender<bool>,
     problems: Problems,
     app: AppNetwork,
-    /// The proxy's caller starts the workload.
+    /// `meshstore run` starts the workload.
     is_starting: bool,
 }
 

@@ -15,7 +15,7 @@ pub type NamedFds = BTreeMap<String, Vec<OwnedFd>>;
 #[derive(Clone, Debug, Default)]
 pub struct HotRestart {
     files: Option<Arc<Mutex<NamedFds>>>,
-    /// The proxy's caller cancels it when a child process is ready. The proxy then drains and exits.
+    /// Cancelled when a child process is ready. The proxy then drains and exits.
     pub replaced: CancellationToken,
 }
 

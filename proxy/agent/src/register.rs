@@ -53,7 +53,7 @@ pub(crate) struct Registration {
     /// The addresses of the proxy's open listeners.
     pub(crate) open: watch::Receiver<BTreeSet<SocketAddr>>,
     pub(crate) healthy: watch::Receiver<bool>,
-    /// See [`watch_admission`].
+    /// See [`watch_probes`].
     pub(crate) probes: watch::Receiver<Option<Probe>>,
     pub(crate) problems: Problems,
 }
@@ -209,7 +209,7 @@ impl Registration {
 ///
 /// Returns only if the control plane rejects the proxy's labels or role, at its start or later. It then gets no more
 /// configuration, so it must not serve.
-pub(crate) async fn watch_admission(
+pub(crate) async fn watch_probes(
     config: Config,
     mut connections: ServerConnections,
     publish: watch::Sender<Option<Probe>>,

@@ -3,10 +3,10 @@
 //! - One nftables table redirects connections to the service's ports, and those that its user opens, to the proxy.
 //! - The table belongs to an `nft` process that reads a pipe from the proxy. When the last proxy has exited, even by
 //!   SIGKILL, `nft` exits, and the kernel removes the table.
-//! - A second table, the [`Guard`], outlives the proxy. It rejects what the first one has not redirected.
+//! - A second table, with the [`FailClosedRules`], outlives the proxy. It rejects what the first one has not redirected.
 //! - The proxy runs as another user than the service, so its own connections are never redirected.
 
-mod guard;
+mod fail_closed;
 
 use std::{
     io::{self, BufRead, BufReader, Write},
@@ -20,7 +20,7 @@ use anyhow::{Context, bail};
 use proxy::{AppRoute, Capture, Config, HotRestart, InboundPort, OutboundUser};
 use tokio::{io::Interest, net::unix::pipe};
 
-pub use self::guard::Guard;
+pub use self::fail_closed::FailClosedRules;
 use crate::{
     host_network::uid_of,
     run::{SYSTEM_PATH, run_with_input},
@@ -64,7 +64,7 @@ impl Rules {
     ) -> anyhow::Result<Self> {
         let uid = user.map(captured_uid).transpose()?;
         // First, so that a sidecar that cannot start does not let its service fail open.
-        Guard::of(&config.namespace, &config.name)?.install(ports, uid).context(REQUIREMENTS)?;
+        FailClosedRules::of(&config.namespace, &config.name)?.install(ports, uid).context(REQUIREMENTS)?;
         route.mark = Some(MARK);
         route.explicit_ports =
             config.inbound.iter().map(|port| port.app_port).filter(|port| !ports.contains(port)).collect();

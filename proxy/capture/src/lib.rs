@@ -6,8 +6,8 @@
 //!
 //! - [`run()`] starts an application in a network namespace. [`Rules`] captures a service in the host's network namespace.
 //! - [`HotRestarter`] hands the sockets of a running proxy over to its child process.
-//! - Namespaces and redirects are removed by the kernel when their processes exit, even after SIGKILL. A [`Guard`] stays, so that
-//!   the service fails closed.
+//! - Namespaces and redirects are removed by the kernel when their processes exit, even after SIGKILL. The [`FailClosedRules`] stay,
+//!   so that no traffic bypasses the sidecar.
 //! - Helper processes re-execute the calling binary. It has to run [`HelperProcess`] as its subcommand `internal`.
 
 mod fd_passing;
@@ -18,7 +18,7 @@ pub mod open_files;
 mod reserved_port;
 mod run;
 
-pub use host_capture::{Guard, Rules};
+pub use host_capture::{FailClosedRules, Rules};
 pub use host_network::{host_route, uid_of};
 pub use hot_restart::HotRestarter;
 pub use reserved_port::ReservedPort;

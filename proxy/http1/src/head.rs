@@ -86,10 +86,10 @@ pub fn take_request(
     limits: HeadLimits,
 ) -> Result<Option<RequestHead>, MalformedHead> {
     // Some clients send an empty line after the body of the request before.
-    while *searched == 0 {
-        match &input[..] {
-            [b'\r', b'\n', ..] => input.advance(2),
-            [b'\n', ..] if !limits.requires_crlf => input.advance(1),
+    loop {
+        match (*searched, &input[..]) {
+            (0, [b'\r', b'\n', ..]) => input.advance(2),
+            (0, [b'\n', ..]) if !limits.requires_crlf => input.advance(1),
             _ => break,
         }
     }

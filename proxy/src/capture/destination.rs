@@ -84,7 +84,7 @@ impl CapturedRoutes<'_> {
         let table = snapshot.route_table(self.routes, &destination.authority);
         let is_default = |route: &Route| {
             let is_own =
-                matches!(&route.action, Action::Forward(to) if to.target().cluster == port.cluster.config.name);
+                matches!(&route.action, Action::Forward(to) if to.pick_cluster().cluster == port.cluster.config.name);
             is_own && &*route.name == DEFAULT_ROUTE
         };
         destination.address.is_none()
@@ -163,7 +163,7 @@ impl CapturedRoutes<'_> {
         let Some(Action::Forward(forward)) = route.as_ref().map(|route| &route.action) else {
             return Err(tcp::Failure::NoRoute);
         };
-        tcp::cluster(self.shared, destination.cluster(&forward.target().cluster))
+        tcp::cluster(self.shared, destination.cluster(&forward.pick_cluster().cluster))
     }
 
     async fn route(self, method: Method, authority: &str) -> Result<Option<Arc<Route>>, HostFailure> {

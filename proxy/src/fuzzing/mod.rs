@@ -131,7 +131,7 @@ fn request_route(table: &RouteTable, authority: &str, path: &str) {
         }
         Action::Forward(forward) => {
             let _path = forward.path.as_ref().map(|rewrite| rewrite.apply(path));
-            forward.target().request.apply(&mut headers);
+            forward.pick_cluster().request.apply(&mut headers);
         }
     }
     route.request.apply(&mut headers);

@@ -8,8 +8,8 @@ use http_body::Body;
 use tokio::time::sleep;
 use types::names::BLOCK_ALL_ROUTE;
 use xds::{
-    Action, DirectResponse, Direction, Forward, GrpcWebCall, Malformed, OriginalPath, Protocol, Redirect, RequestView,
-    ResponseFlags, Route, Routes, Target, is_grpc, normalize,
+    Action, ClusterEntry, DirectResponse, Direction, Forward, GrpcWebCall, Malformed, OriginalPath, Protocol, Redirect,
+    RequestView, ResponseFlags, Route, Routes, is_grpc, normalize,
 };
 
 use super::{
@@ -60,7 +60,7 @@ struct NormalizedRequest {
 /// The cluster that was chosen for a request.
 struct Destination<'a> {
     forward: &'a Forward,
-    target: &'a Target,
+    cluster_entry: &'a ClusterEntry,
     /// The status is the response when there is no such cluster.
     cluster: Result<Arc<Cluster>, StatusCode>,
 }
@@ -240,8 +240,8 @@ async fn serve(
         destination =
             last.as_deref().and_then(|last| choose_cluster(connection, last, &received.head, &snapshot, report));
     }
-    let target = destination.as_ref().map(|destination| destination.target);
-    let is_local_reply = filter_failure.is_some() || target.is_none();
+    let cluster_entry = destination.as_ref().map(|destination| destination.cluster_entry);
+    let is_local_reply = filter_failure.is_some() || cluster_entry.is_none();
     if is_local_reply && received.head.version == Version::HTTP_2 && !received.interim.awaits_continue() {
         Box::pin(http2_server::discard_short_body(&mut received.body)).await;
     }
@@ -251,7 +251,7 @@ async fn serve(
         (None, Some(last)) => {
             let has_body = received.body_stats.is_some();
             let route = Some(last.clone());
-            let has_original_path = target.is_some() && restore_path(connection, last, &mut received.head);
+            let has_original_path = cluster_entry.is_some() && restore_path(connection, last, &mut received.head);
             access.set(original.map(|head| AuthorizedRequest {
                 head,
                 has_original_path,
@@ -277,7 +277,7 @@ async fn serve(
     }
     let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc || web_call.is_some(), report));
     if let Some(last) = &last {
-        rewrite_response(&mut response, last, target, report);
+        rewrite_response(&mut response, last, cluster_entry, report);
     }
     filters::respond(connection, last.as_deref(), &filter_state, &mut response);
     response
@@ -301,12 +301,16 @@ fn choose_cluster<'a>(
         report.keep_record(head);
     }
     let Action::Forward(forward) = &route.action else { return None };
-    let target = forward.target();
-    let name = connection.downstream.destination.as_ref().map_or(&target.cluster, |to| to.cluster(&target.cluster));
+    let cluster_entry = forward.pick_cluster();
+    let name = connection
+        .downstream
+        .destination
+        .as_ref()
+        .map_or(&cluster_entry.cluster, |to| to.cluster(&cluster_entry.cluster));
     let cluster = snapshot.clusters.get(name).cloned().ok_or(forward.cluster_not_found_status);
     let service = cluster.as_ref().map(|cluster| cluster.labels).unwrap_or_default();
     report.routed(&route.name, name, service);
-    Some(Destination { forward, target, cluster })
+    Some(Destination { forward, cluster_entry, cluster })
 }
 
 /// Runs the route's action.
@@ -346,7 +350,7 @@ async fn forward(
     received: NormalizedRequest,
     report: &mut Report,
 ) -> Outcome {
-    let Destination { forward, target, cluster } = destination;
+    let Destination { forward, cluster_entry, cluster } = destination;
     let NormalizedRequest { head, body, body_stats, upgrade, interim, hops, scheme } = received;
     // Such a policy could not check the paths inside the tunnel.
     if head.method == Method::CONNECT && forward.forwards_connect && connection.config.filters_read_path(route) {
@@ -355,7 +359,7 @@ async fn forward(
     let mut request = Request::from_parts(head, body);
     let envoy_headers = connection.config.filters.envoy_headers;
     let captured = connection.downstream.destination.as_ref();
-    Rewrite { route, forward, target, envoy_headers }.apply(&mut request, report)?;
+    Rewrite { route, forward, cluster_entry, envoy_headers }.apply(&mut request, report)?;
     // An application might not find the path that a policy has checked in a URL.
     if let Some(scheme) = scheme.filter(|_| connection.config.forwards_original_path(route)) {
         request.extensions_mut().insert(http1::AbsoluteForm(scheme));
@@ -436,7 +440,7 @@ fn hash(
     cluster: &Cluster,
     request: &Request<RequestBody>,
 ) -> Option<(u64, Option<HeaderValue>)> {
-    cluster.config.http.hash_key.as_ref()?.hash(request, || {
+    cluster.config.http.hash_policy.as_ref()?.hash(request, || {
         let client = client_address(request.headers(), &connection.config, &connection.downstream);
         client.unwrap_or(connection.downstream.info.peer_address.ip())
     })

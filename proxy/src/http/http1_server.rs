@@ -352,7 +352,7 @@ impl Server {
         match sent {
             Ok(sent) => sent?,
             Err(denial) => {
-                body.revoke(&denial);
+                body.deny(&denial);
                 return Err(io::ErrorKind::PermissionDenied.into());
             }
         }

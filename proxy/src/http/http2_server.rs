@@ -218,7 +218,7 @@ async fn send_body(
             }
         }
         Err(denial) => {
-            body.revoke(&denial);
+            body.deny(&denial);
             if !grpc || outgoing.stream.send_trailers(denial.grpc_trailers()).is_err() {
                 outgoing.stream.send_reset(Reason::CANCEL);
             }

@@ -279,7 +279,7 @@ impl Report {
     }
 
     /// Records that a new policy has ended the request after its response began.
-    pub(super) fn revoked(&mut self, denial: &Failure) {
+    pub(super) fn denied(&mut self, denial: &Failure) {
         self.flags.add(denial.flags());
         self.set_response_code_details(denial.details());
         self.trailers(&denial.grpc_trailers());

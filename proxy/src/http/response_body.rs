@@ -173,9 +173,9 @@ impl ResponseBody {
     }
 
     /// Ends a response that a new policy denies.
-    pub(super) fn revoke(mut self, denial: &Failure) {
+    pub(super) fn deny(mut self, denial: &Failure) {
         if let Some(report) = &mut self.report {
-            report.revoked(denial);
+            report.denied(denial);
         }
     }
 

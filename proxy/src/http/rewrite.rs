@@ -1,7 +1,7 @@
 //! Applies a route's rewrites and header mutations to a request and to its response.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::HOST};
-use xds::{Forward, Malformed, Route, Target};
+use xds::{ClusterEntry, Forward, Malformed, Route};
 
 use super::{reply::Failure, report::Report, response_body::ResponseBody};
 use crate::body::RequestBody;
@@ -15,7 +15,7 @@ static X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host"
 pub(super) struct Rewrite<'a> {
     pub(super) route: &'a Route,
     pub(super) forward: &'a Forward,
-    pub(super) target: &'a Target,
+    pub(super) cluster_entry: &'a ClusterEntry,
     /// Whether the request gets Envoy's headers for the timeout and the original host and path.
     pub(super) envoy_headers: bool,
 }
@@ -24,7 +24,7 @@ impl Rewrite<'_> {
     /// Header mutations come first, so that their command operators see the host and path which the client sent.
     pub(super) fn apply(&self, request: &mut Request<RequestBody>, report: &mut Report) -> Result<(), Failure> {
         self.set_expected_timeout(request.headers_mut());
-        for mutations in [&self.target.request, &self.route.request] {
+        for mutations in [&self.cluster_entry.request, &self.route.request] {
             mutations.apply_with(request.headers_mut(), |headers| report.with_request(headers));
         }
         self.host(request.headers_mut());
@@ -39,8 +39,13 @@ impl Rewrite<'_> {
     }
 
     fn host(&self, headers: &mut HeaderMap) {
-        let Self { route, forward, target, .. } = self;
-        let host = target.host.as_ref().or(target.request.host()).or(forward.host.as_ref()).or(route.request.host());
+        let Self { route, forward, cluster_entry, .. } = self;
+        let host = cluster_entry
+            .host
+            .as_ref()
+            .or(cluster_entry.request.host())
+            .or(forward.host.as_ref())
+            .or(route.request.host());
         let Some(original) = host.and_then(|host| headers.insert(HOST, host.clone())) else { return };
         if forward.sets_forwarded_host && headers.get_all(&X_FORWARDED_HOST).iter().next_back() != Some(&original) {
             headers.append(&X_FORWARDED_HOST, original.clone());
@@ -73,11 +78,11 @@ impl Rewrite<'_> {
 pub(super) fn rewrite_response(
     response: &mut Response<ResponseBody>,
     route: &Route,
-    target: Option<&Target>,
+    cluster_entry: Option<&ClusterEntry>,
     report: &mut Report,
 ) {
     let status = response.status();
-    for mutations in target.map(|target| &target.response).into_iter().chain([&route.response]) {
+    for mutations in cluster_entry.map(|cluster_entry| &cluster_entry.response).into_iter().chain([&route.response]) {
         mutations.apply_with(response.headers_mut(), |headers| report.with_response(status, headers));
     }
 }

@@ -43,7 +43,7 @@ impl Tunnel {
             let (received, sent) = counters.bytes();
             report.tunnelled(received, sent);
             if let Err(denial) = relayed {
-                report.revoked(&denial);
+                report.denied(&denial);
             }
         }
     }

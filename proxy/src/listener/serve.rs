@@ -108,7 +108,7 @@ impl ActiveConnection<'_> {
         let _active = self.slot.activity().begin();
         let shared = &self.listener.shared;
         let info = self.downstream.info.clone();
-        let cluster = tcp::cluster(shared, config.target()).and_then(|cluster| tcp::without_loop(cluster, &info));
+        let cluster = tcp::cluster(shared, config.pick_cluster()).and_then(|cluster| tcp::without_loop(cluster, &info));
         let connected = async {
             let mut attempt = Attempt::connect(cluster, None, &info).await;
             let limit = shared.limits.downstream_idle_timeout;

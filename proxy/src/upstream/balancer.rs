@@ -33,14 +33,14 @@ use super::{
 pub(crate) struct LoadBalancer {
     settings: LoadBalancerConfig,
     /// Ordered by priority and locality.
-    pub(super) slots: Vec<Slot>,
+    pub(super) lb_endpoints: Vec<LbEndpoint>,
     pub(super) changes: Arc<HealthChanges>,
     picker: ArcSwapOption<Picker>,
 }
 
 /// An endpoint with its settings for load balancing.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub(super) struct LbEndpoint {
     pub(super) endpoint: Arc<Endpoint>,
     pub(super) weight: u32,
     pub(super) locality: Locality,
@@ -76,7 +76,7 @@ impl HealthChanges {
     }
 }
 
-impl Slot {
+impl LbEndpoint {
     /// Since when the endpoint is healthy, which is where its slow start begins. `None` if it is unhealthy.
     fn healthy_since(&self, now: Instant) -> Option<Instant> {
         let since = match self.checker.as_ref().map(|checker| checker.status()) {
@@ -97,13 +97,17 @@ impl Slot {
 }
 
 impl LoadBalancer {
-    pub(super) fn new(settings: LoadBalancerConfig, mut slots: Vec<Slot>, changes: Arc<HealthChanges>) -> Self {
-        slots.sort_by_key(|slot| slot.locality);
-        Self { settings, slots, changes, picker: ArcSwapOption::empty() }
+    pub(super) fn new(
+        settings: LoadBalancerConfig,
+        mut lb_endpoints: Vec<LbEndpoint>,
+        changes: Arc<HealthChanges>,
+    ) -> Self {
+        lb_endpoints.sort_by_key(|lb_endpoint| lb_endpoint.locality);
+        Self { settings, lb_endpoints, changes, picker: ArcSwapOption::empty() }
     }
 
     pub(crate) fn endpoints(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
-        self.slots.iter().map(|slot| &slot.endpoint)
+        self.lb_endpoints.iter().map(|lb_endpoint| &lb_endpoint.endpoint)
     }
 
     /// Chooses an endpoint. If none is healthy yet, waits for the first health checks, which have a timeout.
@@ -122,9 +126,9 @@ impl LoadBalancer {
     }
 
     fn has_pending(&self) -> bool {
-        self.slots
+        self.lb_endpoints
             .iter()
-            .flat_map(|slot| &slot.checker)
+            .flat_map(|lb_endpoint| &lb_endpoint.checker)
             .any(|checker| matches!(checker.status(), HealthStatus::Pending))
     }
 
@@ -133,12 +137,12 @@ impl LoadBalancer {
         let picker = self.picker.load();
         let changes = self.changes.count.load(Ordering::Acquire);
         if let Some(picker) = picker.as_ref().filter(|picker| picker.is_current(changes, now)) {
-            return picker.pick(&self.slots, now, preference);
+            return picker.pick(&self.lb_endpoints, now, preference);
         }
         // Several workers may do this at once. That costs less than making them wait for each other.
-        let next = Arc::new(Picker::new(&self.settings, &self.slots, changes, now, picker.as_deref()));
+        let next = Arc::new(Picker::new(&self.settings, &self.lb_endpoints, changes, now, picker.as_deref()));
         self.picker.store(Some(next.clone()));
-        next.pick(&self.slots, now, preference)
+        next.pick(&self.lb_endpoints, now, preference)
     }
 }
 

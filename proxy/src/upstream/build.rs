@@ -17,7 +17,7 @@ use xds::{ClusterConfig, Discovery, DnsType, EndpointConfig, EndpointId, PeerLab
 
 use super::{
     CircuitBreakers, ClientAddresses, ConnectFailure, Endpoint, LoadBalancer,
-    balancer::{HealthChanges, LoadBalancerContext, Slot},
+    balancer::{HealthChanges, LbEndpoint, LoadBalancerContext},
     connect::Connected,
     endpoint::{ConnectionSettings, Connector},
     health_check::EndpointHealthChecker,
@@ -131,7 +131,10 @@ impl Cluster {
 
     /// The endpoints that get no requests now, or only as a last resort, with the reason.
     pub(crate) fn unhealthy(&self, now: Instant) -> impl Iterator<Item = (SocketAddr, String)> {
-        self.balancer.slots.iter().filter_map(move |slot| Some((slot.endpoint.address, slot.reason(now)?)))
+        self.balancer
+            .lb_endpoints
+            .iter()
+            .filter_map(move |lb_endpoint| Some((lb_endpoint.endpoint.address, lb_endpoint.reason(now)?)))
     }
 
     /// The numbers of all endpoints and of ejected ones, for the admin server.
@@ -187,10 +190,10 @@ impl ClusterBuilder {
             return old.clone();
         }
         let changes = old.map(|old| old.balancer.changes.clone()).unwrap_or_default();
-        let slots = self.slots(config, endpoints, old.map(Arc::as_ref), &changes);
+        let lb_endpoints = self.lb_endpoints(config, endpoints, old.map(Arc::as_ref), &changes);
         let labels = PeerLabels { service: config.service.clone(), ..PeerLabels::default() };
         Arc::new(Cluster {
-            balancer: LoadBalancer::new(config.balancing, slots, changes),
+            balancer: LoadBalancer::new(config.balancing, lb_endpoints, changes),
             breakers: old.map(|old| old.breakers.clone()).unwrap_or_default(),
             labels: self.telemetry.peer_labels(labels),
             config: config.clone(),
@@ -198,18 +201,21 @@ impl ClusterBuilder {
         })
     }
 
-    fn slots(
+    fn lb_endpoints(
         &self,
         config: &ClusterConfig,
         endpoints: &[EndpointConfig],
         old: Option<&Cluster>,
         changes: &Arc<HealthChanges>,
-    ) -> Vec<Slot> {
-        let known: HashMap<EndpointId, &Slot> =
-            old.iter().flat_map(|old| &old.balancer.slots).map(|slot| (slot.endpoint.id(), slot)).collect();
+    ) -> Vec<LbEndpoint> {
+        let known: HashMap<EndpointId, &LbEndpoint> = old
+            .iter()
+            .flat_map(|old| &old.balancer.lb_endpoints)
+            .map(|lb_endpoint| (lb_endpoint.endpoint.id(), lb_endpoint))
+            .collect();
         let logical = old.and_then(|old| old.logical(config));
         let mut connectors = HashMap::new();
-        let mut slots = Vec::with_capacity(endpoints.len());
+        let mut lb_endpoints = Vec::with_capacity(endpoints.len());
         let now = Instant::now();
         for wire in endpoints {
             let before = known.get(&wire.id()).copied();
@@ -219,7 +225,7 @@ impl ClusterBuilder {
                     && endpoint.workload == wire.workload
                     && endpoint.service == config.service
             };
-            let endpoint = match before.map(|slot| &slot.endpoint).or(logical).filter(same) {
+            let endpoint = match before.map(|lb_endpoint| &lb_endpoint.endpoint).or(logical).filter(same) {
                 Some(kept) if kept.address == wire.address => kept.clone(),
                 Some(kept) => Arc::new(kept.moved(wire.address, self.epoch)),
                 None => {
@@ -233,8 +239,8 @@ impl ClusterBuilder {
                 endpoint.health.uneject();
             }
             let checker = checker(config, &endpoint, before, changes);
-            let joined = before.map_or(now, |slot| slot.joined);
-            slots.push(Slot {
+            let joined = before.map_or(now, |lb_endpoint| lb_endpoint.joined);
+            lb_endpoints.push(LbEndpoint {
                 endpoint,
                 weight: wire.weight,
                 locality: wire.locality,
@@ -243,7 +249,7 @@ impl ClusterBuilder {
                 checker,
             });
         }
-        slots
+        lb_endpoints
     }
 
     fn endpoint(&self, config: &ClusterConfig, wire: &EndpointConfig, connector: Arc<Connector>) -> Arc<Endpoint> {
@@ -267,7 +273,7 @@ impl ClusterBuilder {
             transport,
             requests_per_connection: config.http.requests_per_connection,
             max_connection_duration: config.http.max_connection_duration,
-            h2_keepalive: config.http.http2.pings,
+            h2_keepalive: config.http.http2.keepalive,
             h2_streams_max: config
                 .http
                 .http2
@@ -309,15 +315,17 @@ impl ClusterBuilder {
     }
 }
 
-/// The health checks of an endpoint. Those of its slot `before` continue if nothing has changed.
+/// The health checks of an endpoint. Those of `before` continue if nothing has changed.
 fn checker(
     config: &ClusterConfig,
     endpoint: &Arc<Endpoint>,
-    before: Option<&Slot>,
+    before: Option<&LbEndpoint>,
     changes: &Arc<HealthChanges>,
 ) -> Option<Arc<EndpointHealthChecker>> {
     let settings = config.health_check.as_ref()?;
-    let running = before.filter(|slot| Arc::ptr_eq(&slot.endpoint, endpoint)).and_then(|slot| slot.checker.clone());
+    let running = before
+        .filter(|lb_endpoint| Arc::ptr_eq(&lb_endpoint.endpoint, endpoint))
+        .and_then(|lb_endpoint| lb_endpoint.checker.clone());
     let running = running.filter(|checker| checker.settings == *settings);
     Some(
         running.unwrap_or_else(|| {

@@ -73,19 +73,19 @@ pub(super) struct CertificateExpiry {
     /// When the certificate that the proxy has presented expires.
     own_not_after: SystemTime,
     /// Half of the time that was left at the handshake has passed then. The last request has the other half.
-    retire_at: SystemTime,
+    drain_at: SystemTime,
 }
 
 impl CertificateExpiry {
     fn new(own_not_after: SystemTime, peer_not_after: SystemTime) -> Self {
         let now = SystemTime::now();
         let left = own_not_after.min(peer_not_after).duration_since(now).unwrap_or_default();
-        Self { own_not_after, retire_at: now + left / 2 }
+        Self { own_not_after, drain_at: now + left / 2 }
     }
 
     /// Whether the connection should be replaced. That is also so after a renewal, since the new one would last longer.
-    pub(super) fn should_retire(&self, credentials: &tls::Credentials) -> bool {
-        SystemTime::now() >= self.retire_at || credentials.not_after() != Some(self.own_not_after)
+    pub(super) fn should_drain(&self, credentials: &tls::Credentials) -> bool {
+        SystemTime::now() >= self.drain_at || credentials.not_after() != Some(self.own_not_after)
     }
 }
 

@@ -65,7 +65,7 @@ impl Connector {
         self.network.source_for(client?.source.ip())
     }
 
-    /// Whether the cluster's settings retire connections, which can be as often as clients send requests.
+    /// Whether the cluster's settings drain connections, which can be as often as clients send requests.
     pub(super) fn limits_reuse(&self) -> bool {
         let settings = &self.settings;
         settings.proxy_protocol.is_some()
@@ -74,13 +74,13 @@ impl Connector {
     }
 
     /// Whether a connection has reached its maximum number of requests or its max connection duration, or has expiring or rotated certificates.
-    pub(super) fn is_retired(&self, served: u32, opened: Instant, certificates: Option<&CertificateExpiry>) -> bool {
+    pub(super) fn should_drain(&self, served: u32, opened: Instant, certificates: Option<&CertificateExpiry>) -> bool {
         let settings = &self.settings;
         // With the PROXY protocol, a connection belongs to the client of its first request.
         settings.proxy_protocol.is_some()
             || settings.requests_per_connection.is_some_and(|max| served >= max)
             || settings.max_connection_duration.is_some_and(|max| opened.elapsed() >= max)
-            || certificates.is_some_and(|expiry| expiry.should_retire(&self.credentials))
+            || certificates.is_some_and(|expiry| expiry.should_drain(&self.credentials))
     }
 }
 

@@ -4,7 +4,7 @@
 //! - An endpoint may respond and close before it has read the request. Its response is still read. If it does not close, it gets
 //!   the rest of a client's request.
 //! - An endpoint may close an idle connection just when a request is sent. The request is returned if nothing of it was
-//!   written, or if its method is idempotent. If the endpoint advertises a keep-alive timeout, the connection is retired before.
+//!   written, or if its method is idempotent. If the endpoint advertises a keep-alive timeout, the connection is drained before.
 
 use std::{
     future::poll_fn,
@@ -26,7 +26,7 @@ use tokio::io::AsyncWrite;
 use super::InterimResponses;
 use crate::body::{BodyError, RequestBody};
 
-/// A connection is retired this long before the keep-alive timeout that its endpoint has advertised.
+/// A connection is drained this long before the keep-alive timeout that its endpoint has advertised.
 const CLOSE_MARGIN: Duration = Duration::from_millis(500);
 static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_is_retired_before_its_keep_alive_timeout() {
+    async fn a_connection_is_drained_before_its_keep_alive_timeout() {
         for (header, expected) in [("max=5, timeout=0", false), ("timeout=600", true), ("timeout=soon", true)] {
             let (mut client, _endpoint) = used(&format!("keep-alive: {header}\r\n")).await;
             assert_eq!(client.is_reusable(), expected, "{header}");

@@ -120,7 +120,7 @@ pub(crate) struct H2 {
 
 impl H1 {
     pub(super) fn is_usable(&mut self, connector: &Connector) -> bool {
-        !connector.is_retired(self.served, self.opened, self.certificates.as_ref()) && self.client.is_reusable()
+        !connector.should_drain(self.served, self.opened, self.certificates.as_ref()) && self.client.is_reusable()
     }
 
     /// Whether the workload might close it while a request is on its way, and a new connection can take its place.
@@ -131,7 +131,7 @@ impl H1 {
 
 impl H2 {
     fn is_usable(&self, connector: &Connector) -> bool {
-        !connector.is_retired(self.served.load(Relaxed), self.opened, self.certificates.as_ref())
+        !connector.should_drain(self.served.load(Relaxed), self.opened, self.certificates.as_ref())
             && self.client.is_reusable()
     }
 
@@ -214,7 +214,7 @@ impl Pool {
             unused += usize::from(is_unused);
             is_wanted && !(is_unused && unused > connector.settings.idle_max.max(1))
         });
-        // Nothing else wakes them when a connection retires, or when another pool frees a permit.
+        // Nothing else wakes them when a connection starts draining, or when another pool frees a permit.
         self.freed.notify_waiters();
     }
 
@@ -329,7 +329,7 @@ impl Endpoint {
             }
             // As in Envoy, each worker may always open one connection, even beyond the circuit breaker's limit.
             // Otherwise the idle connections of other workers, which this one cannot use, could starve it.
-            // An HTTP/2 connection that a certificate or a GOAWAY has retired does not count: its streams may last for hours.
+            // An HTTP/2 connection that a certificate or a GOAWAY has draining does not count: its streams may last for hours.
             let has_h2 = || pool.state.lock().h2.iter().any(|one| one.source == source && one.is_usable(connector));
             let first =
                 pool.open.load(Relaxed) == 0 || (version == HttpVersion::H2 && !connector.limits_reuse() && !has_h2());
@@ -560,10 +560,10 @@ impl PooledConnection {
         let connector = &endpoint.connector;
         connection.served += 1;
         connection.since = Instant::now();
-        let retired = connector.is_retired(connection.served, connection.opened, connection.certificates.as_ref());
+        let draining = connector.should_drain(connection.served, connection.opened, connection.certificates.as_ref());
         let pool = &endpoint.pools[self.worker];
         // Bytes left over from an incomplete exchange would be read as the response to the next request.
-        if !retired && connection.client.is_complete() {
+        if !draining && connection.client.is_complete() {
             connection.client.release_buffers();
             match connection.owner.as_ref().map(Weak::upgrade) {
                 Some(Some(owner)) => owner.put(endpoint.clone(), connection),

@@ -64,7 +64,7 @@ async fn requests_wait_for_a_free_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn retired_http2_connections_count_against_max_connections() {
+async fn draining_http2_connections_count_against_max_connections() {
     let common = CommonOptions { max_requests_per_connection: number(1), ..Default::default() };
     assert_one_request_for_each_worker(Http2ProtocolOptions::default(), Some(common)).await;
 }

@@ -115,8 +115,9 @@ impl Cluster {
                 among.iter().map(|member| *self.members[member].raft.leadership().borrow()).collect();
             let leader = known[0].leader?.0;
             let wait_for_agreement = known.iter().all(|now| now.leader == known[0].leader && now.term == known[0].term);
-            let acting = among.contains(&leader) && self.members[&leader].raft.leadership().borrow().acting;
-            (wait_for_agreement && acting).then_some(leader)
+            let is_ready_leader =
+                among.contains(&leader) && self.members[&leader].raft.leadership().borrow().is_ready_leader;
+            (wait_for_agreement && is_ready_leader).then_some(leader)
         })
         .await
     }

@@ -67,7 +67,7 @@ async fn the_remaining_member_keeps_all_data_and_rejects_the_others() {
         assert!(matches!(fatal, RaftError::Removed), "{fatal}");
         drop(cluster.stop(other).await);
     }
-    assert!(cluster.raft(left).leadership().borrow().acting, "nothing has disturbed it");
+    assert!(cluster.raft(left).leadership().borrow().is_ready_leader, "nothing has disturbed it");
 
     add_voter(&mut cluster, left, 4).await;
     let all = cluster.wait_for_agreement(&[left, 4], 31).await;

@@ -42,15 +42,15 @@ async fn a_single_member_leads_without_waiting_for_a_timeout() {
     let mut last_term = 0;
     for _ in 1..4 {
         let raft = disk.start(config()).await.unwrap();
-        let Leadership { term, leader, acting } = *raft.leadership().borrow();
-        assert!(acting && leader == Some(member) && term > last_term);
+        let Leadership { term, leader, is_ready_leader } = *raft.leadership().borrow();
+        assert!(is_ready_leader && leader == Some(member) && term > last_term);
         last_term = term;
         let status = raft.status();
         assert_eq!((status.member, status.leader, status.term), (member, Some(member), term));
         assert_eq!((status.commit_index, status.applied_index), (status.log_index, status.log_index));
         let leadership = raft.leadership();
         raft.shutdown().await.unwrap();
-        assert_eq!(*leadership.borrow(), Leadership { term, leader: None, acting: false });
+        assert_eq!(*leadership.borrow(), Leadership { term, leader: None, is_ready_leader: false });
     }
 }
 

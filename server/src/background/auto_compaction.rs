@@ -27,7 +27,8 @@ pub(crate) async fn run(core: Arc<Core>, mode: AutoCompaction) {
     let mut schedule = Schedule::new(mode);
     loop {
         let due = schedule.next(core.clock.now(), core.view.revision().get());
-        if let Some(revision) = due.filter(|_| core.raft.leadership().borrow().acting && is_needed(&core, mode))
+        if let Some(revision) =
+            due.filter(|_| core.raft.leadership().borrow().is_ready_leader && is_needed(&core, mode))
             && compact(&core, revision).await
         {
             schedule.compacted(core.clock.now(), revision);

@@ -30,7 +30,7 @@ pub(crate) async fn run(core: Arc<Core>) {
 
 /// Raises the version if this member leads and all members run a later release.
 pub(crate) async fn raise_if_due(core: &Core) {
-    if core.raft.leadership().borrow().acting
+    if core.raft.leadership().borrow().is_ready_leader
         && let Some(version) = due(core.version(), &core.member_releases())
     {
         raise(core, version).await;

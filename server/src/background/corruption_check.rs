@@ -27,7 +27,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_mins(10);
 pub(crate) async fn run(core: Arc<Core>, interval: Duration) {
     loop {
         sleep(interval).await;
-        if core.raft.leadership().borrow().acting
+        if core.raft.leadership().borrow().is_ready_leader
             && let Err(status) = compare(&core).await
         {
             warn!(error = status.message(), "cannot compare the data of the members, will try again");

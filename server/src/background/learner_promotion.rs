@@ -15,7 +15,7 @@ const TICK: Duration = Duration::from_millis(250);
 pub(crate) async fn run(core: Arc<Core>) {
     loop {
         sleep(TICK).await;
-        if core.raft.leadership().borrow().acting {
+        if core.raft.leadership().borrow().is_ready_leader {
             for learner in candidates(&core) {
                 promote(&core, learner).await;
             }

@@ -56,11 +56,11 @@ pub(crate) async fn revoke_tokens(core: &Arc<Core>, ledger: &LedgerView) -> Resu
 pub(crate) async fn keep_time(core: Arc<Core>, ledger: LedgerView) {
     let mut leadership = core.raft.leadership();
     // The channel closes when the log stops.
-    while leadership.wait_for(|leadership| leadership.acting).await.is_ok() {
+    while leadership.wait_for(|leadership| leadership.is_ready_leader).await.is_ok() {
         let log = Arc::new(LedgerLog(Arc::clone(&core)));
         tokio::select! {
             () = ca::keep_ledger_time(log, ledger.clone()) => {}
-            lost = leadership.wait_for(|leadership| !leadership.acting) => drop(lost),
+            lost = leadership.wait_for(|leadership| !leadership.is_ready_leader) => drop(lost),
         }
     }
 }

@@ -147,7 +147,7 @@ fn write_store(core: &Core, exposition: &mut Exposition) {
     exposition.gauge("etcd_debugging_mvcc_watcher_total", "Open watches.").set(watches.watchers);
     exposition
         .gauge("etcd_debugging_mvcc_slow_watcher_total", "Slow watches, which read from history.")
-        .set(watches.lagging);
+        .set(watches.unsynced);
     exposition
         .gauge("etcd_debugging_mvcc_pending_events_total", "Events not yet sent to watchers.")
         .set(watches.pending_events);

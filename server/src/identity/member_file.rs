@@ -55,13 +55,13 @@ pub(crate) struct Identity {
 
 impl Identity {
     /// An initial member of a new cluster.
-    pub(crate) fn first_member(cluster: ClusterId, member: MemberId, name: String, peer_urls: Vec<String>) -> Self {
+    pub(crate) fn initial_member(cluster: ClusterId, member: MemberId, name: String, peer_urls: Vec<String>) -> Self {
         Self { cluster: cluster.0, member: member.0, joined: false, name, peer_urls }
     }
 
     /// A member that was added to a cluster.
     pub(crate) fn joined_member(cluster: ClusterId, member: MemberId, name: String, peer_urls: Vec<String>) -> Self {
-        Self { joined: true, ..Self::first_member(cluster, member, name, peer_urls) }
+        Self { joined: true, ..Self::initial_member(cluster, member, name, peer_urls) }
     }
 
     /// The same identity with the settings of this start.

@@ -34,8 +34,8 @@ pub(crate) async fn run(core: Arc<Core>) {
 
 /// Promotes or demotes the lessor, and expires leases as long as the leadership does not change.
 async fn watch_leadership(core: &Arc<Core>, leadership: &mut watch::Receiver<Leadership>) {
-    let Leadership { term, acting, .. } = *leadership.borrow_and_update();
-    if !acting {
+    let Leadership { term, is_ready_leader, .. } = *leadership.borrow_and_update();
+    if !is_ready_leader {
         core.lessor.lock().demote();
         return;
     }
@@ -56,7 +56,7 @@ fn promote_lessor(core: &Core, term: u64) {
 }
 
 async fn expire_due(core: &Core, term: u64) {
-    let is_due = |core: &Core| core.lessor.lock().next_due().is_some_and(|due| due <= core.clock.now());
+    let is_due = |core: &Core| core.lessor.lock().next_expiry().is_some_and(|due| due <= core.clock.now());
     while is_due(core) && core.wait_for_read_index().await.is_ok() {
         let mut ids = core.lessor.lock().expired(core.clock.now(), LEASES_PER_COMMAND);
         while !ids.is_empty() {

@@ -17,7 +17,7 @@ const RETRY: Duration = Duration::from_millis(200);
 pub(crate) async fn run(core: Arc<Core>) {
     loop {
         core.view.lease_cleanup_needed().await;
-        if !core.raft.leadership().borrow().acting {
+        if !core.raft.leadership().borrow().is_ready_leader {
             sleep(RETRY).await;
             continue;
         }

@@ -23,14 +23,14 @@ use crate::peers::{
 /// A service that only members may call.
 #[derive(Clone, Debug)]
 pub(crate) struct MembersOnly<S> {
-    proof: Proof,
+    auth_mode: PeerAuthMode,
     traffic: Arc<Traffic>,
     service: S,
 }
 
 /// What a client certificate proves.
 #[derive(Clone, Copy, Debug)]
-enum Proof {
+enum PeerAuthMode {
     /// Which member of this cluster the client is.
     Identity(ClusterId),
     /// That the client is a member, but not which one.
@@ -39,15 +39,15 @@ enum Proof {
 
 impl<S> MembersOnly<S> {
     pub(crate) fn new(security: &PeerSecurity, traffic: &Arc<Traffic>, service: S) -> Self {
-        let proof = match security {
-            PeerSecurity::ClusterCa { cluster, .. } => Proof::Identity(*cluster),
-            PeerSecurity::Files(_) => Proof::AnyMember,
+        let auth_mode = match security {
+            PeerSecurity::ClusterCa { cluster, .. } => PeerAuthMode::Identity(*cluster),
+            PeerSecurity::Files(_) => PeerAuthMode::AnyMember,
         };
-        Self { proof, traffic: Arc::clone(traffic), service }
+        Self { auth_mode, traffic: Arc::clone(traffic), service }
     }
 }
 
-impl Proof {
+impl PeerAuthMode {
     /// The member that sends a request; `None` if the certificate does not say which one. Fails if the client is not a
     /// member.
     fn sender(self, peer: Option<&PeerInfo>) -> Result<Option<AuthenticatedPeer>, Status> {
@@ -81,7 +81,7 @@ where
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        match self.proof.sender(request.extensions().get()) {
+        match self.auth_mode.sender(request.extensions().get()) {
             Ok(sender) => {
                 // A client must not set this.
                 request.extensions_mut().remove::<AuthenticatedPeer>();
@@ -114,17 +114,17 @@ mod tests {
             ..PeerInfo::without_certificate(([127, 0, 0, 1], 1).into())
         };
         let (ours, theirs) = (ClusterId(1), ClusterId(2));
-        let sender = |proof: Proof, id| proof.sender(Some(&presented(id))).ok();
+        let sender = |auth_mode: PeerAuthMode, id| auth_mode.sender(Some(&presented(id))).ok();
         let member = MemberId(7);
         let workload = SpiffeId::parse("spiffe://cluster.local/ns/default/sa/0000000000000007").expect("an identity");
         assert_eq!(
-            sender(Proof::Identity(ours), Some(spiffe_id::identity(ours, member))),
+            sender(PeerAuthMode::Identity(ours), Some(spiffe_id::identity(ours, member))),
             Some(Some(AuthenticatedPeer(member)))
         );
-        assert_eq!(sender(Proof::Identity(ours), Some(spiffe_id::identity(theirs, member))), None);
-        assert_eq!(sender(Proof::Identity(ours), Some(workload)), None);
-        assert_eq!(sender(Proof::Identity(ours), None), None);
-        assert_eq!(sender(Proof::AnyMember, None), Some(None));
-        assert!(Proof::AnyMember.sender(None).is_err(), "a connection that was not checked");
+        assert_eq!(sender(PeerAuthMode::Identity(ours), Some(spiffe_id::identity(theirs, member))), None);
+        assert_eq!(sender(PeerAuthMode::Identity(ours), Some(workload)), None);
+        assert_eq!(sender(PeerAuthMode::Identity(ours), None), None);
+        assert_eq!(sender(PeerAuthMode::AnyMember, None), Some(None));
+        assert!(PeerAuthMode::AnyMember.sender(None).is_err(), "a connection that was not checked");
     }
 }

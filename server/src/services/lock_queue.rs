@@ -10,7 +10,7 @@ use bytes::Bytes;
 use proto::etcdserverpb::{
     self as pb, ResponseHeader, compare, kv_server::Kv, lease_server::Lease, range_request, request_op, response_op,
 };
-use store::{Change, Delivery, Filter, WatchId, WatchRequest, WatchStart, WatchStream};
+use store::{Change, Filter, WatchId, WatchRequest, WatchStart, WatchStream};
 use tonic::{Extensions, Request, Status, metadata::MetadataMap};
 use types::{KeyRange, Revision};
 
@@ -160,9 +160,11 @@ impl Changes {
                 return Ok(Some(change));
             }
             match self.stream.next().await.map_err(|error| failed(&error.into()))? {
-                Some(Delivery::Events(events)) => self.waiting.extend(events.iter().map(|(change, _)| change.clone())),
-                Some(Delivery::Compacted { .. }) => return Ok(None),
-                Some(Delivery::Progress { .. }) => {}
+                Some(store::WatchResponse::Events(events)) => {
+                    self.waiting.extend(events.iter().map(|(change, _)| change.clone()));
+                }
+                Some(store::WatchResponse::Compacted { .. }) => return Ok(None),
+                Some(store::WatchResponse::Progress { .. }) => {}
                 None => return Err(server_stopped()),
             }
         }

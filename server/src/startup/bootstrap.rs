@@ -75,7 +75,7 @@ pub(crate) fn simulated_identity(
         Identity::joined_member(cluster, member, name, urls)
     } else {
         let NewCluster { cluster, member, .. } = NewCluster::of(config, &config.initial_cluster);
-        Identity::first_member(cluster, member, name, urls)
+        Identity::initial_member(cluster, member, name, urls)
     };
     let initial_state = initial_state_for(config, &config.initial_cluster, &identity);
     (identity, initial_state)
@@ -89,7 +89,7 @@ async fn create_identity(config: &Config, initial_cluster: &InitialCluster) -> R
                 return Err(ServerError::NoPeerCertificates);
             }
             let NewCluster { cluster, member, .. } = NewCluster::of(config, initial_cluster);
-            Identity::first_member(cluster, member, name, urls)
+            Identity::initial_member(cluster, member, name, urls)
         }
         InitialCluster::Existing(members) => {
             let files = config.peer_files.clone().ok_or(ServerError::NoPeerCertificates)?;
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn all_first_members_compute_the_same_cluster() {
+    fn all_initial_members_compute_the_same_cluster() {
         let all = || InitialCluster::Members(["a", "b", "c"].map(initial_member).to_vec());
         let plan = |config: Config| NewCluster::of(&config, &config.initial_cluster);
         let plans = ["a", "b", "c"].map(|name| plan(config(name, all())));
@@ -181,7 +181,7 @@ mod tests {
         let all = config("a", InitialCluster::Members(["a", "b"].map(initial_member).to_vec()));
         let NewCluster { cluster, member, .. } = NewCluster::of(&all, &all.initial_cluster);
         let initial_state = |config: &Config, identity| initial_state_for(config, &config.initial_cluster, identity);
-        let identity = Identity::first_member(cluster, member, "a".to_owned(), all.advertise_peer_urls.clone());
+        let identity = Identity::initial_member(cluster, member, "a".to_owned(), all.advertise_peer_urls.clone());
         assert!(matches!(initial_state(&all, &identity), InitialClusterState::New(voters) if voters.len() == 2));
         assert_eq!(initial_state(&config("a", InitialCluster::Single), &identity), InitialClusterState::Existing);
         let joined = Identity::joined_member(cluster, member, "a".to_owned(), all.advertise_peer_urls.clone());

@@ -142,7 +142,9 @@ async fn readers_and_watchers_continue_while_the_state_is_replaced() {
     let mut reported = Vec::new();
     while reported.len() < 3 {
         match watch.next().await.expect("history is readable") {
-            Some(store::Delivery::Events(events)) => reported.extend(events.iter().map(|(change, _)| change.clone())),
+            Some(store::WatchResponse::Events(events)) => {
+                reported.extend(events.iter().map(|(change, _)| change.clone()));
+            }
             other => panic!("{other:?}"),
         }
     }

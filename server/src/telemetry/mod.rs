@@ -137,7 +137,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_changes_of_the_leader_are_counted() {
-        let leader = |id: Option<u64>, term| Leadership { term, leader: id.map(MemberId), acting: false };
+        let leader = |id: Option<u64>, term| Leadership { term, leader: id.map(MemberId), is_ready_leader: false };
         let (sender, leadership) = watch::channel(leader(None, 1));
         let metrics = Metrics::new(Arc::default());
         let watching = metrics.watch_leaders(leadership);

@@ -25,7 +25,7 @@ const FORMATS: &[(&str, Output)] =
 
 Days are in UTC. Denied requests of a known client count, too: --by status tells them apart.")]
 pub(crate) struct UsageArgs {
-    /// Fields that tell rows apart
+    /// Fields to group by
     #[arg(long, value_name = "FIELD,…", value_delimiter = ',', default_value = "client,product",
         value_parser = ["client", "product", "operation", "status", "day"])]
     by: Vec<String>,

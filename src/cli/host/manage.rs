@@ -1,4 +1,4 @@
-//! `host list`, `host drain` and `host remove`.
+//! `host list`, `host drain`, `host uncordon` and `host remove`.
 
 use std::io;
 
@@ -33,13 +33,24 @@ pub(crate) struct ListArgs {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples: before maintenance; after it
   meshstore host drain vm-1
-  meshstore host drain vm-1 --undo")]
+  meshstore host uncordon vm-1")]
 pub(crate) struct DrainArgs {
     /// Name of the host
     host: String,
-    /// Let its workloads register again
-    #[arg(long)]
-    undo: bool,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+/// Lets the workloads of a drained host register again
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:
+  meshstore host uncordon vm-1")]
+pub(crate) struct UncordonArgs {
+    /// Name of the host
+    host: String,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
@@ -110,14 +121,21 @@ fn state(host: &JoinedHost) -> &'static str {
 
 impl DrainArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let Self { host, undo, output, admin } = self;
-        let workloads = admin.client().await?.drain_host(&host, undo).await.map_err(failed)?;
-        let document = json!({"name": host, "drained": !undo, "deregistered": workloads});
+        let Self { host, output, admin } = self;
+        let workloads = admin.client().await?.drain_host(&host).await.map_err(failed)?;
+        let document = json!({"name": host, "drained": true, "deregistered": workloads});
         output.print(&document, &mut io::stdout().lock(), |out| {
-            if undo {
-                return writeln!(out, "host {host} is no longer drained; its workloads register within 10 seconds");
-            }
             writeln!(out, "host {host} drained; workloads deregistered: {}", workloads.len())
+        })
+    }
+}
+
+impl UncordonArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let Self { host, output, admin } = self;
+        admin.client().await?.uncordon_host(&host).await.map_err(failed)?;
+        output.print(&json!({"name": host, "drained": false}), &mut io::stdout().lock(), |out| {
+            writeln!(out, "host {host} uncordoned; its workloads register within 10 seconds")
         })
     }
 }
@@ -127,7 +145,7 @@ impl RemoveArgs {
         let Self { host, reason, output, admin } = self;
         let client = admin.client().await?;
         let removed = client.remove_host(&host, &reason).await.map_err(failed)?;
-        crate::cli::identity::unaffected::warn_of_open_connections(&client).await?;
+        crate::cli::identity::revocation_warnings::warn_of_open_connections(&client).await?;
         let document = json!({
             "name": host,
             "revokedCertificates": removed.certificates,

@@ -17,7 +17,7 @@ use types::{Namespace, ServiceAccount};
 
 use super::{
     proof_file::ProofFile,
-    text::{self, CertificateUsers},
+    text::{self, ProxiesByCertificate},
 };
 use crate::cli::{
     document::{Output, pretty},
@@ -79,8 +79,8 @@ impl ListArgs {
             );
         }
         let certificates = fetch(&client, self.filter.unwrap_or_default(), self.all).await?;
-        let users = CertificateUsers::fetch(&client).await?;
-        print(&certificates, &users, self.output, Time::now(), &mut io::stdout().lock())
+        let proxies = ProxiesByCertificate::fetch(&client).await?;
+        print(&certificates, &proxies, self.output, Time::now(), &mut io::stdout().lock())
     }
 }
 
@@ -105,12 +105,12 @@ pub(super) async fn fetch(
 
 fn print(
     certificates: &[IssuedCertificate],
-    users: &CertificateUsers,
+    proxies: &ProxiesByCertificate,
     output: Output,
     now: Time,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    let documents = certificates.iter().map(|one| text::document(one, users)).collect::<Vec<_>>();
+    let documents = certificates.iter().map(|one| text::document(one, proxies)).collect::<Vec<_>>();
     output.print(&json!({"certificates": documents}), out, |out| {
         if certificates.is_empty() {
             return writeln!(out, "No certificates found");
@@ -127,7 +127,7 @@ fn print(
                 text::timestamp(one.not_before),
                 text::until(one, now),
                 text::attestation(one.attestation.as_ref()),
-                text::joined(users.of(one).iter().cloned()),
+                text::joined(proxies.of(one).iter().cloned()),
             ];
             if wide {
                 row.push(if one.host.is_empty() { "-".to_owned() } else { one.host.clone() });
@@ -166,15 +166,15 @@ mod tests {
             certificate("reviews", "4a", Kind::JoinToken("ab".into())),
             certificate("ratings", "4b", Kind::Administrator(alice)),
         ];
-        let mut users = CertificateUsers::default();
-        users.add(all[0].spiffe_id.clone(), 1_086_400, "default/v1.reviews".into());
+        let mut proxies = ProxiesByCertificate::default();
+        proxies.add(all[0].spiffe_id.clone(), 1_086_400, "default/v1.reviews".into());
         let mut out = Vec::new();
-        print(&all, &users, output, Time::new(1_000_000 + 3600).unwrap(), &mut out).unwrap();
+        print(&all, &proxies, output, Time::new(1_000_000 + 3600).unwrap(), &mut out).unwrap();
         String::from_utf8(out).unwrap()
     }
 
     #[test]
-    fn certificates_are_printed_with_their_evidence_and_users() {
+    fn certificates_are_printed_with_their_attestation_and_proxies() {
         let expected = "\
 IDENTITY          SERIAL   ISSUED                 EXPIRES                       ATTESTATION                 USED BY
 default/reviews   4a       1970-01-12T13:46:40Z   1970-01-13T13:46:40Z (23 h)   join token                  default/v1.reviews

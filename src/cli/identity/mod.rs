@@ -6,12 +6,12 @@ mod bundle;
 mod issue;
 mod list;
 mod proof_file;
+pub(super) mod revocation_warnings;
 mod revoke;
 mod rotate;
 mod show;
 mod text;
 mod tokens;
-pub(super) mod unaffected;
 mod verify;
 
 use crate::cli::failure::Failure;

@@ -9,7 +9,7 @@ use std::{
 use ca::{JoinToken, TokenId};
 use client::ca::RevocationTarget;
 
-use super::unaffected;
+use super::revocation_warnings;
 use crate::cli::{
     failure::Failure,
     federation::{await_acknowledgements, fail_if_lagging, has_peers},
@@ -66,9 +66,9 @@ impl RevokeArgs {
         let revoked = client.revoke(target, &reason).await.map_err(failed)?;
         let lagging = if is_federated { await_acknowledgements(&client, None).await } else { Ok(Vec::new()) };
         let account = identity.as_deref().map(super::text::account);
-        unaffected::warn_of_open_connections(&client).await?;
+        revocation_warnings::warn_of_open_connections(&client).await?;
         if let Some(account) = &account {
-            unaffected::warn_of_grants(&client, account).await?;
+            revocation_warnings::warn_of_grants(&client, account).await?;
         }
         let mut out = io::stdout().lock();
         writeln!(out, "Revoked: {}", count(revoked.certificates, revoked.tokens))?;

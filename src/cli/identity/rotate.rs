@@ -147,7 +147,7 @@ fn phase(phase: CaPhase) -> &'static str {
     match phase {
         CaPhase::Prepared => "prepared",
         CaPhase::Active => "active",
-        CaPhase::Draining => "draining",
+        CaPhase::Old => "old",
     }
 }
 
@@ -155,7 +155,7 @@ fn describe_phase(phase: CaPhase) -> &'static str {
     match phase {
         CaPhase::Prepared => "is prepared: all proxies learn its root",
         CaPhase::Active => "is active: it issues the certificates",
-        CaPhase::Draining => "is draining: its certificates are valid until they are rotated",
+        CaPhase::Old => "is old: its certificates are valid until they are rotated",
     }
 }
 

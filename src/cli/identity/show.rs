@@ -15,7 +15,7 @@ use super::{
     bundle,
     list::{self, IdentityFilter},
     proof_file::ProofFile,
-    text::{self, CertificateUsers},
+    text::{self, ProxiesByCertificate},
 };
 use crate::cli::{
     document::Output,
@@ -95,10 +95,10 @@ impl ShowArgs {
         if let Ok(proof) = &proof {
             check(proof, &bundle::fetch(&client).await?)?;
         }
-        let users = CertificateUsers::fetch(&client).await?;
+        let proxies = ProxiesByCertificate::fetch(&client).await?;
         print(
             &CertificateDetails { certificate, renewed, proof },
-            &users,
+            &proxies,
             self.output,
             Time::now(),
             &mut io::stdout().lock(),
@@ -144,22 +144,22 @@ fn check(proof: &ProofFile, roots: &TrustBundle) -> Result<(), Failure> {
 
 fn print(
     details: &CertificateDetails,
-    users: &CertificateUsers,
+    proxies: &ProxiesByCertificate,
     output: Output,
     now: Time,
     out: &mut dyn Write,
 ) -> Result<(), Failure> {
-    output.print(&document(details, users)?, out, |out| {
-        for (name, value) in lines(details, users, now) {
+    output.print(&document(details, proxies)?, out, |out| {
+        for (name, value) in lines(details, proxies, now) {
             writeln!(out, "{name:<14}{}", types::printable(&value))?;
         }
         Ok(())
     })
 }
 
-fn document(details: &CertificateDetails, users: &CertificateUsers) -> Result<Value, Failure> {
-    let mut document = text::document(&details.certificate, users);
-    let renewed: Vec<_> = details.renewed.iter().map(|one| text::document(one, users)).collect();
+fn document(details: &CertificateDetails, proxies: &ProxiesByCertificate) -> Result<Value, Failure> {
+    let mut document = text::document(&details.certificate, proxies);
+    let renewed: Vec<_> = details.renewed.iter().map(|one| text::document(one, proxies)).collect();
     document["renewed"] = json!(renewed);
     document["proof"] = match &details.proof {
         Ok(proof) => serde_json::to_value(proof).map_err(io::Error::from)?,
@@ -168,7 +168,7 @@ fn document(details: &CertificateDetails, users: &CertificateUsers) -> Result<Va
     Ok(document)
 }
 
-fn lines(details: &CertificateDetails, users: &CertificateUsers, now: Time) -> Vec<(&'static str, String)> {
+fn lines(details: &CertificateDetails, proxies: &ProxiesByCertificate, now: Time) -> Vec<(&'static str, String)> {
     let one = &details.certificate;
     let attestation = match one.attestation.as_ref().and_then(|attestation| attestation.kind.as_ref()) {
         Some(Kind::JoinToken(id)) => format!("join token {id}"),
@@ -187,7 +187,7 @@ fn lines(details: &CertificateDetails, users: &CertificateUsers, now: Time) -> V
         ("Not after", text::until(one, now)),
         ("Attestation", attestation),
         ("Labels", text::labels(&one.labels)),
-        ("Used by", text::joined(users.of(one).iter().cloned())),
+        ("Used by", text::joined(proxies.of(one).iter().cloned())),
         ("Key", format!("SHA-256 {}", one.key_hash)),
         ("Signed by", format!("issuing key {}", one.authority_key_id)),
         ("Ledger", format!("entry {}, at index {} of the Raft log", one.leaf_index, one.log_index)),
@@ -232,7 +232,7 @@ mod tests {
             proof: Err("no hashes".into()),
         };
         let mut out = Vec::new();
-        print(&details, &CertificateUsers::default(), Output::Table, Time::new(5).unwrap(), &mut out).unwrap();
+        print(&details, &ProxiesByCertificate::default(), Output::Table, Time::new(5).unwrap(), &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         assert!(text.contains("Attestation   renewal of 4a\n"), "{text}");
         assert!(text.contains("Replaced      4a of 1970-01-12T13:46:40Z (join token)\n"), "{text}");

@@ -17,17 +17,17 @@ use crate::cli::{
 
 /// The connected proxies, by the certificates that they run with: an identity, and an expiry in Unix seconds.
 #[derive(Debug, Default)]
-pub(super) struct CertificateUsers(BTreeMap<(String, i64), Vec<String>>);
+pub(super) struct ProxiesByCertificate(BTreeMap<(String, i64), Vec<String>>);
 
-impl CertificateUsers {
+impl ProxiesByCertificate {
     pub(super) async fn fetch(client: &Client) -> Result<Self, Failure> {
-        let mut users = Self::default();
+        let mut proxies = Self::default();
         for proxy in client.mesh_proxies().await.map_err(failed)?.proxies {
             if let Some(state) = proxy.state.filter(|_| proxy.disconnected_seconds == 0) {
-                users.add(state.spiffe_id, proxy.certificate_not_after, proxy_name(&state.id));
+                proxies.add(state.spiffe_id, proxy.certificate_not_after, proxy_name(&state.id));
             }
         }
-        Ok(users)
+        Ok(proxies)
     }
 
     pub(super) fn add(&mut self, spiffe_id: String, not_after: i64, proxy: String) {
@@ -95,7 +95,7 @@ fn name(administrator: &str) -> String {
     account.rsplit_once('/').map_or(account.clone(), |(_, name)| name.to_owned())
 }
 
-pub(super) fn document(one: &IssuedCertificate, users: &CertificateUsers) -> Value {
+pub(super) fn document(one: &IssuedCertificate, proxies: &ProxiesByCertificate) -> Value {
     let attestation =
         one.attestation.as_ref().and_then(|attestation| attestation.kind.as_ref()).map(|kind| match kind {
             Kind::JoinToken(id) => json!({"joinToken": id}),
@@ -116,7 +116,7 @@ pub(super) fn document(one: &IssuedCertificate, users: &CertificateUsers) -> Val
         "authorityKeyId": one.authority_key_id,
         "leafIndex": one.leaf_index,
         "logIndex": one.log_index,
-        "usedBy": users.of(one),
+        "usedBy": proxies.of(one),
     })
 }
 

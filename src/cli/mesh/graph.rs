@@ -101,7 +101,7 @@ fn rows(response: &TrafficResponse) -> BTreeMap<EdgeKey, Row> {
     rows
 }
 
-/// The app, or the account of a caller without a report.
+/// The app, or the service account of a caller that reports no telemetry.
 fn caller(peer: &TrafficPeer) -> String {
     match [&peer.app, &peer.service_account].into_iter().find(|name| !name.is_empty()) {
         Some(name) => in_namespace(name, &peer.namespace),
@@ -159,7 +159,7 @@ fn print_table(
         writeln!(out, "{}, so calls of its proxies are missing", member_problem(member))?;
     }
     if response.dropped_edges > 0 {
-        writeln!(out, "There are more edges than a member counts: some are missing")?;
+        writeln!(out, "A member has reached its limit of edges: some were dropped")?;
     }
     Ok(())
 }

@@ -41,8 +41,8 @@ fn print(objectives: &[ObjectiveState], output: Output, out: &mut dyn Write) -> 
         let header = ["NAMESPACE", "NAME", "SLO", "SLI", "BUDGET LEFT", "BURN RATE 1H", "STATE"];
         let rows: Vec<_> = objectives.iter().map(row).collect();
         table::columns(&header, &rows, out)?;
-        for objective in objectives.iter().filter(|objective| !objective.rollout.is_empty()) {
-            writeln!(out, "{}: {}", objective.name, objective.rollout)?;
+        for objective in objectives.iter().filter(|objective| !objective.rollback.is_empty()) {
+            writeln!(out, "{}: {}", objective.name, objective.rollback)?;
         }
         Ok(())
     })
@@ -85,7 +85,7 @@ fn document(objective: &ObjectiveState) -> Value {
         "requests": objective.requests,
         "burnRates": rates.collect::<Vec<_>>(),
         "state": objective.state,
-        "rollout": objective.rollout,
+        "rollback": objective.rollback,
     })
 }
 
@@ -104,7 +104,7 @@ mod tests {
             budget_left: 0.5,
             requests: 1000,
             state: "ok".into(),
-            rollout: "rolled back".into(),
+            rollback: "rolled back".into(),
             ..ObjectiveState::default()
         };
         let mut out = Vec::new();

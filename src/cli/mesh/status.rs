@@ -93,7 +93,7 @@ fn row(proxy: &ObservedProxy, status: &ProxiesResponse, wide: bool, now: Time) -
     let node = ProxyNode::parse(&state.id);
     let mut row = vec![
         node.full_name(),
-        // A proxy chooses its name. Its account is that of its certificate.
+        // A proxy chooses its name. Its service account is that of its certificate.
         state.spiffe_id.rsplit_once("/sa/").map_or("-", |(_, account)| account).to_owned(),
         node.kind.to_owned(),
         proxy.member.clone(),

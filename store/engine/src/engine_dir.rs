@@ -55,7 +55,7 @@ enum Location {
         path: PathBuf,
         /// The number of the current database. Locked while a checkpoint is installed.
         number: Mutex<u64>,
-        /// Keeps other processes out.
+        /// The directory's lock file.
         _lock: File,
     },
     Memory {

@@ -71,7 +71,7 @@ pub(crate) struct Journal(Arc<Inner>);
 struct Inner {
     keyspaces: RwLock<Keyspaces>,
     writer: Mutex<Writer>,
-    /// Keeps other processes out.
+    /// The directory's lock file.
     _lock: File,
 }
 

@@ -94,7 +94,7 @@ pub struct WatchStats {
     /// Watchers on all streams.
     pub watchers: usize,
     /// Watchers on streams that missed revisions: etcd's slow watchers.
-    pub lagging: usize,
+    pub unsynced: usize,
     /// Queued events.
     pub pending_events: usize,
 }
@@ -152,7 +152,7 @@ impl WatchHub {
             let queued = inbox.state.lock();
             load.streams += 1;
             load.watchers += watchers;
-            load.lagging += if queued.missed.is_some() { watchers } else { 0 };
+            load.unsynced += if queued.missed.is_some() { watchers } else { 0 };
             load.pending_events += queued.revisions.iter().map(|revision| revision.events.len()).sum::<usize>();
         }
         load

@@ -30,7 +30,7 @@ pub(crate) use dispatcher::DispatchQueue;
 pub use event::{Change, Event};
 pub(crate) use event::{RevisionEvents, WatchUpdate};
 pub use hub::{WatchHub, WatchStats};
-pub use stream::{Delivery, DuplicateWatch, WatchStream};
+pub use stream::{DuplicateWatch, WatchResponse, WatchStream};
 
 /// Identifies a watcher on its stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

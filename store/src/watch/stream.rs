@@ -1,6 +1,6 @@
 //! One client's stream of watchers.
 //!
-//! Owns: the stream's watchers, and how far each of them is.
+//! Owns: the stream's watchers, and the progress of each.
 //!
 //! - A stream has a single owner and shares only its queue. So a slow client delays only itself.
 //! - A watcher's `next` is the first revision that it has not processed. Earlier revisions are never delivered, and all
@@ -38,8 +38,8 @@ pub struct WatchStream {
     group_ids: HashMap<GroupKey, GroupId>,
     groups_made: GroupId,
     watchers: BTreeMap<WatchId, Watcher>,
-    lagging: BTreeSet<WatchId>,
-    ready: VecDeque<Delivery>,
+    unsynced: BTreeSet<WatchId>,
+    ready: VecDeque<WatchResponse>,
     /// The published revision when progress was requested.
     progress_requested: Option<Revision>,
 }
@@ -50,7 +50,7 @@ type GroupId = u64;
 /// The request of a group's watchers: range, filter, and whether previous key-values are included.
 type GroupKey = (KeyRange, Filter, bool);
 
-/// Watchers with the same request. They share batches as long as they are equally far.
+/// Watchers with the same request. They share batches as long as they are at the same revision.
 #[derive(Debug)]
 struct Group {
     filter: Filter,
@@ -69,7 +69,7 @@ struct Watcher {
 
 /// A message for the client.
 #[derive(Clone, Debug)]
-pub enum Delivery {
+pub enum WatchResponse {
     /// Events for a watcher.
     Events(Events),
     /// The watcher needs a compacted revision, and is cancelled.
@@ -103,7 +103,7 @@ impl WatchStream {
             group_ids: HashMap::new(),
             groups_made: 0,
             watchers: BTreeMap::new(),
-            lagging: BTreeSet::new(),
+            unsynced: BTreeSet::new(),
             ready: VecDeque::new(),
             progress_requested: None,
         }
@@ -111,7 +111,7 @@ impl WatchStream {
 
     /// Starts a watcher. Returns the currently published revision.
     ///
-    /// If the start revision is compacted, the watcher gets [`Delivery::Compacted`].
+    /// If the start revision is compacted, the watcher gets [`WatchResponse::Compacted`].
     ///
     /// # Errors
     /// [`DuplicateWatch`] if the id is in use on this stream.
@@ -129,7 +129,7 @@ impl WatchStream {
         };
         let behind = (next <= subscribed.dispatched).then_some(subscribed.dispatched);
         if behind.is_some() {
-            self.lagging.insert(id);
+            self.unsynced.insert(id);
         }
         self.watchers.insert(id, Watcher { wanted, start: request.start, next, behind });
         self.cancel_if_compacted(id);
@@ -164,7 +164,7 @@ impl WatchStream {
 
     /// Cancels a watcher and drops its undelivered messages. Returns whether it existed.
     pub fn cancel(&mut self, id: WatchId) -> bool {
-        self.ready.retain(|delivery| delivery.watcher() != Some(id));
+        self.ready.retain(|response| response.watcher() != Some(id));
         self.remove(id)
     }
 
@@ -179,22 +179,22 @@ impl WatchStream {
     ///
     /// # Errors
     /// [`StoreError`] if history cannot be read. The stream cannot be used afterwards.
-    pub async fn next(&mut self) -> Result<Option<Delivery>, StoreError> {
+    pub async fn next(&mut self) -> Result<Option<WatchResponse>, StoreError> {
         loop {
-            if let Some(delivery) = self.ready() {
-                return Ok(Some(delivery));
+            if let Some(response) = self.ready() {
+                return Ok(Some(response));
             }
             match self.inbox.take() {
                 Dequeued::Revisions(revisions) => self.offer(&revisions, Source::Queue)?,
                 Dequeued::Missed => self.resync(),
                 Dequeued::Closed => return Ok(None),
-                Dequeued::Empty if !self.lagging.is_empty() => {}
+                Dequeued::Empty if !self.unsynced.is_empty() => {}
                 Dequeued::Empty => match self.due_progress() {
                     Some(progress) => return Ok(Some(progress)),
                     None => self.wait().await,
                 },
             }
-            if self.ready.is_empty() && !self.lagging.is_empty() {
+            if self.ready.is_empty() && !self.unsynced.is_empty() {
                 self.catch_up()?;
                 self.hub.history(self.missing()).await;
             }
@@ -202,24 +202,24 @@ impl WatchStream {
     }
 
     /// The next message, if there is one already.
-    pub fn ready(&mut self) -> Option<Delivery> {
-        let delivery = self.ready.pop_front()?;
-        if let Delivery::Compacted { watcher, .. } = delivery {
+    pub fn ready(&mut self) -> Option<WatchResponse> {
+        let response = self.ready.pop_front()?;
+        if let WatchResponse::Compacted { watcher, .. } = response {
             self.remove(watcher);
         }
-        Some(delivery)
+        Some(response)
     }
 
     /// The revision up to which a watcher got all events, for a progress notification.
     ///
-    /// `None` while the watcher lags, while messages are undelivered, and before its start revision.
+    /// `None` while the watcher is unsynced, while messages are undelivered, and before its start revision.
     pub fn progress(&self, id: WatchId) -> Option<Revision> {
         let watcher = self.watchers.get(&id)?;
         let revision = self.reached()?;
         (watcher.behind.is_none() && watcher.has_started(revision)).then_some(revision)
     }
 
-    /// Requests a [`Delivery::Progress`]. It is sent after all events that are published now.
+    /// Requests a [`WatchResponse::Progress`]. It is sent after all events that are published now.
     ///
     /// Does nothing if the stream has no watchers.
     pub fn request_progress(&mut self) {
@@ -231,12 +231,12 @@ impl WatchStream {
         self.watchers.get(&id).is_some_and(|watcher| watcher.has_started(revision))
     }
 
-    fn due_progress(&mut self) -> Option<Delivery> {
+    fn due_progress(&mut self) -> Option<WatchResponse> {
         let progress_requested = self.progress_requested?;
         let revision = self.reached().filter(|&revision| revision >= progress_requested)?;
         self.progress_requested = None;
         let of_all = self.watchers.values().all(|watcher| watcher.has_started(revision));
-        (!self.watchers.is_empty()).then_some(Delivery::Progress { revision, of_all })
+        (!self.watchers.is_empty()).then_some(WatchResponse::Progress { revision, of_all })
     }
 
     /// The revision up to which synced watchers got all events.
@@ -266,7 +266,7 @@ impl WatchStream {
                 continue;
             }
             batch.read_previous(&self.hub.shared())?;
-            let events = |(watcher, skipped)| Delivery::Events(Events { watcher, batch: batch.after(skipped) });
+            let events = |(watcher, skipped)| WatchResponse::Events(Events { watcher, batch: batch.after(skipped) });
             self.ready.extend(recipients.into_iter().map(events));
         }
         Ok(())
@@ -296,14 +296,14 @@ impl WatchStream {
             }
             if watcher.next <= gap.through {
                 watcher.behind = watcher.behind.max(Some(gap.through));
-                self.lagging.insert(id);
+                self.unsynced.insert(id);
             }
         }
     }
 
-    /// Reads the next chunk of history for lagging watchers.
+    /// Reads the next chunk of history for unsynced watchers.
     fn catch_up(&mut self) -> Result<(), StoreError> {
-        for id in self.lagging.clone() {
+        for id in self.unsynced.clone() {
             self.cancel_if_compacted(id);
         }
         let Some((from, to)) = self.missing() else { return Ok(()) };
@@ -316,15 +316,15 @@ impl WatchStream {
         self.offer(&chunk.revisions, Source::History)?;
         let next = chunk.through.next();
         let watchers = &mut self.watchers;
-        self.lagging.retain(|id| watchers.get_mut(id).is_some_and(|watcher| !watcher.caught_up(next)));
+        self.unsynced.retain(|id| watchers.get_mut(id).is_some_and(|watcher| !watcher.caught_up(next)));
         Ok(())
     }
 
-    /// The range of revisions that lagging watchers need from history.
+    /// The range of revisions that unsynced watchers need from history.
     fn missing(&self) -> Option<(Revision, Revision)> {
-        let lagging = || self.lagging.iter().filter_map(|id| self.watchers.get(id));
-        let from = lagging().map(|watcher| watcher.next).min()?;
-        let to = lagging().filter_map(|watcher| watcher.behind).max()?;
+        let unsynced = || self.unsynced.iter().filter_map(|id| self.watchers.get(id));
+        let from = unsynced().map(|watcher| watcher.next).min()?;
+        let to = unsynced().filter_map(|watcher| watcher.behind).max()?;
         Some((from, to))
     }
 
@@ -337,14 +337,14 @@ impl WatchStream {
                 return;
             }
             watcher.end();
-            self.lagging.remove(&id);
-            self.ready.push_back(Delivery::Compacted { watcher: id, oldest });
+            self.unsynced.remove(&id);
+            self.ready.push_back(WatchResponse::Compacted { watcher: id, oldest });
         }
     }
 
     fn remove(&mut self, id: WatchId) -> bool {
         let Some(Watcher { wanted, .. }) = self.watchers.remove(&id) else { return false };
-        self.lagging.remove(&id);
+        self.unsynced.remove(&id);
         let last_of_range = self.leave_group(&wanted, id).then_some(&wanted.0);
         self.hub.unsubscribe(&self.inbox, last_of_range, wanted.2);
         true
@@ -404,7 +404,7 @@ impl Watcher {
     }
 }
 
-impl Delivery {
+impl WatchResponse {
     fn watcher(&self) -> Option<WatchId> {
         match self {
             Self::Events(events) => Some(events.watcher()),

@@ -17,7 +17,7 @@ use crate::tests::Fixture;
 pub(super) type Received = (i64, Vec<String>);
 
 /// The next message. Fails instead of hanging if there is none.
-pub(super) async fn next(stream: &mut WatchStream) -> Delivery {
+pub(super) async fn next(stream: &mut WatchStream) -> WatchResponse {
     with_timeout(stream.next()).await.expect("the engine works").expect("the store is open")
 }
 
@@ -62,7 +62,7 @@ pub(super) async fn events(reader: &mut Reader, id: i64) -> Received {
             return delivered;
         }
         match next(&mut reader.stream).await {
-            Delivery::Events(events) => {
+            WatchResponse::Events(events) => {
                 reader.waiting.entry(events.watcher()).or_default().extend(received_from(&events));
             }
             other => panic!("{other:?} instead of events"),

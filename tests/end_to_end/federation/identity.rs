@@ -21,7 +21,7 @@ async fn new_roots_and_revocations_reach_the_peer_first() {
     let is_done = Cell::new(false);
     let rotate = async {
         west.admin("identity rotate --follow 120").await;
-        east.expect("meshstore identity rotate --status | grep -ci draining", "1").await;
+        east.expect("meshstore identity rotate --status | grep -ciw old", "1").await;
         is_done.set(true);
     };
     let call = async {

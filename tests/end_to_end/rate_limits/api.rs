@@ -173,7 +173,7 @@ async fn a_client_cannot_forge_a_header_with_underscores() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_policy_or_limit_believes_a_clients_own_name() {
+async fn no_policy_or_limit_trusts_a_spoofed_client_header() {
     let mut gateways = Gateways::start().await;
     let when = "when: [{key: 'request.headers[x-api-client]', notValues: [vip]}]";
     let policy = format!(
@@ -210,7 +210,7 @@ async fn a_revoked_or_expired_key_loses_its_open_stream() {
         app.local_addr().unwrap().port()
     );
     let clients = client("ann", "products: [free]") + &client("bob", "products: [free]");
-    // A change of its own, so that the route is there before the next one shows.
+    // Applied separately, so that the route has propagated before the next change takes effect.
     gateways.apply(&silent).await;
     gateways.apply(&format!("{PRODUCTS}{clients}")).await;
     await_coordinator(&gateways.mesh).await;
@@ -322,7 +322,7 @@ async fn a_failed_grpc_call_is_counted_by_its_grpc_status() {
     let mut gateways = Gateways::start().await;
     let route = "---\n{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: down}, spec: {hosts: [api.test],
         gateways: [ours], http: [{directResponse: {status: 503}}]}}\n";
-    // A change of its own, so that the route is there before the next one shows.
+    // Applied separately, so that the route has propagated before the next change takes effect.
     gateways.apply(route).await;
     gateways.apply(&(product("all", "hosts: [api.test]") + &client("ann", "products: [all]"))).await;
     let reply = send(gateways.ours, "POST api.test/a.B/C", &[ANN, ("content-type", "application/grpc")]).await;

@@ -101,6 +101,6 @@ async fn a_running_service_is_captured_and_its_proxy_upgraded() {
     kill(proxy);
     second.expect("nft list tables | grep -vc meshstore-guard || true", "0").await;
     assert_eq!(first.run(plain).await.unwrap(), "refused\n", "the rules fail closed after a hot restart, too");
-    second.run("meshstore proxy release $(nft list tables | cut -d . -f 3)").await.unwrap();
+    second.run("meshstore proxy cleanup $(nft list tables | cut -d . -f 3)").await.unwrap();
     first.expect(plain, "python, called by anonymous").await;
 }

@@ -186,7 +186,7 @@ async fn one_host_is_drained_and_removed() {
     let listed = mesh.command("host", &["list", "-o", "json"]).await.unwrap();
     let hosts = &serde_json::from_str::<serde_json::Value>(&listed).unwrap()["hosts"];
     assert!(hosts[0]["state"] == "drained" && hosts[1]["workloads"][0] == "default/two.web", "{listed}");
-    mesh.command("host", &["drain", "one", "--undo"]).await.unwrap();
+    mesh.command("host", &["uncordon", "one"]).await.unwrap();
     wait_for_registration(&mesh, "one.web", true).await;
 
     let printed = mesh.command("host", &["remove", "one"]).await.unwrap();

@@ -48,7 +48,7 @@ async fn each_rollout_that_burns_the_error_budget_is_rolled_back() {
     let burned = eventually("the rollback", || async {
         get(details, "ratings:9080", "/ratings/0").await?;
         let slo = slo(&mesh).await?;
-        slo["rollout"].as_str()?.contains("was rolled back").then_some(slo)
+        slo["rollback"].as_str()?.contains("was rolled back").then_some(slo)
     })
     .await;
     assert_eq!(burned["state"], "fast burn", "{burned}");
@@ -58,14 +58,14 @@ async fn each_rollout_that_burns_the_error_budget_is_rolled_back() {
     mesh.apply_text("route.yaml", &route(100)).await;
     eventually("the second rollback", || async {
         get(details, "ratings:9080", "/ratings/0").await?;
-        (slo(&mesh).await?["rollout"] != burned["rollout"]).then_some(())
+        (slo(&mesh).await?["rollback"] != burned["rollback"]).then_some(())
     })
     .await;
     wait_for_ratings(details, 200).await;
 
     mesh.restart_server().await;
     let after = eventually("the SLO after a restart", || slo(&mesh)).await;
-    assert!(after["rollout"].as_str().unwrap().contains("was rolled back"), "{after}");
+    assert!(after["rollback"].as_str().unwrap().contains("was rolled back"), "{after}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -75,7 +75,7 @@ async fn a_change_that_is_applied_with_its_slo_is_rolled_back() {
     mesh.apply_text("rollout.yaml", &format!("{}---{SLO}", route(100))).await;
     eventually("the rollback", || async {
         get(details, "ratings:9080", "/ratings/0").await?;
-        slo(&mesh).await?["rollout"].as_str()?.contains("was rolled back").then_some(())
+        slo(&mesh).await?["rollback"].as_str()?.contains("was rolled back").then_some(())
     })
     .await;
     wait_for_ratings(details, 200).await;

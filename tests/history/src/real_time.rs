@@ -67,17 +67,17 @@ fn known_revisions_before<'a>(
         Called(usize),
         Learned(i64),
     }
-    let mut moments: Vec<_> = learned.map(|(at, revision)| (at, TimedEvent::Learned(revision))).collect();
+    let mut timeline: Vec<_> = learned.map(|(at, revision)| (at, TimedEvent::Learned(revision))).collect();
     for operation in operations {
-        moments.push((operation.called, TimedEvent::Called(operation.id)));
+        timeline.push((operation.called, TimedEvent::Called(operation.id)));
         if let (Some(at), Some(response)) = (operation.returned, operation.response()) {
-            moments.push((at, TimedEvent::Learned(response.revision)));
+            timeline.push((at, TimedEvent::Learned(response.revision)));
         }
     }
-    moments.sort_by_key(|(at, _)| *at);
+    timeline.sort_by_key(|(at, _)| *at);
     let mut known = 0;
     let mut known_revisions = Vec::new();
-    for (_, what) in moments {
+    for (_, what) in timeline {
         match what {
             TimedEvent::Called(id) => known_revisions.push((id, known)),
             TimedEvent::Learned(revision) => known = known.max(revision),

@@ -17,7 +17,7 @@ use super::{
 /// A point in time. `order` is unique and defines the order; `ns` is only for display.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Timestamp {
-    /// Its position among all moments of the history.
+    /// Its position among all timestamps of the history.
     pub order: u64,
     /// Nanoseconds since the start of the history.
     pub ns: u64,
@@ -82,7 +82,7 @@ pub struct Recorder {
 
 #[derive(Default)]
 struct Recorded {
-    moments: u64,
+    logical_clock: u64,
     history: History,
 }
 
@@ -136,8 +136,8 @@ impl Recorder {
     }
 
     fn now(&self, recorded: &mut Recorded) -> Timestamp {
-        recorded.moments += 1;
-        Timestamp { order: recorded.moments, ns: (self.clock)() }
+        recorded.logical_clock += 1;
+        Timestamp { order: recorded.logical_clock, ns: (self.clock)() }
     }
 
     /// A panic of another client does not matter: each change of the record is a single assignment.

@@ -367,7 +367,7 @@ fn a_lease_expires_without_a_request_but_only_as_a_whole() {
 
 /// Calls do not overlap just because the clock stands still.
 #[test]
-fn moments_are_ordered_even_if_the_clock_stands_still() {
+fn timestamps_are_ordered_even_if_the_clock_stands_still() {
     static CALLS: AtomicU64 = AtomicU64::new(0);
     let recorder = Recorder::new(|| {
         CALLS.fetch_add(1, Ordering::Relaxed);

@@ -124,7 +124,7 @@ async fn hold_lease(context: &RunContext, client: &Client, client_id: u32, keys:
     let puts = Request::Txn { compares: Vec::new(), success: keys.iter().map(put).collect(), failure: Vec::new() };
     match call(context, client, client_id, puts).await {
         Ok(_) => context.leases().borrow_mut().guarantee(&keys, called, granted.ttl),
-        Err(error) => return check_lease_was_due(context, &keys, expires_at, &error),
+        Err(error) => return check_lease_expiry(context, &keys, expires_at, &error),
     }
     for _ in 0..rng.random_range(0..=4) {
         sleep(granted.ttl.mul_f64(rng.random_range(0.2..0.9))).await;
@@ -137,7 +137,7 @@ async fn hold_lease(context: &RunContext, client: &Client, client_id: u32, keys:
                 expires_at = called + renewed.ttl;
                 context.leases().borrow_mut().guarantee(&keys, called, renewed.ttl);
             }
-            Err(error) => return check_lease_was_due(context, &keys, expires_at, &error),
+            Err(error) => return check_lease_expiry(context, &keys, expires_at, &error),
         }
     }
     if rng.random_bool(0.3) {
@@ -148,7 +148,7 @@ async fn hold_lease(context: &RunContext, client: &Client, client_id: u32, keys:
 }
 
 /// Reports a violation if a lease expired before its TTL.
-fn check_lease_was_due(context: &RunContext, keys: &[String], expires_at: Duration, error: &ClientError) {
+fn check_lease_expiry(context: &RunContext, keys: &[String], expires_at: Duration, error: &ClientError) {
     let now = context.now();
     if error.code() == Some(Code::NotFound) && now < expires_at {
         context.report(format!(

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, time::Duration};
 use history::{Change, History, Notification};
 use types::LeaseId;
 
-/// How much later than due a lease may expire: the leader looks for due leases at intervals, and the expiry must be
+/// How long a lease may outlive its TTL: the leader looks for expired leases at intervals, and the expiry must be
 /// replicated.
 const LATE_MAX: Duration = Duration::from_secs(1);
 

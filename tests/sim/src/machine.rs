@@ -25,7 +25,7 @@ use crate::{
 /// Longest usual duration of a sync.
 const SYNC_MICROS: u64 = 1_500;
 
-/// How often the member is asked whether its voters are changing.
+/// How often the member is asked whether it is in joint consensus.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One member's machine. Clones share it.
@@ -44,7 +44,7 @@ struct Inner {
     shutdown_requested: Notify,
     /// The member stopped because it was removed.
     removed: AtomicBool,
-    /// The member's last response: whether its voters are changing.
+    /// The member's last response: whether it is in joint consensus.
     is_in_joint_consensus: AtomicBool,
 }
 
@@ -140,14 +140,14 @@ impl Machine {
                 Err(error)
             }
             () = self.0.shutdown_requested.notified() => member.shutdown().await,
-            () = self.watch_voters(&member) => Ok(()),
+            () = self.poll_joint_consensus(&member) => Ok(()),
         };
         ports.iter().for_each(tokio::task::JoinHandle::abort);
         result
     }
 
     /// Runs until it is dropped.
-    async fn watch_voters(&self, member: &Member) {
+    async fn poll_joint_consensus(&self, member: &Member) {
         loop {
             self.0.is_in_joint_consensus.store(member.is_in_joint_consensus(), Ordering::Relaxed);
             sleep(POLL_INTERVAL).await;

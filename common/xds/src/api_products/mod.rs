@@ -51,12 +51,12 @@ pub type Secrets = HashMap<Arc<str>, SecretContent>;
 #[derive(Clone, Copy, Debug)]
 pub struct KeyExpiry(pub SystemTime);
 
-/// Stored in the extensions of a request in place of its API keys. A product accepts only a key from one of its own places.
+/// Stored in the extensions of a request in place of its API keys. A product accepts only a key from one of its own locations.
 #[derive(Clone, Debug)]
-struct PresentedKeys(Vec<(KeyPlace, Credential)>);
+struct PresentedKeys(Vec<(KeyLocation, Credential)>);
 
 #[derive(Clone, Debug)]
-enum KeyPlace {
+enum KeyLocation {
     Header(HeaderName),
     Query(String),
     Cookie(String),
@@ -343,30 +343,30 @@ impl Product {
         self.header.as_ref().filter(|name| self.jwt_claim.is_empty() || !head.headers.get(*name).is_some_and(is_jwt))
     }
 
-    fn key_of(&self, head: &Parts) -> Option<(KeyPlace, Credential)> {
+    fn key_of(&self, head: &Parts) -> Option<(KeyLocation, Credential)> {
         let in_header = self.key_header(head).and_then(|name| {
             let value = head.headers.get(name)?.as_bytes();
             let bearer =
                 value.split_at_checked("Bearer ".len()).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"Bearer "));
-            Some((KeyPlace::Header(name.clone()), Credential::of_key(bearer.map_or(value, |(_, key)| key))))
+            Some((KeyLocation::Header(name.clone()), Credential::of_key(bearer.map_or(value, |(_, key)| key))))
         });
         let in_query = || {
             let key: Vec<_> = percent_decode_str(self.key_parameter(head)?).collect();
-            Some((KeyPlace::Query(self.query.clone()), Credential::of_key(&key)))
+            Some((KeyLocation::Query(self.query.clone()), Credential::of_key(&key)))
         };
         let in_cookie = || {
             let key = cookies(head).find_map(|cookie| self.key_in(cookie))?;
-            Some((KeyPlace::Cookie(self.cookie.clone()), Credential::of_key(key)))
+            Some((KeyLocation::Cookie(self.cookie.clone()), Credential::of_key(key)))
         };
         in_header.or_else(in_query).or_else(in_cookie)
     }
 
-    /// The first key that was in one of this product's places.
+    /// The first key that was in one of this product's locations.
     fn key_among(&self, keys: &PresentedKeys) -> Option<Credential> {
-        let own = keys.0.iter().find(|(place, _)| match place {
-            KeyPlace::Header(name) => self.header.as_ref() == Some(name),
-            KeyPlace::Query(name) => self.query == *name,
-            KeyPlace::Cookie(name) => self.cookie == *name,
+        let own = keys.0.iter().find(|(location, _)| match location {
+            KeyLocation::Header(name) => self.header.as_ref() == Some(name),
+            KeyLocation::Query(name) => self.query == *name,
+            KeyLocation::Cookie(name) => self.cookie == *name,
         });
         own.map(|(_, credential)| *credential)
     }

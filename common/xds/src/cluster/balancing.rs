@@ -116,11 +116,11 @@ fn least_request(mut wire: LeastRequestLbConfig) -> Result<Algorithm, XdsError> 
 }
 
 fn ring(mut wire: RingHashLbConfig) -> Result<Algorithm, XdsError> {
-    let least = wire.minimum_ring_size.take().map_or(RING_SIZE, |size| size.value);
-    let most = wire.maximum_ring_size.take().map_or(RING_SIZE_MAX.into(), |size| size.value);
+    let min = wire.minimum_ring_size.take().map_or(RING_SIZE, |size| size.value);
+    let max = wire.maximum_ring_size.take().map_or(RING_SIZE_MAX.into(), |size| size.value);
     reject_unread_fields(&wire)?;
-    let size_max = size("maximum_ring_size", most, RING_SIZE_MAX)?;
-    let size_min = size("minimum_ring_size", least, size_max)?;
+    let size_max = size("maximum_ring_size", max, RING_SIZE_MAX)?;
+    let size_min = size("minimum_ring_size", min, size_max)?;
     Ok(Algorithm::Hash(ConsistentHash::Ring { size_min, size_max }))
 }
 

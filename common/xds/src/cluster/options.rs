@@ -23,7 +23,7 @@ use proto::{
     google::protobuf::Duration as WireDuration,
 };
 
-use super::{Discovery, hash_key::HashKey};
+use super::{Discovery, hash_policy::HashPolicy};
 use crate::{
     matcher::StringMatcher,
     wire::{XdsError, number, optional_duration, reject_unread_fields, unpack},
@@ -53,7 +53,7 @@ pub struct HttpOptions {
     /// Whether the certificate must have that name.
     pub auto_san_validation: bool,
     /// For consistent hashing.
-    pub hash_key: Option<HashKey>,
+    pub hash_policy: Option<HashPolicy>,
     /// The statuses that outlier detection counts as errors, instead of 500 to 599.
     pub error_statuses: Option<Vec<StatusCode>>,
 }
@@ -77,7 +77,7 @@ pub struct Http2Options {
     /// Concurrent streams of one connection.
     pub max_concurrent_streams: Option<u32>,
     /// HTTP/2 keepalive: the interval between PINGs, and the timeout for their acknowledgement.
-    pub pings: Option<(Duration, Duration)>,
+    pub keepalive: Option<(Duration, Duration)>,
 }
 
 /// The settings for connections whose bytes are forwarded as they are.
@@ -124,7 +124,7 @@ impl HttpOptions {
             requests_per_connection: number(requests).filter(|max| *max > 0),
             auto_sni: mem::take(&mut names.auto_sni),
             auto_san_validation: mem::take(&mut names.auto_san_validation),
-            hash_key: wire.hash_policy.pop().map(HashKey::compile).transpose()?,
+            hash_policy: wire.hash_policy.pop().map(HashPolicy::compile).transpose()?,
             error_statuses: errors.map(statuses).transpose()?,
         };
         reject_unread_fields(&names)?;
@@ -161,19 +161,20 @@ fn statuses(wire: MatchPredicate) -> Result<Vec<StatusCode>, XdsError> {
         && !header.invert_match
         && let Some(HeaderMatchSpecifier::StringMatch(matcher)) = header.header_match_specifier
     {
-        let text = StringMatcher::compile(matcher)?;
+        let matcher = StringMatcher::compile(matcher)?;
         let all = (100..600).filter_map(|code| StatusCode::from_u16(code).ok());
-        return Ok(all.filter(|status| text.matches(status.as_str().as_bytes())).collect());
+        return Ok(all.filter(|status| matcher.matches(status.as_str().as_bytes())).collect());
     }
     Err(XdsError::Unsupported("an error_matcher other than one string_match of :status".to_owned()))
 }
 
 impl Http2Options {
     fn compile(wire: &Http2ProtocolOptions) -> Result<Self, XdsError> {
-        let pings = wire.connection_keepalive.unwrap_or_default();
+        let keepalive = wire.connection_keepalive.unwrap_or_default();
         Ok(Self {
             max_concurrent_streams: number(wire.max_concurrent_streams).filter(|max| *max > 0),
-            pings: optional_duration("interval", pings.interval)?.zip(optional_duration("timeout", pings.timeout)?),
+            keepalive: optional_duration("interval", keepalive.interval)?
+                .zip(optional_duration("timeout", keepalive.timeout)?),
         })
     }
 }

@@ -63,7 +63,7 @@ impl AllowedHeaders {
     }
 
     fn allows(&self, name: &str) -> bool {
-        let matches = |matchers: &[StringMatcher]| matchers.iter().any(|text| text.matches(name.as_bytes()));
+        let matches = |matchers: &[StringMatcher]| matchers.iter().any(|matcher| matcher.matches(name.as_bytes()));
         !matches(&self.disallowed) && self.allowed.as_deref().is_none_or(matches)
     }
 }

@@ -161,10 +161,10 @@ impl Authorizer {
         }
     }
 
-    fn check_result(&self, reply: AuthzResponse) -> Result<CheckResult, AuthzError> {
+    fn check_result(&self, response: AuthzResponse) -> Result<CheckResult, AuthzError> {
         match &self.service {
-            Service::Grpc(_) => grpc_service::check_result(&reply),
-            Service::Http(service) => service.check_result(reply),
+            Service::Grpc(_) => grpc_service::check_result(&response),
+            Service::Http(service) => service.check_result(response),
         }
     }
 
@@ -174,10 +174,10 @@ impl Authorizer {
         &self,
         request: &mut FilterRequest<'_>,
         rule: Option<&str>,
-        reply: Result<AuthzResponse, AuthzError>,
+        response: Result<AuthzResponse, AuthzError>,
     ) -> Result<bool, Box<LocalReply>> {
         let rule = rule.unwrap_or("any request");
-        let result = reply.and_then(|reply| self.check_result(reply));
+        let result = response.and_then(|response| self.check_result(response));
         let denial = match result {
             Ok(CheckResult::Allowed(_)) if self.is_dry_run => return Ok(false),
             Ok(CheckResult::Allowed(mutations)) => match mutations.apply(request.head) {

@@ -32,10 +32,10 @@ pub(super) fn compile(config: &Any) -> Result<Arc<dyn HttpFilter>, XdsError> {
 
 impl HttpFilter for Authorization {
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
-        let subject = RbacInput { connection: request.connection, request: Some((request.view(), request.client())) };
-        let enforced = self.enforced.as_ref().map(|rules| rules.check(subject));
+        let input = RbacInput { connection: request.connection, request: Some((request.view(), request.client())) };
+        let enforced = self.enforced.as_ref().map(|rules| rules.check(input));
         let mut metadata = request.head.extensions.get().cloned().unwrap_or_default();
-        let shadow_denial = self.shadow_rules.as_ref().and_then(|rules| rules.check(subject, &mut metadata));
+        let shadow_denial = self.shadow_rules.as_ref().and_then(|rules| rules.check(input, &mut metadata));
         let filter_state = &mut request.head.extensions;
         if self.shadow_rules.is_some() {
             filter_state.insert::<DynamicMetadata>(metadata);

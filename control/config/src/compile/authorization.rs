@@ -238,7 +238,7 @@ fn permission(condition: Condition<PermissionTest>) -> Permission {
         Condition::Test(PermissionTest::Path(path)) => {
             Rule::UrlPath(PathMatcher { rule: Some(path_matcher::Rule::Path(path)) })
         }
-        Condition::Test(PermissionTest::LocalIp(range)) => Rule::DestinationIp(range),
+        Condition::Test(PermissionTest::DestinationIp(range)) => Rule::DestinationIp(range),
         Condition::Test(PermissionTest::ServerName(matcher)) => Rule::RequestedServerName(matcher),
     };
     Permission { rule: Some(rule) }
@@ -255,8 +255,8 @@ fn principal(condition: Condition<PrincipalTest>) -> Principal {
         Condition::Test(PrincipalTest::Identity(name)) => {
             Identifier::Authenticated(Authenticated { principal_name: Some(name) })
         }
-        Condition::Test(PrincipalTest::PeerIp(range)) => Identifier::DirectRemoteIp(range),
-        Condition::Test(PrincipalTest::ClientIp(range)) => Identifier::RemoteIp(range),
+        Condition::Test(PrincipalTest::DirectRemoteIp(range)) => Identifier::DirectRemoteIp(range),
+        Condition::Test(PrincipalTest::RemoteIp(range)) => Identifier::RemoteIp(range),
         #[expect(deprecated, reason = "releases of Envoy before `sourced_metadata` do not know its successor")]
         Condition::Test(PrincipalTest::Claim { path, value }) => Identifier::Metadata(claim_matcher(&path, &value)),
     };

@@ -50,7 +50,7 @@ use super::{
     wire::{any, duration, fields, from_ads, list, metadata, structure, text},
 };
 use crate::mesh::{
-    Host, Port, Snapshot, Source, Target,
+    Host, Port, ResolvedTargetPort, Snapshot, Source,
     destination_rules::{Caller, Policy},
     mutual_tls::Policies,
 };
@@ -285,8 +285,8 @@ fn selects_workloads(host: &Host) -> bool {
 
 fn target(port: &Port) -> u16 {
     match port.target {
-        Target::Number(number) => number,
-        Target::Name(_) => port.number,
+        ResolvedTargetPort::Number(number) => number,
+        ResolvedTargetPort::Name(_) => port.number,
     }
 }
 

@@ -29,7 +29,7 @@ use super::{
     wire::{fields, metadata, number, socket, text},
 };
 use crate::mesh::{
-    Host, Port, Target,
+    Host, Port, ResolvedTargetPort,
     mutual_tls::{Policies, mode},
 };
 
@@ -130,8 +130,8 @@ pub(super) fn terminates_mtls(policies: &Policies, port: &Port, workload: &Workl
 /// register the former as a label.
 fn policy_ports(port: &Port, workload: &WorkloadEntry, number: u16) -> [u16; 2] {
     let target = match port.target {
-        Target::Number(target) => target,
-        Target::Name(_) => number,
+        ResolvedTargetPort::Number(target) => target,
+        ResolvedTargetPort::Name(_) => number,
     };
     [app_port(workload, number).unwrap_or(target), number]
 }

@@ -42,7 +42,7 @@ use super::{
 };
 use crate::{
     mesh::{
-        Target, gateway_api,
+        ResolvedTargetPort, gateway_api,
         virtual_services::{BoundVirtualService, bound_to},
     },
     proxy::Proxy,
@@ -125,7 +125,7 @@ impl<'a> Gateways<'a> {
         let number = valid(port.number)?;
         let services = self.compiled.registry.serving(&self.proxy.namespace, &self.proxy.labels);
         let of_service = services.iter().flat_map(|host| &host.ports).find_map(|port| match port.target {
-            Target::Number(target) if port.number == number => Some(target),
+            ResolvedTargetPort::Number(target) if port.number == number => Some(target),
             _ => None,
         });
         Some((number, valid(port.target_port).or(of_service).unwrap_or(number)))

@@ -33,7 +33,7 @@ use super::{
     wire::edit,
 };
 use crate::{
-    mesh::{Host, Mesh, Port, ServiceRegistry, Snapshot, Target, mutual_tls::mode},
+    mesh::{Host, Mesh, Port, ResolvedTargetPort, ServiceRegistry, Snapshot, mutual_tls::mode},
     proxy::{Inbound, Proxy},
 };
 
@@ -176,8 +176,8 @@ fn serving<'a>(
     inbound: &'a Inbound,
 ) -> impl Iterator<Item = (&'a Host, &'a Port)> {
     let serves = |port: &&Port| match &port.target {
-        Target::Name(name) => *name == inbound.name,
-        Target::Number(number) => {
+        ResolvedTargetPort::Name(name) => *name == inbound.name,
+        ResolvedTargetPort::Number(number) => {
             port.name == inbound.name && !port.name.is_empty() || *number == inbound.port || *number == inbound.app_port
         }
     };

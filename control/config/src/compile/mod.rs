@@ -73,7 +73,7 @@ use crate::{
     proxy::{Proxy, Role},
 };
 use gateway::Gateways;
-use on_demand::{Bundle, OnDemandResources};
+use on_demand::{OnDemandResources, PartResources};
 use tables::{RouteKey, RoutePart, Tables};
 use view::{HostCache, View};
 use weak_map::WeakMap;
@@ -174,7 +174,7 @@ pub struct Compiled {
     /// Clusters and endpoints, by caller.
     views: Mutex<BTreeMap<Caller, Arc<View>>>,
     table_cache: Arc<WeakMap<(RoutePart, RouteKey), Tables>>,
-    bundle_cache: Arc<WeakMap<(RoutePart, RouteKey, Caller), Bundle>>,
+    part_cache: Arc<WeakMap<(RoutePart, RouteKey, Caller), PartResources>>,
     api_cache: Arc<api_products::ApiCache>,
     /// The client labels that some rule matches on. Only these distinguish the route tables of sidecars.
     source_labels: Vec<String>,
@@ -218,7 +218,7 @@ impl Compiled {
             peer_authentications,
             host_cache: earlier.map(|earlier| earlier.host_cache.clone()).unwrap_or_default(),
             table_cache: earlier.map(|earlier| earlier.table_cache.clone()).unwrap_or_default(),
-            bundle_cache: earlier.map(|earlier| earlier.bundle_cache.clone()).unwrap_or_default(),
+            part_cache: earlier.map(|earlier| earlier.part_cache.clone()).unwrap_or_default(),
             api_cache: earlier.map(|earlier| earlier.api_cache.clone()).unwrap_or_default(),
             views: Mutex::default(),
         };
@@ -261,7 +261,7 @@ impl Compiled {
         // stream stays open. With other labels, no earlier result is known to be current.
         let same_proxy = last.filter(|last| *last.labels == proxy.labels);
         let labels = same_proxy.map_or_else(|| Arc::new(proxy.labels.clone()), |last| last.labels.clone());
-        let (own, origin) = match same_proxy.filter(|last| last.own.is_current(&self.changes)) {
+        let (own, provenance) = match same_proxy.filter(|last| last.own.is_current(&self.changes)) {
             Some(last) => {
                 (last.resources.iter().map(|(kind, all)| (*kind, all.own.clone())).collect(), last.own.clone())
             }
@@ -269,7 +269,7 @@ impl Compiled {
         };
         // This comes after the listeners: with on-demand xDS, the hosts that they read decide which clusters the proxy
         // needs.
-        let coverage = self.coverage(proxy, &origin, same_proxy.map(|last| &last.coverage));
+        let coverage = self.coverage(proxy, &provenance, same_proxy.map(|last| &last.coverage));
         let [clusters, endpoints, routes] = match &coverage {
             Coverage::Full(tables, view) => [&view.clusters, &view.endpoints, &tables.named],
             Coverage::OnDemand(used) => used.resources.each_ref(),
@@ -282,7 +282,7 @@ impl Compiled {
             other => last.map_or_else(Arc::default, |last| last.resources(other).shared.clone()),
         };
         let resources = own.into_iter().map(|(kind, own)| (kind, Resources { shared: shared(kind), own })).collect();
-        ProxyConfig { revision: self.revision(), resources, own: origin, coverage, labels }
+        ProxyConfig { revision: self.revision(), resources, own: provenance, coverage, labels }
     }
 
     /// The clusters, endpoints and route tables that a proxy shares with others.

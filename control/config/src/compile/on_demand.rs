@@ -59,25 +59,28 @@ pub(super) struct OnDemandResources {
     /// Clusters, endpoints and route tables.
     pub(super) resources: [Arc<ResourceMap>; 3],
     /// Ordered by their parts.
-    bundles: Vec<Arc<Bundle>>,
+    parts: Vec<Arc<PartResources>>,
 }
 
 /// A part of the routes with the hosts that it refers to. Equal proxies share it.
 #[derive(Debug)]
-pub(super) struct Bundle {
+pub(super) struct PartResources {
     part: RoutePart,
     tables: Arc<Tables>,
     /// Clusters, endpoints and route tables.
     resources: [Arc<ResourceMap>; 3],
-    /// Keeps them for other bundles.
+    /// Keeps them alive for other parts.
     _hosts: Vec<Arc<CompiledHost>>,
-    origin: Provenance,
+    provenance: Provenance,
 }
 
 impl OnDemandResources {
     /// The number of on-demand subscriptions that match no host.
     pub(super) fn unknown_names(&self) -> usize {
-        self.bundles.iter().filter(|bundle| matches!(bundle.part, RoutePart::Host(_)) && bundle.tables.is_empty).count()
+        self.parts
+            .iter()
+            .filter(|compiled| matches!(compiled.part, RoutePart::Host(_)) && compiled.tables.is_empty)
+            .count()
     }
 }
 
@@ -91,40 +94,42 @@ impl Compiled {
         last: &OnDemandResources,
     ) -> OnDemandResources {
         let called = on_demand.hosts.iter().cloned().map(RoutePart::Host);
-        let targets = own.reads.hosts().map(|name| RoutePart::Target(name.into()));
-        let mut earlier = last.bundles.iter().peekable();
-        let bundles = [RoutePart::Base].into_iter().chain(called).chain(targets).map(|part| {
-            // Both lists are sorted by part, so one pass pairs each part with its previous bundle.
-            while earlier.next_if(|bundle| bundle.part < part).is_some() {}
-            self.bundle(proxy, &part, earlier.next_if(|bundle| bundle.part == part))
+        let referenced = own.reads.hosts().map(|name| RoutePart::Clusters(name.into()));
+        let mut earlier = last.parts.iter().peekable();
+        let parts = [RoutePart::Base].into_iter().chain(called).chain(referenced).map(|part| {
+            // Both lists are sorted by part, so one pass pairs each part with its previous resources.
+            while earlier.next_if(|compiled| compiled.part < part).is_some() {}
+            self.part_resources(proxy, &part, earlier.next_if(|compiled| compiled.part == part))
         });
-        let bundles: Vec<_> = bundles.collect();
+        let parts: Vec<_> = parts.collect();
         let resources = std::array::from_fn(|at| {
-            // Unchanged bundles keep their allocations. Reusing the merged map lets the session skip this type by one
+            // Unchanged parts keep their allocations. Reusing the merged map lets the session skip this type by one
             // pointer comparison.
-            let identity = |bundle: &Arc<Bundle>| Arc::as_ptr(&bundle.resources[at]);
-            if bundles.iter().map(identity).eq(last.bundles.iter().map(identity)) {
+            let identity = |compiled: &Arc<PartResources>| Arc::as_ptr(&compiled.resources[at]);
+            if parts.iter().map(identity).eq(last.parts.iter().map(identity)) {
                 return last.resources[at].clone();
             }
-            named(bundles.iter().flat_map(|bundle| bundle.resources[at].values().cloned()), Some(&last.resources[at]))
+            named(parts.iter().flat_map(|compiled| compiled.resources[at].values().cloned()), Some(&last.resources[at]))
         });
-        OnDemandResources { resources, bundles }
+        OnDemandResources { resources, parts }
     }
 
-    fn bundle(&self, proxy: &Proxy, part: &RoutePart, last: Option<&Arc<Bundle>>) -> Arc<Bundle> {
-        let is_current =
-            |bundle: &Bundle| bundle.origin.is_current(&self.changes) && bundle.tables.origin.is_current(&self.changes);
+    fn part_resources(&self, proxy: &Proxy, part: &RoutePart, last: Option<&Arc<PartResources>>) -> Arc<PartResources> {
+        let is_current = |compiled: &PartResources| {
+            compiled.provenance.is_current(&self.changes) && compiled.tables.provenance.is_current(&self.changes)
+        };
         if let Some(last) = last.filter(|last| is_current(last)) {
             return last.clone();
         }
-        self.bundle_cache.get_or_insert_with(
+        self.part_cache.get_or_insert_with(
             (part.clone(), self.route_key(proxy), self.caller(proxy)),
             is_current,
             || {
                 let tables = self.tables(proxy, part, last.map(|last| &last.tables));
                 let caller = self.caller(proxy);
                 let host = |name| view::host(&caller, name, self).0;
-                let (hosts, origin) = self.compile(|| tables.origin.reads.hosts().filter_map(host).collect::<Vec<_>>());
+                let (hosts, provenance) =
+                    self.compile(|| tables.provenance.reads.hosts().filter_map(host).collect::<Vec<_>>());
                 let earlier = last.map(|last| &last.resources);
                 let resources = [
                     named(
@@ -137,7 +142,7 @@ impl Compiled {
                     ),
                     tables.named.clone(),
                 ];
-                Bundle { part: part.clone(), tables, resources, _hosts: hosts, origin }
+                PartResources { part: part.clone(), tables, resources, _hosts: hosts, provenance }
             },
         )
     }

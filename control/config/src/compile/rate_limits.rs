@@ -1,7 +1,7 @@
 //! Adds rate limits and API products to the listeners of a gateway, and rate limits to the inbound listeners of a sidecar.
 //!
 //! - They come after authorization, so that a denied request uses no tokens; and after CORS, so that a preflight request needs no API key.
-//! - Our proxy enforces them itself. An Envoy asks the members: see [`envoy`].
+//! - Our proxy enforces them itself. An Envoy calls the members: see [`envoy`].
 
 mod envoy;
 
@@ -96,7 +96,7 @@ pub(super) fn add(
                         let later = [FORWARD, BUFFER, REQUEST_HEADERS, ROUTER];
                         let last = filters.iter().rposition(|one| !later.contains(&&*one.name)).map_or(0, |at| at + 1);
                         filters.splice(last..last, http.iter().cloned());
-                        // Before routing, so that no route, policy, limit or authorization service believes what a client has sent.
+                        // Before routing, so that no route, policy, limit or authorization service trusts what a client has sent.
                         if proxy.is_envoy && api.is_some() {
                             early.push(envoy::remove_api_headers());
                         }

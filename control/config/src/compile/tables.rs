@@ -20,7 +20,7 @@ pub(super) enum RoutePart {
     /// The routes of requests for a host, by the name that the workload calls.
     Host(Arc<str>),
     /// No routes, only the clusters of a host that a listener or its `ext_authz` filter refers to, by full name.
-    Target(Arc<str>),
+    Clusters(Arc<str>),
 }
 
 /// The route tables of a [`RoutePart`].
@@ -29,7 +29,7 @@ pub(super) struct Tables {
     pub(super) named: Arc<ResourceMap>,
     /// Whether they route nothing.
     pub(super) is_empty: bool,
-    pub(super) origin: Provenance,
+    pub(super) provenance: Provenance,
 }
 
 /// The properties of a proxy that its route tables depend on.
@@ -44,21 +44,25 @@ pub(super) struct RouteKey {
 impl Compiled {
     /// A part of the routes of `proxy`. `last`: the same part of its last configuration.
     pub(super) fn tables(&self, proxy: &Proxy, part: &RoutePart, last: Option<&Arc<Tables>>) -> Arc<Tables> {
-        let is_current = |tables: &Tables| tables.origin.is_current(&self.changes);
+        let is_current = |tables: &Tables| tables.provenance.is_current(&self.changes);
         if let Some(last) = last.filter(|last| is_current(last)) {
             return last.clone();
         }
         self.table_cache.get_or_insert_with((part.clone(), self.route_key(proxy)), is_current, || {
-            let (tables, origin) = self.compile(|| self.route_tables(proxy, part));
+            let (tables, provenance) = self.compile(|| self.route_tables(proxy, part));
             let is_empty = tables.iter().all(|table| table.virtual_hosts.is_empty());
-            Tables { named: self.encode(&tables, |table| &table.name, last.map(|last| &last.named)), is_empty, origin }
+            Tables {
+                named: self.encode(&tables, |table| &table.name, last.map(|last| &last.named)),
+                is_empty,
+                provenance,
+            }
         })
     }
 
     fn route_tables(&self, proxy: &Proxy, part: &RoutePart) -> Vec<RouteConfiguration> {
         match (proxy.role, part) {
-            (_, RoutePart::Target(name)) => {
-                // The read is the whole result: a bundle gets the clusters of every host that its tables have read.
+            (_, RoutePart::Clusters(name)) => {
+                // The read is the whole result: a part gets the clusters of every host that its tables have read.
                 record_read(|| Read::Host(name.to_string()));
                 Vec::new()
             }

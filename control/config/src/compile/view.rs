@@ -54,7 +54,7 @@ pub(super) struct CompiledHost {
     /// The properties of a client that the rules depend on.
     caller: Caller,
     /// Everything else.
-    origin: Provenance,
+    provenance: Provenance,
     pub(super) clusters: Vec<Arc<EncodedResource>>,
     pub(super) endpoints: Vec<Arc<EncodedResource>>,
 }
@@ -86,13 +86,13 @@ struct CachedHosts {
 impl HostCache {
     fn get(&self, host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, inputs: &Compiled) -> Arc<CompiledHost> {
         let fits = |compiled: &Arc<CompiledHost>| {
-            compiled.is_of(host, &rules) && compiled.caller == caller && compiled.origin.is_current(&inputs.changes)
+            compiled.is_of(host, &rules) && compiled.caller == caller && compiled.provenance.is_current(&inputs.changes)
         };
         let known = self.0.lock().hosts.get(&host.name).and_then(|all| all.iter().filter_map(Weak::upgrade).find(fits));
         if let Some(compiled) = known {
             // A cache hit reads nothing, but the enclosing computation still depends on everything that the cached
             // result read.
-            compiled.origin.reads.record_read();
+            compiled.provenance.reads.record_read();
             return compiled;
         }
         let compiled = Arc::new(compile_host(host, rules, caller, inputs));
@@ -174,7 +174,7 @@ impl View {
     /// The names of the hosts that may differ now. `None` if all may.
     fn changed_hosts(&self, history: &Changes) -> Option<BTreeSet<String>> {
         let changed = history.since(&self.changes)?;
-        // A wildcard rule or a shared input can affect any host. Then all are visited, and the cache spares those whose
+        // A wildcard rule or a shared input can affect any host. Then all are visited, and the cache skips those whose
         // inputs are the same.
         let is_common = !changed.patterns.is_empty() || changed.parts.iter().any(|part| self.common.contains(part));
         let name = |part| if let Read::Host(name) | Read::Workloads(name) = part { Some(name) } else { None };
@@ -229,8 +229,8 @@ fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, input
     let ((clusters, endpoints), reads) = recording(|| compile(host, &rules, &caller, inputs));
     let declared = host.stored.clone();
     let workloads = host.workloads.clone();
-    let origin = Provenance::new(reads, &inputs.changes);
-    CompiledHost { declared, ports: host.ports.clone(), rules, workloads, caller, origin, clusters, endpoints }
+    let provenance = Provenance::new(reads, &inputs.changes);
+    CompiledHost { declared, ports: host.ports.clone(), rules, workloads, caller, provenance, clusters, endpoints }
 }
 
 /// The clusters and endpoints of a host.

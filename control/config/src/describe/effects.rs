@@ -70,7 +70,7 @@ impl<'a> DescribedService<'a> {
             Spec::Telemetry(telemetry) => self.telemetry(stored, telemetry),
             Spec::Objective(objective) => self.objective(stored, objective),
             Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
-                self.virtual_service(stored, &gateway_api::outline(self.compiled, stored)?)
+                self.virtual_service(stored, &gateway_api::to_virtual_service(self.compiled, stored)?)
             }
             Spec::KubernetesGateway(KubernetesGateway { listeners, .. })
             | Spec::ListenerSet(ListenerSet { listeners, .. }) => {

@@ -18,8 +18,8 @@ use crate::{
 };
 
 /// A route as a virtual service. `None` for other resources, and for a route that no parent accepts.
-pub(super) fn outline(compiled: &Compiled, stored: &Stored) -> Option<VirtualService> {
-    Resolver::of(compiled).outline(Route::of(stored)?)
+pub(super) fn to_virtual_service(compiled: &Compiled, stored: &Stored) -> Option<VirtualService> {
+    Resolver::of(compiled).to_virtual_service(Route::of(stored)?)
 }
 
 /// A listener matters if one of its routes forwards to `host`.
@@ -31,8 +31,8 @@ pub(super) fn listeners(
 ) -> Option<String> {
     let resolver = Resolver::of(compiled);
     let routes_here = |route: Route<'_>| {
-        let found = compiled.snapshot.get(route.id).zip(resolver.outline(route));
-        found.is_some_and(|(stored, outline)| routes_to(&outline, stored, &host.name))
+        let found = compiled.snapshot.get(route.id).zip(resolver.to_virtual_service(route));
+        found.is_some_and(|(stored, converted)| routes_to(&converted, stored, &host.name))
     };
     let used = listeners
         .iter()

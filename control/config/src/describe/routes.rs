@@ -16,9 +16,11 @@ use crate::{compile::Compiled, mesh::destination_rules::MergedRules};
 pub(super) fn to(compiled: &Compiled, host: &str) -> Vec<SplitDescription> {
     let services = compiled.snapshot.all::<VirtualService>();
     let splits = services.flat_map(|(stored, service)| Routes { compiled, stored }.of(service, host));
-    let outlines =
-        compiled.snapshot.iter().filter_map(|stored| Some((stored, gateway_api::outline(compiled, stored)?)));
-    splits.chain(outlines.flat_map(|(stored, outline)| Routes { compiled, stored }.of(&outline, host))).collect()
+    let converted = compiled
+        .snapshot
+        .iter()
+        .filter_map(|stored| Some((stored, gateway_api::to_virtual_service(compiled, stored)?)));
+    splits.chain(converted.flat_map(|(stored, service)| Routes { compiled, stored }.of(&service, host))).collect()
 }
 
 /// Whether a virtual service routes requests to `host`.

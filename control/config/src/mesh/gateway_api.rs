@@ -4,9 +4,9 @@ mod attachment;
 mod backend_tls;
 mod ca_certificates;
 mod listeners;
-mod outline;
 mod status;
 mod termination;
+mod to_virtual_service;
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -11,24 +11,28 @@ use resources::{
     },
 };
 
-use super::{Host, Port, Source, Target};
+use super::{Host, Port, ResolvedTargetPort, Source};
 
 fn service_host(stored: &Arc<Stored>, service: &Service) -> Host {
     let id = stored.id();
     let ports = service.ports.iter().filter(|port| port.is_tcp()).filter_map(|port| {
         let number = u16::try_from(port.port).ok()?;
         let target = match &port.target_port {
-            None | Some(TargetPort::Number(0)) => Target::Number(number),
-            Some(TargetPort::Number(target)) => Target::Number(u16::try_from(*target).ok()?),
-            Some(TargetPort::Name(name)) => Target::Name(name.clone()),
+            None | Some(TargetPort::Number(0)) => ResolvedTargetPort::Number(number),
+            Some(TargetPort::Number(target)) => ResolvedTargetPort::Number(u16::try_from(*target).ok()?),
+            Some(TargetPort::Name(name)) => ResolvedTargetPort::Name(name.clone()),
         };
         let protocol = port.declared_protocol();
         Some(Port { number, name: port.name.clone(), protocol: protocol.unwrap_or(Protocol::Unknown), target })
     });
     let is_alias = service.external_name().is_some();
     let web = WEB_PORTS.into_iter().filter(|_| is_alias && service.ports.is_empty());
-    let web =
-        web.map(|(number, protocol)| Port { number, name: String::new(), protocol, target: Target::Number(number) });
+    let web = web.map(|(number, protocol)| Port {
+        number,
+        name: String::new(),
+        protocol,
+        target: ResolvedTargetPort::Number(number),
+    });
     let export_to = stored.resource.annotations.get(EXPORT_TO);
     Host {
         name: stored.fqdn(&id.name),
@@ -68,7 +72,7 @@ fn entry_ports(entry: &ServiceEntry) -> impl Iterator<Item = Port> {
             number,
             name: port.name.clone(),
             protocol: protocol.unwrap_or(Protocol::Unknown),
-            target: Target::Number(target.unwrap_or(number)),
+            target: ResolvedTargetPort::Number(target.unwrap_or(number)),
         })
     })
 }
@@ -94,7 +98,7 @@ pub(super) fn import_hosts(import: &ServiceImport, stored: &Arc<Stored>) -> Vec<
     let port = |port: &ImportedPort| {
         let number = u16::try_from(port.number).ok()?;
         let protocol = Protocol::parse(&port.protocol).unwrap_or(Protocol::Unknown);
-        Some(Port { number, name: port.name.clone(), protocol, target: Target::Number(number) })
+        Some(Port { number, name: port.name.clone(), protocol, target: ResolvedTargetPort::Number(number) })
     };
     let host = |name| Host {
         name,

@@ -36,7 +36,7 @@ pub(crate) use peer::export_of;
 pub use peer::{Learned, Peer};
 pub(crate) use providers::provider_host;
 pub(crate) use reads::{Changes, Read, ReadSet, record_read, recording};
-pub(crate) use service_registry::{Host, Port, ServiceRegistry, Source, Target};
+pub(crate) use service_registry::{Host, Port, ResolvedTargetPort, ServiceRegistry, Source};
 pub(crate) use snapshot::ChangedResource;
 pub use snapshot::Snapshot;
 pub(crate) use workload_groups::complete_proxy;

@@ -26,7 +26,7 @@ use super::{
 
 /// The target port of a service port.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Target {
+pub(crate) enum ResolvedTargetPort {
     Number(u16),
     /// The name of one of the workload's ports. A workload without such a port does not serve the service's port.
     Name(String),
@@ -38,7 +38,7 @@ pub(crate) struct Port {
     pub(crate) number: u16,
     pub(crate) name: String,
     pub(crate) protocol: Protocol,
-    pub(crate) target: Target,
+    pub(crate) target: ResolvedTargetPort,
 }
 
 impl Port {
@@ -46,10 +46,10 @@ impl Port {
     pub(crate) fn at(&self, workload: &WorkloadEntry) -> Option<u16> {
         let named = |name: &str| workload.ports.get(name).and_then(|port| u16::try_from(*port).ok());
         match &self.target {
-            Target::Name(name) => named(name),
-            Target::Number(number) => {
-                let in_front = || named(app_ports(&workload.labels).find(|(_, port)| port == number)?.0);
-                named(&self.name).or_else(in_front).or(Some(*number))
+            ResolvedTargetPort::Name(name) => named(name),
+            ResolvedTargetPort::Number(number) => {
+                let sidecar_port = || named(app_ports(&workload.labels).find(|(_, port)| port == number)?.0);
+                named(&self.name).or_else(sidecar_port).or(Some(*number))
             }
         }
     }

@@ -12,7 +12,7 @@ use resources::{
     selects,
 };
 
-use super::{Mesh, Snapshot, Target};
+use super::{Mesh, ResolvedTargetPort, Snapshot};
 use crate::proxy::Proxy;
 
 /// The `WorkloadGroup` of a workload.
@@ -83,17 +83,17 @@ pub fn probe_of(mesh: &Mesh, namespace: &str, account: &str, labels: &Labels) ->
     })
 }
 
-/// The port that `number` means. Members on one host have different ports, so the port of one of the workload's Services means
-/// the application's port behind it.
+/// The port that `number` means. Workloads on one host have different ports, so the port of one of the
+/// workload's Services means the application's port behind it.
 fn app_port(mesh: &Mesh, namespace: &str, labels: &Labels, number: u16) -> u16 {
     if app_ports(labels).any(|(_, port)| port == number) {
         return number;
     }
     let hosts = mesh.registry.serving(namespace, labels);
     let ports = hosts.iter().flat_map(|host| &host.ports);
-    let mut ports = ports.filter(|port| port.number == number || port.target == Target::Number(number));
+    let mut ports = ports.filter(|port| port.number == number || port.target == ResolvedTargetPort::Number(number));
     let behind = ports.find_map(|port| {
-        let wanted = if let Target::Name(name) = &port.target { name } else { &port.name };
+        let wanted = if let ResolvedTargetPort::Name(name) = &port.target { name } else { &port.name };
         app_ports(labels).find(|(name, _)| name == wanted)
     });
     behind.map_or(number, |(_, port)| port)

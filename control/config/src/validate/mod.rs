@@ -9,8 +9,8 @@ mod conditions;
 mod dependents;
 #[cfg(test)]
 mod documentation;
-mod opened_hosts;
 mod references;
+mod unprotected_hosts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,13 +77,13 @@ fn verdict(
     };
     // Warnings about other resources would repeat on every apply. Their authors saw them when they applied those.
     let own_warnings = now.warnings.into_iter().filter(|warning| origins.contains_key(&warning.id));
-    let opened_hosts = opened_hosts::warnings(&before.snapshot, &after.snapshot);
+    let unprotected_hosts = unprotected_hosts::warnings(&before.snapshot, &after.snapshot);
     let mut verdict = ValidationResult {
         // Only conflicts reject a change. A missing or shadowed resource is normal while a tool applies files one by
         // one.
         errors: caused(now.conflicts, &earlier.conflicts),
         unresolved: [caused(now.unresolved, &earlier.unresolved), caused(now.shadowed, &earlier.shadowed)].concat(),
-        warnings: own_warnings.chain(opened_hosts).map(|warning| located(warning, &origins)).collect(),
+        warnings: own_warnings.chain(unprotected_hosts).map(|warning| located(warning, &origins)).collect(),
     };
     for parsed in changed {
         let [errors, warnings] = parsed.validate();

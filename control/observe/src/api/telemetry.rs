@@ -30,6 +30,6 @@ fn objective(state: ObjectiveState) -> Objective {
         service: state.service,
         description: state.description,
         state: state.state,
-        rollout: Some(state.rollout).filter(|text| !text.is_empty()),
+        rollback: Some(state.rollback).filter(|text| !text.is_empty()),
     }
 }

@@ -271,10 +271,10 @@ pub(crate) struct Objective {
     pub(crate) burn_rates: Vec<BurnRate>,
     #[cfg_attr(test, ts(type = r#""ok" | "slow burn" | "fast burn" | "no traffic""#))]
     pub(crate) state: String,
-    /// What a bound rollout did; absent without one.
+    /// The outcome of the last automatic rollback; absent without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, ts(optional))]
-    pub(crate) rollout: Option<String>,
+    pub(crate) rollback: Option<String>,
 }
 
 #[derive(Debug, Serialize)]

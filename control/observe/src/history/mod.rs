@@ -85,7 +85,7 @@ pub(crate) struct Capacity {
 
 struct TrackedEdge {
     /// The account, or the joined host, that reported it first.
-    origin: SpiffeId,
+    quota_identity: SpiffeId,
     key: Arc<EdgeKey>,
     totals: CumulativeCounters,
     /// When it last had traffic.
@@ -130,7 +130,7 @@ impl History {
     /// Adds the traffic of one edge. `now`: since the Unix epoch.
     pub(crate) fn add(
         &mut self,
-        origin: &SpiffeId,
+        quota_identity: &SpiffeId,
         key: EdgeKey,
         traffic: &Traffic,
         responses: &[Responses],
@@ -143,7 +143,7 @@ impl History {
         self.last_report = now;
         let id = match self.ids.get(&key).copied() {
             Some(id) => id,
-            None if self.has_capacity(origin, second) => self.insert(origin, key),
+            None if self.has_capacity(quota_identity, second) => self.insert(quota_identity, key),
             None => {
                 self.dropped_edges += 1;
                 return;
@@ -162,15 +162,15 @@ impl History {
         self.buckets.add(id, traffic, second);
     }
 
-    fn insert(&mut self, origin: &SpiffeId, key: EdgeKey) -> EdgeId {
-        *self.accounts.entry(origin.clone()).or_default() += 1;
+    fn insert(&mut self, quota_identity: &SpiffeId, key: EdgeKey) -> EdgeId {
+        *self.accounts.entry(quota_identity.clone()).or_default() += 1;
         self.last_id += 1;
         let key = Arc::new(key);
         self.ids.insert(Arc::clone(&key), self.last_id);
         self.edges.insert(
             self.last_id,
             TrackedEdge {
-                origin: origin.clone(),
+                quota_identity: quota_identity.clone(),
                 key,
                 totals: CumulativeCounters::default(),
                 last_used: 0,
@@ -211,7 +211,7 @@ impl History {
         self.ids.retain(|_, id| self.edges.contains_key(id));
         self.accounts.clear();
         for tracked in self.edges.values() {
-            *self.accounts.entry(tracked.origin.clone()).or_default() += 1;
+            *self.accounts.entry(tracked.quota_identity.clone()).or_default() += 1;
         }
     }
 
@@ -334,7 +334,7 @@ mod tests {
         History::new(Capacity { edges, account_edges, bytes: 1 << 20 })
     }
 
-    fn origin(account: &str) -> SpiffeId {
+    fn quota_identity(account: &str) -> SpiffeId {
         SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{account}")).expect("valid")
     }
 
@@ -346,7 +346,7 @@ mod tests {
 
     fn add(history: &mut History, app: &str, succeeded: u64, now: u64) {
         let traffic = Traffic { succeeded, durations: vec![0, succeeded], ..Traffic::default() };
-        history.add(&origin("a"), key("a", app), &traffic, &[], Duration::from_secs(now));
+        history.add(&quota_identity("a"), key("a", app), &traffic, &[], Duration::from_secs(now));
     }
 
     fn last_minute(history: &mut History, now: u64) -> TrafficResponse {
@@ -383,7 +383,7 @@ mod tests {
             Traffic { durations: vec![u64::MAX, 1], ..Traffic::default() },
         ];
         for traffic in &hostile {
-            history.add(&origin("a"), key("a", "orders"), traffic, &[], now);
+            history.add(&quota_identity("a"), key("a", "orders"), traffic, &[], now);
         }
         add(&mut history, "orders", 7, START);
         let edges = crate::edges::deduplicate(last_minute(&mut history, START).edges, &[].into());
@@ -433,7 +433,7 @@ mod tests {
         let mut history = history(10, 2);
         for app in ["a", "b", "c", "d"] {
             history.add(
-                &origin("noisy"),
+                &quota_identity("noisy"),
                 key("noisy", app),
                 &Traffic { succeeded: 1, ..Traffic::default() },
                 &[],
@@ -441,7 +441,7 @@ mod tests {
             );
         }
         history.add(
-            &origin("quiet"),
+            &quota_identity("quiet"),
             key("quiet", "a"),
             &Traffic { succeeded: 1, ..Traffic::default() },
             &[],

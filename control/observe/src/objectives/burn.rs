@@ -71,7 +71,7 @@ pub(super) fn state(
         requests: total.all,
         burn_rates: burn_rates.collect(),
         state: if total.all == 0 { "no traffic" } else { burns.map_or("ok", |pair| pair.state) }.to_owned(),
-        rollout: String::new(),
+        rollback: String::new(),
     }
 }
 

@@ -127,7 +127,7 @@ impl SloEvaluator<'_> {
             record::write(&self.clients.store, &self.fence, id, &slo.record, &mut slo.sums).await?;
             slo.saved = Instant::now();
         }
-        state.rollout.clone_from(&slo.record.rollout);
+        state.rollback.clone_from(&slo.record.rollback);
         self.slos.insert(id.clone(), slo);
         Ok(state)
     }

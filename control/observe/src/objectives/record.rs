@@ -32,7 +32,7 @@ pub(super) struct Record {
     /// The last revision for which a rollback was decided.
     pub(super) decided: i64,
     /// What the last rollback did, as a message.
-    pub(super) rollout: String,
+    pub(super) rollback: String,
 }
 
 /// The counts of an hour.

@@ -130,7 +130,7 @@ async fn roll_back(
     now: u64,
 ) {
     let changed = current.modified.get();
-    record.rollout = match apply_previous_revision(config_store, author, route, current).await {
+    record.rollback = match apply_previous_revision(config_store, author, route, current).await {
         Ok(Some(revision)) => {
             record_change(record, revision, now);
             record.decided = revision;
@@ -146,7 +146,7 @@ async fn roll_back(
         }
         Err(error) => {
             let text = format!("{route} burns the error budget, and could not be rolled back: {error}");
-            if text != record.rollout {
+            if text != record.rollback {
                 error!(objective = %record.counted, "{text}");
             }
             text
@@ -247,7 +247,7 @@ mod tests {
         let current = Version { created, modified, generation: 2, lease: None };
         let route = Id::new(Kind::VirtualService, "default", "reviews");
         roll_back(&config_store, Author::Rollback("default/slo".to_owned()), &route, current, &mut record, 2100).await;
-        assert!(record.rollout.contains("could not be"), "{}", record.rollout);
+        assert!(record.rollback.contains("could not be"), "{}", record.rollback);
         assert!(is_candidate(&record, 2100));
     }
 }

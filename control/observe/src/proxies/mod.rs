@@ -27,7 +27,7 @@ const UNHEALTHY_MAX: usize = 100;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct ProxyKey {
     /// The account, or the joined host, whose limits it uses.
-    pub(crate) origin: SpiffeId,
+    pub(crate) quota_identity: SpiffeId,
     pub(crate) account: SpiffeId,
     pub(crate) node: String,
 }
@@ -66,7 +66,7 @@ impl Reports {
     }
 
     pub(crate) fn put(&mut self, key: &ProxyKey, stream: u64, report: &ProxyReport) {
-        if !self.proxies.contains_key(key) && !self.has_capacity(&key.origin) {
+        if !self.proxies.contains_key(key) && !self.has_capacity(&key.quota_identity) {
             return;
         }
         let truncate = |text: &String| text.chars().take(PROBLEM_LENGTH_MAX).collect::<String>();
@@ -89,8 +89,8 @@ impl Reports {
 
     /// Whether the account may have one more proxy. Evicts its proxy that has been disconnected for longest, if it has
     /// to.
-    fn has_capacity(&mut self, origin: &SpiffeId) -> bool {
-        let own = self.proxies.iter().filter(|(key, _)| key.origin == *origin);
+    fn has_capacity(&mut self, quota_identity: &SpiffeId) -> bool {
+        let own = self.proxies.iter().filter(|(key, _)| key.quota_identity == *quota_identity);
         if own.clone().count() >= self.account_max {
             let disconnected = own.filter_map(|(key, reported)| Some((reported.disconnected?, key.clone())));
             let Some((_, oldest)) = disconnected.min_by_key(|(disconnected, _)| *disconnected) else { return false };
@@ -169,7 +169,7 @@ mod tests {
 
     fn key(node: &str) -> ProxyKey {
         let account = SpiffeId::parse(ACCOUNT).expect("valid");
-        ProxyKey { origin: account.clone(), account, node: node.to_owned() }
+        ProxyKey { quota_identity: account.clone(), account, node: node.to_owned() }
     }
 
     fn state(node: &str) -> ProxyState {
@@ -232,7 +232,8 @@ mod tests {
             reports.proxies.contains_key(&key("c")) && !reports.proxies.contains_key(&key("b")),
             "it was disconnected"
         );
-        let other = |node: &str| ProxyKey { origin: SpiffeId::parse("spiffe://a/b").expect("valid"), ..key(node) };
+        let other =
+            |node: &str| ProxyKey { quota_identity: SpiffeId::parse("spiffe://a/b").expect("valid"), ..key(node) };
         for node in ["a", "b"] {
             reports.put(&other(node), 1, &ProxyReport::default());
         }

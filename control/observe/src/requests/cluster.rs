@@ -19,7 +19,7 @@ use tokio::{
 use tonic::Status;
 use types::{RateLimiter, SpiffeId};
 
-use super::{pairs::RequestCorrelator, reasons::explained, taps::OpenTap};
+use super::{correlator::RequestCorrelator, reasons::explained, taps::OpenTap};
 use crate::ObserveState;
 
 /// Messages that are buffered for a slow subscriber. Further requests are dropped.

@@ -70,13 +70,17 @@ impl ObserveState {
         let account = stream.spiffe_id();
         let mut requests = logged_requests(message, account, own);
         if log == MESH_LOG {
-            self.add_edges(stream.origin(), &own_peer(account, own.clone()), requests.iter().map(edge).collect());
+            self.add_edges(
+                stream.quota_identity(),
+                &own_peer(account, own.clone()),
+                requests.iter().map(edge).collect(),
+            );
         } else {
             for request in &mut requests {
                 request.providers = vec![log.to_owned()];
             }
         }
-        self.receive_requests(stream.origin(), requests);
+        self.receive_requests(stream.quota_identity(), requests);
     }
 }
 

@@ -56,7 +56,7 @@ impl LogStream {
                     let Some(message) = message? else { return Ok(None) };
                     let reporter = self.open.spiffe_id();
                     let requests = message.requests.into_iter().take(REQUESTS_MAX).map(|request| sanitized(request, reporter)).collect();
-                    self.shared.receive_requests(self.open.origin(), requests);
+                    self.shared.receive_requests(self.open.quota_identity(), requests);
                 }
             }
         }
@@ -65,11 +65,11 @@ impl LogStream {
 
 impl ObserveState {
     /// Forwards requests to the open taps, and to the backends that they name.
-    pub(super) fn receive_requests(&self, origin: &SpiffeId, requests: Vec<LoggedRequest>) {
+    pub(super) fn receive_requests(&self, quota_identity: &SpiffeId, requests: Vec<LoggedRequest>) {
         self.requests.taps.publish(&requests);
         let logged: Vec<_> = requests.into_iter().filter(|request| !request.providers.is_empty()).collect();
         if !logged.is_empty() {
-            self.requests.export(origin, || self.backends.log(&logged));
+            self.requests.export(quota_identity, || self.backends.log(&logged));
         }
     }
 }

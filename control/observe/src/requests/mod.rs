@@ -10,10 +10,10 @@
 
 mod access;
 mod cluster;
+mod correlator;
 pub(crate) mod envoy;
 mod envoy_entry;
 mod log;
-mod pairs;
 mod reasons;
 mod spans;
 mod taps;
@@ -57,13 +57,13 @@ impl Requests {
         }
     }
 
-    /// Runs `export`, unless `origin` has sent too much to backends. It returns the encoded bytes, which may be a hundred times
+    /// Runs `export`, unless `quota_identity` has sent too much to backends. It returns the encoded bytes, which may be a hundred times
     /// those on the wire.
-    fn export(&self, origin: &SpiffeId, export: impl FnOnce() -> usize) -> bool {
-        let is_allowed = self.rates.lock().take(origin, 0, Instant::now()).is_ok();
+    fn export(&self, quota_identity: &SpiffeId, export: impl FnOnce() -> usize) -> bool {
+        let is_allowed = self.rates.lock().take(quota_identity, 0, Instant::now()).is_ok();
         if is_allowed {
             let bytes = export();
-            self.rates.lock().charge(origin, bytes as u64, Instant::now());
+            self.rates.lock().charge(quota_identity, bytes as u64, Instant::now());
         }
         is_allowed
     }

@@ -30,7 +30,7 @@ impl TraceService for ObserveService {
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         let account = control::caller(&request)?;
-        let origin = self.0.streams.origin_of(&request)?;
+        let quota_identity = self.0.streams.quota_identity_of(&request)?;
         let names = backends(request.metadata());
         let mut spans = request.into_inner();
         for resource in &mut spans.resource_spans {
@@ -38,8 +38,8 @@ impl TraceService for ObserveService {
             attributes.retain(|attribute| attribute.key != SENDER);
             attributes.push(string_attribute(SENDER, &account.to_string()));
         }
-        if !self.0.requests.export(&origin, || self.0.backends.trace(names.as_deref(), &spans)) {
-            let text = format!("the proxies of {origin} send too many spans: try again later");
+        if !self.0.requests.export(&quota_identity, || self.0.backends.trace(names.as_deref(), &spans)) {
+            let text = format!("the proxies of {quota_identity} send too many spans: try again later");
             return Err(Status::resource_exhausted(text));
         }
         Ok(Response::new(ExportTraceServiceResponse::default()))

@@ -1,4 +1,4 @@
-//! API management: `ApiProduct` says what is offered, `ApiClient` who uses it, and `ApiKey` how a client proves that.
+//! API management: `ApiProduct` says what is offered, `ApiClient` which client uses it, and `ApiKey` how a client proves that.
 //!
 //! A key is a resource of its own, so that applying a client's file again keeps its keys.
 
@@ -64,7 +64,7 @@ message! {
 }
 
 message! {
-    /// The places of a credential. The first that a request has counts.
+    /// The locations of a credential. The first that a request has counts.
     ApiCredentials {
         /// A header with the API key, which may follow `Bearer `.
         header: String,
@@ -125,7 +125,7 @@ impl ApiProduct {
             .unwrap_or_else(|| vec![ApiOperation { path: "/**".to_owned(), ..ApiOperation::default() }])
     }
 
-    /// Its places of credentials, or the default.
+    /// Its credential locations, or the default.
     pub fn all_credentials(&self) -> ApiCredentials {
         let default = || ApiCredentials { header: DEFAULT_HEADER.to_owned(), ..ApiCredentials::default() };
         self.credentials.clone().unwrap_or_else(default)

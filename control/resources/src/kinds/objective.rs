@@ -1,7 +1,7 @@
 //! `Objective`: a service level objective (SLO).
 //!
-//! Members compare it with the traffic that they see. A rollout may be bound to it: if a change of a `VirtualService`
-//! burns the error budget, the members roll it back.
+//! Members compare it with the traffic that they see. It can trigger an automatic rollback: if a change of a
+//! `VirtualService` burns the error budget, the members roll it back.
 
 use std::time::Duration;
 

@@ -240,7 +240,7 @@ impl ConfigKind for RateLimit {
         let rate = self.rate();
         rate.validate("spec", check);
         if self.scope == LimitScope::Local && rate.bucket().is_some_and(rate::Rate::is_quota) {
-            check.error("spec.per", "a proxy forgets its own counts when it restarts", "add \"scope: Global\"");
+            check.error("spec.per", "a proxy resets its local counters when it restarts", "add \"scope: Global\"");
         }
         if self.scope == LimitScope::Local && self.fail_open {
             check.warn("spec.failOpen", "a Local limit needs no control plane", "remove it, or add \"scope: Global\"");

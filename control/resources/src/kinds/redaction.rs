@@ -86,8 +86,8 @@ fn visit(value: &mut Value, field: &str, visitor: &mut Visitor<'_>) {
         }
         Value::Object(fields) => {
             let parent = field.rsplit('.').next().and_then(|last| last.split('[').next()).unwrap_or_default();
-            // The conditions of a route are no credentials of the mesh.
-            let has_headers = HEADERS.contains(&parent) && !field.contains(".match");
+            // The conditions of a route, and what it sends to every client, are no credentials of the mesh.
+            let has_headers = HEADERS.contains(&parent) && !field.contains(".match") && !field.contains(".response");
             let is_named = fields.get("name").and_then(Value::as_str).is_some_and(is_credential);
             for (name, value) in fields {
                 let field = format!("{field}.{name}");
@@ -203,6 +203,7 @@ mod tests {
             (JWT, r#"spec: {jwtRules: [{issuer: a, jwks: '{"keys":[{"kty":"EC","x":"AA"}]}'}]}"#),
             (JWT, "spec: {jwtRules: [{issuer: a, jwksUri: 'https://a.test/@keys'}]}"),
             (ROUTE, "spec: {hosts: [a], http: [{headers: {request: {set: {x-team: a}, remove: [cookie]}}}]}"),
+            (ROUTE, "spec: {hosts: [a], http: [{headers: {response: {add: {set-cookie: canary=1}}}}]}"),
             (HTTP_ROUTE, "spec: {rules: [{matches: [{headers: [{name: cookie, value: beta}]}]}]}"),
         ] {
             assert!(!shown(kind, fields).contains("redacted"), "{fields}");

@@ -67,7 +67,7 @@ pub enum UnreadableResource {
     Confidential,
     /// The `MeshConfig` in it has a field that this release does not know.
     #[error("the stored MeshConfig is corrupt, or from a later release: {0}")]
-    Settings(String),
+    MeshConfig(String),
     /// A later release has written it.
     #[error("this release does not know its kind")]
     UnknownKind,

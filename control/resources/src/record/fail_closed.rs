@@ -27,7 +27,7 @@ impl Record {
         if !is_policy && matches!(self.content, Err(UnreadableResource::NeverValid(_))) {
             return None;
         }
-        // Settings may remove headers that the workload trusts, or limit request bodies.
+        // A ProxySettings may remove headers that the workload trusts, or limit request bodies.
         let is_policy = is_policy || known.as_ref().is_some_and(|id| id.kind == Kind::ProxySettings);
         let backend = json!([{"name": UNRESOLVABLE, "port": 1}]);
         let unresolvable_route = json!([{"route": [{"destination": {"host": UNRESOLVABLE}}]}]);

@@ -133,7 +133,7 @@ pub struct Program {
     pub registered: CancellationToken,
     /// The program gets no new requests: it should exit. Its own connections still work.
     pub should_exit: CancellationToken,
-    /// The program has exited. The caller cancels it.
+    /// The program has exited. `meshstore run` cancels it.
     pub exited: CancellationToken,
 }
 
@@ -152,7 +152,7 @@ pub struct Capture {
     /// Listeners to which the kernel redirects the application's outgoing connections. They have the configuration of the port
     /// [`Config::http_outbound`].
     pub connections: Vec<StdListener>,
-    /// Gets the application's DNS queries by UDP, unless the caller passes them to the data plane's `Egress`.
+    /// Gets the application's DNS queries by UDP, unless `meshstore run` passes them to the data plane's `Egress`.
     pub dns_udp: Option<StdUdpSocket>,
     /// Gets those by TCP.
     pub dns_tcp: StdListener,
@@ -247,7 +247,7 @@ pub struct Config {
     pub app_route: Option<AppRoute>,
     /// The sockets to which the kernel redirects the workload's connections. Default none.
     pub capture: Option<Arc<Capture>>,
-    /// The workload, if the caller runs it together with the proxy. Default none.
+    /// The workload, if `meshstore run` starts it together with the proxy. Default none.
     pub program: Option<Program>,
     /// The proxy cancels it as soon as it is ready.
     pub ready: CancellationToken,

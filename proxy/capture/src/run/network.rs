@@ -270,7 +270,7 @@ impl NetworkNamespace {
     }
 
     /// The health check that looks for the application's listening sockets.
-    pub fn passive_health_check(&self) -> HealthCheck {
+    pub fn listening_health_check(&self) -> HealthCheck {
         HealthCheck::Listening { proc_net: format!("/proc/{}/net", self.holder.id().unwrap_or_default()).into() }
     }
 

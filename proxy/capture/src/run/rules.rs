@@ -69,7 +69,7 @@ pub(super) struct Table<'a> {
     pub(super) ipv6_addresses: &'a [Ipv6Addr],
     /// Those of the application's resolv.conf, at least one.
     pub(super) name_servers: &'a [Ipv4Addr],
-    /// The ports of 127.0.0.1 that lead to the host, unless the application listens there.
+    /// The ports of 127.0.0.1 that are forwarded to the host, unless the application listens there.
     pub(super) host_loopback_ports: &'a [u16],
 }
 

@@ -7,17 +7,17 @@ use std::sync::{
 
 use xds::{Algorithm, ConsistentHash, EndpointId};
 
-use super::{Slot, hashing::Table, schedule::schedule};
+use super::{LbEndpoint, hashing::Table, schedule::schedule};
 use crate::upstream::Endpoint;
 
-/// If the algorithm's first this many choices are not accepted, the members are searched in order.
+/// If the algorithm's first this many choices are not accepted, the hosts are searched in order.
 const CHOICES_MAX: usize = 8;
 
 /// Usable endpoints; at least one.
 #[derive(Debug)]
 pub(super) struct Group {
-    /// The index of each member's slot.
-    members: Vec<usize>,
+    /// The index of each host's [`LbEndpoint`].
+    hosts: Vec<usize>,
     method: Method,
     /// The next position in the schedule of round robin.
     position: AtomicUsize,
@@ -26,60 +26,60 @@ pub(super) struct Group {
 #[derive(Debug)]
 enum Method {
     RoundRobin(Vec<u32>),
-    /// Least request: the least loaded of this many random members.
+    /// Least request: the least loaded of this many random hosts.
     LeastRequest(u32, Weights),
     Hash(Table),
 }
 
 /// An endpoint, with the weight that it has at the moment.
-pub(super) struct Member {
-    pub(super) slot: usize,
+pub(super) struct WeightedHost {
+    pub(super) lb_endpoint: usize,
     pub(super) id: EndpointId,
     pub(super) weight: u64,
 }
 
 impl Group {
-    pub(super) fn weighted(algorithm: Algorithm, members: &[Member]) -> Self {
-        let weights: Vec<_> = members.iter().map(|member| member.weight).collect();
+    pub(super) fn weighted(algorithm: Algorithm, hosts: &[WeightedHost]) -> Self {
+        let weights: Vec<_> = hosts.iter().map(|host| host.weight).collect();
         let method = match algorithm {
             Algorithm::RoundRobin => Method::RoundRobin(schedule(&weights)),
             Algorithm::LeastRequest(choices) => Method::LeastRequest(choices, Weights::new(&weights)),
             Algorithm::Random | Algorithm::Hash(_) => Method::LeastRequest(1, Weights::new(&weights)),
         };
-        Self::new(members.iter(), method)
+        Self::new(hosts.iter(), method)
     }
 
-    /// `localities`: the weight and the members of each.
+    /// `localities`: the weight and the hosts of each.
     #[expect(clippy::cast_precision_loss, reason = "without slow start, weights have 32 bits")]
-    pub(super) fn hashing(table: ConsistentHash, localities: &[(u32, Vec<Member>)]) -> Self {
+    pub(super) fn hashing(table: ConsistentHash, localities: &[(u32, Vec<WeightedHost>)]) -> Self {
         let all: f64 = localities.iter().map(|(weight, _)| f64::from(*weight)).sum();
-        let shares = localities.iter().flat_map(|(weight, members)| {
+        let shares = localities.iter().flat_map(|(weight, hosts)| {
             let share = f64::from(*weight) / all;
-            let sum = members.iter().map(|member| member.weight as f64).sum::<f64>();
-            members.iter().map(move |member| (member.id.hash_key(), member.weight as f64 * share / sum))
+            let sum = hosts.iter().map(|host| host.weight as f64).sum::<f64>();
+            hosts.iter().map(move |host| (host.id.hash_key(), host.weight as f64 * share / sum))
         });
         let table = Table::new(table, &shares.collect::<Vec<_>>());
-        Self::new(localities.iter().flat_map(|(_, members)| members), Method::Hash(table))
+        Self::new(localities.iter().flat_map(|(_, hosts)| hosts), Method::Hash(table))
     }
 
-    fn new<'a>(members: impl Iterator<Item = &'a Member>, method: Method) -> Self {
+    fn new<'a>(hosts: impl Iterator<Item = &'a WeightedHost>, method: Method) -> Self {
         let position = AtomicUsize::new(rand::random_range(0..1 << 16));
-        Self { members: members.map(|member| member.slot).collect(), method, position }
+        Self { hosts: hosts.map(|host| host.lb_endpoint).collect(), method, position }
     }
 
     pub(super) fn continue_after(&self, earlier: &Self) {
         self.position.store(earlier.position.load(Relaxed), Relaxed);
     }
 
-    /// `None` if no member is accepted.
+    /// `None` if no host is accepted.
     pub(super) fn pick<'a>(
         &self,
-        slots: &'a [Slot],
+        lb_endpoints: &'a [LbEndpoint],
         hash: Option<u64>,
         accepts: impl Fn(&Endpoint) -> bool,
     ) -> Option<&'a Arc<Endpoint>> {
-        let endpoint = |member: usize| &slots[self.members[member]].endpoint;
-        let accepted = |member| Some(endpoint(member)).filter(|endpoint| accepts(endpoint));
+        let endpoint = |host: usize| &lb_endpoints[self.hosts[host]].endpoint;
+        let accepted = |host| Some(endpoint(host)).filter(|endpoint| accepts(endpoint));
         let mut choices = 0..CHOICES_MAX;
         let chosen = match &self.method {
             Method::RoundRobin(schedule) => {
@@ -92,10 +92,10 @@ impl Group {
             }),
             Method::Hash(table) => {
                 let hash = hash.unwrap_or_else(rand::random);
-                choices.find_map(|attempt| accepted(table.member(hash, attempt)))
+                choices.find_map(|attempt| accepted(table.host(hash, attempt)))
             }
         };
-        chosen.or_else(|| (0..self.members.len()).find_map(accepted))
+        chosen.or_else(|| (0..self.hosts.len()).find_map(accepted))
     }
 }
 

@@ -5,32 +5,32 @@
 
 use xds::{ConsistentHash, xxhash};
 
-/// Maps a hash to the index of a member.
+/// Maps a hash to the index of a host.
 #[derive(Debug)]
 pub(super) enum Table {
-    /// Points in order, each with its member. A hash maps to the next point on the ring.
+    /// Points in order, each with its host. A hash maps to the next point on the ring.
     Ring(Vec<(u64, u32)>),
     Maglev(Vec<u32>),
 }
 
 impl Table {
-    /// `members`: the address and the normalized weight of each. The weights are above 0 and add up to 1.
-    pub(super) fn new(kind: ConsistentHash, members: &[(String, f64)]) -> Self {
+    /// `hosts`: the address and the normalized weight of each. The weights are above 0 and add up to 1.
+    pub(super) fn new(kind: ConsistentHash, hosts: &[(String, f64)]) -> Self {
         match kind {
-            ConsistentHash::Ring { size_min, size_max } => Self::Ring(ring(members, size_min, size_max)),
-            ConsistentHash::Maglev { size } => Self::Maglev(maglev(members, size as usize)),
+            ConsistentHash::Ring { size_min, size_max } => Self::Ring(ring(hosts, size_min, size_max)),
+            ConsistentHash::Maglev { size } => Self::Maglev(maglev(hosts, size as usize)),
         }
     }
 
-    /// The member for a hash. Later attempts map to other slots of the table.
-    pub(super) fn member(&self, hash: u64, attempt: usize) -> usize {
-        let member = match self {
+    /// The host for a hash. Later attempts map to other slots of the table.
+    pub(super) fn host(&self, hash: u64, attempt: usize) -> usize {
+        let host = match self {
             Self::Ring(points) => {
                 points[(points.partition_point(|(point, _)| *point < hash) + attempt) % points.len()].1
             }
             Self::Maglev(table) => table[modulo(hash ^ (attempt as u64).wrapping_neg(), table.len())],
         };
-        member as usize
+        host as usize
     }
 }
 
@@ -39,25 +39,25 @@ fn modulo(hash: u64, size: usize) -> usize {
     (hash % size as u64) as usize
 }
 
-fn ring(members: &[(String, f64)], size_min: u32, size_max: u32) -> Vec<(u64, u32)> {
+fn ring(hosts: &[(String, f64)], size_min: u32, size_max: u32) -> Vec<(u64, u32)> {
     // The size gives the smallest weight a whole number of points.
-    let least = members.iter().map(|(_, share)| *share).fold(1.0, f64::min);
+    let least = hosts.iter().map(|(_, share)| *share).fold(1.0, f64::min);
     let size = ((least * f64::from(size_min)).ceil() / least).min(size_max.into());
     let mut points = Vec::new();
     let mut due = 0.0;
-    for (member, (address, share)) in (0..).zip(members) {
+    for (host, (address, share)) in (0..).zip(hosts) {
         due += size * share;
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "from 0 to about `size_max`")]
         let count = due.ceil() as usize - points.len();
-        points.extend((0..count).map(|number| (xxhash(0, format!("{address}_{number}").as_bytes()), member)));
+        points.extend((0..count).map(|number| (xxhash(0, format!("{address}_{number}").as_bytes()), host)));
     }
     points.sort_unstable();
     points
 }
 
-/// A member's permutation of all slots of a Maglev table. It reaches each one, because the size is a prime number.
+/// A host's permutation of all slots of a Maglev table. It reaches each one, because the size is a prime number.
 struct Permutation {
-    member: u32,
+    host: u32,
     slot: usize,
     skip: usize,
     share: f64,
@@ -65,13 +65,13 @@ struct Permutation {
     target_weight: f64,
 }
 
-fn maglev(members: &[(String, f64)], size: usize) -> Vec<u32> {
+fn maglev(hosts: &[(String, f64)], size: usize) -> Vec<u32> {
     const FREE: u32 = u32::MAX;
-    let share_max = members.iter().map(|(_, share)| *share).fold(0.0, f64::max);
-    let permutations = (0..).zip(members).map(|(member, (address, share))| {
+    let share_max = hosts.iter().map(|(_, share)| *share).fold(0.0, f64::max);
+    let permutations = (0..).zip(hosts).map(|(host, (address, share))| {
         let [start, skip] = [0, 1].map(|seed| xxhash(seed, address.as_bytes()));
         Permutation {
-            member,
+            host,
             slot: modulo(start, size),
             skip: modulo(skip, size - 1) + 1,
             share: *share,
@@ -79,7 +79,7 @@ fn maglev(members: &[(String, f64)], size: usize) -> Vec<u32> {
         }
     });
     let mut permutations: Vec<_> = permutations.collect();
-    permutations.sort_by_key(|permutation| &members[permutation.member as usize].0);
+    permutations.sort_by_key(|permutation| &hosts[permutation.host as usize].0);
     let mut table = vec![FREE; size];
     let mut free = size;
     let mut round = 0.0;
@@ -93,7 +93,7 @@ fn maglev(members: &[(String, f64)], size: usize) -> Vec<u32> {
             while table[permutation.slot] != FREE {
                 permutation.slot = (permutation.slot + permutation.skip) % size;
             }
-            table[permutation.slot] = permutation.member;
+            table[permutation.slot] = permutation.host;
             permutation.target_weight += share_max;
             free -= 1;
         }
@@ -108,17 +108,17 @@ mod tests {
     const KINDS: [ConsistentHash; 2] =
         [ConsistentHash::Ring { size_min: 1_024, size_max: 1 << 20 }, ConsistentHash::Maglev { size: 65_537 }];
 
-    /// The members of 1,000 keys.
+    /// The hosts of 1,000 keys.
     fn assigned(kind: ConsistentHash, shares: &[f64]) -> Vec<usize> {
-        let members: Vec<_> = (1..).zip(shares).map(|(host, share)| (format!("10.0.0.{host}:80"), *share)).collect();
-        let table = Table::new(kind, &members);
-        (0..1_000_u32).map(|key| table.member(xxhash(0, &key.to_le_bytes()), 0)).collect()
+        let hosts: Vec<_> = (1..).zip(shares).map(|(octet, share)| (format!("10.0.0.{octet}:80"), *share)).collect();
+        let table = Table::new(kind, &hosts);
+        (0..1_000_u32).map(|key| table.host(xxhash(0, &key.to_le_bytes()), 0)).collect()
     }
 
     #[test]
     fn keys_are_spread_by_weight() {
         for kind in KINDS {
-            let first = assigned(kind, &[0.25, 0.75]).into_iter().filter(|member| *member == 0).count();
+            let first = assigned(kind, &[0.25, 0.75]).into_iter().filter(|host| *host == 0).count();
             assert!((190..310).contains(&first), "{kind:?}: {first}");
         }
     }
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn a_table_may_be_smaller_than_its_cluster() {
         for kind in [ConsistentHash::Ring { size_min: 1, size_max: 2 }, ConsistentHash::Maglev { size: 2 }] {
-            assert!(assigned(kind, &[0.25; 4]).iter().all(|member| *member < 4));
+            assert!(assigned(kind, &[0.25; 4]).iter().all(|host| *host < 4));
         }
     }
 }

@@ -8,8 +8,8 @@ use std::{
 use xds::{Algorithm, LoadBalancerConfig};
 
 use super::{
-    LoadBalancerContext, Slot,
-    group::{Group, Member, Weights},
+    LbEndpoint, LoadBalancerContext,
+    group::{Group, WeightedHost, Weights},
     priorities::{Count, Load, loads},
 };
 use crate::upstream::Endpoint;
@@ -36,10 +36,10 @@ struct Priority {
     shares: Weights,
 }
 
-/// A slot at the time the picker is built. Its health may change meanwhile, so it is read once.
+/// An endpoint at the time the picker is built. Its health may change meanwhile, so it is read once.
 struct Candidate<'a> {
     index: usize,
-    slot: &'a Slot,
+    lb_endpoint: &'a LbEndpoint,
     /// For how long it has been healthy.
     age: Option<Duration>,
 }
@@ -48,15 +48,21 @@ impl Picker {
     /// Round robin resumes from its position in the picker `before`.
     pub(super) fn new(
         settings: &LoadBalancerConfig,
-        slots: &[Slot],
+        lb_endpoints: &[LbEndpoint],
         changes: u64,
         now: Instant,
         before: Option<&Self>,
     ) -> Self {
-        let age = |slot: &Slot| slot.healthy_since(now).map(|since| now.saturating_duration_since(since));
-        let candidates: Vec<_> =
-            slots.iter().enumerate().map(|(index, slot)| Candidate { index, slot, age: age(slot) }).collect();
-        let levels = || candidates.chunk_by(|left, right| left.slot.locality.priority == right.slot.locality.priority);
+        let age =
+            |lb_endpoint: &LbEndpoint| lb_endpoint.healthy_since(now).map(|since| now.saturating_duration_since(since));
+        let candidates: Vec<_> = lb_endpoints
+            .iter()
+            .enumerate()
+            .map(|(index, lb_endpoint)| Candidate { index, lb_endpoint, age: age(lb_endpoint) })
+            .collect();
+        let levels = || {
+            candidates.chunk_by(|left, right| left.lb_endpoint.locality.priority == right.lb_endpoint.locality.priority)
+        };
         let loads = loads(&levels().map(count).collect::<Vec<_>>(), settings.panic_threshold);
         let weighted = levels()
             .zip(loads)
@@ -84,7 +90,7 @@ impl Picker {
 
     pub(super) fn pick<'a>(
         &self,
-        slots: &'a [Slot],
+        lb_endpoints: &'a [LbEndpoint],
         now: Instant,
         preference: LoadBalancerContext<'_>,
     ) -> Option<&'a Arc<Endpoint>> {
@@ -94,13 +100,14 @@ impl Picker {
         let is_new = |endpoint: &Endpoint| !tried.contains(&endpoint.id());
         let is_preferred = |endpoint: &Endpoint| is_new(endpoint) && !endpoint.health.is_unreachable(now);
         // A service that spans clusters fails over at once, not only when the entries of its dead workloads expire.
-        let is_remote = |slot: &Slot| slot.endpoint.connector.settings.transport.federated_bundle().is_some();
-        let of_any_priority = || self.priorities.iter().find_map(|other| other.pick(slots, hash, is_preferred));
+        let is_remote =
+            |lb_endpoint: &LbEndpoint| lb_endpoint.endpoint.connector.settings.transport.federated_bundle().is_some();
+        let of_any_priority = || self.priorities.iter().find_map(|other| other.pick(lb_endpoints, hash, is_preferred));
         priority
-            .pick(slots, hash, is_preferred)
-            .or_else(|| slots.last().is_some_and(is_remote).then(of_any_priority).flatten())
-            .or_else(|| priority.pick(slots, hash, is_new))
-            .or_else(|| priority.pick(slots, hash, |_| true))
+            .pick(lb_endpoints, hash, is_preferred)
+            .or_else(|| lb_endpoints.last().is_some_and(is_remote).then(of_any_priority).flatten())
+            .or_else(|| priority.pick(lb_endpoints, hash, is_new))
+            .or_else(|| priority.pick(lb_endpoints, hash, |_| true))
     }
 }
 
@@ -112,7 +119,7 @@ fn next_change(settings: &LoadBalancerConfig, candidates: &[Candidate<'_>], now:
     let youngest = candidates.iter().filter_map(|candidate| candidate.age).min();
     let warming = settings.slow_start.filter(|slow| youngest.is_some_and(|age| age < slow.window));
     let step = warming.map(|slow| now + (slow.window / SLOW_START_STEPS).max(SLOW_START_STEP_MIN));
-    candidates.iter().filter_map(|candidate| candidate.slot.endpoint.health.ejected_until(now)).chain(step).min()
+    candidates.iter().filter_map(|candidate| candidate.lb_endpoint.endpoint.health.ejected_until(now)).chain(step).min()
 }
 
 impl Priority {
@@ -120,16 +127,17 @@ impl Priority {
     fn new(settings: &LoadBalancerConfig, candidates: &[Candidate<'_>], load: Load) -> Option<Self> {
         let mut localities = Vec::new();
         let mut shares = Vec::new();
-        for locality in
-            candidates.chunk_by(|left, right| !settings.locality_weighted || left.slot.locality == right.slot.locality)
-        {
-            let weight = if settings.locality_weighted { locality[0].slot.locality.weight } else { 1 };
+        for locality in candidates.chunk_by(|left, right| {
+            !settings.locality_weighted || left.lb_endpoint.locality == right.lb_endpoint.locality
+        }) {
+            let weight = if settings.locality_weighted { locality[0].lb_endpoint.locality.weight } else { 1 };
             let usable = locality.iter().filter(|candidate| load.panics || candidate.age.is_some());
-            let members: Vec<_> = usable.map(|candidate| candidate.member(settings)).collect();
-            if weight > 0 && !members.is_empty() {
-                shares
-                    .push(u64::from(weight) * Count { healthy: members.len(), all: locality.len() }.capacity() as u64);
-                localities.push((weight, members));
+            let hosts: Vec<_> = usable.map(|candidate| candidate.host(settings)).collect();
+            if weight > 0 && !hosts.is_empty() {
+                shares.push(
+                    u64::from(weight) * Count { healthy: hosts.len(), all: locality.len() }.availability() as u64,
+                );
+                localities.push((weight, hosts));
             }
         }
         if localities.is_empty() {
@@ -139,24 +147,28 @@ impl Priority {
         if let Algorithm::Hash(table) = settings.algorithm {
             return Some(Self { groups: vec![Group::hashing(table, &localities)], shares: Weights::new(&[1]) });
         }
-        let groups = localities.iter().map(|(_, members)| Group::weighted(settings.algorithm, members)).collect();
+        let groups = localities.iter().map(|(_, hosts)| Group::weighted(settings.algorithm, hosts)).collect();
         Some(Self { groups, shares: Weights::new(&shares) })
     }
 
     fn pick<'a>(
         &self,
-        slots: &'a [Slot],
+        lb_endpoints: &'a [LbEndpoint],
         hash: Option<u64>,
         accepts: impl Fn(&Endpoint) -> bool,
     ) -> Option<&'a Arc<Endpoint>> {
         let (before, from_sampled) = self.groups.split_at(self.shares.sample());
-        from_sampled.iter().chain(before).find_map(|group| group.pick(slots, hash, &accepts))
+        from_sampled.iter().chain(before).find_map(|group| group.pick(lb_endpoints, hash, &accepts))
     }
 }
 
 impl Candidate<'_> {
-    fn member(&self, settings: &LoadBalancerConfig) -> Member {
+    fn host(&self, settings: &LoadBalancerConfig) -> WeightedHost {
         let factor = settings.slow_start.map_or(1, |slow| slow.percent(self.age.unwrap_or(slow.window)));
-        Member { slot: self.index, id: self.slot.endpoint.id(), weight: u64::from(self.slot.weight) * factor }
+        WeightedHost {
+            lb_endpoint: self.index,
+            id: self.lb_endpoint.endpoint.id(),
+            weight: u64::from(self.lb_endpoint.weight) * factor,
+        }
     }
 }

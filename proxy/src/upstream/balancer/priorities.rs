@@ -1,7 +1,7 @@
 //! How requests are distributed among priorities. Source: Envoy's documentation, "Priority levels" and "Panic threshold".
 //!
 //! - A priority takes all remaining load while 72 % of its endpoints are healthy. With fewer, load spills over to the next one.
-//! - If all together lack capacity, a priority with too few healthy endpoints enters panic mode: it uses its unhealthy ones, too.
+//! - Below 100 % total availability, a priority with too few healthy endpoints enters panic mode: it uses its unhealthy ones, too.
 
 /// Envoy's default overprovisioning factor: healthy endpoints are assumed to handle this percentage of their usual load.
 const OVERPROVISIONING: usize = 140;
@@ -22,21 +22,21 @@ pub(super) struct Load {
 
 impl Count {
     /// The percentage of their share that the endpoints can take. It is 0 only if none is healthy.
-    pub(super) fn capacity(self) -> usize {
+    pub(super) fn availability(self) -> usize {
         (OVERPROVISIONING * self.healthy / self.all).clamp(self.healthy.min(1), 100)
     }
 }
 
 /// The load of each priority. The percentages add up to 100, or to 0 if no endpoint can be used.
 pub(super) fn loads(priorities: &[Count], panic_threshold: usize) -> Vec<Load> {
-    let capacity = priorities.iter().map(|count| count.capacity()).sum::<usize>().min(100);
-    let panics = |count: &Count| capacity < 100 && count.healthy * 100 < panic_threshold * count.all;
+    let availability = priorities.iter().map(|count| count.availability()).sum::<usize>().min(100);
+    let panics = |count: &Count| availability < 100 && count.healthy * 100 < panic_threshold * count.all;
     let all_panic = priorities.iter().all(panics);
-    let total = if all_panic { priorities.iter().map(|count| count.all).sum() } else { capacity };
+    let total = if all_panic { priorities.iter().map(|count| count.all).sum() } else { availability };
     let mut loads = Vec::new();
     let mut left = 100;
     for count in priorities {
-        let size = if all_panic { count.all } else { count.capacity() };
+        let size = if all_panic { count.all } else { count.availability() };
         let percent = (size * 100 / total.max(1)).min(left);
         left -= percent;
         loads.push(Load { percent, panics: panics(count) });

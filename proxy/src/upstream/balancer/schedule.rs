@@ -14,7 +14,7 @@ pub(super) fn schedule(weights: &[u64]) -> Vec<u32> {
         for group in &mut groups {
             group.current_weight += group.weight;
         }
-        let chosen = groups.iter_mut().max_by_key(|group| (group.current_weight, Reverse(group.slots[group.next])))?;
+        let chosen = groups.iter_mut().max_by_key(|group| (group.current_weight, Reverse(group.hosts[group.next])))?;
         Some(chosen.take(total))
     };
     (0..total).filter_map(next).collect()
@@ -28,34 +28,34 @@ fn scaled(weights: &[u64]) -> Vec<i64> {
     weights.iter().map(|weight| i64::try_from(scale(weight)).unwrap_or(1)).collect()
 }
 
-/// Slots of the same weight, which take turns in order. Only the next slot of each group has to be compared with other
-/// groups, so that many slots cost little.
+/// Hosts of the same weight, which take turns in order. Only the next host of each group has to be compared with other
+/// groups, so that many hosts cost little.
 struct WeightGroup {
     weight: i64,
-    slots: Vec<u32>,
+    hosts: Vec<u32>,
     next: usize,
-    /// The current weight of the next slot and those after it. The slots before it have already lost the total.
+    /// The current weight of the next host and those after it. The hosts before it have already lost the total.
     current_weight: i64,
 }
 
 impl WeightGroup {
     fn take(&mut self, total: i64) -> u32 {
-        let slot = self.slots[self.next];
+        let host = self.hosts[self.next];
         self.next += 1;
-        if self.next == self.slots.len() {
+        if self.next == self.hosts.len() {
             self.next = 0;
             self.current_weight -= total;
         }
-        slot
+        host
     }
 }
 
 fn groups(weights: &[i64]) -> Vec<WeightGroup> {
     let mut by_weight: BTreeMap<i64, Vec<u32>> = BTreeMap::new();
-    for (slot, weight) in weights.iter().enumerate() {
-        by_weight.entry(*weight).or_default().push(u32::try_from(slot).unwrap_or(u32::MAX));
+    for (host, weight) in weights.iter().enumerate() {
+        by_weight.entry(*weight).or_default().push(u32::try_from(host).unwrap_or(u32::MAX));
     }
-    by_weight.into_iter().map(|(weight, slots)| WeightGroup { weight, slots, next: 0, current_weight: 0 }).collect()
+    by_weight.into_iter().map(|(weight, hosts)| WeightGroup { weight, hosts, next: 0, current_weight: 0 }).collect()
 }
 
 fn gcd(a: u64, b: u64) -> u64 {
@@ -68,7 +68,7 @@ mod tests {
 
     use super::*;
 
-    /// The textbook algorithm: in each step every slot gains its weight, and the slot with the highest current weight
+    /// The textbook algorithm: in each step every host gains its weight, and the host with the highest current weight
     /// loses the total.
     fn textbook(weights: &[u64]) -> Vec<u32> {
         let weights = scaled(weights);
@@ -96,11 +96,11 @@ mod tests {
     }
 
     #[test]
-    fn many_slots_occur_as_often_as_their_weight() {
-        let weights: Vec<u64> = (0..100_000).map(|slot| if slot == 7 { 1_000_000 } else { 1 }).collect();
+    fn many_hosts_occur_as_often_as_their_weight() {
+        let weights: Vec<u64> = (0..100_000).map(|host| if host == 7 { 1_000_000 } else { 1 }).collect();
         let mut occurrences = vec![0; weights.len()];
-        for slot in schedule(&weights) {
-            occurrences[slot as usize] += 1;
+        for host in schedule(&weights) {
+            occurrences[host as usize] += 1;
         }
         assert_eq!(occurrences, scaled(&weights));
         assert!(occurrences[7] > 3_000, "{}", occurrences[7]);

@@ -96,7 +96,7 @@ fn slow_start_ramps_up_a_new_endpoint() {
     let lb_config = Some(LbConfig::RoundRobinLbConfig(RoundRobinLbConfig { slow_start_config }));
     let mut cluster = cluster(config(Wire { lb_config, ..Default::default() }), &[Locality::default(); 2], None);
     let joined = Instant::now() + Duration::from_hours(1);
-    Arc::get_mut(&mut cluster).unwrap().balancer.slots[1].joined = joined;
+    Arc::get_mut(&mut cluster).unwrap().balancer.lb_endpoints[1].joined = joined;
     for (seconds, percent) in [(0, 9), (25, 20), (50, 33), (100, 50)] {
         assert_percents(&cluster, joined + Duration::from_secs(seconds), &[100 - percent, percent]);
     }

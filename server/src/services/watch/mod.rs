@@ -19,7 +19,7 @@ use proto::{
     etcdserverpb::{self as pb, WatchResponse, watch_create_request::FilterType, watch_request::RequestUnion},
     mvccpb,
 };
-use store::{Delivery, Events, Filter, WatchId, WatchRequest, WatchStart, WatchStream};
+use store::{Events, Filter, WatchId, WatchRequest, WatchStart, WatchStream};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::{Request, Status, Streaming};
 use types::{KeyRange, Revision};
@@ -107,8 +107,8 @@ impl ServerWatchStream {
                     // The client has half-closed the stream. The watches continue, as in etcd.
                     None => { half_closed = true; Ok(()) }
                 },
-                delivery = self.stream.next() => match delivery {
-                    Ok(Some(delivery)) => self.deliver(delivery).await,
+                response = self.stream.next() => match response {
+                    Ok(Some(response)) => self.deliver(response).await,
                     Ok(None) => return Err(server_stopped()),
                     Err(error) => return Err(self.core.failed(&error.into())),
                 },
@@ -235,15 +235,15 @@ impl ServerWatchStream {
         self.send(WatchResponse { header, watch_id: id, canceled: true, ..Default::default() }).await
     }
 
-    /// Sends a delivery, together with others that are ready.
-    async fn deliver(&mut self, first: Delivery) -> Result<(), Disconnected> {
+    /// Sends a response, together with others that are ready.
+    async fn deliver(&mut self, first: store::WatchResponse) -> Result<(), Disconnected> {
         let mut batch = Vec::new();
         let mut next = Some(first);
-        while let Some(delivery) = next {
+        while let Some(response) = next {
             self.cancel_forbidden(&mut batch);
-            match delivery {
-                Delivery::Events(events) => self.events(&events, &mut batch),
-                Delivery::Compacted { watcher, oldest } => {
+            match response {
+                store::WatchResponse::Events(events) => self.events(&events, &mut batch),
+                store::WatchResponse::Compacted { watcher, oldest } => {
                     self.watches.remove(&watcher);
                     batch.push(WatchMessage::Whole(WatchResponse {
                         header: Some(self.core.header_without_revision()),
@@ -253,7 +253,7 @@ impl ServerWatchStream {
                         ..Default::default()
                     }));
                 }
-                Delivery::Progress { revision, of_all } => self.progress(revision, of_all, &mut batch),
+                store::WatchResponse::Progress { revision, of_all } => self.progress(revision, of_all, &mut batch),
             }
             next = if batch.len() < BATCH_DELIVERIES_MAX { self.stream.ready() } else { None };
         }

@@ -88,7 +88,7 @@ async fn a_compacted_start_cancels_the_watcher_and_one_at_the_compaction_does_no
     let mut stream = Reader::new(&fixture);
     stream.watch(request(7, KeyRange::all(), at(2))).expect("a free id");
     assert!(
-        matches!(next(&mut stream).await, Delivery::Compacted { watcher: WatchId(7), oldest } if oldest == revision(3))
+        matches!(next(&mut stream).await, WatchResponse::Compacted { watcher: WatchId(7), oldest } if oldest == revision(3))
     );
     assert!(!stream.contains(WatchId(7)));
     stream.watch(request(7, KeyRange::all(), at(3))).expect("the id is free again");
@@ -117,7 +117,7 @@ async fn a_watcher_catches_up_from_history_after_a_full_queue() {
     }
     stream.request_progress();
     assert!(
-        matches!(next(&mut stream).await, Delivery::Progress { revision: reached, .. } if reached == revision(1500))
+        matches!(next(&mut stream).await, WatchResponse::Progress { revision: reached, .. } if reached == revision(1500))
     );
     assert_eq!(stream.progress(WatchId(0)), Some(revision(1500)));
 }
@@ -165,10 +165,12 @@ async fn progress_follows_its_events_and_reports_whether_all_have_started() {
     fixture.apply(vec![put("a", "1"), put("b", "1")]);
     stream.request_progress();
     assert_eq!(events(&mut stream, 0).await, received_at(2, &["put a=1"]));
-    assert!(matches!(next(&mut stream).await, Delivery::Progress { revision: reached, .. } if reached == revision(3)));
+    assert!(
+        matches!(next(&mut stream).await, WatchResponse::Progress { revision: reached, .. } if reached == revision(3))
+    );
     stream.watch(request(1, one("a"), at(5))).expect("a free id");
     stream.request_progress();
-    assert!(matches!(next(&mut stream).await, Delivery::Progress { of_all: false, .. }));
+    assert!(matches!(next(&mut stream).await, WatchResponse::Progress { of_all: false, .. }));
     fixture.apply(vec![put("a", "2")]);
     assert_eq!(events(&mut stream, 0).await, received_at(4, &["put a=2"]));
     assert!(stream.has_started(WatchId(0), revision(4)) && !stream.has_started(WatchId(1), revision(4)));
@@ -176,7 +178,9 @@ async fn progress_follows_its_events_and_reports_whether_all_have_started() {
     assert_eq!((stream.progress(WatchId(0)), stream.progress(WatchId(1))), (Some(revision(4)), None));
     fixture.apply(vec![put("b", "2")]);
     stream.request_progress();
-    let Delivery::Progress { revision: reached, of_all: true } = next(&mut stream).await else { panic!("all started") };
+    let WatchResponse::Progress { revision: reached, of_all: true } = next(&mut stream).await else {
+        panic!("all started")
+    };
     assert_eq!(reached, revision(5));
 }
 

@@ -35,7 +35,7 @@ enum Step {
     },
     /// Number of messages to read from the stream.
     Read {
-        deliveries: usize,
+        responses: usize,
     },
     Progress,
 }
@@ -54,7 +54,7 @@ fn step() -> impl Strategy<Value = Step> {
         4 => (0..6_i64, strategy::keys(), prop::option::of(1..40_i64), filter, any::<bool>())
             .prop_map(|(id, keys, start, filter, prev_kv)| Step::Watch { id, keys, start, filter, prev_kv }),
         1 => (0..6_i64).prop_map(|id| Step::Cancel { id }),
-        4 => (1..12_usize).prop_map(|deliveries| Step::Read { deliveries }),
+        4 => (1..12_usize).prop_map(|responses| Step::Read { responses }),
         1 => Just(Step::Progress),
     ]
 }
@@ -112,7 +112,7 @@ impl Watching {
             }
             Step::Watch { id, keys, start, filter, prev_kv } => self.watch(id, keys, start, filter, prev_kv),
             Step::Cancel { id } => assert_eq!(self.stream.cancel(WatchId(id)), self.watchers.remove(&id).is_some()),
-            Step::Read { deliveries } => self.read(deliveries).await,
+            Step::Read { responses } => self.read(responses).await,
             Step::Progress => {
                 self.stream.request_progress();
                 self.progress = Some(self.model.revision());
@@ -131,9 +131,9 @@ impl Watching {
         }
     }
 
-    /// Reads up to `deliveries` messages, if the watchers must get that many.
-    async fn read(&mut self, deliveries: usize) {
-        for _ in 0..deliveries {
+    /// Reads up to `responses` messages, if the watchers must get that many.
+    async fn read(&mut self, responses: usize) {
+        for _ in 0..responses {
             if self.watchers.values().all(|watcher| self.missing(watcher).is_none()) {
                 return;
             }
@@ -143,15 +143,15 @@ impl Watching {
 
     async fn read_one(&mut self) {
         match next(&mut self.stream).await {
-            Delivery::Events(events) => self.check_events(&events),
-            Delivery::Compacted { watcher, oldest } => {
+            WatchResponse::Events(events) => self.check_events(&events),
+            WatchResponse::Compacted { watcher, oldest } => {
                 let cancelled = self.watchers.remove(&watcher.0).expect("a watcher that is there");
                 assert!(
                     cancelled.next < oldest.get() && oldest.get() <= self.model.compacted,
                     "cancelled without a reason"
                 );
             }
-            Delivery::Progress { revision, .. } => {
+            WatchResponse::Progress { revision, .. } => {
                 assert!(revision >= self.progress.take().expect("requested"));
                 let is_missing_events =
                     |watcher: &Expected| self.missing(watcher).is_some_and(|(missing, _)| missing <= revision.get());

@@ -84,10 +84,10 @@ async fn a_service_is_closed_without_its_sidecar_and_on_ports_that_are_not_captu
 
     start_sidecar(&mut host, "web", &format!("{CAPTURE} --state-dir /dev/null/state")).await;
     assert!(!host.process("web").wait().success());
-    assert!(host.log("web").contains("meshstore proxy release web"), "{}", host.log("web"));
+    assert!(host.log("web").contains("meshstore proxy cleanup web"), "{}", host.log("web"));
     assert_closed(&outside, &[&captured]).await;
-    let mistyped = host.run("meshstore proxy release wbe").await.unwrap_err();
+    let mistyped = host.run("meshstore proxy cleanup wbe").await.unwrap_err();
     assert!(mistyped.contains("web --namespace default"), "{mistyped}");
-    host.run("meshstore proxy release web").await.unwrap();
+    host.run("meshstore proxy cleanup web").await.unwrap();
     outside.expect(&uncaptured, "::ffff:10.0.0.2").await;
 }

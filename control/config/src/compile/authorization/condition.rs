@@ -22,9 +22,9 @@ pub(crate) enum PrincipalTest {
     /// The SPIFFE ID.
     Identity(StringMatcher),
     /// The address of the direct downstream peer.
-    PeerIp(CidrRange),
+    DirectRemoteIp(CidrRange),
     /// The address of the client, which proxies may have forwarded.
-    ClientIp(CidrRange),
+    RemoteIp(CidrRange),
     /// A JWT claim: a string, or a list of strings.
     Claim { path: Vec<String>, value: StringMatcher },
 }
@@ -36,7 +36,7 @@ pub(crate) enum PermissionTest {
     /// The path without its query.
     Path(StringMatcher),
     /// The address to which the caller connected.
-    LocalIp(CidrRange),
+    DestinationIp(CidrRange),
     /// The SNI.
     ServerName(StringMatcher),
 }

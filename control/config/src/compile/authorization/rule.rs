@@ -92,9 +92,11 @@ fn of_source(source: &Source, context: RuleContext<'_>) -> Vec<Condition<Princip
         Condition::values(&source.namespaces, &source.not_namespaces, in_namespace),
         Condition::values(&source.trust_domains, &source.not_trust_domains, |name| context.trust_domain(name)),
         Condition::values(&source.service_accounts, &source.not_service_accounts, |name| context.service_account(name)),
-        Condition::values(&source.ip_blocks, &source.not_ip_blocks, |block| network(block, PrincipalTest::PeerIp)),
+        Condition::values(&source.ip_blocks, &source.not_ip_blocks, |block| {
+            network(block, PrincipalTest::DirectRemoteIp)
+        }),
         Condition::values(&source.remote_ip_blocks, &source.not_remote_ip_blocks, |block| {
-            network(block, PrincipalTest::ClientIp)
+            network(block, PrincipalTest::RemoteIp)
         }),
         Condition::values(&source.request_principals, &source.not_request_principals, request_principal),
     ];
@@ -123,21 +125,21 @@ impl RuleContext<'_> {
         let caller = |condition: &dyn Fn(&str) -> _| Either::Left(Condition::values(values, not_values, condition));
         let request = |condition: &dyn Fn(&str) -> _| Either::Right(Condition::values(values, not_values, condition));
         Some(match key.as_str() {
-            "source.ip" => caller(&|block| network(block, PrincipalTest::PeerIp)),
-            "remote.ip" => caller(&|block| network(block, PrincipalTest::ClientIp)),
+            "source.ip" => caller(&|block| network(block, PrincipalTest::DirectRemoteIp)),
+            "remote.ip" => caller(&|block| network(block, PrincipalTest::RemoteIp)),
             "source.namespace" => caller(&in_namespace),
             "source.principal" => caller(&|id| self.principal(id)),
             "source.serviceAccount" => caller(&|name| self.service_account(name)),
             "source.trustDomain" => caller(&|name| self.trust_domain(name)),
-            "destination.ip" => request(&|block| network(block, PermissionTest::LocalIp)),
+            "destination.ip" => request(&|block| network(block, PermissionTest::DestinationIp)),
             "destination.port" => request(&|port| self.port(port)),
-            "connection.sni" => request(&|name| Condition::Test(PermissionTest::ServerName(text(name)))),
+            "connection.sni" => request(&|name| Condition::Test(PermissionTest::ServerName(string_matcher(name)))),
             "request.auth.principal" => caller(&request_principal),
-            "request.auth.audiences" => caller(&|value| claim(&["aud"], text(value))),
-            "request.auth.presenter" => caller(&|value| claim(&["azp"], text(value))),
+            "request.auth.audiences" => caller(&|value| claim(&["aud"], string_matcher(value))),
+            "request.auth.presenter" => caller(&|value| claim(&["azp"], string_matcher(value))),
             key => {
                 if let Some(path) = claim_path(key) {
-                    return Some(caller(&|value| claim(&path, text(value))));
+                    return Some(caller(&|value| claim(&path, string_matcher(value))));
                 }
                 let name = header_name(key)?;
                 request(&|value| header(name, value))
@@ -183,7 +185,8 @@ impl RuleContext<'_> {
         let principals = principals.filter(|id| id.split_once('/').is_some_and(|(domain, _)| is_peer(domain)));
         let named = principals.map(|id| self.principal(id));
         let named = named.chain(domains.filter(|name| is_peer(name)).map(|name| self.trust_domain(name)));
-        let others = Condition::values(&[], self.port.federated, |peer| identity(text(&format!("spiffe://{peer}/*"))));
+        let others =
+            Condition::values(&[], self.port.federated, |peer| identity(string_matcher(&format!("spiffe://{peer}/*"))));
         (!others.is_empty()).then(|| Condition::any(others.into_iter().chain(named).collect()))
     }
 
@@ -193,7 +196,9 @@ impl RuleContext<'_> {
 
     fn principal(self, id: &str) -> Condition<PrincipalTest> {
         // The ID in a certificate begins with the scheme, which a suffix does not need.
-        let one = |id: &str| identity(if id.starts_with('*') { text(id) } else { text(&format!("spiffe://{id}")) });
+        let one = |id: &str| {
+            identity(if id.starts_with('*') { string_matcher(id) } else { string_matcher(&format!("spiffe://{id}")) })
+        };
         let own = self.port.trust_domains;
         match id.split_once('/') {
             Some((domain, rest)) if domain == DEFAULT_TRUST_DOMAIN || own.iter().any(|own| own == domain) => {
@@ -207,7 +212,7 @@ impl RuleContext<'_> {
     fn trust_domain(self, name: &str) -> Condition<PrincipalTest> {
         let own = self.port.trust_domains;
         if own.iter().any(|own| own == name) {
-            let one = |own: &String| identity(text(&format!("spiffe://{own}/*")));
+            let one = |own: &String| identity(string_matcher(&format!("spiffe://{own}/*")));
             return Condition::any(own.iter().map(one).collect());
         }
         let name = name.split('*').map(regex::escape).collect::<Vec<_>>().join("[^/]*");
@@ -238,13 +243,17 @@ fn identity(matcher: StringMatcher) -> Condition<PrincipalTest> {
 fn request_principal(value: &str) -> Condition<PrincipalTest> {
     let (issuer, subject) = match value.rsplit_once('/') {
         // At the other end, `*` is a literal character.
-        Some((issuer, subject)) if issuer.starts_with('*') => (text(issuer), exact_matcher(subject)),
+        Some((issuer, subject)) if issuer.starts_with('*') => (string_matcher(issuer), exact_matcher(subject)),
         Some((issuer, subject)) => (
             exact_matcher(issuer),
-            if subject.len() > 1 && subject.starts_with('*') { exact_matcher(subject) } else { text(subject) },
+            if subject.len() > 1 && subject.starts_with('*') {
+                exact_matcher(subject)
+            } else {
+                string_matcher(subject)
+            },
         ),
-        None if value.starts_with('*') => (text("*"), text(value)),
-        None if value.ends_with('*') => (text(value), text("*")),
+        None if value.starts_with('*') => (string_matcher("*"), string_matcher(value)),
+        None if value.ends_with('*') => (string_matcher(value), string_matcher("*")),
         None => (exact_matcher(value), exact_matcher("")),
     };
     Condition::All(vec![claim(&["iss"], issuer), claim(&["sub"], subject)])
@@ -255,7 +264,7 @@ fn claim(path: &[&str], value: StringMatcher) -> Condition<PrincipalTest> {
 }
 
 /// A string, `PREFIX*`, `*SUFFIX`, or `*` for any that is not empty.
-fn text(value: &str) -> StringMatcher {
+fn string_matcher(value: &str) -> StringMatcher {
     let pattern = match (value.strip_prefix('*'), value.strip_suffix('*')) {
         (Some(""), _) => return safe_regex_matcher(".+"),
         (Some(suffix), _) => MatchPattern::Suffix(suffix.to_owned()),
@@ -269,7 +278,7 @@ fn header(name: &str, value: &str) -> Condition<PermissionTest> {
     let specifier = if value == "*" {
         HeaderMatchSpecifier::PresentMatch(true)
     } else {
-        HeaderMatchSpecifier::StringMatch(StringMatcher { ignore_case: name == ":authority", ..text(value) })
+        HeaderMatchSpecifier::StringMatch(StringMatcher { ignore_case: name == ":authority", ..string_matcher(value) })
     };
     Condition::Test(PermissionTest::Header(match_header(name, specifier)))
 }
@@ -281,7 +290,7 @@ fn network<T>(block: &str, test: fn(CidrRange) -> T) -> Condition<T> {
 /// The path may be a template, in which `{*}` is one segment and `{**}` any text.
 fn path_matcher(path: &str) -> StringMatcher {
     if !path.contains(['{', '}']) {
-        return text(path);
+        return string_matcher(path);
     }
     let segment = |segment: &str| match segment {
         "{*}" => "[^/]+".to_owned(),
@@ -303,10 +312,10 @@ mod tests {
             Condition::Any(inner) => inner.iter().any(|one| matches(one, id)),
             Condition::Not(inner) => !matches(inner, id),
             Condition::Test(PrincipalTest::Identity(matcher)) => match matcher.match_pattern.as_ref().unwrap() {
-                MatchPattern::Exact(text) => id == text,
-                MatchPattern::Prefix(text) => id.starts_with(text),
-                MatchPattern::Suffix(text) => id.ends_with(text),
-                MatchPattern::SafeRegex(text) => regex::Regex::new(&format!("^{}$", text.regex)).unwrap().is_match(id),
+                MatchPattern::Exact(exact) => id == exact,
+                MatchPattern::Prefix(prefix) => id.starts_with(prefix),
+                MatchPattern::Suffix(suffix) => id.ends_with(suffix),
+                MatchPattern::SafeRegex(safe) => regex::Regex::new(&format!("^{}$", safe.regex)).unwrap().is_match(id),
                 other => panic!("{other:?}"),
             },
             Condition::Test(_) => true,

@@ -140,9 +140,9 @@ fn protocol_options(version: Version, pool: &HttpPool) -> UpstreamProtocolOption
     let http2 = Http2ProtocolOptions {
         allow_connect: true,
         max_concurrent_streams: unless_zero(pool.max_concurrent_streams),
-        connection_keepalive: pool.http2_keep_alive.as_ref().map(|pings| KeepaliveSettings {
-            interval: optional_duration(pings.interval),
-            timeout: optional_duration(pings.timeout),
+        connection_keepalive: pool.http2_keep_alive.as_ref().map(|keepalive| KeepaliveSettings {
+            interval: optional_duration(keepalive.interval),
+            timeout: optional_duration(keepalive.timeout),
             ..Default::default()
         }),
         ..Default::default()

@@ -80,9 +80,9 @@ impl<'a> Resolver<'a> {
         Ok(Parent { id, listeners: &set.listeners, ..parent })
     }
 
-    /// All listeners of the Gateway that `member` is or belongs to, in the order of their precedence.
-    pub(super) fn declared(self, member: Parent<'a>) -> Vec<DeclaredListener<'a>> {
-        let gateway = Parent { id: member.gateway_id, listeners: &member.gateway.listeners, ..member };
+    /// All listeners of the Gateway that `parent` is or belongs to, in the order of their precedence.
+    pub(super) fn declared(self, parent: Parent<'a>) -> Vec<DeclaredListener<'a>> {
+        let gateway = Parent { id: parent.gateway_id, listeners: &parent.gateway.listeners, ..parent };
         let attached = self.snapshot.attached(gateway.id).into_iter();
         let sets = attached.filter_map(|stored| self.listener_set(stored.id(), stored.spec()?).ok());
         let mut all = Vec::new();

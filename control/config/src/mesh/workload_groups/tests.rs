@@ -1,4 +1,4 @@
-//! Group membership, and what members inherit.
+//! Group membership, and what a group's workloads inherit.
 
 use resources::{Spec, kinds::destination_rule::Locality};
 

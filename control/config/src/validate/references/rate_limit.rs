@@ -71,7 +71,7 @@ fn route_names(snapshot: &Snapshot) -> Vec<String> {
         for entry in &service.http {
             match &entry.delegate {
                 Some(to) => {
-                    names.extend(delegated_entries(to, snapshot, stored.id(), entry).iter().flat_map(entry_names))
+                    names.extend(delegated_entries(to, snapshot, stored.id(), entry).iter().flat_map(entry_names));
                 }
                 None => names.extend(entry_names(entry)),
             }

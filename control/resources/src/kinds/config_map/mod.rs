@@ -127,7 +127,7 @@ pub(crate) fn check_mesh_config(resource: &Resource) -> Result<(), UnreadableRes
     let Some(map) = ConfigMap::of(&resource.spec).filter(|_| is_mesh_config(&resource.id)) else { return Ok(()) };
     let (_, findings) = decode_text::<MeshConfig>(map.mesh(), MeshConfig::UNSUPPORTED);
     match findings.into_iter().find(|finding| !finding.is_warning) {
-        Some(finding) => Err(UnreadableResource::Settings(format!("{}: {}", finding.field, finding.message))),
+        Some(finding) => Err(UnreadableResource::MeshConfig(format!("{}: {}", finding.field, finding.message))),
         None => Ok(()),
     }
 }

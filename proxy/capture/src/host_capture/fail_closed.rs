@@ -2,7 +2,7 @@
 //!
 //! - The table only filters, and sees packets after the redirects. While the sidecar runs, redirected connections pass. When it
 //!   has been killed, its redirects are gone, and the same connections are rejected.
-//! - No process owns the table. It stays until [`Guard::remove`], or until a sidecar of the same name replaces it.
+//! - No process owns the table. It stays until [`FailClosedRules::remove`], or until a sidecar of the same name replaces it.
 //! - Loopback stays open.
 
 use std::process::Command;
@@ -17,12 +17,12 @@ const PREFIX: &str = "meshstore-guard.";
 
 /// The filter rules of one sidecar.
 #[derive(Clone, Debug)]
-pub struct Guard {
+pub struct FailClosedRules {
     table: String,
 }
 
-impl Guard {
-    /// The guard of the sidecar with this name.
+impl FailClosedRules {
+    /// The rules of the sidecar with this name.
     ///
     /// # Errors
     /// The name cannot be part of a table's.
@@ -73,7 +73,7 @@ impl Guard {
     }
 }
 
-/// The tables of all guards on this host.
+/// The fail-closed tables of all sidecars on this host.
 fn tables() -> anyhow::Result<Vec<String>> {
     let listed = Command::new("nft").args(["list", "tables", "inet"]).env("PATH", SYSTEM_PATH).output();
     let listed = listed.context("cannot run nft")?;

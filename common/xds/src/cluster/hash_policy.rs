@@ -1,4 +1,4 @@
-//! The key of a request for consistent hashing.
+//! Hash policies: the key of a request for consistent hashing.
 //!
 //! - Hashes equal those of Envoy, so both kinds of proxies send a key to the same endpoint.
 
@@ -9,7 +9,7 @@ use http::{
     header::{COOKIE, HOST},
 };
 use proto::envoy::config::route::v3::route_action::{
-    HashPolicy,
+    HashPolicy as WireHashPolicy,
     hash_policy::{Cookie, PolicySpecifier},
 };
 use twox_hash::XxHash64;
@@ -18,7 +18,7 @@ use crate::wire::XdsError;
 
 /// The part of a request that is hashed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum HashKey {
+pub enum HashPolicy {
     /// All values of a header.
     Header(HeaderName),
     /// The request's method.
@@ -48,8 +48,8 @@ pub fn hash_of_ip(client: IpAddr) -> u64 {
     xxhash(0, client.to_canonical().to_string().as_bytes())
 }
 
-impl HashKey {
-    pub(super) fn compile(wire: HashPolicy) -> Result<Self, XdsError> {
+impl HashPolicy {
+    pub(super) fn compile(wire: WireHashPolicy) -> Result<Self, XdsError> {
         Ok(match wire.policy_specifier {
             Some(PolicySpecifier::Header(header)) if header.regex_rewrite.is_none() => match &*header.header_name {
                 ":authority" => Self::Header(HOST),
@@ -129,9 +129,9 @@ mod tests {
                 path: "/".to_owned(),
                 attributes: vec![CookieAttribute { name: "Secure".to_owned(), value: String::new() }],
             };
-            let key = HashKey::Cookie { attributes: attributes(&wire), name: wire.name };
+            let policy = HashPolicy::Cookie { attributes: attributes(&wire), name: wire.name };
             let hash = |cookies: &str| {
-                key.hash(&Request::builder().header(COOKIE, cookies).body(()).unwrap(), || [0; 4].into())
+                policy.hash(&Request::builder().header(COOKIE, cookies).body(()).unwrap(), || [0; 4].into())
             };
             let Some((first, Some(set))) = hash("ids=1; id=") else { panic!("no cookie is set") };
             let (pair, attributes) = set.to_str().unwrap().split_once(';').unwrap();

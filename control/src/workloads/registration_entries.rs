@@ -12,9 +12,9 @@ use crate::stream_limiter::OpenStream;
 
 /// Decides which identity a proxy may issue, by the `RegistrationEntry` and `HostGrant` resources.
 #[derive(Clone, Debug)]
-pub struct Registrations(pub(crate) watch::Receiver<Option<Arc<Compiled>>>);
+pub struct RegistrationAuthorizer(pub(crate) watch::Receiver<Option<Arc<Compiled>>>);
 
-impl Registrations {
+impl RegistrationAuthorizer {
     /// Whether this member has read the configuration. Until then it allows nothing.
     pub fn is_ready(&self) -> bool {
         self.0.borrow().is_some()

@@ -13,7 +13,7 @@ use super::Resolver;
 impl Resolver<'_> {
     /// The matches, backends and timeouts of a route's rules, the most specific rule first. An invalid backend keeps its weight
     /// and has no destination. `None` if no parent accepts the route.
-    pub(crate) fn outline(self, route: Route<'_>) -> Option<VirtualService> {
+    pub(crate) fn to_virtual_service(self, route: Route<'_>) -> Option<VirtualService> {
         let parent = route.parent_refs.iter().find(|parent| self.attach(route, parent).is_ok())?;
         let hosts = match parent.attachment_point() {
             AttachmentPoint::Sidecar => {
@@ -22,7 +22,7 @@ impl Resolver<'_> {
             AttachmentPoint::Gateway if route.hostnames.is_empty() => vec!["*".to_owned()],
             AttachmentPoint::Gateway => route.hostnames.to_vec(),
         };
-        let mut outline = VirtualService { hosts, ..VirtualService::default() };
+        let mut converted = VirtualService { hosts, ..VirtualService::default() };
         let mut rules = route.rules();
         rules.sort_by_key(|rule| std::cmp::Reverse(rule.matches.iter().map(|matched| matched.rank).max()));
         for rule in &rules {
@@ -34,7 +34,7 @@ impl Resolver<'_> {
                 let route = backends
                     .map(|(destination, weight)| HttpDestination { destination, weight, headers: None })
                     .collect();
-                outline.http.push(HttpRoute {
+                converted.http.push(HttpRoute {
                     r#match: matches(rule),
                     route,
                     timeout: rule.timeouts.request,
@@ -42,10 +42,10 @@ impl Resolver<'_> {
                 });
             } else {
                 let route = backends.map(|(destination, weight)| TcpDestination { destination, weight }).collect();
-                outline.tcp.push(TcpRoute { route, ..TcpRoute::default() });
+                converted.tcp.push(TcpRoute { route, ..TcpRoute::default() });
             }
         }
-        Some(outline)
+        Some(converted)
     }
 }
 
