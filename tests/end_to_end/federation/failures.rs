@@ -114,10 +114,10 @@ async fn a_peer_exports_no_more_xds_clusters_than_an_envoy_updates_quickly() {
              ---\n{{apiVersion: meshstore.io/v1, kind: ServiceExport, metadata: {{name: s{number}}}}}\n"
         )
     };
-    east.apply(&(0..10).map(exported).collect::<String>()).await;
+    east.apply(&(0..20).map(exported).collect::<String>()).await;
     east.federate(&west).await;
     west.expect_peer_status("east", "the limit", |east| east.to_string().contains("peer-xds-clusters-max")).await;
-    assert_eq!(west.admin("mesh get serviceimports").await.lines().skip(1).count(), 8);
+    assert_eq!(west.admin("mesh get serviceimports").await.lines().skip(1).count(), 16);
 }
 
 #[tokio::test(flavor = "multi_thread")]
