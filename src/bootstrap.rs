@@ -135,7 +135,7 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
     Ok(Bootstrapped { trust_domain, credentials, tokens, ca_cert_hash, member_tokens })
 }
 
-/// Says that `--mtls` was given where no mesh is created.
+/// Warns that `--mtls` was given where no mesh is created.
 pub(crate) fn warn_of_unused_mtls_flag() {
     tracing::warn!("--mtls has no effect, since no mesh is created: apply or delete a PeerAuthentication instead");
 }

@@ -198,7 +198,7 @@ fn with_kubectl_hint(mut error: clap::Error, words: &[OsString]) -> clap::Error 
 /// Flags with a fixed set of values. For an unknown value, etcdctl has an exit code of its own.
 const ENUM_FLAGS: [&str; 5] = ["--consistency", "--load", "--order", "--sort-by", "--write-out"];
 
-/// Prints what clap says, and returns etcdctl's exit code for it. Requests for help and version are no errors.
+/// Prints clap's message, and returns etcdctl's exit code for it. Requests for help and version are no errors.
 fn print_parse_error(error: &clap::Error) -> ExitCode {
     let _ = error.print();
     let argument = match error.get(ContextKind::InvalidArg) {

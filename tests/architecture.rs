@@ -89,7 +89,7 @@ fn an_injected_cycle_is_found() {
     assert_eq!(sources.lines, 7);
 }
 
-/// The directory of each row, with the names in its last cell. The rows of the binary and of tests are left out.
+/// The directory of each row, with the names in its last cell. The rows of the binary and of tests are skipped.
 fn documented_crates() -> BTreeMap<String, BTreeSet<String>> {
     let text = fs::read_to_string(Path::new(ROOT).join("ARCHITECTURE.md")).unwrap();
     let section = text.split("\n## ").find(|section| section.starts_with("Crates\n")).expect("a section Crates");

@@ -82,7 +82,7 @@ impl Workload {
         }
     }
 
-    /// Subscribes to many names, and again whenever the server ends the stream.
+    /// Subscribes to many names, and again whenever the server closes the stream.
     pub(crate) async fn subscribe(self, messages: usize) {
         let id = format!("sidecar~127.0.0.1~{}.default~default.svc.cluster.local", self.account);
         let request = move |message: usize| DeltaDiscoveryRequest {

@@ -87,13 +87,13 @@ async fn subscribe(
     called: Vec<usize>,
     arrived: mpsc::Sender<Instant>,
 ) -> anyhow::Result<()> {
-    let tables = called.iter().map(|service| format!("http_proxy/s{service}")).chain(["http_proxy".to_owned()]);
+    let route_configs = called.iter().map(|service| format!("http_proxy/s{service}")).chain(["http_proxy".to_owned()]);
     let clusters =
         |service| ["", "v1", "v2"].map(|subset| format!("outbound|80|{subset}|s{service}.default.svc.cluster.local"));
     let (requests, outgoing) = mpsc::channel(8);
     requests.send(DeltaDiscoveryRequest { node: Some(node(number)), ..subscription::<Cluster>([]) }).await?;
     requests.send(subscription::<Listener>([])).await?;
-    requests.send(subscription::<RouteConfiguration>(tables)).await?;
+    requests.send(subscription::<RouteConfiguration>(route_configs)).await?;
     requests.send(subscription::<ClusterLoadAssignment>(called.into_iter().flat_map(clusters))).await?;
     let mut api = AggregatedDiscoveryServiceClient::new(channel);
     let mut responses = api.delta_aggregated_resources(ReceiverStream::new(outgoing)).await?.into_inner();

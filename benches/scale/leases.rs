@@ -190,7 +190,7 @@ async fn watch(server: &Server) -> anyhow::Result<mpsc::Receiver<Vec<(usize, Ins
                 break;
             }
         }
-        // Dropping the sender would end the stream.
+        // Dropping the sender would close the stream.
         drop(requests);
     });
     Ok(reported)

@@ -27,18 +27,18 @@ pub(crate) async fn measure(program: &Program, overwrites: usize) -> anyhow::Res
     let small_requests = SmallRequests::start(server.client().await?);
     let begun = Instant::now();
     client.compact(client.put("last", 0).await?).await?;
-    let mut back = None;
+    let mut reclaimed = None;
     while begun.elapsed() < MEASURED {
-        if back.is_none() && server.disk_mib() <= 2 * live_mib {
-            back = Some(begun.elapsed());
+        if reclaimed.is_none() && server.disk_mib() <= 2 * live_mib {
+            reclaimed = Some(begun.elapsed());
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     let name = program.name();
     let seen = small_requests.stop().await?;
-    let back = back.map_or("never".to_owned(), |span| format!("after {:.1} s", span.as_secs_f64()));
+    let reclaimed = reclaimed.map_or("never".to_owned(), |span| format!("after {:.1} s", span.as_secs_f64()));
     println!(
-        "{name:10} {live_mib} MiB live: disk {before} MiB before the compaction, {} MiB after a minute; twice the live data {back}",
+        "{name:10} {live_mib} MiB live: disk {before} MiB before the compaction, {} MiB after a minute; twice the live data {reclaimed}",
         server.disk_mib()
     );
     println!("{name:10} baseline:   {baseline}");

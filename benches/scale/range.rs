@@ -11,7 +11,7 @@ use super::{
 
 const VALUE_BYTES: usize = 16 << 10;
 /// Time for the server's background work.
-const REST: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug)]
 enum ReadMethod {
@@ -63,7 +63,7 @@ pub(crate) async fn measure(program: &Program, mib: usize) -> anyhow::Result<()>
         if matches!((method, program), (ReadMethod::Streamed, Program::Etcd(_))) {
             continue;
         }
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(SETTLE_TIME).await;
         let client = server.client().await?;
         let before = server.resident_mib()?;
         server.reset_peak()?;

@@ -30,7 +30,7 @@ impl SmallRequests {
     }
 
     pub(crate) async fn stop(self) -> anyhow::Result<Latencies> {
-        // Fails if the client has ended with an error, which the next line returns.
+        // Fails if the client has exited with an error, which the next line returns.
         let _ended = self.stop.send(()).is_err();
         self.running.await?
     }

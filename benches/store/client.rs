@@ -27,7 +27,7 @@ pub(crate) struct Client(pub(crate) Connection);
 impl Client {
     pub(crate) async fn connect(address: &str) -> anyhow::Result<Self> {
         let (connection, driver) = Connection::open(address).await?;
-        // This task ends with the connection. The calls report its errors.
+        // This task exits when the connection closes. The calls report its errors.
         drop(driver);
         Ok(Self(connection))
     }

@@ -36,7 +36,7 @@ use tonic::{Request, Response, Status, Streaming, transport::Server};
 use super::{client::VALUE_BYTES, grpc::NonVectoredStream};
 
 const CONNECTIONS_MAX: u32 = 1024;
-/// Maximum number of puts that a watch stream can lag behind. Older ones are lost.
+/// Maximum number of puts that a watch stream can lag behind. Older ones are dropped.
 const LAG_MAX: usize = 4096;
 /// Events in one response.
 const EVENTS_MAX: usize = 64;

@@ -12,7 +12,7 @@ pub(crate) struct Threads(Vec<Thread>);
 
 struct Thread {
     runtime: Handle,
-    /// Dropping this ends the thread.
+    /// Dropping this stops the thread.
     _running: oneshot::Sender<()>,
 }
 

@@ -58,9 +58,9 @@ types::limits! {
     /// Limits of issuing.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub struct Limits {
-        /// Lifetime of workload certificates (X.509-SVIDs). A request may ask for less.
+        /// Lifetime of workload certificates (X.509-SVIDs). A request may specify a shorter one.
         pub svid_ttl: Duration = Duration::from_hours(24),
-        /// Shortest certificate lifetime that a request may ask for.
+        /// Shortest certificate lifetime that a client may request.
         pub svid_ttl_min: Duration = Duration::from_mins(1),
         /// Lifetime of JWT-SVIDs.
         pub jwt_svid_ttl: Duration = Duration::from_mins(5),
@@ -139,7 +139,7 @@ pub enum IssueError {
     /// A key or random bytes could not be generated.
     #[error(transparent)]
     CaSigner(#[from] CaError),
-    /// An internal task ended early.
+    /// An internal task exited early.
     #[error("the request was interrupted: the server is stopping")]
     Interrupted,
 }
@@ -383,7 +383,7 @@ impl Issuer {
     }
 
     async fn commit(&self, request: IssueRequest) -> Result<LeafIndex, IssueError> {
-        // An administrator or a stopped proxy may know only the root of an earlier CA.
+        // An administrator or a stopped proxy may trust only the root of an earlier CA.
         let by_oldest = is_server(&request.spiffe_id);
         let renewed = if let Caller::Certificate(_, serial) = request.caller { Some(serial) } else { None };
         let new_serial =
@@ -419,7 +419,7 @@ impl Issuer {
         if by_oldest { self.oldest_ca().map(|one| one.issuer_key_id) } else { Ok(self.ca_init()?.issuer_key_id) }
     }
 
-    /// The CA whose root all clients know. It signs the certificates of the servers.
+    /// The CA whose root all clients trust. It signs the certificates of the servers.
     ///
     /// # Errors
     /// [`Rejection::NoCa`] before the CA is initialized, or the ledger's error.

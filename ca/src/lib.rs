@@ -15,9 +15,9 @@
 //!
 //! - The CA is rotated automatically, or when an administrator requests it: see `issuer::rotation`.
 //!
-//! - A revocation is a ledger entry, too. Proxies learn it as a CRL that each member signs: see [`Issuer::trust_bundle`].
+//! - A revocation is a ledger entry, too. Proxies receive it as a CRL that each member signs: see [`Issuer::trust_bundle`].
 //!
-//! Signatures are not recorded. Signing an entry twice may give two valid signatures of the same bytes, since ECDSA draws
+//! Signatures are not recorded. Signing an entry twice may give two valid signatures of the same bytes, since ECDSA generates
 //! a new nonce each time. Recording them would cost a second log entry for each certificate.
 
 mod bundle;

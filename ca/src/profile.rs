@@ -130,7 +130,7 @@ pub(crate) fn ca_name(tier: Tier, key: &KeyId) -> Vec<u8> {
     ])
 }
 
-/// Joins the signed bytes and their signature to a certificate.
+/// Assembles a certificate from the signed bytes and their signature.
 pub(crate) fn certificate(tbs: &[u8], signature: &[u8]) -> Vec<u8> {
     der::sequence(&[tbs.to_vec(), algorithm(), der::bit_string(0, signature)])
 }

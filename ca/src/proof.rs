@@ -69,7 +69,7 @@ pub struct SignedTreeHead {
 }
 
 impl SignedTreeHead {
-    /// The to-be-signed bytes: `TreeHeadSignature` of RFC 6962, section 3.5. They cannot be taken for a certificate, which begins
+    /// The to-be-signed bytes: `TreeHeadSignature` of RFC 6962, section 3.5. They cannot be mistaken for a certificate, which begins
     /// with 0x30.
     pub(crate) fn signed_bytes(head: &TreeHead, timestamp: u64) -> Vec<u8> {
         let version = [0];

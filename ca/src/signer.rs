@@ -190,7 +190,7 @@ impl CaSigner {
         number: u64,
         revoked: &[RevokedCertificate],
     ) -> Result<String, SignError> {
-        // A list is valid from the beginning of the mesh on, so that a host whose clock is behind does not reject every
+        // A CRL is valid from the creation of the mesh, so that a host whose clock is behind does not reject every
         // peer.
         let this_update = self.ledger.ca_init()?.map_or(ca.since, |ca_init| ca_init.time).saturating_sub(BACKDATE);
         let list = RevocationList {

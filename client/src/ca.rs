@@ -71,7 +71,7 @@ impl Client {
         let request =
             CreateCredentialRequest { name: name.to_owned(), csr: csr.to_owned(), role: role.name().to_owned() };
         let made = rpc!(self, Retry::Always, CertificateAuthorityClient::create_credential(request))?;
-        // A member that does not know roles issues an administrator's certificate.
+        // A member that does not support roles issues an administrator's certificate.
         if SpiffeId::parse(&made.spiffe_id).ok().and_then(|id| Some(id.user()?.0)) != Some(role) {
             let text = format!("the server issued {} instead: revoke it, and upgrade all members", made.spiffe_id);
             return Err(ClientError::Rejected { code: tonic::Code::FailedPrecondition, text });

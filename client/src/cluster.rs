@@ -17,7 +17,7 @@ pub struct MemberInfo {
     pub peer_urls: Vec<String>,
     /// URLs for clients.
     pub client_urls: Vec<String>,
-    /// Whether it is a learner, without a vote.
+    /// Whether it is a learner (a non-voting member).
     pub is_learner: bool,
 }
 

@@ -21,7 +21,7 @@ impl Session {
     /// session.
     ///
     /// # Errors
-    /// [`ClientError::Rejected`] if the session ended meanwhile.
+    /// [`ClientError::Rejected`] if the session expired meanwhile.
     pub async fn campaign(
         &self,
         name: impl AsRef<[u8]>,
@@ -129,7 +129,7 @@ impl Observer {
         self.client.get(Get { limit: Some(1), sort, ..Get::prefix(self.prefix.clone()) }).await
     }
 
-    /// Waits for the leader's next proposal. `None` if its leadership ended.
+    /// Waits for the leader's next proposal. `None` if it has lost the leadership.
     async fn change(&self, key: Bytes, from: Revision) -> Result<Option<GetResponse>, ClientError> {
         let options = WatchOptions { start: Some(from), ..WatchOptions::default() };
         let mut watch = self.client.watch(KeyRange::One(key), options).await?;
@@ -145,6 +145,6 @@ impl Observer {
                 None => {}
             }
         }
-        Err(ClientError::Protocol("a watch ended without a reason"))
+        Err(ClientError::Protocol("a watch was canceled without a reason"))
     }
 }

@@ -19,7 +19,7 @@ impl Client {
         Ok(rpc!(self, Retry::Always, HostsClient::list_hosts(ListHostsRequest {}))?.hosts)
     }
 
-    /// Takes the workloads of a host out of all endpoints, and returns them.
+    /// Drains a host: removes its workloads from all endpoints, and returns them.
     ///
     /// # Errors
     /// [`ClientError::Rejected`] if the host has no grant.

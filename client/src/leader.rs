@@ -29,7 +29,7 @@ impl Client {
     ///
     /// `work` gets the fencing token that each of its writes must carry. It returns when there is nothing left to do, and is dropped when
     /// the lock is lost or the client resigns. After an error, all members campaign again. `ttl`: another member takes over this long after a leader has
-    /// died. While `needed` waits, nothing is written to the store.
+    /// crashed. While `needed` waits, nothing is written to the store.
     pub async fn run_as_leader<N, W>(
         &self,
         name: &str,

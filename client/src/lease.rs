@@ -151,7 +151,7 @@ impl Client {
     }
 }
 
-/// Renews once. Each renewal has its own stream, so that it moves between endpoints like every other call.
+/// Renews once. Each renewal has its own stream, so that it fails over between endpoints like every other call.
 async fn renew(channel: AuthChannel, id: LeaseId) -> Result<tonic::Response<pb::LeaseKeepAliveResponse>, Status> {
     let request = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: id.get() }]);
     let mut client = LeaseClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -220,7 +220,7 @@ impl LeaseKeepAlive {
     }
 }
 
-/// Renews after a third of the TTL, and retries failed renewals until the TTL is over.
+/// Renews after a third of the TTL, and retries failed renewals until the TTL expires.
 async fn keep_alive_loop(
     client: Client,
     id: LeaseId,

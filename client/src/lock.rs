@@ -20,7 +20,7 @@ impl Session {
     /// Waits for a lock and acquires it. To stop waiting, close the session: otherwise it stays in the queue.
     ///
     /// # Errors
-    /// [`ClientError::Rejected`] if the session ended meanwhile.
+    /// [`ClientError::Rejected`] if the session expired meanwhile.
     pub async fn lock(&self, name: impl AsRef<[u8]>) -> Result<Lock, ClientError> {
         let prefix = [name.as_ref(), b"/"].concat();
         let entry = self.queue(&prefix, Bytes::new()).await?;

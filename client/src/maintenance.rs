@@ -30,7 +30,7 @@ pub struct StatusResponse {
     pub raft_applied_index: u64,
     /// Its errors, such as alarms.
     pub errors: Vec<String>,
-    /// Whether it is a learner, without a vote.
+    /// Whether it is a learner (a non-voting member).
     pub is_learner: bool,
 }
 
@@ -129,7 +129,7 @@ impl Client {
         self.alarm(Retry::Always, request).await
     }
 
-    /// Disarms an alarm, and returns it. It comes back if its cause remains. Source: etcd v3 `Maintenance.Alarm`.
+    /// Disarms an alarm, and returns it. It is raised again if its cause remains. Source: etcd v3 `Maintenance.Alarm`.
     ///
     /// # Errors
     /// See [`ClientError`].

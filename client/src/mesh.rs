@@ -83,7 +83,7 @@ impl Client {
         rpc!(self, Retry::Always, ObserveClient::sign_in(request))
     }
 
-    /// Requests of the whole cluster as they complete, until the result is dropped.
+    /// Streams the access log entries of the whole cluster, until the result is dropped.
     ///
     /// # Errors
     /// As for [`Client::mesh_proxies`]. The stream ends with the server's status when the connection is lost.

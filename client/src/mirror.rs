@@ -88,7 +88,7 @@ impl Mirror {
             }
             report(Mirrored { revision: batch.revision, keys: batch.events.len() as u64 });
         }
-        Err(ClientError::Protocol("a watch ended without a reason"))
+        Err(ClientError::Protocol("a watch was canceled without a reason"))
     }
 
     fn op(&self, event: &Event) -> Op {

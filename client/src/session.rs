@@ -13,7 +13,7 @@ use futures_util::StreamExt;
 use std::time::Duration;
 use types::{KeyRange, LeaseId, Revision};
 
-/// A lease that is renewed until dropped. Its locks and leaderships expire with it, or end at once by
+/// A lease that is renewed until dropped. Its locks and leaderships expire with it, or are released at once by
 /// [`Session::close`].
 #[derive(Debug)]
 pub struct Session {
@@ -22,7 +22,7 @@ pub struct Session {
 }
 
 impl Client {
-    /// Opens a session. If its holder dies, it expires after `ttl`.
+    /// Opens a session. If its holder crashes, it expires after `ttl`.
     ///
     /// # Errors
     /// See [`Client::lease_grant`] and [`Client::lease_keep_alive`].
@@ -44,7 +44,7 @@ impl Session {
         self.keep_alive.lost().await
     }
 
-    /// Ends the session, with all its locks and leaderships.
+    /// Closes the session, and releases all its locks and leaderships.
     ///
     /// # Errors
     /// See [`Client::lease_revoke`]. The session then expires after its TTL.
@@ -138,7 +138,7 @@ impl Client {
                 return Ok(());
             }
         }
-        Err(ClientError::Protocol("a watch ended without a reason"))
+        Err(ClientError::Protocol("a watch was canceled without a reason"))
     }
 }
 

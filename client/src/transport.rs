@@ -2,7 +2,7 @@
 //!
 //! Owns: the connections, the preferred endpoint, and the login.
 //!
-//! - After a failure, all calls move to the next endpoint. Concurrent failures of an endpoint count once.
+//! - After a failure, all calls fail over to the next endpoint. Concurrent failures of an endpoint count once.
 //! - A request with a rejected token was not processed, so it is retried once after a new login.
 //! - Watches have their own connection, so that many events do not delay the responses of other calls.
 
@@ -145,7 +145,7 @@ impl Transport {
         used.unwrap_or_else(|_| Err(Status::unavailable("no response to a login"))).map(Some)
     }
 
-    /// Whether the error `text` may go away with a new login. If so, the token is invalidated.
+    /// Whether the error `text` may be resolved by a new login. If so, the token is invalidated.
     pub(crate) fn needs_login(&self, used: Option<&SentLogin>, text: &str) -> bool {
         match (&self.shared.login, used) {
             (Some(login), Some(used)) if login::is_token_error(text) => {
@@ -261,7 +261,7 @@ impl PreferredEndpoint<'_> {
         self.endpoint.watches.clone()
     }
 
-    /// Moves to the next endpoint, unless another call has done so already.
+    /// Fails over to the next endpoint, unless another call has done so already.
     pub(crate) fn fail_over(&self) {
         let next = (self.index + 1) % self.shared.endpoints.len();
         let moved =
@@ -271,7 +271,7 @@ impl PreferredEndpoint<'_> {
         }
     }
 
-    /// `Err` ends the call. `Ok` allows a retry, and is the error if there is no time for one.
+    /// `Err` fails the call. `Ok` allows a retry, and is the error if there is no time for one.
     fn failed(&self, retry: Retry, status: &Status) -> Result<ClientError, ClientError> {
         let failure = FailureKind::of(status);
         if failure == FailureKind::Responded {

@@ -3,7 +3,7 @@
 //! Owns: the connection of each watch, and the next revision to receive.
 //!
 //! - A watch yields each matching event once, in the order of revisions. Events of one revision come in one batch.
-//! - After a lost connection, it continues on any endpoint after the last complete revision. Progress notifications
+//! - After a lost connection, it resumes on any endpoint after the last complete revision. Progress notifications
 //!   count as complete revisions. An incomplete revision is dropped and received again.
 //! - It reads no further ahead than the flow control window of the connection.
 //! - Dropping the watch cancels it on the server.
@@ -322,7 +322,7 @@ impl Cursor {
             let created = responses.message().await?;
             Ok((
                 responses,
-                created.ok_or_else(|| Status::unavailable("the stream ended before the watch was created"))?,
+                created.ok_or_else(|| Status::unavailable("the stream was closed before the watch was created"))?,
             ))
         };
         let opened = timeout(self.transport.request_timeout(), open).await;
@@ -424,7 +424,7 @@ impl Cursor {
 }
 
 impl WatchFailure {
-    /// Only errors that any endpoint would return end the watch.
+    /// Only errors that any endpoint would return cancel the watch.
     fn of(status: Status) -> Self {
         use Code::{
             DataLoss, FailedPrecondition, InvalidArgument, NotFound, OutOfRange, PermissionDenied, Unauthenticated,

@@ -52,7 +52,7 @@ async fn the_same_calls_work_in_process_and_over_a_socket() {
 }
 
 #[tokio::test]
-async fn calls_move_to_another_endpoint() {
+async fn calls_fail_over_to_another_endpoint() {
     let fake = Fake::new();
     let mut first = Node::start(&fake);
     let second = Node::start(&fake);
@@ -81,10 +81,10 @@ async fn a_read_waits_for_a_restarting_server() {
 
 #[tokio::test]
 async fn a_read_does_not_wait_long_for_an_unresponsive_endpoint() {
-    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let unresponsive = TcpListener::bind("127.0.0.1:0").unwrap();
     let fake = Fake::new();
     let node = Node::start(&fake);
-    let client = client([silent.local_addr().unwrap().to_string(), node.endpoint()]);
+    let client = client([unresponsive.local_addr().unwrap().to_string(), node.endpoint()]);
     assert_eq!(client.get(Get::key("a")).await.unwrap().count, 0);
 }
 

@@ -54,7 +54,7 @@ async fn a_watch_without_a_start_revision_sees_later_events() {
 }
 
 #[tokio::test]
-async fn a_watch_from_now_that_breaks_before_any_event_still_misses_none() {
+async fn a_watch_from_now_that_disconnects_before_any_event_still_misses_none() {
     let fake = Fake::new();
     fake.state().watch_faults.extend([WatchFault::ResetAfter(0), WatchFault::Reject]);
     let mut watch = watch_from(&Client::in_process(fake.routes()), None).await;
@@ -96,7 +96,7 @@ async fn a_watch_survives_a_restart_of_the_server() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_with_the_oldest_revision_if_its_next_is_compacted() {
+async fn a_watch_is_canceled_with_the_oldest_revision_if_its_next_is_compacted() {
     let fake = Fake::new();
     for key in ["a", "b", "c"] {
         fake.write(&[key]);
@@ -129,7 +129,7 @@ async fn a_watch_resumes_from_a_progress_notification() {
 }
 
 #[tokio::test]
-async fn an_error_that_any_endpoint_would_return_ends_a_watch() {
+async fn an_error_that_any_endpoint_would_return_cancels_a_watch() {
     type Is = fn(&ClientError) -> bool;
     let cases: [(&str, Is); 3] = [
         ("etcdserver: permission denied", |error| matches!(error, ClientError::Denied { .. })),
@@ -186,7 +186,7 @@ async fn an_unread_watch_does_not_block_calls() {
         fake.write(&[&key]);
     }
     let put = client.put(meshstore_client::Put::new("a", "1"));
-    timeout(Duration::from_secs(10), put).await.expect("the put is not held back").unwrap();
+    timeout(Duration::from_secs(10), put).await.expect("the put is not blocked").unwrap();
     assert_eq!(read_until(&mut watches[0], 6).await.len(), 5);
 }
 

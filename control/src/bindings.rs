@@ -58,7 +58,7 @@ pub(crate) fn check_claims(
     };
     let mut claim = Claim { namespace: namespace.as_str(), account: account.as_str(), labels, grant: None };
     if let Some(host) = certificate.host_name().filter(|_| certificate.is_granted) {
-        // Not a denial, after which the proxy would exit: this member may not have the grant yet.
+        // Not `PermissionDenied`, after which the proxy would exit: this member may not have the grant yet.
         let grant = grant_of(snapshot, host, claim.namespace, claim.account).ok_or_else(|| {
             Status::failed_precondition(format!("no HostGrant lets the host {host} run {namespace}/{account}"))
         })?;
@@ -68,7 +68,7 @@ pub(crate) fn check_claims(
         if certificate.is_recorded {
             return Status::permission_denied(reason);
         }
-        // No denial either: after a restore, gateways have to serve with their last configuration.
+        // Not `PermissionDenied` either: after a restore, gateways have to serve with their last configuration.
         Status::failed_precondition(format!(
             "the ledger was restored from a backup before this certificate, so {reason}"
         ))

@@ -2,11 +2,11 @@
 //!
 //! Owns: the entry of this member below `/mesh/servers/`, and its lease.
 //! In:   the store, which is read each second.
-//! Out:  [`Directory`]: the mesh addresses of all members, and the signal to end streams.
+//! Out:  [`Directory`]: the mesh addresses of all members, and the signal to close streams.
 //!
 //! - A member that has been down for a minute is not listed any more.
-//! - A member that cannot read the directory has lost its leader. It delivers no changes, so it ends its streams, and
-//!   proxies continue with another member. It still accepts new streams: if no member has a leader, a proxy that starts
+//! - A member that cannot read the directory has lost its leader. It delivers no changes, so it closes its streams, and
+//!   proxies fail over to another member. It still accepts new streams: if no member has a leader, a proxy that starts
 //!   gets the last configuration.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -28,12 +28,12 @@ const KEY_PREFIX: &str = "/mesh/servers/";
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Without a successful read for this time, the member has lost its leader. A usual election is shorter.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-/// A stream that is opened on a member without a leader ends after this time.
+/// A stream that is opened on a member without a leader is closed after this time.
 const STALE_STREAM: Duration = Duration::from_secs(10);
 /// How long a member is listed after it last renewed its lease.
 const TTL: Duration = Duration::from_mins(1);
 
-/// Why a member that has no leader ends its streams.
+/// Why a member that has no leader closes its streams.
 pub(crate) const NO_LEADER: &str = "this member has no leader, so it delivers no changes: connect to another member";
 
 /// The mesh port of a member.
@@ -89,18 +89,18 @@ impl Directory {
         let changed = changed.ok().map(|state| state.servers.clone());
         match changed {
             Some(servers) => servers,
-            // The member is stopping, which also ends all streams.
+            // The member is stopping, which also closes all streams.
             None => std::future::pending().await,
         }
     }
 
-    /// Waits until a stream that is opened now should end, because this member has no leader.
+    /// Waits until a stream that is opened now should be closed, because this member has no leader.
     pub(crate) async fn leader_lost(mut self) {
         if !self.state.borrow().has_leader {
             sleep(STALE_STREAM).await;
         }
         if self.state.wait_for(|state| !state.has_leader).await.is_err() {
-            // The member is stopping, which also ends all streams.
+            // The member is stopping, which also closes all streams.
             std::future::pending::<()>().await;
         }
     }
@@ -174,7 +174,7 @@ impl DirectoryTask {
     }
 
     /// Writes this member's entry if it is missing or stale, and renews its lease in time. After a restart, the entry
-    /// continues.
+    /// is reused.
     async fn register_self(&mut self, entries: &Entries) -> Result<(), ClientError> {
         let Some(own) = &self.own else { return Ok(()) };
         let lease = entries.get(&own.member).filter(|(server, _)| *server == own.server).and_then(|(_, lease)| *lease);
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn members_find_one_another() {
+    async fn members_discover_one_another() {
         let store = Store::new();
         let tasks = tasks::Supervisor::default().group(tokio_util::sync::CancellationToken::new());
         let mut first = watch(store.client(), Some(own("a", 1)), &tasks);
@@ -225,12 +225,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_ends_when_the_member_loses_its_leader() {
+    async fn a_stream_is_closed_when_the_member_loses_its_leader() {
         let (publish, state) = watch::channel(DirectoryState { servers: BTreeMap::new(), has_leader: true });
         let directory = Directory { state };
         let stream = tokio::spawn(directory.clone().leader_lost());
         publish.send_modify(|state| state.has_leader = false);
-        stream.await.expect("ended");
+        stream.await.expect("closed");
         // No other member may have a leader either. A new stream gets the last configuration meanwhile.
         timeout(INTERVAL / 10, directory.leader_lost()).await.expect_err("it stays open for a while");
     }

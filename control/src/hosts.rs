@@ -87,7 +87,7 @@ impl hosts_server::Hosts for Hosts {
         let administrator = peer::require_role(&request, types::UserRole::Administrator)?;
         let RemoveHostRequest { name, reason } = request.into_inner();
         let workloads = self.workloads_of(&name).await?;
-        // The revocation comes first: it is what ends the host's access, and a retry does the rest.
+        // The revocation comes first: it is what removes the host's access, and a retry does the rest.
         let revoked = self.ledger.revoke(Revoke::Identity(self.identity(&name)?), reason, &administrator).await?;
         let own = self.grants().await?.into_iter().filter(|record| record.key.name == name);
         let changes: Vec<_> = own.map(|record| Change::delete(record.key).optional(true)).collect();
@@ -118,7 +118,7 @@ impl Hosts {
         Ok(workloads(&compiled.snapshot).filter(|(host, _)| *host == name).map(|(_, workload)| workload).collect())
     }
 
-    /// Changes grants, and returns when the registrations that they no longer allow have ended.
+    /// Changes grants, and returns when the registrations that they no longer allow are removed.
     async fn commit(&self, changes: Vec<Change>, administrator: &SpiffeId) -> Result<(), Status> {
         let author = Author::Administrator(administrator.to_string());
         let mode = Mode::Strict { dry_run: false, require_references: false };

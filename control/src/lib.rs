@@ -306,7 +306,7 @@ impl Control {
         .by_host(self.ledger.clone())
     }
 
-    /// Ends all streams and the tasks behind them. Registered workloads stay until their leases expire.
+    /// Closes all streams and stops their tasks. Registered workloads stay until their leases expire.
     pub async fn shutdown(self) {
         self.tasks.shutdown().await;
     }

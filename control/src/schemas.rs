@@ -32,7 +32,7 @@ pub(crate) async fn publish(client: &Client, member: &str) -> Result<Option<Op>,
 pub(crate) struct OlderMembers(Vec<(String, SchemaSkew)>);
 
 impl OlderMembers {
-    /// Those whose schemas `compiled` has. If the store does not list its members, all count as present.
+    /// Those whose schemas `compiled` has. If the store does not list its members, all count as members.
     pub(crate) async fn find(client: &Client, compiled: Option<Arc<Compiled>>) -> Self {
         let skews = compiled.map(|compiled| compiled.snapshot.schema_skews.clone()).unwrap_or_default();
         if skews.is_empty() {

@@ -77,7 +77,7 @@ impl Source {
         }
     }
 
-    /// Reads the configuration and watches it until the watch ends.
+    /// Reads the configuration and watches it until the watch is canceled or fails.
     async fn run(&self) -> Result<(), ClientError> {
         let Source { client, cipher, metrics, .. } = self;
         let mut snapshot = load(client, cipher).await?;

@@ -6,7 +6,7 @@
 //!
 //! - Each proxy has a certificate of its own. An account has as many proxies as its workload has instances.
 //! - The workloads of a joined host count as one account, that of the host: it can create any service account.
-//! - If a certificate has too many streams, its oldest is evicted. After a lost connection, that is a dead one.
+//! - If a certificate has too many streams, its oldest is evicted. After a lost connection, that stream is half-open.
 //! - The tables grow with the open streams only.
 
 use std::{
@@ -73,7 +73,7 @@ struct Usage {
 }
 
 impl StreamLimiter {
-    /// `stop` ends all its streams.
+    /// `stop` closes all its streams.
     pub(crate) fn new(limits: &Limits, stop: &CancellationToken) -> Self {
         let opened = RateLimiter::new(limits.stream_opens_max, Duration::from_mins(1), KEYS_MAX);
         let open = OpenStreams { last_number: 0, accounts: HashMap::new(), certificates: HashMap::new(), opened };
@@ -141,7 +141,7 @@ impl StreamLimiter {
     }
 }
 
-/// Why streams end when the member shuts down.
+/// Why streams are closed when the member shuts down.
 pub(crate) fn stopping() -> Status {
     Status::unavailable("the server is stopping")
 }
@@ -177,9 +177,9 @@ impl OpenStream {
         if let CertificateId::Serial(serial) = self.certificate.id { Some(serial) } else { None }
     }
 
-    /// Waits until the stream has to end: the server stops, or newer streams of the same certificate have replaced it. Returns
+    /// Waits until the stream must be closed: the server stops, or newer streams of the same certificate have replaced it. Returns
     /// the reason for the client.
-    pub async fn ended(&self) -> Status {
+    pub async fn closed(&self) -> Status {
         tokio::select! {
             () = self.limiter.0.stop.cancelled() => stopping(),
             () = self.replaced.cancelled() => Status::aborted("newer streams with the same certificate have replaced this one"),
@@ -296,7 +296,7 @@ mod tests {
         assert!(rejected.message().contains("account-streams-max"), "{rejected}");
         limiter.open(&request("b", 4)).expect("another account has its own streams");
         open.pop();
-        open.push(limiter.open(&request("a", 4)).expect("one has ended"));
+        open.push(limiter.open(&request("a", 4)).expect("one was closed"));
         drop(open);
         assert!(limiter.0.open.lock().accounts.is_empty() && limiter.0.open.lock().certificates.is_empty());
     }

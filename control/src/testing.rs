@@ -90,7 +90,7 @@ impl Store {
         self.state.lock().leases_granted
     }
 
-    /// Lets a lease expire.
+    /// Expires a lease.
     pub(crate) fn expire(&self, lease: i64) {
         self.change(|state| state.revoke(lease));
     }

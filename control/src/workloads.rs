@@ -9,8 +9,8 @@
 //! - An entry names the certificate and the host that registered it, so that a revocation or a drain can evict it.
 //! - A workload's name is unique within its service account: see [`owner`]. So accounts cannot take names from each other.
 //! - An unchanged or rejected registration writes nothing. The size and rate of an account's writes are limited.
-//! - Its address means one host for all callers: see [`address`].
-//! - A registration belongs to the workload, not to a stream. After the end of a stream the workload stays registered
+//! - Its address identifies the same host for all clients: see [`address`].
+//! - A registration belongs to the workload, not to a stream. After a stream closes, the workload stays registered
 //!   until its lease expires. If the proxy reconnects before, to this or another member, the registration continues.
 //! - If the proxy deregisters, the workload is removed at once.
 
@@ -58,7 +58,7 @@ use owner::{INSTANCE, check_owner};
 
 pub use registration_entries::RegistrationAuthorizer;
 
-/// How long the creation of a Service holds back the next, until the configuration has it.
+/// How long the creation of a Service blocks the next, until the configuration has it.
 const COMPILATION_WAIT: Duration = Duration::from_secs(3);
 /// The attempts of a registration that conflicts because another client changed its key.
 const ATTEMPTS: usize = 8;
@@ -188,7 +188,7 @@ impl workloads_server::Workloads for Workloads {
         let responses = stream::unfold(Some(state), |state| async {
             let (mut directory, known, mut leader_lost, open) = state?;
             let servers = tokio::select! {
-                ended = open.ended() => return Some((Err(ended), None)),
+                closed = open.closed() => return Some((Err(closed), None)),
                 () = &mut leader_lost => return Some((Err(Status::unavailable(NO_LEADER)), None)),
                 servers = directory.changed(&known) => servers,
             };
@@ -244,7 +244,7 @@ impl workloads_server::Workloads for Workloads {
             }
         };
         tokio::select! {
-            ended = open.ended() => Err(ended),
+            closed = open.closed() => Err(closed),
             acked = timeout(PROXIES_TIMEOUT, acked) => match acked {
                 Ok(()) => Ok(Response::new(AwaitProxiesResponse {})),
                 Err(_) => Err(Status::deadline_exceeded("some proxies have not acknowledged the change")),
@@ -282,7 +282,7 @@ impl Registration {
             self.requests.message().await
         };
         let next = tokio::select! {
-            ended = self.stream.ended() => return Err(ended),
+            closed = self.stream.closed() => return Err(closed),
             next = next => next,
         };
         let Some(request) = next? else { return Ok(None) };
@@ -380,7 +380,7 @@ impl Registration {
     }
 
     /// Writes the workload with a new lease. If it is registered unchanged, by this or another member, its lease
-    /// continues.
+    /// is reused.
     async fn store(&mut self, described: Resource) -> Result<Duration, Status> {
         self.admit(&described).await?;
         let resource = self.with_group(described.clone());

@@ -40,7 +40,7 @@ const CHANGES_MAX: usize = 512;
 /// The cache that all workers share.
 pub(crate) struct AuthzCache {
     local: Mutex<ResponseCache>,
-    /// The keys with a [`PendingCheck`], and what signals its end.
+    /// The keys with a [`PendingCheck`], and what signals its completion.
     pending: Mutex<HashMap<CacheKey, CancellationToken>>,
     /// Set once the agent has started.
     connections: OnceLock<ServerConnections>,
@@ -58,9 +58,9 @@ pub(crate) struct PendingCheck<'a> {
 
 impl Drop for PendingCheck<'_> {
     fn drop(&mut self) {
-        let ended = self.cache.pending.lock().remove(&self.key);
-        if let Some(ended) = ended {
-            ended.cancel();
+        let completed = self.cache.pending.lock().remove(&self.key);
+        if let Some(completed) = completed {
+            completed.cancel();
         }
     }
 }
@@ -95,14 +95,14 @@ impl AuthzCache {
         if self.local.lock().is_denied(key) {
             return None;
         }
-        let ended = match self.pending.lock().entry(key) {
+        let completed = match self.pending.lock().entry(key) {
             Entry::Occupied(pending) => pending.get().clone(),
             Entry::Vacant(vacant) => {
                 vacant.insert(CancellationToken::new());
                 return Some(PendingCheck { cache: self, key });
             }
         };
-        let _timed_out = timeout(COALESCE_WAIT, ended.cancelled()).await;
+        let _timed_out = timeout(COALESCE_WAIT, completed.cancelled()).await;
         None
     }
 

@@ -43,7 +43,7 @@ impl Downstream {
 /// The original destination of a captured connection. It chooses the routes of all that the connection carries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Destination {
-    /// `HOST:PORT`. The host is an IP address unless the mesh knows it by a name.
+    /// `HOST:PORT`. The host is an IP address unless the mesh has a hostname for it.
     pub(crate) authority: Arc<str>,
     pub(crate) port: u16,
     /// Where the connection goes if it passes through. `None` for a virtual IP.
@@ -69,7 +69,7 @@ impl Destination {
         Self { authority: address.to_string().into(), port: address.port(), address: Some(address), instance: None }
     }
 
-    /// An address that the mesh knows by a name.
+    /// An address for which the mesh has a hostname.
     pub(crate) fn of_named_address(name: &str, address: SocketAddr) -> Self {
         Self { address: Some(address), ..Self::of_host(name, address.port()) }
     }

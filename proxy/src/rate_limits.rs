@@ -27,9 +27,9 @@ impl Outage {
     /// Records the result of a call. Returns whether the proxy should fail over to another member.
     fn record(&mut self, member: SocketAddr, is_unavailable: bool, now: Instant) -> bool {
         let since = self.0.filter(|(known, _)| *known == member).map_or(now, |(_, since)| since);
-        let is_lasting = is_unavailable && now.duration_since(since) >= OUTAGE_MAX;
-        self.0 = (is_unavailable && !is_lasting).then_some((member, since));
-        is_lasting
+        let is_persistent = is_unavailable && now.duration_since(since) >= OUTAGE_MAX;
+        self.0 = (is_unavailable && !is_persistent).then_some((member, since));
+        is_persistent
     }
 }
 
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proxy_leaves_a_member_only_after_a_lasting_outage() {
+    fn a_proxy_fails_over_only_after_a_persistent_outage() {
         let start = Instant::now();
         let mut outage = Outage::default();
         for (seconds, port, is_unavailable, expected) in [

@@ -9,7 +9,7 @@
 //! - Only the two ends of a connection know its channel binding. So the renewal of a certificate does not extend the connection of an
 //!   attacker who has stolen the old one.
 //! - The SPIFFE ID has to be the same.
-//! - A connection whose peer does not take part, as Envoy does not, ends when a certificate expires.
+//! - A connection whose peer does not support this, such as Envoy, is closed when a certificate expires.
 
 use std::{
     collections::HashMap,
@@ -51,7 +51,7 @@ pub(crate) struct ChannelBinding {
 }
 
 impl ChannelBinding {
-    /// `None` before the end of the handshake.
+    /// `None` until the handshake completes.
     pub(crate) fn of<Side>(connection: &ConnectionCommon<Side>) -> Option<Self> {
         let both = connection.export_keying_material([0; 2 * size_of::<Secret>()], EXPORTER_LABEL, None).ok()?;
         Some(Self { client: *both.first_chunk()?, server: *both.last_chunk()? })
@@ -138,7 +138,7 @@ impl InboundBindings {
 }
 
 impl BindingGuard<'_> {
-    /// Waits until the client presents a certificate that outlasts `current`. Cancel-safe.
+    /// Waits until the client presents a certificate that expires after `current`. Cancel-safe.
     pub(crate) async fn renewed(&self, current: &PeerCertificate) -> PeerCertificate {
         loop {
             self.is_renewed.notified().await;

@@ -24,7 +24,7 @@ const EDGES_MAX: usize = 1_000;
 /// Maximum number of unhealthy endpoints in a report.
 const UNHEALTHY_MAX: usize = 100;
 
-/// Sends the reports of a proxy, its spans, and the requests that are logged or tapped.
+/// Sends the reports of a proxy, its spans, access log entries and tap events.
 pub(crate) struct Reporter {
     pub(crate) config: Config,
     pub(crate) shared: Arc<ProxyShared>,
@@ -39,7 +39,7 @@ impl Reporter {
     pub(crate) fn spawn(self, connections: ServerConnections, tasks: &TaskGroup) {
         let sender = (Arc::new(self), connections);
         let for_spans = sender.clone();
-        let for_requests = sender.clone();
+        let for_access_logs = sender.clone();
         tasks.spawn_restarting("reports", move || {
             let (reporter, connections) = sender.clone();
             async move { reporter.report(connections).await }
@@ -49,8 +49,8 @@ impl Reporter {
             async move { reporter.shared.telemetry.send_spans(connections).await }
         });
         tasks.spawn_restarting("request-export", move || {
-            let (reporter, connections) = for_requests.clone();
-            async move { reporter.shared.telemetry.send_requests(&reporter.config, connections).await }
+            let (reporter, connections) = for_access_logs.clone();
+            async move { reporter.shared.telemetry.send_entries(&reporter.config, connections).await }
         });
     }
 
@@ -72,7 +72,7 @@ impl Reporter {
         loop {
             let reports = reports(self.shared.clone(), own.clone(), self.stopping.clone());
             if let Err(status) = ObserveClient::new(connection.channel.clone()).report(reports).await {
-                tracing::debug!(error = net::call_error(&status), "the report stream to the control plane ended");
+                tracing::debug!(error = net::call_error(&status), "the report stream to the control plane closed");
             }
             tokio::time::sleep(INTERVAL).await;
         }

@@ -104,7 +104,7 @@ pub async fn run_captured(
         "configuration-cache",
         ads::persist(dir.clone(), client.resources.clone(), exclusive.stop_token().clone()),
     );
-    // The ADS client owns the listeners. It outlasts the drain, since open connections need new policies, CRLs and endpoints.
+    // The ADS client owns the listeners. It outlives the drain, since open connections need new policies, CRLs and endpoints.
     let draining = client.draining.clone();
     let updates = config.supervisor.group(CancellationToken::new());
     updates.spawn_graceful("ads", client.run(agent.connections.clone(), updates.stop_token().clone()));
@@ -143,7 +143,7 @@ pub async fn run_captured(
     failure.or_else(|| agent.failure().now_or_never()).map_or(Ok(()), Err)
 }
 
-/// Stops the tasks of a replaced proxy that would compete with its child process. It keeps its control plane while it drains.
+/// Stops the tasks of a replaced proxy that would compete with its child process. It stays connected to the control plane while it drains.
 async fn hand_over(exclusive: &TaskGroup) -> Infallible {
     tokio::time::sleep(HANDOVER_DELAY).await;
     exclusive.stop_token().cancel();
@@ -263,7 +263,7 @@ async fn drain(workers: &Workers, upload_backlogs: &TaskTracker, config: &Config
     if let Some(program) = &config.program {
         let limit =
             if program.exited.is_cancelled() && !config.has_inbound() { BACKLOG_TIMEOUT } else { limits.drain_timeout };
-        // A stream ends only when the application ends it, so the application gets its signal while the streams are open.
+        // Only the application closes its streams, so the application gets its signal while the streams are open.
         program.exited.run_until_cancelled(workers.drain(limits.program_signal_delay)).await;
         program.should_exit.cancel();
         program.exited.cancelled().await;

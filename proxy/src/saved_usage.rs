@@ -69,7 +69,7 @@ where
     }
 }
 
-/// One file that fails does not hold up the others.
+/// One file that fails does not block the others.
 async fn report_all<Call>(dir: &StateDir, call: &impl Fn(ReportUsageRequest) -> Call) -> io::Result<()>
 where
     Call: Future<Output = Result<(), Status>>,

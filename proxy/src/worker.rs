@@ -50,7 +50,7 @@ pub(crate) struct ProxyShared {
 
 impl ProxyShared {
     /// A snapshot that has all that the mesh knows about the host of `authority`, which is in lower case and may have a port.
-    /// The first call of a host waits for the control plane.
+    /// The first request to a host waits for the control plane.
     ///
     /// # Errors
     /// The host may belong to the mesh, and the control plane has not responded in time.

@@ -275,7 +275,7 @@ impl<M: StateMachine> ApplyThread<M> {
         Ok((CommittedEntry { index: log_id.index, term: log_id.leader_id.term, commands }, tag))
     }
 
-    /// Handles a query. If the caller is gone, the response is dropped.
+    /// Handles a query. If the caller has cancelled it, the response is dropped.
     fn run_query(&mut self, query: Query) -> Result<(), RaftError> {
         match query {
             Query::AppliedState(reply_to) => drop(reply_to.send(self.applied_state.clone())),

@@ -19,8 +19,8 @@ use openraft::EntryPayload;
 
 use crate::{
     Node, RaftError,
+    boot_history::{AcknowledgedEntry, BOOT_IDS_MAX, Disk, LastSeen},
     membership::MemberSet,
-    start_history::{AcknowledgedEntry, BOOT_IDS_MAX, Disk, LastSeen},
     types::{COUNT_MAX, Entry, LogId, Membership, Proposal, StoredMembership, Tag, Vote, log_id},
 };
 
@@ -71,11 +71,11 @@ pub(crate) struct Identity {
     pub(crate) disk: Disk,
 }
 
-/// The boot IDs of a member's last starts, the latest first. Stored beside the identity, because release 0.1 does not
+/// A member's last boot IDs, the latest first. Stored beside the identity, because release 0.1 does not
 /// know them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct BootIds {
-    /// How many starts the member had when this was written. Release 0.1 counts starts without updating this.
+    /// The member's boot count when this was written. Release 0.1 increments it without updating this.
     pub(crate) starts: u64,
     pub(crate) boot_ids: Vec<u64>,
 }
@@ -216,7 +216,7 @@ pub(crate) fn decode_disk(bytes: Bytes) -> Result<Disk, DecodeError> {
     open(bytes, |fields| Ok(Disk { incarnation: fields.u64()?, starts: fields.u64()? }))
 }
 
-/// What is known of a member. Repeats its disk, to detect that release 0.1 has stored a later start since.
+/// What is known of a member. Repeats its disk, to detect that release 0.1 has stored a later boot since.
 pub(crate) fn encode_last_seen(known: &LastSeen) -> Bytes {
     with_checksum(64, |out| {
         out.put_u64(known.disk.incarnation);

@@ -160,7 +160,7 @@ pub enum ReadError {
     /// No leader was found within [`crate::Config::request_timeout`]. Try again.
     #[error("no leader")]
     NoLeader,
-    /// The leader could not confirm in time that it still leads.
+    /// The leader could not confirm in time that it is still the leader.
     #[error("no quorum confirmed the read in time")]
     NoQuorum,
     /// Too many reads are waiting. Try later.
@@ -206,7 +206,7 @@ pub enum ChangeError {
     /// It is already a voter.
     #[error("member {0} is not a learner")]
     NotLearner(MemberId),
-    /// It is a learner, so it cannot lead.
+    /// It is a learner, so it cannot be the leader.
     #[error("member {0} is not a voter")]
     NotVoter(MemberId),
     /// The learner has not caught up yet. Try later.

@@ -85,7 +85,7 @@ pub fn messages(bytes: &[u8]) {
 }
 
 /// Starts on a log with the records in `bytes`: for each a byte for its kind, a byte for its length, and the record
-/// without its checksum. If the log can be opened once, it can be opened again, unless the number of starts has reached
+/// without its checksum. If the log can be opened once, it can be opened again, unless the boot count has reached
 /// its limit.
 ///
 /// # Panics
@@ -120,8 +120,8 @@ mod tests {
 
     use super::*;
     use crate::{
+        boot_history::{Disk, LastSeen},
         codec::{BootIds, Identity},
-        start_history::{Disk, LastSeen},
         types::{Entry, Vote},
     };
 

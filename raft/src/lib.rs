@@ -18,6 +18,7 @@
 //! - A voter that lost its data is detected by the other members, and is excluded from the cluster.
 
 mod apply;
+mod boot_history;
 mod codec;
 mod config;
 mod dialer;
@@ -37,7 +38,6 @@ mod propose;
 mod read;
 mod release;
 mod service;
-mod start_history;
 mod state_machine;
 mod status;
 mod threads;

@@ -41,13 +41,13 @@ pub(crate) use self::{
 };
 use crate::{
     RaftError,
+    boot_history::LastSeen,
     codec::payload_bytes,
     fatal::Fatal,
     log::{
         cache::{IndexRange, LogCache},
         writer::{Change, Operation},
     },
-    start_history::LastSeen,
     types::{Entry, LogId, Types, Vote},
 };
 
@@ -217,7 +217,7 @@ impl PeerStore {
         self.write_later(Change::LastSeen { member, known })
     }
 
-    /// Makes the next start reject this disk. Best effort: it is skipped if the queue is full.
+    /// Makes the next boot reject this disk. Best effort: it is skipped if the queue is full.
     pub(crate) fn mark_disk_unusable(&self, reason: String) {
         if !self.write_later(Change::LostData { reason }) {
             warn!("cannot mark this disk as unusable: do not start the member on it again");

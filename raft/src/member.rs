@@ -77,8 +77,8 @@ struct Running {
 }
 
 impl<M: StateMachine> Inner<M> {
-    /// Whether `leader`, the last leader known to this member, is still one. This member itself leads if a quorum
-    /// has acknowledged it recently; another member leads if it has sent something recently. openraft keeps a leader's
+    /// Whether `leader`, the last leader known to this member, is still one. This member is the leader if a quorum
+    /// has acknowledged it recently; another member is the leader if it has sent something recently. openraft keeps a leader's
     /// name until it learns the next one.
     fn is_active(&self, leader: u64, metrics: &RaftMetrics<Types>) -> bool {
         // An election begins after one to two timeouts.
@@ -105,7 +105,7 @@ impl<M: StateMachine> fmt::Debug for Raft<M> {
 
 impl<M: StateMachine> Raft<M> {
     /// Starts a member on the log in `log`. On an empty log it does what [`Config::initial_state`] says. The only voter of
-    /// a cluster returns when it leads and has applied all committed entries. Any other member returns at once: then
+    /// a cluster returns when it is the leader and has applied all committed entries. Any other member returns at once: then
     /// mount [`Raft::service`], and wait for [`Raft::leadership`] or [`Raft::read_barrier`]. `log` must have
     /// [`crate::KEYSPACES`], and may be the state machine's own engine.
     ///
@@ -270,7 +270,7 @@ impl<M: StateMachine> Raft<M> {
     /// applied it.
     ///
     /// # Errors
-    /// If there is no leader, or the leader cannot confirm in time that it still leads.
+    /// If there is no leader, or the leader cannot confirm in time that it is still the leader.
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
         let is_alone = self.0.member_state.is_sole_leader() || Bug::ReadWithoutQuorum.is_injected();
         if is_alone && !self.0.fatal.happened() {
@@ -429,7 +429,7 @@ impl<M: StateMachine> Raft<M> {
         purged.map(drop).map_err(|error| ended(error.to_string()))
     }
 
-    /// The fsync latency of the log, since the start.
+    /// The fsync latency of the log, since startup.
     pub fn log_fsync_durations(&self) -> &DurationHistogram {
         &self.0.log_fsync_durations
     }
@@ -477,7 +477,7 @@ impl<M: StateMachine> Raft<M> {
         }
     }
 
-    /// Bootstraps the cluster if the configuration says so. The only voter of a cluster returns when it leads.
+    /// Bootstraps the cluster if the configuration says so. The only voter of a cluster returns when it is the leader.
     async fn bootstrap_or_join(&self, initial_voters: Option<BTreeMap<u64, Node>>) -> Result<(), RaftError> {
         let Inner { openraft, member, fatal, .. } = &*self.0;
         let failed = |error: RaftError| fatal.get().unwrap_or(error);
@@ -501,7 +501,7 @@ impl<M: StateMachine> Raft<M> {
             error = fatal.wait() => Err(error),
             led = leadership.wait_for(|leadership| leadership.is_ready_leader) => {
                 let led = led.map_err(|error| stopped(&error))?;
-                info!(%member, term = led.term, "member started as the only voter and leads the cluster");
+                info!(%member, term = led.term, "member started as the only voter and is the leader");
                 Ok(())
             }
         }
@@ -521,7 +521,7 @@ impl<M: StateMachine> Raft<M> {
     }
 
     /// What is known of all members, this one first.
-    pub(crate) fn known(&self) -> Vec<(u64, crate::start_history::LastSeen)> {
+    pub(crate) fn known(&self) -> Vec<(u64, crate::boot_history::LastSeen)> {
         self.0.known_peers.all()
     }
 
@@ -572,7 +572,7 @@ mod tests {
 
     /// On one thread, so that only this test's logs are captured.
     #[tokio::test]
-    async fn a_first_start_and_a_restart_log_no_warnings() {
+    async fn a_first_boot_and_a_restart_log_no_warnings() {
         let logged = Logged::default();
         let writer = logged.clone();
         let subscriber = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN);

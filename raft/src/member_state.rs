@@ -28,7 +28,7 @@ use crate::{
 pub(crate) struct MemberState {
     member: MemberId,
     term: AtomicU64,
-    /// This member leads, and is the only voter: no other member can have acknowledged anything.
+    /// This member is the leader and the only voter: no other member can have acknowledged anything.
     is_sole_leader: AtomicBool,
     /// This member is a learner.
     is_learner: AtomicBool,

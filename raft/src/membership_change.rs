@@ -43,7 +43,7 @@ pub(crate) enum Change {
     Transfer(MemberId),
 }
 
-/// Makes changes if this member leads, or forwards them to the leader.
+/// Makes changes if this member is the leader, or forwards them to the leader.
 pub(crate) struct MembershipChanges {
     pub(crate) config: Config,
     pub(crate) raft: Openraft,

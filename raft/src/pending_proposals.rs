@@ -8,7 +8,7 @@
 //! - An entry is sent to the leader of one term, which appends it in that term or never. After an entry of a later term
 //!   is applied, no more entries of the earlier term are applied: those without a response by then are lost for
 //!   certain, and can be sent again.
-//! - Results of entries of other members, or of an earlier start of this member, are ignored.
+//! - Results of entries of other members, or of an earlier boot of this member, are ignored.
 
 use std::{
     collections::BTreeMap,
@@ -41,7 +41,7 @@ impl<A> Caller<A> {
         self.deadline
     }
 
-    /// Whether the deadline has passed, or the caller has gone away.
+    /// Whether the deadline has passed, or the caller has cancelled.
     pub(crate) fn has_expired(&self, now: Instant) -> bool {
         self.deadline <= now || self.is_dropped()
     }
@@ -50,7 +50,7 @@ impl<A> Caller<A> {
         self.response.is_closed()
     }
 
-    /// Sends the response. A caller that went away is ignored.
+    /// Sends the response. A caller that has cancelled is ignored.
     pub(crate) fn reply(self, response: Result<A, ProposeError>) {
         drop(self.response.send(response));
     }
@@ -90,7 +90,7 @@ pub(crate) struct PendingProposals<A> {
 }
 
 impl<A> PendingProposals<A> {
-    /// For entries that this start of this member proposes.
+    /// For entries that this boot of this member proposes.
     pub(crate) fn new(member: u64, boot_id: u64) -> Self {
         let entries = Mutex::default();
         let is_closed = AtomicBool::new(false);

@@ -2,14 +2,14 @@
 //!
 //! Owns: the queue of commands, and the entries in flight to the leader.
 //! In:   commands from [`crate::Raft::propose`].
-//! Out:  entries, to openraft if this member leads, otherwise to the leader; callers, to [`PendingProposals`].
+//! Out:  entries, to openraft if this member is the leader, otherwise to the leader; callers, to [`PendingProposals`].
 //!
 //! - An entry costs every member about the same, whatever its size. Each entry therefore takes all commands that wait,
 //!   and at most [`Config::entries_in_flight_max`] entries are in flight: the busier the members, the larger the
 //!   entries.
 //! - An entry is sent to the leader of one term. It is sent again only if it is certain that it was not appended, so no
 //!   command is applied twice. A leader change only adds latency for callers.
-//! - Each caller has a deadline. A command whose caller is gone or has timed out is not batched and not sent. An entry carries the
+//! - Each caller has a deadline. A command whose caller has cancelled or timed out is not batched and not sent. An entry carries the
 //!   earliest deadline of its callers, and the leader does not append it after that.
 //! - No caller waits longer than [`Config::request_timeout`]. It then gets [`ProposeError::NoLeader`], or
 //!   [`ProposeError::Unknown`] if the entry was sent.
@@ -310,7 +310,7 @@ impl<A: Send + 'static> Batcher<A> {
         }
     }
 
-    /// Removes commands whose callers are gone or have timed out from an entry that no leader has.
+    /// Removes commands whose callers have cancelled or timed out from an entry that no leader has.
     fn drop_expired(&mut self, sequence: u64) {
         let Some(wanted) = self.pending.drop_expired(sequence, Instant::now()) else { return };
         if let Some((proposal, _)) = self.in_flight.get_mut(&sequence) {
@@ -402,7 +402,7 @@ async fn next_entry<A>(
     let mut bytes = 0;
     let now = Instant::now();
     while let Some(Queued { command, caller, .. }) = next.take() {
-        // The caller is gone or has timed out, and nothing was acknowledged to it.
+        // The caller has cancelled or timed out, and nothing was acknowledged to it.
         if caller.has_expired(now) {
             caller.reply(Err(ProposeError::Expired));
         } else {

@@ -1,11 +1,11 @@
 //! Linearizable reads.
 //!
 //! Owns: the callers that wait for the index that must be applied before their read.
-//! In:   callers from [`crate::Raft::read_barrier`], and requests of other members if this one leads.
+//! In:   callers from [`crate::Raft::read_barrier`], and requests of other members if this one is the leader.
 //! Out:  the read index, to each caller.
 //!
 //! - One round requests the read index on behalf of all callers that arrived before it began.
-//! - The leader asks a quorum whether it still leads (see [`leader_check`]). A follower sends the leader a read index
+//! - The leader confirms its leadership with a quorum (see [`leader_check`]). A follower sends the leader a read index
 //!   request with the term in which it voted for it. The follower thereby counts towards the quorum: in a cluster of
 //!   three, the leader need not contact another voter.
 //! - A round that finds no leader is repeated until [`crate::Config::request_timeout`].
@@ -49,7 +49,7 @@ impl ReadIndexLoop {
             readers.extend(std::iter::from_fn(|| queue.try_recv().ok()));
             let Some(index) = stop.run_until_cancelled(self.round()).await else { break };
             for reader in readers {
-                // A caller that went away needs no index.
+                // A caller that has cancelled needs no index.
                 drop(reader.send(index.clone()));
             }
         }

@@ -135,7 +135,7 @@ impl Inner {
         response.map(|response| wire::vote_response_to_wire(&response)).map_err(stopped)
     }
 
-    /// Whether the leader only asks if this member follows it, and it does. openraft would respond only after all
+    /// Whether the leader only checks that this member follows it, and it does. openraft would respond only after all
     /// earlier entries are on disk.
     fn is_leader_check(&self, request: &AppendEntriesRequest<Types>) -> bool {
         let is_empty = request.entries.is_empty() && request.prev_log_id.max(request.leader_commit).is_none();
@@ -382,7 +382,7 @@ impl Peer for Service {
         let (progress_sender, progress_receiver) = oneshot::channel();
         let inner = Arc::clone(&self.0);
         let receiving = async move { inner.receive_snapshot(*offer, requests, progress_sender).await };
-        // The transfer ends when the sender stops listening.
+        // The transfer is aborted when the sender drops the response stream.
         let steps = InstallSnapshotResponses {
             progress_receiver: Some(progress_receiver),
             receiving: Some(Box::pin(receiving)),
@@ -475,7 +475,7 @@ fn append_requests(
                 Ok(request) => request.map(|request| (request, (requests, error_sender))),
                 Err(status) => {
                     if let Some(error_sender) = error_sender.take() {
-                        // If the receiver is closed, the stream itself is gone.
+                        // If the receiver is closed, the stream itself is closed.
                         drop(error_sender.send(status));
                     }
                     None

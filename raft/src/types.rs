@@ -29,7 +29,7 @@ pub(crate) type SnapshotMeta = SnapshotMetaOf<Types>;
 pub(crate) type StoredMembership = StoredMembershipOf<Types>;
 pub(crate) type Vote = VoteOf<Types>;
 
-/// Terms, indexes and starts increase by one. A larger number was never reached by counting, so it is corrupt, and
+/// Terms, indexes and boot counts increase by one. A larger number was never reached by counting, so it is corrupt, and
 /// adding one never overflows.
 pub(crate) const COUNT_MAX: u64 = u64::MAX >> 1;
 
@@ -68,7 +68,7 @@ impl fmt::Debug for SnapshotContent {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tag {
     pub(crate) member: u64,
-    /// Boot ID of the member's start. After a restart, or on a copy of its disk, old entries therefore match no caller.
+    /// The member's boot ID. After a restart, or on a copy of its disk, old entries therefore match no caller.
     pub(crate) boot_id: u64,
     pub(crate) sequence: u64,
 }

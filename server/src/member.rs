@@ -328,7 +328,7 @@ impl Member {
     }
 
     /// Creates the CA that issues the members' certificates, unless it exists. The member uses it from its next
-    /// start.
+    /// boot.
     ///
     /// # Errors
     /// [`ServerError::Ca`] if its keys cannot be written, or belong to another cluster.
@@ -338,7 +338,7 @@ impl Member {
         Ok(())
     }
 
-    /// Keeps the time in the ledger close to this member's clock while this member leads, by a task of `tasks`.
+    /// Keeps the time in the ledger close to this member's clock while this member is the leader, by a task of `tasks`.
     pub fn keep_ledger_time(&self, tasks: &TaskGroup) {
         let core = Arc::clone(&self.core);
         let ledger = self.ledger.clone();
@@ -394,7 +394,7 @@ impl Member {
         }
     }
 
-    /// Ends all streams, rejects new requests, transfers leadership to another member, and returns when everything is on
+    /// Closes all streams, rejects new requests, transfers leadership to another member, and returns when everything is on
     /// disk.
     ///
     /// # Errors
@@ -444,8 +444,8 @@ impl Member {
         self.core.view.clone()
     }
 
-    /// Ends all streams and stops expiring leases. Requests are still served until [`Member::shutdown`].
-    pub fn end_streams(&self) {
+    /// Closes all streams and stops expiring leases. Requests are still served until [`Member::shutdown`].
+    pub fn close_streams(&self) {
         self.core.stop.cancel();
     }
 }

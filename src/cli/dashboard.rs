@@ -47,7 +47,7 @@ impl DashboardArgs {
             return Ok(writeln!(io::stdout(), "{}", response.token)?);
         }
         let link = link(&response).ok_or_else(|| {
-            let failure = Failure::error("the server does not say where its client port is");
+            let failure = Failure::error("the server does not advertise a client URL");
             failure.hint("start it with --advertise-client-urls")
         })?;
         writeln!(io::stdout(), "{link}")?;

@@ -1,6 +1,6 @@
 //! Empty values count as missing, because etcd's unit files and charts set flags to an empty string for "default".
 //!
-//! - This holds for environment variables of all commands, and for flags of `server`.
+//! - This applies to environment variables of all commands, and to flags of `server`.
 //! - For other commands, an empty flag is an empty value.
 
 use std::{

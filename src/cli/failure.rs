@@ -44,7 +44,7 @@ impl Exit {
         }
     }
 
-    /// Kills this process by the signal that has killed its program. Only then does Ctrl-C end a shell's loop, and only then is SIGTERM
+    /// Kills this process by the signal that has killed its program. Only then does Ctrl-C abort a shell's loop, and only then is SIGTERM
     /// a clean stop for systemd. It returns for any other exit, for a real-time signal, and in an init process, which cannot kill itself.
     pub(crate) fn raise_signal(self) {
         if let Self::Signal(number) = self

@@ -24,7 +24,7 @@ use super::{
     token::label,
 };
 
-/// The start of each join token.
+/// The prefix of each join token.
 const PREFIX: &str = "meshstore-host-";
 /// The file in the host's directory that says which mesh it has joined.
 const FILE: &str = "host.json";

@@ -168,7 +168,7 @@ impl Logging {
     }
 }
 
-/// Drops the lines of a call site that exceeds its rate limit, and says so once a minute.
+/// Drops the lines of a call site that exceeds its rate limit, and logs that once a minute.
 struct RateLimitedLog {
     outputs: BoxMakeWriter,
     bytes: parking_lot::Mutex<RateLimiter<Identifier>>,

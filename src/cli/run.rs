@@ -35,7 +35,7 @@ use types::{ClusterDomain, Namespace, ServiceAccount};
 
 /// How long the proxy may take to use its join token.
 const TOKEN_TTL: Duration = Duration::from_mins(10);
-/// How long a server may take to start that was started together with the program.
+/// Startup timeout for a server that was started together with the program.
 const START_DEADLINE: Duration = Duration::from_secs(5);
 /// Each port has a listener, and a cluster in the sidecars of its callers.
 const RANGE_PORTS_MAX: usize = 50;
@@ -69,7 +69,7 @@ pub(crate) struct Args {
     /// UDP port on which the program serves, repeatable; it is open to all that reach this host, without mTLS or policies
     #[arg(long = "udp-port", value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     udp_ports: Vec<u16>,
-    /// Ports on which the sidecar may listen for other hosts, for a firewall [default: each --port, or any if that is taken]
+    /// Ports on which the sidecar may listen for other hosts, for a firewall [default: each --port, or any if that is in use]
     #[arg(long, value_name = "FIRST-LAST", value_parser = port_range)]
     proxy_ports: Option<RangeInclusive<u16>>,
     /// Let callers also reach a --port that the program binds to 127.0.0.1 only
@@ -81,7 +81,7 @@ pub(crate) struct Args {
     /// If the program daemonizes, run until the daemon exits [default: only with a --port or --udp-port]
     #[arg(long)]
     wait_for_daemon: bool,
-    /// Protocol of the ports; auto takes that of the Service, or else uses protocol detection
+    /// Protocol of the ports; auto uses that of the Service, or else uses protocol detection
     #[arg(long, default_value = "auto", value_parser = InboundPort::PROTOCOLS)]
     protocol: String,
     /// Namespace of the service
@@ -170,7 +170,7 @@ impl Args {
         let named = self.admin.server_flag().addresses()?;
         let servers = if named.is_empty() { join_config.servers.clone() } else { named };
         let network = self.network(limits.worker_count(), &servers).await?;
-        // Without a network namespace, the program itself takes its port.
+        // Without a network namespace, the program itself binds its port.
         let has_namespace = network.is_some();
         let temporary = if has_namespace || self.state_dir.is_some() { None } else { Some(tempfile::tempdir()?) };
         let in_memory = network.as_ref().map(NetworkNamespace::directory);
@@ -321,9 +321,7 @@ impl Args {
     async fn network(&self, workers: usize, servers: &[ServerAddress]) -> Result<Option<NetworkNamespace>, Failure> {
         if self.capture == CaptureMode::ProxyVariables {
             if !self.hide.is_empty() {
-                return Err(
-                    Failure::bad_args("--hide needs a mount namespace").hint("leave out --capture proxy-variables")
-                );
+                return Err(Failure::bad_args("--hide needs a mount namespace").hint("omit --capture proxy-variables"));
             }
             return Ok(None);
         }

@@ -53,7 +53,7 @@ pub(crate) fn store_endpoint_of_mesh_address(server: &str) -> Result<String, Fai
     let is_client_port = server.contains("://") || server.trim().ends_with(&format!(":{CLIENT_PORT}"));
     let unchanged = is_client_port.then(|| server.to_owned());
     default_client_port(server).or(unchanged).ok_or_else(|| {
-        let text = format!("{server} is taken for a mesh port, and the client port of that server is unknown");
+        let text = format!("{server} is treated as a mesh port, and the client port of that server is unknown");
         Failure::bad_args(text).hint("give the client port by --endpoints or ETCDCTL_ENDPOINTS")
     })
 }

@@ -1,6 +1,6 @@
 //! The dashboard on the client port.
 //!
-//! - The client port opens before the member knows its mesh. Until then, the dashboard says so.
+//! - The client port opens before the member knows its mesh. Until then, the dashboard responds with an error.
 
 use std::sync::{Arc, OnceLock};
 

@@ -3,7 +3,7 @@
 //! - A request is gRPC if it comes by HTTP/2 with gRPC's content type. All other requests go to the HTTP service, and so
 //!   do gRPC requests from origins that are not allowed: it rejects them.
 //! - Services find the identity and address of the peer as a [`PeerInfo`] in the request's extensions.
-//! - A connection counts as idle when all its responses have ended.
+//! - A connection counts as idle when all its responses are complete.
 
 use std::{
     convert::Infallible,

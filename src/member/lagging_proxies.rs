@@ -14,7 +14,7 @@ pub(super) fn lagging_proxies(observe: ObserveService) -> LaggingProxies {
     })
 }
 
-/// The same query for the federation, which looks at the trust bundles of peers, and for ACME, which looks at routes.
+/// The same query for the federation, which checks the trust bundles of peers, and for ACME, which checks routes.
 pub(super) fn all_proxies(observe: ObserveService) -> federation::AllProxies {
     Box::new(move || {
         let observe = observe.clone();

@@ -119,7 +119,7 @@ impl MeshPort {
         })
     }
 
-    /// Serves until `stop`, then finishes the open connections. `site` opens with the port.
+    /// Serves until `stop`, then drains the open connections. `site` opens with the port.
     pub(super) async fn serve(self, site: DashboardSite, stop: CancellationToken) -> anyhow::Result<()> {
         let Self { identity, own_server, listener, client, cipher, membership, supervisor, tasks, .. } = self;
         let Self { key_store, dashboard, metrics, authz_cache, telemetry, limits, .. } = self;
@@ -214,7 +214,7 @@ impl MeshPort {
         listening.spawn_fallible("mesh-listener", server.serve(services, listener, stop.clone()));
         stop.cancelled().await;
         resign(&client).await;
-        // This ends all xDS streams, so that the connections can finish.
+        // This closes all xDS streams, so that the connections can drain.
         control.shutdown().await;
         tokio::join!(observe.flush(FLUSH_MAX), rate_limits.flush(FLUSH_MAX));
         tasks.shutdown().await;
@@ -223,7 +223,7 @@ impl MeshPort {
     }
 }
 
-/// Hands the leader-only work over to other members, such as the coordination of rate limits. The store has to be running.
+/// Resigns from leader-only work, such as the coordination of rate limits. The store has to be running.
 async fn resign(client: &Client) {
     if timeout(RESIGN_MAX, client.resign_all()).await.is_err() {
         warn!("cannot release the locks of leader-only work: other members take over when they expire");

@@ -3,7 +3,7 @@
 //! Owns: the list of these leases, and the rule which versions they hide.
 //!
 //! - A lease with many keys is revoked at one revision. From then on readers do not see its keys. Later commands delete the
-//!   rows in batches, which readers do not notice.
+//!   rows in batches, which is invisible to readers.
 //! - History from that revision on is incomplete until all keys are deleted. Unsynced watchers, hashes, sweeps and
 //!   exports wait for that.
 
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use types::{LeaseId, Revision};
 
-/// A revoked lease, and how far the deletion of its keys has come.
+/// A revoked lease, and the progress of deleting its keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LeaseCleanup {
     /// The revision at which the keys are deleted.

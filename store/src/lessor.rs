@@ -32,7 +32,7 @@ pub enum Renewal {
     Renewed(Duration),
     /// The lease does not exist, or is being revoked.
     NotFound,
-    /// This member is not the leader. Ask the leader.
+    /// This member is not the leader. Forward the request to the leader.
     NotLeader,
 }
 
@@ -84,7 +84,7 @@ impl Lessor {
 
     /// Starts leading at `now`. Each lease gets its stored remaining TTL, or else its full TTL, plus `extension`.
     ///
-    /// `leases` are [`View::leases`](crate::View::leases), read after the new leader's first own entry was applied. A
+    /// `leases` are [`View::leases`](crate::View::leases), read after the first entry of the new leader's term was applied. A
     /// lease that is granted meanwhile may also be reported by [`Lessor::granted`].
     pub fn promote(&mut self, now: Duration, leases: impl IntoIterator<Item = Lease>, extension: Duration) {
         let mut deadlines = Deadlines::default();

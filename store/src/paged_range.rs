@@ -108,7 +108,7 @@ impl PagedRange {
         let mut rest = None;
         self.pinned.scan(keys, |found| {
             selector.add(&found)?;
-            if !selector.has_left_out() {
+            if !selector.has_dropped() {
                 return Ok(Continue(()));
             }
             rest = Some(from(found.key()?, keys));

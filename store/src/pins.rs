@@ -14,7 +14,7 @@ use crate::layout::Compacted;
 /// All pinned revisions.
 #[derive(Debug)]
 pub(crate) struct PinnedRevisions {
-    /// How long a pin lasts.
+    /// The TTL of a pin.
     pinned_max: Duration,
     state: Mutex<Pins>,
     /// Notified when a pin is dropped.

@@ -5,8 +5,8 @@
 //! Out:  rejections of blocked commands; the list of alarms.
 //!
 //! - Only the alarms that the log raised before a command count. So every member decides alike.
-//! - NOSPACE blocks commands that need space: puts, transactions that may put, and lease grants. It lets users' changes of
-//!   the mesh through: see [`is_exempt_from_quota`].
+//! - NOSPACE blocks commands that need space: puts, transactions that may put, and lease grants. Users' changes of the mesh
+//!   are exempt: see [`is_exempt_from_quota`].
 //! - CORRUPT blocks all writes until an operator disarms the alarm.
 
 use std::collections::BTreeSet;

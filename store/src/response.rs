@@ -38,7 +38,7 @@ impl KeyValue {
     }
 }
 
-/// Leaves out the value, which may be secret.
+/// Omits the value, which may be secret.
 impl std::fmt::Debug for KeyValue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("KeyValue")
@@ -157,7 +157,7 @@ pub struct LeaseGrantResponse {
 pub struct LeaseRevokeResponse {
     /// The store's revision after the last revocation.
     pub revision: Revision,
-    /// The revoked leases, in order. Unknown leases are left out.
+    /// The revoked leases, in order. Unknown leases are omitted.
     pub revoked: Vec<LeaseId>,
     /// Leases that still exist, because they have too many keys to revoke them with the same command.
     pub left: Vec<LeaseId>,

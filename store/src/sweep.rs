@@ -7,9 +7,9 @@
 //! - Only unreachable rows are deleted: versions that a write at or below the compaction superseded, and tombstones below
 //!   it. The newest version at or below the compaction stays. So does a tombstone exactly at it, for a watcher that starts
 //!   there.
-//! - Rows that a paged read needs are kept until the read ends or takes too long.
+//! - Rows that a paged read needs are kept until the read completes or its pin expires.
 //! - Commands and reads behave the same however far the sweep is.
-//! - An interrupted sweep continues where it was. Deleting a row twice is harmless.
+//! - An interrupted sweep resumes. Deleting a row twice is harmless.
 //! - If another state replaces the store's state, the sweep continues with that state's own progress.
 
 use std::sync::{Arc, atomic::Ordering};

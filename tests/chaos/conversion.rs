@@ -24,7 +24,7 @@ pub(crate) async fn send(client: &Client, request: &Request) -> Outcome {
     }
 }
 
-/// What the client promises about a failed call. The history checks this promise too.
+/// What the client guarantees about a failed call. The history checks this guarantee too.
 fn failure(error: &ClientError) -> Outcome {
     match error {
         ClientError::Uncertain { .. } => Outcome::Unknown(error.to_string()),

@@ -27,7 +27,7 @@ async fn a_failed_sync_stops_only_its_member() {
         drop(fault);
         run.wait_for_writes("without the member whose sync failed").await;
         run.spawn(at);
-        run.wait_for_writes("with that member back").await;
+        run.wait_for_writes("after that member has recovered").await;
     }
     run.finish().await;
 }

@@ -13,10 +13,10 @@ use crate::run::{Run, random_pause};
 
 const CYCLES_QUICK: u64 = 10;
 const CYCLES_LONG: u64 = 100;
-/// Longest time between a start and a kill, and between a kill and a start.
+/// Maximum uptime before a kill, and maximum downtime after it.
 const UP_MAX: Duration = Duration::from_millis(400);
 const DOWN_MAX: Duration = Duration::from_millis(150);
-/// A member that is killed during a sync is killed at one of its first syncs after a start.
+/// A member that is killed during a sync is killed at one of its first syncs after startup.
 const SYNCS_MAX: u32 = 60;
 /// After this many cycles all members run, and writes must succeed.
 const RECOVER_EVERY: u64 = 5;
@@ -74,6 +74,6 @@ async fn start_and_kill_during_a_sync(run: &mut Run, at: usize) {
     let cell = tokio::sync::Mutex::new(run);
     let exited = || async { cell.lock().await.has_exited(at).then_some(()) };
     eventually(&format!("strace kills a member at its sync {sync}"), exited).await;
-    // The process is gone already; this only updates the cluster's state.
+    // The process has already exited; this only updates the cluster's state.
     cell.into_inner().kill(at);
 }

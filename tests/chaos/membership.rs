@@ -15,7 +15,7 @@ use crate::{
 
 /// An initial member that is never removed: some clients know only the initial members.
 const PERMANENT_MEMBER: usize = 2;
-/// Longest time between a fault and the membership change. The others may have noticed the fault by then or not.
+/// Longest time between a fault and the membership change. The others may have detected the fault by then or not.
 const HEAD_START_MAX: Duration = Duration::from_millis(400);
 /// Longer than an election takes.
 const STALL: Duration = Duration::from_secs(2);

@@ -62,7 +62,7 @@ async fn partitions_by_the_kernel_lose_nothing() {
     run_faults(Run::start_in("partitions_by_the_kernel_lose_nothing", namespaces).await, faults).await;
 }
 
-/// A follower that misses heartbeats asks the others before it starts an election (pre-vote).
+/// A follower that misses heartbeats runs a pre-vote before it starts an election.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_with_a_bad_network_triggers_no_elections() {
     let mut run = Run::start("a_follower_with_a_bad_network_triggers_no_elections").await;

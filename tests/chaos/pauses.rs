@@ -1,4 +1,4 @@
-//! Members that are paused and continue without noticing it.
+//! Members that are paused and resume without detecting the pause.
 
 use harness::quick_or_long;
 
@@ -19,7 +19,7 @@ async fn a_paused_leader_serves_no_stale_read() {
         let reads = run.start_reads(paused).await;
         run.resume(paused);
         reads.await.unwrap();
-        run.wait_for_writes("when the old leader is back").await;
+        run.wait_for_writes("after the old leader has resumed").await;
     }
     run.finish().await;
 }

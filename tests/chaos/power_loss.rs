@@ -37,7 +37,7 @@ async fn power_losses_lose_nothing_acknowledged() {
             volumes[at].power_on();
             run.spawn(at);
         }
-        run.wait_for_writes("when the power is back").await;
+        run.wait_for_writes("after power is restored").await;
         run.assert_no_member_exited();
     }
     eprintln!("{losses} power losses");

@@ -60,7 +60,7 @@ impl Drop for Relay {
     }
 }
 
-/// How one direction of a connection ended.
+/// Why one direction of a connection was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CloseReason {
     /// By one of its peers.
@@ -94,8 +94,8 @@ async fn relay(net: Arc<Network>, to: usize, mut inbound: TcpStream, target: Soc
 /// The data in transit in one direction.
 struct InTransit {
     chunks: VecDeque<(Instant, Vec<u8>)>,
-    /// The sender has closed its side.
-    ended: bool,
+    /// The sender has half-closed the connection.
+    is_eof: bool,
     forwarded_bytes: u64,
     rng: Xoshiro256PlusPlus,
 }
@@ -133,14 +133,14 @@ impl InTransit {
 async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut link: watch::Receiver<Link>) -> CloseReason {
     let initial = *link.borrow();
     let rng = Xoshiro256PlusPlus::seed_from_u64(rand::random());
-    let mut in_transit = InTransit { chunks: VecDeque::new(), ended: false, forwarded_bytes: 0, rng };
+    let mut in_transit = InTransit { chunks: VecDeque::new(), is_eof: false, forwarded_bytes: 0, rng };
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let now = *link.borrow_and_update();
         if now.was_reset_since(&initial) {
             return CloseReason::Reset;
         }
-        if in_transit.ended && in_transit.chunks.is_empty() && !now.blocked {
+        if in_transit.is_eof && in_transit.chunks.is_empty() && !now.blocked {
             return CloseReason::Closed;
         }
         tokio::select! {
@@ -154,8 +154,8 @@ async fn forward(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, mut link: watch:
                     return CloseReason::Reset;
                 }
             }
-            read = from.read(&mut buffer), if !in_transit.ended && in_transit.chunks.len() < CHUNKS_MAX => match read {
-                Ok(0) | Err(_) => in_transit.ended = true,
+            read = from.read(&mut buffer), if !in_transit.is_eof && in_transit.chunks.len() < CHUNKS_MAX => match read {
+                Ok(0) | Err(_) => in_transit.is_eof = true,
                 Ok(count) => in_transit.add(&buffer[..count], &now),
             }
         }

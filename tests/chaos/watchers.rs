@@ -116,7 +116,7 @@ async fn watch_with_our_client(client: Client, recorder: Arc<Recorder>, reached:
     }
 }
 
-/// Watches one member. After an error it continues after the last complete revision.
+/// Watches one member. After an error it resumes after the last complete revision.
 async fn watch_with_grpc(
     member: String,
     address: SocketAddr,
@@ -136,7 +136,7 @@ async fn watch_with_grpc(
     }
 }
 
-/// Opens one watch and records its responses, until it ends or is idle.
+/// Opens one watch and records its responses, until it is closed or idle.
 async fn record(
     mut client: WatchClient<tonic::transport::Channel>,
     member: &str,
@@ -161,7 +161,7 @@ async fn record(
                     Notification::Events { events, .. } => events.last().map(|event| event.revision),
                     Notification::Progress { revision } => Some(*revision),
                     Notification::Created { .. } => None,
-                    Notification::Ended { reason } => panic!("{member} ended a watch: {reason}"),
+                    Notification::Canceled { reason } => panic!("{member} canceled a watch: {reason}"),
                 };
                 recorder.notified(opened, notification);
                 reached.fetch_max(complete.unwrap_or(0), Ordering::Relaxed);
@@ -199,7 +199,7 @@ fn request(union: RequestUnion) -> WatchRequest {
 fn notification(response: WatchResponse) -> Notification {
     let revision = response.header.map_or(0, |header| header.revision);
     if response.canceled {
-        return Notification::Ended { reason: format!("{} {}", response.cancel_reason, response.compact_revision) };
+        return Notification::Canceled { reason: format!("{} {}", response.cancel_reason, response.compact_revision) };
     }
     if response.created {
         return Notification::Created { revision };

@@ -73,8 +73,8 @@ impl Workload {
     /// Stops all clients after their current calls.
     pub(crate) async fn stop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
-        while let Some(ended) = self.clients.join_next().await {
-            ended.unwrap();
+        while let Some(joined) = self.clients.join_next().await {
+            joined.unwrap();
         }
     }
 }

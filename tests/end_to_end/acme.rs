@@ -195,7 +195,7 @@ async fn all_instances_get_one_certificate_and_failures_block_no_other() {
     // The same Secret gets a certificate for the new host, too.
     mesh.apply_text("gateway.yaml", &gateway("shop.example.com, www.example.com")).await;
     pebble.served(https, "www.example.com", &first).await;
-    // The change of the Gateway has not ended the backoff of the other two.
+    // The change of the Gateway has not reset the backoff of the other two.
     assert_eq!(mesh.server_log().matches("cannot get an ACME certificate").count(), 2);
 
     // A host that fails validation does not hide when the current certificate expires.
@@ -207,7 +207,7 @@ async fn all_instances_get_one_certificate_and_failures_block_no_other() {
     let rejection = mesh.mesh(&["apply", "-f", &mesh.path("forged.yaml")]).await.unwrap_err();
     assert!(rejection.contains("controller/acme"), "{rejection}");
 
-    // Without the Gateway the state goes, and the Secret stays until a user deletes it.
+    // Without the Gateway the state is deleted, and the Secret stays until a user deletes it.
     mesh.mesh(&["delete", "-f", &mesh.path("gateway.yaml")]).await.unwrap();
     eventually("the AcmeCertificates are deleted", || async {
         let listed = mesh.mesh(&["get", "acmecertificates"]).await.ok()?;

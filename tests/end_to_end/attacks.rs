@@ -145,6 +145,6 @@ async fn a_stream_is_closed_when_its_certificate_expires() {
     let requests = stream::iter([create]).chain(stream::pending());
     let mut watch = WatchClient::new(channel).watch(requests).await.unwrap().into_inner();
     assert!(watch.message().await.unwrap().expect("a response").created);
-    let ended = async { while let Ok(Some(_)) = watch.message().await {} };
-    timeout(Duration::from_mins(1), ended).await.expect("the stream ends");
+    let until_closed = async { while let Ok(Some(_)) = watch.message().await {} };
+    timeout(Duration::from_mins(1), until_closed).await.expect("the stream is closed");
 }

@@ -32,13 +32,13 @@ pub(crate) fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// Whether an output has the words of the text. In those, `…` stands for anything.
 pub(crate) fn matches_pattern(printed: &str, text: &str) -> bool {
-    let fits = |(printed, text): (&str, &str)| match text.split_once('…') {
+    let matches_word = |(printed, text): (&str, &str)| match text.split_once('…') {
         Some((start, end)) => printed.starts_with(start) && printed.ends_with(end),
         None => printed == text,
     };
     let printed: Vec<_> = printed.split_whitespace().collect();
     let text: Vec<_> = text.split_whitespace().collect();
-    printed.len() == text.len() && printed.into_iter().zip(text).all(fits)
+    printed.len() == text.len() && printed.into_iter().zip(text).all(matches_word)
 }
 
 #[test]

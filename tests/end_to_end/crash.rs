@@ -92,12 +92,12 @@ async fn a_killed_server_loses_no_acknowledged_put() {
         if !is_last {
             server.crash_and_restart().await;
         }
-        every_acknowledged_put_is_there(&connect(&server), &acknowledged).await;
+        assert_acknowledged_puts_exist(&connect(&server), &acknowledged).await;
     }
     assert!(acknowledged.len() >= target);
 }
 
-/// Starts on a busy machine once hung in their election.
+/// Regression test: on a busy machine, startup hung in the election.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repeatedly_killed_server_always_starts() {
     let kills = quick_or_long(5, 200);
@@ -116,7 +116,7 @@ async fn a_repeatedly_killed_server_always_starts() {
     stop.store(true, Ordering::Relaxed);
 }
 
-async fn every_acknowledged_put_is_there(client: &Client, acknowledged: &[usize]) {
+async fn assert_acknowledged_puts_exist(client: &Client, acknowledged: &[usize]) {
     let read = || async { client.get(Get::prefix(PREFIX)).await.ok() };
     let stored = eventually("a response after the restart", read).await;
     let stored: std::collections::HashMap<_, _> =

@@ -68,8 +68,8 @@ impl Demo {
     }
 
     async fn assert_no_process_left(&self) {
-        let gone = || async { self.children.iter().all(|id| !runs(*id)).then_some(()) };
-        eventually("all child processes exit", gone).await;
+        let exited = || async { self.children.iter().all(|id| !runs(*id)).then_some(()) };
+        eventually("all child processes exit", exited).await;
     }
 }
 

@@ -268,7 +268,7 @@ impl Pair {
         self.same_watches(true)
     }
 
-    /// Compares the start and end of all watches. Compares their events too if they are `synced`, that is, complete.
+    /// Compares the creation and cancellation of all watches. Compares their events too if they are `synced`, that is, complete.
     fn same_watches(&mut self, synced: bool) -> Result<(), String> {
         let theirs = &mut self.etcd.watches.received;
         let ours = &mut self.ours.watches.received;

@@ -188,8 +188,8 @@ async fn leases_are_granted_renewed_and_revoked() {
     assert_eq!(etcdctl.ok(&["lease", "revoke", &id]), format!("lease {id} revoked\n"));
     assert_eq!(etcdctl.ok(&["get", "leased"]), "");
     assert_eq!(etcdctl.ok(&["lease", "timetolive", &id]), format!("lease {id} already expired\n"));
-    let gone = "Error: failed to revoke lease (etcdserver: requested lease not found)";
-    etcdctl.fails(&["lease", "revoke", &id], gone);
+    let not_found = "Error: failed to revoke lease (etcdserver: requested lease not found)";
+    etcdctl.fails(&["lease", "revoke", &id], not_found);
     etcdctl.fails(&["put", "--lease", &id, "x", "y"], "Error: etcdserver: requested lease not found");
 }
 

@@ -214,8 +214,8 @@ async fn a_watch_sends_one_line_for_each_message() {
     let kv = json!({ "key": "Zm9v", "create_revision": "2", "mod_revision": "2", "version": "1", "value": "YmFy" });
     assert_eq!(lines.next().await, json!({ "result": { "header": at(2), "events": [{ "kv": kv }] } }));
     http.post("/v3/kv/deleterange", r#"{"key":"Zm9v"}"#).await;
-    let gone = json!({ "type": "DELETE", "kv": { "key": "Zm9v", "mod_revision": "3" } });
-    assert_eq!(lines.next().await, json!({ "result": { "header": at(3), "events": [gone] } }));
+    let delete_event = json!({ "type": "DELETE", "kv": { "key": "Zm9v", "mod_revision": "3" } });
+    assert_eq!(lines.next().await, json!({ "result": { "header": at(3), "events": [delete_event] } }));
 }
 
 #[tokio::test]
@@ -308,7 +308,7 @@ impl Lines {
                 return value;
             }
             let frame =
-                timeout(TIMEOUT, self.0.frame()).await.expect("in time").expect("the stream has ended").unwrap();
+                timeout(TIMEOUT, self.0.frame()).await.expect("in time").expect("the stream was closed").unwrap();
             self.1.extend_from_slice(&frame.into_data().unwrap());
         }
     }

@@ -1,4 +1,4 @@
-//! A server notices a task that has panicked, and so does the harness. Only debug builds can inject the panic.
+//! A server detects a task that has panicked, and so does the harness. Only debug builds can inject the panic.
 
 #![cfg(debug_assertions)]
 
@@ -7,7 +7,7 @@ use std::{net::SocketAddr, path::Path};
 use harness::{Process, eventually, free_port, meshstore};
 use tokio::process::Command;
 
-/// A server with a mesh, in which `task` panics at each start. Returns its client port, too.
+/// A server with a mesh, in which `task` panics whenever it starts. Returns its client port, too.
 async fn server_with_panic(task: &str, dir: &Path) -> (Process, SocketAddr) {
     let bootstrap = ["cluster", "bootstrap", "--data-dir", "data"];
     harness::outcome(Command::new(meshstore()).args(bootstrap).current_dir(dir)).await.unwrap();

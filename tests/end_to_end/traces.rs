@@ -14,11 +14,11 @@ use opentelemetry_proto::tonic::{
 use proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
 use tonic::{
     Request, Response, Status,
-    transport::{Channel, Server as Port},
+    transport::{Channel, Server as GrpcServer},
 };
 
-const TRACE: u128 = 0x0af7_6519_16cd_43dd_8448_eb21_1c80_319c;
-const CALLER: u64 = 0xb7ad_6b71_6920_3331;
+const TRACE_ID: u128 = 0x0af7_6519_16cd_43dd_8448_eb21_1c80_319c;
+const PARENT_SPAN_ID: u64 = 0xb7ad_6b71_6920_3331;
 
 /// A collector that stores all spans.
 #[derive(Clone, Default)]
@@ -38,7 +38,7 @@ impl TraceService for Collector {
 /// A request with a trace context. `sampled` is its sampling flag.
 fn traced<T>(message: T, sampled: bool) -> Request<T> {
     let mut request = Request::new(message);
-    let parent = format!("00-{TRACE:032x}-{CALLER:016x}-{:02x}", u8::from(sampled));
+    let parent = format!("00-{TRACE_ID:032x}-{PARENT_SPAN_ID:016x}-{:02x}", u8::from(sampled));
     request.metadata_mut().insert("traceparent", parent.parse().unwrap());
     request
 }
@@ -55,8 +55,8 @@ fn text(attributes: &[KeyValue], key: &str) -> Option<String> {
 async fn a_call_continues_the_callers_trace() {
     let collector = Collector::default();
     let address = free_port();
-    let port = Port::builder().add_service(TraceServiceServer::new(collector.clone())).serve(address);
-    let port = tokio::spawn(port);
+    let serving = GrpcServer::builder().add_service(TraceServiceServer::new(collector.clone())).serve(address);
+    let serving = tokio::spawn(serving);
     let flags = [
         "--experimental-enable-distributed-tracing=true",
         &format!("--experimental-distributed-tracing-address={address}"),
@@ -73,7 +73,7 @@ async fn a_call_continues_the_callers_trace() {
     // The server flushes queued spans before it exits.
     server.terminate();
     server.exit_code().await;
-    port.abort();
+    serving.abort();
 
     let sent = std::mem::take(&mut *collector.0.lock().unwrap());
     let resource = &sent[0].resource.as_ref().unwrap().attributes;
@@ -82,8 +82,8 @@ async fn a_call_continues_the_callers_trace() {
     let spans = sent.into_iter().flat_map(|of| of.scope_spans).flat_map(|of| of.spans);
     let reported: Vec<_> = spans
         .map(|span| {
-            assert_eq!(span.trace_id, TRACE.to_be_bytes());
-            assert_eq!(span.parent_span_id, CALLER.to_be_bytes());
+            assert_eq!(span.trace_id, TRACE_ID.to_be_bytes());
+            assert_eq!(span.parent_span_id, PARENT_SPAN_ID.to_be_bytes());
             (span.name, text(&span.attributes, "rpc.grpc.status_code").unwrap())
         })
         .collect();

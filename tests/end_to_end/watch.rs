@@ -54,7 +54,7 @@ impl Stream {
     }
 
     async fn next(&mut self) -> WatchResponse {
-        self.responses.message().await.unwrap().expect("the stream has ended")
+        self.responses.message().await.unwrap().expect("the stream was closed")
     }
 }
 

@@ -27,7 +27,7 @@ fn strong_keys_are_accepted() {
 }
 
 #[test]
-fn weak_foreign_and_broken_requests_are_rejected() {
+fn weak_unsupported_and_malformed_requests_are_rejected() {
     assert!(public_key(&rsa(1024)).is_err(), "RSA below 2048 bits");
     let good = csr();
     assert_eq!(public_key(&format!("{good}{good}")), Err(CsrError::Malformed));

@@ -12,7 +12,7 @@ use super::{IssueError, Issuer, ServerIdentityError, TrustBundleSnapshot};
 /// The backoff after the ledger could not be read.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
-/// Applies the current state to `credentials`, so that a port rejects revoked certificates from its start. A task of `tasks`
+/// Applies the current state to `credentials`, so that a listener rejects revoked certificates from its start. A task of `tasks`
 /// applies later states. The receiver has each state as `encode` returns it.
 ///
 /// # Errors

@@ -54,7 +54,7 @@ impl IssueRateLimits {
     /// Admits a request by this identity that leaves no record.
     pub(super) fn admit_request(&self, id: &SpiffeId) -> Result<(), IssueError> {
         let taken = self.requests.lock().take(&Requester::Identity(id.clone()), 1, Instant::now());
-        taken.map_err(|wait| too_many(format!("{id} asks for too many certificates"), wait, "certificates-per-minute"))
+        taken.map_err(|wait| too_many(format!("{id} requests too many certificates"), wait, "certificates-per-minute"))
     }
 
     /// Admits a renewal by this identity, for a certificate with this lifetime.

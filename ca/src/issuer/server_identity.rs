@@ -106,7 +106,7 @@ impl ServerIdentity {
         Ok(self.issuer.issue_own(id, names, addresses.into_iter().collect(), TTL).await?.for_tls()?)
     }
 
-    /// Whether the CA that all clients know has signed the certificate. Joining members check it against
+    /// Whether the CA that all clients trust has signed the certificate. Joining members check it against
     /// `--ca-cert-hash`.
     fn is_signed_by_oldest_ca(&self, credentials: &Credentials) -> bool {
         let Ok(ca) = self.issuer.oldest_ca() else { return true };

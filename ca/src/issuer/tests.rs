@@ -22,7 +22,7 @@ async fn token(setup: &TestCa, name: &str) -> JoinToken {
 }
 
 #[tokio::test]
-async fn a_token_is_turned_into_a_certificate_once() {
+async fn a_token_is_exchanged_for_a_certificate_once() {
     let setup = TestCa::new();
     let token = token(&setup, "reviews").await;
     let csr = csr();

@@ -62,7 +62,7 @@ impl Ledger {
     }
 
     /// The entry of an earlier certificate for the same request, if more than half of its lifetime is left. So a client that
-    /// lost the reply can repeat the request without a second certificate or token.
+    /// lost the response can repeat the request without a second certificate or token.
     fn previous_response(&self, issue: &Issue, time: Time) -> Result<Option<LeafIndex>, LedgerError> {
         let Some(leaf_index) = self.rows.get(&key::request(&request_id(issue)))? else { return Ok(None) };
         let leaf_index = LeafIndex::decode(&leaf_index)?;

@@ -6,7 +6,7 @@
 //!   delegator's delegators. Renewals inherit them, and the join token.
 //! - A revocation covers the whole lineage, and all that it has delegated. A lineage has branches only if two clients hold one
 //!   key. Either may be the attacker, so both count.
-//! - The key of a certificate with descendants is remembered for [`KEY_LIFETIMES`] times its lifetime. So the rate limit that
+//! - The key of a certificate with descendants is retained for [`KEY_LIFETIMES`] times its lifetime. So the rate limit that
 //!   bounds the records bounds these rows, too.
 
 use std::collections::BTreeSet;
@@ -165,7 +165,7 @@ impl Ledger {
         Err(rejection.into())
     }
 
-    /// Gives the new record its lineage, and remembers the key of its parent.
+    /// Gives the new record its lineage, and records the key of its parent.
     pub(super) fn put_lineage(
         &mut self,
         batch: &mut Batch,

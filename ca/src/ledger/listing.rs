@@ -1,6 +1,6 @@
 //! Lists the issued certificates that have not expired, newest first, in pages.
 //!
-//! - One page reads a bounded number of rows, so that a filter with few matches does not hold up the server.
+//! - One page reads a bounded number of rows, so that a filter with few matches does not block the server.
 
 use engine::Engine;
 

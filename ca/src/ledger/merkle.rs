@@ -55,8 +55,8 @@ impl Tree {
     }
 
     pub(super) fn head(&self) -> TreeHead {
-        let joined = self.frontier.iter().rev().copied().reduce(|right, left| node(&left, &right));
-        TreeHead { size: self.size, root: joined.unwrap_or_else(|| Sha256::digest([]).into()) }
+        let merged = self.frontier.iter().rev().copied().reduce(|right, left| node(&left, &right));
+        TreeHead { size: self.size, root: merged.unwrap_or_else(|| Sha256::digest([]).into()) }
     }
 
     pub(super) fn write(&self, out: &mut Writer) {

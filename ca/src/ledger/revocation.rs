@@ -346,7 +346,7 @@ impl Ledger {
         Ok(!self.rows.keys(&[key::REVOKED], &[key::REVOKED + 1], 1)?.is_empty())
     }
 
-    /// Deletes what the ledger knows of a revoked certificate, whose record is deleted.
+    /// Deletes the ledger's rows for a revoked certificate, whose record is deleted.
     pub(super) fn prune_revoked(&mut self, batch: &mut Batch, serial: &Serial) -> Result<(), LedgerError> {
         let found = key::revoked(serial);
         let Some(row) = self.rows.get(&found)? else { return Ok(()) };

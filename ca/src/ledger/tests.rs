@@ -463,7 +463,7 @@ fn a_ca_is_rotated() {
     assert_eq!(log.apply_one(step(8, RotationStep::Activate)), Err(Rejection::StepAlreadyDone));
     assert_eq!(log.apply_one(by(7, workload(2))), Err(Rejection::WrongIssuer));
     log.apply_one(by(8, workload(2))).unwrap();
-    log.apply_one(by(7, server(3))).expect("for clients that know only the earlier root");
+    log.apply_one(by(7, server(3))).expect("for clients that trust only the earlier root");
     let in_use = |key| view.in_use([key; 20]).unwrap().len();
     assert_eq!((in_use(7), in_use(8)), (1, 1));
 

@@ -133,7 +133,7 @@ impl Ledger {
     }
 
     /// The signer that the request names, if it may sign it. That is the active CA. The servers' own certificates may
-    /// come from any that is not new: clients that know only an earlier root have to accept them.
+    /// come from any that is not new: clients that trust only an earlier root have to accept them.
     pub(super) fn signer(&self, issue: &Issue) -> Result<Result<Signer, Rejection>, LedgerError> {
         let Some(ca_init) = &self.ca_init else { return Ok(Err(Rejection::NoCa)) };
         if issue.issuer_key_id == ca_init.issuer_key_id {

@@ -5,7 +5,7 @@
 //! - It has its own root and its own trust domain. So a workload's certificate is never accepted as a member's, nor a
 //!   member's as a workload's.
 //! - Each member signs its own certificate with the issuing key, which it received when it joined. It needs a certificate
-//!   before the log has arrived, and while there is no quorum. The trade-off: a copy of one member's disk can impersonate
+//!   before the log is replicated to it, and while there is no quorum. The trade-off: a copy of one member's disk can impersonate
 //!   every member.
 
 use std::time::Duration;
@@ -94,7 +94,7 @@ impl MemberCa {
     }
 }
 
-/// Makes an administrator's certificate from the keys in a member's data directory. It is valid for some minutes, and only
+/// Issues an administrator's certificate from the keys in a member's data directory. It is valid for some minutes, and only
 /// there to create a new one: for the case that all administrators' certificates have expired. No ledger records it.
 ///
 /// # Errors

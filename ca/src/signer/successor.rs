@@ -45,7 +45,7 @@ impl CaSigner {
         })
     }
 
-    /// The CA on this member's disk, if it is later than `active`: the ledger was restored from an earlier backup.
+    /// The CA on this member's disk, if it is newer than `active`: the ledger was restored from an earlier backup.
     pub(crate) fn newer_on_disk(
         &self,
         keys: &KeyStore,

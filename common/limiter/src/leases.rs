@@ -1,6 +1,7 @@
 //! The tokens that this process has leased from global buckets.
 //!
-//! - A lease grows with the demand, to a fraction of a second of it, or seconds for a quota. It is renewed before it runs out. Then no request waits.
+//! - A lease grows with the demand, to a fraction of a second of it, or seconds for a quota.
+//!   It is renewed before it is exhausted. Then no request waits.
 //! - It is renewed when half of the last granted prefetch is left. So it holds at most one and a half prefetches.
 //! - A key's first request leases only its own cost. So keys that occur once hold no tokens.
 //! - Tokens are never returned. They expire when their bucket is refilled.
@@ -28,7 +29,7 @@ pub const LEASES_PER_CALL_MAX: usize = 256;
 /// How long a request waits for tokens, and a call for its response. After failures for this long, requests do not wait.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(25);
-/// A lease that is used up within this time is doubled. One that lasts longer is halved.
+/// A lease that is exhausted within this time is doubled. One that lasts longer is halved.
 const LEASE_TARGET: Duration = Duration::from_millis(200);
 /// The same for a quota, whose tokens last for a day or longer. Its lease outlasts a failover of the coordinator.
 const QUOTA_LEASE_TARGET: Duration = Duration::from_secs(10);
@@ -49,9 +50,9 @@ pub(crate) struct Leases {
 #[derive(Debug, Default)]
 struct LeaseTable {
     leases: HashMap<LeaseKey, Lease>,
-    /// Those that wait for the next call.
+    /// The leases that wait for the next call.
     queue: VecDeque<LeaseKey>,
-    /// Of whole calls.
+    /// Consecutive failures of entire calls, not of single buckets.
     failures: Failures,
 }
 
@@ -111,7 +112,7 @@ impl Lease {
         BucketStatus { limit: self.rate.burst(), remaining, reset: self.expires.saturating_duration_since(now) }
     }
 
-    /// `None` if only the bucket can tell.
+    /// `None` if only the global bucket can decide.
     fn try_take(&mut self, cost: u64, now: Instant) -> Option<Outcome> {
         if now >= self.expires {
             self.tokens = 0;
@@ -153,7 +154,7 @@ impl Lease {
         self.tokens = kept.saturating_add(granted.tokens);
         self.expires = expires;
         self.size = granted.tokens.saturating_sub(needed);
-        // The first call asks for no prefetch.
+        // The first call requests no prefetch.
         self.may_prefetch = self.remaining.is_none() || self.size > 0;
         self.remaining = Some((granted.remaining, now));
         // Tokens that have expired in flight still serve the waiters. Otherwise a bucket that is refilled faster than a round trip would serve none.
@@ -220,7 +221,7 @@ impl Leases {
         }
     }
 
-    /// Forgets the leases that have expired.
+    /// Evicts the leases that have expired.
     pub(crate) fn prune(&self) {
         let now = Instant::now();
         let leases = &mut self.state.lock().leases;
@@ -289,7 +290,7 @@ impl Leases {
     }
 }
 
-/// Keeps the leases that requests wait for, and up to `kept` of those with tokens. Forgetting a lease only wastes its tokens.
+/// Keeps the leases that requests wait for, and up to `kept` of those with tokens. Evicting a lease only wastes its tokens.
 fn evict(leases: &mut HashMap<LeaseKey, Lease>, queue: &mut VecDeque<LeaseKey>, mut kept: usize, now: Instant) {
     leases.retain(|_, lease| {
         let is_kept = lease.tokens > 0 && now < lease.expires && kept > 0;

@@ -6,7 +6,7 @@
 //!
 //! - A token of a global bucket is used only while it is leased. So all proxies together never exceed a limit.
 //! - A request that one limit denies costs the others nothing.
-//! - Memory is bounded, however many keys clients make up.
+//! - Memory is bounded, however many keys clients generate.
 
 mod leases;
 mod usage;
@@ -29,7 +29,7 @@ pub use self::{
     usage::{ROWS_PER_CALL_MAX, UsageCounters},
 };
 
-/// How often the buckets that are full again are forgotten.
+/// How often the buckets that are full again are evicted.
 const PRUNE_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The state of a token bucket, for the `ratelimit-*` response headers.
@@ -43,7 +43,7 @@ pub struct BucketStatus {
     pub reset: Duration,
 }
 
-/// What one bucket says to a charge.
+/// The result of a charge against one bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     Taken(BucketStatus),

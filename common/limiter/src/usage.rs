@@ -35,9 +35,9 @@ pub struct UsageCounters {
 #[derive(Debug, Default)]
 struct Rows {
     totals: HashMap<RowKey, Total>,
-    /// Those whose total is not stored, in the order of their turns.
+    /// The rows whose total is not stored, in FIFO order.
     unreported: VecDeque<RowKey>,
-    /// The latest day. A clock that steps backwards across midnight must not begin a forgotten total again.
+    /// The latest day. A clock that steps backwards across midnight must not restart an evicted total.
     today: u64,
 }
 
@@ -95,7 +95,7 @@ impl UsageCounters {
         }
     }
 
-    /// Reports everything, before the process exits. It gives up after `limit`. Returns the number of requests that are not stored.
+    /// Reports everything, before the process exits. It times out after `limit`. Returns the number of requests that are not stored.
     pub async fn flush<Call>(&self, call: impl Fn(ReportUsageRequest) -> Call, limit: Duration) -> u64
     where
         Call: Future<Output = Result<(), Status>>,

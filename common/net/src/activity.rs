@@ -10,7 +10,7 @@ use std::{
 
 use tokio::time::{Instant, sleep_until};
 
-/// Counts the current requests of a connection, and remembers when the last one ended.
+/// Counts the current requests of a connection, and records when the last one completed.
 #[derive(Debug)]
 pub struct Activity {
     epoch: Instant,
@@ -32,7 +32,7 @@ impl Activity {
         ActiveRequestGuard(self.clone())
     }
 
-    /// When its last request ended; `None` during a request.
+    /// When its last request completed; `None` during a request.
     pub fn idle_since(&self) -> Option<Instant> {
         let is_idle = self.requests.load(Relaxed) == 0;
         is_idle.then(|| self.epoch + Duration::from_millis(self.last_end.load(Relaxed)))

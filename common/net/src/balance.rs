@@ -123,7 +123,7 @@ mod tests {
         let third = one.count();
         assert!(wait(&one).is_pending());
         drop(first);
-        assert!(wait(&one).is_ready(), "a connection has ended");
+        assert!(wait(&one).is_ready(), "a connection has closed");
 
         drop(second);
         assert!(wait(&one).is_pending());

@@ -1,8 +1,8 @@
-//! The open connections of a port, and the eviction policy at the connection limit.
+//! The open connections of a listener, and the eviction policy at the connection limit.
 //!
 //! - A client with many connections cannot starve others. At the limit, a new connection evicts an idle one, or one whose
 //!   client has far more connections than the new one's. Without such a connection, the new one is refused.
-//! - Of several such connections, unauthenticated ones go first, then those of the client with most, then the longest idle.
+//! - Of several such connections, unauthenticated ones are evicted first, then those of the client with most, then the longest idle.
 //! - Only [`CANDIDATES_MAX`] connections are compared, so that a flood of new ones costs little.
 
 use std::{cmp::Reverse, collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
@@ -25,7 +25,7 @@ const IDLE_THRESHOLD: Duration = Duration::from_secs(1);
 /// Time between two log lines about a full table.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
-/// The open connections of one or more ports.
+/// The open connections of one or more listeners.
 #[derive(Debug)]
 pub struct ConnectionTable {
     limit: &'static str,
@@ -83,7 +83,7 @@ pub struct Slot {
     activity: Arc<Activity>,
 }
 
-/// Ready when a connection has lost its slot. Close the connection then.
+/// Ready when a connection is evicted. Close the connection then.
 pub type Evicted = oneshot::Receiver<()>;
 
 impl ConnectionTable {

@@ -4,7 +4,7 @@
 //! In:   the streams of `h2`.
 //! Out:  bodies, and byte streams for tunnels.
 //!
-//! - A stream that is not read holds at most its flow control window, however small its frames are. It never ends or stalls
+//! - A stream that is not read holds at most its flow control window, however small its frames are. It never resets or stalls
 //!   another stream.
 //! - One task drives both directions of a request. Dropping it resets the stream.
 

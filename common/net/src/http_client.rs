@@ -44,7 +44,7 @@ impl HttpClient {
         Self(legacy::Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(connector))
     }
 
-    /// Sends a request with an absolute URI, and waits for the head of the response.
+    /// Sends a request with an absolute URI, and waits for the response headers.
     ///
     /// # Errors
     /// [`HttpError::Request`].

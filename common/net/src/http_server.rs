@@ -7,7 +7,7 @@
 //! - A connection is closed when its client's certificate expires, so that a long-lived stream never outlives its
 //!   authentication. The client connects again with its renewed certificate. After a revocation, the connection is
 //!   closed at once.
-//! - On a port for the mesh, a flood of HTTP/2 control frames closes its connection.
+//! - On a mesh listener, a flood of HTTP/2 control frames closes its connection.
 
 mod preface_timeout;
 mod request_body;
@@ -50,7 +50,7 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// HTTP/2 flow control window of a connection without a certificate, and of its streams.
 const UNAUTHENTICATED_WINDOW_BYTES: u32 = 64 << 10;
-/// Control frames a second on a port for the mesh, after a burst of five seconds' worth. That includes the headers of requests,
+/// Control frames a second on a mesh listener, after a burst of five seconds' worth. That includes the headers of requests,
 /// but each message of a response allows for more.
 const CONTROL_FRAMES_MAX: u32 = 1_000;
 /// How long the open requests may take after the client's certificate has expired.
@@ -103,12 +103,12 @@ pub trait Router: Clone + Send + 'static {
     ) -> Self::Service;
 }
 
-/// The settings of a port that serves HTTP.
+/// The settings of an HTTP listener.
 #[derive(Clone)]
 pub struct HttpServer {
     /// Plaintext or TLS.
     pub security: Security,
-    /// Those of a port for the mesh. They report which clients' certificates are revoked.
+    /// The credentials of a mesh listener. They report which clients' certificates are revoked.
     pub credentials: Option<Credentials>,
     /// For authenticated connections.
     pub http2: Http2Config,
@@ -119,7 +119,7 @@ pub struct HttpServer {
 }
 
 impl HttpServer {
-    /// A port with the default limits, for trusted clients.
+    /// A listener with the default limits, for trusted clients.
     pub fn new(security: Security) -> Self {
         Self {
             security,
@@ -244,7 +244,7 @@ fn protocols(http2: Http2Config) -> auto::Builder<TokioExecutor> {
     protocols
 }
 
-/// HTTP/2 limits of a connection that has presented no certificate to a port that asks for one.
+/// HTTP/2 limits of a connection that has presented no certificate to a listener that requests one.
 fn unauthenticated_protocols(budget: &Budget) -> auto::Builder<TokioExecutor> {
     let mut protocols =
         protocols(Http2Config { streams_max: budget.unauthenticated_streams_max(), ..Http2Config::default() });

@@ -3,8 +3,8 @@
 //! Owns: the listening socket, the current handshakes, and the limits on both.
 //!
 //! - A slow or silent peer, or one that does not speak TLS, does not delay other connections.
-//! - A connection counts as unauthenticated until its client has presented a certificate, if the port asks for one.
-//!   Those connections have a [`ConnectionTable`] of their own, so they never keep an authenticated client out.
+//! - A connection counts as unauthenticated until its client has presented a certificate, if the listener requests one.
+//!   Those connections have a [`ConnectionTable`] of their own, so they never starve an authenticated client.
 //! - Errors of `accept` never stop the listener.
 //! - Threads that share a socket are balanced: see [`crate::balance`].
 //! - Dropping the listener closes the socket and aborts its handshakes. Accepted connections stay open.
@@ -65,7 +65,7 @@ types::limits! {
     }
 }
 
-/// The open connections of a port. All threads that accept from its socket share them.
+/// The open connections of a listener. All threads that accept from its socket share them.
 #[derive(Clone, Debug)]
 pub(crate) struct PortConnections {
     unauthenticated: Arc<ConnectionTable>,
@@ -118,7 +118,7 @@ impl Incoming {
         }
     }
 
-    /// Shares the port's limits with other threads that accept from the same socket, and balances connections with them.
+    /// Shares the listener's limits with other threads that accept from the same socket, and balances connections with them.
     pub(crate) fn balanced(self, thread: AcceptThread, connections: PortConnections) -> Self {
         Self { thread: Some(thread), connections, ..self }
     }
@@ -206,14 +206,14 @@ struct Accepted {
 }
 
 impl Accepted {
-    /// `None` if the port is full.
+    /// `None` if the connection limit is reached.
     fn plain(self, connections: &PortConnections) -> Option<Connection> {
         let slot = connections.clients.admit(self.addr.ip())?;
         let peer = PeerInfo::without_certificate(self.addr);
         Some(Connection::new(Stream::Left(self.socket), peer, true, slot, self.counted))
     }
 
-    /// `slot`: among the unauthenticated connections. `None` if the handshake fails or the port is full.
+    /// `slot`: among the unauthenticated connections. `None` if the handshake fails or the connection limit is reached.
     async fn handshake(
         self,
         config: Arc<ServerConfig>,

@@ -4,7 +4,7 @@
 //! In:   addresses, and configurations from `tls`.
 //! Out:  connections with their peer's identity.
 //!
-//! - No client can take all connections of a port, or all memory for unfinished requests.
+//! - No client can take all connections of a listener, or all memory for unfinished requests.
 //! - A connection is closed when its peer's certificate is revoked.
 
 mod activity;

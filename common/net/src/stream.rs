@@ -50,7 +50,7 @@ impl Connection {
         &self.peer
     }
 
-    /// Whether the peer has presented a certificate of the mesh, or the port asks for none.
+    /// Whether the peer has presented a certificate of the mesh, or the listener requests none.
     pub fn is_authenticated(&self) -> bool {
         self.is_authenticated
     }

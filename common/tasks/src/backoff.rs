@@ -29,12 +29,12 @@ impl Backoff {
         tokio::time::sleep(self.next_delay()).await;
     }
 
-    /// Starts again with the shortest step, after a success.
+    /// Resets to the shortest step, after a success.
     pub fn reset(&mut self) {
         self.attempts = 0;
     }
 
-    /// Starts again if a connection or task `lasted` longer than the longest step. One that fails right after its start keeps
+    /// Resets if a connection or task `lasted` longer than the longest step. One that fails right after its start keeps
     /// backing off.
     pub fn reset_if_stable(&mut self, lasted: Duration) {
         if lasted > self.max {
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_grow_to_a_bound_and_start_over() {
+    fn delays_grow_to_a_bound_and_reset() {
         let min = Duration::from_millis(25);
         let mut backoff = Backoff::new(min, Duration::from_secs(1));
         for step in [25, 50, 100, 200, 400, 800, 1000, 1000] {

@@ -3,7 +3,7 @@
 //! The parent holds a pipe to the child's standard input and never writes to it. When the parent exits, the kernel
 //! closes the pipe. The child reads EOF, and sends itself SIGTERM for a graceful shutdown.
 //!
-//! - Without [`VARIABLE`] in its environment, a process leaves standard input alone.
+//! - Without [`VARIABLE`] in its environment, a process does not read standard input.
 
 use std::{io::Read, thread, time::Duration};
 
@@ -16,7 +16,7 @@ pub const STDIN: &str = "stdin";
 /// The grace period of the shutdown after the parent has exited. Then the process exits at once.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Watches the parent from a thread, if the environment asks for it. `main` calls this first.
+/// Watches the parent from a thread, if the environment enables it. `main` calls this first.
 pub fn watch() {
     if std::env::var(VARIABLE).is_ok_and(|value| value == STDIN) {
         thread::spawn(wait_for_parent_exit);

@@ -1,4 +1,4 @@
-//! Notices when a long-running task panics or returns early.
+//! Detects when a long-running task panics or returns early.
 
 use std::{
     any::Any,

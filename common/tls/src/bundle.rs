@@ -43,7 +43,7 @@ impl TrustBundle {
         Self::of_roots(pem::certificates(text, "trust bundle")?)
     }
 
-    /// Parses the roots and the CRLs of a federated trust domain, both PEM. The lists count for that domain only.
+    /// Parses the roots and the CRLs of a federated trust domain, both PEM. The CRLs apply to that domain only.
     ///
     /// # Errors
     /// [`CredentialsError::TrustDomain`] if a root states another trust domain.

@@ -90,7 +90,7 @@ impl Credentials {
         Self::new(TrustBundle::from_file(roots)?, Some(Svid::from_files(chain, key)?))
     }
 
-    /// Replaces roots and certificate from the next handshake on. Open connections are left alone.
+    /// Replaces roots and certificate from the next handshake on. Open connections are not affected.
     ///
     /// # Errors
     /// [`CredentialsError::TrustDomain`] if `svid` is not of our own trust domain; nothing is replaced then.
@@ -171,7 +171,7 @@ impl Credentials {
     /// certificate of the mesh.
     pub fn watch_revocation(&self, chain: &[CertificateDer<'_>]) -> Option<RevocationWatch> {
         let leaf = peer::parse(chain.first()?).ok()?;
-        // Another trust domain chooses its own serial numbers. Its connections must end with it, whatever their length.
+        // Another trust domain chooses its own serial numbers, of any length. Its connections must still close when it is removed.
         let serial = leaf.raw_serial().try_into().unwrap_or_default();
         Some(self.watch_revocation_of(peer::leaf_id(&leaf).ok()?.trust_domain(), serial))
     }

@@ -8,7 +8,7 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 pub const PLAINTEXT_SERVER: &str = "the server speaks plaintext, not TLS";
 /// The server's certificate is from an unknown CA.
 pub const UNKNOWN_CA: &str = "the server's certificate was issued by an untrusted CA";
-/// The server wants a certificate from us.
+/// The server requires a client certificate.
 pub const CERTIFICATE_REQUIRED: &str = "the server requires a client certificate";
 
 /// What `error` means, if it is of a TLS handshake.
@@ -37,7 +37,7 @@ fn alert_message(alert: AlertDescription) -> &'static str {
     match alert {
         AlertDescription::CertificateRequired => CERTIFICATE_REQUIRED,
         AlertDescription::CertificateExpired => {
-            "the server says that our certificate has expired. Are the clocks of both hosts correct?"
+            "the server rejects our certificate as expired. Are the clocks of both hosts correct?"
         }
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
             "the server does not trust our certificate. Was it issued by another mesh or cluster?"

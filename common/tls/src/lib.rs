@@ -4,7 +4,7 @@
 //! In:   certificates, keys and roots, as PEM or DER.
 //! Out:  configurations for `rustls`; the identity of a peer.
 //!
-//! - Inside the mesh a peer's identity is the one SPIFFE ID of its certificate; host names mean nothing.
+//! - Inside the mesh a peer's identity is the one SPIFFE ID of its certificate; host names are ignored.
 //! - A peer's certificate is checked by the roots of the trust domain that it names, never by another domain's.
 //! - Credentials are read at each handshake. Rotating them needs no new configuration and no restart.
 //! - A revoked certificate is rejected, and connections that use it are closed: see [`Revocations`] and [`RevocationWatch`].

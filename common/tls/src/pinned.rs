@@ -1,4 +1,4 @@
-//! TLS for a new member's first contact with its cluster, of which it knows only the hash of the CA's certificate.
+//! TLS for a new member's first connection to its cluster, of which it knows only the hash of the CA's certificate.
 //!
 //! - The server's chain must contain the certificate with that hash, which must have issued the server's certificate.
 //! - The server must have the expected service account.

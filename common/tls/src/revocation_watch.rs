@@ -78,8 +78,8 @@ impl RevocationWatches {
     /// Closes the connections whose trust domain and serial number `rejects` is true for.
     pub(crate) fn close(&self, rejects: impl Fn(Option<&TrustDomain>, &[u8; 16]) -> bool) {
         let revoked = |peer: &Weak<State>| peer.upgrade().filter(|peer| rejects(peer.federated.as_ref(), &peer.serial));
-        let ended: Vec<_> = self.0.lock().iter().filter_map(revoked).collect();
-        let count = ended.iter().filter(|peer| peer.close()).count();
+        let revoked_peers: Vec<_> = self.0.lock().iter().filter_map(revoked).collect();
+        let count = revoked_peers.iter().filter(|peer| peer.close()).count();
         if count > 0 {
             tracing::info!(count, "closed connections: their peers' certificates are revoked");
         }

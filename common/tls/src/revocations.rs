@@ -1,6 +1,6 @@
 //! Revoked certificates.
 //!
-//! - The lists come from the control plane, as the roots do. So their signatures are not checked again.
+//! - The CRLs come from the control plane, as the roots do. So their signatures are not checked again.
 //! - Serial numbers are random and of 16 bytes. So within a trust domain, the issuer need not be compared.
 
 use std::{
@@ -25,7 +25,7 @@ impl Revocations {
     /// Parses the CRLs of some CAs, PEM. Empty text has none.
     ///
     /// # Errors
-    /// [`CredentialsError::Pem`] if some list is malformed.
+    /// [`CredentialsError::Pem`] if a CRL is malformed.
     pub fn from_pem(text: &[u8]) -> Result<Self, CredentialsError> {
         let malformed = || CredentialsError::Pem {
             origin: "revocation lists".to_owned(),

@@ -26,9 +26,9 @@ use crate::{Credentials, PeerError, TrustBundle, TrustBundles, credentials::Stat
 /// Whether clients need a certificate. If a client sends one, it is always checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAuth {
-    /// The server does not ask for one.
+    /// The server does not request one.
     None,
-    /// The server asks for one. Clients without one are served, without an identity.
+    /// The server requests one. Clients without one are served, without an identity.
     Optional,
     /// Clients without one are rejected.
     Required,

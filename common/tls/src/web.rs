@@ -5,7 +5,7 @@
 //! - A server reloads its files when they change, at the next handshake. It keeps the last good certificates while
 //!   the files are unusable.
 //! - A server may have several certificates; the client's SNI chooses one.
-//! - Clients check host names. A server may demand client certificates of a given CA; they carry no trusted SPIFFE ID.
+//! - Clients check host names. A server may require client certificates of a given CA; they carry no trusted SPIFFE ID.
 
 mod certificates;
 mod client;

@@ -225,7 +225,7 @@ impl SpiffeId {
     }
 }
 
-/// What a user of the mesh API may do. Each role may do what the lesser ones may.
+/// What a user of the mesh API may do. Each role may do what the less privileged ones may.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum UserRole {
     /// Reads the configuration, without its secrets, and the telemetry.
@@ -237,7 +237,7 @@ pub enum UserRole {
 }
 
 impl UserRole {
-    /// All roles, the least first.
+    /// All roles, the least privileged first.
     pub const ALL: [Self; 3] = [Self::Viewer, Self::Editor, Self::Administrator];
 
     /// The role with this [`name`](Self::name).

@@ -2,7 +2,7 @@
 
 /// `source` or `destination`: the side whose proxy reports the metric.
 pub const REPORTER: &str = "reporter";
-/// The caller. The metrics of the whole mesh leave out the last one.
+/// The source workload. The metrics of the whole mesh leave out the last one.
 pub const SOURCE: [&str; 8] = [
     "source_workload",
     "source_workload_namespace",
@@ -13,7 +13,7 @@ pub const SOURCE: [&str; 8] = [
     "source_canonical_revision",
     "source_cluster",
 ];
-/// The callee, in the same order.
+/// The destination workload, in the same order.
 pub const DESTINATION: [&str; 8] = [
     "destination_workload",
     "destination_workload_namespace",

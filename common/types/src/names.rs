@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 /// The address from which a sidecar connects to its workload on loopback. Applications that trust 127.0.0.1 do not trust it.
 pub const INBOUND_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 6);
-/// In an application's network namespace, the DNS server that stands for all those of the system.
+/// In an application's network namespace, the DNS server that replaces all the system's resolvers.
 pub const NAME_SERVER: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 53);
 /// The route configuration of the outbound HTTP proxy.
 pub const HTTP_PROXY_ROUTES: &str = "http_proxy";

@@ -127,7 +127,7 @@ pub struct Bucket {
     pub used: u64,
     /// The time of the next refill.
     pub refill_at: u64,
-    /// When it is full again, and can be forgotten.
+    /// When it is full again, and can be evicted.
     pub full_at: u64,
 }
 
@@ -183,7 +183,7 @@ impl Buckets {
         self.0.get(key).copied()
     }
 
-    /// Stores a bucket. Beyond `max` buckets, the half with the fewest used tokens is forgotten. So a flood of new keys does not
+    /// Stores a bucket. Beyond `max` buckets, the half with the fewest used tokens is evicted. So a flood of new keys does not
     /// refill the bucket of a heavy user.
     pub fn insert(&mut self, key: BucketKey, bucket: Bucket, max: usize, now: u64) {
         if self.0.len() >= max.max(2) && !self.0.contains_key(&key) {
@@ -197,7 +197,7 @@ impl Buckets {
         self.0.insert(key, bucket);
     }
 
-    /// Forgets the buckets that are full again. Returns whether any is left.
+    /// Evicts the buckets that are full again. Returns whether any is left.
     pub fn prune(&mut self, now: u64) -> bool {
         self.0.retain(|_, bucket| bucket.full_at > now);
         self.0.shrink_to(2 * self.0.len());
@@ -212,7 +212,7 @@ pub struct Enforcement {
     pub is_global: bool,
     /// Whether a request beyond it is only reported.
     pub is_dry_run: bool,
-    /// Whether a request passes while a global bucket cannot be reached.
+    /// Whether the limit fails open while a global bucket is unreachable.
     pub fails_open: bool,
 }
 
@@ -290,8 +290,8 @@ mod tests {
             ["2028-01-31T23:59:59Z", "2028-02-01T00:00:00Z", "2028-02-29T23:59:59Z", "2028-03-01T00:00:00Z"].map(at);
         assert_eq!(admitted(rate(1, Period::Month, 0), times), [times[0], times[1], times[3]]);
         assert_eq!(admitted(rate(1, Period::Day, 0), times), times);
-        let set_back = [times[1], times[0], times[1]];
-        assert_eq!(admitted(rate(1, Period::Day, 0), set_back), [times[1]]);
+        let stepped_back = [times[1], times[0], times[1]];
+        assert_eq!(admitted(rate(1, Period::Day, 0), stepped_back), [times[1]]);
     }
 
     #[test]

@@ -258,7 +258,7 @@ impl Translation<'_> {
                 if matches!(*repetition.ast, Ast::Repetition(_)) {
                     return Err(error("a repetition cannot be repeated without a group"));
                 }
-                // RE2 takes any other count for literal text.
+                // RE2 parses any other count as literal text.
                 let is_plain = |count: &str| {
                     count.bytes().all(|byte| byte.is_ascii_digit()) && (count == "0" || !count.starts_with('0'))
                 };

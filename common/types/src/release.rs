@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_release_is_known_by_its_number_and_by_its_name() {
+    fn a_release_is_parsed_from_its_number_and_from_its_name() {
         for release in Release::ALL {
             assert_eq!(Release::from_number(release.number()), release);
             assert_eq!(release.to_string().parse(), Ok(release));

@@ -47,7 +47,7 @@ pub struct LogConfig {
 pub enum LogSink {
     /// A file by its path, and the format of its lines.
     File(Arc<str>, LineFormat),
-    /// The member that the proxy is connected to passes them on to this backend.
+    /// The member that the proxy is connected to forwards the entries to this backend.
     Backend(Arc<str>),
 }
 
@@ -87,7 +87,7 @@ impl LogConfig {
         Ok(Some(Self { filter: wire.filter.take().map(Filter::compile).transpose()?, target }))
     }
 
-    /// Whether the log gets a record.
+    /// Whether the log gets an entry.
     pub fn accepts(&self, record: &Record) -> bool {
         self.filter.as_ref().is_none_or(|filter| filter.matches(record))
     }
@@ -196,7 +196,7 @@ impl Comparison {
     fn compile(wire: Option<ComparisonFilter>) -> Result<Self, XdsError> {
         let wire = wire.ok_or(XdsError::Missing("comparison"))?;
         let op = Op::try_from(wire.op).map_err(|error| XdsError::invalid("op", error))?;
-        // A runtime could change the value. The proxy has none.
+        // Envoy's runtime could override the value. Our proxy has no runtime.
         Ok(Self(op, wire.value.ok_or(XdsError::Missing("value"))?.default_value))
     }
 

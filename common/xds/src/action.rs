@@ -255,7 +255,7 @@ pub(crate) fn forward(
     Ok(Action::Forward(Box::new(forward)))
 }
 
-/// Whether a route for CONNECT passes it on to another proxy. As in Envoy, a `connect_config` terminates it.
+/// Whether a route for CONNECT forwards it to another proxy. As in Envoy, a `connect_config` terminates it.
 fn forwards_connect(upgrades: Vec<UpgradeConfig>) -> Result<bool, XdsError> {
     let upgrade = upgrades.into_iter().find(|upgrade| upgrade.upgrade_type.eq_ignore_ascii_case("CONNECT"));
     match upgrade.filter(|upgrade| enabled(upgrade.enabled)).map(|upgrade| upgrade.connect_config) {

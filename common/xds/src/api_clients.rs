@@ -17,7 +17,7 @@ use crate::{
 pub struct Credential {
     /// SHA-256.
     pub digest: [u8; 32],
-    /// No API key stands for a JWT, whatever its bytes.
+    /// No API key collides with a JWT, whatever its bytes.
     pub(crate) is_jwt: bool,
 }
 

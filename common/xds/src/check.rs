@@ -42,7 +42,7 @@ pub struct CheckError {
     pub unknown: Option<UnknownName>,
 }
 
-/// A name that proxies do not know.
+/// A name that proxies do not support.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnknownName {
     /// As it was written.
@@ -81,7 +81,7 @@ pub fn check_log_format(text: &str) -> Result<(), CheckError> {
 fn check_command(text: &str) -> Result<&str, CheckError> {
     let name = text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_').next().unwrap_or_default();
     let Some((_, argument)) = operators().find(|(known, _)| *known == name) else {
-        let error = CheckError::new(format!("proxies do not know %{name}%"), "write %% for a percent sign");
+        let error = CheckError::new(format!("proxies do not support %{name}%"), "write %% for a percent sign");
         return Err(error.with_unknown(name, operators().map(|(known, _)| known).collect()));
     };
     let needs_name = matches!(argument, Argument::Headers | Argument::Name);
@@ -145,8 +145,8 @@ mod tests {
             ("", ""),
             ("100 %% of %REQ(X-ENVOY-ORIGINAL-PATH?:PATH)% %REQ(USER-AGENT):20%\n", ""),
             ("[%START_TIME%] %START_TIME(%Y-%m-%dT%H:%M:%S%z)% %PROTOCOL%", ""),
-            ("%RESPONSE_CODES%", "do not know %RESPONSE_CODES%"),
-            ("50 % off", "do not know %%"),
+            ("%RESPONSE_CODES%", "do not support %RESPONSE_CODES%"),
+            ("50 % off", "do not support %%"),
             ("%REQ%", "not terminated"),
             ("%REQ(a b)%", "not a valid header name"),
             ("%REQ(a", "not terminated"),

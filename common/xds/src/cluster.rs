@@ -150,7 +150,7 @@ pub struct EndpointConfig<A = SocketAddr> {
     pub workload: Workload,
     /// The port of the workload itself, if its sidecar listens on another.
     pub app_port: Option<u16>,
-    /// Whether only the workload itself says that it has this address.
+    /// Whether the address is self-reported by the workload, and unverified.
     pub is_address_unverified: bool,
     /// The SNI that selects it behind an east-west gateway, whose address it shares with other instances.
     pub sni: Option<String>,

@@ -66,7 +66,7 @@ pub struct ClientValidation {
     pub ca_certificates: SecretSource,
     /// Whether a client without a certificate is rejected.
     pub is_required: bool,
-    /// Whether a certificate that fails the checks is accepted all the same.
+    /// Whether a certificate that fails the checks is accepted anyway (`ACCEPT_UNTRUSTED`).
     pub accepts_untrusted: bool,
     names: Vec<(SanType, String)>,
     /// SHA-256 of certificates, in hexadecimal digits in lower case.
@@ -117,13 +117,13 @@ impl ClientValidation {
         let accepts_untrusted =
             mem::take(&mut wire.trust_chain_verification) == i32::from(TrustChainVerification::AcceptUntrusted);
         reject_unread_fields(&wire)?;
-        // As in Envoy, a client without a certificate is on no list.
+        // As in Envoy, a client without a certificate matches no SAN or hash list.
         let has_lists = !(names.is_empty() && fingerprints.is_empty() && spki_hashes.is_empty());
         let is_required = requires_certificate || (has_lists && !accepts_untrusted);
         Ok(Self { ca_certificates, is_required, accepts_untrusted, names, fingerprints, spki_hashes })
     }
 
-    /// Whether a certificate has one of the SANs, and one of the hashes. Without a list, any will do.
+    /// Whether a certificate has one of the SANs, and one of the hashes. An empty list matches any certificate.
     pub fn matches(&self, certificate: &ClientCertificate) -> bool {
         let has_name = |(kind, name): &(SanType, String)| {
             let fits =
@@ -137,7 +137,7 @@ impl ClientValidation {
     }
 }
 
-/// Whether a DNS SAN is valid for `name`. Its wildcard stands for one label.
+/// Whether a DNS SAN is valid for `name`. Its wildcard matches one label.
 fn covers(presented: &str, name: &str) -> bool {
     match presented.strip_prefix("*.").zip(name.split_once('.')) {
         Some((parent, (_, rest))) => parent.eq_ignore_ascii_case(rest),

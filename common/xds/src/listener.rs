@@ -243,8 +243,8 @@ impl ListenerConfig {
 
     /// The chain for a connection: the one with the most specific server name, and of several the one for its protocol.
     pub fn chain(&self, inspected: &InspectedConnection) -> Option<&Arc<FilterChain>> {
-        let fitting = self.chains.iter().filter_map(|chain| Some((chain.matches.rank(inspected)?, chain)));
-        let best = fitting.min_by_key(|(rank, _)| *rank).map(|(_, chain)| chain);
+        let matching = self.chains.iter().filter_map(|chain| Some((chain.matches.rank(inspected)?, chain)));
+        let best = matching.min_by_key(|(rank, _)| *rank).map(|(_, chain)| chain);
         best.or(self.default_chain.as_ref())
     }
 

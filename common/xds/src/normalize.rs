@@ -3,7 +3,7 @@
 //! - Paths are normalized as Envoy does it with `normalize_path`: dot segments are resolved, and letters, digits and
 //!   `-._~` are not escaped. `%2F` and `//` stay, because they can be a part of a name, unless the mesh config says
 //!   otherwise.
-//! - Normalization is idempotent. So each proxy on the way routes the same path.
+//! - Normalization is idempotent. So each hop routes the same path.
 
 use std::borrow::Cow;
 
@@ -109,7 +109,7 @@ pub fn normalize(parts: &mut Parts, rules: RequestRules) -> Result<(), Malformed
         _ if connects_to_host => return Ok(()),
         "*" if parts.method == Method::OPTIONS => return Ok(()),
         "" => Cow::Borrowed("/"),
-        path => normal_path(path, rules)?,
+        path => normalize_path(path, rules)?,
     };
     let target = parts.uri.path_and_query().map_or(0, |target| target.as_str().len());
     if target > rules.uri_bytes_max {
@@ -157,7 +157,7 @@ fn authority(parts: &Parts) -> Result<Option<HeaderValue>, Malformed> {
         (None, Some(header)) => header.to_str().map_err(|_| Malformed::HostSyntax)?,
         (None, None) => return Err(Malformed::NoHost),
     };
-    let normal = normal_host(text)?;
+    let normal = normalize_host(text)?;
     if header.is_some_and(|header| header.as_bytes() == normal.as_bytes()) {
         return Ok(None);
     }
@@ -165,7 +165,7 @@ fn authority(parts: &Parts) -> Result<Option<HeaderValue>, Malformed> {
 }
 
 /// Converts `host`, `host:port`, `[v6]` or `[v6]:port` to lower case and removes one trailing dot from the host.
-fn normal_host(text: &str) -> Result<Cow<'_, str>, Malformed> {
+fn normalize_host(text: &str) -> Result<Cow<'_, str>, Malformed> {
     let (host, port) = match text.strip_prefix('[') {
         Some(rest) => {
             let end = rest.find(']').ok_or(Malformed::HostSyntax)? + 2;
@@ -193,7 +193,7 @@ fn normal_host(text: &str) -> Result<Cow<'_, str>, Malformed> {
 }
 
 /// The normalized path.
-fn normal_path(path: &str, rules: RequestRules) -> Result<Cow<'_, str>, Malformed> {
+fn normalize_path(path: &str, rules: RequestRules) -> Result<Cow<'_, str>, Malformed> {
     if !path.starts_with('/') {
         return Err(Malformed::Target);
     }
@@ -379,7 +379,7 @@ mod tests {
             (true, false, Reject, Err(Malformed::EscapedSlash)),
         ] {
             let rules = RequestRules { paths: PathRules { normalize, merge_slashes, escaped_slashes }, ..RULES };
-            let found = normal_path("/a//../b%2Fc", rules);
+            let found = normalize_path("/a//../b%2Fc", rules);
             assert_eq!(found.as_deref(), expected.as_ref().map(|path| *path), "{rules:?}");
         }
     }
@@ -403,7 +403,7 @@ mod tests {
             ["/.../b"; 4],
             ["/B;c=1"; 4],
         ] {
-            let found = rules.map(|paths_rules| normal_path(paths[0], RequestRules { paths: paths_rules, ..RULES }));
+            let found = rules.map(|paths_rules| normalize_path(paths[0], RequestRules { paths: paths_rules, ..RULES }));
             assert_eq!(found.each_ref().map(|path| path.as_deref()), paths.map(Ok));
         }
     }

@@ -30,7 +30,7 @@ pub struct ProxyHeaders {
     pub server: Option<HeaderValue>,
 }
 
-/// What happens to `x-forwarded-client-cert`, which lists the certificates of the clients on a request's way.
+/// What happens to `x-forwarded-client-cert`, which lists the certificates of the clients on a request's path.
 #[derive(Debug)]
 pub struct ClientCertHeader {
     mode: ForwardClientCertDetails,
@@ -41,7 +41,7 @@ pub struct ClientCertHeader {
 /// The request headers that pass an inbound listener only from the mesh's gateways.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GatewayHeaders {
-    /// The earlier entries of `x-forwarded-client-cert`.
+    /// The earlier elements of `x-forwarded-client-cert`.
     pub client_cert: bool,
     /// Those that name an API client and its product.
     api: bool,
@@ -91,8 +91,8 @@ impl ClientCertHeader {
         Ok(Self { mode: mode.map_err(|error| XdsError::invalid("forward_client_cert_details", error))?, details })
     }
 
-    /// The entry for the client of a connection, in Envoy's format. `None` without a certificate.
-    pub fn entry(&self, connection: &ConnectionInfo, own_id: &str) -> Option<HeaderValue> {
+    /// The element for the client of a connection, in Envoy's format. `None` without a certificate.
+    pub fn element(&self, connection: &ConnectionInfo, own_id: &str) -> Option<HeaderValue> {
         // The proxy presents its own identity only to clients in the mesh.
         let by = connection.peer_identity.is_some().then(|| format!("By={own_id}"));
         let fields: Vec<_> = by.into_iter().chain(self.fields(connection.certificate.as_ref()?)).collect();
@@ -116,15 +116,15 @@ impl ClientCertHeader {
         fields
     }
 
-    /// Changes the header of a request. `entry`: that of its connection. The entries of a gateway of the mesh are kept.
-    pub fn apply(&self, headers: &mut HeaderMap, entry: Option<&HeaderValue>, is_from_gateway: bool) {
+    /// Changes the header of a request. `element`: that of its connection. A mesh gateway's elements are kept.
+    pub fn apply(&self, headers: &mut HeaderMap, element: Option<&HeaderValue>, is_from_gateway: bool) {
         use ForwardClientCertDetails::{AlwaysForwardOnly, AppendForward, ForwardOnly, Sanitize, SanitizeSet};
-        let value = match (self.mode, entry) {
+        let value = match (self.mode, element) {
             (AlwaysForwardOnly, _) | (ForwardOnly, Some(_)) => return,
             (Sanitize, _) | (_, None) => None,
-            (SanitizeSet, Some(entry)) if !is_from_gateway => Some(entry.clone()),
-            (SanitizeSet | AppendForward, Some(entry)) => {
-                let all = headers.get_all(&X_FORWARDED_CLIENT_CERT).iter().chain([entry]);
+            (SanitizeSet, Some(element)) if !is_from_gateway => Some(element.clone()),
+            (SanitizeSet | AppendForward, Some(element)) => {
+                let all = headers.get_all(&X_FORWARDED_CLIENT_CERT).iter().chain([element]);
                 HeaderValue::try_from(all.map(HeaderValue::as_bytes).collect::<Vec<_>>().join(&b',')).ok()
             }
         };
@@ -135,7 +135,7 @@ impl ClientCertHeader {
     }
 }
 
-/// `NAME=VALUE`. A value with a separator is quoted, so that it cannot pass for another field.
+/// `NAME=VALUE`. A value with a separator is quoted, so that it cannot be mistaken for another field.
 fn field(name: &str, value: &str) -> String {
     if value.contains([',', ';', '=', '"']) { format!("{name}={value:?}") } else { format!("{name}={value}") }
 }
@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mode_decides_whose_entries_are_passed_on() {
+    fn the_mode_decides_whose_elements_are_forwarded() {
         use ForwardClientCertDetails as Mode;
         for (mode, with_certificate, without) in [
             (Mode::Sanitize, None, None),
@@ -155,12 +155,12 @@ mod tests {
             (Mode::AlwaysForwardOnly, Some("sent"), Some("sent")),
         ] {
             let header = ClientCertHeader { mode, details: SetCurrentClientCertDetails::default() };
-            for (entry, expected) in [(Some(HeaderValue::from_static("own")), with_certificate), (None, without)] {
+            for (element, expected) in [(Some(HeaderValue::from_static("own")), with_certificate), (None, without)] {
                 let mut headers = HeaderMap::new();
                 headers.insert(&X_FORWARDED_CLIENT_CERT, HeaderValue::from_static("sent"));
-                header.apply(&mut headers, entry.as_ref(), false);
+                header.apply(&mut headers, element.as_ref(), false);
                 let found = headers.get(&X_FORWARDED_CLIENT_CERT).map(|value| value.to_str().unwrap());
-                assert_eq!(found, expected, "{mode:?} {entry:?}");
+                assert_eq!(found, expected, "{mode:?} {element:?}");
             }
         }
     }

@@ -70,9 +70,9 @@ pub struct HttpRecord {
     pub response_headers: HeaderMap,
     /// Empty without trailers.
     pub response_trailers: HeaderMap,
-    /// Until the response's head was sent.
+    /// Until the response headers were sent.
     pub response_time: Option<Duration>,
-    /// The time that the last attempt took, up to the response's head.
+    /// The time that the last attempt took, up to the response headers.
     pub upstream_time: Option<Duration>,
     /// Envoy's response code details, such as the policy that denied the request.
     pub details: Option<String>,

@@ -11,7 +11,7 @@ use crate::{ConnectionInfo, RequestView, ResponseFlags};
 pub struct FilterRequest<'a> {
     /// The normalized head. Its extensions carry what a filter verified, such as JWT claims, to later filters.
     pub head: &'a mut Parts,
-    /// The connection that it came by.
+    /// Its downstream connection.
     pub connection: &'a ConnectionInfo,
     /// The client's address, if a trusted proxy has forwarded it.
     pub client: Option<IpAddr>,

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::wire::take_all;
 
-/// The cluster that stands for the member to which the proxy is connected.
+/// The xDS cluster of the member to which the proxy is connected.
 const MEMBERS: &str = "mesh";
 /// Envoy's longest path in a span, bytes.
 const PATH_BYTES_MAX: u32 = 256;

@@ -43,7 +43,7 @@ impl Leader<'_> {
     }
 
     /// Deletes the stored account, so that the next order registers a new one.
-    pub(crate) async fn forget_account(&self, request: &AcmeRequest) -> Result<(), ClientError> {
+    pub(crate) async fn delete_account(&self, request: &AcmeRequest) -> Result<(), ClientError> {
         self.config.store.write_fenced(&self.fence, vec![Op::delete(account_key(request))]).await
     }
 

@@ -1,4 +1,4 @@
-//! Brings one certificate's Secret and `AcmeCertificate` up to date.
+//! Reconciles one certificate's Secret and `AcmeCertificate`.
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +29,7 @@ const ORDER_ANNOTATION: &str = "meshstore.io/acme-order";
 const ORDER_TIMEOUT: Duration = Duration::from_secs(100);
 
 impl Leader<'_> {
-    /// Orders a certificate, unless the Secret has a current one or the backoff has not ended.
+    /// Orders a certificate, unless the Secret has a current one or the backoff has not elapsed.
     ///
     /// # Errors
     /// The store has failed. A failed order is no error: it is logged, and stored in the `AcmeCertificate`.

@@ -16,7 +16,7 @@ pub(crate) enum OrderError {
         "no gateway proxy of the namespace {0} has accepted the challenge. Is one running, with a port for plain HTTP?"
     )]
     NoGateway(String),
-    #[error("the namespace {0} has used up its budget of ACME orders. The order is retried later")]
+    #[error("the namespace {0} has exhausted its budget of ACME orders. The order is retried later")]
     Budget(String),
     #[error("the order did not finish within {0:?}")]
     Timeout(Duration),

@@ -40,7 +40,7 @@ impl Leader<'_> {
         let identifiers: Vec<_> = request.hosts.iter().cloned().map(Identifier::Dns).collect();
         let created = account.new_order(&NewOrder::new(&identifiers)).await;
         if matches!(&created, Err(Error::Api(problem)) if problem.r#type.as_deref() == Some(NO_ACCOUNT)) {
-            self.forget_account(request).await?;
+            self.delete_account(request).await?;
         }
         let mut order = created?;
         let challenges = pending_challenges(&mut order, request).await?;
@@ -112,7 +112,7 @@ fn is_token(text: &str) -> bool {
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
 }
 
-/// Tells the CA that the challenges are served.
+/// Notifies the CA that the challenges are served.
 async fn start_validation(order: &mut Order) -> Result<(), Error> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {

@@ -39,7 +39,7 @@ pub(crate) fn rfc3339(time: i64) -> String {
 
 /// The `observedRevisions` of a request. `secret`: the revision of its Secret, if that exists.
 ///
-/// The revision of the Gateway is not among them, or any edit of it would end the backoff.
+/// The revision of the Gateway is not among them, or any edit of it would reset the backoff.
 pub(crate) fn revisions(request: &AcmeRequest, secret: Option<Revision>) -> String {
     let secret = secret.map_or(0, Revision::get);
     let hosts: Vec<_> = request.hosts.iter().map(String::as_str).collect();
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn only_time_or_a_change_ends_the_backoff() {
+    fn the_backoff_lasts_until_it_elapses_or_a_change_resets_it() {
         let state =
             AcmeCertificate { next_order: rfc3339(100), observed_revisions: "a".to_owned(), ..Default::default() };
         for (revisions, now, expected) in [("a", 99, false), ("a", 100, true), ("b", 99, true)] {

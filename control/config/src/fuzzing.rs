@@ -36,8 +36,8 @@ pub fn documents(text: &str) {
         after.revision = after.revision.next();
         after.put(Arc::new(Stored::new(resource, after.revision, after.revision)));
     }
-    let verdict = validate(&parsed, &before, &after, &trust_domain());
-    if errors.is_empty() && verdict.errors.is_empty() {
+    let result = validate(&parsed, &before, &after, &trust_domain());
+    if errors.is_empty() && result.errors.is_empty() {
         let compiled = Compiled::new(after, &trust_domain(), None);
         for role in [Role::Sidecar, Role::Gateway] {
             let _configuration = compiled.for_proxy(&proxy(role), None);

@@ -47,7 +47,7 @@ pub struct Proxy {
     pub(crate) tcp_outbound: Vec<TcpOutbound>,
     /// `None` if it needs all hosts of the mesh, as Envoy does.
     pub on_demand: Option<OnDemandState>,
-    /// Whether it is an Envoy, which does not report its traffic by itself.
+    /// Whether it is an Envoy, which does not send its own telemetry reports.
     pub is_envoy: bool,
     /// The number of trusted proxies in front of a gateway. `None` uses the value of the `MeshConfig`.
     pub(crate) trusted_proxies: Option<u32>,

@@ -65,7 +65,7 @@ pub fn warnings(before: &Snapshot, text: &str) -> Vec<Diagnostic> {
     warnings
 }
 
-/// The verdict on deleting `ids` from `before`.
+/// The validation result of deleting `ids` from `before`.
 pub fn without(before: &Snapshot, ids: &[Id]) -> ValidationResult {
     let mut after = before.clone();
     for id in ids {

@@ -36,9 +36,9 @@ async function send(path: string, options: RequestInit): Promise<Response> {
       ...options,
       headers: { ...options.headers, "x-requested-with": "dashboard" },
     });
-    // A member explains its errors in JSON. Any other 5xx is from a proxy in front of a member that has stopped.
-    const isExplained = response.headers.get("content-type")?.startsWith("application/json");
-    if (response.status >= 500 && !isExplained) throw new Error(response.statusText);
+    // A member returns its errors as JSON. Any other 5xx is from a proxy in front of a member that has stopped.
+    const isMemberError = response.headers.get("content-type")?.startsWith("application/json");
+    if (response.status >= 500 && !isMemberError) throw new Error(response.statusText);
     unreachableSince.value = null;
     return response;
   } catch (error) {

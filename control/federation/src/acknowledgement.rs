@@ -1,6 +1,6 @@
 //! Checks whether the proxies of all peers have this cluster's roots and CRLs.
 //!
-//! - The peers are queried each time. So no acknowledgement is stored that a restored backup could make wrong.
+//! - The peers are queried each time. So no acknowledgement is stored that a restored backup could invalidate.
 
 use config::Peer;
 use futures_util::future::join_all;

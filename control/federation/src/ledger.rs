@@ -14,7 +14,7 @@ use tonic::{Code, transport::Channel};
 
 use crate::{dial, error::PeerCallError};
 
-/// The last verified tree of a peer's ledger.
+/// The last verified tree head of a peer's ledger.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct VerifiedTreeHead {

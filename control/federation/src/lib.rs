@@ -1,7 +1,7 @@
 //! Federation: clusters that share services, each with its own log, CA and trust domain.
 //!
 //! Owns: peering tokens, the stream to and from each peer, and the keys below `/mesh/federation/`.
-//! In:   the configuration's peers and exports; the own ledger; what peers send.
+//! In:   the configuration's peers and exports; this cluster's ledger; what peers send.
 //! Out:  the resources `PeerState` and `ServiceImport` in the local store, from which the control plane configures the proxies.
 //!
 //! - Only an update from the peer or an administrator removes something that was learned. A broken peering stream removes
@@ -96,7 +96,7 @@ pub struct Config {
     pub streams: StreamLimiter,
     /// See [`Limits`].
     pub limits: Limits,
-    /// Ends the streams of peers.
+    /// Closes the streams of peers.
     pub stop: CancellationToken,
 }
 
@@ -152,7 +152,7 @@ impl Federation {
                         .await
                         .map_err(|status| LaggingUnknown::Peers(status.message().to_owned()))?;
                     lagging.extend(peers.lagging.iter().map(|peer| format!("cluster {} ({})", peer.name, peer.reason)));
-                    // A rotation does not wait long for proxies, but it must not cut off a whole cluster.
+                    // A rotation does not wait long for proxies, but it must not break mutual TLS with a whole cluster.
                     if !peers.lagging.is_empty() {
                         return Err(LaggingUnknown::Peers(lagging.join(", ")));
                     }

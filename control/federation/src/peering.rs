@@ -1,6 +1,6 @@
 //! The services for the servers of peers.
 //!
-//! - The caller's certificate alone says which peer it is.
+//! - The caller's certificate alone identifies the peer.
 
 use std::{
     sync::Arc,
@@ -60,7 +60,7 @@ impl Peering for PeeringService {
         let updates = stream::try_unfold((update_stream, open), |(mut update_stream, open)| async {
             let update = tokio::select! {
                 update = update_stream.next() => update?,
-                ended = open.ended() => return Err(ended),
+                closed = open.closed() => return Err(closed),
             };
             Ok(Some((update, (update_stream, open))))
         });

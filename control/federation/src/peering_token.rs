@@ -73,7 +73,7 @@ pub(crate) async fn join(
     let mut client = PeeringTokensClient::new(channel).max_decoding_message_size(BYTES_MAX);
     let remote = dial::response_of(client.accept(request)).await.map_err(|error| failed(&error))?;
     if remote.trust_domain != trust_domain {
-        return Err(failed(&"it has another trust domain than its peering token says"));
+        return Err(failed(&"it has another trust domain than its peering token states"));
     }
     add_peer(config, &name, &remote).await?;
     Ok(JoinResponse { name, trust_domain })
@@ -88,7 +88,7 @@ impl PeeringTokens for HandshakeService {
         let request = request.into_inner();
         let key = key(&request.secret);
         let remote = request.cluster_info.unwrap_or_default();
-        let unknown = || Status::permission_denied("the peering token was used or has expired: ask for another");
+        let unknown = || Status::permission_denied("the peering token was used or has expired: generate a new one");
         let found = config.store.get(Get::key(key.clone())).await.map_err(unavailable)?;
         let stored = found.kvs.first().and_then(|kv| unexpired(&kv.value)).ok_or_else(unknown)?;
         // A rejected request does not consume the peering token.

@@ -37,7 +37,7 @@ pub(crate) async fn sync_federated_bundles(config: Arc<Config>) {
     }
 }
 
-/// Runs the peerings while there are peers and this member is their leader.
+/// Runs the peerings while there are peers and this member holds the lock.
 pub(crate) async fn run_peerings_as_leader(config: Arc<Config>) {
     let needed = || async {
         let mut configuration = config.configuration.clone();

@@ -149,7 +149,7 @@ fn fitting(services: &[ExportedService]) -> usize {
 /// Charges the instances of changed services. Returns the time until the next changes may be sent.
 fn pace(budget: &mut RateLimiter<()>, changed: &[ExportedService], now: std::time::Instant) -> Duration {
     let bytes: usize = changed.iter().flat_map(|service| &service.instances).map(Message::encoded_len).sum();
-    // They are sent in any case. A debt would slow small changes down long after the large ones.
+    // They are sent in any case. A negative budget would slow small changes down long after the large ones.
     if budget.take(&(), bytes as u64, now).is_ok() {
         return Duration::ZERO;
     }

@@ -52,7 +52,7 @@ fn reported_calls(all: &[Edge]) -> BTreeMap<AccountAndService, u64> {
     calls
 }
 
-/// Whether a caller's proxy reports this callee's edge, too: it does so now, or what it has reported explains most of the edge.
+/// Whether a caller's proxy reports this callee's edge, too: it does so now, or what it has reported accounts for most of the edge.
 /// For plaintext traffic the caller is not known, so only the latter counts.
 fn is_reported(edge: &Edge, reporting: &BTreeSet<String>, reported: &BTreeMap<AccountAndService, u64>) -> bool {
     let key = account_and_service(edge);

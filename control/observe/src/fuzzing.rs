@@ -18,7 +18,7 @@ use crate::{
     requests::envoy,
 };
 
-/// Decodes `bytes` as a report, as logged requests and as Envoy's access log. Counts each twice, and renders the metrics and the
+/// Decodes `bytes` as a report, as access log entries and as Envoy's access log. Counts each twice, and renders the metrics and the
 /// logs. Returns the number of series.
 ///
 /// # Panics

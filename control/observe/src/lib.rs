@@ -75,13 +75,13 @@ types::limits! {
         pub history_bytes_max: usize = 64 << 20,
         /// Maximum size of a proxy's message with access log entries or spans.
         pub telemetry_bytes_max: usize = 4 << 20,
-        /// Bytes that the proxies of one service account or joined host send to a backend in a minute, as spans and logged requests in its format.
+        /// Bytes that the proxies of one service account or joined host send to a backend in a minute, as encoded spans and access logs.
         pub account_telemetry_bytes_max: u64 = 256 << 20,
         /// Concurrent taps on this member's proxies.
         pub taps_max: usize = 100,
         /// Concurrent taps that one viewer or editor opens through this member. Each also counts against `taps-max` of every member.
         pub user_taps_max: usize = 5,
-        /// Requests per second that each tap receives.
+        /// Access log entries per second that each tap receives.
         pub tap_rate_max: u32 = 10_000,
         /// Maximum backoff between retries to an unavailable telemetry backend.
         pub backend_backoff_max: Duration = Duration::from_secs(15),
@@ -93,7 +93,7 @@ types::limits! {
         pub member_query_timeout: Duration = Duration::from_secs(1),
         /// Distinct dashboard queries per second.
         pub dashboard_queries_max: usize = 200,
-        /// Unused sign-in links that this member remembers.
+        /// Unused sign-in links that this member keeps.
         pub sessions_max: usize = 1000,
     }
 }
@@ -115,7 +115,7 @@ pub struct Config {
     pub connected: ConnectedProxies,
     /// All members.
     pub directory: Directory,
-    /// What the configuration says about the services.
+    /// The description of the configured services.
     pub description: MeshDescription,
     /// The other clusters of the federation.
     pub peers: federation::Statuses,
@@ -123,7 +123,7 @@ pub struct Config {
     pub settings: watch::Receiver<Arc<TelemetrySettings>>,
     /// Counts the streams of proxies.
     pub streams: StreamLimiter,
-    /// Counts the streams by which proxies send requests.
+    /// Counts the streams by which proxies send access log entries.
     pub log_streams: StreamLimiter,
     /// Counts the streams of Envoys' access logs: one for each log and thread.
     pub envoy_streams: StreamLimiter,
@@ -139,7 +139,7 @@ pub struct Config {
     pub dashboard: DashboardAccess,
     /// The limits.
     pub limits: Limits,
-    /// Ends all streams.
+    /// Closes all streams.
     pub stop: CancellationToken,
 }
 

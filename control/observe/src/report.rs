@@ -1,6 +1,6 @@
 //! Receives the reports of one proxy.
 //!
-//! - A report is untrusted input. The proxy's own end of each edge is taken from its certificate, and the counts are bounded.
+//! - A report is untrusted input. The proxy's own side of each edge is taken from its certificate, and the counts are bounded.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -76,7 +76,7 @@ impl ObserveState {
     }
 }
 
-/// Adds the plausible ones of a proxy's edges to the history. `with_rollback`: the services whose SLO can trigger a rollback.
+/// Adds a proxy's valid edges to the history. `with_rollback`: the services whose SLO can trigger a rollback.
 pub(crate) fn count_edges(
     history: &mut History,
     quota_identity: &SpiffeId,
@@ -132,7 +132,7 @@ pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
-/// A proxy's own workload. Its account is that of the certificate, whatever the report says.
+/// A proxy's own workload. Its account is that of the certificate, whatever the report claims.
 pub(crate) fn own_peer(account: &SpiffeId, workload: TrafficPeer) -> TrafficPeer {
     let account = account.account();
     let (namespace, service_account) =

@@ -62,7 +62,7 @@ impl Observe for ObserveService {
         let mut reports = request.into_inner();
         loop {
             let next = tokio::select! {
-                ended = open.ended() => return Err(ended),
+                closed = open.closed() => return Err(closed),
                 next = timeout(self.0.limits.proxy_report_timeout, reports.message()) => next,
             };
             let next = next.map_err(|_| Status::deadline_exceeded("the proxy sent no report in time"))?;

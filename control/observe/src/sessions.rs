@@ -1,11 +1,11 @@
 //! The sessions of the dashboard.
 //!
-//! - A session belongs to the certificate of the user that started it. It has that user's role, and ends when the
-//!   certificate is revoked or expires.
+//! - A session belongs to the certificate of the user that started it. It has that user's role, and is valid until
+//!   the certificate is revoked or expires.
 //! - Its token is the session itself, encrypted with the key that all members share. So it works on every member, also after
 //!   a restart, and signing in needs no quorum.
 //! - A link has a random token instead, which the member that issued it exchanges for a session once.
-//! - The store has one key for each user who has signed out. Its size is bounded: beyond that, the user's oldest sessions end, too.
+//! - The store has one key for each user who has signed out. Its size is bounded: beyond that, the oldest sessions are invalidated, too.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -31,7 +31,7 @@ pub(crate) const SESSION_TTL: Duration = Duration::from_hours(12);
 /// Domain separation: no other ciphertext decrypts as a session.
 const PURPOSE: &str = "dashboard session";
 const SIGN_OUTS_PREFIX: &str = "/mesh/sign-outs/";
-/// Unexpired sessions of one user that are recorded one by one as ended.
+/// Unexpired sessions of one user that are recorded one by one as signed out.
 const SIGN_OUTS_MAX: usize = 100;
 /// How often a user can sign out through one member. Each time is a write to the store.
 const SIGN_OUTS_PER_MINUTE: u64 = 10;
@@ -49,7 +49,7 @@ struct Claims {
     expires: u64,
 }
 
-/// The tokens of earlier builds have no time of issue. They end together.
+/// The tokens of earlier builds have no time of issue. They are invalidated together.
 fn before_all_others() -> u64 {
     1
 }
@@ -60,10 +60,10 @@ impl Claims {
     }
 }
 
-/// The sessions that one user has ended.
+/// The sessions that one user has signed out of.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct SignOuts {
-    /// All that were issued up to this time have ended.
+    /// All that were issued up to this time are invalid.
     issued_until: u64,
     /// The expiry of each later one, by [`Claims::issued`].
     sessions: BTreeMap<u64, u64>,
@@ -86,7 +86,7 @@ impl SignOuts {
     }
 }
 
-/// Why a session continues.
+/// Why a sign-out failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SignOutError {
     #[error("this user has signed out too often: try again in a minute")]
@@ -110,7 +110,7 @@ pub(crate) struct Sessions {
 }
 
 impl Sessions {
-    /// `max`: the most unused links that are remembered.
+    /// `max`: the most unused links that are kept.
     pub(crate) fn new(cipher: Cipher, credentials: Credentials, store: Client, max: usize) -> Self {
         let links = Mutex::new(Links { max, entries: HashMap::new() });
         let sign_out_rate = Mutex::new(RateLimiter::new(SIGN_OUTS_PER_MINUTE, Duration::from_mins(1), max));
@@ -149,13 +149,13 @@ impl Sessions {
     pub(crate) async fn user(&self, session: &str) -> Option<SpiffeId> {
         let claims = self.claims(session)?;
         let user = SpiffeId::parse(&claims.user).ok()?;
-        let has_ended = claims.expires <= unix_time().as_secs()
+        let is_invalid = claims.expires <= unix_time().as_secs()
             || self.credentials.watch_revocation_of(user.trust_domain(), claims.serial).is_revoked()
             || self.sign_outs(&claims, true).await.ok()?.0.contains(claims.issued);
-        (!has_ended).then_some(user)
+        (!is_invalid).then_some(user)
     }
 
-    /// Ends a session on all members.
+    /// Invalidates a session on all members.
     pub(crate) async fn end(&self, session: &str) -> Result<(), SignOutError> {
         let Some(claims) = self.claims(session) else { return Ok(()) };
         self.sign_out_rate.lock().take(&claims.user, 1, Instant::now()).map_err(|_| SignOutError::RateLimited)?;

@@ -35,7 +35,7 @@ use crate::{
 
 const LOCK: &str = "/mesh/rate-limits-member";
 const ADDRESS_KEY: &str = "/mesh/rate-limits-address";
-/// Another member takes over this long after the coordinator has died.
+/// Another member takes over this long after the coordinator has failed.
 const LOCK_TTL: Duration = Duration::from_secs(3);
 /// The calls that wait, and those of one batch.
 const QUEUE_MAX: usize = 1_024;
@@ -165,7 +165,7 @@ impl Coordinator {
                 self.store.write_fenced(&fence, writes.to_vec()).await?;
             }
             for (response, leases) in responses {
-                let _given_up = response.send(leases);
+                let _cancelled = response.send(leases);
             }
             if is_pruning && !any_is_global(snapshot) {
                 return Ok(());

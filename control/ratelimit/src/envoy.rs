@@ -236,7 +236,7 @@ fn denial(status: u16, body: &str, mut headers: Vec<HeaderValueOption>, head: &P
     decision(Code::PermissionDenied, Some(HttpResponse::DeniedResponse(denied)))
 }
 
-/// Lets Envoy make the changes that lead from `original` to `head`.
+/// The response with the mutations that lead from `original` to `head`.
 fn ok_response(
     original: &Parts,
     head: &Parts,

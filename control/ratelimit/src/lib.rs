@@ -5,7 +5,7 @@
 //! Out:  four gRPC services of the mesh port.
 //!
 //! - Every member serves its own proxies, and forwards their requests for tokens to the `coordinator`.
-//! - Only a proxy that enforces a limit gets its tokens. Its labels and role are those that its xDS stream has proved.
+//! - Only a proxy that enforces a limit gets its tokens. Its labels and role are those verified for its xDS stream.
 //! - For an Envoy, the member does what our proxy does by itself: see `envoy`.
 //! - Beside these, [`AuthzCacheService`] caches the responses of external authorization providers.
 
@@ -144,7 +144,7 @@ impl RateLimitService {
         AuthorizationServer::new(self.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Stores the usage of this member's Envoys, before it stops. It gives up after `limit`.
+    /// Stores the usage of this member's Envoys, before it stops. It times out after `limit`.
     pub async fn flush(&self, limit: Duration) {
         let requests = self.0.usage.flush(|report| usage::write(&self.0.store, report), limit).await;
         if requests > 0 {
@@ -190,7 +190,7 @@ impl MemberState {
     }
 }
 
-/// Whether a gateway may charge the API clients of a namespace. An editor can run a gateway, and must not use up the quotas of others.
+/// Whether a gateway may charge the API clients of a namespace. An editor can run a gateway, and must not exhaust the quotas of others.
 fn is_trusted(gateway: &SpiffeId, namespace: &str, compiled: &Compiled) -> bool {
     gateway.account().is_some_and(|(own, _)| own.as_str() == namespace) || !has_editors(gateway, compiled)
 }

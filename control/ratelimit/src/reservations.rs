@@ -4,7 +4,7 @@
 //!
 //! - Under each coordinator, a bucket may use one *step* of tokens without a record of its own. The [`LimitRecord`] lists the terms of the coordinators.
 //! - A bucket that uses more gets a *reservation*: what it has used, and a step more. That is stored before the tokens are granted.
-//! - A new coordinator takes every bound as used. So a failover costs a bucket up to a step, and never exceeds a limit.
+//! - A new coordinator treats every bound as used. So a failover costs a bucket up to a step, and never exceeds a limit.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -21,7 +21,7 @@ use crate::limit::GlobalBucket;
 /// A key is `PREFIX/LIMIT/BUCKET`, with the bucket in hexadecimal, or `PREFIX/LIMIT/any` for the [`LimitRecord`].
 pub(crate) const PREFIX: &str = "/mesh/rate-limits/";
 const ANY: &str = "any";
-/// A bucket that is full again after this time is never stored. A new coordinator takes it as empty.
+/// A bucket that is full again after this time is never stored. A new coordinator treats it as empty.
 const SHORT_REFILL_TIME: Duration = Duration::from_secs(5);
 /// The steps of a bucket; and those of a quota, of which a failover must cost little. A prefetch gets at most one step of a quota.
 const STEPS: u64 = 8;

@@ -135,7 +135,7 @@ pub(crate) async fn expire(store: &Client, retention: Duration) {
             Ok::<_, client::ClientError>(())
         };
         if let Err(error) = deleted.await {
-            tracing::warn!(%error, "cannot delete the expired usage of APIs, will try again");
+            tracing::warn!(%error, "cannot delete the expired usage of APIs, will retry");
         }
     }
 }

@@ -56,7 +56,7 @@ pub enum Protocol {
     Http2,
     /// gRPC.
     Grpc,
-    /// gRPC, to which the workload's sidecar translates the calls of browsers.
+    /// gRPC, to which the workload's sidecar translates gRPC-Web requests.
     GrpcWeb,
     /// Any other protocol over TCP: TLS, databases.
     Tcp,

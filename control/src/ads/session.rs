@@ -11,7 +11,7 @@
 //!   with delta xDS does not request them.
 //! - In delta, a response says which requested names do not exist. In state-of-the-world they are just missing.
 //! - A slow client does not get every revision, but the newest one as soon as it is ready.
-//! - The roots of the mesh are sent in their own response, so that its ACK shows that the client has them.
+//! - The trust bundle is sent in its own response, so that its ACK shows that the client has it.
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) mod fuzzing;
@@ -114,7 +114,7 @@ pub(super) struct Session {
     config: Arc<ProxyConfig>,
     subscriptions: BTreeMap<ResourceType, Subscription>,
     nonces: u64,
-    /// The nonce of the last response with the roots of the mesh, and their version.
+    /// The nonce of the last response with the trust bundle, and its version.
     roots_sent: Option<(String, Revision)>,
     roots_acknowledged: Option<Revision>,
 }
@@ -140,7 +140,7 @@ impl Session {
         open.map(|(resource_type, subscription)| (*resource_type, &subscription.progress))
     }
 
-    /// The version of the mesh's roots that the client has acknowledged.
+    /// The version of the trust bundle that the client has acknowledged.
     pub(super) fn roots(&self) -> Option<Revision> {
         self.roots_acknowledged
     }
@@ -396,7 +396,7 @@ impl Subscription {
             self.compared = None;
             (self.wildcard, self.names) = (wildcard, names);
         }
-        self.forget_unsubscribed();
+        self.remove_unsubscribed();
     }
 
     /// Handles the names of a delta request, which change the subscription.
@@ -429,10 +429,10 @@ impl Subscription {
                 self.names.remove(name);
             }
         }
-        self.forget_unsubscribed();
+        self.remove_unsubscribed();
     }
 
-    fn forget_unsubscribed(&mut self) {
+    fn remove_unsubscribed(&mut self) {
         let names = &self.names;
         let wildcard = self.wildcard;
         self.resend.retain(|name| names.contains(name));

@@ -28,7 +28,7 @@ use crate::{
     trust_bundle::TrustBundleSecret,
 };
 
-/// Maximum number of unsent responses to requests for unsupported types. After that, the stream ends.
+/// Maximum number of unsent responses to requests for unsupported types. After that, the stream is closed.
 const UNSUPPORTED_MAX: usize = 64;
 /// The longest reason of a rejection that is kept, in characters.
 const REASON_LENGTH_MAX: usize = 1024;
@@ -96,7 +96,7 @@ struct Connection<F: XdsVariant> {
 }
 
 impl<F: XdsVariant> Connection<F> {
-    /// The next response; `None` ends the stream.
+    /// The next response; `None` closes the stream.
     async fn response(&mut self) -> Result<Option<F::Response>, Status> {
         loop {
             if let Some(response) = self.ready() {
@@ -109,7 +109,7 @@ impl<F: XdsVariant> Connection<F> {
             };
             tokio::select! {
                 () = &mut self.leader_lost => return Err(Status::unavailable(NO_LEADER)),
-                ended = self.open.ended() => return Err(ended),
+                closed = self.open.closed() => return Err(closed),
                 request = request => match request? {
                     Some(request) => self.request(request).await?,
                     None => return Ok(None),
@@ -228,7 +228,7 @@ impl<F: XdsVariant> Connection<F> {
         let proxy = Proxy::of_node(node).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if !self.peer().has_account(&proxy.namespace, &proxy.service_account) {
             let account = format!("{}/{}", proxy.namespace, proxy.service_account);
-            let text = format!("the node says {account}, but the certificate belongs to {}", self.peer());
+            let text = format!("the node claims {account}, but the certificate belongs to {}", self.peer());
             return Err(Status::permission_denied(text));
         }
         check_name(&proxy)?;

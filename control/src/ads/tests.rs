@@ -256,7 +256,7 @@ async fn the_streams_of_one_certificate_are_bounded() {
         open.push(proxy);
     }
     for proxy in &mut open[..8] {
-        assert_eq!(proxy.next().await.expect_err("ended").code(), tonic::Code::Aborted);
+        assert_eq!(proxy.next().await.expect_err("closed").code(), tonic::Code::Aborted);
     }
     assert_eq!(fixture.registry.list().len(), 2);
 }

@@ -48,7 +48,7 @@ impl Admission {
         users.retain(|_, queue| Arc::strong_count(queue) > 1);
         let queue = users.entry(user.clone()).or_insert_with(|| Arc::new(Semaphore::new(1)));
         if Arc::strong_count(queue) > USER_CALLS_MAX {
-            let text = format!("{user} has {USER_CALLS_MAX} calls in progress: try again when they have ended");
+            let text = format!("{user} has {USER_CALLS_MAX} calls in progress: try again when they have completed");
             return Err(Status::resource_exhausted(text));
         }
         Ok(Arc::clone(queue))

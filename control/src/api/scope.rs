@@ -43,7 +43,7 @@ impl WriteBudgets {
         }
     }
 
-    /// Runs a commit with `bytes_max` [chargeable bytes](chargeable_bytes), unless its author has used up its budget.
+    /// Runs a commit with `bytes_max` [chargeable bytes](chargeable_bytes), unless its author has exhausted its budget.
     pub(super) async fn within(
         &self,
         author: &SpiffeId,

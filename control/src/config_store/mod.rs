@@ -6,7 +6,7 @@
 //!
 //! - Each write is a compare-and-swap on the key's `mod_revision`, so no concurrent change is lost.
 //! - A strict commit is validated against the configuration that this member has compiled, once that has the last strict
-//!   commit. So its cost does not depend on the size of the mesh. If the compiled configuration stays behind, all resources
+//!   commit. So its cost does not depend on the size of the mesh. If the compiled configuration lags, all resources
 //!   are read from the store: a configuration that cannot be compiled can still be repaired.
 //! - A per-object commit looks at no other resource. So it waits for no compilation, and many run at the same time.
 //! - Unchanged resources are not written.

@@ -1,4 +1,4 @@
-//! The configuration's part in a federation, for the crate that talks to the peers.
+//! Federation state in the configuration, for the crate that connects to the peers.
 //!
 //! Owns: the translation between the messages of peers and the resources `PeerState` and `ServiceImport`.
 //! In:   each compiled revision.
@@ -64,7 +64,7 @@ impl FederationWatch {
     /// Waits for a newer configuration than the last one that was returned.
     pub async fn changed(&mut self) {
         if self.0.changed().await.is_err() {
-            // The member is stopping, which also ends the caller.
+            // The member is stopping, which also stops the caller's task.
             std::future::pending::<()>().await;
         }
     }

@@ -55,7 +55,7 @@ impl Hosts {
                 if passes > 0 {
                     let outcome = self.pass(&current.snapshot, (searches > 0).then_some(&unchecked)).await;
                     if let Err(error) = outcome {
-                        debug!(error = error.message(), "cannot end revoked access yet, trying again");
+                        debug!(error = error.message(), "cannot enforce a revocation yet, trying again");
                     } else {
                         passes -= 1;
                         searches = searches.saturating_sub(1);

@@ -1,6 +1,6 @@
 //! Which addresses a workload may register.
 //!
-//! - Callers on other hosts connect to the address. So it must not mean something of the caller's own host or network, such
+//! - Callers on other hosts connect to the address. So it must not be local to the caller's own host or network, such
 //!   as its loopback ports or the metadata service of its cloud.
 //! - A loopback address is allowed if the proxy connected over loopback itself. Then it is on this member's host, and
 //!   so are its clients, unless the mesh has more hosts. On another host, mTLS fails, since no process there has the

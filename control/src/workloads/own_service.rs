@@ -2,7 +2,7 @@
 //!
 //! - It has the name of the workload's service account, and selects that `app`. So no account can take another's name.
 //! - An existing Service is never changed.
-//! - It outlives its workloads, and a host may make up accounts. So the ports of a namespace are bounded.
+//! - It outlives its workloads, and a host may create any service account. So the ports of a namespace are bounded.
 
 use config::Snapshot;
 use resources::{

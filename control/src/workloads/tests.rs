@@ -146,7 +146,7 @@ async fn a_restarted_server_continues_a_registration() {
     let mut second = Peer::open(&server, register(workload())).await.expect("opened");
     second.response().await.expect("registered");
     let (after, lease) = store.get(KEY).expect("still there");
-    assert_eq!((after, lease), (before, 1), "the same lease continues");
+    assert_eq!((after, lease), (before, 1), "the lease is reused");
 
     let moved = Workload { address: "127.0.0.2".to_owned(), ..workload() };
     second.requests.send(register(moved)).await.expect("open");
@@ -273,7 +273,7 @@ async fn a_name_belongs_to_one_workload() {
     let expected =
         "the name default/reviews-1.reviews belongs to the workload at 127.0.0.1:20001: give this one another --name";
     assert_eq!(rejected.message(), expected);
-    // Its own workload continues, as after a restart.
+    // Its own workload registers again, as after a restart.
     let mut again = Peer::open(&server, register(workload())).await.expect("opened");
     again.response().await.expect("registered");
     let (_, lease) = store.get(KEY).expect("registered");

@@ -11,7 +11,7 @@ use crate::{
     stream_limiter::{OpenStream, stopping},
 };
 
-/// The result of `read` for the stream's proxy: at once, and again after each change. An error ends the stream.
+/// The result of `read` for the stream's proxy: at once, and again after each change. An error closes the stream.
 pub(super) fn watch<T: Clone + PartialEq + Send + 'static>(
     config: &Config,
     open: OpenStream,
@@ -25,7 +25,7 @@ pub(super) fn watch<T: Clone + PartialEq + Send + 'static>(
         let (mut compiled, known, mut leader_lost, open, read) = state?;
         loop {
             tokio::select! {
-                ended = open.ended() => return Some((Err(ended), None)),
+                closed = open.closed() => return Some((Err(closed), None)),
                 () = &mut leader_lost => return Some((Err(Status::unavailable(NO_LEADER)), None)),
                 changed = compiled.changed() => if changed.is_err() {
                     return Some((Err(stopping()), None));

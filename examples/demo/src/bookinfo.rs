@@ -214,7 +214,7 @@ async fn pods_ready(topology: &Topology, client: &Client) -> anyhow::Result<()> 
     eventually("the gateway", async || Ok(is_ok(&get(client, topology.gateway_admin, "/ready").await))).await
 }
 
-/// Waits until all workloads are registered, and all proxies know them.
+/// Waits until all workloads are registered, and all proxies have their endpoints.
 async fn proxies_synced(topology: &Topology, client: &Client) -> anyhow::Result<()> {
     let list = async |path: &str, name: &str| -> Vec<Value> {
         let text = get(client, topology.etcd, path).await.map(|response| response.text()).unwrap_or_default();

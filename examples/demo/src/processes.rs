@@ -1,6 +1,6 @@
 //! All running processes of the demo.
 //!
-//! - If a process exits unexpectedly, the tour fails at once, and prints the end of its log. The demo without a tour
+//! - If a process exits unexpectedly, the tour fails at once, and prints the tail of its log. The demo without a tour
 //!   only needs the server.
 //! - The first process is the server, which the others need. It stops last.
 
@@ -54,8 +54,8 @@ impl Processes {
         if self.processes.is_empty() {
             return std::future::pending().await;
         }
-        let ends = self.processes.iter_mut().map(|process| Box::pin(process.exited()));
-        let (status, index, _) = select_all(ends).await;
+        let exits = self.processes.iter_mut().map(|process| Box::pin(process.exited()));
+        let (status, index, _) = select_all(exits).await;
         (index, status)
     }
 

@@ -1,7 +1,7 @@
 //! The tour: runs the steps of Istio's Bookinfo tour with real traffic, and checks the results.
 //!
 //! - Each step is a row of the final table, with its expected and its measured result.
-//! - A step with a wrong result fails, and the tour continues. An error that prevents a measurement ends the tour.
+//! - A step with a wrong result fails, and the tour continues. An error that prevents a measurement aborts the tour.
 
 mod api_keys;
 mod authorization;

@@ -41,7 +41,7 @@ pub struct Agent {
     serving: TaskGroup,
     /// Yields the revision since when the workload has no entry, or 0.
     registration: Option<JoinHandle<Option<i64>>>,
-    /// Why a task has failed permanently. It is set before the supervisor learns that the task has exited.
+    /// Why a task has failed permanently. It is set before the supervisor detects that the task has exited.
     cause: Arc<Mutex<Option<ProxyError>>>,
 }
 

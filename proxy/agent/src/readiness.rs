@@ -3,7 +3,7 @@
 //! In:   the probe from the control plane, again after each change.
 //! Out:  whether the workload is ready. It is registered only then.
 //!
-//! - A workload is not ready before the control plane has said whether it has a probe. Without one it is ready.
+//! - A workload is not ready before the control plane has reported whether it has a probe. Without one it is ready.
 //! - A new probe, or a lost control plane connection, changes nothing by itself: only results do.
 
 use std::{convert::Infallible, io, net::SocketAddr, time::Duration};

@@ -1,4 +1,4 @@
-//! Registers the workload, so that other proxies find it.
+//! Registers the workload, so that other proxies discover it.
 //!
 //! Owns: the stream that keeps the registration.
 //! In:   the connection to the control plane, the open listeners, and the workload's health.
@@ -58,11 +58,11 @@ pub(crate) struct Registration {
     pub(crate) problems: Problems,
 }
 
-/// What a stream has changed when it ends without an error.
+/// What a stream has changed when it closes without an error.
 enum StreamOutcome {
     /// The workload has no entry any more, since this revision of the store; 0 if unknown.
     Deregistered(i64),
-    /// Another member continues the registration.
+    /// The registration fails over to another member.
     FailedOver,
 }
 

@@ -21,9 +21,9 @@ pub struct ReservedPort {
 }
 
 impl ReservedPort {
-    /// The wanted port if it is free, or else any free one.
-    pub fn find(bind: Ipv4Addr, wanted: Option<u16>) -> io::Result<Self> {
-        Self::first_free(bind, wanted.into_iter().chain([0; ATTEMPTS]))
+    /// The preferred port if it is free, or else any free one.
+    pub fn find(bind: Ipv4Addr, preferred: Option<u16>) -> io::Result<Self> {
+        Self::first_free(bind, preferred.into_iter().chain([0; ATTEMPTS]))
     }
 
     /// The first of these ports that is free.

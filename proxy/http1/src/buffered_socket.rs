@@ -73,7 +73,7 @@ impl BufferedSocket {
         }
     }
 
-    /// Waits until bytes are buffered. Returns false if the stream ends first. Cancel-safe.
+    /// Waits until bytes are buffered. Returns false on EOF. Cancel-safe.
     pub async fn has_input(&mut self) -> bool {
         !self.input.is_empty() || poll_fn(|cx| self.poll_fill(cx)).await.is_ok_and(|read| read > 0)
     }
@@ -100,7 +100,7 @@ impl BufferedSocket {
         }
     }
 
-    /// Discards what arrives until the end of the stream.
+    /// Discards what arrives until EOF.
     pub fn poll_discard(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             self.input.clear();

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_are_joined() {
+    fn chunks_are_concatenated() {
         let bytes = b"5\r\nhello\r\n00A;x=\"y\"\r\n, the world\r\n0\r\nx-sum: 7\r\n\r\nGET";
         assert_eq!(decode(bytes, 100), Err(Malformed::Chunk), "the second chunk is longer than it says");
         let bytes = b"5\r\nhello\r\n00B;x=\"y\"\r\n, the world\r\n0\r\nx-sum: 7\r\n\r\nGET";

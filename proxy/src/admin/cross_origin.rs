@@ -1,7 +1,7 @@
 //! Detects cross-origin browser requests. A page in a browser on this host or in its network can send them to the admin server.
 //!
 //! - In a cross-origin request, a browser sends the page's origin in `Origin`.
-//! - A page can let its own name point to this server (DNS rebinding). Then `Host` has a name of the public DNS. No
+//! - A page can make its hostname resolve to this server (DNS rebinding). Then `Host` has a name of the public DNS. No
 //!   legitimate client uses such a name on loopback. Other hosts may use the proxy's name, but not in a browser, which
 //!   sends `Accept-Language`.
 
@@ -13,14 +13,14 @@ use http::{
 };
 use xds::without_port;
 
-/// Whether a web page may have sent a request with these headers to the address `own`.
-pub(super) fn is_from_web_page(headers: &HeaderMap, own: IpAddr) -> bool {
+/// Whether a web page may have sent a request with these headers to the address `local`.
+pub(super) fn is_from_web_page(headers: &HeaderMap, local: IpAddr) -> bool {
     let host = headers.get(HOST).map(HeaderValue::as_bytes).unwrap_or_default();
     let is_cross_origin = |origin: &HeaderValue| origin.as_bytes().strip_prefix(b"http://") != Some(host);
     if headers.get(ORIGIN).is_some_and(is_cross_origin) {
         return true;
     }
-    let is_browser = own.to_canonical().is_loopback() || headers.contains_key(ACCEPT_LANGUAGE);
+    let is_browser = local.to_canonical().is_loopback() || headers.contains_key(ACCEPT_LANGUAGE);
     is_browser && !std::str::from_utf8(host).is_ok_and(is_local_name)
 }
 
@@ -39,7 +39,7 @@ mod tests {
     fn browser_requests_are_distinguished_from_other_clients() {
         let loopback = "127.0.0.1";
         let reachable = "10.0.0.7";
-        for (own, lines, expected) in [
+        for (local, lines, expected) in [
             (loopback, "host: 127.0.0.1:15000", false),
             (loopback, "host: localhost:15000", false),
             (loopback, "host: [::1]:15000", false),
@@ -61,7 +61,7 @@ mod tests {
             for (name, value) in lines.lines().filter_map(|line| line.split_once(": ")) {
                 headers.insert(name.parse::<http::HeaderName>().expect("a name"), value.parse().expect("a value"));
             }
-            assert_eq!(is_from_web_page(&headers, own.parse().expect("an address")), expected, "{own} {lines}");
+            assert_eq!(is_from_web_page(&headers, local.parse().expect("an address")), expected, "{local} {lines}");
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! - It changes nothing, and shows neither keys nor tokens.
 //! - Cross-origin browser requests are rejected: see [`cross_origin`].
-//! - Idle connections do not keep others waiting.
+//! - Idle connections do not block others.
 
 mod cross_origin;
 
@@ -89,25 +89,29 @@ impl Admin {
 }
 
 async fn serve(state: &AdminState, stream: TcpStream) {
-    let Ok(own) = stream.local_addr() else { return };
+    let Ok(local_address) = stream.local_addr() else { return };
     let service = service_fn(|request| {
-        let response = state.reply(&request, own);
+        let response = state.reply(&request, local_address);
         async move { Ok::<_, std::convert::Infallible>(response) }
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
     if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
-        tracing::debug!(%error, "admin connection ended");
+        tracing::debug!(%error, "admin connection closed");
     }
 }
 
 type Reply = Response<Full<Bytes>>;
 
 impl AdminState {
-    /// `own`: the address to which the request was sent.
-    fn reply(&self, request: &Request<Incoming>, own: SocketAddr) -> Reply {
-        if is_from_web_page(request.headers(), own.ip()) {
-            return text(StatusCode::FORBIDDEN, "text/plain", format!("not for web pages: use http://{own}\n"));
+    /// `local_address`: the address to which the request was sent.
+    fn reply(&self, request: &Request<Incoming>, local_address: SocketAddr) -> Reply {
+        if is_from_web_page(request.headers(), local_address.ip()) {
+            return text(
+                StatusCode::FORBIDDEN,
+                "text/plain",
+                format!("not for web pages: use http://{local_address}\n"),
+            );
         }
         if request.method() != Method::GET {
             return text(StatusCode::METHOD_NOT_ALLOWED, "text/plain", "only GET is supported\n");

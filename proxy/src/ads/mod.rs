@@ -118,7 +118,7 @@ impl Client {
             match end {
                 Ok(()) => break,
                 Err(_) if connection.has_expired() => {}
-                Err(error) => tracing::warn!(%error, "xDS stream ended, serving the last configuration"),
+                Err(error) => tracing::warn!(%error, "xDS stream closed, serving the last configuration"),
             }
             connection.lost.cancel();
         }

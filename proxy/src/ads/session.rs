@@ -1,4 +1,4 @@
-//! One delta ADS stream, from its first request to its end.
+//! One delta ADS stream, from its first request until it closes.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -25,16 +25,16 @@ use tonic::Status;
 use super::{Client, NamedResource};
 use crate::snapshot::{RESOURCE_TYPES, ResourceType, host_of_table};
 
-/// Requests that wait to be sent. If the control plane does not read this many, the stream ends.
+/// Requests that wait to be sent. If the control plane does not read this many, the stream is closed.
 const REQUESTS_QUEUE: usize = 64;
 /// The error code of a NACK. Source: `google.rpc.Code.INVALID_ARGUMENT`.
 const INVALID_ARGUMENT: i32 = 3;
 /// Longest error message of a NACK, bytes.
 const REASON_BYTES_MAX: usize = 4_096;
 
-/// Why a stream ended. The next attempt may succeed.
+/// Why a stream closed. The next attempt may succeed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SessionEnd {
+pub(crate) enum SessionError {
     #[error("the connection to the control plane is lost")]
     Lost,
     #[error("{}", net::call_error(.0))]
@@ -50,7 +50,7 @@ pub(super) async fn run(
     client: &mut Client,
     connection: &ServerConnection,
     stop: &CancellationToken,
-) -> Result<(), SessionEnd> {
+) -> Result<(), SessionError> {
     let mut api = AggregatedDiscoveryServiceClient::new(connection.channel.clone())
         .max_decoding_message_size(client.shared.limits.xds_message_bytes_max);
     let node = node(&client.config, client.config.advertise_address(connection.address));
@@ -72,7 +72,7 @@ pub(super) async fn run(
             }
         };
         match client.apply_while(next, stop).await {
-            Some(Some(response)) => session.acknowledge(client, response?.ok_or(SessionEnd::Closed)?)?,
+            Some(Some(response)) => session.acknowledge(client, response?.ok_or(SessionError::Closed)?)?,
             Some(None) => session.subscribe_to_hosts(client)?,
             None => return Ok(()),
         }
@@ -82,10 +82,10 @@ pub(super) async fn run(
 async fn unless_lost<T>(
     connection: &ServerConnection,
     work: impl Future<Output = Result<T, Status>>,
-) -> Result<T, SessionEnd> {
+) -> Result<T, SessionError> {
     tokio::select! {
         done = work => Ok(done?),
-        () = connection.lost.cancelled() => Err(SessionEnd::Lost),
+        () = connection.lost.cancelled() => Err(SessionError::Lost),
     }
 }
 
@@ -101,10 +101,10 @@ struct Session {
 
 impl Session {
     /// Sends the first requests, which say what the proxy has already.
-    fn open(&mut self, client: &mut Client) -> Result<(), SessionEnd> {
+    fn open(&mut self, client: &mut Client) -> Result<(), SessionError> {
         // The control plane has to know the loaded hosts first, or it would remove their clusters. New hosts come last, or their routes
         // would arrive before their clusters: the calls that wait for them request them again.
-        client.builder.forget_unresolved_hosts();
+        client.builder.unsubscribe_unresolved_hosts();
         client.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         if let Some(routes) = ResourceType::find(&RouteConfiguration::type_url())
             && client.builder.hosts.tables().next().is_some()
@@ -128,20 +128,20 @@ impl Session {
     }
 
     /// Subscribes to the hosts that calls wait for.
-    fn subscribe_to_hosts(&mut self, client: &mut Client) -> Result<(), SessionEnd> {
+    fn subscribe_to_hosts(&mut self, client: &mut Client) -> Result<(), SessionError> {
         for host in client.shared.awaited_hosts.take() {
             self.awaits_hosts |= client.builder.hosts.add(&host);
         }
         self.subscribe(client, true)
     }
 
-    fn send(&mut self, mut request: DeltaDiscoveryRequest) -> Result<(), SessionEnd> {
+    fn send(&mut self, mut request: DeltaDiscoveryRequest) -> Result<(), SessionError> {
         request.node = self.node.take();
-        self.requests.try_send(request).map_err(|_| SessionEnd::QueueFull)
+        self.requests.try_send(request).map_err(|_| SessionError::QueueFull)
     }
 
     /// Applies a response, and acknowledges or rejects it.
-    fn acknowledge(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionEnd> {
+    fn acknowledge(&mut self, client: &mut Client, response: DeltaDiscoveryResponse) -> Result<(), SessionError> {
         let type_url = response.type_url.clone();
         let nonce = response.nonce.clone();
         self.awaits_hosts &= type_url != RouteConfiguration::type_url();
@@ -168,7 +168,7 @@ impl Session {
 
     /// Subscribes to the names that accepted resources refer to, and unsubscribes from all others. `remove`: also drop
     /// the resources of those others.
-    fn subscribe(&mut self, client: &mut Client, remove: bool) -> Result<(), SessionEnd> {
+    fn subscribe(&mut self, client: &mut Client, remove: bool) -> Result<(), SessionError> {
         if remove {
             client.builder.hosts.evict(client.shared.limits.loaded_hosts_max, &client.shared.snapshot.load());
         }
@@ -180,7 +180,7 @@ impl Session {
         resource_type: &ResourceType,
         client: &mut Client,
         remove: bool,
-    ) -> Result<(), SessionEnd> {
+    ) -> Result<(), SessionError> {
         let Some(names) = resource_type.names else { return Ok(()) };
         let wanted = names(&client.builder);
         let subscribed = self.subscribed.entry(resource_type.type_url).or_default();

@@ -21,7 +21,7 @@ const INTERIM_BYTES_MAX: usize = 16 << 10;
 pub(crate) struct SharedSocket(pub(crate) Mutex<SharedSocketState>);
 
 pub(crate) struct SharedSocketState {
-    /// `None` after the connection has ended.
+    /// `None` after the connection has closed.
     pub(crate) socket: Option<BufferedSocket>,
     /// The rest of the current request's body.
     decoder: Decoder,

@@ -43,7 +43,7 @@ pub(crate) use self::{
     tee::{MirrorBudget, tee},
 };
 
-/// Why a body ended early.
+/// Why a body was aborted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BodyError {
     #[error(transparent)]
@@ -62,7 +62,7 @@ pub(crate) enum BodyError {
     Superseded,
     #[error("the body of a gRPC-Web call is not Base64")]
     Base64,
-    #[error("the mirror is too slow, or the original request has ended early")]
+    #[error("the mirror is too slow, or the original request was aborted")]
     MirrorAborted,
 }
 
@@ -126,7 +126,7 @@ impl BodyStats {
         self.messages.load(Relaxed)
     }
 
-    /// What is wrong with the body, if the client caused its end.
+    /// What is wrong with the body, if the client caused the failure.
     pub(crate) fn client_error(&self) -> Option<ClientBodyError> {
         [ClientBodyError::Malformed, ClientBodyError::Stalled, ClientBodyError::TooLarge]
             .into_iter()
@@ -195,7 +195,7 @@ impl Body for ClientBody {
     }
 }
 
-/// A request's body, which ends if the client sends nothing for too long.
+/// A request's body, which fails after an idle timeout.
 pub(crate) struct Upload {
     body: ClientBody,
     /// What was read before the body is sent, and whether nothing follows.
@@ -233,7 +233,7 @@ impl Upload {
         }
     }
 
-    /// Ends the body with an error, in place of the frame that exceeds `bytes_max`.
+    /// Fails the body, in place of the frame that exceeds `bytes_max`.
     pub(crate) fn limit(&mut self, bytes_max: u64) {
         self.bytes_max = bytes_max;
     }
@@ -288,7 +288,7 @@ impl Upload {
         self.body_stats.bytes()
     }
 
-    /// What is wrong with the body, if the client caused its end.
+    /// What is wrong with the body, if the client caused the failure.
     pub(crate) fn client_error(&self) -> Option<ClientBodyError> {
         self.body_stats.client_error()
     }

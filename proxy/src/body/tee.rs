@@ -56,7 +56,7 @@ pub(crate) fn tee(bytes: Arc<Semaphore>, length: Option<u64>) -> (Tee, MirroredB
 }
 
 impl Tee {
-    /// Returns false if the mirrored request has ended, or if the frame exceeds the budget.
+    /// Returns false if the mirrored request has completed or failed, or if the frame exceeds the budget.
     pub(crate) fn pass(&self, frame: &Frame<Bytes>) -> bool {
         let (mirrored, bytes) = match (frame.data_ref(), frame.trailers_ref()) {
             (Some(data), _) => (Frame::data(data.clone()), data.len()),

@@ -16,7 +16,7 @@ use crate::{
     worker::ProxyShared,
 };
 
-/// Istio's names of the routes for hosts that the mesh does not know.
+/// Istio's names of the routes for hosts outside the service registry.
 const UNKNOWN_HOSTS: [&str; 2] = [ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE];
 const HTTP_PORT: u16 = 80;
 /// How often a host without endpoints is checked.
@@ -180,7 +180,7 @@ fn has_no_endpoints(cluster: &Cluster) -> bool {
     cluster.config.dynamic_forward_proxy_family().is_none() && cluster.endpoints.is_empty()
 }
 
-/// The requested name, else those that the application has looked up for the address. The latest prevails over a `Host` that is none of them.
+/// The requested name, else those that the application has looked up for the address. The latest overrides a `Host` that is none of them.
 fn possible_names<'a>(looked_up: &'a [Arc<str>], requested: Option<RequestedName<'a>>) -> Vec<&'a str> {
     let looked_up: Vec<_> = looked_up.iter().map(|name| &**name).collect();
     match requested {

@@ -89,7 +89,7 @@ async fn serve_connection(egress: Egress, mut stream: TcpStream) {
     while let Ok(Ok(query)) = timeout(IDLE_TIMEOUT, read(&mut stream)).await {
         let Some(response) = respond(&egress, &query, server, DnsTransport::Tcp).await else { return };
         if let Err(error) = write(&mut stream, &response).await {
-            return tracing::debug!(%error, "DNS connection ended");
+            return tracing::debug!(%error, "DNS connection closed");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Transparent proxying: handles the redirected traffic of an unmodified application.
 //!
 //! Owns: the addresses that names of the mesh have for the application, its DNS server, and the connections that were opened before
-//!       the application's handshake ended.
+//!       the application's handshake completed.
 //! In:   connections that the kernel redirects to the proxy, and the application's DNS queries.
 //! Out:  the original destination of each connection and datagram.
 //!
@@ -63,7 +63,7 @@ pub(crate) struct CaptureState {
     resolver: Resolver,
     /// The application's own addresses, each with the ports that it serves.
     own_ports: Vec<SocketAddr>,
-    /// The address at which the application knows its host.
+    /// The host's address as the application sees it.
     host_address: Option<IpAddr>,
     /// The names that the system's DNS servers have resolved to an address, the latest first. Applications keep addresses beyond their
     /// TTL, so an entry does not expire.
@@ -121,7 +121,7 @@ impl CaptureState {
         original.ok()?.as_socket().filter(|original| *original != local)
     }
 
-    /// What an address stands for: a name of the mesh, an instance, or itself.
+    /// What an address maps to: a name of the mesh, an instance, or itself.
     pub(crate) fn destination(&self, shared: &ProxyShared, address: SocketAddr) -> Destination {
         let snapshot = shared.snapshot.load();
         let services = snapshot.services();

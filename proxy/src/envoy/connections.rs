@@ -50,7 +50,7 @@ use crate::{
 pub(super) const SOCKET_FILE: &str = "agent.sock";
 /// Admitted connections that wait to be watched. Beyond that, checks wait.
 const QUEUE_MAX: usize = 1_024;
-/// Envoy does not report the end of a connection. Most are short, so they are soon forgotten.
+/// Envoy does not report when a connection closes. Most are short, so they are not tracked for long.
 const LIVENESS_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
 const RESET_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));
 /// Backoff after an accept that failed, for example for lack of file descriptors.
@@ -141,7 +141,7 @@ impl ConnectionChecks {
         // Only Envoy has the CRLs of federated clusters.
         let is_own = tls::peer_id(&chain).is_ok_and(|id| *id.trust_domain() == self.credentials.trust_domain());
         let revocation = is_own.then(|| self.credentials.watch_revocation(&chain)).flatten();
-        // The client may have been silent since its handshake.
+        // The client may have been idle since its handshake.
         if not_after <= SystemTime::now() || revocation.as_ref().is_some_and(RevocationWatch::is_revoked) {
             return Err(Denial::Certificate);
         }
@@ -171,16 +171,16 @@ struct AdmittedConnection {
 }
 
 impl AdmittedConnection {
-    /// Waits until the certificate is no longer valid, and returns the socket. `None` if the connection ends first.
+    /// Waits until the certificate is no longer valid, and returns the socket. `None` if the connection closes first.
     async fn invalidated(self) -> Option<ProcessSocket> {
         tokio::select! {
             Some(()) = OptionFuture::from(self.revocation.as_ref().map(RevocationWatch::revoked)) => Some(self.socket),
             () = net::expiry(Some(self.not_after)) => Some(self.socket),
-            () = self.ended() => None,
+            () = self.closed() => None,
         }
     }
 
-    async fn ended(&self) {
+    async fn closed(&self) {
         let mut backoff = LIVENESS_BACKOFF;
         loop {
             backoff.sleep().await;
@@ -204,9 +204,9 @@ async fn enforce(mut admitted: mpsc::Receiver<AdmittedConnection>) {
                 watches.spawn(connection.invalidated());
             }
             Some(first) = watches.join_next() => {
-                // One revocation may end thousands, and finding a socket takes a pass over all of Envoy's.
-                let ended = std::iter::once(first).chain(std::iter::from_fn(|| watches.try_join_next()));
-                let invalid: Vec<_> = ended.flatten().flatten().collect();
+                // One revocation may reset thousands, and finding a socket takes a pass over all of Envoy's.
+                let closed = std::iter::once(first).chain(std::iter::from_fn(|| watches.try_join_next()));
+                let invalid: Vec<_> = closed.flatten().flatten().collect();
                 reset(&invalid).await;
             }
         }

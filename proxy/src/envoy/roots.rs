@@ -37,7 +37,7 @@ pub(super) async fn watch(node: Node, trust_store: TrustStore, mut connections: 
         if let (Err(status), false) = (result, connection.has_expired()) {
             tracing::warn!(
                 error = net::call_error(&status),
-                "the trust bundle stream ended, Envoy keeps the last bundle"
+                "the trust bundle stream closed, Envoy keeps the last bundle"
             );
         }
         connection.lost.cancel();

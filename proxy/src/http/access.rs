@@ -1,7 +1,7 @@
 //! Re-authorizes an in-flight request when policies change, or its API key expires.
 //!
 //! - When the listener changes, the request's original head passes the new filters that control access. The request pauses
-//!   meanwhile, and ends if they deny it. The other requests of its connection are not affected.
+//!   meanwhile, and is aborted if they deny it. The other requests of its connection are not affected.
 //! - An external authorization service is called again only if it did not check the request before, or if its
 //!   settings have changed. It then gets no body.
 

@@ -1,4 +1,4 @@
-//! Tells an HTTP/1.1 client that has half-closed from one that has closed its socket. Both have sent only a FIN.
+//! Distinguishes an HTTP/1.1 client that has half-closed from one that has closed its socket. Both have sent only a FIN.
 //!
 //! A closed socket responds to data with a reset. Every response begins with the same byte, so that can be sent in advance.
 

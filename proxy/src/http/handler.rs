@@ -19,7 +19,7 @@ use super::{
     exchange::{AttemptStats, Exchange, Outcome},
     filters, grpc_web,
     headers::{
-        HOPS, HOPS_MAX, RETRYING_HOPS_MAX, client_address, join_cookies, set_forwarded, strip_hop_by_hop,
+        HOPS, HOPS_MAX, RETRYING_HOPS_MAX, client_address, concatenate_cookies, set_forwarded, strip_hop_by_hop,
         strip_internal, take_hops, upgrade,
     },
     http2_server,
@@ -80,7 +80,7 @@ pub(super) async fn handle(
     let gets_body = ![Method::HEAD, Method::CONNECT].contains(request.method());
     let coding = connection.config.filters.accepted_coding(request.headers()).filter(|_| gets_body);
     let outcome = match receive(&connection, request, interim, &mut report) {
-        // The deadline is the client's choice, so outlier detection does not learn of it.
+        // The deadline is the client's choice, so it does not count for outlier detection.
         Ok(received) => tokio::select! {
             biased;
             response = serve(&connection, access, received, grpc, &mut report) => Ok(response),
@@ -173,7 +173,7 @@ fn receive(
     strip_internal(&mut head.headers, connection.config.edge);
     connection.config.gateway_headers.sanitize(&mut head.headers, connection.downstream.is_gateway);
     if head.version == Version::HTTP_2 {
-        join_cookies(&mut head.headers);
+        concatenate_cookies(&mut head.headers);
     }
     interim.begin(!body.is_end_stream() && http1::expects_continue(&head));
     let hops = take_hops(&mut head.headers, &connection.config).map(|before| before.saturating_add(1));

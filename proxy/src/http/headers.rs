@@ -12,9 +12,9 @@ use crate::downstream::Downstream;
 
 pub(crate) static X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 pub(crate) static X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-/// The hop count: the number of gateways that a request has passed.
+/// The hop count: the number of gateways that a request has traversed.
 pub(crate) static HOPS: HeaderName = HeaderName::from_static("x-meshstore-hops");
-/// A request may pass this many gateways. Without a limit, a route back to its gateway would exhaust that gateway's connections.
+/// The maximum hop count. Without a limit, a route back to its gateway would exhaust that gateway's connections.
 pub(crate) const HOPS_MAX: u8 = 5;
 /// Only the first gateways retry a request: an ingress and an egress gateway. In a routing loop, retries after a timeout would multiply at each hop.
 pub(crate) const RETRYING_HOPS_MAX: u8 = 2;
@@ -73,7 +73,7 @@ pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
 }
 
 /// Concatenates the fields into which HTTP/2 may split the `cookie` header (RFC 9113, section 8.2.3).
-pub(crate) fn join_cookies(headers: &mut HeaderMap) {
+pub(crate) fn concatenate_cookies(headers: &mut HeaderMap) {
     let parts: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
     if parts.len() > 1
         && let Ok(whole) = HeaderValue::from_bytes(&parts.join(&b"; "[..]))
@@ -146,8 +146,8 @@ pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downst
         headers
             .insert(&X_FORWARDED_PROTO, HeaderValue::from_static(if downstream.info.tls { "https" } else { "http" }));
     }
-    let keeps_entries = downstream.is_gateway && config.gateway_headers.client_cert;
-    config.headers.client_cert.apply(headers, downstream.client_cert.as_ref(), keeps_entries);
+    let keeps_elements = downstream.is_gateway && config.gateway_headers.client_cert;
+    config.headers.client_cert.apply(headers, downstream.client_cert.as_ref(), keeps_elements);
     // A client outside the mesh cannot choose the ID by which its request is found in logs.
     if config.headers.request_id && (config.edge || !headers.contains_key(&X_REQUEST_ID)) {
         headers.insert(&X_REQUEST_ID, request_id());
@@ -240,12 +240,12 @@ mod tests {
     }
 
     #[test]
-    fn cookies_are_joined() {
+    fn cookies_are_concatenated() {
         let mut headers = HeaderMap::new();
         for cookie in ["a=1", "b=2; c=3"] {
             headers.append(COOKIE, HeaderValue::from_static(cookie));
         }
-        join_cookies(&mut headers);
+        concatenate_cookies(&mut headers);
         let cookies: Vec<_> = headers.get_all(COOKIE).iter().collect();
         assert_eq!(cookies, ["a=1; b=2; c=3"]);
     }

@@ -4,7 +4,7 @@
 //! - The task that forwards a request reads its body from the connection. Nothing reads ahead of it.
 //! - An endpoint that responds early gets the rest of the request afterwards. What it does not take is discarded.
 //! - A client that sends a malformed request gets a response, and time to read it, before the connection closes.
-//! - A client cannot be signalled to disconnect between two requests. When its connection drains, it gets a moment for one
+//! - A client cannot be signalled to disconnect between two requests. When its connection drains, it gets a grace period for one
 //!   more request, whose response has `Connection: close`.
 
 use std::{

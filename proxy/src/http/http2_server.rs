@@ -1,7 +1,7 @@
 //! A client's HTTP/2 connection.
 //!
-//! - Each stream is a task of the connection. A change of policy ends only the streams that it denies, and sends no GOAWAY.
-//! - A client that floods the proxy with control frames loses its connection. Cancelled requests do not count as a flood.
+//! - Each stream is a task of the connection. A change of policy resets only the streams that it denies, and sends no GOAWAY.
+//! - A client that floods the proxy with control frames is disconnected. Cancelled requests do not count as a flood.
 
 use std::{
     future::poll_fn,

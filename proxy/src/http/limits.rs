@@ -35,7 +35,7 @@ pub(super) async fn charge(shared: &ProxyShared, charges: &[Charge], head: &mut 
     reply.map_or(Ok(()), |reply| Err(Failure::Filter(Box::new(reply))))
 }
 
-/// Adds the `RateLimit-…` headers, unless those of a proxy or application behind this one leave the client less.
+/// Adds the `RateLimit-…` headers, unless an upstream proxy or application reports a lower remaining quota.
 pub(super) fn add_headers(verdict: &Verdict, headers: &mut HeaderMap) {
     let upstream = headers.get("ratelimit-remaining").and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
     if upstream.zip(verdict.bucket_status).is_none_or(|(upstream, own)| own.remaining < upstream) {

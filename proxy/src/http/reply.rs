@@ -51,7 +51,7 @@ pub(crate) enum Failure {
     Body(ClientBodyError),
     /// The endpoint's response cannot be parsed.
     BadResponse,
-    /// The request names a host that the mesh does not know, and cannot be sent there.
+    /// The request names a host outside the service registry, and cannot be sent there.
     Host(HostFailure),
 }
 

@@ -228,7 +228,7 @@ impl Report {
         }
     }
 
-    /// Takes the call of an API client if it is a gRPC call, and counts it by its gRPC status when it ends.
+    /// Takes the call of an API client if it is a gRPC call, and counts it by its gRPC status when it completes.
     pub(super) fn take_grpc_call(&mut self, call: &mut Option<&ApiCall>) {
         if self.grpc {
             self.api_call = call.take().cloned().map(Box::new);
@@ -278,7 +278,7 @@ impl Report {
         self.complete = true;
     }
 
-    /// Records that a new policy has ended the request after its response began.
+    /// Records that a new policy has aborted the request after its response began.
     pub(super) fn denied(&mut self, denial: &Failure) {
         self.flags.add(denial.flags());
         self.set_response_code_details(denial.details());

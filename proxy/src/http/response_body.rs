@@ -172,14 +172,14 @@ impl ResponseBody {
         Poll::Ready(())
     }
 
-    /// Ends a response that a new policy denies.
+    /// Aborts a response that a new policy denies.
     pub(super) fn deny(mut self, denial: &Failure) {
         if let Some(report) = &mut self.report {
             report.denied(denial);
         }
     }
 
-    /// Ends the body with an error at `deadline`.
+    /// Fails the body at `deadline`.
     pub(crate) fn set_deadline(&mut self, deadline: Instant) {
         if self.is_streaming() {
             self.deadline = Some(Box::pin(sleep_until(deadline)));

@@ -244,7 +244,7 @@ impl AcceptLoop {
         }
     }
 
-    /// Waits for the drain timeout. On shutdown, a program's connections last until it exits, as long as they get new policies.
+    /// Waits for the drain timeout. On shutdown, a program's connections stay open until it exits, as long as they get new policies.
     async fn drain_timeout(&self) {
         // Boxed, so that the future of every connection does not grow by it.
         let drained = Box::pin(self.removed.run_until_cancelled(sleep(self.shared.limits.drain_timeout)));

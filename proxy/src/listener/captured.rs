@@ -1,6 +1,6 @@
 //! Protocol detection for an application's outbound connections.
 //!
-//! - The side that speaks first decides. While the client is silent, the proxy connects to the server and listens to both.
+//! - The side that speaks first decides. While the client is silent, the proxy connects to the server and polls both.
 //!   So a slow HTTP client is never mistaken for the client of a server-first protocol.
 //! - On a port that is declared as TCP, the proxy skips detection.
 //! - A passthrough connection is never parsed as HTTP.

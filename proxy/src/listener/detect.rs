@@ -21,7 +21,7 @@ const PEEK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::f
 /// allows it, it counts as plaintext after the timeout.
 ///
 /// # Errors
-/// The connection failed, ended, or timed out too early.
+/// The connection failed, closed, or timed out too early.
 pub(super) async fn detect(
     stream: &TcpStream,
     config: &ListenerConfig,

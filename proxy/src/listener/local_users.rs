@@ -35,12 +35,12 @@ impl LocalUsers {
         self
     }
 
-    /// Checks the connection from `client` to the listener at `own`. The kernel responds at once.
-    pub(crate) fn check(&self, client: SocketAddr, own: SocketAddr) -> Result<(), UserRejected> {
+    /// Checks the connection from `client` to the listener at `local`. The kernel responds at once.
+    pub(crate) fn check(&self, client: SocketAddr, local: SocketAddr) -> Result<(), UserRejected> {
         if self.0.contains(&OutboundUser::Any) {
             return Ok(());
         }
-        let uid = sock_diag::find(client, own)?.ok_or(UserRejected::Closed)?.uid;
+        let uid = sock_diag::find(client, local)?.ok_or(UserRejected::Closed)?.uid;
         if self.0.contains(&OutboundUser::Uid(uid)) { Ok(()) } else { Err(UserRejected::Other(uid)) }
     }
 }

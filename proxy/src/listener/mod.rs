@@ -100,7 +100,7 @@ impl ListenerGeneration {
     }
 }
 
-/// The secrets that decide about a listener's clients, in a stable order: CAs with their CRLs, and API keys.
+/// The secrets that authenticate a listener's clients, in a stable order: CAs with their CRLs, and API keys.
 fn access_secrets(
     config: &ListenerConfig,
     tls: &HashMap<DownstreamTls, TlsServer>,
@@ -122,7 +122,7 @@ struct OpenListener {
     stop: CancellationToken,
     /// It stays open when the proxy stops accepting.
     outlives_drain: bool,
-    /// Tells its connections that they get no more configuration.
+    /// Notifies its connections that they get no more configuration.
     _removed: DropGuard,
 }
 

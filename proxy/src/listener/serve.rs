@@ -137,14 +137,14 @@ impl ActiveConnection<'_> {
         }
         let served = self.watch(pin!(http::serve(current, socket))).await?;
         if let Err(error) = served {
-            tracing::debug!(peer = %self.downstream.info.peer_address, %error, "client connection ended");
+            tracing::debug!(peer = %self.downstream.info.peer_address, %error, "client connection closed");
         }
         Ok(())
     }
 
     fn http_connection(&self, config: &Arc<HttpConfig>, pinned: Arc<PinnedConnections>) -> Arc<HttpConnection> {
         let shared = self.listener.shared.clone();
-        let client_cert = config.headers.client_cert.entry(&self.downstream.info, &shared.own_id);
+        let client_cert = config.headers.client_cert.element(&self.downstream.info, &shared.own_id);
         Arc::new(HttpConnection {
             tags: config.metrics.as_ref().map(|metrics| shared.telemetry.tags(metrics, None)).unwrap_or_default(),
             shared,

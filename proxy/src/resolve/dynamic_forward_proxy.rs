@@ -33,7 +33,7 @@ const HOST_LABELS_MAX: usize = 100;
 /// Why a request cannot go to the host that it names.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HostFailure {
-    /// Neither the mesh nor DNS knows the host.
+    /// The host is neither in the service registry nor in DNS.
     #[error(
         "no service {0:?} in the mesh, and DNS has no address for it: add a Service or ServiceEntry, or check the name"
     )]

@@ -22,7 +22,7 @@ pub(super) struct Lookups {
 }
 
 impl Lookups {
-    /// Starts the lookups. Until they have ended, the addresses that `old` has found for the same names are used.
+    /// Starts the lookups. Until they have completed, the addresses that `old` has found for the same names are used.
     pub(super) fn start(cluster: &Arc<str>, dns: &Arc<Dns>, old: Option<&Self>, shared: &Arc<LookupContext>) -> Self {
         let is_compatible = |old: &&Self| (old.dns.family, old.dns.kind) == (dns.family, dns.kind);
         let old = old.filter(is_compatible).map(|old| old.results.known.lock());
@@ -71,9 +71,9 @@ struct Results {
 
 #[derive(Default)]
 struct ResolvedName {
-    /// By host name; `None` before the end of the first lookup.
+    /// By host name; `None` until the first lookup completes.
     addresses: BTreeMap<Arc<str>, Option<Vec<IpAddr>>>,
-    /// `None` until the first lookup of each name has ended.
+    /// `None` until the first lookup of each name has completed.
     endpoints: Option<Arc<Vec<EndpointConfig>>>,
     /// The number of endpoints beyond the limit.
     ignored: usize,

@@ -78,7 +78,7 @@ impl DnsClusters {
         self.clusters.insert(cluster.clone(), lookups);
     }
 
-    /// The endpoints of a cluster; `None` before the first lookup of each name has ended.
+    /// The endpoints of a cluster; `None` before the first lookup of each name has completed.
     pub(crate) fn endpoints(&self, cluster: &str, dns: &Arc<Dns>) -> Option<Arc<Vec<EndpointConfig>>> {
         self.clusters.get(cluster).filter(|lookups| lookups.is_for(dns))?.endpoints()
     }

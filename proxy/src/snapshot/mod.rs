@@ -191,7 +191,7 @@ impl SnapshotBuilder {
     }
 
     /// Unsubscribes from hosts whose routes have not arrived.
-    pub(crate) fn forget_unresolved_hosts(&mut self) {
+    pub(crate) fn unsubscribe_unresolved_hosts(&mut self) {
         self.hosts.retain(|table| self.routes.contains_key(table));
     }
 

@@ -143,7 +143,7 @@ impl SubscribedHosts {
         self.hosts.retain(|host, _| keep(&table_of(host)));
     }
 
-    /// Evicts the least recently used hosts beyond the limit. `snapshot` shows which names the mesh does not know.
+    /// Evicts the least recently used hosts beyond the limit. `snapshot` shows which names are not in the service registry.
     pub(crate) fn evict(&mut self, hosts_max: usize, snapshot: &Snapshot) {
         let table = |host: &str| snapshot.loaded.as_ref()?.hosts.get(host);
         self.truncate(UNKNOWN_NAMES_MAX, |host| table(host).is_some_and(|(table, _)| table.is_empty()));
@@ -167,7 +167,7 @@ impl SubscribedHosts {
         self.hosts.keys().map(|host| table_of(host).into())
     }
 
-    /// The hosts of the next snapshot, which has these tables. `None` if it has the whole mesh: then all subscriptions end.
+    /// The hosts of the next snapshot, which has these tables. `None` if it has the whole mesh: then nothing is subscribed.
     pub(super) fn loaded(&mut self, tables: &HashMap<Arc<str>, Arc<RouteTable>>) -> Option<LoadedHosts> {
         let base = tables.get(HTTP_PROXY_ROUTES)?;
         if base.on_demand.is_none() {

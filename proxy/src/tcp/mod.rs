@@ -1,7 +1,7 @@
 //! The TCP proxy: connects a client to an endpoint and copies bytes both ways.
 //!
 //! - After one side has half-closed the connection, the other side can still send.
-//! - A reset of one side resets the other. So does a policy or a revocation that ends the connection.
+//! - A reset of one side resets the other. So does a policy or a revocation that terminates the connection.
 //! - A connection without traffic for the idle timeout is closed.
 
 mod byte_counters;
@@ -190,7 +190,7 @@ pub(crate) async fn serve(
             timeouts.idle = timeouts.idle.or(config.idle_timeout);
             relay(shared, client, socket, timeouts, &report.counters).await;
         }
-        // A captured application takes its connection for one to the server, so the failure reaches it as an error.
+        // A captured application sees a direct connection to the server, so the failure reaches it as an error.
         Err(_) => client.reset_on_close(downstream.destination.is_some()),
     }
 }
@@ -227,6 +227,6 @@ pub(crate) async fn relay(
             client.stream.reset_on_close(false);
             endpoint.stream.reset_on_close(false);
         }
-        Err(error) => tracing::debug!(%error, "connection ended"),
+        Err(error) => tracing::debug!(%error, "connection closed"),
     }
 }

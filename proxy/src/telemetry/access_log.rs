@@ -1,4 +1,4 @@
-//! Access logs in files. Each has a thread of its own that writes it.
+//! File access logs. Each has a dedicated writer thread.
 
 use std::{
     collections::HashMap,
@@ -22,7 +22,7 @@ use xds::{HttpRecord, Record};
 
 use super::Counter;
 
-/// One request, as Istio's JSON access log names its fields.
+/// An access log entry, with the field names of Istio's JSON access log.
 #[derive(Debug, Serialize)]
 struct AccessLine<'a> {
     /// Unix time, milliseconds.
@@ -99,8 +99,8 @@ impl<'a> AccessLine<'a> {
 
 /// The files to which logs go.
 pub(super) struct LogFiles {
-    /// That of the command line.
-    own: Option<Writer>,
+    /// The default log, from the command line.
+    default_log: Option<Writer>,
     /// Those that the configuration names. `None`: the file cannot be opened.
     named: Mutex<HashMap<Arc<str>, Option<Writer>>>,
     files_max: usize,
@@ -110,17 +110,17 @@ pub(super) struct LogFiles {
 }
 
 impl LogFiles {
-    /// Opens the log of the command line.
+    /// Opens the default log.
     pub(super) fn open(config: &Config) -> io::Result<Self> {
         let mut files = Self {
-            own: None,
+            default_log: None,
             named: Mutex::default(),
             files_max: config.limits.access_log_files_max,
             queue: config.limits.access_log_queue,
             dropped: Arc::default(),
             supervisor: config.supervisor.clone(),
         };
-        files.own = match &config.access_log {
+        files.default_log = match &config.access_log {
             None => None,
             Some(AccessLogTarget::Stdout) => Some(files.start(Box::new(io::stdout()))?),
             Some(AccessLogTarget::File(path)) => Some(files.start(Box::new(append_to(path)?))?),
@@ -138,13 +138,13 @@ impl LogFiles {
         Ok(Writer { _stop: stop.drop_guard(), lines, dropped: self.dropped.clone() })
     }
 
-    pub(super) fn has_own(&self) -> bool {
-        self.own.is_some()
+    pub(super) fn has_default_log(&self) -> bool {
+        self.default_log.is_some()
     }
 
-    /// Writes a request to the log of the command line.
-    pub(super) fn write_own(&self, record: &Record) {
-        let (Some(writer), Some(http)) = (&self.own, &record.http) else { return };
+    /// Writes an entry to the default log.
+    pub(super) fn write_default_log(&self, record: &Record) {
+        let (Some(writer), Some(http)) = (&self.default_log, &record.http) else { return };
         if let Ok(mut line) = serde_json::to_vec(&AccessLine::new(record, http)) {
             line.push(b'\n');
             writer.write(line);

@@ -51,7 +51,7 @@ impl DnsFailure {
         self.telemetry.gauges.dns_failures.add();
         let cluster = self.cluster.clone();
         let name = self.name.clone();
-        if self.forget() {
+        if self.clear() {
             tracing::debug!(%cluster, %name, reason, "DNS name still does not resolve");
         } else {
             tracing::warn!(%cluster, %name, reason, "DNS name does not resolve");
@@ -63,19 +63,19 @@ impl DnsFailure {
 
     /// Records a lookup with an address.
     pub(crate) fn recovered(&mut self) {
-        if self.forget() {
+        if self.clear() {
             tracing::info!(cluster = %self.cluster, name = %self.name, "DNS name resolves again");
         }
     }
 
     /// Returns whether the name was failing.
-    fn forget(&mut self) -> bool {
+    fn clear(&mut self) -> bool {
         self.key.take().map(|key| self.telemetry.dns_failures.0.lock().remove(key)).is_some()
     }
 }
 
 impl Drop for DnsFailure {
     fn drop(&mut self) {
-        self.forget();
+        self.clear();
     }
 }

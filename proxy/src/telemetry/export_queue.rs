@@ -71,7 +71,7 @@ impl<T> ExportQueue<T> {
     }
 
     /// Counts items that could not be sent.
-    pub(super) fn lost(&self, items: usize) {
+    pub(super) fn count_dropped(&self, items: usize) {
         self.dropped.inc_by(items as u64);
     }
 }

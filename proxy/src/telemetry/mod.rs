@@ -2,8 +2,8 @@
 //!
 //! Owns: counters, their labels, log lines, and spans.
 //! In:   one record for each request and connection, from the worker that served it.
-//! Out:  Istio's metrics in Prometheus' text format and log lines; to the control plane a report a second, spans, and the
-//! requests that are logged or tapped.
+//! Out:  Istio's metrics in Prometheus' text format and log lines; to the control plane a report a second, spans, and
+//! access log entries for backends and taps.
 //!
 //! - Each worker counts in a shard of its own. A scrape merges the shards. Only the worker and the scrape lock a shard.
 //! - Label cardinality is bounded. Beyond the bound, the labels are `unknown`.
@@ -62,7 +62,7 @@ pub(crate) struct Telemetry {
     logs: LogFiles,
     taps: Taps,
     /// For the member.
-    logged: ExportQueue<LoggedRequest>,
+    log_entries: ExportQueue<LoggedRequest>,
     /// For the member.
     spans: ExportQueue<(Arc<SpanTarget>, Span)>,
 
@@ -87,7 +87,7 @@ impl Telemetry {
             shards: (0..limits.worker_count()).map(|_| Mutex::default()).collect(),
             logs: LogFiles::open(config)?,
             taps: Taps::default(),
-            logged: ExportQueue::new(limits.logged_requests_queue, LoggedRequest::encoded_len),
+            log_entries: ExportQueue::new(limits.logged_requests_queue, LoggedRequest::encoded_len),
             spans: ExportQueue::new(limits.spans_queue, |(_, span)| span.encoded_len()),
             dns_failures: DnsFailures::default(),
             last_reported: Mutex::default(),
@@ -137,12 +137,12 @@ impl Telemetry {
 
     /// Whether requests are recorded although their listener has no log.
     pub(crate) fn records_all(&self) -> bool {
-        self.logs.has_own() || self.taps.is_active()
+        self.logs.has_default_log() || self.taps.is_active()
     }
 
     /// Logs a request or connection that has completed, in its listener's logs and for open taps.
     pub(crate) fn log(&self, record: &Record, logs: &[LogConfig]) {
-        self.logs.write_own(record);
+        self.logs.write_default_log(record);
         let mut backends = Vec::new();
         for log in logs.iter().filter(|log| log.accepts(record)) {
             match &log.target {

@@ -17,8 +17,8 @@ use super::{Telemetry, edges::traffic_peer};
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Telemetry {
-    /// Sends requests to the member that the proxy is connected to, and learns from it which ones are tapped.
-    pub(crate) async fn send_requests(self: &Arc<Self>, config: &Config, mut connections: ServerConnections) {
+    /// Streams access log entries to the member that the proxy is connected to, and receives its tap configuration.
+    pub(crate) async fn send_entries(self: &Arc<Self>, config: &Config, mut connections: ServerConnections) {
         loop {
             let connection = connections.next().await;
             let node = node(config, config.advertise_address(connection.address)).id;
@@ -50,30 +50,30 @@ impl Telemetry {
         Ok(())
     }
 
-    /// Queues a request for those backends, and for open taps.
+    /// Queues an access log entry for those backends, and for open taps.
     pub(super) fn send(&self, record: &Record, backends: Vec<String>) {
-        let mut request = logged(record);
+        let mut request = log_entry(record);
         let is_tapped = self.taps.is_active().then(|| self.taps.admits(&request)).flatten();
         if is_tapped == Some(false) {
-            self.logged.lost(1);
+            self.log_entries.count_dropped(1);
         }
         if is_tapped == Some(true) || !backends.is_empty() {
             request.providers = backends;
-            self.logged.push(request);
+            self.log_entries.push(request);
         }
     }
 }
 
 fn batches(telemetry: Arc<Telemetry>) -> impl Stream<Item = LoggedRequests> + Send {
-    let before = telemetry.logged.dropped();
+    let before = telemetry.log_entries.dropped();
     stream::unfold((telemetry, before), |(telemetry, before)| async move {
-        let requests = telemetry.logged.next().await;
-        let dropped = telemetry.logged.dropped();
+        let requests = telemetry.log_entries.next().await;
+        let dropped = telemetry.log_entries.dropped();
         Some((LoggedRequests { requests, dropped: dropped - before }, (telemetry, dropped)))
     })
 }
 
-fn logged(record: &Record) -> LoggedRequest {
+fn log_entry(record: &Record) -> LoggedRequest {
     let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
     let time = record.started.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let connection = LoggedRequest {

@@ -19,7 +19,7 @@ pub(super) struct Taps {
 struct ActiveTaps {
     filters: Vec<TapFilter>,
     rate_max: u32,
-    /// The start of the current rate limit window, and the requests that were sent in it.
+    /// The start of the current rate limit window, and the access log entries that were sent in it.
     second: Option<Instant>,
     sent: u32,
 }
@@ -36,7 +36,7 @@ impl Taps {
         self.is_active.store(is_active, Relaxed);
     }
 
-    /// Whether a request is sent: `None` if no filter matches, `Some(false)` if it is rate-limited.
+    /// Whether an access log entry is sent: `None` if no filter matches, `Some(false)` if it is rate-limited.
     pub(super) fn admits(&self, request: &LoggedRequest) -> Option<bool> {
         let mut config = self.config.lock();
         if !config.filters.iter().any(|filter| filter.matches(request)) {
@@ -73,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_sent_if_a_filter_matches_and_the_rate_allows_it() {
+    fn an_entry_is_sent_if_a_filter_matches_and_the_rate_allows_it() {
         let taps = Taps::default();
         assert!(!taps.is_active());
         let failed = TapFilter { path_prefix: "/a".to_owned(), failed: true, ..TapFilter::default() };

@@ -47,7 +47,7 @@ pub(super) struct LbEndpoint {
     /// The health status from EDS.
     pub(super) healthy: bool,
     /// When its address became part of the cluster.
-    pub(super) joined: Instant,
+    pub(super) added_at: Instant,
     pub(super) checker: Option<Arc<EndpointHealthChecker>>,
 }
 
@@ -80,8 +80,8 @@ impl LbEndpoint {
     /// Since when the endpoint is healthy, which is where its slow start begins. `None` if it is unhealthy.
     fn healthy_since(&self, now: Instant) -> Option<Instant> {
         let since = match self.checker.as_ref().map(|checker| checker.status()) {
-            None => self.joined,
-            Some(HealthStatus::Healthy { recovered }) => recovered.unwrap_or(self.joined),
+            None => self.added_at,
+            Some(HealthStatus::Healthy { recovered }) => recovered.unwrap_or(self.added_at),
             Some(HealthStatus::Pending | HealthStatus::Unhealthy(_)) => return None,
         };
         (self.healthy && !self.endpoint.health.is_ejected(now)).then_some(since)

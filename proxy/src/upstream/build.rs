@@ -78,7 +78,7 @@ impl Cluster {
         }
     }
 
-    /// The endpoint of an instance, whatever its health: its caller wants no other.
+    /// The endpoint of an instance, whatever its health: the request is addressed to that instance.
     pub(crate) fn instance(&self, instance: &Instance) -> Option<&Arc<Endpoint>> {
         let address = match instance {
             Instance::Named(name) => self.endpoints.iter().find(|endpoint| endpoint.instance_name() == **name)?.address,
@@ -227,7 +227,7 @@ impl ClusterBuilder {
             };
             let endpoint = match before.map(|lb_endpoint| &lb_endpoint.endpoint).or(logical).filter(same) {
                 Some(kept) if kept.address == wire.address => kept.clone(),
-                Some(kept) => Arc::new(kept.moved(wire.address, self.epoch)),
+                Some(kept) => Arc::new(kept.with_address(wire.address, self.epoch)),
                 None => {
                     let connector = connectors
                         .entry(settings.clone())
@@ -239,13 +239,13 @@ impl ClusterBuilder {
                 endpoint.health.uneject();
             }
             let checker = checker(config, &endpoint, before, changes);
-            let joined = before.map_or(now, |lb_endpoint| lb_endpoint.joined);
+            let added_at = before.map_or(now, |lb_endpoint| lb_endpoint.added_at);
             lb_endpoints.push(LbEndpoint {
                 endpoint,
                 weight: wire.weight,
                 locality: wire.locality,
                 healthy: wire.healthy,
-                joined,
+                added_at,
                 checker,
             });
         }

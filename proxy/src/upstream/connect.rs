@@ -31,7 +31,7 @@ const SLOW_CONNECT: Duration = Duration::from_secs(1);
 /// Without settings of the cluster, a connection to a proxy closes 40 s after its host has failed. It outlasts an outage of 25 s.
 const MESH_KEEPALIVE: Keepalive =
     Keepalive { probes: Some(6), idle: Some(Duration::from_secs(10)), interval: Some(Duration::from_secs(5)) };
-/// The keepalive of an application ends at its sidecar, so this one stands in for it. A server that has restarted is detected after 30 s.
+/// The keepalive of an application only reaches its sidecar, so this one replaces it. A server that has restarted is detected after 30 s.
 /// The connection closes 5 minutes after the server has failed, and outlasts a shorter outage.
 const SERVER_KEEPALIVE: Keepalive =
     Keepalive { probes: Some(18), idle: Some(Duration::from_secs(30)), interval: Some(Duration::from_secs(15)) };

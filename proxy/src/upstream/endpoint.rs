@@ -134,7 +134,7 @@ impl Endpoint {
     }
 
     /// The same endpoint at a new address. Its open connections stay in use.
-    pub(crate) fn moved(&self, address: SocketAddr, epoch: Instant) -> Self {
+    pub(crate) fn with_address(&self, address: SocketAddr, epoch: Instant) -> Self {
         let new = Self::new(
             address.into(),
             self.connector.clone(),

@@ -136,8 +136,8 @@ impl Client {
             }
             Err(ExchangeFailure::Io(error)) => {
                 // The endpoint may close a persistent connection at any time (RFC 9112, section 9.3.1).
-                let silent = !has_interim && self.socket.input.is_empty();
-                let unsent = !self.outgoing.begun || (!first && silent && head.method.is_idempotent());
+                let nothing_received = !has_interim && self.socket.input.is_empty();
+                let unsent = !self.outgoing.begun || (!first && nothing_received && head.method.is_idempotent());
                 if unsent && length == BodyLength::Exact(last_part.len() as u64) {
                     return Err(ExchangeFailure::Unsent(Request::from_parts(head, RequestBody::Full(last_part))));
                 }

@@ -43,7 +43,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// After this time without a response, its streams fail. They outlast a network outage of 25 s, with TCP's backoff.
 const PING_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this many cancelled requests, a connection gets no more. Servers mistake many resets for a Rapid Reset attack, Envoy
-/// from 250 on and nghttp2 from 1,000, and would close the connection under all its streams.
+/// from 250 on and nghttp2 from 1,000, and would close the connection and fail all its streams.
 const CANCELLED_MAX: u32 = 200;
 
 /// Opens streams. The connection closes when this and all its streams are gone.
@@ -87,9 +87,9 @@ impl Client {
         // Its streams must not wait for a dead host. Applications may reject pings, the mesh's proxies do not.
         let times = settings.h2_keepalive.or(settings.is_proxy.then_some((PING_INTERVAL, PING_TIMEOUT)));
         let run = async move {
-            let is_wanted = || pings_while_idle || streams.load(Relaxed) > 0;
-            let is_dead =
-                OptionFuture::from(times.map(|times| meter.keep_alive(connection.ping_pong(), times, is_wanted)));
+            let should_ping = || pings_while_idle || streams.load(Relaxed) > 0;
+            let ping_timeout =
+                OptionFuture::from(times.map(|times| meter.keep_alive(connection.ping_pong(), times, should_ping)));
             let closed = poll_fn(|cx| {
                 meter.begin_poll(|windows| {
                     connection.set_target_window_size(windows.connection);
@@ -100,7 +100,7 @@ impl Client {
             tokio::select! {
                 biased;
                 closed = closed => closed,
-                Some(()) = is_dead => Err(h2::Reason::CONNECT_ERROR.into()),
+                Some(()) = ping_timeout => Err(h2::Reason::CONNECT_ERROR.into()),
             }
         };
         Ok((client, run))
@@ -183,7 +183,7 @@ impl H2Upload {
     }
 }
 
-/// Slow clients must not make the proxy hold more than the windows, nor stop the other streams of the connection.
+/// Slow clients must not make the proxy buffer more than the flow control windows, nor stall the other streams of the connection.
 fn builder(settings: &ConnectionSettings) -> Builder {
     let mut builder = Builder::new();
     builder

@@ -95,7 +95,7 @@ pub(crate) struct H1 {
     opened: Instant,
     since: Instant,
     open: OpenConnectionGuard,
-    /// From its first response, if it leads to the workload.
+    /// From its first response, if it is a connection to the workload.
     pub(super) accepted: Option<AcceptedGuard>,
 }
 
@@ -123,7 +123,7 @@ impl H1 {
         !connector.should_drain(self.served, self.opened, self.certificates.as_ref()) && self.client.is_reusable()
     }
 
-    /// Whether the workload might close it while a request is on its way, and a new connection can take its place.
+    /// Whether the workload might close it while a request is in flight, and a new connection can replace it.
     pub(super) fn is_stale(&self) -> bool {
         self.accepted.is_some() && self.owner.is_none() && self.since.elapsed() >= STALE_AFTER
     }
@@ -517,7 +517,7 @@ impl PooledConnection {
         Self { held: Some(held), worker, busy, _request: request, tunnel: None }
     }
 
-    /// When a tunnel ends. The cluster's settings for TCP hold for CONNECT, not for an upgraded request.
+    /// When a tunnel ends. The cluster's TCP settings apply to CONNECT, not to an upgraded request.
     pub(crate) fn timeouts(&self) -> TcpTimeouts {
         self.tunnel.as_deref().map(|(_, timeouts)| *timeouts).unwrap_or_default()
     }

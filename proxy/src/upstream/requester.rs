@@ -39,12 +39,12 @@ impl InterimResponses {
         self.0.lock().awaits_continue = expects_continue;
     }
 
-    /// Whether the client has not been told to send its body.
+    /// Whether the client still waits for `100 Continue`.
     pub(crate) fn awaits_continue(&self) -> bool {
         self.0.lock().awaits_continue
     }
 
-    /// Sends `100 Continue` in the endpoint's place, since the proxy itself needs the body.
+    /// Sends `100 Continue` on behalf of the endpoint, since the proxy itself needs the body.
     pub(crate) fn send_continue(&self) {
         let (mut head, ()) = Response::new(()).into_parts();
         head.status = StatusCode::CONTINUE;

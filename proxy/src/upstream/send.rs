@@ -39,7 +39,7 @@ pub(crate) enum SendFailure {
     /// A circuit breaker is open.
     Overflow(Request<RequestBody>),
     Connect(Request<RequestBody>, Arc<ConnectFailure>),
-    /// The connection closed before the request was written, or an idle one closed under an idempotent request.
+    /// The connection closed before the request was written, or an idle one closed during an idempotent request.
     Unsent(Request<RequestBody>),
     /// The endpoint refused the stream, which means that it did not process the request.
     Refused,

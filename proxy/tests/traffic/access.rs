@@ -68,7 +68,7 @@ impl Caller {
         Self { name, connections: None, streams: kinds.map(|kind| (kind, None)).collect(), calls: [None, None] }
     }
 
-    /// What the policies deny ends although the caller sends nothing. The rest works, and is opened if necessary.
+    /// What the policies deny is closed although the caller sends nothing. The rest works, and is opened if necessary.
     async fn check(&mut self, workload: &ProtectedWorkload, policies: &Policies) {
         let name = self.name;
         let may_connect = !(policies.is_strict && name == PLAIN);
@@ -92,7 +92,7 @@ impl Caller {
         if !may_connect {
             if let Some((mut http1, http2)) = self.connections.take() {
                 read_until_closed(&mut http1).await;
-                timeout(TEST_TIMEOUT, http2.task).await.expect("the connection ends").unwrap();
+                timeout(TEST_TIMEOUT, http2.task).await.expect("the connection closes").unwrap();
             }
             self.calls = [None, None];
             return;
@@ -138,7 +138,7 @@ async fn everything_that_is_open_gets_the_decision_of_the_current_policies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_denied_request_ends_before_its_response_and_without_being_read() {
+async fn a_denied_request_is_aborted_before_its_response_and_without_being_read() {
     let mut workload = ProtectedWorkload::start(Mesh::start()).await;
     let client = H2Client::new(workload.connect("shop", &[b"h2"]).await.unwrap()).await;
     let mut unread = client.call("/small").await;
@@ -193,7 +193,7 @@ async fn only_a_new_external_authorizer_checks_an_open_stream() {
     workload.apply(&with_ext_authz("allowing")).await;
     call.assert_echoes().await;
     assert_eq!(allowing.hits(), 1);
-    // From now on, a check would fail and end the call.
+    // From now on, a check would fail and reset the stream.
     drop(allowing);
     let mut policies = with_ext_authz("allowing");
     policies.denied_tcp.push("blog");
@@ -204,7 +204,7 @@ async fn only_a_new_external_authorizer_checks_an_open_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_ends_when_the_callers_certificate_expires() {
+async fn a_connection_closes_when_the_callers_certificate_expires() {
     let workload = ProtectedWorkload::start(Mesh::with_lifetime(Duration::from_secs(8))).await;
     let mut sockets = Vec::new();
     for kind in [Kind::Tcp, Kind::WebSocket("/a"), Kind::Upload("/a")] {
@@ -215,17 +215,17 @@ async fn a_connection_ends_when_the_callers_certificate_expires() {
     for socket in &mut sockets {
         read_until_closed(socket).await;
     }
-    timeout(TEST_TIMEOUT, client.task).await.expect("the connection ends").unwrap();
+    timeout(TEST_TIMEOUT, client.task).await.expect("the connection closes").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_draining_connection_ends_at_the_drain_timeout() {
+async fn a_draining_connection_closes_at_the_drain_timeout() {
     let fixture = Fixture::with(vec![route_to("a")], streaming_app().await, App::echo("b").await).await;
     let client = H2Client::new(Box::new(TcpStream::connect(local(fixture.port)).await.unwrap())).await;
     let mut call = client.call("/a").await;
     call.assert_echoes().await;
     fixture.mesh.state.delete::<Listener>("http");
-    timeout(TEST_TIMEOUT, client.task).await.expect("the connection ends").unwrap();
+    timeout(TEST_TIMEOUT, client.task).await.expect("the connection closes").unwrap();
     fixture.proxy.stop().await;
 }
 
@@ -267,7 +267,7 @@ async fn a_proxy_that_drains_for_a_hot_restart_applies_new_policies() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_connections_of_a_removed_listener_end_before_the_drain_timeout() {
+async fn the_connections_of_a_removed_listener_close_before_the_drain_timeout() {
     let workload = ProtectedWorkload::start(Mesh::start()).await;
     let mut tcp = Kind::Tcp.open(&workload, "shop").await;
     assert_echoes(&mut tcp).await;

@@ -60,7 +60,7 @@ async fn the_last_configuration_outlives_the_control_plane_and_a_restart() {
     let proxy = Proxy::ready(config).await;
     assert_eq!(get(local(fixture.port), "/", &[]).await.unwrap().app(), "b");
 
-    // When the control plane is back, changes apply again.
+    // When the control plane has recovered, changes apply again.
     fixture.mesh.state.put("routes", &table("routes", vec![route_to("a")]));
     fixture.mesh.resume();
     eventually("the new change is active", async || get(local(fixture.port), "/", &[]).await.unwrap().app() == "a")
@@ -151,7 +151,7 @@ async fn listeners_open_and_close() {
     fixture.mesh.state.put("other", &http_listener("other", port, &manager("routes")));
     eventually("the new listener is active", async || get(local(port), "/", &[]).await.is_ok()).await;
     fixture.mesh.state.delete::<proto::envoy::config::listener::v3::Listener>("other");
-    eventually("the listener is gone", async || get(local(port), "/", &[]).await.is_err()).await;
+    eventually("the listener is removed", async || get(local(port), "/", &[]).await.is_err()).await;
     assert_eq!(get(local(fixture.port), "/", &[]).await.unwrap().status, 200);
     fixture.proxy.stop().await;
 }

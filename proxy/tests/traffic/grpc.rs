@@ -1,4 +1,4 @@
-//! gRPC calls end, wait and flow as they do without a proxy.
+//! gRPC status codes, deadlines, stream limits and flow control work as they do without a proxy.
 
 use std::{
     sync::{
@@ -48,7 +48,7 @@ async fn a_sidecar_allows_more_than_a_hundred_concurrent_streams() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broken_stream_ends_with_unavailable() {
+async fn a_broken_stream_fails_with_unavailable() {
     let app = streaming_app().await;
     let fixture = in_front_of(app.address).await;
     let client = client_of(&fixture).await;
@@ -60,7 +60,7 @@ async fn a_broken_stream_ends_with_unavailable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_call_ends_at_its_deadline() {
+async fn a_call_fails_at_its_deadline() {
     let fixture = Fixture::with(vec![route_to("a")], streaming_app().await, App::echo("b").await).await;
     let headers = [("content-type", "application/grpc"), ("grpc-timeout", "50m")];
     let response = timeout(TEST_TIMEOUT, crate::app::get(local(fixture.port), "/hang", &headers)).await.unwrap();

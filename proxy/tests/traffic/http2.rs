@@ -1,4 +1,4 @@
-//! HTTP/2 protocol violations. The proxy ends the stream or the connection, as RFC 9113 says.
+//! HTTP/2 protocol violations. The proxy resets the stream or closes the connection, as RFC 9113 says.
 //!
 //! `h2` often sends `PROTOCOL_ERROR` in place of a more specific code, which section 5.4 allows.
 
@@ -40,7 +40,7 @@ fn with(name: &str, value: &str) -> Vec<u8> {
     [GET, &[0], &text(name), &text(value)].concat()
 }
 
-/// Sends frames, and returns the type and error code of the first frame that ends a stream or the connection.
+/// Sends frames, and returns the type and error code of the first `RST_STREAM` or `GOAWAY` frame.
 async fn error_of(port: u16, frames: &[Vec<u8>]) -> Option<(u8, u8)> {
     let mut stream = TcpStream::connect(local(port)).await.unwrap();
     let preface = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(SETTINGS, 0, 0, &[])[..]].concat();
@@ -63,7 +63,7 @@ async fn next_error(stream: &mut (impl AsyncRead + Unpin)) -> Option<(u8, u8)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_protocol_violation_ends_the_stream_or_the_connection() {
+async fn a_protocol_violation_is_a_stream_error_or_a_connection_error() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let mut wrong = Vec::new();
     let most = [0x7f, 0xff, 0xff, 0xff];
@@ -101,7 +101,7 @@ async fn a_protocol_violation_ends_the_stream_or_the_connection() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flood_of_control_frames_ends_the_connection() {
+async fn a_flood_of_control_frames_closes_the_connection() {
     type Flood = fn(u32) -> Vec<u8>;
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let floods: [(&str, Flood); 8] = [

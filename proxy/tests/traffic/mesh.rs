@@ -90,7 +90,7 @@ pub(crate) struct State {
 pub(crate) struct Mesh {
     pub(crate) state: Arc<State>,
     pub(crate) address: SocketAddr,
-    /// The control plane's own runtime. Its end closes all connections.
+    /// The control plane's own runtime. Its shutdown closes all connections.
     runtime: Option<Runtime>,
 }
 
@@ -213,7 +213,7 @@ impl Mesh {
     /// Stops the control plane and closes its connections. Its state stays.
     pub(crate) fn kill(&mut self) {
         if let Some(runtime) = self.runtime.take() {
-            // On a thread of its own, because a runtime cannot wait for the end of another.
+            // On a thread of its own, because a runtime cannot wait for the shutdown of another.
             std::thread::spawn(move || runtime.shutdown_timeout(Duration::from_secs(5))).join().unwrap();
         }
     }
@@ -271,7 +271,7 @@ impl Mesh {
 /// A proxy that runs inside the test.
 pub(crate) struct Proxy {
     pub(crate) admin: SocketAddr,
-    /// Cancelling it tells the proxy that a hot restart has replaced it.
+    /// Cancelling it notifies the proxy that a hot restart has replaced it.
     pub(crate) replaced: CancellationToken,
     stop: CancellationToken,
     task: JoinHandle<Result<(), proxy::ProxyError>>,

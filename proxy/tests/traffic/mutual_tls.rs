@@ -149,7 +149,7 @@ async fn no_request_fails_while_certificates_expire() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_stream_outlives_the_certificates_of_its_handshake() {
+async fn an_idle_stream_outlives_the_certificates_of_its_handshake() {
     let stream_through_renewals = async |h2| {
         let pair = pair_in(Mesh::with_lifetime(Duration::from_secs(20)), Mode::Strict, &[SERVER], h2).await;
         let app = streaming_app().await;

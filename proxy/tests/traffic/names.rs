@@ -295,7 +295,7 @@ async fn routes_wait_for_an_unresolved_name_only_until_the_warming_timeout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lookups_end_with_their_cluster() {
+async fn lookups_stop_when_their_cluster_is_removed() {
     let fixture = DnsFixture::strict(addresses(&[ONE])).await;
     fixture.names.set_addresses(NAME, &[TWO]);
     fixture.responses_come_from(&["two"]).await;

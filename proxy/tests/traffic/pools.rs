@@ -98,7 +98,7 @@ async fn assert_one_request_for_each_worker(http2: Http2ProtocolOptions, common:
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tcp_connections_end_at_the_idle_timeout_or_max_connection_duration() {
+async fn tcp_connections_close_at_the_idle_timeout_or_max_connection_duration() {
     for settings in [
         TcpProxy { idle_timeout: millis(50), ..Default::default() },
         TcpProxy { idle_timeout: millis(0), max_downstream_connection_duration: millis(50), ..Default::default() },

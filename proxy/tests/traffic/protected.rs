@@ -95,7 +95,7 @@ impl ProtectedWorkload {
             }
         }));
         let mut config = mesh.config("server", &dir);
-        // Nothing may end merely because it has drained.
+        // No connection may close merely because it has drained.
         config.limits.drain_timeout = Duration::from_mins(10);
         let proxy = Proxy::ready(config).await;
         let mut this = Self { mesh, proxy, port: free_port(), app, changes: 0, _tcp: tcp, _dir: dir };
@@ -209,11 +209,11 @@ pub(crate) async fn streaming_app() -> App {
     .await
 }
 
-/// Reads until `wanted` has arrived. `None` if the connection ends first.
+/// Reads until `wanted` has arrived. `None` if the connection closes first.
 pub(crate) async fn receive(socket: &mut impl ByteStream, wanted: &str) -> Option<String> {
     let mut text = String::new();
     while !text.ends_with(wanted) {
-        text.push(timeout(TEST_TIMEOUT, socket.read_u8()).await.expect("a response or the end").ok()?.into());
+        text.push(timeout(TEST_TIMEOUT, socket.read_u8()).await.expect("a response or EOF").ok()?.into());
     }
     Some(text)
 }
@@ -221,7 +221,7 @@ pub(crate) async fn receive(socket: &mut impl ByteStream, wanted: &str) -> Optio
 /// Waits until the proxy has closed the connection. Returns what has arrived until then.
 pub(crate) async fn read_until_closed(socket: &mut impl ByteStream) -> String {
     let mut rest = Vec::new();
-    let _ = timeout(TEST_TIMEOUT, socket.read_to_end(&mut rest)).await.expect("the connection ends");
+    let _ = timeout(TEST_TIMEOUT, socket.read_to_end(&mut rest)).await.expect("the connection closes");
     String::from_utf8_lossy(&rest).into_owned()
 }
 

@@ -283,7 +283,7 @@ async fn an_endpoint_that_keeps_failing_is_ejected() {
 async fn without_endpoints_there_is_no_healthy_upstream() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     fixture.mesh.state.put("a", &assignment("a", &[]));
-    eventually("the endpoints are gone", async || {
+    eventually("the endpoints are removed", async || {
         let reply = get(local(fixture.port), "/", &[]).await.unwrap();
         (reply.status, reply.body.as_str()) == (503, "no healthy upstream")
     })

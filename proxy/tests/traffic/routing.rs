@@ -227,7 +227,7 @@ async fn an_endpoint_gets_the_original_path_unless_a_route_reads_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_routing_loop_ends() {
+async fn a_routing_loop_stops_at_the_hop_limit() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
     let (http, tcp) = (free_port(), free_port());
     for (name, port) in [("http-loop", http), ("tcp-loop", tcp)] {

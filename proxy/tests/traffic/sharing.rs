@@ -1,4 +1,4 @@
-//! On connections that clients share, one never ends or stalls the streams of another, or gets another's NTLM session.
+//! On connections that clients share, one never resets or stalls the streams of another, or gets another's NTLM session.
 
 use std::{future::poll_fn, time::Duration};
 
@@ -37,7 +37,7 @@ async fn behind_gateway() -> (Fixture, H2Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cancelled_calls_end_no_other_stream() {
+async fn cancelled_calls_reset_no_other_stream() {
     let (_fixture, client) = behind_gateway().await;
     let mut other = client.call("/").await;
     for round in 0..30 {
@@ -49,7 +49,7 @@ async fn cancelled_calls_end_no_other_stream() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unread_small_messages_end_no_other_stream() {
+async fn unread_small_messages_reset_no_other_stream() {
     let (_fixture, client) = behind_gateway().await;
     let mut other = client.call("/").await;
     let mut unread = Vec::new();

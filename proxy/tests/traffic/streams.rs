@@ -165,12 +165,12 @@ async fn websockets_cross_http2() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn idle_http2_connections_end() {
+async fn idle_http2_connections_close() {
     let mesh = Mesh::start();
     let dir = tempfile::tempdir().unwrap();
     let port = free_port();
     let app = App::echo("a").await;
-    // The endpoint's connections pass here, so that their end is seen.
+    // The endpoint's connections pass here, so that the test sees them close.
     let relay = TcpListener::bind(local(0)).await.unwrap();
     let endpoint = relay.local_addr().unwrap();
     let (ended, mut ends) = tokio::sync::mpsc::channel(8);
@@ -201,10 +201,10 @@ async fn idle_http2_connections_end() {
     assert!(String::from_utf8_lossy(&body).contains("cookie: a=1; b=2\n"));
     tokio::time::timeout(Duration::from_secs(20), client)
         .await
-        .expect("the client's connection ends")
+        .expect("the client's connection closes")
         .unwrap()
         .unwrap();
-    tokio::time::timeout(Duration::from_secs(20), ends.recv()).await.expect("the endpoint's connection ends");
+    tokio::time::timeout(Duration::from_secs(20), ends.recv()).await.expect("the endpoint's connection closes");
     relayed.abort();
     proxy.stop().await;
 }
@@ -216,7 +216,7 @@ async fn connect_opens_a_tunnel() {
     let connect = async |port, host: &str| {
         let mut stream = TcpStream::connect(local(port)).await.unwrap();
         let head = format!("CONNECT {host} HTTP/1.1\r\nhost: {host}\r\n\r\n");
-        // What follows is held until the tunnel is open.
+        // What follows is buffered until the tunnel is open.
         stream
             .write_all(format!("{head}GET /in HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").as_bytes())
             .await
@@ -255,7 +255,7 @@ async fn connect_opens_a_tunnel() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tcp_keeps_half_closed_connections() {
     let fixture = Fixture::start(vec![route_to("a")]).await;
-    // It reads to the end and then responds, so the client must be able to half-close.
+    // It reads until EOF and then responds, so the client must be able to half-close.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {

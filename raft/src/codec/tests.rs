@@ -136,7 +136,7 @@ proptest! {
 }
 
 #[test]
-fn a_start_number_without_an_acknowledged_entry_is_rejected() {
+fn a_boot_count_without_an_acknowledged_entry_is_rejected() {
     let bytes = with_checksum(64, |out| {
         for number in [7, 2, 9, 1] {
             out.put_u64(number);

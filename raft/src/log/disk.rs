@@ -1,7 +1,7 @@
-//! Where the log is stored on the engine, and how it is recovered at start.
+//! Where the log is stored on the engine, and how it is recovered at startup.
 //!
 //! - An entry's key is its index, big-endian, so the engine's order is the log's order.
-//! - Each start reads the whole log. Corruption is found then, and not when a follower needs the entry.
+//! - The whole log is read at startup. Corruption is found then, and not when a follower needs the entry.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,8 @@ use tracing::warn;
 use super::cache::{IndexRange, LogCache};
 use crate::{
     ClusterId, Config, MemberId, RaftError,
+    boot_history::{BOOT_IDS_MAX, BootHistory, Disk, LastSeen},
     codec::{self, BootIds, DecodeError, Identity, payload_bytes},
-    start_history::{BOOT_IDS_MAX, Disk, LastSeen, StartHistory},
     types::{COUNT_MAX, Entry, LogId, StoredMembership, Types, Vote, log_id},
 };
 
@@ -29,7 +29,7 @@ const IDENTITY: &str = "identity";
 const BOOT_IDS: &str = "sessions";
 /// Why this disk must not be used any more, as text.
 const LOST_DATA: &str = "forgetful";
-/// Present if the last start had `--force-new-cluster`.
+/// Present if the last boot had `--force-new-cluster`.
 const FORCED: &str = "forced";
 const VOTE: &str = "vote";
 const COMMITTED: &str = "committed";
@@ -37,13 +37,13 @@ const PURGED: &str = "purged";
 /// Followed by a member's id, big-endian. Holds the member's disk, in the format of release 0.1.
 const KNOWN_DISKS: &[u8] = b"known/";
 /// Followed by a member's id, big-endian. Holds what release 0.1 does not know of the member.
-const KNOWN_STARTS: &[u8] = b"life/";
+const KNOWN_BOOTS: &[u8] = b"life/";
 
-/// A member's log as it was found at start.
+/// A member's log as it was found at startup.
 #[derive(Debug)]
 pub(crate) struct Recovered {
-    /// This member's start history, this start included.
-    pub(crate) own: StartHistory,
+    /// This member's boot history, this boot included.
+    pub(crate) own: BootHistory,
     /// What is known of the other members.
     pub(crate) known: BTreeMap<u64, LastSeen>,
     pub(super) vote: Option<Vote>,
@@ -62,7 +62,7 @@ struct Scanned {
     cache: LogCache,
 }
 
-/// Reads and checks the log, and counts this start. `applied` is the last entry that the state machine has applied.
+/// Reads and checks the log, and counts this boot. `applied` is the last entry that the state machine has applied.
 ///
 /// # Errors
 /// [`RaftError::WrongOwner`] for the log of another member, [`RaftError::Corrupt`] for a corrupt or incomplete one,
@@ -92,16 +92,16 @@ pub(crate) fn recover(engine: &Engine, config: &Config, applied: Option<&LogId>)
         return Err(corrupt("vote", "it is missing, although this member has applied entries"));
     }
     let known = known_peers(engine)?;
-    let (disk, boot_ids) = count_start(engine, config, vote.is_none() && last.is_none())?;
+    let (disk, boot_ids) = count_boot(engine, config, vote.is_none() && last.is_none())?;
     // After a crash a snapshot may be installed while the log still ends before it.
     let log_end = last.max(applied.copied()).unwrap_or(log_id(0, 0));
-    let own = StartHistory { disk, boot_ids, log_end: Some(log_end) };
+    let own = BootHistory { disk, boot_ids, log_end: Some(log_end) };
     Ok(Recovered { own, known, vote, committed, purged, last, membership, cache })
 }
 
-/// Checks that the log belongs to this member, or claims a new one. Counts the start, and returns the boot IDs of the
-/// last starts.
-fn count_start(engine: &Engine, config: &Config, is_new: bool) -> Result<(Disk, Vec<u64>), RaftError> {
+/// Checks that the log belongs to this member, or claims a new one. Increments the boot count, and returns the
+/// last boot IDs.
+fn count_boot(engine: &Engine, config: &Config, is_new: bool) -> Result<(Disk, Vec<u64>), RaftError> {
     let Config { cluster, member, .. } = *config;
     let before = match meta(engine, IDENTITY, codec::decode_identity)? {
         Some(found) if (found.cluster, found.member) != (cluster.0, member.0) => {
@@ -125,7 +125,7 @@ fn count_start(engine: &Engine, config: &Config, is_new: bool) -> Result<(Disk, 
     Ok((disk, boot_ids.boot_ids))
 }
 
-/// The new boot ID, followed by those of earlier starts. Starts that release 0.1 counted have boot ID 0.
+/// The new boot ID, followed by those of earlier boots. Boots that release 0.1 counted have boot ID 0.
 fn boot_ids(earlier: Option<BootIds>, starts: u64) -> Vec<u64> {
     let earlier = earlier.unwrap_or(BootIds { starts, boot_ids: Vec::new() });
     let unknown = usize::try_from(starts.saturating_sub(earlier.starts)).unwrap_or(BOOT_IDS_MAX).min(BOOT_IDS_MAX);
@@ -148,7 +148,7 @@ fn known_peers(engine: &Engine) -> Result<BTreeMap<u64, LastSeen>, RaftError> {
         let member = member.map_err(|_| corrupt("known member", "its key is not a member's id"))?;
         let named = |error: DecodeError| error.of(format!("known member {member:x}"));
         let disk = codec::decode_disk(Bytes::copy_from_slice(value)).map_err(named)?;
-        let record = engine.get(META, &[KNOWN_STARTS, &member.to_be_bytes()].concat())?;
+        let record = engine.get(META, &[KNOWN_BOOTS, &member.to_be_bytes()].concat())?;
         let record = record.map(codec::decode_last_seen).transpose().map_err(named)?;
         let boot_id = record.filter(|record| record.disk == disk).map_or(0, |record| record.boot_id);
         let acknowledged =
@@ -262,7 +262,7 @@ pub(crate) fn put_record(batch: &mut Batch, what: u8, record: Bytes) {
         2 => batch.put(META, COMMITTED.as_bytes(), record),
         3 => batch.put(META, PURGED.as_bytes(), record),
         4 => batch.put(META, [KNOWN_DISKS, &index.to_be_bytes()].concat(), record),
-        6 => batch.put(META, [KNOWN_STARTS, &index.to_be_bytes()].concat(), record),
+        6 => batch.put(META, [KNOWN_BOOTS, &index.to_be_bytes()].concat(), record),
         7 => batch.put(META, BOOT_IDS.as_bytes(), record),
         5 | 8..=250 => batch.put(ENTRIES, key(index), record),
         off => batch.put(ENTRIES, key(u64::from(off)), record),
@@ -283,7 +283,7 @@ pub(super) fn put_committed(batch: &mut Batch, committed: &LogId) {
 
 pub(super) fn put_last_seen(batch: &mut Batch, member: u64, known: &LastSeen) {
     batch.put(META, [KNOWN_DISKS, &member.to_be_bytes()].concat(), codec::encode_disk(&known.disk));
-    batch.put(META, [KNOWN_STARTS, &member.to_be_bytes()].concat(), codec::encode_last_seen(known));
+    batch.put(META, [KNOWN_BOOTS, &member.to_be_bytes()].concat(), codec::encode_last_seen(known));
 }
 
 pub(super) fn put_lost_data(batch: &mut Batch, reason: &str) {
@@ -295,7 +295,7 @@ pub(super) fn clear_lost_data(batch: &mut Batch) {
     batch.delete(META, LOST_DATA.as_bytes());
 }
 
-/// Whether the last start had `--force-new-cluster`.
+/// Whether the last boot had `--force-new-cluster`.
 pub(super) fn was_forced(engine: &Engine) -> Result<bool, RaftError> {
     Ok(engine.get(META, FORCED.as_bytes())?.is_some())
 }

@@ -4,8 +4,8 @@
 //! - No entry is removed from the log: an entry that is not known to be committed may have been acknowledged all the
 //!   same.
 //! - The change is made in a new term, for which no other member can have voted, as far as this one knows.
-//! - It is done once. If the flag is left in place, the next start refuses to remove members that have joined since. A
-//!   start without the flag allows it again.
+//! - It is done once. If the flag is left in place, the next boot refuses to remove members that have joined since. A
+//!   boot without the flag allows it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ use crate::{
 /// Makes this member the only one, if `config` says so. `applied_state` is what the state machine has applied.
 ///
 /// # Errors
-/// [`RaftError::ForceNewCluster`] if this member is not in the membership that it has, or if the last start did this
+/// [`RaftError::ForceNewCluster`] if this member is not in the membership that it has, or if the last boot did this
 /// already and other members have joined since.
 pub(crate) fn force_new_cluster(
     engine: &Engine,
@@ -61,7 +61,7 @@ pub(crate) fn force_new_cluster(
 
 const NOT_A_MEMBER: &str = "this member's own data does not list it as a member: it was removed, or joined only \
     recently; 'meshstore store snapshot export' saves its data";
-const ALREADY_FORCED: &str = "this member's last start did it already, and others have joined since: start it without the flag; if \
+const ALREADY_FORCED: &str = "this member's last boot did it already, and others have joined since: start it without the flag; if \
     that quorum is lost as well, start it once without and then again with the flag";
 
 fn rejected(reason: &str) -> RaftError {
@@ -184,7 +184,7 @@ mod tests {
         engine.write(batch, Durability::Synced).unwrap();
     }
 
-    /// What is there after a start: the entries, the latest membership, and the vote.
+    /// The recovered state: the entries, the latest membership, and the vote.
     fn started(
         engine: &Engine,
         config: &Config,

@@ -10,9 +10,9 @@ use super::*;
 use crate::{
     ClusterId, Config, MemberId,
     apply::{self, ApplyHandle},
+    boot_history::Disk,
     codec::{self, AppliedState, Identity},
     pending_proposals::PendingProposals,
-    start_history::Disk,
     tests::journal::{self, Journal},
     threads::WorkLoop,
     types::{Proposal, Tag, log_id},

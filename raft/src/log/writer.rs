@@ -18,7 +18,7 @@ use types::Bug;
 use super::{SharedLog, disk};
 use crate::{
     RaftError,
-    start_history::LastSeen,
+    boot_history::LastSeen,
     threads::WorkLoop,
     types::{Entry, LogId, Types, Vote},
 };
@@ -49,7 +49,7 @@ pub(super) enum Change {
         member: u64,
         known: LastSeen,
     },
-    /// Makes every later start reject this disk.
+    /// Makes every later boot reject this disk.
     LostData {
         reason: String,
     },
@@ -105,7 +105,7 @@ impl Writer {
         self.save_committed();
     }
 
-    /// After a graceful shutdown, the next start knows how long the log must be.
+    /// After a graceful shutdown, the next boot knows how long the log must be.
     fn save_committed(&mut self) {
         let mut batch = Batch::new();
         self.add_committed(&mut batch);

@@ -1,4 +1,4 @@
-//! Prepares a member's start: reads its disk, starts its threads, configures openraft.
+//! A member's startup: reads its disk, starts its threads, configures openraft.
 
 use std::{sync::Arc, time::Duration};
 
@@ -129,7 +129,7 @@ pub(super) fn openraft_config(config: &Config) -> Result<Arc<openraft::Config>, 
         enable_pre_vote: Some(true),
         // A voter that lost its log must not get a new one under the same id.
         allow_log_reversion: Some(false),
-        // Each start leads in a new term.
+        // After a restart, a leader is elected in a new term.
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };

@@ -209,7 +209,7 @@ impl Peers {
         let known = response.known.iter().map(|known| Ok((known.member, wire::last_seen_from_wire(known)?)));
         let known: BTreeMap<_, _> = known.collect::<Result<_, _>>().map_err(to_call_error)?;
         let own = known.get(&member).ok_or(wire::InvalidMessage::Missing("disk")).map_err(to_call_error)?;
-        let history = wire::start_history_from_wire(own.disk, &response.boot_ids, response.log_end_at_start)
+        let history = wire::boot_history_from_wire(own.disk, &response.boot_ids, response.log_end_at_start)
             .map_err(to_call_error)?;
         let checked = self.known.check_and_remember(member, &history).await;
         checked
@@ -219,15 +219,15 @@ impl Peers {
         Ok(PingReply { round_trip, applied_index: response.applied_index })
     }
 
-    /// Whether an earlier start of a member, identified by its boot ID, is still running at the member's address. The
-    /// response is known before the later start, which must wait for it, times out its ping.
+    /// Whether an earlier boot of a member, identified by its boot ID, is still running at the member's address. The
+    /// response is known before the later boot, which must wait for it, times out its ping.
     pub(crate) async fn is_running(&self, member: u64, boot_id: u64) -> bool {
         let Ok(mut client) = self.client(member, None, ConnectionClass::Heartbeat) else { return false };
         let response = timeout(self.config.election_timeout * 3 / 4, client.identify(pb::IdentifyRequest {})).await;
-        let is_same_start = |there: pb::IdentifyResponse| {
+        let is_same_boot = |there: pb::IdentifyResponse| {
             (there.cluster, there.member, there.boot_id) == (self.config.cluster.0, member, boot_id)
         };
-        response.is_ok_and(|response| response.is_ok_and(|response| is_same_start(response.into_inner())))
+        response.is_ok_and(|response| response.is_ok_and(|response| is_same_boot(response.into_inner())))
     }
 
     /// Whether `member` follows this leader, and has voted for no later one.
@@ -240,7 +240,7 @@ impl Peers {
         Ok(!matches!(result, Err(StreamAppendError::HigherVote(_))))
     }
 
-    /// Asks the leader for the read index. `term` is the term in which this member voted for the leader. `open` is the
+    /// Requests the read index from the leader. `term` is the term in which this member voted for the leader. `open` is the
     /// stream of the last request, and keeps the stream for the next one.
     pub(crate) async fn read_index(
         &self,
@@ -261,7 +261,7 @@ impl Peers {
                 result => result,
             };
             match result {
-                // The member leads, but has no quorum.
+                // The member is the leader, but has no quorum.
                 Err(status) if status.code() == Code::DeadlineExceeded => Ok(Response::new(None)),
                 result => result.map(|result| Response::new(Some(result))),
             }
@@ -290,7 +290,7 @@ impl Peers {
         Ok((index, next.map(|next| ReadIndexStream { leader, next, responses })))
     }
 
-    /// Asks the leader to make a membership change.
+    /// Forwards a membership change to the leader.
     pub(crate) async fn change(
         &self,
         leader: MemberId,

@@ -1,19 +1,19 @@
-//! What this member knows of the others: their disks, their starts, their releases.
+//! What this member knows of the others: their disks, their boots, their releases.
 //!
-//! Owns: for each member that this one has ever known, its disk and last start, on stable storage; and the last
+//! Owns: for each member that this one has ever known, its disk and last boot, on stable storage; and the last
 //!       committed entry that it is known to have, saved regularly.
 //! In:   the headers of calls from other members, and what other members know.
 //! Out:  the headers of this member's calls; rejections.
 //!
 //! - A member stays on one disk for its whole lifetime. On another disk, or an older copy of it, it has lost votes and
 //!   entries. All members that knew it reject it, and it stops when it is notified.
-//! - A member's start is on stable storage here before it gets its first response. The last entries that members are
+//! - A member's boot is on stable storage here before it gets its first response. The last entries that members are
 //!   known to have are saved and shared with each round of pings.
 //! - Both sides of a call compare. The caller's header is checked against what is known of the caller, and contains
 //!   what the caller knows of the other side. So a member on an older disk cannot vote for, or acknowledge entries to,
 //!   a member that remembers the newer one.
 //! - A member that learns that its disk is older refuses to start on it again.
-//! - If a copy is started beside the running member, it looks like the member's next start. Therefore a new start is
+//! - If a copy is started beside the running member, it looks like the member's next boot. Therefore a new boot is
 //!   accepted only if the previous one no longer responds at the member's address. Otherwise the copy is rejected, and
 //!   the member continues.
 //! - A member whose release is older than the cluster's version is rejected, and stops when it is notified.
@@ -32,11 +32,11 @@ use super::{
 };
 use crate::{
     ClusterId, MemberId, RaftError,
+    boot_history::{AcknowledgedEntry, BootHistory, LastSeen, Mismatch},
     fatal::Fatal,
     log::PeerStore,
     membership::MemberSet,
     release::Releases,
-    start_history::{AcknowledgedEntry, LastSeen, Mismatch, StartHistory},
     types::LogId,
 };
 
@@ -45,7 +45,7 @@ use crate::{
 pub(crate) struct KnownPeers {
     cluster: u64,
     member: u64,
-    own: StartHistory,
+    own: BootHistory,
     pub(crate) releases: Releases,
     known: Mutex<BTreeMap<u64, PeerRecord>>,
     /// Held during a change, so that disk and memory agree.
@@ -60,7 +60,7 @@ struct PeerRecord {
     known: LastSeen,
     /// The record is on disk, or queued to be written.
     is_saved: bool,
-    /// Since its last start the member lost entries that it had acknowledged to this one.
+    /// Since its last boot the member lost entries that it had acknowledged to this one.
     has_lost: bool,
 }
 
@@ -73,7 +73,7 @@ impl PeerRecord {
 impl KnownPeers {
     pub(crate) fn new(
         (cluster, member): (ClusterId, MemberId),
-        (own, known): (StartHistory, BTreeMap<u64, LastSeen>),
+        (own, known): (BootHistory, BTreeMap<u64, LastSeen>),
         releases: Releases,
         peer_store: PeerStore,
         member_set: watch::Receiver<Arc<MemberSet>>,
@@ -130,7 +130,7 @@ impl KnownPeers {
         }
     }
 
-    /// If the caller shows a later start than the one known: the boot ID of the known one.
+    /// If the caller shows a later boot than the one known: the boot ID of the known one.
     pub(crate) fn previous_boot_id(&self, header: &pb::Header) -> Option<u64> {
         let known = self.known.lock().get(&header.sender)?.known;
         let is_later = known.boot_id != 0 && header.sender_starts > known.disk.starts;
@@ -170,8 +170,8 @@ impl KnownPeers {
         Ok(())
     }
 
-    /// Remembers a member's start. Rejects a member that is on another disk or an older copy.
-    pub(crate) async fn check_and_remember(&self, member: u64, now: &StartHistory) -> Result<(), Rejection> {
+    /// Remembers a member's boot. Rejects a member that is on another disk or an older copy.
+    pub(crate) async fn check_and_remember(&self, member: u64, now: &BootHistory) -> Result<(), Rejection> {
         if self.check(member, now)? {
             return Ok(());
         }
@@ -182,8 +182,8 @@ impl KnownPeers {
         self.remember(member, now.last_seen()).await
     }
 
-    /// Returns whether the member's start is already known. Rejects a member that is on another disk or an older copy.
-    fn check(&self, member: u64, now: &StartHistory) -> Result<bool, Rejection> {
+    /// Returns whether the member's boot is already known. Rejects a member that is on another disk or an older copy.
+    fn check(&self, member: u64, now: &BootHistory) -> Result<bool, Rejection> {
         let record = self.known.lock().get(&member).copied();
         let id = MemberId(member);
         match record {
@@ -199,7 +199,7 @@ impl KnownPeers {
         }
     }
 
-    /// Saves a member's start on stable storage. Called with `saving` held.
+    /// Saves a member's boot on stable storage. Called with `saving` held.
     async fn remember(&self, member: u64, now: LastSeen) -> Result<(), Rejection> {
         let before = self.known.lock().get(&member).and_then(|before| before.known.acknowledged);
         let known = LastSeen { acknowledged: now.acknowledged.or(before), ..now };
@@ -255,7 +255,7 @@ impl KnownPeers {
         }
     }
 
-    /// Learns about one member. Its start is taken over only if this member has no record of it.
+    /// Learns about one member. Its boot is taken over only if this member has no record of it.
     async fn merge_peer(&self, member: u64, theirs: LastSeen) -> Result<(), Rejection> {
         let _saving = self.saving.lock().await;
         let known = self.known.lock().get(&member).map(|record| record.known);
@@ -272,8 +272,8 @@ impl KnownPeers {
         }
     }
 
-    /// This member's start history.
-    pub(crate) fn own(&self) -> &StartHistory {
+    /// This member's boot history.
+    pub(crate) fn own(&self) -> &BootHistory {
         &self.own
     }
 
@@ -292,7 +292,7 @@ impl KnownPeers {
         self.fatal.report(RaftError::LostData { reason: reason.to_owned() });
     }
 
-    /// Records the release that a member reports in its response to a ping. If that member leads, checks whether this
+    /// Records the release that a member reports in its response to a ping. If that member is the leader, checks whether this
     /// member's release may run in the cluster, and stops if not.
     pub(crate) fn check_ping_release(&self, member: u64, response: &pb::PingResponse) {
         let release = Release::from_number(response.release);

@@ -37,12 +37,12 @@ use super::{
 use crate::{
     ConnectionClass, MemberId, Node,
     apply::ApplyHandle,
+    boot_history::AcknowledgedEntry,
     log::Purged,
-    start_history::AcknowledgedEntry,
     types::{LogId, Snapshot, SnapshotContent, Types, Vote},
 };
 
-/// The result of an append request, and the number of starts of the member that responded.
+/// The result of an append request, and the boot count of the member that responded.
 type Outcome = (u64, StreamAppendResult<Types>);
 type Outcomes<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>;
 

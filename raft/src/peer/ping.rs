@@ -1,7 +1,7 @@
 //! Pings the other members, to learn whether they are reachable and what they know.
 //!
-//! - Every member pings all others soon after its start, and regularly after that. So if a member is later started on
-//!   another disk under the same id, this member knows it, or one that it asks.
+//! - Every member pings all others soon after startup, and regularly after that. So if a member is later started on
+//!   another disk under the same id, this member knows it, or one that it pings.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

@@ -12,8 +12,8 @@ use types::Release;
 
 use crate::{
     ChangeError, MemberId, Node,
+    boot_history::{AcknowledgedEntry, BOOT_IDS_MAX, BootHistory, Disk, LastSeen},
     codec::{self, DecodeError},
-    start_history::{AcknowledgedEntry, BOOT_IDS_MAX, Disk, LastSeen, StartHistory},
     types::{COUNT_MAX, Entry, LogId, Types, Vote, log_id},
 };
 
@@ -89,22 +89,22 @@ pub(crate) fn last_seen_from_wire(known: &pb::KnownMember) -> Result<LastSeen, I
 }
 
 fn disk_from_wire(incarnation: u64, starts: u64) -> Result<Disk, InvalidMessage> {
-    Ok(Disk { incarnation, starts: bounded_count(starts, "number of starts")? })
+    Ok(Disk { incarnation, starts: bounded_count(starts, "boot count")? })
 }
 
-/// The start history of a header's sender.
-pub(crate) fn sender_from_wire(header: &pb::Header) -> Result<StartHistory, InvalidMessage> {
+/// The boot history of a header's sender.
+pub(crate) fn sender_from_wire(header: &pb::Header) -> Result<BootHistory, InvalidMessage> {
     let disk = disk_from_wire(header.sender_incarnation, header.sender_starts)?;
-    start_history_from_wire(disk, &header.sender_boot_ids, header.sender_log_end_at_start)
+    boot_history_from_wire(disk, &header.sender_boot_ids, header.sender_log_end_at_start)
 }
 
-pub(crate) fn start_history_from_wire(
+pub(crate) fn boot_history_from_wire(
     disk: Disk,
     boot_ids: &[u64],
     log_end: Option<pb::LogId>,
-) -> Result<StartHistory, InvalidMessage> {
+) -> Result<BootHistory, InvalidMessage> {
     let boot_ids = boot_ids.iter().take(BOOT_IDS_MAX).copied().collect();
-    Ok(StartHistory { disk, boot_ids, log_end: log_end.map(log_id_from_wire).transpose()? })
+    Ok(BootHistory { disk, boot_ids, log_end: log_end.map(log_id_from_wire).transpose()? })
 }
 
 pub(crate) fn vote_request_to_wire(header: pb::Header, request: &VoteRequest<Types>) -> pb::VoteRequest {
@@ -172,7 +172,7 @@ pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendEntri
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })
 }
 
-/// The result of an append request. `starts` counts this member's starts.
+/// The result of an append request. `starts` is this member's boot count.
 pub(crate) fn append_result_to_wire(result: &StreamAppendResult<Types>, starts: u64) -> pb::AppendResponse {
     use pb::append_response::Outcome;
     let outcome = match result {

@@ -1,4 +1,4 @@
-//! The connection to the leader on which entries are sent: openraft itself if this member leads, otherwise a stream to
+//! The connection to the leader on which entries are sent: openraft itself if this member is the leader, otherwise a stream to
 //! the leader.
 
 use std::{future::pending, sync::Arc, time::Duration};
@@ -27,9 +27,9 @@ pub(super) struct LeaderConnection {
 enum ConnectionState {
     /// No leader is known.
     NoLeader,
-    /// This member leads.
+    /// This member is the leader.
     Local { term: u64 },
-    /// Another member leads, and the stream to it is being opened.
+    /// Another member is the leader, and the stream to it is being opened.
     Connecting { leader: MemberId, term: u64, connecting: BoxFuture<'static, Option<Box<ProposalStream>>> },
     /// The stream to the leader is open.
     Connected { leader: MemberId, proposal_stream: Box<ProposalStream> },
@@ -37,7 +37,7 @@ enum ConnectionState {
 
 /// What happened to an entry.
 pub(super) enum SendOutcome {
-    /// This member leads: the caller must give the entry to openraft.
+    /// This member is the leader: the caller must give the entry to openraft.
     Local,
     /// The entry was sent to the leader.
     Forwarded,

@@ -1,4 +1,4 @@
-//! The leader checks that it still leads.
+//! The leader confirms its leadership with a quorum, as Raft's `ReadIndex` requires.
 //!
 //! Owns: the requests to other voters that are still in flight, at most one for each voter.
 //! In:   rounds of reads at the leader.
@@ -26,14 +26,14 @@ struct LeaderClaim {
 }
 
 impl LeaderClaim {
-    /// `None` if `member` does not lead, or has not committed an entry in its term. Only then does it know what earlier
+    /// `None` if `member` is not the leader, or has not committed an entry in its term. Only then does it know what earlier
     /// leaders have committed.
     async fn read(raft: &Openraft, member: MemberId) -> Result<Option<Self>, ReadError> {
         let lead = raft.with_raft_state(move |state| {
             let vote = *state.vote_ref();
-            let leads = vote.committed && vote.leader_id.voted_for == member.0;
+            let is_leader = vote.committed && vote.leader_id.voted_for == member.0;
             let committed =
-                state.local_committed().filter(|last| leads && last.leader_id.term == vote.leader_id.term)?;
+                state.local_committed().filter(|last| is_leader && last.leader_id.term == vote.leader_id.term)?;
             let voters = state.membership_state.effective().get_joint_config().clone();
             Some(Self { vote, index: committed.index, voters })
         });
@@ -41,7 +41,7 @@ impl LeaderClaim {
     }
 }
 
-/// The read index, if this member leads `term` and forms a quorum together with `voter`, which says that it voted for
+/// The read index, if this member is the leader of `term` and forms a quorum together with `voter`, which says that it voted for
 /// this member in `term` and for no later leader. `None` if more voters must confirm.
 pub(crate) async fn read_index_with_vote(raft: &Openraft, member: MemberId, (voter, term): (u64, u64)) -> Option<u64> {
     // If openraft has stopped, the next request reports it.
@@ -50,7 +50,7 @@ pub(crate) async fn read_index_with_vote(raft: &Openraft, member: MemberId, (vot
     is_confirmed.then_some(lead.index)
 }
 
-/// Asks the other voters whether they follow this leader.
+/// Sends heartbeats to the other voters, to confirm that they follow this leader.
 pub(crate) struct LeaderCheck {
     raft: Openraft,
     member: MemberId,
@@ -74,7 +74,7 @@ impl LeaderCheck {
         Self { raft, member, peers, round: 0, in_flight: BTreeSet::new(), replies: FuturesUnordered::new() }
     }
 
-    /// The read index, if this member leads and a quorum follows it.
+    /// The read index, if this member is the leader and a quorum follows it.
     pub(crate) async fn read_index(&mut self) -> Result<u64, ReadError> {
         let LeaderClaim { vote, index, voters } =
             LeaderClaim::read(&self.raft, self.member).await?.ok_or(ReadError::NoLeader)?;

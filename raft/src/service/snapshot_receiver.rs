@@ -1,7 +1,7 @@
 //! Receives snapshots of the state from other members.
 //!
-//! - One snapshot is received at a time. A new offer cancels the previous transfer, whose sender may be gone. An
-//!   invalid chunk ends the transfer too. What was received before stays for the next attempt.
+//! - One snapshot is received at a time. A new offer cancels the previous transfer, whose sender may have failed. An
+//!   invalid chunk aborts the transfer too. What was received before stays for the next attempt.
 //! - Snapshots are written without blocking the async threads.
 //! - openraft decides whether a complete snapshot is still needed. An older one changes nothing.
 
@@ -28,7 +28,7 @@ use crate::{
 const PARTS_MAX: usize = 1 << 20;
 const NAME_BYTES_MAX: usize = 1_024;
 
-/// Without a chunk for this long, the sender counts as gone.
+/// Without a chunk for this long, the transfer times out.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Ensures that only one snapshot is received at a time.
@@ -46,7 +46,7 @@ impl SnapshotSlot {
     }
 
     /// Cancels the current transfer, and waits until the slot is free. Fails if the other snapshot is being installed.
-    /// The new transfer must end when the token is cancelled.
+    /// The new transfer must abort when the token is cancelled.
     pub(super) async fn acquire(
         &self,
         request_timeout: Duration,

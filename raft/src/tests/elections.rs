@@ -82,7 +82,7 @@ async fn an_isolated_leader_acknowledges_nothing_and_loses_nothing() {
 
     cluster.leader_among(&others).await;
     cluster.raft(others[0]).propose(command(2)).await.unwrap();
-    // The old leader may still believe that it leads, and has not seen the latest writes.
+    // The old leader may not have stepped down yet, and has not seen the latest writes.
     let read = with_timeout("rejection", cluster.raft(old).read_barrier()).await;
     assert!(matches!(read, Err(ReadError::NoLeader | ReadError::NoQuorum)), "{read:?}");
     assert_eq!(cluster.journal(old), [command(0)]);
@@ -154,7 +154,7 @@ async fn leader_and_requesting_follower_are_a_quorum_of_three_but_not_of_five() 
             assert_eq!(read, Ok(()));
             assert_eq!(cluster.journal(reader), [command(0)]);
         } else {
-            // Both may still believe that one of them leads, and have not seen the latest writes.
+            // Both may still consider one of them the leader, and have not seen the latest writes.
             assert!(matches!(read, Err(ReadError::NoLeader | ReadError::NoQuorum)), "{read:?}");
         }
         cluster.net.heal();
@@ -331,7 +331,7 @@ async fn five_members_tolerate_two_failures() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_quorum_requests_fail_until_it_is_back() {
+async fn without_a_quorum_requests_fail_until_it_is_restored() {
     let mut cluster =
         Cluster::with_config(3, |config| Config { request_timeout: Duration::from_secs(2), ..config }).await;
     cluster.leader().await;

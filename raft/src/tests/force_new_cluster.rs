@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{ChangeError, Config, MemberId, RaftError, Role};
 
-/// Starts a member with `--force-new-cluster`. It leads when this returns.
+/// Starts a member with `--force-new-cluster`. It is the leader when this returns.
 async fn force(cluster: &mut Cluster, member: u64) {
     cluster.config.force_new_cluster = true;
     cluster.start(member).await;
@@ -73,7 +73,7 @@ async fn the_remaining_member_keeps_all_data_and_rejects_the_others() {
     let all = cluster.wait_for_agreement(&[left, 4], 31).await;
     assert_eq!(all, (0..31).map(command).collect::<Vec<_>>());
 
-    // The next start still has the flag.
+    // The next boot still has the flag.
     cluster.stop(left).await.unwrap();
     cluster.config.force_new_cluster = true;
     let rejected = cluster.try_start(left, cluster.new_cluster()).await;
@@ -86,7 +86,7 @@ async fn the_remaining_member_keeps_all_data_and_rejects_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn uncommitted_entries_are_kept_and_an_unfinished_change_ends() {
+async fn uncommitted_entries_are_kept_and_joint_consensus_is_left() {
     let mut cluster = Cluster::with_members(3).await;
     cluster.raft(1).propose(command(0)).await.unwrap();
     let leader = cluster.leader().await;

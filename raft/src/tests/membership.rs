@@ -21,7 +21,7 @@ async fn a_cluster_grows_from_one_member_to_three() {
         cluster.raft(1).add_learner(MemberId(member), node(member)).await.unwrap();
         cluster.start(member).await;
         let raft = cluster.raft(member);
-        // A learner accepts proposals too. Here the new member itself is asked to promote itself.
+        // A learner accepts proposals too. Here the new member gets the request for its own promotion.
         with_timeout("response", raft.propose(command(usize::try_from(member).unwrap()))).await.unwrap();
         let promoted = async {
             while let Err(error) = raft.promote(MemberId(member)).await {
@@ -105,7 +105,7 @@ async fn a_removed_member_stops_permanently() {
     cluster.raft(left[1]).propose(command(0)).await.unwrap();
     assert_eq!(roles(&cluster, left[0]).len(), 2);
 
-    // It cannot come back on its old disk either.
+    // It cannot rejoin on its old disk either.
     let fatal = match cluster.try_start(follower, cluster.new_cluster()).await {
         Ok(()) => with_timeout("end", cluster.raft(follower).fatal()).await,
         Err(error) => error,

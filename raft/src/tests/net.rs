@@ -1,6 +1,6 @@
 //! An in-memory network between the members of a test.
 //!
-//! - A connection has one pump for each direction, which holds data back while that direction is partitioned.
+//! - A connection has one pump for each direction, which buffers data while that direction is partitioned.
 //! - No connection can be made while either direction is partitioned.
 
 use std::{
@@ -76,7 +76,7 @@ impl Net {
         }
     }
 
-    /// Delivers what was held back, too.
+    /// Delivers what was buffered, too.
     pub(super) fn reconnect(&self, from: u64, to: u64) {
         self.0.rules.send_if_modified(|rules| rules.partitioned.remove(&(from, to)));
     }

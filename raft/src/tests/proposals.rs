@@ -36,7 +36,7 @@ async fn each_of_thousands_of_callers_gets_its_own_result() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_single_member_leads_without_waiting_for_a_timeout() {
+async fn a_single_member_becomes_leader_without_waiting_for_a_timeout() {
     let disk = Disk::in_memory();
     let member = MemberId(0xa);
     let mut last_term = 0;

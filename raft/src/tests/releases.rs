@@ -49,7 +49,7 @@ async fn members_know_which_release_each_other_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn follower_reads_work_whichever_release_leads() {
+async fn follower_reads_work_whichever_release_the_leader_runs() {
     for release in [FIRST, CURRENT] {
         let cluster = cluster_of(&[release; 3]).await;
         let follower = cluster.raft(cluster.follower().await);
@@ -93,7 +93,7 @@ async fn a_member_too_new_for_the_clusters_version_stops() {
     let follower = cluster.follower().await;
     cluster.stop(follower).await.unwrap();
     cluster.config.release = later();
-    // It learns the version after its start, or during it.
+    // It learns the version after startup, or during it.
     let initial_state = cluster.new_cluster();
     let error = match cluster.try_start(follower, initial_state).await {
         Ok(()) => fatal(&cluster.raft(follower)).await,

@@ -75,7 +75,7 @@ async fn a_new_member_gets_a_snapshot_after_purge_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn purge_applied_works_right_after_the_start() {
+async fn purge_applied_works_right_after_startup() {
     for _ in 0..50 {
         let cluster = Cluster::with_members(1).await;
         cluster.raft(1).purge_applied().await.unwrap();

@@ -26,7 +26,7 @@ async fn rejected(cluster: &mut Cluster, member: u64, disk: Disk) -> String {
     }
 }
 
-/// Starts a member, and waits until the others know of its start.
+/// Starts a member, and waits until the others know of this boot.
 async fn start_and_wait_until_known(cluster: &mut Cluster, member: u64) {
     cluster.start(member).await;
     cluster.all_pinged().await;
@@ -36,7 +36,7 @@ async fn start_and_wait_until_known(cluster: &mut Cluster, member: u64) {
     };
     let all: Vec<u64> = cluster.members.keys().copied().collect();
     let is_known = || all.iter().all(|id| starts(cluster.raft(*id)) == starts(cluster.raft(member)));
-    cluster.until("all members to know the start", || is_known().then_some(())).await;
+    cluster.until("all members to know the boot ID", || is_known().then_some(())).await;
 }
 
 async fn restart(cluster: &mut Cluster, member: u64) {
@@ -54,7 +54,7 @@ async fn a_member_on_an_older_copy_of_its_disk_is_rejected_permanently() {
     let member = cluster.follower().await;
     let [left, _] = others(member);
     cluster.all_pinged().await;
-    for (starts, expected) in [(1, "had another start"), (2, "this is start"), (3, "this is start")] {
+    for (starts, expected) in [(1, "had another boot"), (2, "this is boot"), (3, "this is boot")] {
         cluster.stop(member).await.unwrap();
         let copy = cluster.disks[&member].copy();
         start_and_wait_until_known(&mut cluster, member).await;
@@ -96,7 +96,7 @@ async fn a_copy_that_was_started_several_times_in_isolation_is_rejected() {
     }
     cluster.net.heal();
     let reason = rejected(&mut cluster, member, copy).await;
-    assert!(reason.contains("had another start"), "{reason}");
+    assert!(reason.contains("had another boot"), "{reason}");
     cluster.shutdown().await;
 }
 
@@ -125,7 +125,7 @@ async fn a_copy_made_while_the_member_ran_is_rejected() {
     cluster.shutdown().await;
 }
 
-/// The leader that received the acknowledgements is gone. Another member has learned of them, and has restarted since.
+/// The leader that received the acknowledgements is down. Another member has learned of them, and has restarted since.
 #[tokio::test(flavor = "multi_thread")]
 async fn other_members_remember_the_entries_that_a_member_had() {
     let mut cluster = Cluster::with_members(3).await;

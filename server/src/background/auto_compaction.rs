@@ -22,7 +22,7 @@ const PERIOD_MAX: Duration = Duration::from_hours(1);
 /// Revisions recorded between two such compactions.
 const SAMPLES: u32 = 10;
 
-/// Compacts as configured while this member leads.
+/// Compacts as configured while this member is the leader.
 pub(crate) async fn run(core: Arc<Core>, mode: AutoCompaction) {
     let mut schedule = Schedule::new(mode);
     loop {

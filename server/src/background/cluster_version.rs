@@ -20,7 +20,7 @@ use crate::{
 /// How often the leader checks.
 const TICK: Duration = Duration::from_millis(250);
 
-/// Raises the version while this member leads.
+/// Raises the version while this member is the leader.
 pub(crate) async fn run(core: Arc<Core>) {
     loop {
         sleep(TICK).await;
@@ -28,7 +28,7 @@ pub(crate) async fn run(core: Arc<Core>) {
     }
 }
 
-/// Raises the version if this member leads and all members run a later release.
+/// Raises the version if this member is the leader and all members run a later release.
 pub(crate) async fn raise_if_due(core: &Core) {
     if core.raft.leadership().borrow().is_ready_leader
         && let Some(version) = due(core.version(), &core.member_releases())

@@ -2,7 +2,7 @@
 //!
 //! Source: etcd `server/etcdserver/corrupt.go`, `PeriodicCheck`.
 //!
-//! - The leader regularly asks all members for the hash of their keys and history at one revision. All members apply
+//! - The leader regularly queries all members for the hash of their keys and history at one revision. All members apply
 //!   the same log, so a different hash means that a member has lost or changed data without a checksum error.
 //! - The alarm CORRUPT names that member. Until an operator disarms it, keys can be read but not written.
 //! - The hash that most members have is taken to be right. In a tie between all members, the leader's hash is.
@@ -23,7 +23,7 @@ use crate::{auth::caller::Caller, core::Core};
 /// How long a member may take to read all of its keys.
 const RESPONSE_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// Compares all members at the configured interval while this one leads.
+/// Compares all members at the configured interval while this one is the leader.
 pub(crate) async fn run(core: Arc<Core>, interval: Duration) {
     loop {
         sleep(interval).await;

@@ -11,7 +11,7 @@ use crate::core::Core;
 /// How often the leader checks.
 const TICK: Duration = Duration::from_millis(250);
 
-/// Promotes learners while this member leads.
+/// Promotes learners while this member is the leader.
 pub(crate) async fn run(core: Arc<Core>) {
     loop {
         sleep(TICK).await;
@@ -32,7 +32,7 @@ async fn promote(core: &Core, learner: MemberId) {
     match core.raft.promote(learner).await {
         Ok(()) => info!(member = %learner, "promoted a learner to voter"),
         // The next tick tries again: the learner has not caught up, another change is in progress, or another member
-        // leads.
+        // is the leader.
         Err(
             ChangeError::NotReady { .. }
             | ChangeError::InProgress

@@ -1,6 +1,6 @@
 //! The background tasks of a member, one per file.
 //!
-//! - Most tasks run on every member and act only while their member leads.
+//! - Most tasks run on every member and act only while their member is the leader.
 //! - Each task is supervised, and dropped when the member stops.
 
 pub(crate) mod auto_compaction;

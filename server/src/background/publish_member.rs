@@ -1,7 +1,7 @@
 //! Publishes the name and the addresses of this member to the cluster.
 //!
 //! - The name and the client URLs come from the current settings. The peer URLs do too, if they differ from those of
-//!   the last start. Otherwise the cluster's own record stays, because an operator may have changed it with `member
+//!   the last boot. Otherwise the cluster's own record stays, because an operator may have changed it with `member
 //!   update`.
 //! - The task retries until the cluster has the data. If another member has the same name, this member stops.
 
@@ -64,13 +64,13 @@ fn current_node(core: &Core, identity: &Identity, known: &Node) -> Node {
     }
 }
 
-/// Saves the settings that the next start is compared with.
+/// Saves the settings that the next boot is compared with.
 fn save_settings(core: &Core, identity: &Identity) {
     let (name, peer_urls) = (core.config.name.clone(), core.config.advertise_peer_urls.clone());
     let now = identity.started_with(name, peer_urls);
     if now != *identity
         && let Err(error) = now.save(&core.config.data_dir)
     {
-        warn!(%error, "cannot save the settings of this start");
+        warn!(%error, "cannot save the settings of this boot");
     }
 }

@@ -96,7 +96,7 @@ pub struct Config {
     pub snapshot_count: u64,
     /// Applied entries that the log keeps for slow followers to catch up. Default 5 000.
     pub snapshot_catchup_entries: u64,
-    /// The release that this member reports to the others. Default this one; an older one to rehearse an upgrade.
+    /// The release that this member reports to the others. Default this one; an older one to test an upgrade.
     pub release: Release,
     /// How users authenticate.
     pub auth: AuthConfig,

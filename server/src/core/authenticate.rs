@@ -25,7 +25,7 @@ impl Core {
         }
     }
 
-    /// Checks whether the caller of a stream may still read its keys. The expiry of a token does not end a stream, but a
+    /// Checks whether the caller of a stream may still read its keys. The expiry of a token does not close a stream, but a
     /// change of its user's password does.
     pub(crate) fn check_still_readable(&self, caller: &Caller, keys: &KeyRange) -> Result<(), Status> {
         let auth = self.view.auth();

@@ -66,8 +66,8 @@ impl Wake for Task {
     }
 }
 
-/// Wakes the tasks of this thread that other threads have woken. Spawn it once on each single-threaded runtime; it ends
-/// with the runtime.
+/// Wakes the tasks of this thread that other threads have woken. Spawn it once on each single-threaded runtime; it runs
+/// until the runtime shuts down.
 pub async fn batch_wakeups() {
     let here = THREAD_WOKEN.with(|here| Arc::clone(here.get_or_init(Arc::default)));
     let mut ready = Vec::new();

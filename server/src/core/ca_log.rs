@@ -52,7 +52,7 @@ pub(crate) async fn revoke_tokens(core: &Arc<Core>, ledger: &LedgerView) -> Resu
     Ok(open)
 }
 
-/// Keeps the time in the ledger close to this member's clock while this member leads.
+/// Keeps the time in the ledger close to this member's clock while this member is the leader.
 pub(crate) async fn keep_time(core: Arc<Core>, ledger: LedgerView) {
     let mut leadership = core.raft.leadership();
     // The channel closes when the log stops.

@@ -53,7 +53,7 @@ pub(crate) struct Core {
     pub(crate) config: Config,
     pub(crate) cluster: ClusterId,
     pub(crate) member: MemberId,
-    /// The tasks that services start. Each ends with its client's stream, or when `stop` is cancelled.
+    /// The tasks that services start. Each exits when its client's stream closes, or when `stop` is cancelled.
     pub(crate) tasks: TaskTracker,
     pub(crate) stop: CancellationToken,
     /// Knows the long-running tasks of the whole process.

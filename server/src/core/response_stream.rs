@@ -1,8 +1,8 @@
 //! Streams of responses, each filled by its own task.
 //!
-//! - The task ends when its client disconnects, and when the member stops.
+//! - The task exits when its client disconnects, and when the member stops.
 //! - The queue always has capacity for the final status, so a slow client gets it, too. etcd's client switches to
-//!   another member when it receives "server stopped", but takes an end without a status for the end of its watch.
+//!   another member when it receives "server stopped", but treats EOF without a status as the cancellation of its watch.
 
 use std::future::Future;
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hickory_resolver::{net::NetError, proto::ProtoError};
 
-/// How long name servers may take to answer one query.
+/// How long name servers may take to respond to one query.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why the initial members are not known.

@@ -1,4 +1,4 @@
-//! Ends streams of clients that sent `hasleader` after three election timeouts without a leader.
+//! Closes streams of clients that sent `hasleader` after three election timeouts without a leader.
 //!
 //! Source: etcd `v3rpc/interceptor.go`, `monitorLeader`.
 
@@ -21,7 +21,7 @@ use crate::{
 
 /// The header that clients send. Source: etcd `rpctypes.MetadataRequireLeaderKey`.
 const FIELD: &str = "hasleader";
-/// Election timeouts without a leader after which a stream ends. Source: etcd `maxNoLeaderCnt`.
+/// Election timeouts without a leader after which a stream is closed. Source: etcd `maxNoLeaderCnt`.
 const CHECKS_MAX: u32 = 3;
 
 /// Whether the client requires a leader.
@@ -29,7 +29,7 @@ pub(crate) fn is_requested(request: &Request<Body>) -> bool {
     request.headers().get(FIELD).is_some_and(|value| value == "true")
 }
 
-/// The body of a response. It ends with an error when there was no leader for a while.
+/// The body of a response. It fails when there was no leader for a while.
 pub(crate) struct LeaderRequired {
     body: Body,
     core: Arc<Core>,

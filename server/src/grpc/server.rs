@@ -1,6 +1,6 @@
 //! The entry point of gRPC calls.
 //!
-//! - Every call is counted, and ends at the deadline that its client set.
+//! - Every call is counted, and is cancelled at the deadline that its client set.
 
 use std::{
     convert::Infallible,
@@ -149,7 +149,7 @@ pub struct ResponseBody {
 }
 
 impl ResponseBody {
-    /// The next frame, or the end of the call at its deadline.
+    /// The next frame, or `DEADLINE_EXCEEDED` at the call's deadline.
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, tonic::Status>>> {
         let frame = match Pin::new(&mut self.body).poll_frame(cx) {
             Poll::Pending => {

@@ -37,7 +37,7 @@ pub enum IdentityError {
     },
 }
 
-/// Which member of which cluster this is, and the settings of its last start.
+/// Which member of which cluster this is, and the settings of its last boot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Identity {
@@ -47,9 +47,9 @@ pub(crate) struct Identity {
     member: u64,
     /// The member was added to an existing cluster, and gets its log from the others.
     pub(crate) joined: bool,
-    /// The name in the settings of the last start.
+    /// The name in the settings of the last boot.
     pub(crate) name: String,
-    /// The peer URLs in the settings of the last start.
+    /// The peer URLs in the settings of the last boot.
     pub(crate) peer_urls: Vec<String>,
 }
 
@@ -64,7 +64,7 @@ impl Identity {
         Self { joined: true, ..Self::initial_member(cluster, member, name, peer_urls) }
     }
 
-    /// The same identity with the settings of this start.
+    /// The same identity with the settings of this boot.
     pub(crate) fn started_with(&self, name: String, peer_urls: Vec<String>) -> Self {
         Self { name, peer_urls, ..self.clone() }
     }

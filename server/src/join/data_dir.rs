@@ -66,20 +66,20 @@ pub struct JoinedMember {
 
 /// The settings with which a member was last started.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LastStart {
+pub struct LastBoot {
     /// The member's name.
     pub name: String,
     /// The URLs at which other members reach it.
     pub peer_urls: Vec<String>,
 }
 
-/// The settings of the last start; `None` if the data directory is empty.
+/// The settings of the last boot; `None` if the data directory is empty.
 ///
 /// # Errors
 /// [`IdentityError`] if they cannot be read.
-pub fn last_start(data_dir: &Path) -> Result<Option<LastStart>, IdentityError> {
+pub fn last_boot(data_dir: &Path) -> Result<Option<LastBoot>, IdentityError> {
     let known = Identity::load(data_dir)?;
-    Ok(known.map(|Identity { name, peer_urls, .. }| LastStart { name, peer_urls }))
+    Ok(known.map(|Identity { name, peer_urls, .. }| LastBoot { name, peer_urls }))
 }
 
 /// Rejects a data directory that belongs to a member.
@@ -196,11 +196,11 @@ mod tests {
         let response = join_response(&dir.path().join("a"));
         let data = dir.path().join("b");
         let urls = ["https://10.0.0.2:2380".to_owned()];
-        assert_eq!(last_start(&data).expect("readable"), None);
+        assert_eq!(last_boot(&data).expect("readable"), None);
         let joined = create_joined_member(&data, "b", &urls, &response).expect("prepared");
         assert_eq!(joined, JoinedMember { cluster: ClusterId(1), member: MemberId(0xb) });
-        let expected = LastStart { name: "b".to_owned(), peer_urls: urls.to_vec() };
-        assert_eq!(last_start(&data).expect("readable"), Some(expected));
+        let expected = LastBoot { name: "b".to_owned(), peer_urls: urls.to_vec() };
+        assert_eq!(last_boot(&data).expect("readable"), Some(expected));
         assert!(MemberCa::open(&member_ca_keys(&data)).expect("unsealed").is_some());
         let key = &response.peers.as_ref().expect("keys").issuing_key[..];
         let sealed = fs::read(data.join("members/issuing.key.sealed")).expect("sealed");
@@ -239,7 +239,7 @@ mod tests {
         ] {
             let data = dir.path().join(name);
             assert!(create_joined_member(&data, "b", &[], &lacking).is_err());
-            assert_eq!(last_start(&data).expect("readable"), None);
+            assert_eq!(last_boot(&data).expect("readable"), None);
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Expires leases while this member leads.
+//! Expires leases while this member is the leader.
 //!
-//! - The remaining TTL of long leases is regularly checkpointed in the log, so that a new leader does not start them from the
-//!   beginning.
+//! - The remaining TTL of long leases is regularly checkpointed in the log, so that a new leader does not reset them to their
+//!   full TTL.
 //! - A leader expires leases only right after the other members have confirmed it. A leader that was paused may have
 //!   been replaced, and does not know which leases the new one has renewed.
 
@@ -21,7 +21,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// Maximum number of leases in one command. Source: etcd `lease.maxLeaseCheckpointBatchSize`.
 const LEASES_PER_COMMAND: usize = 1000;
 
-/// Expires leases while this member leads.
+/// Expires leases while this member is the leader.
 pub(crate) async fn run(core: Arc<Core>) {
     let mut leadership = core.raft.leadership();
     loop {

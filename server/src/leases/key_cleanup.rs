@@ -10,10 +10,10 @@ use tracing::warn;
 
 use crate::{auth::caller::Caller, core::Core};
 
-/// Retry interval after a failure, and while another member leads.
+/// Retry interval after a failure, and while another member is the leader.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Deletes what is left while this member leads.
+/// Deletes what is left while this member is the leader.
 pub(crate) async fn run(core: Arc<Core>) {
     loop {
         core.view.lease_cleanup_needed().await;

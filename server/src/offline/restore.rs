@@ -43,7 +43,7 @@ pub struct RestoreOptions {
     /// Do not verify the checksum.
     pub skip_hash_check: bool,
     /// Add this to the revision, and compact everything before. So clients that saw later revisions than those in the
-    /// file never see the revision go back.
+    /// file never see the revision decrease.
     pub bump_revision: Option<u64>,
 }
 
@@ -54,8 +54,8 @@ pub struct RestoreSummary {
     pub revision: i64,
     /// The number of writes in the history.
     pub writes: u64,
-    /// The number of writes left out because the same revision wrote the key again.
-    pub left_out: u64,
+    /// The number of writes skipped because the same revision wrote the key again.
+    pub skipped: u64,
     /// Leases.
     pub leases: usize,
     /// The trust domain of the CA's ledger, if any. The keys of the CA are not in the snapshot.
@@ -90,7 +90,7 @@ pub async fn restore_snapshot(
     let restored = RestoreSummary {
         revision: loaded.revision.get(),
         writes: loaded.key_writes,
-        left_out: loaded.left_out,
+        skipped: loaded.skipped,
         leases: loaded.leases,
         trust_domain: trust_domain(&member.ledger())?,
         revoked,

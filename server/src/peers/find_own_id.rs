@@ -1,4 +1,4 @@
-//! Asks the cluster which member this one is.
+//! Queries the cluster for this member's id.
 //!
 //! - Needed by a member that an operator has added with `MemberAdd`. It knows only its own addresses and those of some
 //!   others.
@@ -18,7 +18,7 @@ use crate::{
 /// How long one member may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Asks one member after another until one responds. `own_urls`: the peer URLs of this member.
+/// Queries one member after another until one responds. `own_urls`: the peer URLs of this member.
 ///
 /// # Errors
 /// [`ServerError::NotAdded`] if the cluster has no member with our URLs; [`ServerError::NoMemberResponds`] if no member

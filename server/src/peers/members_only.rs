@@ -1,4 +1,4 @@
-//! Lets only members call the services of the peer port.
+//! Allows only members to call the services of the peer port.
 //!
 //! - Each request is marked with the member that the client certificate names. Services compare it with the sender in
 //!   the message.

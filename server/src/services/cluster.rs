@@ -1,7 +1,7 @@
 //! etcd's `Cluster` service: lists and changes the members.
 //!
 //! - The replicated membership has all names and addresses, so every member returns the same list.
-//! - A new member starts as a learner, even if the request asks for a voter. It is promoted once it has caught up. So a
+//! - A new member starts as a learner, even if the request is for a voter. It is promoted once it has caught up. So a
 //!   member that never starts does not endanger the quorum.
 
 use std::sync::Arc;

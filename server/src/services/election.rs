@@ -102,7 +102,7 @@ async fn proclaim(
     if outcome.succeeded { Ok(outcome.header) } else { Err(not_elected()) }
 }
 
-/// Succeeds even if the key no longer leads.
+/// Succeeds even if the key is no longer the leader.
 async fn resign(session: &Session, key: Bytes, created: i64) -> Result<ResponseHeader, Status> {
     let success = vec![delete_op(key.clone())];
     let request = TxnRequest { compare: vec![has_create_revision(key, created)], success, failure: Vec::new() };
@@ -122,7 +122,7 @@ struct Candidate {
 type Elected = (ResponseHeader, i64);
 
 impl Candidate {
-    /// Returns when the candidate leads. It resigns if the client disconnects before.
+    /// Returns when the candidate is elected. It resigns if the client disconnects before.
     async fn win(self) -> Result<Elected, Status> {
         let (won, outcome) = oneshot::channel();
         let core = self.session.core();
@@ -141,8 +141,8 @@ impl Candidate {
             waited = self.session.wait_for_earlier_keys(&self.prefix, created - 1) => waited,
             () = won.closed() => return self.dequeue(created).await,
         };
-        let leads = waited.is_ok();
-        if won.send(waited.map(|()| (header, created))).is_err() && leads {
+        let is_elected = waited.is_ok();
+        if won.send(waited.map(|()| (header, created))).is_err() && is_elected {
             self.dequeue(created).await;
         }
     }
@@ -186,7 +186,7 @@ struct Observer {
 }
 
 impl Observer {
-    /// Sends each leader and what it proclaims, until a read fails. As in etcd, the stream then ends without a status.
+    /// Sends each leader and what it proclaims, until a read fails. As in etcd, the stream then closes without a status.
     async fn run(&self) {
         while let Ok(leader) = self.leader().await {
             if self.follow(leader).await.is_err() {

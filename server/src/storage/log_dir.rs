@@ -4,7 +4,7 @@
 //! - `DATA_DIR/log` is the log, or a symbolic link to it. So the member finds its log with and without the flag.
 //! - A member that has applied anything must have a log. If it is missing, its disk is not mounted or the flag is
 //!   wrong. The member does not start with an empty log then.
-//! - A start moves no files. To move the log, stop the member and move the directory.
+//! - No files are moved at startup. To move the log, stop the member and move the directory.
 
 use std::{
     ffi::OsStr,

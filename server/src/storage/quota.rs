@@ -138,7 +138,7 @@ impl SpaceQuota {
             let execution_mode = self.execution_mode();
             let space = Arc::clone(self);
             let view = view.clone();
-            // The engine owns this thread, and ends it early at shutdown.
+            // The engine owns this thread, and cancels the compaction at shutdown.
             drop(tokio::spawn(execution_mode.run_blocking(move || space.compact_database(&view))));
         }
         done.await;

@@ -177,7 +177,7 @@ async fn a_lock_without_a_lease_gets_one_of_a_minute() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn candidates_lead_in_turn_and_a_former_leader_cannot_proclaim() {
+async fn candidates_are_elected_in_order_and_a_former_leader_cannot_proclaim() {
     let server = Server::start().await;
     server.grant(1).await;
     server.grant(2).await;

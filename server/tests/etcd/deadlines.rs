@@ -91,7 +91,7 @@ fn assert_deadline_exceeded(status: &Status, since: Instant) {
 }
 
 #[tokio::test]
-async fn idle_and_busy_streams_end_at_their_deadline() {
+async fn idle_and_busy_streams_are_cancelled_at_their_deadline() {
     let server = Server::start().await;
     let since = Instant::now();
     let (_requests, responses) = server.watch().await;

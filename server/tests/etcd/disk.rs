@@ -220,7 +220,7 @@ async fn a_member_with_a_corrupt_disk_does_not_start_and_gives_advice() {
         expect_advice(&again, &file);
     }
     let dir = filled().await;
-    // At the start RocksDB replays its WAL and flushes it to SST files.
+    // At startup RocksDB replays its WAL and flushes it to SST files.
     start(dir.path().join("data")).await.expect("it starts").shutdown().await.expect("it stops");
     let file = largest(&dir.path().join("data/state/db-1"), "sst");
     flip(&file, 200);

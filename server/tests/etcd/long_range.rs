@@ -110,12 +110,12 @@ async fn a_compaction_does_not_disturb_a_running_range() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_running_range_ends_with_an_error_when_the_member_stops() {
+async fn a_running_range_fails_when_the_member_stops() {
     let server = Server::start().await;
     let revision = i64::from(KEYS) + 1;
     server.put("k", "new").await;
     let body = call(&server, &pb::RangeRequest { revision, ..all() }).await;
-    server.member.end_streams();
+    server.member.close_streams();
     let (_, _, trailers) = drained(body).await;
     assert_eq!(trailers["grpc-status"], "14");
     assert_eq!(trailers["grpc-message"], "etcdserver:%20server%20stopped");

@@ -172,7 +172,7 @@ async fn a_corrupt_cluster_can_be_read_but_not_written() {
 }
 
 #[tokio::test]
-async fn a_single_member_leads_and_rejects_downgrades() {
+async fn a_single_member_is_the_leader_and_rejects_downgrades() {
     let server = Server::start(-1).await;
     let status = server.status().await;
     assert_eq!((status.leader, status.db_size_quota), (status.header.expect("a header").member_id, -1));

@@ -253,7 +253,7 @@ async fn keep_alive_renews_leases_and_reports_missing_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn streams_end_with_an_error_when_the_member_stops() {
+async fn streams_fail_when_the_member_stops() {
     let server = Server::start().await;
     let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
     let (_requests, mut watched) = watch(&server, create).await;
@@ -261,7 +261,7 @@ async fn streams_end_with_an_error_when_the_member_stops() {
     let (_renewals, stream) = mpsc::channel(1);
     let renewed = server.lease().lease_keep_alive(ReceiverStream::new(stream)).await;
     let mut renewed = renewed.expect("a stream").into_inner();
-    server.member.end_streams();
+    server.member.close_streams();
     let watched = watched.next().await.expect("a final status").expect_err("the end");
     let renewed = renewed.next().await.expect("a final status").expect_err("the end");
     for status in [watched, renewed] {

@@ -53,7 +53,7 @@ fn ca_cert_hash(text: &str) -> Result<CaCertHash, String> {
 impl JoinArgs {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         self.logging.start()?;
-        if let Some(server::LastStart { name, .. }) = server::last_start(&self.data_dir).map_err(anyhow::Error::from)? {
+        if let Some(server::LastBoot { name, .. }) = server::last_boot(&self.data_dir).map_err(anyhow::Error::from)? {
             let failure = Failure::bad_args(format!(
                 "data directory {} belongs to member {name} already",
                 self.data_dir.display()

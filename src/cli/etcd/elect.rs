@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 /// TTL of the session's lease: the time until a dead leader is replaced.
 const TTL: Duration = Duration::from_mins(1);
 
-/// Campaigns in an election and leads until Ctrl-C; with --listen, prints each leader's proposal
+/// Campaigns in an election and stays the leader until Ctrl-C; with --listen, prints each leader's proposal
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore store elect primary host-1

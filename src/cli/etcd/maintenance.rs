@@ -18,7 +18,7 @@ pub(crate) enum Alarm {
     /// Lists all alarms
     #[command(after_help = "Example:\n  meshstore store alarm list")]
     List,
-    /// Disarms all alarms; an alarm comes back if its cause remains
+    /// Disarms all alarms; an alarm is raised again if its cause remains
     #[command(after_help = "Example: free space, then disarm the alarm
   meshstore store compaction 1000
   meshstore store alarm disarm")]

@@ -169,7 +169,7 @@ impl Progress {
     }
 }
 
-/// Copies the existing keys if there is no start revision, then follows the changes. Reconnects and resumes after lost connections.
+/// Copies the existing keys if there is no start revision, then watches for changes. Reconnects and resumes after lost connections.
 async fn watch(mirror: &Mirror, from: Option<Revision>, progress: &Progress) -> Failure {
     let mut backoff = RETRY;
     loop {

@@ -98,7 +98,7 @@ impl WatchSpec {
         })
     }
 
-    /// Prints events until the watch ends, which is always a failure.
+    /// Prints events until the watch is canceled, which is always a failure.
     async fn print(&self, context: &Context, mut watch: Watch) -> Failure {
         loop {
             let printed = match watch.next().await {
@@ -153,7 +153,7 @@ impl WatchArgs {
     }
 }
 
-/// Prints the end of a watch like etcdctl. The hint has the revision to continue from.
+/// Prints the cancellation of a watch like etcdctl. The hint has the revision to continue from.
 fn canceled(error: &ClientError) -> Failure {
     // Standard error may be closed. The exit code reports the same.
     let _ = writeln!(io::stderr(), "watch was canceled ({error})");

@@ -96,7 +96,7 @@ impl JoinArgs {
         writeln!(io::stdout(), "Joined {name}, whose trust domain is {trust_domain}.")?;
         // The other side acknowledges our roots only if it reaches our servers, too.
         if let Some(lagging) = await_acknowledgements(&client, Some(&name)).await?.first() {
-            let hint = "Does it reach this cluster's mesh port? 'meshstore federation status' says so there.";
+            let hint = "Does it reach this cluster's mesh port? 'meshstore federation status' shows it there.";
             writeln!(io::stderr(), "warning: no acknowledgement from {lagging}. {hint}")?;
         }
         writeln!(io::stdout(), "What it exports is SERVICE.NAMESPACE.{name}.mesh here.")?;
@@ -122,7 +122,7 @@ pub(crate) fn fail_if_lagging(lagging: &[String]) -> Result<(), Failure> {
         return Ok(());
     }
     let text = format!("the revocation is in effect here, but not yet in these clusters: {}", lagging.join(", "));
-    let hint = "'meshstore federation status' there says why, and 'meshstore federation remove' there removes the peering at once";
+    let hint = "'meshstore federation status' there shows why, and 'meshstore federation remove' there removes the peering at once";
     Err(Failure::error(text).hint(hint))
 }
 

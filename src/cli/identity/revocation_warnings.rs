@@ -1,4 +1,4 @@
-//! Warns of what a revocation does not end by itself.
+//! Warns of connections and grants that outlive a revocation.
 
 use std::{
     io::{self, Write},
@@ -15,7 +15,7 @@ const NAMES_MAX: usize = 5;
 /// The revocation is stored by then, so a slow query only costs its warning.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Warns of Envoys, and of unhealthy members. Says nothing if the revocation has ended this client's own access.
+/// Warns of Envoys, and of unhealthy members. Prints nothing if this client's own certificate was revoked.
 pub(crate) async fn warn_of_open_connections(client: &Client) -> io::Result<()> {
     let Ok(Ok(response)) = timeout(QUERY_TIMEOUT, client.mesh_proxies()).await else { return Ok(()) };
     warnings(&response).iter().try_for_each(|warning| writeln!(io::stderr(), "warning: {warning}"))

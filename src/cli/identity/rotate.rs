@@ -43,7 +43,7 @@ pub(crate) struct RotateArgs {
     /// Show the CAs, and what each waits for, without changing anything
     #[arg(long, conflicts_with_all = ["activate_now", "remove_now"])]
     status: bool,
-    /// Let the new CA issue although some proxies do not know its root: these cannot call renewed workloads until they
+    /// Let the new CA issue although some proxies do not trust its root: these cannot call renewed workloads until they
     /// are connected again
     #[arg(long)]
     activate_now: bool,
@@ -153,7 +153,7 @@ fn phase(phase: CaPhase) -> &'static str {
 
 fn describe_phase(phase: CaPhase) -> &'static str {
     match phase {
-        CaPhase::Prepared => "is prepared: all proxies learn its root",
+        CaPhase::Prepared => "is prepared: its root is distributed to all proxies",
         CaPhase::Active => "is active: it issues the certificates",
         CaPhase::Old => "is old: its certificates are valid until they are rotated",
     }

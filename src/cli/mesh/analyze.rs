@@ -40,7 +40,7 @@ pub(crate) struct AnalyzeArgs {
     /// The lowest level that fails the command: info, warning or error
     #[arg(long, value_name = "LEVEL", value_parser = level, default_value = "error")]
     failure_threshold: Level,
-    /// Leave out the messages with a code, of all resources or of some; repeatable
+    /// Suppress the messages with a code, of all resources or of some; repeatable
     #[arg(short = 'S', long, value_name = "CODE[=RESOURCE]")]
     suppress: Vec<String>,
     /// Output format
@@ -73,11 +73,11 @@ fn level(text: &str) -> Result<Level, &'static str> {
     }
 }
 
-/// Whether `CODE[=RESOURCE]` means the message. One `*` in the resource is a wildcard.
+/// Whether `CODE[=RESOURCE]` matches the message. One `*` in the resource is a wildcard.
 fn suppresses(rule: &str, message: &Message) -> bool {
     let ((code, pattern), resource) = (rule.split_once('=').unwrap_or((rule, "*")), &message.diagnostic.resource);
-    let fits = |(start, end)| resource.strip_prefix(start).is_some_and(|rest| rest.ends_with(end));
-    code == message.code && pattern.split_once('*').map_or(pattern == resource, fits)
+    let matches_resource = |(start, end)| resource.strip_prefix(start).is_some_and(|rest| rest.ends_with(end));
+    code == message.code && pattern.split_once('*').map_or(pattern == resource, matches_resource)
 }
 
 fn print(messages: &[Message], output: Output, out: &mut dyn Write) -> Result<(), Failure> {

@@ -121,7 +121,7 @@ fn callee(peer: &TrafficPeer) -> String {
     if peer.version.is_empty() { name } else { format!("{name} {}", peer.version) }
 }
 
-/// The namespace `default` is left out.
+/// The namespace `default` is omitted.
 fn in_namespace(name: &str, namespace: &str) -> String {
     if matches!(namespace, "" | "default") { name.to_owned() } else { format!("{name}.{namespace}") }
 }

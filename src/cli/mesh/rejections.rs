@@ -1,4 +1,4 @@
-//! Warns when a proxy rejects a change of a security policy, since it then enforces the policy before.
+//! Warns when a proxy rejects a change of a security policy, since it then enforces the previous policy.
 
 use std::time::Duration;
 

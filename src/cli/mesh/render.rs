@@ -83,7 +83,7 @@ pub(super) fn resources(
             let mut rows: Vec<_> =
                 resources.iter().map(|resource| row(resource, cluster_domain, header.len())).collect();
             let statuses: Vec<_> = resources.iter().map(|resource| conditions::summary(&resource.json)).collect();
-            // Most lists have nothing to report. The Gateway API has its users look at the status.
+            // Most lists have nothing to report. Gateway API resources report problems in their status.
             let is_reported = |(resource, status): (&Resource, &Option<String>)| {
                 status
                     .as_ref()

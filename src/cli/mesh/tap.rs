@@ -64,7 +64,7 @@ impl TapArgs {
             let message = requests
                 .message()
                 .await
-                .map_err(|status| Failure::error(format!("the tap ended: {}", net::call_error(&status))))?;
+                .map_err(|status| Failure::error(format!("the tap failed: {}", net::call_error(&status))))?;
             let Some(message) = message else { return Ok(()) };
             let mut out = io::stdout().lock();
             for request in &message.requests {

@@ -30,7 +30,7 @@ impl Args {
             return Err(Failure::bad_args(format!("--hide: {} does not exist", missing.display())));
         }
         if let Some(directory) = &self.state_dir {
-            // Only what exists can be hidden. If this fails, the proxy says why.
+            // Only what exists can be hidden. If this fails, the proxy reports the error.
             let _created = fs::DirBuilder::new().recursive(true).mode(0o700).create(directory);
         }
         let credentials = self.admin.directory().ok().filter(|directory| has_admin_key(directory));

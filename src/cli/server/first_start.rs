@@ -1,7 +1,7 @@
 //! The first start of a standalone server with default ports: it creates a mesh.
 //!
 //! - Every other server stays as it is: one with data, one that clients reach at another address, or one of a cluster.
-//! - Without a mesh, the server is a store. It says why.
+//! - Without a mesh, the server is only a store. It logs the reason.
 
 use std::{
     fs, io,
@@ -49,7 +49,7 @@ fn is_new(data_dir: &Path) -> bool {
     }
 }
 
-/// Whether the member has no others, and expects none.
+/// Whether the member has no peers, and expects none.
 fn is_standalone(member: &server::Config) -> bool {
     let default = server::Config::default();
     matches!(member.initial_cluster, InitialCluster::Single)

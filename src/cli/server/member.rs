@@ -77,7 +77,7 @@ const HEARTBEATS_MIN: u32 = 5;
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 impl MemberFlags {
-    /// Fails if the heartbeat interval and the election timeout do not fit together.
+    /// Fails if the heartbeat interval and the election timeout are incompatible.
     pub(crate) fn check(&self) -> Result<(), Failure> {
         let default = server::Config::default();
         let heartbeat = self.heartbeat_interval.unwrap_or(default.heartbeat);
@@ -108,8 +108,8 @@ impl MemberFlags {
         };
         let data_dir = self.data_dir.clone().unwrap_or(default.data_dir);
         // If the directory cannot be read, the member reports that when it starts.
-        let (name, peer_urls) = match server::last_start(&data_dir).ok().flatten() {
-            Some(server::LastStart { name, peer_urls }) => (name, peer_urls),
+        let (name, peer_urls) = match server::last_boot(&data_dir).ok().flatten() {
+            Some(server::LastBoot { name, peer_urls }) => (name, peer_urls),
             None => (default.name, default.advertise_peer_urls),
         };
         server::Config {

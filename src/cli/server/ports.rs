@@ -126,7 +126,7 @@ impl PortFlags {
         self.listen_mesh_addr.unwrap_or_else(default_mesh_address)
     }
 
-    /// The address of the mesh port for others. `peer_urls`: those that this member advertises.
+    /// The advertised address of the mesh port. `peer_urls`: those that this member advertises.
     pub(super) fn advertised_mesh(&self, peer_urls: &[String]) -> String {
         let listen = self.mesh();
         let advertised = self.advertise_mesh_addr.clone();

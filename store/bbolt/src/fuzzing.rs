@@ -22,13 +22,13 @@ static SAMPLE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     writer.finish().expect("memory does not fail").0.into_inner()
 });
 
-/// Bytes of one change of [`corrupt`].
+/// Bytes of one mutation in [`corrupt`].
 const MUTATION_BYTES: usize = 4;
 
 /// The smallest page size.
 const SMALL_PAGE_BYTES: u32 = 512;
 
-/// Parses `bytes` as a file. Then parses them as pages behind two valid meta pages; the first two bytes are the root page
+/// Parses `bytes` as a file. Then parses them as pages after two valid meta pages; the first two bytes are the root page
 /// and the freelist page.
 pub fn file(bytes: &[u8]) {
     // Errors are fine.
@@ -48,7 +48,7 @@ pub fn file(bytes: &[u8]) {
     let _summary = check(&file[..]);
 }
 
-/// Reads a valid file after changing it as `bytes` says. Each mutation is four bytes: a page, a position in it, and the
+/// Reads a valid file after applying the mutations in `bytes`. Each mutation is four bytes: a page, a position in it, and the
 /// new value. The checksums of the meta pages are corrected, so that the parser continues.
 pub fn corrupt(bytes: &[u8]) {
     let mut corrupted = SAMPLE.clone();
@@ -79,7 +79,7 @@ mod tests {
         corrupt(&[]);
     }
 
-    /// Changes of headers and element tables are more likely than changes of data.
+    /// Mutations of headers and element tables are more likely than mutations of data.
     fn change() -> impl Strategy<Value = [u8; MUTATION_BYTES]> {
         let field = prop_oneof![3 => 0_u16..96, 1 => any::<u16>()];
         (any::<u8>(), field, any::<u8>()).prop_map(|(page, field, byte)| {

@@ -73,7 +73,7 @@ pub struct Database<S> {
 }
 
 impl<S: Source> Database<S> {
-    /// Opens a file at the newer of its valid meta pages. Bytes behind the last page are ignored.
+    /// Opens a file at the newer of its valid meta pages. Bytes after the last page are ignored.
     ///
     /// # Errors
     /// [`Error::NotADatabase`] if no meta page is valid; [`Error::Corrupt`] if the file is truncated.

@@ -25,7 +25,7 @@ pub(crate) struct Pages<W> {
 }
 
 impl<W: Write> Pages<W> {
-    /// Starts behind the two meta pages.
+    /// Starts after the two meta pages.
     pub(crate) fn new(out: W) -> Self {
         Self { out, next: FIRST_PAGE }
     }

@@ -4,8 +4,8 @@
 //!       one arrives.
 //!
 //! - Receiving does not touch the current engine.
-//! - Received bytes survive a restart, so that the sender can continue. If a power loss corrupts them, the checksums
-//!   find it at the end, and only the corrupt part is sent again.
+//! - Received bytes survive a restart, so that the sender can resume. If a power loss corrupts them, the checksums
+//!   detect it at the end, and only the corrupt part is sent again.
 //! - Part names come from another member: only plain file names are accepted.
 
 use std::{
@@ -57,7 +57,7 @@ impl IncomingCheckpoint {
         Self { target, keyspaces, options, is_verified: false }
     }
 
-    /// How many bytes of a part were received. The sender continues there.
+    /// How many bytes of a part were received. The sender resumes there.
     pub fn received_bytes(&self, part: &Part) -> u64 {
         if !is_valid_name(&part.name) {
             return 0;

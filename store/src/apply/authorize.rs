@@ -26,7 +26,7 @@ impl Store {
                 revoke.ids.iter().try_for_each(|&id| access.lease(id, &within))
             }
             Command::LeaseGrant(_) => Ok(self.auth.require_user(principal)?),
-            // A login has proven its password and has no user yet.
+            // The password of a login is already verified, and the login has no principal yet.
             Command::Auth(AuthCommand::Authenticate { .. }) => Ok(()),
             Command::Auth(_)
             | Command::Compact(_)

@@ -1,8 +1,8 @@
 //! Opens a store, and replaces its state by a later one.
 //!
 //! - A state is replaced atomically: a read uses either the old or the new one.
-//! - Watches continue. They read the revisions between both states from the new state's history, or end if those are
-//!   compacted.
+//! - Watches continue. They read the revisions between both states from the new state's history, or are canceled if those
+//!   are compacted.
 
 use std::{
     ops::ControlFlow,

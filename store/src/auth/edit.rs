@@ -2,7 +2,7 @@
 //!
 //! Owns: the effect of each [`AuthCommand`], in memory and on the engine.
 //!
-//! - A change is rejected before it has any effect, or it is applied completely and takes one auth revision.
+//! - A change is rejected before it has any effect, or it is applied completely and increments the auth revision.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ impl Edit<'_> {
         }
     }
 
-    /// Enabling takes no auth revision, disabling does. Source: etcd.
+    /// Enabling does not increment the auth revision, disabling does. Source: etcd.
     fn enable(&mut self) -> Result {
         if self.auth.enabled {
             return Ok(());
@@ -224,7 +224,7 @@ impl Edit<'_> {
         self.auth.refresh_holders(&name);
     }
 
-    /// Takes the next auth revision.
+    /// Increments the auth revision.
     fn changed(&mut self) -> u64 {
         self.auth.revision += 1;
         rows::put_revision(self.batch, self.auth.revision);

@@ -112,7 +112,7 @@ impl Auth {
         self.authenticated_account(named, AuthRejection::PermissionDenied).map(Account::access)
     }
 
-    /// Requires an existing user. Passes every principal if authentication is disabled.
+    /// Requires an existing user. Allows every principal if authentication is disabled.
     ///
     /// # Errors
     /// [`AuthRejection::UserEmpty`] if the principal is not authenticated, [`AuthRejection::PermissionDenied`] if the user does
@@ -122,7 +122,7 @@ impl Auth {
         self.authenticated_account(named, AuthRejection::PermissionDenied).map(drop)
     }
 
-    /// Requires the role `root`. Passes every principal if authentication is disabled.
+    /// Requires the role `root`. Allows every principal if authentication is disabled.
     ///
     /// An administrator's token stays valid after changes of users and roles, as in etcd, but not after a change of the
     /// administrator's password.

@@ -165,7 +165,7 @@ fn changes_are_rejected_as_etcd_rejects_them() {
     for (command, expected) in steps {
         assert_eq!(fixture.auth(command.clone()), expected, "{command:?}");
     }
-    assert_eq!(fixture.view().revision(), revision(1), "users and roles do not move the store's revision");
+    assert_eq!(fixture.view().revision(), revision(1), "users and roles do not increment the store's revision");
 }
 
 fn revision(value: i64) -> types::Revision {

@@ -191,9 +191,9 @@ fn the_log_of_this_version_stays_readable() {
     assert_eq!(&anonymous.encode()[..], written);
     assert_eq!(Entry::decode(&Bytes::from_static(written)), Ok(anonymous.clone()));
     let written: &[u8] = b"\x02\x02\x02me\x05\x01\x01k\x01\x02vv\x01\0\0\0\0\0\0\0\x07\x01";
-    let mine = Entry { principal: Principal::User { name: "me".into(), revision: 5 }, ..anonymous };
-    assert_eq!(&mine.encode()[..], written);
-    assert_eq!(Entry::decode(&Bytes::from_static(written)), Ok(mine));
+    let of_user = Entry { principal: Principal::User { name: "me".into(), revision: 5 }, ..anonymous };
+    assert_eq!(&of_user.encode()[..], written);
+    assert_eq!(Entry::decode(&Bytes::from_static(written)), Ok(of_user));
     assert_eq!(Entry::decode(&Bytes::from_static(b"\x03\x01")), Err(DecodeError::Format(3)));
     assert_eq!(Entry::decode(&Bytes::from_static(b"\x01\x7f")), Err(DecodeError::Kind(0x7f)));
 }

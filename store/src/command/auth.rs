@@ -6,7 +6,7 @@ use types::KeyRange;
 
 use crate::{PasswordHash, Permission};
 
-/// A change of users and roles, or a login. Each change takes one auth revision. Source: etcd v3 `Auth`.
+/// A change of users and roles, or a login. Each change increments the auth revision. Source: etcd v3 `Auth`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthCommand {
     /// Enables authentication.

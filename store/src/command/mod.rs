@@ -195,7 +195,7 @@ pub struct LeaseGrant {
 
 /// Revokes leases: one on a client's request, or all that have expired.
 ///
-/// Each lease with keys takes its own revision, in the given order. Unknown leases are skipped; if all are unknown, the
+/// Each lease with keys gets its own revision, in the given order. Unknown leases are skipped; if all are unknown, the
 /// command is rejected with [`Rejection::LeaseNotFound`]. The first lease is always revoked. Others are left for another
 /// command if they have too many keys.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -20,10 +20,10 @@ pub enum Rejection {
     /// A put keeps the value or lease of a missing key. Also returned for an empty operation of a transaction.
     #[error("key not found")]
     KeyNotFound,
-    /// A put has a value although it says to ignore it.
+    /// A put has a value although it sets `ignore_value`.
     #[error("value is provided")]
     ValueProvided,
-    /// A put has a lease although it says to ignore it.
+    /// A put has a lease although it sets `ignore_lease`.
     #[error("lease is provided")]
     LeaseProvided,
     /// A transaction has more compares or operations than [`Limits::txn_ops_max`](crate::Limits).

@@ -48,10 +48,10 @@ fn as_etcd_does(log: &Log, at: i64, compacted: i64) -> u32 {
     let mut hash = crc32c::crc32c(b"key");
     for (position, (_, deleted, bucket)) in log {
         let main = position.revision.get();
-        let is_there = main > compacted || left_by_compaction.contains(position);
+        let is_retained = main > compacted || left_by_compaction.contains(position);
         let is_skipped =
             (main <= compacted && !keep.is_empty() && !keep.contains(position)) || (main == compacted && *deleted);
-        if is_there && main <= at && !is_skipped {
+        if is_retained && main <= at && !is_skipped {
             hash = crc32c::crc32c_append(hash, bucket);
         }
     }

@@ -112,7 +112,7 @@ impl<'a> RevisionReader<'a> {
         let mut selector = KeySelector::new(range, (keys_max, bytes_max), None);
         self.scan(&range.keys, at, |found| {
             selector.add(&found)?;
-            let has_all = range.projection == Projection::CountOnly || selector.has_left_out();
+            let has_all = range.projection == Projection::CountOnly || selector.has_dropped();
             Ok(if selector.is_too_long() || (has_all && count.is_some()) { Break(()) } else { Continue(()) })
         })?;
         let mut selected = selector.finish();

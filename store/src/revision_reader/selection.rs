@@ -44,7 +44,7 @@ pub(crate) struct KeySelector<'a> {
     /// For other orders: keys after this one were dropped, so they need not be collected.
     last: Option<KeyValue>,
     count: u64,
-    passed: u64,
+    matched: u64,
 }
 
 /// The selected keys.
@@ -63,7 +63,7 @@ impl<'a> KeySelector<'a> {
     pub(crate) fn new(range: &'a Range, (keys_max, bytes_max): (usize, usize), after: Option<&'a KeyValue>) -> Self {
         let kept = Vec::new();
         let last = None;
-        Self { range, keys_max, bytes_max, after, kept, kept_bytes: 0, unsorted_bytes: 0, last, count: 0, passed: 0 }
+        Self { range, keys_max, bytes_max, after, kept, kept_bytes: 0, unsorted_bytes: 0, last, count: 0, matched: 0 }
     }
 
     pub(crate) fn add(&mut self, found: &Found<'_>) -> Result<(), StoreError> {
@@ -76,7 +76,7 @@ impl<'a> KeySelector<'a> {
             return Ok(());
         }
         if self.range.is_in_key_order() {
-            self.passed += 1;
+            self.matched += 1;
             if self.kept.len() < self.keys_max && self.kept_bytes < self.bytes_max {
                 self.keep(if *projection == Projection::Whole { found.whole()? } else { found.without_value()? });
             }
@@ -87,7 +87,7 @@ impl<'a> KeySelector<'a> {
         if self.after.is_some_and(|after| order.compare(&kv, after).is_le()) {
             return Ok(());
         }
-        self.passed += 1;
+        self.matched += 1;
         if self.last.as_ref().is_some_and(|last| order.compare(&kv, last).is_gt()) {
             return Ok(());
         }
@@ -102,13 +102,13 @@ impl<'a> KeySelector<'a> {
     }
 
     /// Whether any matching key was dropped.
-    pub(crate) fn has_left_out(&self) -> bool {
-        self.passed > self.kept.len() as u64
+    pub(crate) fn has_dropped(&self) -> bool {
+        self.matched > self.kept.len() as u64
     }
 
     /// Whether a matching key was dropped because of the size limit.
     pub(crate) fn is_too_long(&self) -> bool {
-        self.has_left_out() && self.kept.len() < self.keys_max
+        self.has_dropped() && self.kept.len() < self.keys_max
     }
 
     pub(crate) fn finish(mut self) -> SelectedKeys {
@@ -116,7 +116,7 @@ impl<'a> KeySelector<'a> {
             self.sort_and_truncate();
         }
         let last = self.kept.last().cloned();
-        let more = self.has_left_out();
+        let more = self.has_dropped();
         if self.range.projection == Projection::KeysOnly {
             self.kept.iter_mut().for_each(|kv| kv.value.clear());
         }
@@ -136,7 +136,7 @@ impl<'a> KeySelector<'a> {
             self.kept_bytes -= self.kept.pop().map_or(0, |kv| kv.bytes());
         }
         self.unsorted_bytes = 0;
-        if self.has_left_out() {
+        if self.has_dropped() {
             self.last = self.kept.last().cloned();
         }
     }

@@ -23,7 +23,7 @@ fn no_puts() -> Command {
     txn(vec![Op::Range(Range::new(one("a"))), Op::DeleteRange(DeleteRange { keys: one("a"), prev_kv: false })], vec![])
 }
 
-/// The commands, and whether NOSPACE lets each of them pass.
+/// The commands, and whether NOSPACE allows each of them.
 fn commands() -> Vec<(Command, bool)> {
     vec![
         (put("a", "2"), false),
@@ -53,7 +53,7 @@ fn the_nospace_alarm_rejects_only_commands_that_may_grow_the_store() {
         assert_eq!(response == Err(Rejection::NoSpace), !passes, "{command:?}: {response:?}");
     }
     fixture.run(change(alarm(AlarmKind::NoSpace, 5), false)).expect("cleared");
-    fixture.run(put("a", "2")).expect("space is back");
+    fixture.run(put("a", "2")).expect("the alarm is disarmed");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Runs a store beside its model.
+//! Differential tests of a store against its model.
 
 use super::{Fixture, model::Model};
 use crate::*;

@@ -51,9 +51,9 @@ pub struct Loaded {
     pub revision: Revision,
     /// Number of writes in history.
     pub key_writes: u64,
-    /// Number of writes that were left out, because the same revision wrote the key again. In this store, a revision
+    /// Number of writes that were skipped, because the same revision wrote the key again. In this store, a revision
     /// writes each key once.
-    pub left_out: u64,
+    pub skipped: u64,
     /// Number of leases.
     pub leases: usize,
 }
@@ -69,7 +69,7 @@ pub struct Load<'a> {
     leases: BTreeSet<LeaseId>,
     last: Option<HistoryPosition>,
     key_writes: u64,
-    left_out: u64,
+    skipped: u64,
 }
 
 /// The latest version of a key.
@@ -107,7 +107,7 @@ impl<'a> Load<'a> {
             leases: BTreeSet::new(),
             last: None,
             key_writes: 0,
-            left_out: 0,
+            skipped: 0,
         })
     }
 
@@ -231,7 +231,7 @@ impl<'a> Load<'a> {
         self.flush()?;
         let before = lease(self.newest(key)?);
         self.attach(key, removed, before);
-        self.left_out += 1;
+        self.skipped += 1;
         self.key_writes -= 1;
         Ok(())
     }
@@ -270,7 +270,7 @@ impl<'a> Load<'a> {
     }
 
     /// Completes and syncs the store. `compacted` is the oldest readable revision. It becomes the store's revision if
-    /// it is above the last write. `swept` is the compaction whose rows were left out of the export.
+    /// it is above the last write. `swept` is the compaction whose rows were omitted from the export.
     ///
     /// # Errors
     /// [`LoadError::Store`] if the engine fails.
@@ -285,7 +285,7 @@ impl<'a> Load<'a> {
         Ok(Loaded {
             revision: layout::revision(self.engine)?,
             key_writes: self.key_writes,
-            left_out: self.left_out,
+            skipped: self.skipped,
             leases: self.leases.len(),
         })
     }

@@ -126,7 +126,7 @@ fn the_last_write_of_a_key_in_a_revision_wins() {
     let deleted_then_put = [put("a", 2, 0, 1, Some(1)), delete("a", 3, 0), put("a", 3, 1, 1, Some(1))];
     for (key_writes, alive, attached) in [(put_then_deleted, 0, 0), (deleted_then_put, 1, 1)] {
         let (engine, loaded) = loaded(&key_writes, None).expect("loads");
-        assert_eq!((loaded.key_writes, loaded.left_out), (2, 1));
+        assert_eq!((loaded.key_writes, loaded.skipped), (2, 1));
         let (_, view) = open(&engine);
         assert_eq!(view.range(&Range::new(KeyRange::One("a".into()))).expect("readable").count, alive);
         assert_eq!(view.lease_keys(LeaseId::new(1).expect("not 0")).expect("it exists").len(), attached);

@@ -1,12 +1,12 @@
 //! Passes published revisions from the writer to the watch streams.
 //!
-//! Owns: the queue between `publish` and the hub, and the thread that empties it. In a simulation, the thread is a
+//! Owns: the queue between `publish` and the hub, and the thread that drains it. In a simulation, the thread is a
 //!       task.
 //!
 //! - `push` never waits. If the queue is full, later revisions are dropped, and all watchers read them from history.
 //! - Without streams, publishing wakes no thread.
 //! - If another state replaces the store's state, all watchers read the new revisions from history.
-//! - The thread exits with the store, and ends all streams.
+//! - The thread exits with the store, and closes all streams.
 
 use std::{
     sync::Arc,
@@ -21,7 +21,7 @@ use types::Revision;
 use super::{WatchHub, WatchUpdate};
 use crate::{QueueLimits, StoreError};
 
-/// The writer's end of the queue. Dropping it stops the thread and ends all streams.
+/// The writer's end of the queue. Dropping it stops the thread and closes all streams.
 #[derive(Debug)]
 pub(crate) struct DispatchQueue {
     hub: WatchHub,
@@ -40,7 +40,7 @@ struct Dispatcher {
     hub: WatchHub,
 }
 
-/// The queue: everything published since the dispatcher last emptied it.
+/// The queue: everything published since the dispatcher last drained it.
 #[derive(Debug, Default)]
 pub(super) struct PendingUpdates {
     pub(super) revisions: Vec<WatchUpdate>,
@@ -65,7 +65,7 @@ impl DispatchQueue {
                 Some(thread.spawn(move || task.run_blocking()).map_err(StoreError::Thread)?)
             }
             ExecutionMode::SingleThread => {
-                // The task ends when the queue is dropped.
+                // The task exits when the queue is dropped.
                 drop(tokio::spawn(task.run()));
                 None
             }

@@ -76,7 +76,7 @@ struct Queued {
     closed: bool,
 }
 
-/// What a stream takes from its queue.
+/// What a stream dequeues.
 pub(super) enum Dequeued {
     /// Consecutive revisions in order; at least one.
     Revisions(Vec<Arc<RevisionEvents>>),
@@ -239,7 +239,7 @@ impl WatchHub {
         }
     }
 
-    /// Ends all streams, including future ones.
+    /// Closes all streams, including future ones.
     pub(super) fn close(&self) {
         let mut registry = self.core.registry.lock();
         registry.closed = true;
@@ -285,7 +285,7 @@ impl WatchHub {
         Some(Gap { from, through: registry.dispatched })
     }
 
-    /// The revision up to which a stream has taken everything. `None` if it missed revisions.
+    /// The revision up to which a stream has dequeued everything. `None` if it missed revisions.
     pub(super) fn reached(&self, inbox: &Inbox) -> Option<Revision> {
         let registry = self.core.registry.lock();
         let queued = inbox.state.lock();
@@ -300,8 +300,8 @@ impl WatchHub {
     pub(super) fn dispatched(&self, revision: Revision) -> impl Future<Output = ()> + Send + 'static {
         let mut dispatched = self.core.dispatched.subscribe();
         async move {
-            // The hub is gone. The stream learns that from its queue.
-            let _gone = dispatched.wait_for(|&dispatched| dispatched >= revision).await.is_err();
+            // The hub was dropped. The stream finds its queue closed.
+            let _is_dropped = dispatched.wait_for(|&dispatched| dispatched >= revision).await.is_err();
         }
     }
 }

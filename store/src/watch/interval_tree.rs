@@ -130,7 +130,7 @@ fn split<T>(tree: Tree<T>, at: &Interval) -> (Tree<T>, Tree<T>) {
     }
 }
 
-/// Joins two trees. All intervals of `less` are below those of `more`.
+/// Merges two trees. All intervals of `less` are below those of `more`.
 fn merge<T>(less: Tree<T>, more: Tree<T>) -> Tree<T> {
     match (less, more) {
         (None, tree) | (tree, None) => tree,

@@ -45,7 +45,7 @@ pub struct WatchRequest {
     pub keys: KeyRange,
     /// The first revision to watch.
     pub start: WatchStart,
-    /// Changes to leave out.
+    /// Changes to filter out.
     pub filter: Filter,
     /// Whether events include the previous key-values.
     pub prev_kv: bool,
@@ -63,8 +63,8 @@ pub enum WatchStart {
 /// Changes that a watcher does not want. The default is to want all changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Filter {
-    /// Leave out puts.
+    /// Filter out puts.
     pub no_put: bool,
-    /// Leave out deletes.
+    /// Filter out deletes.
     pub no_delete: bool,
 }

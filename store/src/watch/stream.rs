@@ -28,7 +28,7 @@ fn never() -> Revision {
     Revision::new(i64::MAX).expect("positive")
 }
 
-/// A client's watchers with their undelivered events. Dropping the stream ends them.
+/// A client's watchers with their undelivered events. Dropping the stream cancels them.
 #[derive(Debug)]
 pub struct WatchStream {
     hub: WatchHub,
@@ -336,7 +336,7 @@ impl WatchStream {
                 watcher.next = oldest;
                 return;
             }
-            watcher.end();
+            watcher.cancel();
             self.unsynced.remove(&id);
             self.ready.push_back(WatchResponse::Compacted { watcher: id, oldest });
         }
@@ -389,8 +389,8 @@ impl Watcher {
         self.behind.is_none()
     }
 
-    /// Ends the watcher: it needs no more revisions.
-    fn end(&mut self) {
+    /// Cancels the watcher: it needs no more revisions.
+    fn cancel(&mut self) {
         self.next = never();
         self.behind = None;
     }

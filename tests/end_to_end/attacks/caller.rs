@@ -19,7 +19,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 pub(crate) struct Caller {
     requests: SendRequest<Bytes>,
-    /// Dropping a stream would end its request.
+    /// Dropping a stream would reset it.
     open: Vec<SendStream<Bytes>>,
     connection: JoinHandle<Result<(), h2::Error>>,
     /// Bytes that the server let it send.

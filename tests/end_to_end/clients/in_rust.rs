@@ -126,13 +126,13 @@ async fn watches() {
 
     client.compact(first + 1, None).await.unwrap();
     let mut late = client.watch("w/1", Some(WatchOptions::new().with_start_revision(first))).await.unwrap();
-    let ended = loop {
+    let canceled = loop {
         let response = late.message().await.unwrap().unwrap();
         if response.canceled() {
             break response;
         }
     };
-    assert_eq!(ended.compact_revision(), first + 1);
+    assert_eq!(canceled.compact_revision(), first + 1);
 }
 
 #[tokio::test]

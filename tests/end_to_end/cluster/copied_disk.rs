@@ -34,10 +34,10 @@ async fn an_old_copy_is_rejected_and_no_acknowledged_write_is_lost() {
     copy(&cluster.member(2).data, &stopped);
     cluster.start(2).await;
     cluster.wait_for_voters(3).await;
-    // Two followers learn of each other's starts only by their pings.
+    // Two followers learn of each other's restarts only by their pings.
     let restarted = &*cluster.member_mut(2).process().unwrap();
     let has_pinged = || async { (restarted.log().matches("member is reachable").count() >= 2).then_some(()) };
-    eventually("both other members know the second start", has_pinged).await;
+    eventually("both other members know of the restart", has_pinged).await;
     cluster.stop(1).await;
     let put = || async { cluster.client().put(Put::new("x", "acknowledged")).await.ok() };
     eventually("a put on two members", put).await;
@@ -45,7 +45,7 @@ async fn an_old_copy_is_rejected_and_no_acknowledged_write_is_lost() {
     cluster.kill(2);
     cluster.spawn(1);
     let log = start_on_copy(&mut cluster, 2, &stopped).await;
-    assert!(log.contains("had another start") && log.contains("cluster replace"), "{log}");
+    assert!(log.contains("had another boot") && log.contains("cluster replace"), "{log}");
     assert!(cluster.client().put(Put::new("y", "1")).await.is_err(), "acknowledged by one of three members");
 
     cluster.start(0).await;
@@ -82,19 +82,19 @@ async fn an_old_copy_can_be_forced_when_no_other_member_is_left() {
     copy(&data, &old);
     cluster.start(2).await;
     cluster.wait_for_voters(3).await;
-    // With this read the leader learns of the member's second start.
+    // With this read the leader learns of the member's restart.
     cluster.client_of(2).get(Get::key("k")).await.unwrap();
     cluster.kill(2);
     std::fs::remove_dir_all(&data).unwrap();
     copy(&old, &data);
     cluster.spawn(2);
     let (code, log) = cluster.wait_for_exit(2).await;
-    assert!(code != Some(0) && log.contains("had another start"), "{code:?} {log}");
+    assert!(code != Some(0) && log.contains("had another boot"), "{code:?} {log}");
     cluster.kill(0);
     cluster.kill(1);
     cluster.spawn(2);
     let (code, log) = cluster.wait_for_exit(2).await;
-    assert!(code != Some(0) && log.contains("had another start"), "the next start must fail too: {code:?} {log}");
+    assert!(code != Some(0) && log.contains("had another boot"), "the next start must fail too: {code:?} {log}");
 
     cluster.member_mut(2).add_flag("--force-new-cluster");
     cluster.start(2).await;

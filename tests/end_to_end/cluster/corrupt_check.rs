@@ -1,4 +1,4 @@
-//! `--corrupt-check-time`: finds a member whose data differs although all checksums are right.
+//! `--corrupt-check-time`: finds a member whose data differs although all checksums are valid.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use engine::{Batch, Durability, EngineDir, Keyspace, Options, Read};
 use harness::{Cluster, eventually};
 use store::Store;
 
-/// Replaces `from` by `to`, of equal length, in all keys and values of a stopped member. The checksums stay right.
+/// Replaces `from` by `to`, of equal length, in all keys and values of a stopped member. The checksums stay valid.
 pub(super) fn rewrite(data: &Path, from: &[u8], to: &[u8]) {
     let keyspaces = [Store::KEYSPACES, Ledger::KEYSPACES, &[Keyspace::new("raft")]].concat();
     let engine_dir = EngineDir::open(&data.join("state"), &keyspaces, &Options::default()).unwrap();

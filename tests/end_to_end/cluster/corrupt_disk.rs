@@ -59,7 +59,7 @@ async fn a_corrupt_member_is_rebuilt_by_one_command() {
     let third = corrupt_and_rebuild(&mut cluster, 2, |data| (largest(&data.join("log"), "journal"), 5_000)).await;
 
     cluster.stop(1).await;
-    // At a start RocksDB flushes its WAL to SST files.
+    // At startup RocksDB flushes its WAL to SST files.
     cluster.start(1).await;
     cluster.stop(1).await;
     let second = corrupt_and_rebuild(&mut cluster, 1, |data| (largest(&data.join("state/db-1"), "sst"), 200)).await;

@@ -128,7 +128,7 @@ async fn leases_work_through_every_member() {
     }
     let short = client.lease_grant(std::time::Duration::from_secs(2), None).await.unwrap();
     client.put(Put { lease: Some(short.id), ..Put::new("short", "1") }).await.unwrap();
-    let gone = || async { client.get(Get::key("short")).await.ok().filter(|got| got.kvs.is_empty()) };
-    eventually("the lease expires", gone).await;
+    let expired = || async { client.get(Get::key("short")).await.ok().filter(|got| got.kvs.is_empty()) };
+    eventually("the lease expires", expired).await;
     assert_eq!(client.get(Get::key("leased")).await.unwrap().kvs.len(), 1);
 }

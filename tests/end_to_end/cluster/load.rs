@@ -102,7 +102,7 @@ impl Load {
         assert_eq!(failures.errors, [""; 0]);
         let complete = || async { (self.shared.watched.lock().unwrap().len() as u64 >= acknowledged).then_some(()) };
         eventually("the watcher has seen all puts", complete).await;
-        assert!(!self.watcher.is_finished(), "the watch has ended");
+        assert!(!self.watcher.is_finished(), "the watcher has exited");
         self.watcher.abort();
         for at in 0..cluster.len() {
             let client = cluster.client_of(at);

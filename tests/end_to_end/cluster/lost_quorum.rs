@@ -44,7 +44,7 @@ async fn without_a_quorum_a_member_reports_no_leader_and_cancels_watches() {
     assert!(metrics.contains("\netcd_server_has_leader 0\n") && metrics.contains("\netcd_server_is_leader 0\n"));
     let status = cluster.client_of(left).status().await.unwrap();
     assert_eq!((status.leader, status.errors), (0, vec!["etcdserver: no leader".to_owned()]));
-    eventually("the watch ends", || async { watching.lock().unwrap().exit_status() }).await;
+    eventually("the watch is canceled", || async { watching.lock().unwrap().exit_status() }).await;
     let reported = watching.lock().unwrap().log();
     assert!(reported.contains("etcdserver: no leader"), "{reported}");
 }

@@ -167,20 +167,20 @@ async fn no_request_fails_when_a_member_dies_or_a_sidecar_stops() {
     mesh.has_entries(2).await;
     let load = Load::start(caller.outbound).await;
 
-    // The services' sidecars know only this member at their start.
+    // The services' sidecars know only this member at startup.
     mesh.cluster.kill(1);
     tokio::time::sleep(REGISTRATION_TTL + Duration::from_secs(2)).await;
     assert_eq!(mesh.entries().await, 2);
     assert_eq!(load.failures(), [] as [String; 0], "a member died");
 
-    // A change reaches proxies whose first member is gone, and a stopped sidecar causes no failures.
+    // A change reaches proxies whose first member is down, and a stopped sidecar causes no failures.
     second.sidecar.terminate();
     mesh.has_entries(1).await;
     let second = Mutex::new(second);
     eventually("the sidecar exits", || async { second.lock().unwrap().sidecar.exit_status() }).await;
     assert_eq!(load.failures(), [] as [String; 0], "a sidecar stopped");
 
-    // Without an instance there are failures, but only until the application is back.
+    // Without an instance there are failures, but only until the application has restarted.
     first.app.take().unwrap().kill();
     mesh.has_entries(0).await;
 }

@@ -102,7 +102,7 @@ pub(crate) struct TestServer {
     maintenance: MaintenanceClient<Channel>,
     auth: AuthClient<Channel>,
     tokens: BTreeMap<String, String>,
-    /// `None` before the first use and after an error, which ends the stream.
+    /// `None` before the first use and after an error, which closes the stream.
     keep_alive: Option<(mpsc::Sender<pb::LeaseKeepAliveRequest>, Streaming<pb::LeaseKeepAliveResponse>)>,
     pub(crate) watches: Watches,
     _process: Process,
@@ -198,7 +198,7 @@ impl TestServer {
             }
             Operation::LeaseKeepAlive(request) => match self.renew(request).await {
                 Ok(response) => {
-                    let mut response = response.ok_or("the keep-alive stream ends")?;
+                    let mut response = response.ok_or("the keep-alive stream was closed")?;
                     comparable_header(&mut response.header);
                     Reply::LeaseKeepAlive(response)
                 }
@@ -227,7 +227,7 @@ impl TestServer {
         })
     }
 
-    /// Renews a lease. Uses the same stream until it ends.
+    /// Renews a lease. Uses the same stream until it is closed.
     async fn renew(
         &mut self,
         request: pb::LeaseKeepAliveRequest,

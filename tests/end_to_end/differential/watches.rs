@@ -91,7 +91,7 @@ impl Watches {
     }
 
     /// Creates a watch and waits for the response, which becomes the last one in `received`. With `is_compacted`, waits for its
-    /// end too.
+    /// cancellation too.
     pub(crate) async fn create(
         &mut self,
         request: pb::WatchCreateRequest,
@@ -166,8 +166,8 @@ impl Watches {
     async fn receive(&mut self) -> Result<(), Violation> {
         let next = timeout(DEADLINE, self.responses.message()).await;
         let response = next.map_err(|_elapsed| format!("no response of the watch stream within {DEADLINE:?}"))?;
-        let mut response = response.map_err(|status| format!("the watch stream ends: {status}"))?;
-        let response = response.take().ok_or("the watch stream ends")?;
+        let mut response = response.map_err(|status| format!("the watch stream failed: {status}"))?;
+        let response = response.take().ok_or("the watch stream was closed")?;
         if response.created {
             self.created(response)
         } else if response.canceled {

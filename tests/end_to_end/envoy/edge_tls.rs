@@ -1,4 +1,4 @@
-//! TLS at gateways: our proxy and Envoy present the same certificates, and admit the same clients.
+//! TLS at gateways: our proxy and Envoy present the same certificates, and accept the same clients.
 
 use std::{net::SocketAddr, sync::Arc};
 

@@ -319,7 +319,7 @@ async fn our_proxy_and_envoy_send_the_same_checks_and_enforce_the_decisions() {
         for (decision, status) in DECISIONS {
             let mut found = Vec::new();
             for callee in &callees {
-                let what = format!("{} returns {status} when the {provider} service says {decision}", callee.name);
+                let what = format!("{} returns {status} when the {provider} service decides {decision}", callee.name);
                 let (check, lines) = eventually(&what, || async {
                     let (found, lines) = send(outbound, callee, "/a?c=1&d=2", decision).await?;
                     let check = checks.lock().unwrap().remove(&format!("{provider} {} {decision}", callee.name))?;
@@ -410,7 +410,7 @@ async fn both_proxies_send_check_requests_for_connections() {
     let (callees, _) = start(&mut mesh, "tcp", app).await;
     let providers = PROVIDERS.replace("{port}", &service.port().to_string());
     mesh.apply_text("providers.yaml", &providers.replace("{down}", &free_port().port().to_string())).await;
-    // A provider that is called by HTTP decides about requests only, and the last one is not there.
+    // A provider that is called by HTTP decides about requests only, and the last one is not configured.
     for (provider, open, expected) in [
         ("grpc", true, true),
         ("grpc", false, false),

@@ -1,4 +1,4 @@
-//! What clients may do at both kinds of proxies: the headers that pass, and the requests to the admin port.
+//! What clients may do at both kinds of proxies: the headers that are forwarded, and the requests to the admin port.
 
 use std::{
     collections::BTreeMap,

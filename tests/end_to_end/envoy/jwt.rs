@@ -125,7 +125,7 @@ async fn our_proxy_and_envoy_accept_the_same_jwts() {
             .await;
         }
     }
-    // The last policy admits alice. The workload gets her token's claims, and not the token.
+    // The last policy allows alice. The workload gets her token's claims, and not the token.
     let seen = |inbound| send(inbound, tokens.get("alice"));
     let [ours, envoy] = [seen(proxies[0].2).await.unwrap(), seen(proxies[1].2).await.unwrap()];
     assert_eq!(ours, envoy);

@@ -1,5 +1,5 @@
 //! A workload is revoked: our proxy closes its connections, and neither our proxy nor an Envoy accepts another. Other workloads
-//! do not notice it.
+//! are unaffected.
 
 use std::{net::SocketAddr, sync::atomic::Ordering, time::Duration};
 
@@ -68,7 +68,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Waits until the other side has closed it.
+    /// Waits until the peer has closed it.
     pub(crate) async fn closed(self) {
         self.driver.await.unwrap();
     }

@@ -70,7 +70,7 @@ async fn an_envoys_traffic_spans_and_logs_arrive() {
     let logs = logs.lines().filter(|line| line.contains("resourceLogs"));
     assert_eq!(logs.filter(|line| line.contains("/ratings/1")).count(), 0, "only jason's requests are logged");
 
-    // The sidecar of ratings knows the caller's service account, but only Envoy's log shows its app.
+    // The sidecar of ratings knows the caller's service account, but only Envoy's access log shows its app.
     eventually("the edge from Envoy's app", || async {
         let graph: Value = serde_json::from_str(&mesh.mesh(&["graph", "-o", "json"]).await.ok()?).ok()?;
         let mut edges = graph["edges"].as_array()?.iter();

@@ -25,8 +25,8 @@
 //! lacks, `text:PART` a part of its body, and `cert:shop` and `tls:1.3` are what the gateway chose. `upstreams:none` says
 //! that no backend got the request.
 //!
-//! The backends are in `shared.yaml`. The header `x-do:503@v1` makes v1 respond with this status, `x-do:300ms@v1` lets
-//! it wait, and `x-do:close@v1` lets it close the connection without a response. `x-do:once-503@v1` applies to the first
+//! The backends are in `shared.yaml`. The header `x-do:503@v1` makes v1 respond with this status, `x-do:300ms@v1` delays
+//! its response, and `x-do:close@v1` makes it close the connection without a response. `x-do:once-503@v1` applies to the first
 //! attempt only. With `x-do:connection@v1` the response reports the HTTP `version`, the `client` certificate and the
 //! `tunnel` that v1 saw. The backends `secure` and `revoked` speak TLS. `certificates.rs` says how the configuration
 //! names certificates.

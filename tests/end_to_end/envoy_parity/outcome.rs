@@ -31,7 +31,7 @@ const IGNORED: &[&str] = &[
     // Envoy does not detect routing loops.
     "x-meshstore-hops",
 ];
-/// Of these headers, only the presence counts. Their value is written as `*`.
+/// Of these headers, only the presence is compared. Their value is written as `*`.
 const PRESENT: &[&str] = &["x-envoy-upstream-service-time", "x-request-id"];
 
 /// The outcomes of all requests of a case.
@@ -54,7 +54,7 @@ pub(super) struct Expected {
     seen: Vec<(String, Option<String>)>,
 }
 
-/// The headers that count.
+/// The headers that are compared.
 pub(super) fn headers(all: &HeaderMap) -> BTreeMap<String, String> {
     let mut headers = BTreeMap::<String, String>::new();
     for (name, value) in all.iter().filter(|(name, _)| !IGNORED.contains(&name.as_str())) {

@@ -59,8 +59,11 @@ async fn failover(north: &Cluster, west: &Cluster) {
         west.expect_peer_status("north", "no gateway", |north| north["reachableGateways"] == 0).await;
         start.elapsed()
     };
-    let (load, marked) = tokio::join!(west.run("python3 measure.py"), lose);
-    eprintln!("one of two serving clusters becomes unreachable: marked after {marked:.1?}; {}", load.unwrap().trim());
+    let (load, detected) = tokio::join!(west.run("python3 measure.py"), lose);
+    eprintln!(
+        "one of two serving clusters becomes unreachable: detected after {detected:.1?}; {}",
+        load.unwrap().trim()
+    );
 }
 
 async fn idle_peering_stream(east: &Cluster, west: &Cluster) {

@@ -228,7 +228,7 @@ async fn a_revoked_or_expired_key_loses_its_open_stream() {
     upstream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
     assert_eq!(of_bob.await.unwrap(), 204);
 
-    // The application never responds, so only the expiry ends the request.
+    // The application never responds, so only the expiry terminates the request.
     let expires = (chrono::Utc::now() + std::time::Duration::from_secs(3)).to_rfc3339();
     let expiring = format!("client: bob, expires: '{expires}',");
     gateways.mesh.apply_text("bob.yaml", &client("bob", "products: [free]").replace("client: bob,", &expiring)).await;

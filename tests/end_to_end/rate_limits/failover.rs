@@ -1,4 +1,4 @@
-//! A global limit holds under load while members and proxies die. A coordinator that stops hands over.
+//! A global limit holds under load while members and proxies die. A coordinator that shuts down releases its lock.
 
 use harness::eventually;
 

@@ -94,7 +94,7 @@ async fn redis_sentinel_promotes_a_replica() {
     hosts[0].expect(&as_shop("redis-cli -h 10.0.0.3 set key other"), "OK").await;
 }
 
-/// The primary admits its replica by address, and a client with two hosts finds the one that accepts writes.
+/// The primary allows its replica by address, and a client with two hosts finds the one that accepts writes.
 #[tokio::test(flavor = "multi_thread")]
 async fn postgresql_fails_over_to_its_streaming_replica() {
     let Some(mut hosts) = three_hosts("db").await else { return };

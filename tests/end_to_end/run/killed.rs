@@ -28,11 +28,11 @@ async fn a_killed_process_leaves_nothing() {
             };
             kill(killed);
             host.assert_alone().await;
-            let is_gone = || async {
+            let is_deregistered = || async {
                 let registered = host.run("meshstore mesh get workloadentries").await.ok()?;
                 (!registered.contains("reviews-")).then_some(())
             };
-            eventually("the workload is deregistered", is_gone).await;
+            eventually("the workload is deregistered", is_deregistered).await;
         }
     }
 }

@@ -76,7 +76,7 @@ async fn a_service_without_endpoints_refuses_connections() {
     host.expect(wait, "Connection refused").await;
 }
 
-/// As in passive FTP, tells each client another port, and greets it there. It also listens on a port outside its range.
+/// As in passive FTP, sends each client another port, and greets it there. It also listens on a port outside its range.
 const PASSIVE: &str = "import itertools, socket, sys
 if sys.argv[1] == 'call':
     port = int(socket.create_connection(('ftp', 7001)).recv(9))
@@ -328,7 +328,7 @@ async fn a_program_reaches_only_the_allowed_ports_of_its_hosts_loopback() {
     assert_eq!(host.run(&format!("{run} curl -s 127.0.0.1:7002; echo $?")).await.unwrap().trim(), "7");
 }
 
-/// Prints how its command has ended, and the first notification on an abstract socket.
+/// Prints how its command has exited, and the first notification on an abstract socket.
 const PARENT: &str = "import os, socket, subprocess, sys
 notifications = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
 notifications.bind('\\0notify')
@@ -447,7 +447,7 @@ except TimeoutError:
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_egress_policy_ends_a_udp_flow() {
+async fn the_egress_policy_terminates_a_udp_flow() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
     host.start("outside", "python3 transparency.py serve");

@@ -53,7 +53,7 @@ fn get(url: &str) -> String {
     format!("curl --silent --fail --globoff --max-time 3 {url} || echo closed")
 }
 
-/// Waits until the log of a process, and `mesh status`, say that a port is not published.
+/// Waits until the log of a process, and `mesh status`, report that a port is not published.
 async fn expect_unpublished(host: &Host, process: &str, port: u16) {
     let text = format!("port {port} is bound to loopback only");
     eventually("a warning", || async { host.log(process).contains(&text).then_some(()) }).await;

@@ -308,7 +308,7 @@ async fn an_expired_certificate_is_reissued_or_the_proxy_exits() {
     let issued = || by_host.process.borrow().log().matches("workload registered").count();
     let before = issued();
     mesh.restart_server().await;
-    eventually("the workload is back", || async { (issued() > before).then_some(()) }).await;
+    eventually("the workload is registered again", || async { (issued() > before).then_some(()) }).await;
     let log = by_token.fails().await;
     assert!(log.contains("the certificate of this proxy expired at") && log.contains("make another"), "{log}");
 }

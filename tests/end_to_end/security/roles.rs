@@ -172,7 +172,7 @@ async fn a_session_survives_a_restart_and_is_revoked_with_its_credential() {
     assert_eq!(get(&mesh, None, "/v1/session", &forged).await.0, 401);
 
     mesh.command("identity", &["revoke", "meshstore-system/viewer-vera", "--reason", "left"]).await.unwrap();
-    tap.read_to_end(&mut Vec::new()).await.expect("the open tap ends");
+    tap.read_to_end(&mut Vec::new()).await.expect("the open tap is closed");
     assert_eq!(get(&mesh, None, "/v1/session", &token).await.0, 401);
 }
 
@@ -204,7 +204,7 @@ async fn an_editor_changes_only_its_namespaces_and_only_while_it_has_a_grant() {
     let (status, mut tap) = get(&mesh, None, "/v1/mesh/tap?service=shop/web", &token).await;
     assert_eq!(status, 200);
     mesh.mesh(&["delete", "editorgrant", "ed", "-n", "shop"]).await.unwrap();
-    tap.read_to_end(&mut Vec::new()).await.expect("the open tap ends");
+    tap.read_to_end(&mut Vec::new()).await.expect("the open tap is closed");
     assert!(apply("credentials-ed", "shop").await.unwrap_err().contains("no EditorGrant"));
 }
 

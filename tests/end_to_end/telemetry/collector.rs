@@ -129,7 +129,7 @@ async fn an_unavailable_collector_slows_nothing_and_gets_the_queued_spans() {
         });
         let paths: BTreeSet<_> =
             paths.filter_map(|text| text.split_once("/ratings/").map(|(_, id)| id.to_owned())).collect();
-        // The proxies learn of the configuration some requests after the first.
+        // The proxies receive the configuration some requests after the first.
         (100..200).all(|number: u32| paths.contains(&number.to_string())).then_some(())
     })
     .await;

@@ -89,7 +89,7 @@ async fn the_history_is_deleted_with_its_slo() {
     mesh.apply_text("objective.yaml", &SLO.replace("  rollback: {virtualService: ratings}\n", "")).await;
     eventually("the stored state", || async { (keys().await > 0).then_some(()) }).await;
     mesh.mesh(&["delete", "objective", "ratings"]).await.unwrap();
-    eventually("the end of the history", || async { (keys().await == 0).then_some(()) }).await;
+    eventually("the history is deleted", || async { (keys().await == 0).then_some(()) }).await;
 }
 
 async fn slo(mesh: &Mesh) -> Option<Value> {

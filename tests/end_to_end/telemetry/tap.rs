@@ -45,7 +45,7 @@ async fn a_tap_shows_a_denied_request_with_its_reason() {
     assert_eq!(once.len(), ids.len(), "each request is shown once, although two proxies log it:\n{}", all.log());
 }
 
-/// Starts `mesh tap`. Its log has the requests.
+/// Starts `mesh tap`. Its output goes to the log of the process.
 fn tap(mesh: &Mesh, name: &str, args: &[&str]) -> Process {
     let (credentials, endpoint) = (mesh.path("credentials"), mesh.address().to_string());
     let admin_flags = ["--credentials", &credentials, "--mesh-endpoint", &endpoint];

@@ -26,7 +26,7 @@ pub struct Cluster {
 pub struct Member {
     pub name: String,
     process: Option<Process>,
-    /// Number of starts.
+    /// How often it was started.
     starts: usize,
     pub data: PathBuf,
     pub etcd: SocketAddr,
@@ -283,7 +283,7 @@ impl Cluster {
         let clients = ["--listen-client-urls", &url, "--advertise-client-urls", &url];
         let args = prefix.iter().copied().chain(common).chain(clients);
         let args: Vec<_> = args.chain(member.flags.iter().chain(&acting).map(String::as_str)).collect();
-        // Each start has its own log file.
+        // Each run has its own log file.
         let number = if member.starts == 1 { String::new() } else { format!("-{}", member.starts) };
         let log = format!("{}-{}{number}", member.name, member.etcd.port());
         member.process = Some(Process::start(&log, args[0], &args[1..], self.dir.path()));

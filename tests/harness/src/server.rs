@@ -51,7 +51,7 @@ impl Server {
         status.code()
     }
 
-    /// SIGKILL, and a new start on the same data. Waits until it accepts connections.
+    /// SIGKILL, and a restart on the same data. Waits until it accepts connections.
     pub async fn crash_and_restart(&mut self) {
         self.process.kill();
         self.process = run(self.dir.path(), self.etcd, self.mesh, &self.flags);

@@ -31,7 +31,7 @@ struct UnclaimedRevision<'a> {
 }
 
 /// Assigns each unclaimed revision to an indeterminate write that was called earlier and makes exactly these changes.
-/// Each write is used at most once. Puts have unique values; a deletion can fit several revisions, which needs a
+/// Each write is used at most once. Puts have unique values; a deletion can match several revisions, which needs a
 /// matching.
 pub(crate) fn assign(log: &Log, operations: &[Operation], known_revisions: &KnownRevisions) -> Assignment {
     let claimed: BTreeSet<_> = operations.iter().filter_map(Operation::changed).collect();
@@ -107,7 +107,7 @@ impl<'a> Candidates<'a> {
 
     /// All writes that turn the state `before` into these `events`, and that satisfy `is_eligible`.
     fn matches(&self, before: &State, events: &[Event], is_eligible: impl Fn(&Operation) -> bool) -> Vec<usize> {
-        let fits = |id: &usize| {
+        let is_match = |id: &usize| {
             let operation = &self.operations[*id];
             is_eligible(operation) && same(&before.clone().run(&operation.request).1, events)
         };
@@ -116,8 +116,8 @@ impl<'a> Candidates<'a> {
             Change::Delete(_) => None,
         });
         match put {
-            Some(value) => self.by_value.get(value).copied().filter(fits).into_iter().collect(),
-            None => self.deletions.iter().copied().filter(fits).collect(),
+            Some(value) => self.by_value.get(value).copied().filter(is_match).into_iter().collect(),
+            None => self.deletions.iter().copied().filter(is_match).collect(),
         }
     }
 }

@@ -8,7 +8,7 @@
 //! - It uses no type of the code under test. Revisions are `int64` as in the protocol, keys and values are text.
 //! - An operation without a response may have been applied at any time after its call. Watches of all keys decide that:
 //!   together they show every change from revision 2 on.
-//! - `tests` breaks each rule once and expects the check to find it.
+//! - `tests` violates each rule once and expects the check to find it.
 
 mod indeterminate;
 mod linearizability;
@@ -73,7 +73,7 @@ pub enum Rule {
     PrevKv,
 }
 
-/// A broken rule.
+/// A violated rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// The rule.

@@ -97,8 +97,9 @@ impl<'a> Model for StoreModel<'a> {
     fn step(state: &State, step: &Step<'a>) -> (bool, State) {
         let mut state = state.clone();
         let (response, _) = state.run(step.request);
-        let fits = response.revision == step.revision && step.result.is_none_or(|result| *result == response.result);
-        (fits, state)
+        let is_match =
+            response.revision == step.revision && step.result.is_none_or(|result| *result == response.result);
+        (is_match, state)
     }
 }
 

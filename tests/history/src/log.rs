@@ -16,7 +16,7 @@ pub struct Log {
 const FIRST: i64 = 2;
 
 impl Log {
-    /// Merges the events of all watches of all keys. Where two watches differ, the first one counts; each watch is
+    /// Merges the events of all watches of all keys. Where two watches differ, the first one wins; each watch is
     /// compared with the log later.
     ///
     /// # Errors

@@ -65,12 +65,12 @@ impl State {
                 OpResult::Put { prev: before.filter(|_| *prev) }
             }
             Request::Delete { keys, prev } => {
-                let gone = self.select(keys);
-                for kv in &gone {
+                let removed = self.select(keys);
+                for kv in &removed {
                     self.emit(Change::Delete(kv.key.clone()), next, events);
                 }
-                let deleted = i64::try_from(gone.len()).expect("a test has few keys");
-                OpResult::Delete { deleted, prev: if *prev { gone } else { Vec::new() } }
+                let deleted = i64::try_from(removed.len()).expect("a test has few keys");
+                OpResult::Delete { deleted, prev: if *prev { removed } else { Vec::new() } }
             }
             Request::Txn { compares, success, failure } => {
                 let succeeded = compares.iter().all(|compare| self.holds(compare));

@@ -37,7 +37,7 @@ impl Event {
     }
 }
 
-/// The event type to leave out.
+/// The event type to filter out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Filter {
@@ -71,7 +71,7 @@ impl WatchSpec {
     }
 }
 
-/// A response to a watch. Fragments are joined first.
+/// A response to a watch. Fragments are merged first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Notification {
@@ -88,7 +88,8 @@ pub enum Notification {
         revision: i64,
     },
     /// The server canceled the watch.
-    Ended {
+    #[serde(rename = "ended")]
+    Canceled {
         reason: String,
     },
 }
@@ -98,7 +99,7 @@ impl Notification {
     pub fn revision(&self) -> Option<i64> {
         match self {
             Self::Created { revision } | Self::Events { revision, .. } | Self::Progress { revision } => Some(*revision),
-            Self::Ended { .. } => None,
+            Self::Canceled { .. } => None,
         }
     }
 }
@@ -121,7 +122,7 @@ impl Watch {
     pub fn events(&self) -> impl Iterator<Item = &Event> {
         self.notifications.iter().flat_map(|(_, notification)| match notification {
             Notification::Events { events, .. } => events.as_slice(),
-            Notification::Created { .. } | Notification::Progress { .. } | Notification::Ended { .. } => &[],
+            Notification::Created { .. } | Notification::Progress { .. } | Notification::Canceled { .. } => &[],
         })
     }
 

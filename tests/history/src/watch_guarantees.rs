@@ -66,7 +66,7 @@ fn in_sequence(watch: &Watch) -> Vec<RuleViolation> {
                 bookmark = bookmark.max(*revision);
                 continue;
             }
-            Notification::Created { .. } | Notification::Ended { .. } => continue,
+            Notification::Created { .. } | Notification::Canceled { .. } => continue,
         };
         let before = last;
         for event in events {
@@ -118,7 +118,7 @@ fn bookmarks(log: &Log, watch: &Watch) -> Vec<RuleViolation> {
                 );
                 delivered = delivered.max(*revision);
             }
-            Notification::Created { .. } | Notification::Ended { .. } => {}
+            Notification::Created { .. } | Notification::Canceled { .. } => {}
         }
     }
     broken

@@ -50,7 +50,7 @@ async fn remove(client: &Client, rng: &mut StdRng) {
     let Ok(list) = client.member_list().await else { return };
     let members: Vec<&MemberInfo> = list.members.iter().collect();
     if let Some(member) = members.choose(rng).filter(|_| members.len() > 1) {
-        // If the response is lost, the member may or may not be removed. It will notice by itself.
+        // If the response is lost, the member may or may not be removed. The member detects its removal itself.
         drop(client.member_remove(member.id).await);
     }
 }

@@ -22,7 +22,7 @@ pub(crate) async fn read_and_write(context: RunContext, client_id: u32) -> TaskR
     while !context.are_faults_over() {
         let request = client_state.request(&context);
         if let Ok(response) = call(&context, &client, client_id, request).await {
-            client_state.learn(&response.result);
+            client_state.observe(&response.result);
         }
         let pause = client_state.rng.random_range(Duration::ZERO..=context.plan().client_pause);
         sleep(pause).await;
@@ -84,7 +84,7 @@ impl ReaderWriter {
         Request::Txn { compares: vec![Compare { key, target }], success, failure }
     }
 
-    fn learn(&mut self, result: &OpResult) {
+    fn observe(&mut self, result: &OpResult) {
         match result {
             OpResult::Range { kvs, .. } => {
                 for kv in kvs {
@@ -92,7 +92,7 @@ impl ReaderWriter {
                     self.seen.push((kv.key.clone(), kv.mod_revision, kv.value.clone()));
                 }
             }
-            OpResult::Txn { results, .. } => results.iter().for_each(|result| self.learn(result)),
+            OpResult::Txn { results, .. } => results.iter().for_each(|result| self.observe(result)),
             OpResult::Put { .. } | OpResult::Delete { .. } => {}
         }
     }

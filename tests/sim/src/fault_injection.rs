@@ -22,8 +22,8 @@ pub(crate) struct FaultInjector {
     next: Duration,
     /// When each stopped member is started again.
     down: BTreeMap<String, Duration>,
-    /// When the network is repaired.
-    repair_at: Option<Duration>,
+    /// When the network is healed.
+    heal_at: Option<Duration>,
     /// When each slow disk is fast again.
     slow: Vec<(Duration, Machine)>,
 }
@@ -33,7 +33,7 @@ impl FaultInjector {
         let rng = StdRng::seed_from_u64(!plan.seed);
         let down = BTreeMap::new();
         let slow = Vec::new();
-        Self { plan: plan.clone(), rng, next: Duration::from_millis(500), down, repair_at: None, slow }
+        Self { plan: plan.clone(), rng, next: Duration::from_millis(500), down, heal_at: None, slow }
     }
 
     /// Ends the faults that are due, and may begin a new one.
@@ -76,7 +76,7 @@ impl FaultInjector {
                 let (one, other): (Vec<&Machine>, Vec<&Machine>) =
                     machines.iter().partition(|_| self.rng.random_bool(0.5));
                 pairs(&one, &other).for_each(|(one, other)| sim.partition(one.name(), other.name()));
-                self.schedule_repair(now);
+                self.schedule_heal(now);
             }
             Fault::AsymmetricPartition => {
                 let others = machines.iter().filter(|machine| machine.name() != victim.name());
@@ -86,12 +86,12 @@ impl FaultInjector {
                     let (from, to) = if drops_inbound { (other, victim) } else { (victim, other) };
                     sim.partition_oneway(from.name(), to.name());
                 }
-                self.schedule_repair(now);
+                self.schedule_heal(now);
             }
             Fault::Stall => {
                 let others = machines.iter().filter(|machine| machine.name() != victim.name());
                 others.for_each(|other| sim.hold(victim.name(), other.name()));
-                self.schedule_repair(now);
+                self.schedule_heal(now);
             }
             Fault::PacketLoss => sim.set_fail_rate(self.plan.loss * self.rng.random_range(0.0..2.0)),
             Fault::SlowDisk => {
@@ -122,23 +122,23 @@ impl FaultInjector {
         self.down.insert(machine.name().to_owned(), until);
     }
 
-    fn schedule_repair(&mut self, now: Duration) {
+    fn schedule_heal(&mut self, now: Duration) {
         let until = now + self.fault_duration();
-        self.repair_at = Some(self.repair_at.map_or(until, |before| before.max(until)));
+        self.heal_at = Some(self.heal_at.map_or(until, |before| before.max(until)));
     }
 
     fn heal_due_faults(&mut self, sim: &mut Sim<'_>, machines: &[Machine], now: Duration) {
         let is_due = |until: Duration| until <= now;
-        let mut back: Vec<String> = Vec::new();
+        let mut to_restart: Vec<String> = Vec::new();
         self.down.retain(|name, until| {
-            back.extend(is_due(*until).then(|| name.clone()));
+            to_restart.extend(is_due(*until).then(|| name.clone()));
             !is_due(*until)
         });
-        for name in back {
+        for name in to_restart {
             start(sim, machines, &name);
         }
-        if self.repair_at.is_some_and(is_due) {
-            self.repair_at = None;
+        if self.heal_at.is_some_and(is_due) {
+            self.heal_at = None;
             heal_network(sim, machines);
         }
         self.slow.retain(|(until, machine)| {
@@ -174,7 +174,7 @@ fn start(sim: &mut Sim<'_>, machines: &[Machine], name: &str) {
     }
 }
 
-/// Delivers what was held back.
+/// Delivers the delayed messages.
 fn heal_network(sim: &Sim<'_>, machines: &[Machine]) {
     for (at, one) in machines.iter().enumerate() {
         for other in &machines[at + 1..] {

@@ -25,7 +25,7 @@ use crate::{
 /// Longest usual duration of a sync.
 const SYNC_MICROS: u64 = 1_500;
 
-/// How often the member is asked whether it is in joint consensus.
+/// Interval for polling whether the member is in joint consensus.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// One member's machine. Clones share it.
@@ -40,7 +40,7 @@ struct Inner {
     disk: SimulatedDisk,
     sync_latency: Arc<SyncLatency>,
     wall_clock: WallClock,
-    /// Asks the member to shut down.
+    /// Signals the member to shut down.
     shutdown_requested: Notify,
     /// The member stopped because it was removed.
     removed: AtomicBool,
@@ -185,7 +185,7 @@ impl Machine {
         &self.0.wall_clock
     }
 
-    /// Asks the member to shut down.
+    /// Requests a graceful shutdown of the member.
     pub(crate) fn request_shutdown(&self) {
         self.0.shutdown_requested.notify_one();
     }

@@ -68,7 +68,7 @@ fn channel(endpoint: &Endpoint, host: &str, port: u16, connect_timeout: Duration
     }))
 }
 
-/// Serves until its task ends.
+/// Serves until its task is canceled.
 pub(crate) async fn serve(port: u16, routes: Routes) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
     let listener = TcpListener::bind(("0.0.0.0", port)).await?;
     let mut server =

@@ -12,7 +12,7 @@
 use std::{ops::RangeInclusive, time::Duration};
 
 use client::{Password, User};
-use history::{Change as Changed, History, Keys, Operation, Outcome, Request, Watch};
+use history::{Change as KeyChange, History, Keys, Operation, Outcome, Request, Watch};
 
 /// Client IDs of the user. All other clients are the administrator, who has all permissions.
 pub(crate) const USERS: RangeInclusive<u32> = 602..=699;
@@ -203,7 +203,7 @@ fn took_effect(operation: &Operation, history: &History) -> bool {
             let values = values(&operation.request);
             let events = history.watches.iter().flat_map(Watch::events);
             let mut changes = events.map(|event| &event.change);
-            changes.any(|change| matches!(change, Changed::Put(kv) if values.contains(&kv.value.as_str())))
+            changes.any(|change| matches!(change, KeyChange::Put(kv) if values.contains(&kv.value.as_str())))
         }
     }
 }

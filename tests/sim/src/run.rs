@@ -127,8 +127,8 @@ fn simulate(plan: &Plan) -> Result<Passed, Vec<String>> {
 /// ignore the previous values of such a watch.
 fn ignore_compacted_prev(history: &mut History, compactions: &BTreeSet<i64>) {
     for watch in history.watches.iter_mut().filter(|watch| watch.spec.prev) {
-        let is_gone = |event: &Event| event.prev.is_none() && compactions.contains(&event.revision);
-        if watch.events().any(is_gone) {
+        let lacks_prev = |event: &Event| event.prev.is_none() && compactions.contains(&event.revision);
+        if watch.events().any(lacks_prev) {
             watch.spec.prev = false;
             for (_, notification) in &mut watch.notifications {
                 if let Notification::Events { events, .. } = notification {

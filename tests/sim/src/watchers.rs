@@ -25,8 +25,8 @@ pub(crate) async fn watch_everything(context: RunContext, client_id: u32) -> Tas
     let mut from = Revision::FIRST;
     while !context.is_fully_observed() {
         let spec = WatchSpec { start: from.get(), ..WatchSpec::everything() };
-        let ended = watch(&context, client_id, &spec, None).await;
-        from = match ended {
+        let outcome = watch(&context, client_id, &spec, None).await;
+        from = match outcome {
             Err(ClientError::Compacted { oldest: Some(oldest), .. }) => oldest,
             Ok(reached) => Revision::new(reached).map_or(from, Revision::next),
             Err(_) => from,
@@ -102,7 +102,7 @@ async fn follow(
                 }
             }
             Ok(Some(Err(error))) => {
-                notify(Notification::Ended { reason: error.to_string() });
+                notify(Notification::Canceled { reason: error.to_string() });
                 return Err(error);
             }
             Ok(None) => return Ok(reached),

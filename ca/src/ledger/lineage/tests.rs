@@ -76,8 +76,8 @@ fn descendants_are_revoked_after_their_ancestor_is_pruned() {
         assert_eq!(ca.renew(&last, 31), Err(Rejection::CertificateRevoked));
 
         wait_until(&ca.log, START + 60 * 3600);
-        let remembered = [key::PARENT_KEY, key::PARENT_KEY_EXPIRY];
-        assert!(!ca.log.rows().iter().any(|(row, _)| remembered.contains(&row[0])));
+        let retained = [key::PARENT_KEY, key::PARENT_KEY_EXPIRY];
+        assert!(!ca.log.rows().iter().any(|(row, _)| retained.contains(&row[0])));
     }
 }
 

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::FrameMeter;
 
-/// A body that arrives. The peer gets flow control window for what was taken from it.
+/// A body that arrives. The peer gets flow control window for the bytes that were read from it.
 pub struct Incoming {
     /// `None` if its HEADERS frame had `END_STREAM`.
     received: Option<Arc<Mutex<Received>>>,
@@ -31,7 +31,7 @@ pub(super) struct Received {
 }
 
 impl Incoming {
-    /// The body after a head with these headers.
+    /// The body after a HEADERS frame with these headers.
     pub fn new(stream: RecvStream, headers: &HeaderMap, meter: &FrameMeter) -> Self {
         if stream.is_end_stream() {
             return Self { received: None, left: Some(0) };

@@ -67,7 +67,7 @@ struct Counters {
     tokens: f64,
 }
 
-/// How far a later SETTINGS frame has come, which may acknowledge a smaller window.
+/// The processing state of a later SETTINGS frame, which may acknowledge a smaller window.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SettingsAck {
     None,
@@ -121,7 +121,7 @@ impl FrameMeter {
     }
 
     /// Call it whenever the connection's task is about to poll `h2`. If the receive windows should change, it passes them to
-    /// `set_windows`, which returns whether `h2` has taken them.
+    /// `set_windows`, which returns whether `h2` has applied them.
     pub fn begin_poll(&self, set_windows: impl FnOnce(Windows) -> bool) {
         let mut counters = self.0.lock();
         let Counters { windows, bodies, round_trip, .. } = &mut *counters;

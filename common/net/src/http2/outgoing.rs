@@ -77,7 +77,7 @@ impl Outgoing {
     }
 }
 
-/// Waits until the stream takes more. Call it only with data to send: reserved window is withheld from other streams.
+/// Waits until the stream has send capacity. Call it only with data to send: reserved window is withheld from other streams.
 pub(super) fn poll_window(stream: &mut SendStream<Bytes>, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
     stream.reserve_capacity(1);
     while stream.capacity() == 0 {

@@ -2,7 +2,7 @@
 //!
 //! - The window of streams grows while it limits the throughput: the peer sends a whole window in a few round trips.
 //! - It returns to its initial size when streams are not read. So the connection's window stays larger than what all streams hold,
-//!   and a stalled stream stops no other.
+//!   and a stalled stream blocks no other.
 //! - A peer may use the window that it was once given at any time. So a connection returns its share only when it closes.
 
 use std::{sync::Arc, time::Duration};

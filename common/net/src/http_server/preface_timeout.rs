@@ -2,7 +2,7 @@
 //!
 //! - Until the preface has arrived, the server does not know whether a connection speaks HTTP/1.1 or HTTP/2. This
 //!   module limits that time; later timeouts are the protocol's.
-//! - When an HTTP/2 connection begins, h2 asks whether the socket supports vectored writes. If not, it copies frames of
+//! - When an HTTP/2 connection begins, h2 checks whether the socket supports vectored writes. If not, it copies frames of
 //!   up to 1,024 bytes into one buffer instead of 256, which saves writes. So this module reports "no" until the first
 //!   write. After that it reports the socket's real capability, so that larger frames are written without a copy.
 
@@ -28,7 +28,7 @@ pub(super) struct PrefaceTimeout<T> {
     connection: T,
     /// `None` once the preface has arrived.
     preface: Option<Preface>,
-    /// h2 asks for vectored writes before the first write only.
+    /// h2 checks for vectored writes before the first write only.
     has_written: bool,
 }
 
@@ -132,13 +132,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_may_be_silent_after_its_preface() {
+    async fn a_connection_may_be_idle_after_its_preface() {
         let (mut client, server) = tokio::io::duplex(64);
         let mut server = PrefaceTimeout::new(server, TIMEOUT);
         client.write_all(&[b'P'; PREFACE_BYTES]).await.unwrap();
         server.read_exact(&mut [0; PREFACE_BYTES]).await.unwrap();
-        let silence = tokio::time::timeout(3 * TIMEOUT, server.read_u8()).await;
-        assert!(silence.is_err(), "{silence:?}");
+        let idle_time = tokio::time::timeout(3 * TIMEOUT, server.read_u8()).await;
+        assert!(idle_time.is_err(), "{idle_time:?}");
     }
 
     #[tokio::test]

@@ -1,13 +1,13 @@
 //! Bounds what requests cost before they have arrived completely.
 //!
-//! Owns: the budget of a port for such requests.
+//! Owns: the budget of a listener for such requests.
 //!
 //! - A connection may hold at most as many bytes as are still free for all others. So one alone gets half of the budget,
 //!   two a third each, and the rest is always free for a well-behaved client.
 //!   Source: dynamic thresholds, Choudhury and Hahne, IEEE/ACM Transactions on Networking 6(2), 1998.
 //! - A request must arrive within a time. In a stream of messages, each message counts alone, and pauses between messages
 //!   may last for any time.
-//! - Other members are trusted, and their port has no budget.
+//! - Other members are trusted, and their listener has no budget.
 
 use std::{
     pin::Pin,
@@ -45,7 +45,7 @@ types::limits! {
     }
 }
 
-/// The budget of a port. Clones share it.
+/// The budget of a listener. Clones share it.
 #[derive(Clone, Debug)]
 pub(super) struct Budget {
     limits: RequestLimits,
@@ -132,7 +132,7 @@ struct Bounds {
     received: usize,
     /// Bytes that this request has taken from the budget.
     held: usize,
-    /// Set while something is missing.
+    /// Set while a request or message is incomplete.
     deadline: Option<Pin<Box<Sleep>>>,
     /// Something must arrive in time: the rest of the request, or of a message.
     is_unfinished: bool,

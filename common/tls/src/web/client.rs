@@ -38,8 +38,8 @@ pub enum ServerVerification {
     Insecure,
 }
 
-/// For clients of servers outside the mesh. `identity`: PEM files of our chain and key, presented if the server asks
-/// for a certificate. The files are read once.
+/// For clients of servers outside the mesh. `identity`: PEM files of our chain and key, presented if the server requests
+/// a certificate. The files are read once.
 pub fn client_config(
     verification: &ServerVerification,
     identity: Option<(&Path, &Path)>,

@@ -3,7 +3,7 @@
 //! - A host that no product names is untouched, but for two headers that only the gateway sets. On the others, a request needs an anonymous operation, or a client with a product for it.
 //! - As in OpenAPI, a concrete path wins: a parameter does not match where another product of the namespace has a literal.
 //! - An editor's product admits no client to a host that another namespace protects, unless an administrator has granted that host.
-//! - The API key leaves the request before anything is logged. Only its digest stays, in the extensions.
+//! - The API key is stripped from the request before anything is logged. Only its digest stays, in the extensions.
 //! - An unknown key costs one hash and some lookups, and no call to the control plane.
 //!
 //! The members run the same code for an Envoy.
@@ -186,7 +186,7 @@ impl ApiProducts {
         }
     }
 
-    /// Decides about a normalized request, after [`Self::take_key`] and the JWT filter. Returns what it costs. If its client is known,
+    /// Authorizes a normalized request, after [`Self::take_key`] and the JWT filter. Returns what it costs. If its client is known,
     /// it gets an [`ApiCall`] as an extension. It may get a [`KeyExpiry`], too.
     ///
     /// # Errors
@@ -216,7 +216,8 @@ fn is_dry_run(products: &[&Product]) -> bool {
     products.iter().all(|product| product.enforcement.is_dry_run)
 }
 
-/// Whether the most specific operation is anonymous, in each namespace that protects the host. So no namespace opens another's API, and no dry run does.
+/// Whether the most specific operation is anonymous, in each namespace that protects the host.
+/// So no namespace exposes another's API, and no dry run does.
 fn is_anonymous(products: &[&Product], matched: &[Option<&Operation>]) -> bool {
     let is_dry_run = is_dry_run(products);
     let mut deciding = products.iter().filter(|product| is_dry_run || !product.enforcement.is_dry_run);

@@ -26,7 +26,7 @@ pub struct Dns {
     pub kind: DnsType,
     /// The address families to look up.
     pub family: Family,
-    /// When names are looked up again.
+    /// The DNS refresh settings.
     pub refresh: Refresh,
     /// The names and addresses of the load assignment.
     pub endpoints: Vec<EndpointConfig<HostPort>>,
@@ -56,7 +56,7 @@ pub enum Family {
     All,
 }
 
-/// When a name is looked up again.
+/// The DNS refresh settings of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refresh {
     /// Time between two lookups.

@@ -80,7 +80,7 @@ pub struct Http2Options {
     pub keepalive: Option<(Duration, Duration)>,
 }
 
-/// The settings for connections whose bytes are forwarded as they are.
+/// The settings for TCP proxying.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TcpOptions {
     /// When a connection is closed.

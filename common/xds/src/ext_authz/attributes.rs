@@ -75,8 +75,8 @@ pub(super) fn matchers(mut list: ListStringMatcher) -> Result<Vec<StringMatcher>
     matchers
 }
 
-/// The attributes of a connection. `own` is the proxy's SPIFFE ID.
-pub(super) fn of_connection(connection: &ConnectionInfo, own: &str) -> AttributeContext {
+/// The attributes of a connection. `local_id` is the proxy's SPIFFE ID.
+pub(super) fn of_connection(connection: &ConnectionInfo, local_id: &str) -> AttributeContext {
     let peer = |address, principal: Option<&str>| Peer {
         address: Some(wire_address(address)),
         principal: principal.unwrap_or_default().to_owned(),
@@ -86,7 +86,7 @@ pub(super) fn of_connection(connection: &ConnectionInfo, own: &str) -> Attribute
     AttributeContext {
         source: Some(peer(connection.peer_address, identity)),
         // The proxy presents its own identity only to authenticated peers.
-        destination: Some(peer(connection.local_address, identity.map(|_| own))),
+        destination: Some(peer(connection.local_address, identity.map(|_| local_id))),
         ..AttributeContext::default()
     }
 }
@@ -94,11 +94,11 @@ pub(super) fn of_connection(connection: &ConnectionInfo, own: &str) -> Attribute
 /// The attributes of a request.
 pub(super) fn of_request(
     request: &FilterRequest<'_>,
-    own: &str,
+    local_id: &str,
     allowed_headers: &AllowedHeaders,
     body: Option<&BufferedBody>,
 ) -> AttributeContext {
-    let mut attributes = of_connection(request.connection, own);
+    let mut attributes = of_connection(request.connection, local_id);
     if let (Some(source), Some(service)) =
         (&mut attributes.source, request.head.headers.get("x-envoy-downstream-service-cluster"))
     {

@@ -73,7 +73,7 @@ impl CheckMutations {
         self.removed_parameters.push(name);
     }
 
-    /// Applies the mutations to a request, and returns whether there are any. Those for the response are for later.
+    /// Applies the mutations to a request, and returns whether there are any. Response mutations are applied later.
     pub(super) fn apply(&self, head: &mut Parts) -> Result<bool, XdsError> {
         let no_header = self.set.is_empty() && self.joined.is_empty() && self.remove.is_empty();
         let is_changed = !no_header || self.target.is_some() || !self.removed_parameters.is_empty();

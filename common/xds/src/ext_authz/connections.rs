@@ -50,16 +50,16 @@ impl ConnectionAuthorizer {
         Ok(authorizer)
     }
 
-    /// The check request for a connection. `own` is the proxy's SPIFFE ID.
-    pub fn check_request(&self, connection: &ConnectionInfo, own: &str) -> Request<Bytes> {
-        let mut attributes = attributes::of_connection(connection, own);
+    /// The check request for a connection. `local_id` is the proxy's SPIFFE ID.
+    pub fn check_request(&self, connection: &ConnectionInfo, local_id: &str) -> Request<Bytes> {
+        let mut attributes = attributes::of_connection(connection, local_id);
         if let (Some(destination), Some(name)) = (&mut attributes.destination, &connection.server_name) {
             destination.service = name.to_string();
         }
         self.service.check_request(attributes, self.cluster.timeout)
     }
 
-    /// Whether a connection may continue after the service's reply.
+    /// Whether a connection may continue after the service's response.
     pub fn admits(&self, reply: Result<AuthzResponse, AuthzError>) -> bool {
         let admitted = match reply.and_then(|reply| grpc_service::check_result(&reply)) {
             Ok(result) => matches!(result, CheckResult::Allowed(_)),

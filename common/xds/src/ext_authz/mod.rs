@@ -1,7 +1,7 @@
 //! External authorization (`ext_authz`): an authorization service allows or denies a request or connection.
 //!
 //! Owns: the format of check requests and the meaning of their responses, as Envoy defines both.
-//! In:   the settings of Envoy's `ext_authz` filters, and the service's replies.
+//! In:   the settings of Envoy's `ext_authz` filters, and the service's responses.
 //! Out:  check requests, which the proxy sends to the service's cluster, and decisions.
 //!
 //! - Without a valid response the check fails closed, unless `failure_mode_allow` is set.

@@ -35,7 +35,7 @@ pub struct Authorizer {
     allowed_headers: AllowedHeaders,
     /// The status for the client if the check fails. `None` fails open.
     status_on_error: Option<StatusCode>,
-    /// Whether the route is chosen again if the service changes the request.
+    /// Whether the route cache is cleared if the service changes the request.
     clears_route_cache: bool,
     pub(crate) is_dry_run: bool,
     /// `None` if its responses are not cached.
@@ -106,17 +106,17 @@ impl Authorizer {
         Ok(authorizer)
     }
 
-    /// The check request for a request. `own` is the proxy's SPIFFE ID.
+    /// The check request for a request. `local_id` is the proxy's SPIFFE ID.
     ///
     /// # Errors
     /// The check request would not be valid HTTP.
     pub fn check_request(
         &self,
         request: &FilterRequest<'_>,
-        own: &str,
+        local_id: &str,
         body: Option<BufferedBody>,
     ) -> Result<Request<Bytes>, AuthzError> {
-        let mut attributes = attributes::of_request(request, own, &self.allowed_headers, body.as_ref());
+        let mut attributes = attributes::of_request(request, local_id, &self.allowed_headers, body.as_ref());
         if self.cache.is_some() {
             cache_policy::remove_varying(&mut attributes);
         }
@@ -140,9 +140,9 @@ impl Authorizer {
     }
 
     /// The cache key of `check`, which is the check request for `request`. `None` if the service has no cache.
-    pub fn cache_key(&self, check: &Request<Bytes>, request: &FilterRequest<'_>, own: &str) -> Option<CacheKey> {
+    pub fn cache_key(&self, check: &Request<Bytes>, request: &FilterRequest<'_>, local_id: &str) -> Option<CacheKey> {
         let client = request.connection.peer_identity.as_deref().unwrap_or_default();
-        self.cache.as_ref()?.key(check, matches!(self.service, Service::Grpc(_)), [own, client])
+        self.cache.as_ref()?.key(check, matches!(self.service, Service::Grpc(_)), [local_id, client])
     }
 
     /// What replaces the cached entry after a response. `sent`: when the check request for `request` was sent.

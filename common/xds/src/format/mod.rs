@@ -92,7 +92,7 @@ impl Format {
         self.text_within(record, missing, &mut budget)
     }
 
-    /// Subtracts what the operators copy from `budget`. Once that is used up, the other values are missing.
+    /// Subtracts what the operators copy from `budget`. Once that is exhausted, the other values are missing.
     pub(crate) fn text_within(&self, record: &Record, missing: &str, budget: &mut usize) -> String {
         let mut text = String::new();
         for part in &self.0 {
@@ -243,7 +243,7 @@ impl Template {
         })
     }
 
-    /// `None`: it is empty and left out.
+    /// `None`: it is empty and omitted.
     fn json(&self, record: &Record, omit_empty: bool) -> Option<Json> {
         let value = match self {
             Self::String(format) => format.json(record),

@@ -106,7 +106,7 @@ const FIELDS: &[Field] = &[
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Argument {
     None,
-    /// It may be left out.
+    /// It is optional.
     TimeFormat,
     /// `HEADER` or `HEADER?OTHER`.
     Headers,

@@ -91,7 +91,7 @@ impl ContentCoding {
     pub fn declare(self, headers: &mut HeaderMap) {
         headers.insert(CONTENT_ENCODING, HeaderValue::from_static(self.name()));
         headers.remove(CONTENT_LENGTH);
-        // A strong validator stands for the exact bytes of the uncompressed body.
+        // A strong validator identifies the exact bytes of the uncompressed body.
         if headers.get(ETAG).is_some_and(|tag| !matches!(tag.as_bytes(), [b'W' | b'w', b'/', ..])) {
             headers.remove(ETAG);
         }
@@ -165,7 +165,7 @@ impl HttpFilters {
     }
 }
 
-/// The entries of `Accept-Encoding`. One whose q-value is no number is skipped.
+/// The elements of `Accept-Encoding`. One whose q-value is no number is skipped.
 fn q_values(request: &HeaderMap) -> impl Iterator<Item = (&str, f32)> {
     let values = request.get_all(ACCEPT_ENCODING).into_iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).filter_map(|entry| {

@@ -1,7 +1,7 @@
 //! The CORS filter: responds to preflight requests, and adds CORS headers to responses for allowed origins. Source:
 //! Envoy's `envoy.filters.http.cors`.
 //!
-//! - The filter rejects no request. Without its headers, it is the browser that keeps a response from the page.
+//! - The filter rejects no request. Without its headers, it is the browser that blocks the response.
 //! - The policy belongs to a route. The listener's filter only sets its position in the filter chain.
 
 use std::{mem, sync::Arc};

@@ -1,4 +1,4 @@
-//! gRPC-Web: recognizes the calls of browsers, and gives them the head of a gRPC call. The proxy translates the
+//! gRPC-Web: recognizes the calls of browsers, and rewrites their headers to those of a gRPC call. The proxy translates the
 //! bodies and the response.
 
 use http::{

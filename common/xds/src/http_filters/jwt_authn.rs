@@ -40,7 +40,7 @@ use crate::{
 struct Challenge(HeaderValue);
 
 /// Stored in the extensions of a request that is authorized again: the time since it began. A JWT that has expired
-/// within that time still counts.
+/// within that time is still accepted.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RequestAge(pub Duration);
 

@@ -4,7 +4,7 @@
 //!   and also when no route matches.
 //! - A route's `typed_per_filter_config` replaces the listener's configuration of the filter with the same name,
 //!   or disables it.
-//! - A filter decides and does no I/O. The proxy carries the decision out.
+//! - A filter decides and does no I/O. The proxy enforces the decision.
 //!
 //! To add a filter, write a module that parses its configuration and implements [`HttpFilter`], and add one line to
 //! [`FILTERS`]. `fault.rs` is an example.
@@ -82,7 +82,7 @@ pub trait HttpFilter: Debug + Send + Sync {
     /// Processes a request. It may change the request's head for all that follows.
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision;
 
-    /// Changes the headers of the response, whether an endpoint, the proxy or a filter gave it. Filters see it in
+    /// Changes the headers of the response, whether an endpoint, the proxy or a filter generated it. Filters see it in
     /// reverse order. `filter_state` is what the filters left in the request's extensions.
     fn response(&self, _filter_state: &Extensions, _headers: &mut HeaderMap) {}
 
@@ -132,7 +132,7 @@ pub enum Decision {
     ApiProducts(crate::ApiProducts),
     /// The request is charged to these limits, once it has passed all filters.
     RateLimits(crate::RateLimits),
-    /// The route is chosen again, since the filter has changed the request. Then the next filter sees it.
+    /// The route cache is cleared, since the filter has changed the request. Then the next filter sees it.
     ClearRouteCache,
 }
 
@@ -146,7 +146,7 @@ pub struct ExtAuthzCheck {
 }
 
 impl ExtAuthzCheck {
-    /// What happens to the request after the service's reply.
+    /// What happens to the request after the service's response.
     pub fn decide(&self, request: &mut FilterRequest<'_>, reply: Result<AuthzResponse, AuthzError>) -> Decision {
         match self.authorizer.decide(request, self.rule.as_deref(), reply) {
             Ok(true) => Decision::ClearRouteCache,

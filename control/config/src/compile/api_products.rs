@@ -121,7 +121,7 @@ fn shards(snapshot: &Snapshot, namespace: &str) -> impl Iterator<Item = (String,
     }
     for stored in snapshot.all_in::<ApiKey>(namespace) {
         let Some((key, digest)) = stored.spec::<ApiKey>().and_then(|key| Some((key, key.digest()?))) else { continue };
-        // A time that cannot be read, or that is before 1970, has passed.
+        // A time that cannot be read, or that is before 1970, counts as expired.
         let seconds = key.expiry().and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
         let expires = if key.expires.is_empty() { 0 } else { seconds.unwrap_or_default().as_secs().max(1) };
         claim(

@@ -257,7 +257,7 @@ fn principal(condition: Condition<PrincipalTest>) -> Principal {
         }
         Condition::Test(PrincipalTest::DirectRemoteIp(range)) => Identifier::DirectRemoteIp(range),
         Condition::Test(PrincipalTest::RemoteIp(range)) => Identifier::RemoteIp(range),
-        #[expect(deprecated, reason = "releases of Envoy before `sourced_metadata` do not know its successor")]
+        #[expect(deprecated, reason = "releases of Envoy before `sourced_metadata` do not support its successor")]
         Condition::Test(PrincipalTest::Claim { path, value }) => Identifier::Metadata(claim_matcher(&path, &value)),
     };
     Principal { identifier: Some(identifier) }

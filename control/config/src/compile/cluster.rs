@@ -165,7 +165,7 @@ fn with_pool(name: String, version: Version, policy: &Policy, mesh: &MeshConfig)
     }
 }
 
-/// A cluster for connections that pass through as they are. It has no endpoints yet.
+/// A cluster for TCP passthrough. It has no endpoints yet.
 pub(super) fn tcp_passthrough(name: String) -> Cluster {
     Cluster {
         lb_policy: LbPolicy::LeastRequest.into(),

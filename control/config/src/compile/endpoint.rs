@@ -190,11 +190,11 @@ fn workload_name(id: &Id, workload: &WorkloadEntry) -> String {
     let label = |names: [&str; 2]| names.iter().find_map(|name| workload.labels.get(*name)).map_or("", String::as_str);
     let app = label(["service.istio.io/canonical-name", "app"]);
     let version = label(["service.istio.io/canonical-revision", "version"]);
-    format!("{};{};{app};{version};", own_name(id, workload), id.namespace)
+    format!("{};{};{app};{version};", registered_name(id, workload), id.namespace)
 }
 
 /// The name under which a workload registered. The entry of a registered workload is named `NAME.ACCOUNT`.
-pub(crate) fn own_name<'a>(id: &'a Id, workload: &WorkloadEntry) -> &'a str {
+pub(crate) fn registered_name<'a>(id: &'a Id, workload: &WorkloadEntry) -> &'a str {
     let name = id.name.strip_suffix(&*workload.service_account).and_then(|name| name.strip_suffix('.'));
     name.unwrap_or(&id.name)
 }
@@ -206,7 +206,7 @@ pub(super) fn identities(host: &Host, trust_domain: &TrustDomain) -> Vec<String>
         names.sort();
         return names;
     }
-    // A gateway has the label with another value. It proves its identity on ports with `ISTIO_MUTUAL`.
+    // A gateway has the label with another value. It presents its mesh certificate on ports with `ISTIO_MUTUAL`.
     let with_mtls = host.endpoints().into_iter().filter(|(_, workload)| workload.labels.contains_key(TLS_MODE_LABEL));
     let namespace = host.namespace();
     let mut uris: Vec<_> = with_mtls

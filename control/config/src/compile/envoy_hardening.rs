@@ -6,7 +6,7 @@
 //! - A certificate of a gateway's client CA with an identity of the mesh, where policies apply. Envoy would match it as a principal.
 //! - Methods in lower case, where policies apply. Policies compare them exactly, but many applications ignore their case.
 //!
-//! Envoy's SAN matchers cannot be negated, and RE2 has no lookahead. So the expressions spell out everything else.
+//! Envoy's SAN matchers cannot be negated, and RE2 has no lookahead. So the regexes enumerate everything else.
 
 use std::collections::BTreeMap;
 
@@ -147,13 +147,13 @@ fn restrict(context: &mut CommonTlsContext) {
     }
 }
 
-/// An expression for the SPIFFE IDs of workloads. `domain`: `spiffe://TRUST_DOMAIN/`.
+/// A regex for the SPIFFE IDs of workloads. `domain`: `spiffe://TRUST_DOMAIN/`.
 fn workloads_of(domain: &str) -> String {
     let reserved = RESERVED_NAMESPACES.map(|namespace| format!("ns/{namespace}/"));
     domain.replace('.', r"\.") + &without_prefixes(&reserved.each_ref().map(String::as_str))
 }
 
-/// An expression for all strings that start with none of `prefixes`, whose only special character is the dot.
+/// A regex for all strings that start with none of `prefixes`, whose only special character is the dot.
 fn without_prefixes(prefixes: &[&str]) -> String {
     let mut rests = BTreeMap::<&str, Vec<&str>>::new();
     for (first, rest) in prefixes.iter().map(|prefix| prefix.split_at(1)) {

@@ -54,7 +54,7 @@ pub(super) const NETWORK: &str = "envoy.filters.network.ext_authz";
 const RULES: &str = "istio-ext-authz-";
 /// The suffix of a rule's name if its provider is unavailable. Source: Istio.
 const DENY_SUFFIX: &str = "-deny-due-to-bad-CUSTOM-action";
-/// As [`EXT_AUTHZ_PREFIX`], for policies in a dry run.
+/// As [`EXT_AUTHZ_PREFIX`], for dry-run policies.
 const DRY_RUN_SHADOW_PREFIX: &str = "istio_ext_authz_dry_run_";
 
 /// The providers that policies name. `None`: the provider or its service does not exist.

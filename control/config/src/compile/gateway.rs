@@ -2,7 +2,7 @@
 //! `VirtualService`s, and of the listeners and routes of the Gateway API.
 //!
 //! - HTTP servers with the same address and port share a listener and a route table.
-//! - If several virtual services route the same host, their routes are joined. Those of the oldest come first. As in
+//! - If several virtual services route the same host, their routes are merged. Those of the oldest come first. As in
 //!   Istio, catch-all routes come last, so that they shadow none of a newer virtual service.
 
 mod acme;

@@ -1,6 +1,6 @@
 //! The request headers that a sidecar trusts only from the mesh's gateways.
 //!
-//! - The client's address is the last entry of a gateway's `x-forwarded-for`. For other callers it is the peer's address, unless
+//! - The client's address is the last address in a gateway's `x-forwarded-for`. For other callers it is the peer's address, unless
 //!   the workload's `ProxySettings` trusts proxies. The header itself passes unchanged.
 //! - The headers of API products are removed from the requests of other callers, while the mesh has a product.
 //! - Our proxy reads this from its listener's metadata. An Envoy gets early header mutations with CEL expressions. It drains its
@@ -119,7 +119,7 @@ fn envoy_mutations(gateways: &[String], detects_client: bool, has_products: bool
         format!("%CEL('{IS_GATEWAY}' in request.headers && '{name}' in request.headers ? {value} : '')%")
     };
     let mut actions = vec![remove(IS_GATEWAY)];
-    // No SPIFFE ID has another character, and one could end the string of an expression.
+    // No SPIFFE ID has another character, and one could terminate a string literal in a CEL expression.
     let is_valid = |id: &&String| id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":/._-".contains(&byte));
     let quoted: Vec<_> = gateways.iter().filter(is_valid).map(|id| format!("'{id}'")).collect();
     for ids in quoted.chunks(IDS_PER_EXPRESSION_MAX) {

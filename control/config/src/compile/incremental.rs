@@ -286,7 +286,7 @@ proptest! {
                 let expected = from_scratch.for_proxy(proxy, None);
                 prop_assert_eq!(contents(&next), contents(&expected), "{}", proxy.id);
                 on_demand::assert_matches_full(&from_scratch, proxy, &next);
-                // Sessions send what a configuration says to have changed.
+                // xDS streams push the resources that a configuration reports as changed.
                 for kind in ResourceType::all() {
                     let before = last[at].resources(kind);
                     let now = next.resources(kind);

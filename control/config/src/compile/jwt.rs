@@ -31,11 +31,11 @@ use resources::kinds::request_authentication::{JwtRule, public_keys};
 use super::{http_filters, wire::any};
 use crate::mesh::{Snapshot, policies::jwt_rules};
 
-/// The filter's name, by which policies refer to what it found.
+/// The filter's name, by which policies refer to its dynamic metadata.
 pub(super) const JWT_AUTHN: &str = types::names::JWT_METADATA[0];
 /// The dynamic metadata key of the JWT payload.
 const CLAIMS: &str = types::names::JWT_METADATA[1];
-/// The JWKS of an issuer whose own is not fetched yet: it verifies no JWT. Envoy would reject a listener with an empty JWKS, and
+/// The placeholder for an issuer whose JWKS is not fetched yet: it verifies no JWT. Envoy would reject a listener with an empty JWKS, and
 /// keep the old listener without the policy. No private key is known for this point: its `x` is the first one on the curve from
 /// the SHA-256 of "meshstore: no JWKS".
 const PLACEHOLDER_JWKS: &str = r#"{"keys":[{"kty":"EC","alg":"ES256","crv":"P-256","x":"YA5Gi-yuHHwduqZfzc5s_aQO0lf-a2ifokT7uWxPSDM",

@@ -53,7 +53,7 @@ pub(super) enum Routes {
     Inline(Box<RouteConfiguration>),
 }
 
-/// Where the requests of a connection manager come from, as in Istio. `grpc_web`: it translates calls of gRPC-Web.
+/// Where the requests of a connection manager come from, as in Istio. `grpc_web`: it translates gRPC-Web requests.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ListenerClass {
     /// From the proxy's own workload, which may open tunnels.
@@ -130,7 +130,7 @@ pub(super) fn http(
     network_filter("envoy.filters.network.http_connection_manager", any(&manager))
 }
 
-/// Envoy checks a certificate only in the handshake, and keeps the policies of a connection's start. So its callers must
+/// Envoy checks a certificate only in the handshake, and keeps a connection's original policies. So its callers must
 /// reconnect soon. Requests in flight are not interrupted. Only the HTTP connection manager is changed.
 pub(super) fn set_max_connection_duration(filter: &mut Filter) {
     let Some(filter::ConfigType::TypedConfig(config)) = &mut filter.config_type else { return };

@@ -81,7 +81,7 @@ use weak_map::WeakMap;
 pub use api_products::ApiConfig;
 pub(crate) use authorization::Authorization;
 pub use endpoint::TLS_MODE_LABEL;
-pub(crate) use endpoint::{app_port, own_name};
+pub(crate) use endpoint::{app_port, registered_name};
 pub use envoy_agent::with_connection_checks;
 pub use envoy_hardening::hardened_for_envoy;
 pub(crate) use inbound::connection_manager;
@@ -89,7 +89,7 @@ pub use resource::{EncodedResource, ResourceMap, Resources, named};
 pub use resource_type::{ResourceType, Stage};
 pub use tls::{roots_secret, with_secrets_from};
 
-/// The number of revisions that are remembered. A proxy may be further behind.
+/// The number of revisions that are retained. A proxy may be further behind.
 const RECENT_MAX: usize = 100;
 
 /// The configuration of one proxy at a revision.

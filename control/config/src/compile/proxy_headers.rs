@@ -1,7 +1,7 @@
 //! The settings of a connection manager for the headers that proxies add by themselves.
 //!
 //! - By default, a sidecar appends to the `x-forwarded-client-cert` of the mesh's gateways, and replaces that of any other caller.
-//!   Istio's appends to every caller's, so any workload can forge the earlier entries. Envoy cannot distinguish callers, and replaces all.
+//!   Istio's appends to every caller's, so any workload can forge earlier elements. Envoy cannot distinguish callers, and replaces all.
 //! - If a mesh configures the header at its gateways, all sidecars append, as Istio's do.
 
 use proto::envoy::extensions::filters::network::http_connection_manager::v3::{
@@ -24,7 +24,7 @@ pub(super) fn manager(class: ListenerClass, settings: &MeshConfig) -> HttpConnec
         ServerHeaderTransformation::Overwrite
     };
     let mode = client_cert_mode(class, settings);
-    let adds_entry = matches!(mode, Mode::SanitizeSet | Mode::AppendForward);
+    let adds_element = matches!(mode, Mode::SanitizeSet | Mode::AppendForward);
     HttpConnectionManager {
         server_name,
         server_header_transformation: server.into(),
@@ -33,7 +33,7 @@ pub(super) fn manager(class: ListenerClass, settings: &MeshConfig) -> HttpConnec
         append_x_forwarded_port: headers.x_forwarded_port.is_some_and(|port| port.enabled)
             && !matches!(class, ListenerClass::Outbound),
         forward_client_cert_details: mode.into(),
-        set_current_client_cert_details: adds_entry.then(|| client_cert_details(class, settings)),
+        set_current_client_cert_details: adds_element.then(|| client_cert_details(class, settings)),
         ..Default::default()
     }
 }

@@ -111,7 +111,7 @@ fn add_filters(manager: &mut HttpConnectionManager, settings: &AppliedSettings<'
         // After the gRPC-Web filter, a call of a browser would be exempt as gRPC.
         let position = filters.iter().position(|one| one.name == GRPC_WEB).unwrap_or(filters.len());
         filters.insert(position, body_limit(bytes, proxy));
-        // Envoy holds the request back until its body is complete, so the endpoint could not send `100 Continue`.
+        // Envoy buffers the request until its body is complete, so the endpoint could not send `100 Continue`.
         manager.proxy_100_continue = false;
     }
     let request_mutations = operations(&settings.all(|one| one.headers.as_ref()?.request.as_ref()), REQUEST_OPERATOR);

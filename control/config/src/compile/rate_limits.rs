@@ -131,7 +131,7 @@ fn http_filters(limits: &[PortLimit<'_>], products: Option<&ApiProductsFilter>, 
     let products = products.map(|products| http_filters::filter(API_PRODUCTS, any(products)));
     products
         .into_iter()
-        .chain(own_filter(limits).map(|config| http_filters::filter(RATE_LIMITS, any(&config))))
+        .chain(native_filter(limits).map(|config| http_filters::filter(RATE_LIMITS, any(&config))))
         .collect()
 }
 
@@ -139,10 +139,10 @@ fn network_filters(limits: &[PortLimit<'_>], proxy: &Proxy) -> Vec<Filter> {
     if proxy.is_envoy {
         return limits.iter().flat_map(envoy::connections).collect();
     }
-    own_filter(limits).map(|config| network_filter(RATE_LIMITS, any(&config))).into_iter().collect()
+    native_filter(limits).map(|config| network_filter(RATE_LIMITS, any(&config))).into_iter().collect()
 }
 
-fn own_filter(limits: &[PortLimit<'_>]) -> Option<RateLimitFilter> {
+fn native_filter(limits: &[PortLimit<'_>]) -> Option<RateLimitFilter> {
     let limit = |PortLimit { id, spec, routes, rules }: &PortLimit<'_>| wire::Limit {
         id: id.clone(),
         rate: Some(rate(&spec.rate())),

@@ -4,7 +4,7 @@
 //!   address, so its endpoints are the gateways themselves.
 //! - They follow all local endpoints in priority: first the reachable ones, and among those the nearest.
 //! - Only this cluster's own `ServiceExport` merges a service with those of peers. A peer cannot cause that.
-//! - The caller's TLS terminates at the peer's workload, which must prove an identity of that peer and of the service's
+//! - The caller's TLS terminates at the peer's workload, which must present an identity of that peer and of the service's
 //!   namespace.
 
 use std::{
@@ -122,7 +122,7 @@ pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
         return;
     }
     let setting = destination.policy.locality(&destination.snapshot.mesh_config);
-    // Envoy knows an endpoint by its address. A peer must not displace a local workload by advertising its address.
+    // Envoy identifies an endpoint by its address. A peer must not displace a local workload by advertising its address.
     let workloads = destination.host.endpoints().into_iter().map(|(_, workload)| workload);
     let mut taken: BTreeSet<_> = workloads
         .filter_map(|one| Some((SocketAddr::new(one.address.parse().ok()?, destination.port.at(one)?), None)))
@@ -187,7 +187,7 @@ fn share(weight: u32, among: usize) -> u32 {
 /// Assigns each instance to the nearest reachable gateway.
 ///
 /// An instance is one endpoint, or retries, outlier detection and hash rings would take it for several. By rendezvous hashing it keeps
-/// its gateway, and with that its state, when other instances come or go.
+/// its gateway, and with that its state, when other instances are added or removed.
 fn through_gateways<'a>(
     instances: impl Iterator<Item = &'a ImportedInstance>,
     gateways: &'a [PeerGateway],
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_instance_uses_the_second_gateway_while_others_come_and_go() {
+    fn the_same_instance_uses_the_second_gateway_while_others_are_added_and_removed() {
         for ids in [&["a", "b"][..], &["b", "a", "c"], &["a", "c", "d"]] {
             let far: Vec<_> = assigned(ids).into_iter().filter(|(_, gateway, _)| gateway == "far").collect();
             assert_eq!(far, [("a".to_owned(), "far".to_owned(), WEIGHT_SCALE)], "{ids:?}");

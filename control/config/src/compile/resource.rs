@@ -12,9 +12,9 @@ use types::Revision;
 use super::wire::any;
 use crate::mesh::OrderedMap;
 
-/// The changes that are remembered. A proxy that is further behind compares all resources.
+/// The changes that are retained. A proxy that is further behind compares all resources.
 const CHANGES_MAX: usize = 16;
-/// Maximum number of names of one change that are remembered.
+/// Maximum number of names of one change that are retained.
 const CHANGED_NAMES_MAX: usize = 1000;
 
 /// The version of a resource: a hash of its content, and the revision that created the content.

@@ -254,7 +254,7 @@ fn route_action(entry: &HttpRoute, context: Context<'_>) -> RouteAction {
     let regex_rewrite = rewrite.and_then(|rewrite| rewrite.uri_regex_rewrite.as_ref()).map(|rewrite| {
         RegexMatchAndSubstitute { pattern: Some(regex(&rewrite.r#match)), substitution: rewrite.rewrite.clone() }
     });
-    // As in Istio, a fault turns off timeout and retries, which would hide it from the caller.
+    // As in Istio, a fault disables timeout and retries, which would hide it from the caller.
     let no_fault = entry.fault.is_none();
     let timeout = entry.timeout.filter(|_| no_fault).map(|value| duration(value.0)).unwrap_or_default();
     let authority = rewrite.map(|rewrite| rewrite.authority.clone()).filter(|authority| !authority.is_empty());

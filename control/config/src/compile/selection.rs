@@ -21,7 +21,7 @@ pub(super) enum Selection {
 }
 
 impl Selection {
-    /// The selected hosts that the namespace `client_namespace` sees, ordered by name.
+    /// The selected hosts that are visible to the namespace `client_namespace`, ordered by name.
     pub(super) fn hosts<'a>(&self, mesh: &'a Mesh, client_namespace: &'a str) -> Vec<&'a Arc<Host>> {
         match self {
             Self::All => mesh.registry.visible_to(client_namespace).collect(),

@@ -1,7 +1,7 @@
 //! A proxy's telemetry: traces, access logs, and the labels of its metrics, by `Telemetry` resources.
 //!
 //! - Traces and logs for backends go to the members, over the cluster that the proxy also gets its configuration from.
-//! - An Envoy also logs everything for the dashboard. Our proxy counts by itself.
+//! - An Envoy also logs everything for the dashboard. Our proxy aggregates its own metrics.
 //! - Metric overrides are in the metadata of listeners. Only our proxy reads them.
 
 mod format;

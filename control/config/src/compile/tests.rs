@@ -368,7 +368,7 @@ fn clients_use_plaintext_where_mutual_tls_is_disabled() {
     assert_eq!(secure(&policy("mtls: {mode: DISABLE}")), 0);
     assert_eq!(secure(&policy("mtls: {mode: STRICT}")), before);
 
-    // Between STRICT and DISABLE, clients continue with mutual TLS until all proxies follow the policy.
+    // Between STRICT and DISABLE, clients continue with mutual TLS until all proxies have applied the policy.
     let strict = change(&first, &policy("mtls: {mode: STRICT}")).converged().expect("policies changed");
     let disabled = change(&strict, &policy("mtls: {mode: DISABLE}"));
     assert_eq!((count(&disabled), count(&disabled.converged().expect("policies changed"))), (before, 0));

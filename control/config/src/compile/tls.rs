@@ -75,7 +75,7 @@ pub(super) fn upstream(accept: &SanPolicy, server_name: String, protocol: Protoc
     )
 }
 
-/// What a client takes from a `Secret` instead of from files.
+/// The credentials that a client takes from a `Secret` instead of from files.
 #[derive(Default)]
 pub(super) struct Credential {
     /// PEM.

@@ -1,6 +1,6 @@
 //! Compiles clusters and endpoints once for each group of equivalent proxies, and updates them incrementally.
 //!
-//! - A host is compiled once for all callers that follow the same destination rules for it, unless those distinguish
+//! - A host is compiled once for all callers that have the same destination rules for it, unless those distinguish
 //!   them.
 //! - It is compiled again only if its resource, its rules, its workloads or something else that it was compiled from changed.
 //! - The cost of the next view is proportional to the change. Without an earlier one, all hosts are compiled.
@@ -72,7 +72,7 @@ impl CompiledHost {
     }
 }
 
-/// The compiled hosts that are in use, by name. A host has several entries if namespaces follow different rules for it.
+/// The compiled hosts that are in use, by name. A host has several entries if namespaces have different rules for it.
 #[derive(Debug, Default)]
 pub(super) struct HostCache(Mutex<CachedHosts>);
 

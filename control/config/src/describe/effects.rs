@@ -127,7 +127,7 @@ impl<'a> DescribedService<'a> {
         Some(format!("Routes requests for {hosts}{settings}."))
     }
 
-    /// Callers follow the rules of their own namespace, else those of the service's, else those of the mesh.
+    /// Callers apply the rules of their own namespace, else those of the service's, else those of the mesh.
     fn destination_rule(&self, stored: &Arc<Stored>, rule: &DestinationRule) -> Option<String> {
         let namespace = &stored.id().namespace;
         if !covers(&self.compiled.snapshot.domain.fqdn(&rule.host, namespace), &self.host.name) {
@@ -304,7 +304,7 @@ fn route_settings(route: &HttpRoute) -> Vec<String> {
     settings.into_iter().flatten().collect()
 }
 
-/// What callers do by a traffic policy.
+/// Describes the settings of a traffic policy.
 fn policy_settings(policy: &TrafficPolicy) -> Vec<String> {
     let pool = policy.connection_pool.as_ref();
     let connections = pool.and_then(|pool| pool.tcp.as_ref()).map_or(0, |tcp| tcp.max_connections);

@@ -18,7 +18,7 @@ use resources::{Protocol, Stored};
 use types::{ClusterDomain, Revision};
 
 use crate::{
-    compile::{Compiled, own_name, remote::imports},
+    compile::{Compiled, registered_name, remote::imports},
     mesh::{Host, Port},
 };
 use effects::{DescribedService, services_at};
@@ -42,7 +42,7 @@ pub struct ServiceDescription {
     pub namespace: String,
     /// The name of a `Service`, or the host of a `ServiceEntry`.
     pub name: String,
-    /// The host name, as reports have it.
+    /// The host name, as in telemetry.
     pub host: String,
     /// Its ports.
     pub ports: Vec<PortDescription>,
@@ -173,8 +173,8 @@ impl MeshDescription {
     pub fn may_serve(&self, host: &str, service_account: &str) -> bool {
         let Some(compiled) = self.compiled() else { return true };
         let endpoints = compiled.registry.first(host).map(|host| host.endpoints()).unwrap_or_default();
-        let may_be_own = |account: &str| account.is_empty() || account == service_account;
-        endpoints.is_empty() || endpoints.iter().any(|(_, workload)| may_be_own(&workload.service_account))
+        let may_match = |account: &str| account.is_empty() || account == service_account;
+        endpoints.is_empty() || endpoints.iter().any(|(_, workload)| may_match(&workload.service_account))
     }
 
     /// The routes to the service with this host name.
@@ -246,7 +246,7 @@ fn endpoints(host: &Host) -> Vec<EndpointDescription> {
     let endpoints = host.endpoints().into_iter().map(|(id, workload)| {
         let ports = host.ports.iter().filter_map(|port| port.at(workload));
         EndpointDescription {
-            workload: id.map(|id| own_name(id, workload).to_owned()).unwrap_or_default(),
+            workload: id.map(|id| registered_name(id, workload).to_owned()).unwrap_or_default(),
             version: workload.labels.get("version").cloned().unwrap_or_default(),
             addresses: ports.map(|port| address(&workload.address, port)).collect(),
         }

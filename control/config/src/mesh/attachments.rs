@@ -1,4 +1,4 @@
-//! Finds the resources that attach themselves to another one: the routes of a Gateway, the policies of a Service.
+//! Finds the resources that attach to another one: the routes of a Gateway, the policies of a Service.
 
 use std::sync::Arc;
 

@@ -119,7 +119,7 @@ impl DestinationRules {
         of_host.filter(|(id, other)| *id == stored.id() || has_same_callers(other)).collect()
     }
 
-    /// The health checks that the clients of the namespace `client` make of `host`.
+    /// The health checks that the clients of the namespace `client` run against `host`.
     pub(crate) fn health_checks(&self, host: &str, owner: &str, client: &str) -> Vec<Arc<Stored>> {
         self.health_checks.find(host, owner, client, |_| true)
     }
@@ -180,7 +180,7 @@ fn selector(stored: &Stored) -> Option<&BTreeMap<String, String>> {
     stored.spec::<DestinationRule>()?.selector()
 }
 
-/// A rule with a selector never leaves its namespace. A health check always does.
+/// A rule with a selector is never exported to other namespaces. A health check always is.
 fn is_visible(stored: &Stored, client_namespace: &str) -> bool {
     let namespace = &stored.id().namespace;
     stored.spec::<DestinationRule>().is_none_or(|rule| match rule.selector() {

@@ -52,7 +52,7 @@ pub(super) fn listed_workloads(snapshot: &Snapshot, id: &Id) -> Option<Vec<Arc<S
     Some(workloads.enumerate().map(stored).collect())
 }
 
-/// The addresses of a resource that may get traffic, with their ports.
+/// The ready addresses of a resource, with their ports.
 fn ready(list: &Stored) -> impl Iterator<Item = (&String, &[EndpointPort])> {
     let of_slice = list.spec::<EndpointSlice>().into_iter().flat_map(|slice| {
         let ready = slice.endpoints.iter().filter(|endpoint| endpoint.conditions.ready != Some(false));

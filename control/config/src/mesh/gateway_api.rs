@@ -1,4 +1,4 @@
-//! Resolves the references of Gateway API resources: where routes attach, which listeners work, and the status of each.
+//! Resolves the references of Gateway API resources: where routes attach, which listeners are programmed, and the status of each.
 
 mod attachment;
 mod backend_tls;
@@ -38,7 +38,7 @@ impl<'a> Resolver<'a> {
     }
 }
 
-/// The resources that `stored` attaches itself to.
+/// The resources that `stored` attaches to.
 pub(super) fn parents(stored: &Stored) -> Vec<Id> {
     let namespace = &stored.id().namespace;
     if let Some(route) = Route::of(stored) {
@@ -77,8 +77,8 @@ fn existing<'a>(snapshot: &'a Snapshot, id: &Id, reason: &'static str) -> Result
     snapshot.get(id).ok_or_else(|| ConditionError::new(reason, format!("there is no {id}")))
 }
 
-/// Whether a resource of the namespace `own` admits the namespace `other`. `default` applies if `from` is unset.
-pub(super) fn admits(
+/// Whether a resource of the namespace `own` allows the namespace `other`. `default` applies if `from` is unset.
+pub(super) fn allows_namespace(
     namespaces: &Namespaces,
     default: FromNamespaces,
     own: &str,

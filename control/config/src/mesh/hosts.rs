@@ -77,8 +77,8 @@ fn entry_ports(entry: &ServiceEntry) -> impl Iterator<Item = Port> {
     })
 }
 
-/// Gives the service entries of a host the ports of their namespace's other entries, as in Istio. The oldest comes first.
-pub(super) fn join_ports(mut declared: Vec<Arc<Host>>) -> Vec<Arc<Host>> {
+/// Merges the ports of a host's service entries within each namespace, as in Istio. The oldest comes first.
+pub(super) fn merge_ports(mut declared: Vec<Arc<Host>>) -> Vec<Arc<Host>> {
     let resources: Vec<_> = declared.iter().map(|host| host.stored.clone()).collect();
     for host in &mut declared {
         let Some(own) = host.stored.spec::<ServiceEntry>() else { continue };

@@ -6,7 +6,7 @@ use types::{Namespace, ServiceAccount, SpiffeId};
 
 use super::Snapshot;
 
-/// The grant by which `host` may give `identity` to a workload: `NAMESPACE/NAME`.
+/// The `HostGrant` that lets `host` issue `identity` to a workload: `NAMESPACE/NAME`.
 pub fn granting(snapshot: &Snapshot, host: &SpiffeId, identity: &SpiffeId) -> Option<String> {
     let name = host.host().filter(|_| host.trust_domain() == identity.trust_domain())?;
     let (namespace, account) = identity.account()?;

@@ -27,7 +27,7 @@ pub struct Peer {
 /// What this cluster has learned from a peer, besides its services.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Learned {
-    /// Before the first contact: the bootstrap trust bundle of the `ClusterPeer`, without a digest.
+    /// Before the first sync: the bootstrap trust bundle of the `ClusterPeer`, without a digest.
     pub trust_bundle: PeerTrustBundle,
     /// Whether a newer `trust_bundle` was rejected.
     pub suspended: bool,

@@ -125,7 +125,7 @@ impl Changes {
     /// The next generation, in which nothing has changed yet.
     pub(super) fn next(&self) -> Self {
         let mut next = Self { generation: self.generation + 1, ..self.clone() };
-        // Deleted names stay in the history, so it grows with churn. Starting over costs one full compilation.
+        // Deleted names stay in the history, so it grows with churn. Resetting it costs one full compilation.
         if next.parts.len() + next.patterns.len() > NAMES_MAX {
             next.change_all();
         }

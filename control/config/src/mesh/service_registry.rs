@@ -20,7 +20,7 @@ use resources::{
 use super::{
     ChangedResource, Changes, OrderedMap, Read, Snapshot,
     endpoints::{self, with_all_labels},
-    hosts::{declared_hosts, join_ports},
+    hosts::{declared_hosts, merge_ports},
     record_read,
 };
 
@@ -114,7 +114,7 @@ impl Host {
         self.stored.spec::<Service>()?.external_name()
     }
 
-    /// Whether clients of the namespace `client_namespace` see it.
+    /// Whether it is visible to clients of the namespace `client_namespace`.
     pub(crate) fn is_visible(&self, client_namespace: &str) -> bool {
         visible(&self.export_to, self.namespace(), client_namespace)
     }
@@ -220,7 +220,7 @@ impl ServiceRegistry {
         if left.is_empty() {
             self.hosts.remove(&removed.name);
         } else {
-            self.hosts.insert(removed.name.clone(), join_ports(left));
+            self.hosts.insert(removed.name.clone(), merge_ports(left));
         }
     }
 
@@ -236,7 +236,7 @@ impl ServiceRegistry {
             let right = &right.stored;
             (left.id().kind, left.age()).cmp(&(right.id().kind, right.age()))
         });
-        self.hosts.insert(name, join_ports(declared));
+        self.hosts.insert(name, merge_ports(declared));
     }
 
     /// Finds the workloads of new hosts. One pass over the workloads of their namespaces is enough for all of them.
@@ -343,7 +343,7 @@ impl ServiceRegistry {
     }
 
     /// The host that the full name `name` means in the namespace `client_namespace`: the one that the namespace declares itself, else
-    /// the first one that it sees.
+    /// the first one that is visible to it.
     pub(crate) fn find(&self, name: &str, client_namespace: &str) -> Option<&Arc<Host>> {
         record_read(|| Read::Host(name.to_owned()));
         Self::first_visible(self.hosts.get(name)?, client_namespace)
@@ -366,7 +366,7 @@ impl ServiceRegistry {
         own.or_else(|| declared.iter().find(|host| host.is_visible(client_namespace)))
     }
 
-    /// All hosts that the namespace `client_namespace` sees, ordered by name.
+    /// All hosts that are visible to the namespace `client_namespace`, ordered by name.
     pub(crate) fn visible_to<'a>(&'a self, client_namespace: &'a str) -> impl Iterator<Item = &'a Arc<Host>> {
         record_read(|| Read::Hosts);
         self.hosts.values().filter_map(move |declared| Self::first_visible(declared, client_namespace))

@@ -1,4 +1,4 @@
-//! Which hosts a sidecar imports, and what it does with the others.
+//! Which hosts a sidecar imports, and its outbound traffic policy for the others.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use resources::{
 
 use super::Snapshot;
 
-/// The part of the mesh that one sidecar sees.
+/// The part of the mesh that is visible to one sidecar.
 #[derive(Clone, Copy)]
 pub(crate) struct Scope<'a> {
     /// The proxy's namespace, which `.` means even in a resource of the root namespace.

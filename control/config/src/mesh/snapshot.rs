@@ -91,20 +91,20 @@ impl Snapshot {
     /// Adds a resource, in place of a readable or unreadable one with its name.
     pub fn replace(&mut self, stored: Stored) {
         if !self.unreadable.is_empty() {
-            self.forget_unreadable(&stored.id().into());
+            self.remove_unreadable(&stored.id().into());
         }
         self.put(Arc::new(stored));
     }
 
     /// Removes a readable or unreadable resource.
     pub fn delete(&mut self, key: &Key) {
-        self.forget_unreadable(key);
+        self.remove_unreadable(key);
         if let Some(id) = key.id() {
             self.remove(&id);
         }
     }
 
-    fn forget_unreadable(&mut self, key: &Key) {
+    fn remove_unreadable(&mut self, key: &Key) {
         if self.unreadable.contains_key(key)
             && let Some(Unreadable { substitute: Some(id), .. }) = Arc::make_mut(&mut self.unreadable).remove(key)
         {
@@ -197,7 +197,7 @@ impl Snapshot {
         self.kinds.get(&id.kind)?.get(id)
     }
 
-    /// The resources that attach themselves to `parent`, the oldest first.
+    /// The resources that attach to `parent`, the oldest first.
     pub(crate) fn attached(&self, parent: &Id) -> Vec<&Stored> {
         record_read(|| Read::Attached(parent.clone()));
         self.attachments.of(parent)

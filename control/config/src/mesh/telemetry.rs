@@ -18,7 +18,7 @@ pub use settings::TelemetrySettings;
 /// The sampling percentage, if neither a resource nor the mesh has one. Istio's default.
 const SAMPLING: f64 = 1.0;
 
-/// The resources that apply to a workload, the widest first.
+/// The resources that apply to a workload, the least specific first.
 pub(crate) struct AppliedTelemetry<'a> {
     resources: Vec<&'a Telemetry>,
     snapshot: &'a Snapshot,
@@ -33,7 +33,7 @@ pub(crate) fn telemetry_of<'a>(
     let all = snapshot.oldest_first::<Telemetry>();
     let oldest = |owner: &str, is_namespace_wide: bool| {
         let mut found = all.iter().filter(|(stored, telemetry)| {
-            // Of the narrower resources in the root namespace, only those for a `GatewayClass` reach into other namespaces.
+            // Of the narrower resources in the root namespace, only those for a `GatewayClass` apply in other namespaces.
             let reaches = owner == namespace || telemetry.labels().is_none();
             stored.id().namespace == owner
                 && telemetry.is_namespace_wide() == is_namespace_wide

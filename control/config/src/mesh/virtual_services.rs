@@ -74,7 +74,7 @@ impl VirtualServices {
         })
     }
 
-    /// The virtual services at `gateway` that the namespace `client_namespace` sees, and that have exactly `host` among their hosts.
+    /// The virtual services at `gateway` that are visible to `client_namespace`, and that have exactly `host` among their hosts.
     /// The oldest first.
     pub(crate) fn for_host(&self, host: &str, gateway: &str, client_namespace: &str) -> Vec<BoundVirtualService<'_>> {
         self.of_host(host).iter().filter_map(|stored| bind(stored, gateway, client_namespace)).collect()

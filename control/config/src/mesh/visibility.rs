@@ -31,7 +31,7 @@ impl Snapshot {
             || selectors.iter().any(|selector| selector.selects(&namespace_labels(self, name)))
     }
 
-    /// Whether resources that did not change since `before` may be seen by others now.
+    /// Whether resources that did not change since `before` may have a different visibility now.
     pub(super) fn visibility_changed(&self, before: &Self) -> bool {
         !Arc::ptr_eq(&self.mesh_config, &before.mesh_config) && self.mesh_config != before.mesh_config
             || !self.mesh_config.discovery_selectors.is_empty() && !self.shares(before, [Kind::Namespace])

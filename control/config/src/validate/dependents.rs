@@ -62,7 +62,7 @@ impl Dependents {
     fn record(&mut self, targets: BTreeSet<CheckTarget>) {
         for target in targets {
             // A check may read other things than last time, so its old dependencies are dropped first.
-            self.forget(&target);
+            self.remove_reads(&target);
             let (_, reads) = recording(|| References::default().check(&self.mesh, &self.trust_domain, [&target]));
             // A changed resource is always checked. So most resources need no entry.
             let is_own =
@@ -77,7 +77,7 @@ impl Dependents {
         }
     }
 
-    fn forget(&mut self, target: &CheckTarget) {
+    fn remove_reads(&mut self, target: &CheckTarget) {
         let Some(reads) = self.reads.remove(target) else { return };
         for read in reads.iter() {
             let Some(readers) = self.readers.get_mut(read) else { continue };

@@ -31,7 +31,7 @@ pub struct ValidationResult {
     /// The references of the changed resources that cannot be resolved, and those of others that the change breaks. Also the resources
     /// that an older one shadows.
     pub unresolved: Vec<Diagnostic>,
-    /// What the changed resources say without effect, or with an unexpected one. Also the hosts that lose their last API product.
+    /// Settings of the changed resources that have no effect, or an unexpected one. Also the hosts that lose their last API product.
     pub warnings: Vec<Diagnostic>,
 }
 
@@ -45,16 +45,16 @@ pub(crate) fn validate(
     let before = Mesh::new(before.clone(), None);
     let after = Mesh::new(after.clone(), Some(&before));
     let all = CheckTarget::all(&before).chain(CheckTarget::all(&after)).collect();
-    verdict(changed, [&before, &after], &all, trust_domain)
+    run_checks(changed, [&before, &after], &all, trust_domain)
 }
 
 /// Validates the resources `changed`, which turn `before` into `after`. Runs only the checks that the change can affect.
 pub fn validate_affected(changed: &[Parsed], before: &Dependents, after: Snapshot) -> ValidationResult {
     let after = Mesh::new(after, Some(&before.mesh));
-    verdict(changed, [&before.mesh, &after], &before.affected(&after), &before.trust_domain)
+    run_checks(changed, [&before.mesh, &after], &before.affected(&after), &before.trust_domain)
 }
 
-fn verdict(
+fn run_checks(
     changed: &[Parsed],
     [before, after]: [&Mesh; 2],
     targets: &BTreeSet<CheckTarget>,
@@ -78,7 +78,7 @@ fn verdict(
     // Warnings about other resources would repeat on every apply. Their authors saw them when they applied those.
     let own_warnings = now.warnings.into_iter().filter(|warning| origins.contains_key(&warning.id));
     let unprotected_hosts = unprotected_hosts::warnings(&before.snapshot, &after.snapshot);
-    let mut verdict = ValidationResult {
+    let mut result = ValidationResult {
         // Only conflicts reject a change. A missing or shadowed resource is normal while a tool applies files one by
         // one.
         errors: caused(now.conflicts, &earlier.conflicts),
@@ -87,10 +87,10 @@ fn verdict(
     };
     for parsed in changed {
         let [errors, warnings] = parsed.validate();
-        verdict.errors.extend(errors);
-        verdict.warnings.extend(warnings);
+        result.errors.extend(errors);
+        result.warnings.extend(warnings);
     }
-    verdict
+    result
 }
 
 /// Adds the line of the source, if the resource is among the changed ones.

@@ -103,7 +103,7 @@ fn check_kind(kind: Kind, mesh: &Mesh, trust_domain: &TrustDomain, references: &
     }
 }
 
-/// What is wrong between resources.
+/// The errors and warnings about references between resources.
 #[derive(Default)]
 pub(crate) struct References {
     /// Resources that contradict each other. No later resource can repair that, so a strict commit is rejected.

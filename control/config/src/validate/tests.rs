@@ -87,7 +87,7 @@ fn each_resource_is_checked_by_itself() {
             "  http:\n  - route: [{destination: {host: a}}]\n    headers: {request: {set: {x: \"%y\"}}}\n",
             8,
             "spec.http[0].headers.request.set.x",
-            "do not know %y%",
+            "do not support %y%",
         ),
         ("  http:\n  - redirect: {redirectCode: 200}\n", 7, "spec.http[0].redirect.redirectCode", "must be 301"),
         (
@@ -333,9 +333,9 @@ fn each_kind_of_missing_reference_is_unresolved() {
         ),
     ] {
         let text = istio(kind, "x", &spec);
-        let verdict = super::validate(&read(&text), &before, &with(&before, &text), &trust_domain());
-        let fields: Vec<_> = verdict.unresolved.iter().map(|diagnostic| &*diagnostic.field).collect();
-        assert_eq!((fields.join(" "), verdict.errors), (expected.to_owned(), Vec::new()), "{text}");
+        let result = super::validate(&read(&text), &before, &with(&before, &text), &trust_domain());
+        let fields: Vec<_> = result.unresolved.iter().map(|diagnostic| &*diagnostic.field).collect();
+        assert_eq!((fields.join(" "), result.errors), (expected.to_owned(), Vec::new()), "{text}");
     }
 }
 

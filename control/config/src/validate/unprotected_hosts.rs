@@ -1,4 +1,4 @@
-//! Warns when a change takes the last `ApiProduct` from a host, since gateways then admit every request to it.
+//! Warns when a change removes the last `ApiProduct` of a host, since gateways then allow every request to it.
 
 use std::collections::BTreeSet;
 

@@ -31,7 +31,7 @@ export function HealthPill({ health }: { health: Health }) {
 /** Whether the connection is encrypted, and both sides have presented a certificate. */
 export function Lock({ mutualTls }: { mutualTls: boolean | null }) {
   if (mutualTls === null) return null;
-  const text = mutualTls ? "Mutual TLS: encrypted, and both sides are verified" : "No mutual TLS";
+  const text = mutualTls ? "Mutual TLS: encrypted, and both sides are authenticated" : "No mutual TLS";
   return (
     <span class={mutualTls ? "lock" : "lock open"} role="img" aria-label={text} title={text}>
       <Icon name={mutualTls ? "lock" : "open"} />

@@ -25,15 +25,15 @@ export function Slos({ objectives, withService = false }: { objectives: Objectiv
 
 function SloView({ objective, withService }: { objective: Objective; withService: boolean }) {
   const { tone, text } = states[objective.state];
-  const isOverspent = objective.budgetLeftPercent < 0;
-  const left = isOverspent ? 100 : Math.min(100, objective.budgetLeftPercent);
+  const isBudgetExhausted = objective.budgetLeftPercent < 0;
+  const left = isBudgetExhausted ? 100 : Math.min(100, objective.budgetLeftPercent);
   return (
     <li class={tone}>
       <h3>{objective.description}</h3>
       <p class="soft">
         {withService && <ServiceName host={objective.service} />} {objective.name}
       </p>
-      <div class={isOverspent ? "budget overspent" : "budget"} aria-hidden="true">
+      <div class={isBudgetExhausted ? "budget overspent" : "budget"} aria-hidden="true">
         <i style={{ width: `${left}%` }} />
       </div>
       <p>
@@ -58,6 +58,6 @@ function ServiceName({ host }: { host: string }) {
 }
 
 function budget(left: number): string {
-  if (left < 0) return `The error budget is overspent by ${percent(-left)}.`;
+  if (left < 0) return `The error budget is exceeded by ${percent(-left)}.`;
   return `${percent(left)} of the error budget is left.`;
 }

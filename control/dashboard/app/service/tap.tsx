@@ -31,7 +31,7 @@ export function Tap({ service, startsWithFailures }: { service: string; startsWi
           Only failures
         </label>
         {isRunning && waiting > 0 && <span class="soft">{waiting} more when you leave the list</span>}
-        {isRunning && isDisconnected && <span class="bad">The member ended the stream. Trying again …</span>}
+        {isRunning && isDisconnected && <span class="bad">The member closed the stream. Reconnecting …</span>}
       </div>
       {isRunning && requests.length === 0 && (
         <p class="empty">Waiting for {onlyFailed ? "a request that fails" : "requests"} …</p>

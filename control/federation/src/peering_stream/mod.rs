@@ -115,7 +115,7 @@ impl Peering<'_> {
         dial::peer(self.config, self.peer, servers).await
     }
 
-    /// The conditions of each write: this member has the lock, and the `ClusterPeer` is unchanged.
+    /// The conditions of each write: this member holds the lock, and the `ClusterPeer` is unchanged.
     fn fence(&self) -> Vec<Comparison> {
         vec![
             self.fencing_condition.clone(),

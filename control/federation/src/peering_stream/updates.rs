@@ -2,7 +2,7 @@
 //!
 //! - A part that is rejected is reported, and does not block the others. So a bad service never delays a
 //!   revocation.
-//! - If its roots and CRLs are rejected, the peer is suspended: the old ones would admit what it has revoked.
+//! - If its roots and CRLs are rejected, the peer is suspended: the old ones would accept certificates that it has revoked.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -60,7 +60,7 @@ struct UpdateReceiver<'a> {
     rejections: BTreeMap<String, String>,
 }
 
-/// Watches the peer, and reconnects whenever the stream ends.
+/// Watches the peer, and reconnects whenever the stream closes.
 pub(super) async fn watch(peering: &Peering<'_>) -> Result<Infallible, PeeringError> {
     let imports = read_imports(peering.peer, &peering.config.config_store).await?;
     let items = imports.iter().map(|import| import.items).sum();
@@ -91,7 +91,7 @@ pub(super) async fn watch(peering: &Peering<'_>) -> Result<Infallible, PeeringEr
 }
 
 impl UpdateReceiver<'_> {
-    /// Reads one stream. Returns why it has ended.
+    /// Reads one stream. Returns why it has closed.
     async fn receive(&mut self) -> Result<String, PeeringError> {
         let mut updates = match self.open().await {
             Ok(updates) => updates,

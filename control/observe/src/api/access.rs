@@ -127,18 +127,18 @@ pub(super) async fn sign_out(
     uri: Uri,
     headers: HeaderMap,
 ) -> Response {
-    let ended = match session(&headers, &uri) {
+    let signed_out = match session(&headers, &uri) {
         Some(token) => shared.sessions.end(token).await,
         None => Ok(()),
     };
-    let outcome = ended.map(|()| StatusCode::NO_CONTENT).map_err(|error| {
+    let outcome = signed_out.map(|()| StatusCode::NO_CONTENT).map_err(|error| {
         let status = match error {
             SignOutError::RateLimited => StatusCode::TOO_MANY_REQUESTS,
             SignOutError::Store(_) | SignOutError::Timeout => StatusCode::SERVICE_UNAVAILABLE,
         };
         ApiError::new(status, error.to_string())
     });
-    // The browser forgets the token in any case.
+    // The browser deletes the cookie in any case.
     ([(header::SET_COOKIE, cookie(&cookie_name(&headers, &uri), "", 0, secure))], outcome).into_response()
 }
 

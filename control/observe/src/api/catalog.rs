@@ -188,7 +188,7 @@ impl Catalog {
         })
     }
 
-    /// What the configuration says about a service.
+    /// The description of a service in the configuration.
     pub(crate) fn description(&self, service: &Name) -> Option<&ServiceDescription> {
         self.services.get(*self.described.get(service)?)
     }

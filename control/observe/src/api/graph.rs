@@ -43,7 +43,7 @@ impl MergedEdge {
         merge(&mut self.traffic, &traffic);
     }
 
-    pub(crate) fn join(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         self.mutual_tls |= other.mutual_tls;
         self.plaintext |= other.plaintext;
         merge(&mut self.traffic, &other.traffic);
@@ -191,7 +191,7 @@ impl<'a> Drawing<'a> {
             }
             senders.extend([from.clone(), from.clone().without_version()]);
             if from != at {
-                drawn.entry((from.clone(), at.clone())).or_default().join(edge);
+                drawn.entry((from.clone(), at.clone())).or_default().merge(edge);
             }
         }
         let services = self.services_in(node_keys);

@@ -9,7 +9,7 @@ use proto::mesh::Traffic;
 use super::types::{Health, TrafficStats};
 use crate::counts::{error_percent, quantile, requests};
 
-/// Percent of failed requests from which a service is degraded, and above which it fails.
+/// Percent of failed requests from which a service is degraded, and above which it is failing.
 const ERRORS: [f64; 2] = [1.0, 10.0];
 /// The same for 4xx responses.
 const CLIENT_ERRORS: [f64; 2] = [10.0, 20.0];

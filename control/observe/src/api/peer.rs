@@ -15,7 +15,7 @@ pub struct PeerDescription {
     /// `connected`, `unreachable`, or `connecting` if it has never responded.
     #[cfg_attr(test, ts(type = r#""connected" | "connecting" | "unreachable""#))]
     pub state: &'static str,
-    /// The age of what this cluster knows of it; null if it has never responded.
+    /// The time since its last update; null if it has never responded.
     pub lag_seconds: Option<u64>,
     /// The addresses of its east-west gateways.
     pub gateways: Vec<String>,

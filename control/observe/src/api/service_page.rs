@@ -172,8 +172,8 @@ fn ports(service: &ServiceDescription) -> Vec<Port> {
 
 /// The peers of these edges, with all versions of a service in one.
 fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a NodeKey, &'a MergedEdge)>) -> Vec<Neighbour> {
-    let mut joined = BTreeMap::<NodeKey, MergedEdge>::new();
-    peers.for_each(|(node_key, edge)| joined.entry(node_key.clone().without_version()).or_default().join(edge));
+    let mut merged = BTreeMap::<NodeKey, MergedEdge>::new();
+    peers.for_each(|(node_key, edge)| merged.entry(node_key.clone().without_version()).or_default().merge(edge));
     let neighbour = |(node_key, edge): (NodeKey, MergedEdge)| Neighbour {
         namespace: node_key.namespace().to_owned(),
         name: node_key.name().to_owned(),
@@ -182,7 +182,7 @@ fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a NodeKey, &'a
         health: HealthStatus::of(&edge.traffic).health,
         stats: TrafficStats::new(&edge.traffic, view.traffic.seconds),
     };
-    joined.into_iter().map(neighbour).collect()
+    merged.into_iter().map(neighbour).collect()
 }
 
 /// The endpoints of a service, and the workloads that have disconnected.

@@ -11,7 +11,7 @@ use crate::{
     proxies::{ProxyNode, SyncStatus, proxy_problems},
 };
 
-/// Proxies that are behind, reject their configuration, report a problem, or are disconnected.
+/// Proxies that are out of sync, reject their configuration, report a problem, or are disconnected.
 pub(super) fn with_problems(all: &ProxiesResponse) -> usize {
     let is_healthy = |proxy: &&ObservedProxy| {
         proxy.stopping

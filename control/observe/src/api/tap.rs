@@ -1,4 +1,4 @@
-//! Requests as they complete, as server-sent events.
+//! Streams the access log entries of completed requests, as server-sent events.
 
 use std::{convert::Infallible, sync::Arc};
 

@@ -61,7 +61,7 @@ pub(crate) struct Graph {
     pub(crate) total: TrafficStats,
     pub(crate) nodes: Vec<GraphNode>,
     pub(crate) edges: Vec<GraphEdge>,
-    /// Proxies that are behind, reject configuration, or are disconnected.
+    /// Proxies that are out of sync, reject configuration, or are disconnected.
     pub(crate) proxies_with_problems: usize,
     pub(crate) proxies: usize,
     pub(crate) problems: Vec<MemberProblem>,
@@ -266,7 +266,7 @@ pub(crate) struct Objective {
     pub(crate) description: String,
     pub(crate) target_percent: f64,
     pub(crate) observed_percent: Option<f64>,
-    /// Percent of the error budget; below 0 when it is overspent.
+    /// Percent of the error budget; below 0 when it is exceeded.
     pub(crate) budget_left_percent: f64,
     pub(crate) burn_rates: Vec<BurnRate>,
     #[cfg_attr(test, ts(type = r#""ok" | "slow burn" | "fast burn" | "no traffic""#))]

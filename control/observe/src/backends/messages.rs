@@ -1,4 +1,4 @@
-//! OTLP messages from requests and metrics.
+//! OTLP messages from access log entries and metrics.
 
 use std::{collections::BTreeMap, time::SystemTime};
 
@@ -34,7 +34,7 @@ fn scope() -> InstrumentationScope {
     InstrumentationScope { name, version, ..InstrumentationScope::default() }
 }
 
-/// Requests as log records, by the workload whose proxy logged them.
+/// Access log entries as log records, by the workload whose proxy logged them.
 pub(crate) fn logs(requests: &[&LoggedRequest]) -> ExportLogsServiceRequest {
     let mut by_workload = BTreeMap::<_, Vec<_>>::new();
     for request in requests {
@@ -75,14 +75,14 @@ fn record(request: &LoggedRequest) -> LogRecord {
     }
 }
 
-/// A one-line summary of a request, for example `GET /reviews/1 200`.
+/// A one-line summary of an access log entry, for example `GET /reviews/1 200`.
 fn line(request: &LoggedRequest) -> String {
     let LoggedRequest { method, path, protocol, response_code, details, .. } = request;
     let what = if method.is_empty() { protocol.clone() } else { format!("{method} {path} {response_code}") };
     if details.is_empty() { what } else { format!("{what} {details}") }
 }
 
-/// The fields of a request, named by OpenTelemetry's semantic conventions where they apply.
+/// The fields of an access log entry, named by OpenTelemetry's semantic conventions where they apply.
 fn attributes(request: &LoggedRequest) -> Vec<KeyValue> {
     let traffic_peer = |traffic_peer: &Option<TrafficPeer>| traffic_peer.clone().unwrap_or_default();
     let source = traffic_peer(&request.source);

@@ -27,7 +27,7 @@ pub(crate) struct MetricsSource {
 pub(super) struct Metrics {
     /// Different members count different requests of the same workloads.
     pub(super) member: String,
-    /// When counting began.
+    /// The start time of the cumulative metrics.
     pub(super) start_time: SystemTime,
     pub(super) time: SystemTime,
     pub(super) series: Vec<Series>,

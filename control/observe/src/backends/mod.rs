@@ -1,10 +1,10 @@
 //! Telemetry backends: where members send spans, access logs and metrics.
 //!
 //! Owns: the queue of each backend, and the task that drains it.
-//! In:   the settings of the configuration; spans and requests from `requests`; the metrics of this member's proxies.
+//! In:   the settings of the configuration; spans and access log entries from `requests`; the metrics of this member's proxies.
 //! Out:  the backends, and their state for `mesh status`.
 //!
-//! - Each backend has a queue of its own, so a dead one slows nothing.
+//! - Each backend has a queue of its own, so an unavailable one blocks no other.
 //! - Nothing is lost that fits the queue: a batch leaves it only after the backend has accepted it.
 //! - The values of headers are secrets. They appear in no log, error or response.
 //!
@@ -101,7 +101,7 @@ impl Backends {
         bytes
     }
 
-    /// Sends requests to the backends that they name. Returns the most bytes that one of them gets.
+    /// Sends access log entries to the backends that they name. Returns the most bytes that one of them gets.
     pub(crate) fn log(&self, requests: &[LoggedRequest]) -> usize {
         let mut bytes = 0;
         for (name, backend) in self.current().iter().filter(|(_, backend)| backend.settings.logs) {

@@ -1,6 +1,6 @@
 //! Prometheus' remote write protocol, version 1.0. It carries only metrics.
 //!
-//! - Requests are queued compressed, which is much smaller: most labels repeat. So each is sent alone.
+//! - Write requests are queued compressed, which is much smaller: most labels repeat. So each is sent alone.
 
 use std::{collections::BTreeMap, time::SystemTime};
 

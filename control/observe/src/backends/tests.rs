@@ -66,7 +66,7 @@ fn span(name: &str) -> ExportTraceServiceRequest {
     ExportTraceServiceRequest { resource_spans: vec![ResourceSpans { scope_spans, ..ResourceSpans::default() }] }
 }
 
-/// Backends that follow `settings`.
+/// Backends that watch `settings`.
 struct TestBackends {
     backends: Arc<Backends>,
     settings: watch::Sender<Arc<TelemetrySettings>>,

@@ -84,7 +84,7 @@ impl TimeBuckets {
         while self.minutes.front().is_some_and(|block| block.start + MINUTES_RETENTION <= self.start) {
             self.drop_minute();
         }
-        // Whole minutes, so that no minute is half there.
+        // Whole minutes, so that no minute is partly evicted.
         while self.short.front().is_some_and(|block| minute(block.start) + MINUTE + SHORT_RETENTION <= self.start) {
             self.drop_short();
         }

@@ -91,7 +91,7 @@ fn state_series(state: &ObjectiveState) -> Vec<Series> {
         labels.extend(window.map(|window| ("window", window)));
         Series { name, help, labels, value: Sample::Gauge(value) }
     };
-    let left = "Fraction of the error budget that remains; negative when it is overspent.";
+    let left = "Fraction of the error budget that remains; negative when it is exceeded.";
     let target = "The SLO's target: the required fraction of good requests.";
     let rate = "Burn rate of the error budget; at 1 the budget lasts exactly for the SLO's window.";
     let rates = state.burn_rates.iter().map(|burn| {

@@ -5,7 +5,7 @@
 //! - A change during an outage may be the fix. It is rolled back only if it doubles the error rate.
 //! - Any workload can report calls that it has never made. So the service's own sidecars and gateways are trusted, but no other
 //!   caller by itself: see [`Reporters`].
-//! - A rollback that fails is tried again at each evaluation.
+//! - A rollback that fails is retried at each evaluation.
 //! - Each change is rolled back at most once. A rollback does not count as a change.
 
 use std::{collections::BTreeMap, ops::RangeBounds};
@@ -62,7 +62,7 @@ pub(super) async fn evaluate(
         let Some(objective) = stored_version(config_store, &Id::new(Kind::Objective, &slo.0, &slo.1)).await else {
             return false;
         };
-        // The SLO guards a change that was applied together with it, but no earlier one.
+        // The SLO covers a change that was applied together with it, but no earlier one.
         if current.modified < objective.modified {
             record.route_revision = current.modified.get();
         }
@@ -82,7 +82,7 @@ pub(super) async fn evaluate(
 
 async fn stored_version(config_store: &ConfigStore, id: &Id) -> Option<Version> {
     let found = config_store.get(id, None).await;
-    let found = found.inspect_err(|error| debug!(%error, resource = %id, "cannot read a resource, will try again"));
+    let found = found.inspect_err(|error| debug!(%error, resource = %id, "cannot read a resource, will retry"));
     Some(found.ok()??.version)
 }
 
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_rollback_is_tried_again() {
+    async fn a_failed_rollback_is_retried() {
         let mut record = Record { state: FAST.to_owned(), route_revision: 10, ..Record::default() };
         record_change(&mut record, 12, 2000);
         let failing = client::Client::in_process(tonic::service::Routes::default());

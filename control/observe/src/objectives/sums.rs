@@ -1,6 +1,6 @@
 //! Request counts, aggregated by minute and hour.
 //!
-//! - The last six hours are kept per minute. They may change until they are over, because proxies report a little later.
+//! - The last six hours are kept per minute. They may change until they are closed, because proxies report a little later.
 //! - Earlier times are kept per hour. Each minute is added to its hour once.
 
 use std::{collections::BTreeMap, time::Duration};

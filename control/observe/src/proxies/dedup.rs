@@ -14,14 +14,14 @@ pub(crate) fn dedup_proxies(mut proxies: Vec<ObservedProxy>) -> Vec<ObservedProx
     };
     proxies.sort_by_cached_key(|proxy| (id(proxy), proxy.disconnected_seconds));
     proxies.dedup_by(|later, earlier| {
-        id(later) == id(earlier) && (later.disconnected_seconds > 0 || join(later, earlier))
+        id(later) == id(earlier) && (later.disconnected_seconds > 0 || merge_streams(later, earlier))
     });
     proxies
 }
 
-/// Joins the two streams of an Envoy: its own, and that of the proxy which started it and gets the roots for it. Returns
+/// Merges the two streams of an Envoy: its own, and that of the proxy which started it and gets the roots for it. Returns
 /// whether they are such a pair; `earlier` is then the merged proxy.
-fn join(later: &mut ObservedProxy, earlier: &mut ObservedProxy) -> bool {
+fn merge_streams(later: &mut ObservedProxy, earlier: &mut ObservedProxy) -> bool {
     let is_for_roots = |proxy: &ObservedProxy| {
         let state = proxy.state.as_ref();
         state.is_some_and(|state| matches!(&state.types[..], [only] if only.type_url == SECRET))

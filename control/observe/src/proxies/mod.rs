@@ -1,6 +1,6 @@
 //! The last report of each proxy.
 //!
-//! - A proxy whose connection broke stays listed for some time. One that shut down gracefully does not.
+//! - A proxy whose connection was lost stays listed for some time. One that shut down gracefully does not.
 
 mod dedup;
 mod state;
@@ -99,7 +99,7 @@ impl Reports {
         self.proxies.len() < self.max
     }
 
-    /// The stream has ended. If the proxy has another one, nothing changes.
+    /// The stream has closed. If the proxy has another one, nothing changes.
     pub(crate) fn end(&mut self, key: &ProxyKey, stream: u64) {
         let Some(reported) = self.proxies.get_mut(key).filter(|reported| reported.stream == stream) else { return };
         if reported.stopping {
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_an_old_stream_does_not_matter() {
+    fn closing_an_old_stream_changes_nothing() {
         let mut reports = Reports::new(10, 10);
         let old = reports.new_stream();
         let new = reports.new_stream();

@@ -15,7 +15,7 @@ pub enum SyncStatus {
     Behind(usize),
     /// It rejected (NACK) the newest configuration, and runs an older one.
     Rejected,
-    /// Its connection broke.
+    /// Its connection was lost.
     Disconnected,
 }
 

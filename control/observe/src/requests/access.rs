@@ -18,7 +18,7 @@ use crate::ObserveState;
 /// How often the access to an open tap is checked again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Opens a tap that ends when `user` loses permission, or when the dashboard's `session` ends. `user` is `None` where
+/// Opens a tap that closes when `user` loses permission, or when the dashboard's `session` becomes invalid. `user` is `None` where
 /// the dashboard is open without signing in.
 pub(crate) async fn tap_as(
     shared: &Arc<ObserveState>,
@@ -36,7 +36,7 @@ pub(crate) async fn tap_as(
             access.check().await?;
         }
     });
-    // Either stream ends the tap: `None` marks the end of the requests, and gRPC and the dashboard stop at an error.
+    // Either stream closes the tap: `None` marks the end of the entries, and gRPC and the dashboard stop at an error.
     let requests = tap(shared, request, limited)?.map(Some).chain(stream::iter([None]));
     let both = stream::select(requests, denied.map(Some));
     Ok(both.scan((), |(), item| std::future::ready(item)).boxed())

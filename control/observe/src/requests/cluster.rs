@@ -1,6 +1,6 @@
 //! A tap of the whole cluster.
 //!
-//! - The member that serves the tap reads the requests of all others, and merges the two proxies' log entries of each
+//! - The member that serves the tap reads the access log entries of all others, and merges the two proxies' entries of each
 //!   request.
 //! - Members that start later, or become reachable again, are read too.
 
@@ -22,12 +22,12 @@ use types::{RateLimiter, SpiffeId};
 use super::{correlator::RequestCorrelator, reasons::explained, taps::OpenTap};
 use crate::ObserveState;
 
-/// Messages that are buffered for a slow subscriber. Further requests are dropped.
+/// Messages that are buffered for a slow subscriber. Further access log entries are dropped.
 const QUEUE_MESSAGES: usize = 64;
 /// How often the list of members is read.
 const MEMBERS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Requests of the whole cluster as they complete, or those of this member's proxies alone. Each is there once,
+/// The live access log entries of the whole cluster, or those of this member's proxies alone. Each request appears once,
 /// although two proxies log it. Dropping the result closes the tap. `user`: the viewer or editor whose limit it counts against.
 pub(super) fn tap(
     shared: &Arc<ObserveState>,
@@ -45,8 +45,8 @@ pub(super) fn tap(
         receiver
     } else {
         tasks.spawn(read_others(Arc::clone(shared), filter, logged, sender));
-        let (joined, whole) = mpsc::channel(1);
-        tasks.spawn(join_pairs(receiver, joined, rate));
+        let (correlated, whole) = mpsc::channel(1);
+        tasks.spawn(correlate(receiver, correlated, rate));
         whole
     };
     let state = TapSession { receiver, _own: own, _tasks: tasks };
@@ -62,7 +62,7 @@ struct TapSession {
     _tasks: JoinSet<()>,
 }
 
-/// Reads the requests of all other members.
+/// Reads the access log entries of all other members.
 async fn read_others(shared: Arc<ObserveState>, filter: TapFilter, rate: u32, sender: mpsc::Sender<LoggedRequests>) {
     let request = TapRequest { filter: Some(filter), rate_max: rate, local_only: true };
     let mut reading = HashMap::<String, AbortHandle>::new();
@@ -104,7 +104,7 @@ async fn read_member(
 }
 
 /// Merges the two proxies' log entries of each request, and enforces the tap's cluster-wide rate limit.
-async fn join_pairs(mut receiver: mpsc::Receiver<LoggedRequests>, sender: mpsc::Sender<LoggedRequests>, rate: u32) {
+async fn correlate(mut receiver: mpsc::Receiver<LoggedRequests>, sender: mpsc::Sender<LoggedRequests>, rate: u32) {
     let mut pairs = RequestCorrelator::default();
     let mut limiter = RateLimiter::new(rate.into(), Duration::from_secs(1), 1);
     let mut dropped = 0;

@@ -1,7 +1,7 @@
 //! Merges the log entries that the caller's and the callee's proxy send for one request.
 //!
 //! - Only the callee's proxy knows why it rejected a request; only the caller's knows the whole duration.
-//! - A request waits for the other proxy for a short time, and is then emitted unpaired.
+//! - An entry waits for that of the other proxy for a short time, and is then emitted unpaired.
 
 use std::{
     collections::VecDeque,
@@ -10,9 +10,9 @@ use std::{
 
 use proto::mesh::{LoggedRequest, TrafficPeer};
 
-/// Proxies send requests every 100 ms.
+/// Proxies send their entries every 100 ms.
 const WAIT: Duration = Duration::from_millis(700);
-/// Requests that wait at the same time. More are emitted unpaired.
+/// Entries that wait at the same time. More are emitted unpaired.
 const WAITING_MAX: usize = 10_000;
 
 /// Requests that only one proxy has logged so far.
@@ -30,7 +30,7 @@ struct UnpairedRequest {
 }
 
 impl RequestCorrelator {
-    /// Adds one proxy's entry. Returns a request that is ready to be sent.
+    /// Adds one proxy's entry. Returns an entry that is ready to be sent.
     pub(super) fn add(&mut self, request: LoggedRequest, now: Instant) -> Option<LoggedRequest> {
         // Without mutual TLS there is no other proxy.
         if !request.mutual_tls || request.request_id.is_empty() {
@@ -48,15 +48,15 @@ impl RequestCorrelator {
             return None;
         }
         let other = other.request.clone();
-        Some(if request.inbound { joined(other, request) } else { joined(request, other) })
+        Some(if request.inbound { merged_entry(other, request) } else { merged_entry(request, other) })
     }
 
-    /// The deadline of the oldest unpaired request.
+    /// The deadline of the oldest unpaired entry.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.waiting.front().map(|waiting| waiting.since + WAIT)
     }
 
-    /// The requests whose deadline has passed.
+    /// The entries whose deadline has passed.
     pub(super) fn due(&mut self, now: Instant) -> Vec<LoggedRequest> {
         let count = self.waiting.iter().take_while(|waiting| waiting.since + WAIT <= now).count();
         self.waiting.drain(..count).filter(|waiting| !waiting.is_paired).map(|waiting| waiting.request).collect()
@@ -70,8 +70,8 @@ fn is_same(one: &LoggedRequest, other: &LoggedRequest) -> bool {
     one.inbound != other.inbound && one.request_id == other.request_id && service(one) == service(other)
 }
 
-/// The request as its caller saw it, completed by the destination's proxy.
-fn joined(sent: LoggedRequest, received: LoggedRequest) -> LoggedRequest {
+/// The entry of the caller's proxy, merged with that of the destination's proxy.
+fn merged_entry(sent: LoggedRequest, received: LoggedRequest) -> LoggedRequest {
     let rejected = received.response_code >= 400 && !received.details.is_empty();
     LoggedRequest {
         source: merged_peer(sent.source, received.source),

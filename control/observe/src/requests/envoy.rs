@@ -20,7 +20,7 @@ use types::{DurationHistogram, SpiffeId};
 
 use super::{
     envoy_entry,
-    log::{REQUESTS_MAX, sanitized},
+    log::{ENTRIES_MAX, sanitized},
 };
 use crate::{
     ObserveService, ObserveState,
@@ -57,7 +57,7 @@ impl AccessLogService for ObserveService {
         while let Some(message) = next {
             shared.receive_log(&open, &own, &log_name, message);
             next = tokio::select! {
-                ended = open.ended() => return Err(ended),
+                closed = open.closed() => return Err(closed),
                 message = messages.message() => message?,
             };
         }
@@ -97,17 +97,17 @@ pub(crate) fn logged_requests(
 ) -> Vec<LoggedRequest> {
     let requests: Vec<_> = match message.log_entries {
         Some(LogEntries::HttpLogs(logs)) => {
-            logs.log_entry.into_iter().take(REQUESTS_MAX).map(|entry| envoy_entry::http(entry, own)).collect()
+            logs.log_entry.into_iter().take(ENTRIES_MAX).map(|entry| envoy_entry::http(entry, own)).collect()
         }
         Some(LogEntries::TcpLogs(logs)) => {
-            logs.log_entry.into_iter().take(REQUESTS_MAX).filter_map(|entry| envoy_entry::tcp(entry, own)).collect()
+            logs.log_entry.into_iter().take(ENTRIES_MAX).filter_map(|entry| envoy_entry::tcp(entry, own)).collect()
         }
         None => Vec::new(),
     };
     requests.into_iter().map(|request| sanitized(request, account)).collect()
 }
 
-/// One request as traffic.
+/// Converts one access log entry to traffic counters.
 pub(crate) fn edge(request: &LoggedRequest) -> ReportedEdge {
     let traffic_peer = |traffic_peer: &Option<TrafficPeer>| traffic_peer.clone().unwrap_or_default();
     let source = traffic_peer(&request.source);

@@ -1,6 +1,6 @@
 //! Parses the entries of Envoy's access logs.
 //!
-//! - The configuration of the mesh adds tags that say what Envoy does not: the direction, the called service, and the workload
+//! - The configuration of the mesh adds tags for what Envoy does not log: the direction, the called service, and the workload
 //!   behind the endpoint.
 
 use std::time::Duration;
@@ -164,7 +164,7 @@ fn micros(duration: &pb::Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Envoy says `via_upstream` when the response came from the workload.
+/// Envoy logs `via_upstream` when the response came from the workload.
 fn reason(details: String) -> String {
     if details == "via_upstream" { String::new() } else { details }
 }

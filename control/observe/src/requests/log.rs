@@ -1,4 +1,4 @@
-//! Requests that our proxies log.
+//! Receives the access log entries of our proxies.
 
 use std::sync::Arc;
 
@@ -14,12 +14,12 @@ use crate::{
     report::{own_peer, truncated},
 };
 
-/// Maximum length of a string field of a request. Longer ones are truncated.
+/// Maximum length of a string field of an entry. Longer ones are truncated.
 const TEXT_LENGTH_MAX: usize = 2048;
-/// Maximum number of requests in one message. Even an empty one takes kilobytes as a log record. Our proxy sends at most 1,000.
-pub(super) const REQUESTS_MAX: usize = 4096;
+/// Maximum number of entries in one message. Even an empty one takes kilobytes as a log record. Our proxy sends at most 1,000.
+pub(super) const ENTRIES_MAX: usize = 4096;
 
-/// Receives the requests of a proxy, and sends it the tap filters.
+/// Receives the access log entries of a proxy, and sends it the tap filters.
 pub(crate) fn log_requests(
     shared: &Arc<ObserveState>,
     request: Request<Streaming<LoggedRequests>>,
@@ -42,11 +42,11 @@ struct LogStream {
 }
 
 impl LogStream {
-    /// Receives requests until there is a new tap configuration. `None` when the proxy ends the stream.
+    /// Receives entries until there is a new tap configuration. `None` when the proxy closes the stream.
     async fn next_tap_config(&mut self) -> Result<Option<TapConfig>, Status> {
         loop {
             tokio::select! {
-                ended = self.open.ended() => return Err(ended),
+                closed = self.open.closed() => return Err(closed),
                 changed = self.tap_configs.changed() => {
                     let stopping = |_| Status::unavailable("the server is stopping");
                     changed.map_err(stopping)?;
@@ -55,7 +55,7 @@ impl LogStream {
                 message = self.requests.message() => {
                     let Some(message) = message? else { return Ok(None) };
                     let reporter = self.open.spiffe_id();
-                    let requests = message.requests.into_iter().take(REQUESTS_MAX).map(|request| sanitized(request, reporter)).collect();
+                    let requests = message.requests.into_iter().take(ENTRIES_MAX).map(|request| sanitized(request, reporter)).collect();
                     self.shared.receive_requests(self.open.quota_identity(), requests);
                 }
             }
@@ -64,7 +64,7 @@ impl LogStream {
 }
 
 impl ObserveState {
-    /// Forwards requests to the open taps, and to the backends that they name.
+    /// Forwards entries to the open taps, and to the backends that they name.
     pub(super) fn receive_requests(&self, quota_identity: &SpiffeId, requests: Vec<LoggedRequest>) {
         self.requests.taps.publish(&requests);
         let logged: Vec<_> = requests.into_iter().filter(|request| !request.providers.is_empty()).collect();
@@ -74,7 +74,7 @@ impl ObserveState {
     }
 }
 
-/// The request with the proxy's own side as its certificate has it, and its strings truncated.
+/// The entry with the proxy's own identity taken from its certificate, and its strings truncated.
 pub(super) fn sanitized(mut request: LoggedRequest, reporter: &SpiffeId) -> LoggedRequest {
     let source = &mut request.source;
     let destination = &mut request.destination;

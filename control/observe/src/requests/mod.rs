@@ -1,11 +1,11 @@
 //! Access log entries and spans of proxies.
 //!
-//! Owns: the open taps, and the services that proxies send requests and spans to.
-//! In:   logged requests of our proxies, Envoy's access log service, and OTLP's trace service.
-//! Out:  requests to the open taps; requests and spans to the backends that they name.
+//! Owns: the open taps, and the services that proxies send access log entries and spans to.
+//! In:   access log entries of our proxies, Envoy's access log service, and OTLP's trace service.
+//! Out:  entries to the open taps; entries and spans to the backends that they name.
 //!
-//! - While no tap is open, proxies send only requests for backends.
-//! - Requests are dropped for a slow subscriber, which receives their count.
+//! - While no tap is open, proxies send only the entries for backends.
+//! - Entries are dropped for a slow subscriber, which receives their count.
 //! - The identity that a proxy reports for itself is replaced by that of its certificate.
 
 mod access;
@@ -34,7 +34,7 @@ use crate::Limits;
 /// Service accounts that the rate limiter tracks.
 const ACCOUNTS_MAX: usize = 10_000;
 
-/// What a member needs to receive requests and spans.
+/// What a member needs to receive access log entries and spans.
 pub(crate) struct Requests {
     log_streams: StreamLimiter,
     envoy_streams: StreamLimiter,

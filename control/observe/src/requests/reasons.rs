@@ -26,7 +26,7 @@ const FLAGS: [(&str, &str); 20] = [
     ("DT", "the max connection duration was reached"),
 ];
 
-/// Fills in a request's details from its response flags, if its proxy gave none.
+/// Fills in the details of an access log entry from its response flags, if its proxy gave none.
 pub(super) fn explained(mut request: LoggedRequest) -> LoggedRequest {
     if request.details.is_empty() {
         let words = request.response_flags.split(',').filter_map(|flag| FLAGS.iter().find(|(name, _)| *name == flag));

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tonic::Status;
 use types::{RateLimiter, SpiffeId};
 
-/// Requests per second, if a subscriber sets no limit.
+/// Access log entries per second, if a subscriber sets no limit.
 const RATE_DEFAULT: u32 = 100;
 
 /// All subscribers, and the tap configuration that proxies get for them.
@@ -37,7 +37,7 @@ struct Subscriber {
     rate: u32,
     limiter: RateLimiter<()>,
     sender: mpsc::Sender<LoggedRequests>,
-    /// Requests that were dropped since the last message.
+    /// Entries that were dropped since the last message.
     dropped: u64,
 }
 
@@ -52,7 +52,7 @@ impl Taps {
         }
     }
 
-    /// The requests per second that a subscriber gets; a `requested` rate of 0 means the default.
+    /// The entries per second that a subscriber gets; a `requested` rate of 0 means the default.
     pub(super) fn rate(&self, requested: u32) -> u32 {
         if requested == 0 { RATE_DEFAULT.min(self.rate_max) } else { requested.min(self.rate_max) }
     }
@@ -62,7 +62,7 @@ impl Taps {
         self.tap_config.subscribe()
     }
 
-    /// Sends matching requests of this member's proxies to `sender`, until the result is dropped. `user`: the viewer or editor
+    /// Sends matching access log entries of this member's proxies to `sender`, until the result is dropped. `user`: the viewer or editor
     /// whose limit it counts against.
     pub(super) fn open(
         self: &Arc<Self>,
@@ -96,7 +96,7 @@ impl Taps {
         Ok(OpenTap { taps: Arc::clone(self), number })
     }
 
-    /// Passes requests to the matching taps.
+    /// Passes access log entries to the matching taps.
     pub(super) fn publish(&self, requests: &[LoggedRequest]) {
         if self.tap_config.borrow().filters.is_empty() {
             return;
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subscriber_gets_the_count_of_dropped_requests() {
+    fn a_subscriber_gets_the_count_of_dropped_entries() {
         let taps = Arc::new(Taps::new(1, 1, 1000));
         let (sender, mut receiver) = mpsc::channel(1);
         let _open = taps.open(None, TapFilter::default(), 10, sender).expect("open");

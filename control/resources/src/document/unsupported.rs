@@ -1,4 +1,4 @@
-//! Upstream API fields and values that the mesh does not honour, each with its reason.
+//! Upstream API fields and values that the mesh does not support, each with its reason.
 //!
 //! ```text
 //! const UNSUPPORTED: &'static [Unsupported] = &[

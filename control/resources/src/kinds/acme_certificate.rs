@@ -26,7 +26,7 @@ message! {
         error: String,
         /// The key authorizations of the pending HTTP-01 challenges, by host. The gateways of the namespace serve them.
         challenges: BTreeMap<String, String>,
-        /// The revisions of the issuer and the Secret, and the hosts. A change of one ends the backoff.
+        /// The revisions of the issuer and the Secret, and the hosts. A change of one resets the backoff.
         observed_revisions: String,
     }
 }

@@ -1,4 +1,4 @@
-//! API management: `ApiProduct` says what is offered, `ApiClient` which client uses it, and `ApiKey` how a client proves that.
+//! API management: `ApiProduct` says what is offered, `ApiClient` which client uses it, and `ApiKey` how a client authenticates.
 //!
 //! A key is a resource of its own, so that applying a client's file again keeps its keys.
 
@@ -41,7 +41,7 @@ message! {
         quota: Option<Rate>,
         /// Only counts, and reports what it would deny. The application still gets the key. All products of a host need it for that.
         dry_run: bool,
-        /// Admits a known client whose limit or quota cannot be checked, because no member of the control plane responds. Default: status 503.
+        /// Allows a known client whose limit or quota cannot be checked, because the control plane is unavailable. Default: status 503.
         fail_open: bool,
     }
 }
@@ -86,7 +86,7 @@ message! {
         owner: String,
         /// Denies all its requests with status 403, and keeps its keys.
         suspended: bool,
-        /// JWTs that stand for an API key, at products with a `jwtClaim`.
+        /// JWTs that replace an API key, at products with a `jwtClaim`.
         jwt: Vec<JwtIdentity>,
         /// Replaces the `limit` of each of its products.
         limit: Option<Rate>,

@@ -1,4 +1,4 @@
-//! Refuses a null or an empty list that makes a security policy allow more.
+//! Rejects a null or an empty list that makes a security policy allow more.
 //!
 //! Such a field decodes like one that is left out, which often means "any". Its author has rather commented out the last entry,
 //! or a template has lacked a value. Only the document shows the difference, so stored resources are not affected.
@@ -32,7 +32,7 @@ pub(super) fn validate(resource: &Resource, document: &Node, check: &mut Check) 
     match &resource.spec {
         // With another action, a rule that matches more allows less.
         Spec::AuthorizationPolicy(policy) if policy.action == Action::Allow => {
-            fields.refuse("spec.action", "means ALLOW");
+            fields.reject("spec.action", "means ALLOW");
             fields.conditions();
             if !policy.rules.is_empty() {
                 fields.scope(policy.scope());
@@ -40,26 +40,26 @@ pub(super) fn validate(resource: &Resource, document: &Node, check: &mut Check) 
         }
         Spec::PeerAuthentication(policy) => {
             for path in ["spec", "spec.mtls", "spec.mtls.mode", "spec.portLevelMtls.*.mode"] {
-                fields.refuse(path, "inherits a mode that may accept plaintext");
+                fields.reject(path, "inherits a mode that may accept plaintext");
             }
             if policy.mtls.as_ref().is_none_or(|mtls| mtls.mode != MutualTlsMode::Strict) {
-                fields.refuse("spec.selector", "selects all workloads");
+                fields.reject("spec.selector", "selects all workloads");
             }
         }
         Spec::RequestAuthentication(policy) => {
-            fields.refuse("spec.jwtRules", "verifies no JWT");
-            fields.refuse("spec.jwtRules.*.audiences", "accepts any audience");
+            fields.reject("spec.jwtRules", "verifies no JWT");
+            fields.reject("spec.jwtRules.*.audiences", "accepts any audience");
             fields.scope(policy.scope());
         }
         // The first rule that matches sets the cost, which may be 0.
         Spec::RateLimit(_) => fields.conditions(),
         Spec::ApiProduct(product) => {
             if product.operations.is_none() {
-                fields.refuse("spec.operations", "offers every operation");
+                fields.reject("spec.operations", "offers every operation");
             }
-            fields.refuse("spec.operations.*.methods", "offers every method");
-            fields.refuse("spec.limit", "sets no limit");
-            fields.refuse("spec.quota", "sets no quota");
+            fields.reject("spec.operations.*.methods", "offers every method");
+            fields.reject("spec.limit", "sets no limit");
+            fields.reject("spec.quota", "sets no quota");
         }
         _ => {}
     }
@@ -74,20 +74,20 @@ struct Fields<'a> {
 impl Fields<'_> {
     fn conditions(&mut self) {
         for condition in CONDITIONS {
-            self.refuse(&format!("spec.rules.*.{condition}"), "matches everything");
+            self.reject(&format!("spec.rules.*.{condition}"), "matches everything");
         }
     }
 
     fn scope(&mut self, scope: Scope<'_>) {
         if scope.selector.is_none() && !scope.has_targets() {
             for path in ["spec.selector", "spec.targetRef", "spec.targetRefs"] {
-                self.refuse(path, "selects all workloads");
+                self.reject(path, "selects all workloads");
             }
         }
     }
 
     /// Records an error for each empty field at `path`, in which `*` is any item of a list or entry of a map.
-    fn refuse(&mut self, path: &str, effect: &str) {
+    fn reject(&mut self, path: &str, effect: &str) {
         let mut found = vec![(String::new(), self.document)];
         for segment in path.split('.') {
             found = found.into_iter().flat_map(|(field, node)| children(&field, node, segment)).collect();
@@ -122,7 +122,7 @@ mod tests {
     use crate::testing::{error_fields, errors};
 
     #[test]
-    fn an_empty_field_that_allows_more_is_refused() {
+    fn an_empty_field_that_allows_more_is_rejected() {
         let source = |fields: &str| format!("rules: [{{from: [{{source: {{{fields}, notNamespaces: [a]}}}}]}}]");
         let issuer = "issuer: 'https://a.example'";
         for (kind, spec, field) in [

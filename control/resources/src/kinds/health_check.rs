@@ -17,7 +17,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(2);
 message! {
     /// Active health checking: client proxies probe each endpoint of a host, and send traffic only to healthy ones.
     ///
-    /// Set exactly one of `http`, `grpc` and `tcp`. Clients look it up as they do a `DestinationRule`. If several fit a
+    /// Set exactly one of `http`, `grpc` and `tcp`. Clients look it up as they do a `DestinationRule`. If several match a
     /// port, the oldest wins.
     HealthCheck {
         /// Required. The host of a Service or `ServiceEntry`, or a wildcard. A name without dots is a Service in the

@@ -10,7 +10,7 @@ use super::{ConfigKind, Names, check::Check};
 use crate::document::field::message;
 
 message! {
-    /// Says which service accounts a joined host may run workloads as.
+    /// Specifies which service accounts a joined host may run workloads as.
     ///
     /// `meshstore host add` creates it. It has the name of the host, and covers only its own namespace. What it no longer covers is
     /// revoked, and so is the certificate of a host whose last grant is deleted.

@@ -16,7 +16,7 @@ message! {
         roots: String,
         /// The peer's certificate revocation lists (CRLs), in PEM.
         revocations: String,
-        /// Whether newer roots and CRLs were rejected. No traffic passes then, since revocations may be missing.
+        /// Whether newer roots and CRLs were rejected. All traffic is denied then, since revocations may be missing.
         suspended: bool,
         /// The addresses of the peer's control plane, as `HOST:PORT`.
         servers: Vec<String>,

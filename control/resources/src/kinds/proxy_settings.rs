@@ -1,6 +1,6 @@
 //! `ProxySettings`: what users of Istio write an `EnvoyFilter` for, as plain configuration.
 //!
-//! - It cannot change the headers that frame a message, or that carry what a proxy has verified.
+//! - It cannot change the message framing headers, or those that carry what a proxy has verified.
 //! - The crate `config` merges those of a workload, and compiles them in `compile/proxy_settings.rs`.
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use crate::document::{
 
 /// Maximum number of header operations in one direction, and of content types. Each costs every request some time.
 const ENTRIES_MAX: usize = 64;
-/// The headers that the proxy owns in both directions.
+/// The headers that are reserved for the proxy in both directions.
 const PROXY_HEADERS: [&str; 10] = [
     "connection",
     "content-length",
@@ -167,10 +167,10 @@ impl ConfigKind for ProxySettings {
         self.scope().validate(check);
         if let Some(HeaderSettings { request, response }) = &self.headers {
             if let Some(operations) = request {
-                operations.validate("spec.headers.request", is_owned_in_requests, check);
+                operations.validate("spec.headers.request", is_reserved_in_requests, check);
             }
             if let Some(operations) = response {
-                operations.validate("spec.headers.response", is_owned, check);
+                operations.validate("spec.headers.response", is_reserved, check);
             }
         }
         if let Some(compression) = &self.compression {
@@ -200,7 +200,7 @@ impl HeaderOperations {
         let writable = |field: &str, name: &str, check: &mut Check| {
             // Many applications treat `_` in a header name as `-`.
             if name.starts_with(':') || is_reserved(&name.to_ascii_lowercase().replace('_', "-")) {
-                let message = format!("the proxy owns the header {name:?}");
+                let message = format!("the header {name:?} is reserved for the proxy");
                 check.error(field, message, "use another header; a route can rewrite the host and the path");
             } else {
                 check.header_name(field, name);
@@ -229,13 +229,13 @@ impl HeaderOperations {
     }
 }
 
-fn is_owned(name: &str) -> bool {
+fn is_reserved(name: &str) -> bool {
     PROXY_HEADERS.contains(&name) || name.starts_with("x-meshstore-")
 }
 
 /// The next hop trusts `x-forwarded-for` and the headers of API products, and Envoy's router obeys the `x-envoy-` headers.
-fn is_owned_in_requests(name: &str) -> bool {
-    is_owned(name) || name == "x-forwarded-for" || name.starts_with("x-envoy-") || API_HEADERS.contains(&name)
+fn is_reserved_in_requests(name: &str) -> bool {
+    is_reserved(name) || name == "x-forwarded-for" || name.starts_with("x-envoy-") || API_HEADERS.contains(&name)
 }
 
 impl Compression {

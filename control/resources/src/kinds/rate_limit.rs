@@ -36,7 +36,7 @@ message! {
         requests: u32,
         /// Required. The period.
         per: Option<Period>,
-        /// How many may come at once: the size of a bucket. Not with `day` or `month`. Default: `requests`.
+        /// The burst: the capacity of the token bucket. Not with `day` or `month`. Default: `requests`.
         burst: u32,
         /// What is counted.
         unit: Unit,
@@ -115,7 +115,7 @@ message! {
         requests: u32,
         /// Required. The period.
         per: Option<Period>,
-        /// How many may come at once. Not with `day` or `month`. Default: `requests`.
+        /// The burst: the capacity of the token bucket. Not with `day` or `month`. Default: `requests`.
         burst: u32,
     }
 }
@@ -146,7 +146,7 @@ impl Rate {
         }
     }
 
-    /// Reports a cost that no bucket of this size can pay.
+    /// Reports a cost that exceeds the capacity of the bucket.
     pub(super) fn validate_cost(&self, field: &str, cost: u32, check: &mut Check) {
         if let Some(burst) = self.bucket().map(rate::Rate::burst).filter(|burst| *burst < cost.into()) {
             let message = format!("no request can pass: it costs {cost}, and a bucket holds {burst}");

@@ -97,7 +97,7 @@ fn is_valid(selector: &str) -> bool {
     };
     selector.len() <= SELECTOR_BYTES_MAX
         && match kind {
-            // Only the canonical spelling, since selectors are compared as strings.
+            // Only the canonical form, since selectors are compared as strings.
             "uid" | "gid" => value.parse::<u32>().is_ok_and(|id| id.to_string() == value),
             "user" | "group" => !value.is_empty() && value.bytes().all(|byte| byte.is_ascii_graphic() && byte != b':'),
             "path" => value.starts_with('/') && !value.ends_with('/'),

@@ -24,7 +24,7 @@ message! {
     /// Gives a group of workloads a host name and ports.
     ///
     /// The host is `NAME.NAMESPACE.svc.cluster.local`. The annotation `networking.istio.io/exportTo` limits the
-    /// namespaces that see it.
+    /// namespaces that it is exported to.
     Service {
         /// Whether the Service has endpoints or is an alias.
         r#type: ServiceType,
@@ -129,7 +129,7 @@ impl ConfigKind for Service {
     ];
 
     fn validate(&self, check: &mut Check) {
-        // The name alone is a host of the Service, so `pay.bank` would take the calls of another namespace.
+        // The name alone is a host of the Service, so `pay.bank` would hijack the traffic of another namespace.
         let name = check.id().name.clone();
         if is_dns_name(&name) && !is_dns_label(&name) {
             let suggestion = format!("use {:?}, or a ServiceEntry for a host with a domain", name.replace('.', "-"));
@@ -219,7 +219,7 @@ const USE_GATEWAY: &str = "use a Gateway for ingress traffic";
 /// The `clusterIP` of a headless Service.
 const HEADLESS: &str = "None";
 
-/// The annotation that says which namespaces see a `Service`. Other kinds have a field for it.
+/// The annotation that lists the namespaces a `Service` is exported to. Other kinds have a field for it.
 pub const EXPORT_TO: &str = "networking.istio.io/exportTo";
 
 /// A port of a workload, by its number or name.

@@ -31,7 +31,7 @@ message! {
         endpoints: Vec<WorkloadEntry>,
         /// Takes the endpoints from the `WorkloadEntry` resources of the namespace with these labels.
         workload_selector: Option<WorkloadSelector>,
-        /// The namespaces that see the hosts: names, `.` for its own, `*` for all, `~` for none. Default:
+        /// The namespaces that the hosts are exported to: names, `.` for its own, `*` for all, `~` for none. Default:
         /// `defaultServiceExportTo` of the `MeshConfig`, else `*`.
         export_to: Vec<String>,
         /// With mTLS, an endpoint must have one of these SPIFFE IDs. Default: those of the endpoints' service accounts.

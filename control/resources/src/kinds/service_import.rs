@@ -1,7 +1,7 @@
 //! `ServiceImport`: a service that a peer exports to this cluster. The control plane writes it, under the name `SERVICE.PEER`.
 //!
 //! - Its content comes from the peer. It has no address and no trust domain, and its only host is below `PEER.mesh`. So a peer
-//!   cannot attract requests for anything else.
+//!   cannot hijack the traffic of any other host.
 
 use std::collections::BTreeMap;
 
@@ -14,9 +14,9 @@ use super::{
 };
 use crate::document::field::message;
 
-/// Each port costs every caller a cluster.
+/// Each port adds a cluster to every client proxy.
 const PORTS_MAX: usize = 64;
-/// Each instance costs every caller endpoints.
+/// Each instance adds endpoints to every client proxy.
 pub const INSTANCES_MAX: usize = 500;
 /// `REGION/ZONE/SUBZONE`, each as long as the value of a label.
 const LOCALITY_BYTES_MAX: usize = 3 * 64;

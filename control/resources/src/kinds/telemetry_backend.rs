@@ -3,7 +3,7 @@
 //! - `Telemetry` resources name a backend by its name, which is unique in the mesh.
 //! - Headers may hold tokens. They are encrypted at rest, and the mesh API redacts them.
 //! - A file lies below the directory `telemetry` in the data directory of each member. So an administrator of the mesh
-//!   cannot write to other files of the servers.
+//!   cannot write to other files on the members' hosts.
 
 use std::{
     collections::BTreeMap,

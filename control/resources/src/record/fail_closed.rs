@@ -1,6 +1,6 @@
 //! Fail-closed substitutes for stored resources that cannot be decoded.
 //!
-//! - Dropping it would fail open: a DENY policy would allow, a route that blocks a path would pass it, TLS origination
+//! - Dropping it would fail open: a DENY policy would allow, a route that blocks a path would allow it, TLS origination
 //!   would become plaintext. So a substitute denies all traffic that the resource may have applied to.
 //! - The substitute keeps the fields that say where the resource applies, if they can be decoded by themselves. If not, a policy
 //!   denies all requests of its namespace.

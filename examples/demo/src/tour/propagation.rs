@@ -96,10 +96,10 @@ pub(super) async fn measure(
     new: impl Fn(&Sample) -> bool,
 ) -> anyhow::Result<Duration> {
     let start = Instant::now();
-    let shown = async {
-        let shown = tokio::time::timeout(TIMEOUT, probe.until(streak, new)).await;
-        shown.map_err(|_| anyhow!("the change had no effect on traffic within {} s", TIMEOUT.as_secs()))?
+    let observed = async {
+        let observed = tokio::time::timeout(TIMEOUT, probe.until(streak, new)).await;
+        observed.map_err(|_| anyhow!("the change had no effect on traffic within {} s", TIMEOUT.as_secs()))?
     };
-    let ((), shown) = tokio::try_join!(apply, shown)?;
-    Ok(shown.saturating_duration_since(start))
+    let ((), observed) = tokio::try_join!(apply, observed)?;
+    Ok(observed.saturating_duration_since(start))
 }

@@ -14,7 +14,7 @@ use crate::{bookinfo::Bookinfo, examples};
 #[derive(Clone, Copy, Debug)]
 struct Restart {
     while_down: usize,
-    back: Duration,
+    recovery_time: Duration,
     propagation: Duration,
 }
 
@@ -31,10 +31,10 @@ async fn kill_and_restart(bookinfo: &mut Bookinfo, mut counter: RequestCounter) 
 
     let since = Instant::now();
     bookinfo.restart_server().await?;
-    let back = since.elapsed();
+    let recovery_time = since.elapsed();
     let propagation = reviews_change(bookinfo, examples::REVIEWS_V3, None, 1, "reviews-v3").await?;
     counter.more().await?;
-    Ok(Restart { while_down, back, propagation })
+    Ok(Restart { while_down, recovery_time, propagation })
 }
 
 fn row(results: &LoadResults, restart: Restart) -> Row {
@@ -43,11 +43,11 @@ fn row(results: &LoadResults, restart: Restart) -> Row {
         step: "server killed and restarted under traffic",
         expected: "no failed request; a route change after the restart takes effect".to_owned(),
         measured: format!(
-            "{} requests, {} while it was down; {}; back after {}; {after} by reviews-v3 after the change",
+            "{} requests, {} while it was down; {}; recovered after {}; {after} by reviews-v3 after the change",
             results.total(),
             restart.while_down,
             if results.failed() == 0 { "0 failed".to_owned() } else { results.summary() },
-            types::rounded_duration(restart.back)
+            types::rounded_duration(restart.recovery_time)
         ),
         propagation: Some(restart.propagation),
         passed: results.failed() == 0 && after > 0,

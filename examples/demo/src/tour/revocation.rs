@@ -44,7 +44,7 @@ pub(super) async fn under_traffic(bookinfo: &mut Bookinfo, load: &LoadGenerator)
     Ok(row(&results, closed_after))
 }
 
-/// Returns the time from the command to the end of the attacker's connection.
+/// Returns the time from the command until the attacker's connection is closed.
 async fn revoke(bookinfo: &mut Bookinfo) -> anyhow::Result<Duration> {
     let directory = bookinfo.dir.state().join("attacker");
     let account = format!("{NAMESPACE}/bookinfo-{COMPROMISED}");

@@ -1,6 +1,6 @@
-//! The identity of a host that has joined the mesh. By it, the host's workloads get their first certificates.
+//! The identity of a host that has joined the mesh. It attests the first certificates of the host's workloads.
 //!
-//! - No process belongs to the host. Its certificate lasts for weeks, and each of its workloads renews it when it is due.
+//! - No process belongs to the host. Its certificate is valid for weeks, and each of its workloads renews it when it is due.
 
 use std::{
     io,

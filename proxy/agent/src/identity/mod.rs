@@ -258,7 +258,7 @@ impl Identity {
         loop {
             tokio::select! {
                 () = self.revoked() => {
-                    self.rejoin(servers, counters).await?;
+                    self.replace_revoked(servers, counters).await?;
                     schedule = RenewalSchedule::saved(self.validity()?, SystemTime::now());
                     continue;
                 }
@@ -279,7 +279,7 @@ impl Identity {
         }
     }
 
-    /// That of the certificate. Only a revocation takes the certificate away.
+    /// That of the certificate. Only a revocation removes the certificate.
     fn validity(&self) -> Result<Validity, IdentityError> {
         self.credentials.svid().map(|svid| svid.validity()).ok_or(IdentityError::Revoked)
     }
@@ -306,7 +306,7 @@ impl Identity {
     }
 
     /// Rotates the revoked certificate. That takes a new join token.
-    async fn rejoin(&self, servers: &Servers, counters: &IssuanceCounters) -> Result<(), IdentityError> {
+    async fn replace_revoked(&self, servers: &Servers, counters: &IssuanceCounters) -> Result<(), IdentityError> {
         tracing::error!("the certificate of this proxy was revoked, so it needs a new join token");
         // The control plane rejects a connection that presents it.
         self.credentials.clear_svid();

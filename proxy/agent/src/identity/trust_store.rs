@@ -142,7 +142,7 @@ mod tests {
         drop(trust_store);
         let trust_store =
             start(dir.path(), &first).expect("the same mesh, though no root is left of the operator's bundle");
-        assert_eq!(trusted(&trust_store), second, "a removed root does not come back");
+        assert_eq!(trusted(&trust_store), second, "a removed root is not restored");
         drop(trust_store);
         assert!(matches!(start(dir.path(), &third), Err(IdentityError::OtherMesh(_))));
         let trust_store =

@@ -1,7 +1,7 @@
 //! The connection that all streams of the proxy share.
 //!
-//! - The member sends the list of all members on this connection. If that stream ends, the member is down or delivers
-//!   no changes, and the proxy continues with another one.
+//! - The member sends the list of all members on this connection. If that stream closes, the member is down or delivers
+//!   no changes, and the proxy fails over to another one.
 //! - After a stable connection, the next member is tried at once. Only repeated failures back off, and not for long: the
 //!   proxy reconnects soon after an outage of the whole cluster.
 
@@ -32,7 +32,7 @@ pub struct ServerConnection {
     pub channel: Channel,
     /// The member's mesh port.
     pub address: SocketAddr,
-    /// Ends all streams of the connection. A stream that fails cancels it, too.
+    /// Cancels all streams of the connection. A stream that fails cancels it, too.
     pub lost: CancellationToken,
     /// When the certificate expires that the proxy presented. The control plane closes the connection then.
     expires: Option<SystemTime>,
@@ -114,7 +114,7 @@ async fn use_connection(servers: &Servers, publish: &watch::Sender<Option<Server
     tracing::info!(server = %connection.server, "connected to the control plane");
     publish.send_replace(Some(shared.clone()));
     let reason = tokio::select! {
-        () = lost.cancelled() => Status::unavailable("a stream ended"),
+        () = lost.cancelled() => Status::unavailable("a stream closed"),
         status = watch_members(servers, &connection) => status,
     };
     lost.cancel();
@@ -126,7 +126,7 @@ async fn use_connection(servers: &Servers, publish: &watch::Sender<Option<Server
     servers.mark_failed(connection.server);
 }
 
-/// Watches the addresses of all members until the member ends the stream.
+/// Watches the addresses of all members until the member closes the stream.
 async fn watch_members(servers: &Servers, connection: &Connection) -> Status {
     let opened = WorkloadsClient::new(connection.channel.clone()).servers(ServersRequest {}).await;
     let mut responses = match opened {

@@ -4,8 +4,8 @@
 //! In:   the configured addresses, and the list that the connected member sends.
 //! Out:  [`Servers::connect`] for single requests, and [`ServerConnections`] for streams.
 //!
-//! - One address is enough to find all members.
-//! - If a member does not respond at once, the next one is tried in parallel. The first response counts.
+//! - One address is enough to discover all members.
+//! - If a member does not respond at once, the next one is tried in parallel. The first to respond is used.
 //! - The member whose connection failed last is tried last.
 //! - A host name is resolved again for each attempt.
 
@@ -35,7 +35,7 @@ pub use connection::{ServerConnection, ServerConnections};
 
 /// The addresses of all members, one in each line.
 const FILE: &str = "servers";
-/// Maximum number of members that are remembered.
+/// Maximum number of members that are persisted.
 const SERVERS_MAX: usize = 64;
 /// Timeout of a DNS lookup, and of each connection with its TLS handshake.
 const STEP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -172,7 +172,7 @@ impl Servers {
         self.0.known.lock().failed = Some(server);
     }
 
-    /// Remembers the members that the server at `source` knows.
+    /// Persists the member list from the server at `source`.
     async fn update_members(&self, source: SocketAddr, members: &[proto::mesh::Server]) {
         let discovered: Vec<ServerAddress> =
             members.iter().filter_map(|member| member.address.parse().ok()).take(SERVERS_MAX).collect();

@@ -129,7 +129,7 @@ pub enum AccessLogTarget {
 /// The program that `meshstore run` starts. They signal each other by cancellation tokens.
 #[derive(Clone, Debug, Default)]
 pub struct Program {
-    /// Other proxies can find the program.
+    /// The program is registered for service discovery.
     pub registered: CancellationToken,
     /// The program gets no new requests: it should exit. Its own connections still work.
     pub should_exit: CancellationToken,
@@ -152,17 +152,17 @@ pub struct Capture {
     /// Listeners to which the kernel redirects the application's outgoing connections. They have the configuration of the port
     /// [`Config::http_outbound`].
     pub connections: Vec<StdListener>,
-    /// Gets the application's DNS queries by UDP, unless `meshstore run` passes them to the data plane's `Egress`.
+    /// Receives the application's DNS queries over UDP, unless `meshstore run` passes them to the data plane's `Egress`.
     pub dns_udp: Option<StdUdpSocket>,
-    /// Gets those by TCP.
+    /// Receives those over TCP.
     pub dns_tcp: StdListener,
-    /// Gives sockets for connections to an application that has its own network namespace.
+    /// Provides sockets for connections to an application that has its own network namespace.
     pub sockets: Option<mpsc::Sender<SocketRequest>>,
     /// The ports of the host's 127.0.0.1 that such an application may reach.
     pub host_loopback_ports: Vec<u16>,
 }
 
-/// How the proxy reaches an application that does not know of it, so that callers look as remote as they are.
+/// How the proxy reaches a transparently proxied application, so that remote clients do not appear as localhost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppRoute {
     /// The address that the application sees as its caller's. In a network namespace of its own, only if the caller has no IPv4 address.
@@ -177,7 +177,7 @@ pub struct AppRoute {
     pub mark: Option<u32>,
     /// Callers also reach the ports that the application has bound to 127.0.0.1.
     pub publishes_loopback: bool,
-    /// Ports that the operator has published one by one. They are reached as without a route.
+    /// Ports that the operator has published explicitly. They are reached as without a route.
     pub explicit_ports: Vec<u16>,
 }
 
@@ -204,7 +204,7 @@ pub enum OutboundUser {
 pub struct Config {
     /// Sidecar or gateway. Default sidecar.
     pub role: Role,
-    /// Mesh ports of some members: ADS, CA and workload registry. One is enough, since it knows all others. Default
+    /// Mesh ports of some members: ADS, CA and workload registry. One is enough, since the others are discovered from it. Default
     /// 127.0.0.1:15012.
     pub servers: Vec<ServerAddress>,
     /// Root certificates in PEM, which verify the control plane and peers and name the trust domain. Required.
@@ -213,7 +213,7 @@ pub struct Config {
     pub token: Option<JoinToken>,
     /// In place of a token: the credentials of a host that may run this workload. Default none.
     pub host: Option<Credentials>,
-    /// Gives a token if the certificate has expired. Default none.
+    /// Provides a token if the certificate has expired. Default none.
     pub token_source: Option<TokenSource>,
     /// Workload name. Default `proxy`.
     pub name: String,
@@ -317,7 +317,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Whether the workload asks for a Service with the name of its account.
+    /// Whether the workload requests a Service with the name of its account.
     pub fn requests_service(&self) -> bool {
         self.labels.contains_key(types::names::CREATE_SERVICE_LABEL)
             && self.labels.get("app").is_some_and(|app| app == self.service_account.as_str())
@@ -387,9 +387,9 @@ types::limits! {
         /// most 16 MiB.
         pub h2_window_growth_bytes_max: usize = 256 << 20,
         /// HTTP/2 control frames a second, beyond those that a client's requests and responses need. A client that sends
-        /// five times as many at once, or more over time, loses its connection.
+        /// five times as many at once, or more over time, is disconnected.
         pub h2_control_frames_max: u32 = 2_000,
-        /// Buckets of one `Local` rate limit, and leases of all `Global` ones. Beyond that, the least used are forgotten.
+        /// Buckets of one `Local` rate limit, and leases of all `Global` ones. Beyond that, the least used are evicted.
         pub buckets_max: usize = 50_000,
         /// Timeout for receiving a request's headers.
         pub request_headers_timeout: Duration = Duration::from_secs(10),
@@ -482,7 +482,7 @@ types::limits! {
 }
 
 impl Limits {
-    /// The initial windows of an HTTP/2 connection on which `slow` streams can wait without stopping the others.
+    /// The initial windows of an HTTP/2 connection on which `slow` streams can stall without blocking the others.
     pub fn h2_windows(&self, slow: u32) -> Windows {
         let stream = self.h2_window_bytes;
         Windows { stream, connection: stream.saturating_mul(slow).min(WINDOW_BYTES_MAX) }

@@ -14,7 +14,7 @@ use tokio::net::UnixStream;
 pub(super) struct Caller {
     /// The effective UID.
     pub(super) uid: u32,
-    /// What is known of it, in the form of SPIRE's selectors: `unix:uid:70`. The path is missing if this proxy may not know
+    /// What is known of it, in the form of SPIRE's selectors: `unix:uid:70`. The path is missing if this proxy may not read
     /// it, as with other users' workloads unless it runs as root.
     pub(super) selectors: Arc<[String]>,
 }

@@ -3,7 +3,7 @@
 //! Owns: the entries, in memory and on disk.
 //! In:   the control plane's list, again after each change.
 //!
-//! - Before the first list, no caller can be matched. Later the last one counts, also after a restart.
+//! - Before the first list, no caller can be matched. Later the last one is used, also after a restart.
 
 use std::{io, sync::Arc};
 
@@ -55,7 +55,7 @@ impl Entries {
         loop {
             let connection = connections.next().await;
             if let Some(Err(status)) = connection.lost.run_until_cancelled(self.receive(&connection)).await {
-                tracing::debug!(error = net::call_error(&status), "the stream of registration entries ended");
+                tracing::debug!(error = net::call_error(&status), "the stream of registration entries was closed");
             }
             connection.lost.cancel();
         }

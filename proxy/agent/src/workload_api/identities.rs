@@ -126,7 +126,7 @@ impl IdentityWatch {
     /// The caller's identities: at once, and then after each change. Cancel-safe.
     ///
     /// # Errors
-    /// The status that ends the caller's stream.
+    /// The status that closes the caller's stream.
     pub(super) async fn next(&mut self) -> Result<CurrentIdentities, Status> {
         loop {
             let changed = tokio::select! {

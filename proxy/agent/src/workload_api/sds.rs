@@ -87,17 +87,17 @@ struct Session<P: Protocol> {
     current: Option<CurrentIdentities>,
     /// The version of `current`.
     version: u64,
-    /// The secrets that the client wants.
+    /// The secrets that the client subscribes to.
     names: BTreeSet<String>,
     /// The nonce of the last response.
     nonce: u64,
 }
 
 impl<P: Protocol> Session<P> {
-    /// The next response; `None` ends the stream.
+    /// The next response; `None` closes the stream.
     async fn next(&mut self) -> Result<Option<P::Response>, Status> {
         loop {
-            let wanted = tokio::select! {
+            let subscribed = tokio::select! {
                 current = self.identity_watch.next() => {
                     self.current = Some(current?);
                     self.version += 1;
@@ -108,8 +108,8 @@ impl<P: Protocol> Session<P> {
                     None => return Ok(None),
                 },
             };
-            if let Some(current) = self.current.as_ref().filter(|_| !wanted.is_empty()) {
-                let secrets = wanted.iter().map(|name| secret(current, name)).collect::<Result<_, _>>()?;
+            if let Some(current) = self.current.as_ref().filter(|_| !subscribed.is_empty()) {
+                let secrets = subscribed.iter().map(|name| secret(current, name)).collect::<Result<_, _>>()?;
                 self.nonce += 1;
                 return Ok(Some(P::write(secrets, self.version, self.nonce)));
             }
@@ -123,10 +123,10 @@ impl<P: Protocol> Session<P> {
         if let Some(error) = error.filter(|_| is_last) {
             tracing::warn!(error, "a workload rejected its certificate or its trust bundle");
         }
-        let wanted = P::change(request, nonce.is_empty() || is_last, &mut self.names);
+        let subscribed = P::change(request, nonce.is_empty() || is_last, &mut self.names);
         if self.names.len() > NAMES_MAX {
             return Err(Status::resource_exhausted(format!("a stream has at most {NAMES_MAX} secrets")));
         }
-        Ok(wanted)
+        Ok(subscribed)
     }
 }

@@ -87,7 +87,7 @@ fn tables() -> anyhow::Result<Vec<String>> {
 /// The content of the table.
 ///
 /// An inbound packet has no UID. So a port of the user that is not captured shows only when it responds to another host: the
-/// response is dropped, and the port is remembered. Dropping alone would not do, since SYN cookies are sent without a UID.
+/// response is dropped, and the port is added to an nftables set. Dropping alone would not do, since SYN cookies are sent without a UID.
 fn rules(ports: &[u16], uid: Option<u32>) -> String {
     let close = |port| format!("tcp dport {port} jump refuse; iif != lo udp dport {port} ct direction original drop;");
     let captured: Vec<_> = ports.iter().map(close).collect();

@@ -42,7 +42,7 @@ const QUEUE_BYTES_MAX: usize = 4 << 20;
 const TOTAL_BYTES_MAX: usize = 16 << 20;
 /// What a queued datagram costs besides its payload.
 const OVERHEAD_BYTES: usize = 128;
-/// Ports of its server that one flow remembers.
+/// Maximum number of server ports that one flow tracks.
 const PORTS_MAX: usize = 64;
 /// Source: RFC 4787, section 4.3.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
@@ -249,7 +249,7 @@ impl Flow {
         }
     }
 
-    /// Where the datagrams for a port go. A new port stays with the instance of the others.
+    /// Where the datagrams for a port go. A new port uses the same endpoint as the others.
     async fn target(&self, port: u16, mappings: &mut Vec<PortMapping>) -> Option<SocketAddr> {
         if let Some(known) = mappings.iter().find(|known| known.port == port) {
             return Some(known.target);

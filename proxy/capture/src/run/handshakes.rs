@@ -1,4 +1,4 @@
-//! Holds back the SYN of each connection of an application until the proxy has connected to the server. So `connect` succeeds, fails or
+//! Delays the SYN of each connection of an application until the proxy has connected to the server. So `connect` succeeds, fails or
 //! hangs as it would without the mesh.
 //!
 //! In:   SYN packets, which the kernel delivers by NFLOG and then drops. ICMP echo requests take the same path.

@@ -9,7 +9,7 @@
 //!   process.
 //! - There are three processes: this one, the program, and the [`namespace_holder`]. When one exits, for any reason, so
 //!   do the others.
-//! - Where network namespaces are unavailable, the program learns of its proxy from environment variables.
+//! - Where network namespaces are unavailable, environment variables point the program to its proxy.
 
 mod addresses;
 mod datagrams;

@@ -18,7 +18,7 @@ const STOP_DEADLINE: Duration = Duration::from_secs(10);
 /// How long killed processes may take to exit.
 const KILL_DEADLINE: Duration = Duration::from_secs(2);
 const INTERVAL: Duration = Duration::from_millis(20);
-/// How often the processes that a program has left are checked. They are no children of this process.
+/// How often the orphans of a program are checked. They are no children of this process.
 const ORPHAN_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the processes in the program's session may take to finish, after its failure or after SIGTERM.
 const GRACE_PERIOD: Duration = Duration::from_secs(3);
@@ -71,13 +71,13 @@ pub(super) struct ProgramProcess {
     /// Whether a daemon counts as the program.
     waits_for_daemon: bool,
     awaited: Vec<Pid>,
-    /// When the wait for the session ends.
+    /// The deadline of the wait for the session.
     deadline: Option<Instant>,
     has_warned: bool,
 }
 
 impl ProgramProcess {
-    /// `netns`: where to look for the processes that the program leaves.
+    /// `netns`: where to look for the program's orphans.
     pub(super) fn new(child: Child, netns: Option<PathBuf>, holder: Option<Pid>, waits_for_daemon: bool) -> Self {
         Self { child, netns, holder, waits_for_daemon, awaited: Vec::new(), deadline: None, has_warned: false }
     }
@@ -118,7 +118,7 @@ impl ProgramProcess {
         }
     }
 
-    /// Sends a signal to the program, or to the processes that it has left. Skips those that have received it from the terminal.
+    /// Sends a signal to the program, or to its orphans. Skips those that have received it from the terminal.
     pub(super) fn signal(&self, signal: Signal) {
         let child = self.child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
         let left = self.netns.iter().filter(|_| child.is_none()).flat_map(|netns| members(netns));

@@ -32,10 +32,10 @@ pub(super) struct PublishedPort {
 }
 
 impl PublishedPort {
-    /// Opens `port` on all IPv4 addresses of the host. `own`: the application's address.
-    pub(super) async fn open(own: Ipv4Addr, port: u16) -> io::Result<Self> {
+    /// Opens `port` on all IPv4 addresses of the host. `app_address`: the application's address.
+    pub(super) async fn open(app_address: Ipv4Addr, port: u16) -> io::Result<Self> {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
-        Ok(Self { socket, application: (own, port).into(), clients: Cache::new(CLIENTS_MAX) })
+        Ok(Self { socket, application: (app_address, port).into(), clients: Cache::new(CLIENTS_MAX) })
     }
 
     /// Passes the datagrams of clients to the application.

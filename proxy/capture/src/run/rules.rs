@@ -1,6 +1,6 @@
 //! The interfaces, routes and nftables rules of an application's network namespace.
 //!
-//! The default route points to loopback, so every packet comes back at `prerouting`. There TPROXY diverts it to a socket of the proxy,
+//! The default route points to loopback, so every packet re-enters at `prerouting`. There TPROXY diverts it to a socket of the proxy,
 //! with its addresses unchanged. Nothing needs connection tracking, whose entries would expire under an idle connection.
 
 use std::{
@@ -28,7 +28,7 @@ pub(super) fn ipv4_commands(addresses: &[Ipv4Addr], interfaces: &[String]) -> St
         let device = interfaces.get(at).map_or("lo", String::as_str);
         commands.push(format!("address add {address}/32 dev {device}"));
         if device != "lo" {
-            // For a socket with `SO_BINDTODEVICE`, which cannot take the default route. A local route leads to loopback, too.
+            // For a socket with `SO_BINDTODEVICE`, which cannot take the default route. A local route points to loopback, too.
             commands.push(format!("route add local default dev {device} src {address} table main metric {}", at + 1));
         }
     }
@@ -49,7 +49,7 @@ pub(super) fn interface_commands(interfaces: &[String]) -> String {
     commands.collect()
 }
 
-/// Commands of `ip -6`. Without `addresses`, the application learns at once that it cannot reach other hosts.
+/// Commands of `ip -6`. Without `addresses`, connections to other hosts fail at once.
 pub(super) fn ipv6_commands(addresses: &[Ipv6Addr]) -> String {
     if !addresses.is_empty() {
         // On loopback, an application can bind them, but does not advertise them: the sidecar accepts only IPv4.

@@ -43,7 +43,7 @@ impl Handle for Balance {
         if exchange.count_attempts {
             request.headers_mut().insert(ATTEMPT_COUNT, HeaderValue::from(exchange.stats.attempts));
         }
-        // Only a sidecar of the mesh learns which workload sends the request.
+        // Only a sidecar of the mesh receives the peer metadata.
         peer_metadata::take(request.headers_mut());
         if let Transport::Tls(_) = endpoint.connector.settings.transport
             && let Some(own) = endpoint.telemetry.own_metadata()

@@ -57,7 +57,7 @@ impl Telemetry {
             (
                 "meshstore_requests_dropped_total",
                 "Access log entries dropped before they reached the control plane.",
-                self.logged.dropped(),
+                self.log_entries.dropped(),
             ),
             (
                 "meshstore_spans_dropped_total",

@@ -40,7 +40,7 @@ impl Telemetry {
             for (target, spans) in by_target {
                 let count = spans.len();
                 if !self.send_batch(&mut connections, &target, spans).await {
-                    self.spans.lost(count);
+                    self.spans.count_dropped(count);
                 }
             }
         }

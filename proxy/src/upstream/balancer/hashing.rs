@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn most_keys_stay_when_a_member_joins() {
+    fn most_keys_stay_when_a_host_is_added() {
         for kind in KINDS {
             let before = assigned(kind, &[1.0 / 9.0; 9]);
             let after = assigned(kind, &[0.1; 10]);

@@ -117,8 +117,8 @@ fn count(candidates: &[Candidate<'_>]) -> Count {
 
 fn next_change(settings: &LoadBalancerConfig, candidates: &[Candidate<'_>], now: Instant) -> Option<Instant> {
     let youngest = candidates.iter().filter_map(|candidate| candidate.age).min();
-    let warming = settings.slow_start.filter(|slow| youngest.is_some_and(|age| age < slow.window));
-    let step = warming.map(|slow| now + (slow.window / SLOW_START_STEPS).max(SLOW_START_STEP_MIN));
+    let active_slow_start = settings.slow_start.filter(|slow| youngest.is_some_and(|age| age < slow.window));
+    let step = active_slow_start.map(|slow| now + (slow.window / SLOW_START_STEPS).max(SLOW_START_STEP_MIN));
     candidates.iter().filter_map(|candidate| candidate.lb_endpoint.endpoint.health.ejected_until(now)).chain(step).min()
 }
 

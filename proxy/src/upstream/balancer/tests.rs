@@ -95,10 +95,10 @@ fn slow_start_ramps_up_a_new_endpoint() {
     let slow_start_config = Some(SlowStartConfig { slow_start_window, ..Default::default() });
     let lb_config = Some(LbConfig::RoundRobinLbConfig(RoundRobinLbConfig { slow_start_config }));
     let mut cluster = cluster(config(Wire { lb_config, ..Default::default() }), &[Locality::default(); 2], None);
-    let joined = Instant::now() + Duration::from_hours(1);
-    Arc::get_mut(&mut cluster).unwrap().balancer.lb_endpoints[1].joined = joined;
+    let added_at = Instant::now() + Duration::from_hours(1);
+    Arc::get_mut(&mut cluster).unwrap().balancer.lb_endpoints[1].added_at = added_at;
     for (seconds, percent) in [(0, 9), (25, 20), (50, 33), (100, 50)] {
-        assert_percents(&cluster, joined + Duration::from_secs(seconds), &[100 - percent, percent]);
+        assert_percents(&cluster, added_at + Duration::from_secs(seconds), &[100 - percent, percent]);
     }
 }
 

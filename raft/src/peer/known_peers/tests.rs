@@ -7,8 +7,8 @@ use tokio::task::JoinHandle;
 use super::*;
 use crate::{
     Config,
+    boot_history::Disk,
     log::{self, LogStore},
-    start_history::Disk,
     tests::copy,
     threads::WorkLoop,
     types::log_id,
@@ -82,7 +82,7 @@ fn data_lost(rejected: Result<u64, Rejection>) -> String {
     }
 }
 
-/// Member 1, which knows member 2; member 2 on an older copy of its disk, with the same number of starts; and the copy.
+/// Member 1, which knows member 2; member 2 on an older copy of its disk, with the same boot count; and the copy.
 async fn one_and_a_copy() -> (TestMember, TestMember, Engine) {
     let one = TestMember::start(1, &disk());
     let right = disk();
@@ -100,7 +100,7 @@ async fn a_caller_on_an_older_copy_is_rejected() {
     let reason = data_lost(copied.call(&one).await);
     assert_eq!(
         reason,
-        "member 2 had another start 2: this disk is an older copy, or the member was started on two copies"
+        "member 2 had another boot 2: this disk is an older copy, or the member was started on two copies"
     );
 }
 
@@ -109,7 +109,7 @@ async fn a_called_member_on_an_older_copy_stops_permanently() {
     let (one, copied, older) = one_and_a_copy().await;
     assert_eq!(one.call(&copied).await, Err(Rejection::Stopped));
     let reason = copied.reason();
-    assert!(reason.starts_with("member 1 reports that this member had another start 2"), "{reason}");
+    assert!(reason.starts_with("member 1 reports that this member had another boot 2"), "{reason}");
     let third = TestMember::start(3, &disk());
     assert_eq!(third.call(&copied).await, Err(Rejection::Stopped), "for any caller");
     copied.shutdown().await;
@@ -123,7 +123,7 @@ async fn a_called_member_on_an_older_copy_stops_permanently() {
 async fn a_member_stops_when_a_peer_reports_that_its_disk_is_stale() {
     let (one, copied, _) = one_and_a_copy().await;
     copied.known_peers.merge(1, one.known_peers.all()).await;
-    assert!(copied.reason().starts_with("member 1 reports that this member had another start 2"));
+    assert!(copied.reason().starts_with("member 1 reports that this member had another boot 2"));
 }
 
 /// Release 0.1 sends only the disk that it expects the other side to be on.
@@ -145,7 +145,7 @@ async fn a_caller_without_an_incarnation_is_rejected() {
     assert_eq!(one.known(2), None);
 }
 
-/// Release 0.1 sends no boot IDs. The same start may be seen with its boot ID later.
+/// Release 0.1 sends no boot IDs. The same boot may be seen with its boot ID later.
 #[tokio::test]
 async fn a_boot_id_that_is_sent_later_is_remembered() {
     let (one, two) = (TestMember::start(1, &disk()), TestMember::start(2, &disk()));
@@ -156,7 +156,7 @@ async fn a_boot_id_that_is_sent_later_is_remembered() {
 }
 
 #[tokio::test]
-async fn a_member_that_lost_entries_is_rejected_until_its_next_start() {
+async fn a_member_that_lost_entries_is_rejected_until_its_next_boot() {
     let one = TestMember::start(1, &disk());
     let right = disk();
     let two = TestMember::start(2, &right);
@@ -176,7 +176,7 @@ async fn a_member_that_lost_entries_is_rejected_until_its_next_start() {
 }
 
 #[tokio::test]
-async fn acknowledged_entries_are_remembered_across_starts_and_shared() {
+async fn acknowledged_entries_are_remembered_across_restarts_and_shared() {
     let acknowledged = |index| Some(AcknowledgedEntry { starts: 1, log_id: log_id(1, index) });
     let (mine, right) = (disk(), disk());
     let (one, two, third) = (TestMember::start(1, &mine), TestMember::start(2, &right), TestMember::start(3, &disk()));
@@ -197,7 +197,7 @@ async fn acknowledged_entries_are_remembered_across_starts_and_shared() {
     assert_eq!(
         one.known(2),
         Some(LastSeen { acknowledged: acknowledged(5), ..two.known_peers.own().last_seen() }),
-        "the same holds for a start"
+        "the same holds for a boot"
     );
 
     // For a member that knows member 2, and one that does not.

@@ -3,7 +3,7 @@
 //! - The gateway only transcodes. Each message goes to the same gRPC services that the client port has, with the same
 //!   limits, authentication and errors.
 //! - A streaming method reads consecutive JSON objects, and responds with one line a message: `{"result":…}`, or
-//!   `{"error":…}` at the end if it failed. An invalid object ends the stream after the responses to earlier ones.
+//!   `{"error":…}` at the end if it failed. An invalid object closes the stream after the responses to earlier ones.
 //! - Client certificates are ignored. As in etcd, only the header `authorization` authenticates a request.
 
 pub(crate) mod json;
@@ -204,7 +204,7 @@ fn grpc_request<T>(headers: &HeaderMap, message: T) -> Result<tonic::Request<T>,
     Ok(tonic::Request::from_parts(MetadataMap::from_headers(metadata), http::Extensions::default(), message))
 }
 
-/// The messages of a request, one for each JSON object. At an invalid object the stream ends with an error, which
+/// The messages of a request, one for each JSON object. At an invalid object the stream fails with an error, which
 /// `failed` receives, too.
 fn messages(
     body: Body,
@@ -232,7 +232,7 @@ fn messages(
                     Err(malformed) => malformed,
                 };
                 let status = malformed.in_request();
-                // The receiver is gone if the response has ended.
+                // The receiver is dropped if the response has ended.
                 let _ = failed.send(malformed);
                 // The codec collects messages that are ready, and drops them if an error follows at once.
                 yield_now().await;

@@ -35,11 +35,11 @@ pub(crate) fn may_be_long(request: &Bytes) -> bool {
 /// A response.
 pub(crate) enum RangeBody<S> {
     Whole(Vec<u8>),
-    /// The text in chunks. It ends early at an error.
+    /// The text in chunks. It is truncated at an error.
     Long(S),
 }
 
-/// Joins the pages to one JSON object of the message `output`.
+/// Merges the pages into one JSON object of the message `output`.
 pub(crate) async fn to_json(
     output: MessageDescriptor,
     mut pages: Streaming<Bytes>,

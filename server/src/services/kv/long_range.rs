@@ -2,7 +2,7 @@
 //!
 //! - A message starts with its length, so the range is read twice: to measure it, and to send it.
 //! - At most two pages of the response are in memory, even if the client is slow.
-//! - If reading fails halfway, the call ends with that error and without a complete message.
+//! - If reading fails halfway, the call fails with that error and without a complete message.
 //!
 //! Source of the encoding: Protocol Buffers, "Encoding": consecutive partial messages are merged into one.
 
@@ -86,7 +86,7 @@ async fn next(core: &Core, pages: PagedRange) -> Result<(PagedRange, pb::RangeRe
     Ok((pages, pb::RangeResponse { kvs: kvs.into_iter().map(convert::key_value).collect(), ..Default::default() }))
 }
 
-/// Fails if the client has disconnected, which ends the task; see [`handle`].
+/// Fails if the client has disconnected, which stops the task; see [`handle`].
 async fn send_to_client(frames: &Frames, frame: Frame<Bytes>) -> Result<(), Status> {
     frames.send(Ok(frame)).await.map_err(|_gone| crate::wire::status::server_stopped())
 }

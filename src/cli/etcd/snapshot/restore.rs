@@ -91,13 +91,13 @@ impl Args {
 
 /// The result of a restore, and the next steps.
 fn summary(restored: &RestoreSummary, data_dir: &str) -> String {
-    let RestoreSummary { revision, writes, left_out, leases, trust_domain, revoked, member, cluster } = restored;
+    let RestoreSummary { revision, writes, skipped, leases, trust_domain, revoked, member, cluster } = restored;
     let mut lines = vec![
         format!("Restored to {data_dir}: revision {revision}, {writes} writes of history, {leases} leases"),
         format!("Member {member} of cluster {cluster}; start it with: meshstore server --data-dir {data_dir}"),
     ];
-    if *left_out > 0 {
-        lines.push(format!("Skipped {left_out} writes that were overwritten in the same transaction"));
+    if *skipped > 0 {
+        lines.push(format!("Skipped {skipped} writes that were overwritten in the same transaction"));
     }
     if let Some(trust_domain) = trust_domain {
         lines.push(format!(
@@ -110,7 +110,7 @@ fn summary(restored: &RestoreSummary, data_dir: &str) -> String {
     lines.join("\n")
 }
 
-/// Says that earlier join tokens are invalid, lists those in the snapshot, and says how to make others.
+/// Reports that earlier join tokens are invalid, lists those in the snapshot, and explains how to create others.
 fn revoked_lines(revoked: &UnusedTokens) -> Vec<String> {
     /// Maximum number of service accounts that are named.
     const NAMED_MAX: usize = 20;

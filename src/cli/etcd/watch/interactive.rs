@@ -35,7 +35,7 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
             line = lines.recv() => {
                 let Some(line) = line else {
                     let failure = Failure::new(Exit::InvalidInput, "error reading watch request line: EOF");
-                    return Err(failure.hint("the watches end with the input: keep it open"));
+                    return Err(failure.hint("the watches are canceled at the end of the input: keep it open"));
                 };
                 if let Some((spec, watch)) = execute(context, &line, &progress).await? {
                     progress.push(watch.progress());

@@ -26,7 +26,7 @@ const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const DELETE_RANGE: u8 = 3;
 
-/// A decoded frame whose checksums are right.
+/// A decoded frame whose checksums are valid.
 #[derive(Debug)]
 pub(super) struct Frame<'a> {
     rows: &'a [u8],
@@ -165,7 +165,7 @@ pub(super) fn fix_checksums(content: &mut [u8]) -> Option<usize> {
 }
 
 fn too_large() -> EngineError {
-    EngineError::Storage("the batch is too large: the journal takes less than 4 GiB at once".to_owned())
+    EngineError::Storage("the batch is too large: a journal frame must be smaller than 4 GiB".to_owned())
 }
 
 impl<'a> Frame<'a> {

@@ -1,4 +1,4 @@
-//! Fuzzing of corrupt journals whose checksums are right.
+//! Fuzzing of corrupt journals whose checksums are valid.
 
 use std::{fs, sync::LazyLock};
 
@@ -44,8 +44,8 @@ fn open(dir: &Path) -> Result<Journal, EngineError> {
     Journal::with_segments(dir, &[LOG, META], SEGMENT_BYTES)
 }
 
-/// Opens a valid journal after changing it as `bytes` says. The first byte says whether to correct the checksums, each
-/// three further bytes are one change. The journal must either be rejected as corrupt, or be readable and writable, and
+/// Opens a valid journal after applying the mutations in `bytes`. The first byte says whether to correct the checksums, each
+/// three further bytes are one mutation. The journal must either be rejected as corrupt, or be readable and writable, and
 /// have the same rows when it is opened again.
 ///
 /// # Panics

@@ -61,9 +61,9 @@ impl Remover {
         if let Some(thread) = &self.thread {
             thread.thread().unpark();
         }
-        let ended = self.thread.take().map(JoinHandle::join);
+        let exited = self.thread.take().map(JoinHandle::join);
         let failed = || EngineError::Storage("an old journal segment could not be removed".to_owned());
-        match ended {
+        match exited {
             Some(Ok(Ok(()))) => Ok(()),
             Some(Ok(Err(error))) => Err(error),
             Some(Err(_)) | None => Err(failed()),

@@ -59,7 +59,7 @@ fn expect_corruption(dir: &tempfile::TempDir, file: &Path, what: &str) {
             assert!(error.is_corruption(), "{what}: {error}");
             assert!(error.to_string().contains(name), "{what} does not name {name}: {error}");
         }
-        Ok(keys) => panic!("{what}: nothing was noticed, {keys} keys"),
+        Ok(keys) => panic!("{what}: nothing was detected, {keys} keys"),
     }
 }
 
@@ -99,7 +99,7 @@ fn a_missing_or_truncated_table_is_detected() {
     fs::write(&table, &whole[..whole.len() / 2]).expect("truncated");
     expect_corruption(&dir, &table, "a truncated table");
     fs::remove_file(&table).expect("removed");
-    expect_corruption(&dir, &table, "a table that is gone");
+    expect_corruption(&dir, &table, "a missing table");
 }
 
 #[test]

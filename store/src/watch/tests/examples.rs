@@ -185,7 +185,7 @@ async fn progress_follows_its_events_and_reports_whether_all_have_started() {
 }
 
 #[tokio::test]
-async fn a_cancelled_watcher_receives_nothing_more_and_a_closed_store_ends_the_stream() {
+async fn a_cancelled_watcher_receives_nothing_more_and_a_closed_store_closes_the_stream() {
     let mut fixture = Fixture::in_memory();
     let mut stream = Reader::new(&fixture);
     for id in 0..2 {

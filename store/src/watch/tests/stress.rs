@@ -145,7 +145,7 @@ impl Watching {
         match next(&mut self.stream).await {
             WatchResponse::Events(events) => self.check_events(&events),
             WatchResponse::Compacted { watcher, oldest } => {
-                let cancelled = self.watchers.remove(&watcher.0).expect("a watcher that is there");
+                let cancelled = self.watchers.remove(&watcher.0).expect("an existing watcher");
                 assert!(
                     cancelled.next < oldest.get() && oldest.get() <= self.model.compacted,
                     "cancelled without a reason"

@@ -143,7 +143,7 @@ async fn upgrade(manual: &mut Commands, testbed: &Testbed) {
     stop(server).await;
 }
 
-/// Uses the data of the chapter before.
+/// Uses the data of the previous chapter.
 async fn move_wal(manual: &mut Commands, testbed: &Testbed) {
     testbed.run_ok(1, &manual.next("mv data/log")).await;
     let server = testbed.serve(1, &manual.next("meshstore server")).await;

@@ -232,7 +232,7 @@ async fn stale_responses_mask_an_outage_until_a_denial_or_their_expiry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn oauth2_proxy_stands_behind_the_cache() {
+async fn oauth2_proxy_works_as_a_cached_provider() {
     /// `alice:secret` and `alice:wrong`.
     const VALID: &str = "Basic YWxpY2U6c2VjcmV0";
     const WRONG: &str = "Basic YWxpY2U6d3Jvbmc=";

@@ -102,7 +102,7 @@ async fn another_user_cannot_use_the_identity_of_an_outbound_port() {
     assert_eq!(host.run(&as_the_proxy).await.unwrap(), "closed\n", "an --outbound-user could impersonate root");
 }
 
-/// Holds a TCP connection to `db`, through the outbound port of its first argument, and prints how it ends.
+/// Holds a TCP connection to `db`, through the outbound port of its first argument, and prints how it is closed.
 const HOLD: &str = "import socket, sys
 connection = socket.create_connection(('127.0.0.1', int(sys.argv[1])))
 connection.sendall(b'listen\\n')
@@ -111,7 +111,7 @@ print('open', flush=True)
 try:
     connection.recv(1)
 finally:
-    print('ended', flush=True)
+    print('disconnected', flush=True)
 ";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -135,13 +135,13 @@ async fn an_envoy_serves_no_other_user_and_no_revoked_certificate() {
         host.start(&holder, &format!("python3 hold.py {port}"));
         eventually("a connection", || async { host.log(&holder).contains("open").then_some(()) }).await;
     }
-    assert!(!host.log("shop-app").contains("ended"));
+    assert!(!host.log("shop-app").contains("disconnected"));
     // An attacker's proxy would not exit by itself.
     host.process("shop").signal(Signal::STOP);
     host.run("meshstore identity revoke default/shop --reason stolen").await.unwrap();
-    eventually("its end", || async { host.log("shop-app").contains("ended").then_some(()) }).await;
+    eventually("a disconnect", || async { host.log("shop-app").contains("disconnected").then_some(()) }).await;
     host.process("shop").signal(Signal::CONT);
-    assert!(!host.log("bank-app").contains("ended"));
+    assert!(!host.log("bank-app").contains("disconnected"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,7 @@
 //! `AUTO_PASSTHROUGH`: the SNI that a sidecar sends encodes host, port and subset, so the gateway needs no routes.
 //!
 //! - Each destination gets a cluster of its own without TLS, since the caller's TLS passes through.
-//! - The gateway cannot verify the caller. So it forwards only to endpoints that do so themselves, by mutual TLS.
+//! - The gateway cannot authenticate the caller. So it forwards only to endpoints that do so themselves, by mutual TLS.
 
 use proto::envoy::config::cluster::v3::Cluster;
 use resources::{Resolution, covers, kinds::gateway::TlsMode};

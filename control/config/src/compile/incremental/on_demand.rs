@@ -42,12 +42,12 @@ pub(super) fn calling(proxy: &Proxy, bits: u32) -> Proxy {
 pub(super) fn assert_matches_full(compiled: &Compiled, proxy: &Proxy, part: &ProxyConfig) {
     let Some(on_demand) = &proxy.on_demand else { return };
     let full = compiled.for_proxy(&Proxy { on_demand: None, ..proxy.clone() }, None);
-    let held = contents(part);
-    let referring = held.iter().filter(|((kind, _), _)| kind.stage() == Stage::Referring);
+    let partial_contents = contents(part);
+    let referring = partial_contents.iter().filter(|((kind, _), _)| kind.stage() == Stage::Referring);
     let referring: String = referring.map(|(_, bytes)| String::from_utf8_lossy(bytes)).collect();
     for (key @ (kind, name), bytes) in contents(&full) {
         if name != HTTP_PROXY_ROUTES && (kind.stage() == Stage::Referring || referring.contains(name)) {
-            assert_eq!(held.get(&key), Some(&bytes), "{key:?}");
+            assert_eq!(partial_contents.get(&key), Some(&bytes), "{key:?}");
         }
     }
     let (Some(base), Some(full)) = (table(part, HTTP_PROXY_ROUTES), table(&full, HTTP_PROXY_ROUTES)) else { return };

@@ -207,7 +207,7 @@ fn attribute(name: &str) -> Option<ActionSpecifier> {
     Some(ActionSpecifier::Extension(TypedExtensionConfig { name, typed_config: Some(any(&expression)) }))
 }
 
-/// Envoy's network filter for rate limits runs before the TLS handshake, where a client has no identity. So `ext_authz` is used, with
+/// Envoy's network rate limit filter runs before the TLS handshake, where a client has no identity. So `ext_authz` is used, with
 /// one filter for each rule, since a check carries no metadata.
 pub(super) fn connections(limit: &PortLimit<'_>) -> Vec<Filter> {
     let prefix = shadow_prefix(limit);

@@ -10,7 +10,7 @@ use resources::{
     },
 };
 
-use super::{Resolver, admits, existing, permit};
+use super::{Resolver, allows_namespace, existing, permit};
 use crate::mesh::{Host, Port, hosts::declared_hosts};
 
 const NO_PARENT: &str = "NoMatchingParent";
@@ -27,7 +27,7 @@ impl<'a> Resolver<'a> {
             .collect()
     }
 
-    /// The routes that callers in the namespace `caller` follow for a port, the oldest first: the consumer routes of their own namespace, else
+    /// The routes for callers in the namespace `caller` to a port, the oldest first: the consumer routes of their own namespace, else
     /// the producer routes of the Service's.
     pub(crate) fn routes_of_port(
         self,
@@ -48,7 +48,7 @@ impl<'a> Resolver<'a> {
     fn allows(self, owner: &Id, listener: &ListenerSpec, route: Route<'_>) -> bool {
         let namespaces = &listener.allowed_routes.namespaces;
         listener.route_kinds().contains(&route.id.kind)
-            && admits(namespaces, FromNamespaces::Same, &owner.namespace, &route.id.namespace, self.snapshot)
+            && allows_namespace(namespaces, FromNamespaces::Same, &owner.namespace, &route.id.namespace, self.snapshot)
     }
 
     /// Checks that some listener or port of a parent accepts the route.
@@ -130,7 +130,7 @@ impl<'a> Resolver<'a> {
         };
         let host = self.registry.resolve(&name, &route.namespace);
         if attachment_point == AttachmentPoint::Gateway {
-            // A Service also needs its grant if a hostname or an `ExternalName` resolves to it.
+            // A Service also needs a `ReferenceGrant` if a hostname or an `ExternalName` resolves to it.
             let reached = host.filter(|host| host.is_service()).map(|host| host.stored.id());
             target.id().iter().chain(reached).try_for_each(|service| permit(self.snapshot, route, service))?;
         }

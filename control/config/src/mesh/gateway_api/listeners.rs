@@ -12,7 +12,7 @@ use resources::{
     },
 };
 
-use super::{Resolver, admits, existing, termination::Termination};
+use super::{Resolver, allows_namespace, existing, termination::Termination};
 
 /// A Gateway of this mesh, or a `ListenerSet` that such a Gateway allows.
 #[derive(Clone, Copy)]
@@ -55,7 +55,7 @@ impl<'a> Resolver<'a> {
         }
         let gateway = stored.spec::<KubernetesGateway>();
         let gateway = gateway.ok_or_else(|| ConditionError::new("Invalid", format!("{id} has no listeners")))?;
-        self.own_class(&gateway.gateway_class_name)?;
+        self.check_class(&gateway.gateway_class_name)?;
         let mut kinds = gateway.addresses.iter().map(GatewayAddress::kind);
         if let Some(kind) = kinds.find(|kind| ![GatewayAddress::IP, GatewayAddress::HOSTNAME].contains(kind)) {
             return Err(ConditionError::new(
@@ -73,8 +73,8 @@ impl<'a> Resolver<'a> {
             .parent(existing(self.snapshot, &gateway, reason)?)
             .map_err(|error| ConditionError { reason, ..error })?;
         let allowed = &parent.gateway.allowed_listeners.namespaces;
-        if !admits(allowed, FromNamespaces::None, &gateway.namespace, &id.namespace, self.snapshot) {
-            let message = format!("allowedListeners of {gateway} does not admit the namespace {}", id.namespace);
+        if !allows_namespace(allowed, FromNamespaces::None, &gateway.namespace, &id.namespace, self.snapshot) {
+            let message = format!("allowedListeners of {gateway} does not allow the namespace {}", id.namespace);
             return Err(ConditionError::new("NotAllowed", message));
         }
         Ok(Parent { id, listeners: &set.listeners, ..parent })
@@ -148,7 +148,7 @@ fn conflict(listener: &ListenerSpec, owner: &Id, other: &ListenerSpec) -> Option
 
 impl Resolver<'_> {
     /// Checks that this mesh serves the Gateways of the class `name`.
-    pub(super) fn own_class(self, name: &str) -> Result<(), ConditionError> {
+    pub(super) fn check_class(self, name: &str) -> Result<(), ConditionError> {
         let id = Id::new(Kind::GatewayClass, "", name);
         let class = self.snapshot.get(&id).and_then(|stored| stored.spec::<GatewayClass>());
         let message = match class.map(|class| class.controller_name.as_str()) {

@@ -42,7 +42,7 @@ impl<'a> StatusBuilder<'a> {
     pub(crate) fn status(&mut self) -> Option<Value> {
         match &self.stored.resource.spec {
             Spec::GatewayClass(_) => {
-                let error = self.resolver.own_class(&self.stored.id().name).err();
+                let error = self.resolver.check_class(&self.stored.id().name).err();
                 Some(json!({ "conditions": [self.check(ACCEPTED, "spec.controllerName", error)] }))
             }
             Spec::KubernetesGateway(_) => Some(self.parent("spec.gatewayClassName")),
@@ -129,7 +129,7 @@ impl<'a> StatusBuilder<'a> {
         }];
         if gateway.tls.has_insecure_fallback() {
             let kind = "InsecureFrontendValidationMode";
-            let message = "AllowInsecureFallback admits clients without a valid certificate";
+            let message = "AllowInsecureFallback accepts clients without a valid certificate";
             conditions.push(self.condition(kind, "True", "ConfigurationChanged", message));
             self.record_error("spec.tls.frontend", ConditionError::new(kind, message));
         }

@@ -1,4 +1,4 @@
-//! Checks that API clients name products, and keys clients, and that their credentials can work.
+//! Checks that API clients name products, and keys clients, and that their credentials are usable.
 
 use std::collections::BTreeMap;
 

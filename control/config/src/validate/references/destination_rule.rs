@@ -1,4 +1,4 @@
-//! Warns of settings that have no effect because of what other resources say, or lack.
+//! Warns of settings that have no effect because of what other resources set, or lack.
 
 use std::sync::Arc;
 

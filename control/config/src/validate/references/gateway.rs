@@ -28,7 +28,7 @@ pub(super) fn check(mesh: &Mesh, references: &mut References) {
                 let message = format!("{} already {message}", other.id());
                 let field = format!("spec.servers[{index}].{field}");
                 let code = Some(Code::ConflictingGateways);
-                // Of two TCP servers the older one serves. Any other pair could break the older one, or weaken its TLS.
+                // Of two TCP servers the older one wins. Any other pair could break the older one, or weaken its TLS.
                 if other.id() != stored.id() && is_plain_tcp(server) && is_plain_tcp(earlier) {
                     references.shadowed(code, stored.id(), field, &message, "use another one");
                 } else {

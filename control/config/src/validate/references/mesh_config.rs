@@ -26,7 +26,7 @@ pub(super) fn check(mesh: &Mesh, own: &TrustDomain, references: &mut References)
     }
 }
 
-/// Warns of services that the mesh does not have. They may come later.
+/// Warns of services that the mesh does not have. They may be applied later.
 pub(super) fn check_ext_authz_providers(id: &Id, mesh: &Mesh, references: &mut References) {
     for (index, provider) in mesh.snapshot.mesh_config.extension_providers.iter().enumerate() {
         let Some(authorizer) = provider.authorizer() else { continue };

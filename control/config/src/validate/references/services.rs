@@ -18,7 +18,7 @@ pub(super) fn check_endpoints(stored: &Stored, snapshot: &Snapshot, references: 
 pub(super) fn check_service_entry(spec: &ServiceEntry, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
     let id = stored.id();
     for (index, host) in spec.hosts.iter().enumerate() {
-        // The service registry has the entries with the mesh's default for `exportTo`.
+        // The service registry holds the service entries with the mesh's default for `exportTo`.
         let near = || mesh.registry.named(host).iter().filter(|declared| declared.namespace() == id.namespace);
         let (Some(winner), Some(own)) = (near().next(), near().find(|own| own.stored.id() == id)) else { continue };
         let entries = winner.stored.spec::<ServiceEntry>().zip(own.stored.spec::<ServiceEntry>());

@@ -23,7 +23,7 @@ use crate::document::field::{enumeration, message};
 pub(super) use validate::rule as validate_rule;
 pub use validate::{cidr, claim_path, header_name};
 
-/// On a policy with this annotation, the decision is counted and not enforced.
+/// On a policy with this annotation, the decision is recorded and not enforced.
 const DRY_RUN: &str = "istio.io/dry-run";
 
 message! {

@@ -36,10 +36,10 @@ message! {
         extension_providers: Vec<ExtensionProvider>,
         /// The telemetry providers to use where no `Telemetry` resource names any.
         default_providers: Option<DefaultProviders>,
-        /// `true` turns tracing on without a `Telemetry` resource. Default: on only if `defaultProviders.tracing` is
+        /// `true` enables tracing without a `Telemetry` resource. Default: on only if `defaultProviders.tracing` is
         /// set.
         enable_tracing: Option<bool>,
-        /// Turns on access logging where no `Telemetry` resource or default provider configures it: `/dev/stdout`,
+        /// Enables access logging where no `Telemetry` resource or default provider configures it: `/dev/stdout`,
         /// `/dev/stderr`, or a path below `/var/log/`. Default: no access log file.
         access_log_file: String,
         /// The access log format, with Envoy's command operators. For the encoding `JSON`, an object whose values are
@@ -158,7 +158,7 @@ message! {
 }
 
 message! {
-    /// Turns on the PROXY protocol at gateways, which then close connections without the header.
+    /// Enables the PROXY protocol at gateways, which then close connections without the header.
     GatewayProxyProtocol {}
 }
 

@@ -108,9 +108,9 @@ message! {
 message! {
     /// How long a response of the authorization service is used for equal check requests of the same client.
     ExtAuthzCache {
-        /// Required. How long a response replaces calls of the service, up to `1h`.
+        /// Required. How long a cached response is used instead of calling the service, up to `1h`.
         ttl: Option<GoDuration>,
-        /// How many calls a response replaces, at all proxies together. Default: no limit.
+        /// How many times a cached response is used, across all proxies. Default: no limit.
         max_uses: Option<u32>,
         /// How long after its TTL a response is still used if the service fails, even beyond `maxUses`; up to `24h`.
         /// Default: not at all.

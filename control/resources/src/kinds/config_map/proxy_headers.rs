@@ -68,7 +68,7 @@ message! {
 }
 
 message! {
-    /// Turns a header off.
+    /// Disables a header.
     Disabled {
         /// Whether proxies omit the header.
         disabled: bool,
@@ -76,7 +76,7 @@ message! {
 }
 
 message! {
-    /// Turns a header on.
+    /// Enables a header.
     Enabled {
         /// Whether proxies add the header.
         enabled: bool,

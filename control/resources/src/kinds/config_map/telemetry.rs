@@ -60,11 +60,11 @@ message! {
     /// The providers to use where no `Telemetry` resource names any: names of `extensionProviders` or of
     /// `TelemetryBackend` resources.
     DefaultProviders {
-        /// Turns tracing on for the whole mesh, with these providers.
+        /// Enables tracing for the whole mesh, with these providers.
         tracing: Vec<String>,
         /// Has no effect: proxies always record metrics.
         metrics: Vec<String>,
-        /// Turns access logging on for the whole mesh, with these providers.
+        /// Enables access logging for the whole mesh, with these providers.
         access_logging: Vec<String>,
     }
 }

@@ -20,9 +20,9 @@ const PRIORITY_LABELS_MAX: usize = 20;
 
 message! {
     /// Locality load balancing. Without `distribute`, clients prefer endpoints in their own subzone, then zone, then
-    /// region. That failover needs outlier detection or a `HealthCheck` to notice failures, and is off without them.
+    /// region. That failover needs outlier detection or a `HealthCheck` to detect failures, and is off without them.
     LocalityLbSetting {
-        /// `false` turns locality load balancing off. Default: the value in the `MeshConfig`, else `true`.
+        /// `false` disables locality load balancing. Default: the value in the `MeshConfig`, else `true`.
         enabled: Option<bool>,
         /// Splits traffic among localities by weight. Mutually exclusive with `failover` and `failoverPriority`.
         distribute: Vec<LocalityDistribute>,
@@ -101,7 +101,7 @@ impl<'a> Locality<'a> {
 }
 
 impl LocalityLbSetting {
-    /// The effective setting: that of the rule, else that of the mesh. `None` if it is turned off.
+    /// The effective setting: that of the rule, else that of the mesh. `None` if it is disabled.
     pub fn effective(rule: Option<&Self>, mesh: Option<&Self>) -> Option<Self> {
         let is_enabled = [rule, mesh].into_iter().flatten().find_map(|setting| setting.enabled).unwrap_or(true);
         is_enabled.then(|| rule.or(mesh).cloned().unwrap_or_default())
@@ -139,7 +139,7 @@ impl LocalityLbSetting {
         }
     }
 
-    /// Whether it says in which order endpoints fail over.
+    /// Whether it specifies in which order endpoints fail over.
     pub fn has_failover(&self) -> bool {
         !self.failover.is_empty() || !self.failover_priority.is_empty()
     }

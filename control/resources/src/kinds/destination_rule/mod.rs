@@ -124,7 +124,7 @@ message! {
 }
 
 message! {
-    /// Circuit breaking and connection settings. Each proxy counts by itself, for each port and subset. A request over
+    /// Circuit breaking and connection settings. The limits are per proxy, port and subset. A request over
     /// a limit gets status 503 with the response flag `UO`.
     ConnectionPool {
         /// Settings for all connections, HTTP included.
@@ -172,7 +172,7 @@ message! {
         http1_max_pending_requests: u32,
         /// Maximum number of active requests to the destination, in any HTTP version. Default: unlimited.
         http2_max_requests: u32,
-        /// Closes a connection after this many requests; 1 turns keep-alive off. Default: unlimited.
+        /// Closes a connection after this many requests; 1 disables keep-alive. Default: unlimited.
         max_requests_per_connection: u32,
         /// Maximum number of concurrent retries to the destination. Default: unlimited.
         max_retries: u32,
@@ -215,7 +215,7 @@ enumeration! {
 message! {
     /// Outlier detection (passive health checking): each client proxy temporarily ejects endpoints that keep failing.
     OutlierDetection {
-        /// Ejects an endpoint after this many consecutive 5xx responses or connection failures; 0 turns that off. Default:
+        /// Ejects an endpoint after this many consecutive 5xx responses or connection failures; 0 disables that. Default:
         /// 5.
         consecutive_5xx_errors: Option<u32>,
         /// Deprecated. Used as `consecutive5xxErrors` if that is unset.
@@ -236,7 +236,7 @@ message! {
         /// Counts connection failures, resets and timeouts separately from error responses, against
         /// `consecutiveLocalOriginFailures`.
         split_external_local_origin_errors: bool,
-        /// Ejects an endpoint after this many consecutive local-origin failures; 0 turns that off. Needs
+        /// Ejects an endpoint after this many consecutive local-origin failures; 0 disables that. Needs
         /// `splitExternalLocalOriginErrors`. Default: 5.
         consecutive_local_origin_failures: Option<u32>,
         /// The HTTP statuses that count for `consecutive5xxErrors`. Default: 500 to 599.
@@ -287,7 +287,7 @@ enumeration! {
 }
 
 message! {
-    /// The PROXY protocol, which tells a server the client's address at the start of each connection.
+    /// The PROXY protocol, which passes the client's address to a server at the start of each connection.
     ProxyProtocol {
         /// The version of the header.
         version: ProxyProtocolVersion,

@@ -1,6 +1,6 @@
 //! The quota of a namespace that editors change: what its resources may cost the control plane and the proxies.
 //!
-//! A few bytes of YAML can ask for millions of xDS clusters, or for gigabytes of hash tables. Rules for one host are merged, and a
+//! A few bytes of YAML can generate millions of xDS clusters, or for gigabytes of hash tables. Rules for one host are merged, and a
 //! wildcard covers many hosts, so only the sum over a namespace bounds the cost.
 
 use std::{

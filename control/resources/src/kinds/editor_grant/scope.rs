@@ -4,7 +4,7 @@
 //! - Any other resource may claim only the editor's hosts, and send traffic only to them. The proxies that apply it call its
 //!   destinations with their own identities, so a foreign destination would be called with those.
 //! - A workload may register any routable address. Only TLS keeps the proxies of other namespaces from sending requests to whatever is there.
-//! - A new kind does not compile until [`administrators_only`] decides about it.
+//! - A new kind does not compile until [`administrators_only`] classifies it.
 
 use std::collections::BTreeSet;
 
@@ -303,7 +303,7 @@ impl EditorScope {
             for Backend { target, .. } in rule.backends.iter().copied().chain(mirrors) {
                 if target.kind != Kind::Service.name() || !self.has_namespace(target.namespace) {
                     let message =
-                        format!("other namespaces follow this route, and {target} is not a Service of this editor");
+                        format!("this route applies to other namespaces, and {target} is not a Service of this editor");
                     check.error(format_args!("spec.rules[{index}]"), message, ASK_ADMINISTRATOR);
                 }
             }

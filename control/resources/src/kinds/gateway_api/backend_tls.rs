@@ -1,4 +1,4 @@
-//! The `BackendTLSPolicy`: proxies connect to a Service by TLS, and check its certificate.
+//! The `BackendTLSPolicy`: proxies connect to a Service by TLS, and verify its certificate.
 //!
 //! - A policy for one port has precedence over one for the whole Service. Of several, the oldest wins.
 //! - Without a valid CA certificate, connections fail. They never fall back to plaintext.

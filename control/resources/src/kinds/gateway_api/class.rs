@@ -7,7 +7,7 @@ use crate::{
 };
 
 message! {
-    /// Says which controller serves the Gateways of a class.
+    /// Specifies which controller serves the Gateways of a class.
     ///
     /// The classes `meshstore` and `istio` exist without this resource.
     GatewayClass {

@@ -148,7 +148,7 @@ reference! {
 }
 
 message! {
-    /// Request timeouts. `0s` turns one off.
+    /// Request timeouts. `0s` disables one.
     Timeouts {
         /// The timeout for the whole request, including retries. Default: none.
         request: Option<GoDuration>,
@@ -162,7 +162,7 @@ message! {
     Retry {
         /// HTTP statuses from 400 to 599 that are retried too.
         codes: Vec<u32>,
-        /// Maximum number of retries after the first attempt; 0 turns retries off. Default: 2.
+        /// Maximum number of retries after the first attempt; 0 disables retries. Default: 2.
         attempts: Option<u32>,
         /// The base interval of the exponential backoff. Default: `25ms`.
         backoff: Option<GoDuration>,

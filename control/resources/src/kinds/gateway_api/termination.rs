@@ -8,7 +8,7 @@ use crate::{
     kinds::{check::Check, gateway::TlsMode},
 };
 
-/// Istio's listener option that turns on client certificate validation.
+/// Istio's listener option that enables client certificate validation.
 pub const MODE_OPTION: &str = "gateway.istio.io/tls-terminate-mode";
 
 message! {

@@ -11,9 +11,9 @@ use super::{AccessLogging, Metric, MetricMatch, Metrics, ModeMatch, TagOperation
 /// The workload's role in the traffic of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Side {
-    /// The workload calls others, or the proxy is a gateway.
+    /// Outbound traffic, or the proxy is a gateway.
     Client,
-    /// Others call the workload.
+    /// Inbound traffic.
     Server,
 }
 

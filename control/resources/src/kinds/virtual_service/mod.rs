@@ -44,7 +44,7 @@ message! {
         tcp: Vec<TcpRoute>,
         /// Routes by SNI for TLS connections that the proxy does not terminate. The first that matches wins.
         tls: Vec<TlsRoute>,
-        /// The namespaces whose proxies see it: names, `.` for its own, `*` for all, `~` for none. Default:
+        /// The namespaces that it is exported to: names, `.` for its own, `*` for all, `~` for none. Default:
         /// `defaultVirtualServiceExportTo` of the `MeshConfig`, else `*`.
         export_to: Vec<String>,
     }
@@ -63,7 +63,7 @@ message! {
         redirect: Option<HttpRedirect>,
         /// Responds with a fixed status and body.
         direct_response: Option<HttpDirectResponse>,
-        /// Hands matching requests to the routes of another `VirtualService`.
+        /// Delegates matching requests to the routes of another `VirtualService`.
         delegate: Option<Delegate>,
         /// Rewrites the path or host before forwarding.
         rewrite: Option<HttpRewrite>,
@@ -276,7 +276,7 @@ message! {
         /// `unavailable`. Default: `connect-failure,refused-stream,reset-before-request`, which is narrower than
         /// Istio's.
         retry_on: String,
-        /// Lets retries move on to failover localities, after two attempts in each.
+        /// Lets retries fail over to other localities, after two attempts in each.
         retry_remote_localities: bool,
         /// Whether a retry avoids the endpoints that were already tried. Default: `true`.
         retry_ignore_previous_hosts: Option<bool>,

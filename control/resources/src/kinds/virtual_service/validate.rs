@@ -43,7 +43,7 @@ pub(super) fn virtual_service(check: &mut Check, service: &VirtualService) {
         check.hosts("spec.hosts", &service.hosts);
     }
     if let Some(index) = service.hosts.iter().position(|host| host == "*").filter(|_| service.is_for_sidecars()) {
-        let message = "the host \"*\" would take all calls of all sidecars";
+        let message = "the host \"*\" would match all outbound traffic of all sidecars";
         check.error(format_args!("spec.hosts[{index}]"), message, "name a Gateway in spec.gateways, and not \"mesh\"");
     }
     check.export_to("spec.exportTo", &service.export_to);

@@ -21,7 +21,7 @@ pub(super) trait Protocol: 'static {
     /// The nonce of the response that the request acknowledges, and why the client rejected it.
     fn acknowledgement(request: &Self::Request) -> (&str, Option<&str>);
 
-    /// Changes the names that the client wants, and returns those that are to be sent. `is_current`: the request
+    /// Changes the subscribed names, and returns those that are to be sent. `is_current`: the request
     /// acknowledges the last response, or none.
     fn change(request: &Self::Request, is_current: bool, names: &mut BTreeSet<String>) -> BTreeSet<String>;
 
@@ -48,13 +48,13 @@ impl Protocol for StateOfTheWorld {
     }
 
     fn change(request: &DiscoveryRequest, is_current: bool, names: &mut BTreeSet<String>) -> BTreeSet<String> {
-        let wanted: BTreeSet<_> = request.resource_names.iter().cloned().collect();
+        let subscribed: BTreeSet<_> = request.resource_names.iter().cloned().collect();
         // The client repeats its names when it acknowledges the last response.
-        if !is_current || wanted == *names {
+        if !is_current || subscribed == *names {
             return BTreeSet::new();
         }
-        names.clone_from(&wanted);
-        wanted
+        names.clone_from(&subscribed);
+        subscribed
     }
 
     fn write(secrets: Vec<Secret>, version: u64, nonce: u64) -> DiscoveryResponse {

@@ -39,10 +39,10 @@ pub(super) fn secret(current: &CurrentIdentities, name: &str) -> Result<Secret, 
         _ => current.svids.iter().find(|svid| svid.id().to_string() == name).map(certificate),
     };
     let content = content.ok_or_else(|| {
-        let own: Vec<_> = current.svids.iter().map(|svid| svid.id().to_string()).collect();
-        let own = own.join(", ");
+        let spiffe_ids: Vec<_> = current.svids.iter().map(|svid| svid.id().to_string()).collect();
+        let spiffe_ids = spiffe_ids.join(", ");
         Status::permission_denied(format!(
-            "no secret {name:?} for this workload: it has default, ROOTCA, {trust_domain} and {own}"
+            "no secret {name:?} for this workload: it has default, ROOTCA, {trust_domain} and {spiffe_ids}"
         ))
     })?;
     Ok(Secret { name: name.to_owned(), r#type: Some(content) })

@@ -92,7 +92,7 @@ fn objects_are_found_however_the_stream_is_split() {
 }
 
 #[test]
-fn an_invalid_object_ends_the_stream() {
+fn an_invalid_object_fails_the_stream() {
     for (stream, expected) in [
         ("x", Malformed::Invalid("expected an object".to_owned())),
         ("]", Malformed::Invalid("expected an object".to_owned())),

@@ -68,7 +68,7 @@ async fn call(
         let mut responses = client.streaming(request, PathAndQuery::from_static(path), Raw).await?.into_inner();
         match responses.next().await {
             Some(response) => response,
-            // As in etcd, the stream of an observer without permission ends without a status.
+            // As in etcd, the stream of an observer without permission closes without a status.
             None if path.ends_with("/Observe") => Err(Status::unknown(DENIED.1)),
             None => Ok(Bytes::new()),
         }

@@ -1,10 +1,10 @@
 //! Detects a member that runs on a copied or older disk.
 //!
-//! Owns: what a member reports about its starts, what other members remember of it, and the comparison of both.
+//! Owns: what a member reports about its boots, what other members remember of it, and the comparison of both.
 //!
-//! - Each start of a member gets a random number, the boot ID, which is stored before the member sends anything. If a
-//!   copy of its disk is started, that start has another boot ID, and members that remember the first one notice.
-//! - A member sends the boot IDs of its last starts. So a copy is noticed even if it was started several times without
+//! - Each boot of a member gets a random number, the boot ID, which is stored before the member sends anything. If a
+//!   copy of its disk is started, that boot has another boot ID, and members that remember the first one notice.
+//! - A member sends its last boot IDs. So a copy is noticed even if it was started several times without
 //!   reaching a peer.
 //! - A member never loses committed entries. If a copy was made while the member ran, its log ends before an entry that
 //!   other members know the member has.
@@ -14,7 +14,7 @@ use std::fmt;
 
 use crate::types::LogId;
 
-/// A member sends the boot IDs of this many starts.
+/// A member sends this many boot IDs.
 pub(crate) const BOOT_IDS_MAX: usize = 16;
 
 /// A member's disk.
@@ -27,13 +27,13 @@ pub(crate) struct Disk {
     pub(crate) starts: u64,
 }
 
-/// The start history that a member reports.
+/// The boot history that a member reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct StartHistory {
+pub(crate) struct BootHistory {
     pub(crate) disk: Disk,
-    /// Boot IDs of the last starts, the current one first. 0 for an unknown one.
+    /// The last boot IDs, the current one first. 0 for an unknown one.
     pub(crate) boot_ids: Vec<u64>,
-    /// The end of its log at the last start.
+    /// The end of its log at the last boot.
     pub(crate) log_end: Option<LogId>,
 }
 
@@ -41,7 +41,7 @@ pub(crate) struct StartHistory {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LastSeen {
     pub(crate) disk: Disk,
-    /// Boot ID of the start that `disk` counts. 0 if unknown.
+    /// Boot ID of the boot that `disk` counts. 0 if unknown.
     pub(crate) boot_id: u64,
     pub(crate) acknowledged: Option<AcknowledgedEntry>,
 }
@@ -49,19 +49,19 @@ pub(crate) struct LastSeen {
 /// A committed entry that a member had on its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AcknowledgedEntry {
-    /// The start in which it had the entry.
+    /// The boot in which it had the entry.
     pub(crate) starts: u64,
     pub(crate) log_id: LogId,
 }
 
-/// How a member's start history contradicts what is remembered of it.
+/// How a member's boot history contradicts what is remembered of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mismatch {
     /// It was on another disk before.
     Disk,
     /// It has been started more often than it reports.
-    Starts { now: u64, before: u64 },
-    /// It reports that a start had another boot ID than the one that is remembered.
+    BootCount { now: u64, before: u64 },
+    /// It reports that a boot had another boot ID than the one that is remembered.
     BootId { starts: u64 },
     /// It lacks a committed entry that it had.
     Log { log_end: LogId, acknowledged: LogId },
@@ -72,18 +72,18 @@ impl fmt::Display for Mismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Disk => f.write_str("was on another disk before"),
-            Self::Starts { now, before } => {
-                write!(f, "had {before} starts before, and this is start {now}: this disk is an older copy")
+            Self::BootCount { now, before } => {
+                write!(f, "had {before} boots before, and this is boot {now}: this disk is an older copy")
             }
             Self::BootId { starts } => {
                 write!(
                     f,
-                    "had another start {starts}: this disk is an older copy, or the member was started on two copies"
+                    "had another boot {starts}: this disk is an older copy, or the member was started on two copies"
                 )
             }
             Self::Log { log_end, acknowledged } => write!(
                 f,
-                "had committed entry {} of term {}, but at its start its log ended at entry {} of term {}: this disk is an \
+                "had committed entry {} of term {}, but at startup its log ended at entry {} of term {}: this disk is an \
                  older copy",
                 acknowledged.index, acknowledged.leader_id.term, log_end.index, log_end.leader_id.term
             ),
@@ -91,13 +91,13 @@ impl fmt::Display for Mismatch {
     }
 }
 
-impl StartHistory {
-    /// Boot ID of the current start. 0 if unknown.
+impl BootHistory {
+    /// The current boot ID. 0 if unknown.
     pub(crate) fn boot_id(&self) -> u64 {
         self.boot_id_of(self.disk.starts)
     }
 
-    /// Boot ID of the current or an earlier start. 0 if unknown.
+    /// Boot ID of the current or an earlier boot. 0 if unknown.
     fn boot_id_of(&self, starts: u64) -> u64 {
         let ago = self.disk.starts.checked_sub(starts).and_then(|ago| usize::try_from(ago).ok());
         ago.and_then(|ago| self.boot_ids.get(ago)).copied().unwrap_or(0)
@@ -111,7 +111,7 @@ impl StartHistory {
             return Some(Mismatch::Disk);
         }
         if before > now {
-            return Some(Mismatch::Starts { now, before });
+            return Some(Mismatch::BootCount { now, before });
         }
         let boot_id = self.boot_id_of(before);
         if boot_id != 0 && known.boot_id != 0 && boot_id != known.boot_id {
@@ -153,8 +153,8 @@ mod tests {
     use super::*;
     use crate::types::log_id;
 
-    fn history(starts: u64, boot_ids: &[u64], log_end: u64) -> StartHistory {
-        StartHistory {
+    fn history(starts: u64, boot_ids: &[u64], log_end: u64) -> BootHistory {
+        BootHistory {
             disk: Disk { incarnation: 7, starts },
             boot_ids: boot_ids.to_vec(),
             log_end: Some(log_id(1, log_end)),
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_on_a_copied_disk_is_detected() {
+    fn a_boot_from_a_copied_disk_is_detected() {
         let log = |log_end, acknowledged| {
             Some(Mismatch::Log { log_end: log_id(1, log_end), acknowledged: log_id(1, acknowledged) })
         };
@@ -178,15 +178,15 @@ mod tests {
             ("a restart", now.clone(), seen(5, 55, Some((5, 100))), None),
             ("two restarts", now.clone(), seen(4, 44, Some((3, 90))), None),
             ("more than are reported", now.clone(), seen(3, 33, None), None),
-            ("two starts ago", now.clone(), seen(7, 77, None), Some(Mismatch::Starts { now: 6, before: 7 })),
-            ("one start ago", now.clone(), seen(6, 99, None), boot_id(6)),
-            ("one start ago, started again", now.clone(), seen(5, 99, None), boot_id(5)),
+            ("two boots ago", now.clone(), seen(7, 77, None), Some(Mismatch::BootCount { now: 6, before: 7 })),
+            ("one boot ago", now.clone(), seen(6, 99, None), boot_id(6)),
+            ("one boot ago, started again", now.clone(), seen(5, 99, None), boot_id(5)),
             ("a copy of a running member", now.clone(), seen(5, 55, Some((5, 101))), log(100, 101)),
             ("the same, known already", now.clone(), seen(6, 66, Some((5, 101))), log(100, 101)),
             ("none was reported", now.clone(), seen(6, 0, None), None),
             (
                 "none is reported",
-                StartHistory { boot_ids: vec![], log_end: None, ..now.clone() },
+                BootHistory { boot_ids: vec![], log_end: None, ..now.clone() },
                 seen(6, 66, Some((5, 900))),
                 None,
             ),
