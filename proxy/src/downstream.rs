@@ -94,6 +94,11 @@ impl Destination {
         self.instance.as_ref().filter(|(own, _)| **own == *cluster).map(|(_, instance)| instance)
     }
 
+    /// Whether the application has called one instance, rather than a service.
+    pub(crate) fn is_instance(&self) -> bool {
+        self.instance.is_some()
+    }
+
     pub(crate) fn host(&self) -> &str {
         without_port(&self.authority)
     }

@@ -74,23 +74,25 @@ impl CapturedRoutes<'_> {
             && self.shared.snapshot.load().services().port(destination.host(), destination.port).is_none()
     }
 
-    /// Whether the destination is a host without endpoints, and without routes that could respond in their place.
+    /// The cluster whose endpoints decide whether `connect` succeeds on a port that may carry HTTP: that of an instance, or of a host
+    /// without routes that could respond in their place.
     ///
-    /// An application that waits for a port to open has to be refused. One that has sent HTTP there gets 503 instead, which counts for
-    /// the service's SLOs.
-    pub(super) fn is_down(self, destination: &Destination) -> bool {
+    /// An application that waits for a port to open, or fails over to another server, has to be refused. One that has sent HTTP to a
+    /// service gets 503 instead, which counts for the service's SLOs.
+    pub(super) fn direct_cluster(self, destination: &Destination) -> Option<Arc<Cluster>> {
         let snapshot = self.shared.snapshot.load();
-        let Some(port) = snapshot.services().port(destination.host(), destination.port) else { return false };
+        let port = snapshot.services().port(destination.host(), destination.port)?;
         let table = snapshot.route_table(self.routes, &destination.authority);
         let is_default = |route: &Route| {
             let is_own =
                 matches!(&route.action, Action::Forward(to) if to.pick_cluster().cluster == port.cluster.config.name);
             is_own && &*route.name == DEFAULT_ROUTE
         };
-        destination.address.is_none()
-            && has_no_endpoints(&port.cluster)
-            && self.state.http_destinations.get(&destination.authority).is_none()
-            && table.and_then(|table| table.only_request_route(&destination.authority)).is_some_and(is_default)
+        let is_direct = destination.is_instance()
+            || (destination.address.is_none()
+                && self.state.http_destinations.get(&destination.authority).is_none()
+                && table.and_then(|table| table.only_request_route(&destination.authority)).is_some_and(is_default));
+        is_direct.then(|| port.cluster.clone())
     }
 
     /// Whether the mesh has routes of its own for requests or connections to this host and port.
@@ -118,8 +120,12 @@ impl CapturedRoutes<'_> {
     }
 
     /// Waits for a while if a mesh host has no endpoint yet. Its workloads may have been started together with this one.
+    /// An instance has been an endpoint before, or the application would not have its address.
     pub(crate) async fn await_endpoint(self, destination: &Destination) {
-        if destination.address.is_some() || self.shared.load_host(&destination.authority).await.is_err() {
+        if destination.address.is_some()
+            || self.shared.load_host(&destination.authority).await.is_err()
+            || destination.is_instance()
+        {
             return;
         }
         let is_empty = || {
@@ -176,7 +182,7 @@ impl CapturedRoutes<'_> {
     }
 }
 
-fn has_no_endpoints(cluster: &Cluster) -> bool {
+pub(super) fn has_no_endpoints(cluster: &Cluster) -> bool {
     cluster.config.dynamic_forward_proxy_family().is_none() && cluster.endpoints.is_empty()
 }
 

@@ -6,11 +6,12 @@ use xds::{ConnectionInfo, EndpointConfig, PeerLabels, TcpConfig, Transport};
 
 use super::{
     CaptureState, CapturedRoutes,
+    destination::has_no_endpoints,
     dns::{self, DnsTransport},
 };
 use crate::{
-    downstream::{Downstream, Instance},
-    tcp::{self, Failure},
+    downstream::{Destination, Downstream, Instance},
+    tcp::{self, Attempt, Failure},
     upstream::ConnectFailure,
     worker::ProxyShared,
 };
@@ -59,8 +60,7 @@ pub struct Egress {
 }
 
 impl Egress {
-    /// Connects to the server before the application's `connect` returns, so that it fails where it would without the mesh. A port that
-    /// may carry HTTP accepts unless its host is down, since each request has its own route.
+    /// Connects to the server before the application's `connect` returns, so that it fails where it would without the mesh.
     pub async fn handshake(&self, client: SocketAddr, server: SocketAddr) -> Handshake {
         let Self { shared, state } = self;
         // The application does not listen there yet. On the host, its own sidecar does.
@@ -71,23 +71,7 @@ impl Egress {
         let info = ConnectionInfo::plaintext(client, server);
         let routes = CapturedRoutes { shared, state, routes: &listener.routes, client: &info };
         let destination = routes.named(&state.destination(shared, server), None).await;
-        let may_be_http = !routes.is_opaque(&destination).await && !routes.is_closed_port(&destination).await;
-        if !may_be_http || routes.is_down(&destination) {
-            routes.await_endpoint(&destination).await;
-        }
-        if may_be_http && !routes.is_down(&destination) {
-            return Handshake::Accept;
-        }
-        let cluster = routes.cluster(&destination).await;
-        // A workload is an endpoint only while its port is open.
-        let has_workloads = cluster.as_ref().is_ok_and(|cluster| match destination.instance_in(&cluster.config.name) {
-            Some(instance) => cluster.instance(instance).is_some_and(|one| one.connector.settings.is_proxy),
-            None => cluster.endpoints.iter().any(EndpointConfig::is_proxy),
-        });
-        if has_workloads {
-            return Handshake::Accept;
-        }
-        let attempt = routes.connect_to(cluster, &destination).await;
+        let Some(attempt) = attempt_early(routes, &destination).await else { return Handshake::Accept };
         let handshake = match attempt.failure() {
             None => {
                 state.preconnected.lock().insert((client, server), (Instant::now(), attempt));
@@ -146,4 +130,38 @@ impl Egress {
     pub async fn resolve(&self, query: &[u8], server: SocketAddr) -> Option<Vec<u8>> {
         dns::respond(self, query, Some(server), DnsTransport::Udp).await
     }
+}
+
+/// The attempt that decides a handshake. `None` if the proxy accepts it without a connection to the server: each HTTP request has
+/// its own route, and for workloads it is enough that a sidecar is reachable.
+async fn attempt_early(routes: CapturedRoutes<'_>, destination: &Destination) -> Option<Attempt> {
+    let may_be_http = !routes.is_opaque(destination).await && !routes.is_closed_port(destination).await;
+    if may_be_http && routes.direct_cluster(destination).is_none() {
+        return None;
+    }
+    routes.await_endpoint(destination).await;
+    let cluster = match routes.cluster(destination).await {
+        Ok(cluster) => cluster,
+        Err(_) if may_be_http => return None,
+        Err(failure) => return Some(routes.connect_to(Err(failure), destination).await),
+    };
+    // A TCP route has another destination than the requests would have.
+    if may_be_http && routes.direct_cluster(destination)?.config.name != cluster.config.name {
+        return None;
+    }
+    let instance = destination.instance_in(&cluster.config.name).map(|instance| cluster.instance(instance));
+    // A workload is an endpoint only while its port is open.
+    let (is_down, has_workloads) = match instance {
+        Some(one) => (one.is_none(), one.is_some_and(|one| one.connector.settings.is_proxy)),
+        None => (has_no_endpoints(&cluster), cluster.endpoints.iter().any(EndpointConfig::is_proxy)),
+    };
+    if is_down || !(may_be_http || has_workloads) {
+        return Some(routes.connect_to(Ok(cluster.clone()), destination).await);
+    }
+    let endpoints: Vec<_> = match instance {
+        Some(one) => one.into_iter().collect(),
+        None => cluster.balancer.endpoints().collect(),
+    };
+    let (address, failure) = routes.state.reachable.check(&endpoints).await.err()?;
+    Some(Attempt::failed(cluster.clone(), address, failure))
 }

@@ -16,6 +16,7 @@ mod destination;
 mod dns;
 mod egress;
 mod names;
+mod reachability;
 mod records;
 
 use std::{
@@ -35,7 +36,7 @@ use socket2::SockRef;
 use tokio::net::TcpStream;
 use xds::{EndpointConfig, HttpConfig, ListenerConfig};
 
-use self::names::MeshNames;
+use self::{names::MeshNames, reachability::ReachableSidecars};
 use crate::{
     downstream::{Destination, Instance},
     resolve::Resolver,
@@ -68,8 +69,9 @@ pub(crate) struct CaptureState {
     /// The names that the system's DNS servers have resolved to an address, the latest first. Applications keep addresses beyond their
     /// TTL, so an entry does not expire.
     resolved: Cache<IpAddr, Vec<Arc<str>>>,
-    /// The authorities that the application has sent HTTP to.
+    /// The authorities of the services that the application has sent HTTP to.
     http_destinations: Cache<Arc<str>, ()>,
+    reachable: ReachableSidecars,
     /// That of the listener for the application's connections.
     listener: ArcSwapOption<HttpConfig>,
     /// By the address of the application's socket, and its destination.
@@ -89,6 +91,7 @@ impl CaptureState {
             host_address,
             resolved: Cache::new(RESOLVED_ADDRESSES_MAX),
             http_destinations: Cache::new(HTTP_DESTINATIONS_MAX),
+            reachable: ReachableSidecars::new(),
             listener: ArcSwapOption::empty(),
             preconnected: Mutex::default(),
         }))
@@ -183,7 +186,9 @@ impl CaptureState {
     }
 
     pub(crate) fn record_http(&self, destination: &Destination) {
-        self.http_destinations.insert(destination.authority.clone(), ());
+        if !destination.is_instance() {
+            self.http_destinations.insert(destination.authority.clone(), ());
+        }
     }
 
     fn record_resolved(&self, name: &str, address: IpAddr) {

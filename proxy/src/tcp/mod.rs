@@ -144,6 +144,11 @@ impl Attempt {
         Self { cluster: found, endpoint: tried.pop().map(|id| id.address), outcome }
     }
 
+    /// An attempt that has failed at an endpoint of the cluster.
+    pub(crate) fn failed(cluster: Arc<Cluster>, endpoint: SocketAddr, failure: ConnectFailure) -> Self {
+        Self { cluster: Some(cluster), endpoint: Some(endpoint), outcome: Err(failure.into()) }
+    }
+
     /// Why there is no connection.
     pub(crate) fn failure(&self) -> Option<&Failure> {
         self.outcome.as_ref().err()

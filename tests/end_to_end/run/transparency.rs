@@ -16,8 +16,8 @@ const SERVICES: &str = "{apiVersion: v1, kind: Service, metadata: {name: peer}, 
          {name: tcp-closed, port: 7004, targetPort: closed}]}}";
 
 /// A server on the first host, and a second host that has joined.
-async fn two_hosts() -> Option<[Host; 2]> {
-    let [mut first, mut second] = Host::several(User::Nobody)?;
+async fn two_hosts(user: User) -> Option<[Host; 2]> {
+    let [mut first, mut second] = Host::several(user)?;
     first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
     first.expect("meshstore mesh get services >/dev/null && echo up", "up").await;
     let join = first.run("meshstore host add vm --service-accounts shop --server 10.0.0.1:15012").await;
@@ -27,7 +27,7 @@ async fn two_hosts() -> Option<[Host; 2]> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn both_sides_see_what_they_see_without_the_mesh() {
-    let Some([mut first, second]) = two_hosts().await else { return };
+    let Some([mut first, second]) = two_hosts(User::Nobody).await else { return };
     let call = |host: &str, more: &str| format!("python3 transparency.py call {host} {CASES} {more}");
     let in_mesh = |command: String| format!("meshstore run --service shop -- {command}");
     first.start("alone", "python3 transparency.py serve");
@@ -74,6 +74,48 @@ async fn a_service_without_endpoints_refuses_connections() {
     host.expect(wait, "Success").await;
     host.terminate("db").await;
     host.expect(wait, "Connection refused").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connect_fails_if_no_endpoint_is_reachable() {
+    let Some([mut first, second]) = two_hosts(User::Root).await else { return };
+    first.apply(SERVICES).await;
+    first.serve("peer", "--name one --port 7001 --port 7002 -- python3 transparency.py serve").await;
+    let call = |host: &str| format!("python3 transparency.py call {host} connect_errors");
+    let in_mesh = |host: &str| format!("meshstore run --service shop -- {}", call(host));
+    second.expect(&in_mesh("one.peer"), "connect_errors: ['Success', 'Success']").await;
+    // The workload stays registered.
+    second.run("ip rule add to 10.0.0.1 ipproto tcp dport 7001-7002 unreachable").await.unwrap();
+    let direct = second.run(&call("10.0.0.1")).await.unwrap();
+    assert!(!direct.contains("Success"), "{direct}");
+    for host in ["peer", "one.peer", "10.0.0.1"] {
+        assert_eq!(second.run(&in_mesh(host)).await.unwrap(), direct, "to {host}");
+    }
+}
+
+/// As nginx does, resolves an instance once and sends it HTTP. Then it connects until that fails.
+const UNTIL_REFUSED: &str = "import os, socket, time, urllib.request
+address = socket.gethostbyname('one.web'), 8080
+urllib.request.urlopen('http://%s:%d/' % address).read()
+print('served', flush=True)
+while not (error := socket.socket().connect_ex(address)):
+    time.sleep(0.1)
+print(os.strerror(error))
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_instance_refuses_connections_also_after_http() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.serve("web", "--name one --port 8080 -- python3 web.py").await;
+    host.start("two", "meshstore run --service web --name two --port 8080 -- python3 web.py");
+    host.registered("two").await;
+    host.write("until_refused.py", UNTIL_REFUSED);
+    host.start("client", "meshstore run --service shop -- python3 until_refused.py");
+    harness::eventually("a response", || async { host.log("client").contains("served").then_some(()) }).await;
+    host.terminate("web").await;
+    let is_refused = || async { host.log("client").contains("Connection refused").then_some(()) };
+    harness::eventually("a refused connection", is_refused).await;
 }
 
 /// As in passive FTP, sends each client another port, and greets it there. It also listens on a port outside its range.
