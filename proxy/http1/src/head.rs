@@ -156,7 +156,18 @@ fn parse_request(original: &Bytes, limits: HeadLimits) -> Result<RequestHead, Ma
         // What follows is for the other end of the tunnel.
         return Err(Malformed::Syntax);
     }
+    if length == BodyLength::Exact(0) && !parts.headers.contains_key(CONTENT_LENGTH) && announces_body(&parts) {
+        return Err(Malformed::LengthRequired);
+    }
     Ok(RequestHead { length, keep_alive: keeps_alive(parts.version, &parts.headers), parts })
+}
+
+/// Whether a body follows, whatever the framing says. `SOURCE` is Icecast's earlier form of `PUT`.
+fn announces_body(head: &request::Parts) -> bool {
+    match head.method.as_str() {
+        "POST" | "PUT" => expects_continue(head),
+        method => method == "SOURCE",
+    }
 }
 
 /// Whether a client waits for `100 Continue` before it sends a body. One of HTTP/1.0 never does (RFC 9110, section 10.1.1).
@@ -340,6 +351,8 @@ mod tests {
             ("GET  / HTTP/1.1\r\n\r\n".to_owned(), Malformed::Syntax),
             ("GET / HTTP/2.0\r\n\r\n".to_owned(), Malformed::Syntax),
             ("G(T / HTTP/1.1\r\n\r\n".to_owned(), Malformed::Syntax),
+            ("PUT /a HTTP/1.1\r\nExpect: 100-continue\r\n\r\n".to_owned(), Malformed::LengthRequired),
+            ("SOURCE /a HTTP/1.0\r\n\r\n".to_owned(), Malformed::LengthRequired),
             (lines("a b: 1"), Malformed::Syntax),
             (lines("a : 1"), Malformed::Syntax),
             (lines("a: 1\r\n b"), Malformed::Syntax),

@@ -17,7 +17,10 @@ use http::{
 };
 use tokio::io::AsyncWrite;
 
-use super::{framing::BodyLength, preserved_case::PreservedCase};
+use super::{
+    framing::BodyLength,
+    preserved_case::{OriginalHead, PreservedCase},
+};
 use net::Io;
 
 /// Among the extensions of a request, it makes the target a URL with this scheme, as for an HTTP proxy (RFC 9112, section 3.2.2).
@@ -68,7 +71,9 @@ impl Outgoing {
         }
         self.headers(&head.headers, &[&HOST]);
         let has_length = head.headers.contains_key(CONTENT_LENGTH);
-        let usual = matches!(head.method, Method::POST | Method::PUT | Method::PATCH);
+        // Some servers require a length for these methods. A client of HTTP/1.1 has made that choice itself.
+        let usual = matches!(head.method, Method::POST | Method::PUT | Method::PATCH)
+            && head.extensions.get::<OriginalHead>().is_none();
         if length != BodyLength::Exact(0) || has_length || usual {
             self.length(length);
         }
@@ -319,6 +324,7 @@ mod tests {
         for request in [
             "POST /a?b={\"c\":\"<%22>\"} HTTP/1.1\r\nHOST: h\r\nSOAPAction: a\r\nlower: b\r\nContent-Length: 3\r\n\r\n",
             "GET /? HTTP/1.1\r\nhost: h\r\n\r\n",
+            "POST / HTTP/1.1\r\nhost: h\r\n\r\n",
             "OPTIONS * HTTP/1.1\r\nHost: h\r\n\r\n",
             "CONNECT h:443 HTTP/1.1\r\nHost: h:443\r\n\r\n",
             "CONNECT /_goRPC_ HTTP/1.1\r\nHost: h\r\n\r\n",

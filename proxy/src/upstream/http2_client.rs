@@ -211,10 +211,9 @@ fn to_h2(request: Request<RequestBody>) -> (Request<()>, RequestBody) {
     let (mut head, body) = request.into_parts();
     head.version = Version::HTTP_2;
     strip_connection_headers(&mut head.headers);
-    let usually_has_body = matches!(head.method, Method::POST | Method::PUT | Method::PATCH);
     if head.method == Method::CONNECT {
         head.headers.remove(CONTENT_LENGTH);
-    } else if let Some(length) = body.size_hint().exact().filter(|length| *length > 0 || usually_has_body) {
+    } else if let Some(length) = body.size_hint().exact().filter(|length| *length > 0) {
         head.headers.entry(CONTENT_LENGTH).or_insert_with(|| length.into());
     }
     if let Some(authority) = head.headers.remove(HOST).and_then(|host| host.as_bytes().try_into().ok()) {

@@ -228,6 +228,9 @@ class Cases:
         accepted.sendall(b"a!")
         return interim, response(accepted), head(put(b"/too-large"))
 
+    def post_without_length(host):
+        return response(send(host, HTTP, b"POST / HTTP/1.1\r\nHost: a\r\n\r\n"))
+
     def latin1(host):
         return response(request(host, b"/?name=J\xfcrgen"))
 
