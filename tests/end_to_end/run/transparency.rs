@@ -322,6 +322,11 @@ async fn a_program_has_the_address_of_its_host_and_all_ports() {
     host.start("server", "meshstore server");
     host.write("own_ports.py", OWN_PORTS);
     host.expect("meshstore run --service shop -- python3 own_ports.py", "10.0.0.1").await;
+    // In a container, `/proc/sys` may be read-only.
+    if host.run("echo 1 > /proc/sys/net/ipv4/ip_nonlocal_bind").await.is_ok() {
+        host.write("standby.py", "import socket; print(socket.create_server(('10.0.0.99', 80)).getsockname()[0])");
+        host.expect("meshstore run --service shop -- python3 standby.py", "10.0.0.99").await;
+    }
     host.serve("own", "--port 8001 -- python3 -m http.server --bind 10.0.0.1 8001").await;
     let status = "curl --silent --output /dev/null --write-out '%{http_code}'";
     host.expect(&format!("meshstore run --service shop -- {status} http://own:8001/"), "200").await;

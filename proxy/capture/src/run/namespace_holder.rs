@@ -51,16 +51,21 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 const REMOUNT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The `net.*` sysctls that operators tune for servers. A new network namespace starts with the kernel's defaults.
-const INHERITED_SYSCTLS: [&str; 9] = [
+const INHERITED_SYSCTLS: [&str; 14] = [
     "core/somaxconn",
+    "ipv4/ip_autobind_reuse",
     "ipv4/ip_local_port_range",
     "ipv4/ip_local_reserved_ports",
+    "ipv4/ip_nonlocal_bind",
     "ipv4/ip_unprivileged_port_start",
     "ipv4/ping_group_range",
     "ipv4/tcp_keepalive_intvl",
     "ipv4/tcp_keepalive_probes",
     "ipv4/tcp_keepalive_time",
     "ipv4/tcp_max_syn_backlog",
+    "ipv4/tcp_syn_retries",
+    "ipv6/bindv6only",
+    "ipv6/ip_nonlocal_bind",
 ];
 
 /// Their values in this process's network namespace, each as `PATH=VALUE`.
