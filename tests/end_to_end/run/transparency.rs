@@ -55,7 +55,10 @@ async fn both_sides_see_what_they_see_without_the_mesh() {
     let datagrams = "python3 transparency.py call 10.0.0.1 datagrams";
     second.expect(datagrams, echoed).await;
     second.expect(&in_mesh(datagrams.to_owned()), echoed).await;
-    first.expect(&datagrams.replace("10.0.0.1", "127.0.0.1"), &echoed.replace("10.0.0.1", "127.0.0.1")).await;
+    // The host's routes would choose another source address than the second.
+    for address in ["127.0.0.1", "127.0.0.2"] {
+        first.expect(&datagrams.replace("10.0.0.1", address), &echoed.replace("10.0.0.1", address)).await;
+    }
     for name in ["peer", "one.peer"] {
         second.expect(&in_mesh(datagrams.replace("10.0.0.1", name) + " | grep -o '(9000'"), "(9000").await;
     }

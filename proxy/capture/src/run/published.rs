@@ -1,17 +1,25 @@
 //! The UDP ports of an application that `--udp-port` opens on its host. Their datagrams are neither encrypted nor authenticated.
 //!
 //! - The application sees each client's own address. A client on the host's loopback has the host's address, as with TCP.
-//! - A response to a recent client leaves from the same port, whatever the egress policy says.
+//! - A response to a recent client leaves from the address and port that it has called, whatever the egress policy says.
 
 use std::{
-    io,
+    io::{self, IoSlice, IoSliceMut},
     net::{Ipv4Addr, SocketAddr},
+    os::fd::AsRawFd,
     sync::Arc,
     time::Instant,
 };
 
+use nix::{
+    libc::{in_addr, in_pktinfo},
+    sys::socket::{
+        ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, sendmsg, setsockopt,
+        sockopt::Ipv4PacketInfo,
+    },
+};
 use quick_cache::sync::Cache;
-use tokio::net::UdpSocket;
+use tokio::{io::Interest, net::UdpSocket};
 
 use super::{
     datagrams::{DATAGRAM_BYTES_MAX, IDLE_TIMEOUT},
@@ -27,14 +35,24 @@ pub(super) struct PublishedPort {
     socket: UdpSocket,
     /// The address of the port in the application's network namespace.
     application: SocketAddr,
-    /// By the address that the application sees: the real one, and the time of its last datagram.
-    clients: Cache<SocketAddr, (SocketAddr, Instant)>,
+    /// By the address that the application sees.
+    clients: Cache<SocketAddr, Client>,
+}
+
+/// A client, as of its last datagram.
+#[derive(Clone, Copy, Debug)]
+struct Client {
+    address: SockaddrIn,
+    /// The address of the host that it has called.
+    local: Ipv4Addr,
+    seen: Instant,
 }
 
 impl PublishedPort {
     /// Opens `port` on all IPv4 addresses of the host. `app_address`: the application's address.
     pub(super) async fn open(app_address: Ipv4Addr, port: u16) -> io::Result<Self> {
         let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
+        setsockopt(&socket, Ipv4PacketInfo, &true)?;
         Ok(Self { socket, application: (app_address, port).into(), clients: Cache::new(CLIENTS_MAX) })
     }
 
@@ -45,19 +63,40 @@ impl PublishedPort {
     pub(super) async fn serve(self: Arc<Self>, packets: Arc<PacketWriter>) -> io::Result<()> {
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {
-            let (length, client) = self.socket.recv_from(&mut buffer).await?;
-            let visible =
-                if client.ip().is_loopback() { (self.application.ip(), client.port()).into() } else { client };
-            self.clients.insert(visible, (client, Instant::now()));
+            let received = self.socket.async_io(Interest::READABLE, || self.receive(&mut buffer)).await?;
+            let Some((length, client)) = received else { continue };
+            let mut visible = SocketAddr::from(client.address);
+            if visible.ip().is_loopback() {
+                visible.set_ip(self.application.ip());
+            }
+            self.clients.insert(visible, client);
             packets.udp(visible, self.application, &buffer[..length]);
         }
+    }
+
+    /// The length of the next datagram, and its sender.
+    fn receive(&self, buffer: &mut [u8]) -> io::Result<Option<(usize, Client)>> {
+        let mut control = nix::cmsg_space!(in_pktinfo);
+        let mut parts = [IoSliceMut::new(buffer)];
+        let message =
+            recvmsg::<SockaddrIn>(self.socket.as_raw_fd(), &mut parts, Some(&mut control), MsgFlags::empty())?;
+        let local = message.cmsgs()?.find_map(|control| match control {
+            ControlMessageOwned::Ipv4PacketInfo(info) => Some(Ipv4Addr::from(info.ipi_spec_dst.s_addr.to_ne_bytes())),
+            _ => None,
+        });
+        let client = message.address.zip(local).map(|(address, local)| Client { address, local, seen: Instant::now() });
+        Ok(client.map(|client| (message.bytes, client)))
     }
 
     /// Sends a datagram of the application if it is a response from this port. Returns whether it is.
     pub(super) fn respond(&self, source: SocketAddr, destination: SocketAddr, datagram: &[u8]) -> bool {
         let client = (source.port() == self.application.port()).then(|| self.clients.get(&destination)).flatten();
-        let Some((client, _)) = client.filter(|(_, last)| last.elapsed() < IDLE_TIMEOUT) else { return false };
-        let _dropped = self.socket.try_send_to(datagram, client);
+        let Some(client) = client.filter(|client| client.seen.elapsed() < IDLE_TIMEOUT) else { return false };
+        let local = in_addr { s_addr: u32::from_ne_bytes(client.local.octets()) };
+        let info = in_pktinfo { ipi_ifindex: 0, ipi_spec_dst: local, ipi_addr: local };
+        let control = [ControlMessage::Ipv4PacketInfo(&info)];
+        let parts = [IoSlice::new(datagram)];
+        let _dropped = sendmsg(self.socket.as_raw_fd(), &parts, &control, MsgFlags::empty(), Some(&client.address));
         true
     }
 }
