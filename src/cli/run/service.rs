@@ -103,9 +103,10 @@ impl Spec {
             return Err(failure.hint(format!("give --labels {key}={value}, or another --service")));
         }
         let named = |number: &u16| {
-            let port =
-                self.ports.iter().find(|port| port.targets(*number)).ok_or_else(|| self.no_port(service, *number))?;
-            Ok(port.as_port(*number, protocol))
+            // A named target port matches any port of a program.
+            let by_name = || self.ports.iter().find(|port| matches!(port.target_port, Some(TargetPort::Name(_))));
+            let port = self.ports.iter().find(|port| port.targets(*number)).or_else(by_name);
+            Ok(port.ok_or_else(|| self.no_port(service, *number))?.as_port(*number, protocol))
         };
         numbers.iter().map(named).collect()
     }
@@ -114,19 +115,19 @@ impl Spec {
         let known: Vec<_> = self.ports.iter().map(|port| port.port.to_string()).collect();
         let failure = Failure::bad_args(format!("Service {service} has port {}, not {number}", known.join(", ")));
         failure.hint(format!(
-            "give --port {}, or add the port to the Service: 'meshstore mesh get service -o yaml', then 'meshstore mesh apply'",
+            "give --port {}, or add the port to the Service: 'meshstore mesh get service -o yaml', then 'meshstore mesh apply'. \
+             If the instances use different ports, each port needs a named targetPort, such as auto-{number}",
             known.first().map_or("", String::as_str)
         ))
     }
 }
 
 impl ServicePort {
-    /// Whether its requests go to this port of a program. A named target port matches any port.
+    /// Whether its requests go to this port of a program, judging by the numbers.
     fn targets(&self, number: u16) -> bool {
         match &self.target_port {
-            None => self.port == number,
+            None | Some(TargetPort::Name(_)) => self.port == number,
             Some(TargetPort::Number(target)) => *target == number,
-            Some(TargetPort::Name(_)) => true,
         }
     }
 
@@ -161,6 +162,12 @@ mod tests {
             let spec = json!({"selector": {"app": "reviews"}, "ports": [port]});
             assert_eq!(ports(spec.clone(), 9080).unwrap(), [expected], "{spec}");
         }
+    }
+
+    #[test]
+    fn instances_on_different_ports_take_the_named_target_port_of_their_number() {
+        let listed = [7000, 7001].map(|port| json!({"port": port, "targetPort": format!("auto-{port}")}));
+        assert_eq!(ports(json!({"ports": listed}), 7001).unwrap(), default_ports(&[7001], "auto"));
     }
 
     #[test]
