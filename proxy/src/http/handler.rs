@@ -138,13 +138,6 @@ fn receive(
     report: &mut Report,
 ) -> Result<NormalizedRequest, Failure> {
     let (mut head, body) = request.into_parts();
-    // HTTP/1.0 needs no `Host`. The address that a captured application has connected to names the service.
-    if let Some(to) = connection.downstream.destination.as_ref().filter(|_| head.version == Version::HTTP_10)
-        && head.uri.authority().is_none()
-        && let Ok(host) = HeaderValue::try_from(&*to.authority)
-    {
-        head.headers.entry(header::HOST).or_insert(host);
-    }
     let rules = connection.config.request_rules(connection.shared.limits.uri_bytes_max);
     // The workload may be an HTTP proxy. Over HTTP/2, every request has a scheme.
     let is_for_workload = connection.config.direction == Direction::Inbound && !connection.config.edge;
@@ -158,7 +151,17 @@ fn receive(
             head.headers.entry(header::HOST).or_insert(host);
         }
     }
-    normalize(&mut head, rules).map_err(Failure::Malformed)?;
+    let mut normalized = normalize(&mut head, rules);
+    // HTTP/1.0 needs no `Host`, and old Docker clients send a path. The address that a captured application has connected to names
+    // the service. Policies and the server then see the same valid host.
+    if matches!(normalized, Err(Malformed::NoHost | Malformed::HostSyntax))
+        && let Some(to) = &connection.downstream.destination
+        && let Ok(host) = HeaderValue::try_from(&*to.authority)
+    {
+        head.headers.insert(header::HOST, host);
+        normalized = normalize(&mut head, rules);
+    }
+    normalized.map_err(Failure::Malformed)?;
     let metadata = peer_metadata::take(&mut head.headers);
     report.sent_by(connection.downstream.labels_of(metadata, &connection.shared.telemetry));
     let upgrade = upgrade(&head.headers).filter(|_| head.version != Version::HTTP_10);

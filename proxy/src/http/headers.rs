@@ -6,7 +6,7 @@ use http::{
     HeaderMap, HeaderName, HeaderValue,
     header::{CONNECTION, COOKIE, TE, TRANSFER_ENCODING, UPGRADE},
 };
-use xds::{Direction, HttpConfig, X_FORWARDED_PROTO};
+use xds::{ConnectionInfo, Direction, HttpConfig, X_FORWARDED_PROTO};
 
 use crate::downstream::Downstream;
 
@@ -22,6 +22,9 @@ static X_ENVOY_EXTERNAL_ADDRESS: HeaderName = HeaderName::from_static("x-envoy-e
 static X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 static KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 static PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
+
+/// How the SNI of a proxy of the mesh begins. Source: Istio.
+const MESH_SNI_PREFIX: &str = "outbound_.";
 
 /// Headers that a `connection` header cannot remove: the proxy's own, and those that frame the message.
 const PROTECTED: [&str; 7] = [
@@ -143,8 +146,8 @@ pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downst
         headers.insert(&X_FORWARDED_PORT, downstream.info.local_address.port().into());
     }
     if is_first_proxy || !headers.contains_key(&X_FORWARDED_PROTO) {
-        headers
-            .insert(&X_FORWARDED_PROTO, HeaderValue::from_static(if downstream.info.tls { "https" } else { "http" }));
+        let scheme = client_scheme(&downstream.info, config.edge || downstream.is_gateway);
+        headers.insert(&X_FORWARDED_PROTO, HeaderValue::from_static(scheme));
     }
     let keeps_elements = downstream.is_gateway && config.gateway_headers.client_cert;
     config.headers.client_cert.apply(headers, downstream.client_cert.as_ref(), keeps_elements);
@@ -152,6 +155,13 @@ pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downst
     if config.headers.request_id && (config.edge || !headers.contains_key(&X_REQUEST_ID)) {
         headers.insert(&X_REQUEST_ID, request_id());
     }
+}
+
+/// The scheme that the client itself has used. Its sidecar may have forwarded its plaintext as TCP, and so without `x-forwarded-proto`.
+/// `has_gateway`: this proxy or its peer is a gateway, which may have terminated the client's own TLS.
+fn client_scheme(connection: &ConnectionInfo, has_gateway: bool) -> &'static str {
+    let has_mesh_sni = connection.server_name.as_deref().is_some_and(|name| name.starts_with(MESH_SNI_PREFIX));
+    if connection.tls && (has_gateway || !has_mesh_sni) { "https" } else { "http" }
 }
 
 /// All values of `x-forwarded-for`, separated by commas.
@@ -236,6 +246,18 @@ mod tests {
         ] {
             let client = trusted_client(forwarded, trusted).map(|client| client.to_string());
             assert_eq!(client.as_deref(), expected, "{forwarded} {trusted}");
+        }
+    }
+
+    #[test]
+    fn the_mtls_of_a_sidecar_is_not_the_scheme_of_its_client() {
+        let address = std::net::SocketAddr::from(([10, 0, 0, 1], 80));
+        for (sni, has_gateway, expected) in
+            [("outbound_.80_._.web", false, "http"), ("outbound_.80_._.web", true, "https"), ("web", false, "https")]
+        {
+            let plaintext = ConnectionInfo::plaintext(address, address);
+            let connection = ConnectionInfo { tls: true, server_name: Some(sni.into()), ..plaintext };
+            assert_eq!(client_scheme(&connection, has_gateway), expected, "{sni} {has_gateway}");
         }
     }
 

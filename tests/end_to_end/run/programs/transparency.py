@@ -231,6 +231,10 @@ class Cases:
     def post_without_length(host):
         return response(send(host, HTTP, b"POST / HTTP/1.1\r\nHost: a\r\n\r\n"))
 
+    def invalid_hosts(host):
+        headers = b"", b"Host: \r\n", b"Host: /var/run/docker.sock\r\n"
+        return [response(send(host, HTTP, b"GET / HTTP/1.1\r\n%s\r\n" % header))[0][0] for header in headers]
+
     def latin1(host):
         return response(request(host, b"/?name=J\xfcrgen"))
 
