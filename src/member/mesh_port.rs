@@ -33,6 +33,8 @@ use super::{
 const FLUSH_MAX: Duration = Duration::from_secs(2);
 /// How long it tries to release its locks. Without a quorum it cannot.
 const RESIGN_MAX: Duration = Duration::from_secs(2);
+/// How long a stopping coordinator of rate limits stores its buckets. Requests wait for tokens meanwhile.
+const HANDOVER_MAX: Duration = Duration::from_secs(1);
 /// The directory of the data directory for files with telemetry.
 const TELEMETRY: &str = "telemetry";
 
@@ -213,6 +215,7 @@ impl MeshPort {
         let listening = supervisor.group(stop.clone());
         listening.spawn_fallible("mesh-listener", server.serve(services, listener, stop.clone()));
         stop.cancelled().await;
+        rate_limits.hand_over(HANDOVER_MAX).await;
         resign(&client).await;
         // This closes all xDS streams, so that the connections can drain.
         control.shutdown().await;

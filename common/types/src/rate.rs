@@ -183,6 +183,11 @@ impl Buckets {
         self.0.get(key).copied()
     }
 
+    /// All buckets as they were last stored.
+    pub fn iter(&self) -> impl Iterator<Item = (BucketKey, Bucket)> {
+        self.0.iter().map(|(key, bucket)| (*key, *bucket))
+    }
+
     /// Stores a bucket. Beyond `max` buckets, the half with the fewest used tokens is evicted. So a flood of new keys does not
     /// refill the bucket of a heavy user.
     pub fn insert(&mut self, key: BucketKey, bucket: Bucket, max: usize, now: u64) {

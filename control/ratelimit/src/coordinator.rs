@@ -17,7 +17,7 @@ use proto::ratelimit::{
 };
 use tls::{Credentials, ExpectedPeer};
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{Notify, mpsc, oneshot, watch},
     time::{interval, timeout},
 };
 use tonic::{
@@ -56,6 +56,8 @@ pub(crate) struct Coordinator {
     limits: Limits,
     /// Open while this member is the coordinator.
     calls: Mutex<Option<mpsc::Sender<Call>>>,
+    /// Notified when the buckets are stored, after `calls` was closed.
+    handed_over: Notify,
     /// The last connection to another member, with its address.
     remote: Mutex<Option<(String, Channel)>>,
 }
@@ -70,7 +72,16 @@ impl Coordinator {
     ) -> Self {
         let server = SpiffeId::server(credentials.trust_domain());
         let connector = Connector::mesh(credentials, ExpectedPeer::OneOf(vec![server]));
-        Self { store, configuration, own_address, connector, limits, calls: Mutex::default(), remote: Mutex::default() }
+        Self {
+            store,
+            configuration,
+            own_address,
+            connector,
+            limits,
+            calls: Mutex::default(),
+            handed_over: Notify::new(),
+            remote: Mutex::default(),
+        }
     }
 
     /// Takes tokens here, or with `may_forward` at the member that is the coordinator.
@@ -133,6 +144,14 @@ impl Coordinator {
         self.store.run_as_leader(LOCK, LOCK_TTL, needed, |fence| self.coordinate(fence)).await;
     }
 
+    /// If this member is the coordinator, it stops granting tokens and stores its buckets. It keeps the lock.
+    pub(crate) async fn hand_over(&self) {
+        let is_coordinator = self.calls.lock().take().is_some_and(|calls| !calls.is_closed());
+        if is_coordinator {
+            self.handed_over.notified().await;
+        }
+    }
+
     async fn coordinate(&self, fence: Comparison) -> Result<(), ClientError> {
         let now = || unix_micros(SystemTime::now());
         let mut reservations = Reservations::new(now(), self.limits.buckets_max);
@@ -149,6 +168,10 @@ impl Coordinator {
                 _ = calls.recv_many(&mut batch, BATCH_MAX) => false,
                 _ = pruning.tick() => true,
             };
+            if !is_pruning && batch.is_empty() {
+                // `hand_over` has closed the queue.
+                break;
+            }
             let Some(compiled) = self.configuration.borrow().clone() else { return Ok(()) };
             let snapshot = &compiled.snapshot;
             if is_pruning {
@@ -171,6 +194,13 @@ impl Coordinator {
                 return Ok(());
             }
         }
+        let exact: Vec<_> = reservations.hand_over(now()).into_iter().map(|(key, value)| Op::put(key, value)).collect();
+        for writes in exact.chunks(WRITES_MAX) {
+            self.store.write_fenced(&fence, writes.to_vec()).await?;
+        }
+        self.handed_over.notify_one();
+        // Returning would campaign again. The member is about to resign, which drops this future.
+        std::future::pending().await
     }
 }
 

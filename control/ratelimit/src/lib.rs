@@ -144,6 +144,13 @@ impl RateLimitService {
         AuthorizationServer::new(self.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
+    /// Stores the exact global buckets, if this member is their coordinator and is about to resign. It times out after `limit`.
+    pub async fn hand_over(&self, limit: Duration) {
+        if tokio::time::timeout(limit, self.0.coordinator.hand_over()).await.is_err() {
+            tracing::warn!("cannot store the buckets of global rate limits: they lose tokens as in a failover");
+        }
+    }
+
     /// Stores the usage of this member's Envoys, before it stops. It times out after `limit`.
     pub async fn flush(&self, limit: Duration) {
         let requests = self.0.usage.flush(|report| usage::write(&self.0.store, report), limit).await;

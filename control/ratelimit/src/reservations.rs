@@ -5,6 +5,7 @@
 //! - Under each coordinator, a bucket may use one *step* of tokens without a record of its own. The [`LimitRecord`] lists the terms of the coordinators.
 //! - A bucket that uses more gets a *reservation*: what it has used, and a step more. That is stored before the tokens are granted.
 //! - A new coordinator treats every bound as used. So a failover costs a bucket up to a step, and never exceeds a limit.
+//! - A coordinator that stops gracefully stores the exact buckets instead. Its term then costs nothing.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -39,6 +40,9 @@ struct LimitRecord {
     /// The largest of the reservations that were dropped because there were too many, and when the last of these buckets is full again.
     dropped_used: u64,
     dropped_until: u64,
+    /// Whether the record's writer has stored all that it granted as reservations.
+    #[serde(default)]
+    is_handed_over: bool,
 }
 
 #[derive(Debug, Default)]
@@ -92,7 +96,9 @@ impl Reservations {
                 limit.inherited_dropped = limit.inherited_dropped.max(record.dropped_used);
             }
             limit.record = record;
-            limit.record.terms.push(self.began);
+            if !std::mem::take(&mut limit.record.is_handed_over) {
+                limit.record.terms.push(self.began);
+            }
         } else {
             limit.inherited_dropped = u64::MAX;
         }
@@ -126,8 +132,7 @@ impl Reservations {
             }
             let reserved = bucket.without(spare.min(bucket.available(rate)), rate);
             limit.reserved.insert(key, reserved);
-            self.unsaved
-                .insert(bucket_record(id, &key), Some(json(&[reserved.used, reserved.refill_at, reserved.full_at])));
+            self.unsaved.insert(bucket_record(id, &key), Some(bucket_json(reserved)));
         }
         if writes_record {
             limit.is_recorded = true;
@@ -153,6 +158,27 @@ impl Reservations {
             }
             exists
         });
+    }
+
+    /// Ends the term. Returns the writes that replace its bounds by the exact buckets. Any prefix of them is safe to store.
+    ///
+    /// A limit that would have too many reservations keeps its bounds.
+    pub(crate) fn hand_over(self, now: u64) -> Vec<(String, Vec<u8>)> {
+        let mut writes = Vec::new();
+        for (id, limit) in self.limits {
+            let used: Vec<_> = limit.buckets.iter().filter(|(_, bucket)| bucket.full_at > now).collect();
+            let added = used.iter().filter(|(key, _)| !limit.reserved.contains_key(key)).count();
+            if limit.reserved.len() + added > UNBOUNDED_KEY_RESERVATIONS_MAX {
+                continue;
+            }
+            let changed = used.into_iter().filter(|(key, bucket)| limit.reserved.get(key) != Some(bucket));
+            writes.extend(changed.map(|(key, bucket)| (bucket_record(&id, &key), bucket_json(bucket))));
+            if limit.is_recorded {
+                writes
+                    .push((format!("{PREFIX}{id}/{ANY}"), json(&LimitRecord { is_handed_over: true, ..limit.record })));
+            }
+        }
+        writes
     }
 
     /// The writes that the store lacks. Deletions come last, after the bounds that replace them.
@@ -199,6 +225,10 @@ fn bucket_record(id: &str, key: &BucketKey) -> String {
     format!("{PREFIX}{id}/{}", const_hex::encode(key))
 }
 
+fn bucket_json(bucket: Bucket) -> Vec<u8> {
+    json(&[bucket.used, bucket.refill_at, bucket.full_at])
+}
+
 fn json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("numbers are written as JSON")
 }
@@ -240,6 +270,13 @@ mod tests {
                 };
             }
             tokens
+        }
+
+        /// Stops the coordinator gracefully. At most this many of its last writes succeed.
+        fn hand_over(&mut self, writes_max: usize, now: u64) {
+            let stopped = std::mem::replace(&mut self.coordinator, Reservations::new(now, 50_000));
+            self.store.extend(stopped.hand_over(now).into_iter().take(writes_max));
+            self.fail_over(now);
         }
 
         fn fail_over(&mut self, now: u64) {
@@ -291,6 +328,19 @@ mod tests {
             let now = term * 25 * SECOND;
             cluster.fail_over(now);
             assert!(cluster.grant(bucket(term.into(), 80, Period::Minute, true), 80, 0, now) >= 50, "{term}");
+        }
+    }
+
+    #[test]
+    fn a_graceful_handover_costs_nothing() {
+        for (requests, has_unbounded_keys) in [(10, true), (100_000, true), (100_000, false)] {
+            let mut cluster = Cluster::new();
+            let of = |key| bucket(key, requests, Period::Month, has_unbounded_keys);
+            for now in 1..=4 {
+                assert_eq!(cluster.grant(of(0), 1, 0, now), 1);
+                cluster.hand_over(usize::MAX, now);
+            }
+            assert_eq!([0, 1].map(|key| cluster.grant(of(key), u64::MAX, 0, 5)), [requests - 4, requests]);
         }
     }
 
@@ -357,13 +407,13 @@ mod tests {
             requests in 1..200_u64,
             per in select(&[Period::Second, Period::Minute, Period::Day][..]),
             has_unbounded_keys: bool,
-            steps in vec((0..3_u128, 0..20_u64, 0..50_u64, prop::bool::weighted(0.1)), 0..200),
+            steps in vec((0..3_u128, 0..20_u64, 0..50_u64, prop::bool::weighted(0.1), 0..6_usize), 0..200),
         ) {
             let mut cluster = Cluster::new();
             let mut granted = [0; 3];
-            for (now, (key, needed, prefetch, fails_over)) in (1..).map(|step| step * 1_000).zip(steps) {
+            for (now, (key, needed, prefetch, fails_over, last_writes)) in (1..).map(|step| step * 1_000).zip(steps) {
                 if fails_over {
-                    cluster.fail_over(now);
+                    cluster.hand_over(last_writes, now);
                 }
                 cluster.coordinator.prune(now, |_| true);
                 granted[key as usize] += cluster.grant(bucket(key, requests, per, has_unbounded_keys), needed, prefetch, now);
