@@ -127,6 +127,18 @@ pub const DESCRIPTOR_KEYS: [&str; 2] = ["limit", "rule"];
 pub const JWT_METADATA: [&str; 2] = ["envoy.filters.http.jwt_authn", "payload"];
 /// The key of the dynamic metadata that has the `ApiClient` of an Envoy's request.
 pub const API_CLIENT_METADATA: &str = "api_client";
+/// The key of the dynamic metadata that has the digests of the API keys which an earlier check has removed from an Envoy's request.
+pub const API_KEYS_METADATA: &str = "api_keys";
+/// The namespace of the dynamic metadata that Envoy's `ext_authz` filter sets.
+pub const EXT_AUTHZ_METADATA: &str = "envoy.filters.http.ext_authz";
+/// The gRPC metadata by which an Envoy names the step of an API request that it checks. Each step includes those before it.
+pub const API_STEP_METADATA: &str = "x-meshstore-api-step";
+/// The step that removes the API key.
+pub const API_STEP_TAKE_KEY: &str = "take-key";
+/// The step that finds the client and its product, or denies the request.
+pub const API_STEP_IDENTIFY: &str = "identify";
+/// The step that charges the product's limit and quota, and counts the request.
+pub const API_STEP_CHARGE: &str = "charge";
 
 /// Whether an attribute is `request.headers[NAME]` for one of the [`API_HEADERS`].
 pub fn is_api_header(attribute: &str) -> bool {

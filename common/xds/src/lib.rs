@@ -55,7 +55,9 @@ mod wire;
 pub use access_log::{LogConfig, LogSink};
 pub use action::{Action, ClusterEntry, DirectResponse, Forward, Redirect};
 pub use api_clients::{ApiClientShard, Credential};
-pub use api_products::{ApiProducts, KeyExpiry, PathTemplate, Secrets, TemplateError};
+pub use api_products::{
+    AnonymousRequests, ApiProducts, KeyExpiry, PathTemplate, Secrets, TemplateError, anonymous_requests,
+};
 pub use check::{CheckError, UnknownName, check_expression, check_log_format};
 pub use client_certificate::ClientCertificate;
 pub use cluster::{

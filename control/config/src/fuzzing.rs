@@ -113,6 +113,7 @@ pub fn proxy(role: Role) -> Proxy {
         tcp_outbound: if is_sidecar { vec![outbound] } else { Vec::new() },
         on_demand: None,
         is_envoy: false,
+        has_filter_chain: false,
         trusted_proxies: None,
         secrets_dir: None,
         agent_cluster: None,

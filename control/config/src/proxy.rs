@@ -49,6 +49,8 @@ pub struct Proxy {
     pub on_demand: Option<OnDemandState>,
     /// Whether it is an Envoy, which does not send its own telemetry reports.
     pub is_envoy: bool,
+    /// Whether it has Envoy's `filter_chain` filter, which older Envoys lack.
+    pub(crate) has_filter_chain: bool,
     /// The number of trusted proxies in front of a gateway. `None` uses the value of the `MeshConfig`.
     pub(crate) trusted_proxies: Option<u32>,
     /// The directory from which an Envoy reads its certificate. Without it, the certificate is in Envoy's bootstrap
@@ -123,6 +125,10 @@ impl Proxy {
             tcp_outbound: listeners(metadata, "MESHSTORE_TCP_OUTBOUND", tcp_outbound)?,
             on_demand: text("MESHSTORE_PRELOADED_HOSTS").and_then(|count| count.parse().ok()).map(OnDemandState::new),
             is_envoy: node.user_agent_name == "envoy",
+            has_filter_chain: node
+                .extensions
+                .iter()
+                .any(|one| one.name == "envoy.filters.http.filter_chain" && !one.disabled),
             trusted_proxies: trusted_proxies(metadata),
             agent_cluster: text("MESHSTORE_AGENT_CLUSTER").map(str::to_owned),
             secrets_dir: text("MESHSTORE_SECRETS_DIR").map(str::to_owned),

@@ -111,6 +111,7 @@ pub fn sidecar(app: &str) -> Proxy {
         tcp_outbound: Vec::new(),
         on_demand: None,
         is_envoy: false,
+        has_filter_chain: false,
         trusted_proxies: None,
         secrets_dir: None,
         agent_cluster: None,

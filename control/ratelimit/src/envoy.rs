@@ -1,6 +1,7 @@
 //! Envoy's rate limit service and external authorization. The member matches, leases and counts as our proxy does for itself.
 //!
 //! - A `Local` limit has separate buckets for each Envoy, on the member that it is connected to.
+//! - An Envoy may check an API request in up to three steps, with other filters between them. Only the last one charges it.
 //! - A check does not learn the status of the response, so usage has 0 for a request that is forwarded.
 
 use std::sync::Arc;
@@ -32,7 +33,10 @@ use tls::PeerInfo;
 use tonic::{Code, Request, Response, Status};
 use types::{
     SpiffeId,
-    names::{API_CLIENT_METADATA, DESCRIPTOR_KEYS, JWT_METADATA, RATE_LIMIT_METADATA},
+    names::{
+        API_CLIENT_METADATA, API_KEYS_METADATA, API_STEP_IDENTIFY, API_STEP_METADATA, API_STEP_TAKE_KEY,
+        DESCRIPTOR_KEYS, EXT_AUTHZ_METADATA, JWT_METADATA, RATE_LIMIT_METADATA,
+    },
     rate::{ApiCall, Charge},
 };
 use xds::{ApiProducts, LimitAttribute, Secret, Secrets};
@@ -131,7 +135,12 @@ impl MemberState {
         Ok(decision(if verdict.denial.is_some() { Code::ResourceExhausted } else { Code::Ok }, None))
     }
 
-    async fn check_request(&self, caller: &Caller, attributes: &AttributeContext) -> Result<CheckResponse, Status> {
+    async fn check_request(
+        &self,
+        caller: &Caller,
+        step: &str,
+        attributes: &AttributeContext,
+    ) -> Result<CheckResponse, Status> {
         if !self.is_gateway(&caller.id) {
             return Err(Status::permission_denied(format!("{} is not a gateway of this member", caller.id)));
         }
@@ -140,6 +149,12 @@ impl MemberState {
         let original = head(attributes).ok_or_else(|| Status::invalid_argument("the request is malformed"))?;
         let mut head = original.clone();
         api.products.take_key(&mut head);
+        if let Some(Kind::StringValue(keys)) = dynamic_metadata(attributes, [EXT_AUTHZ_METADATA, API_KEYS_METADATA]) {
+            ApiProducts::import_keys(&mut head, keys);
+        }
+        if step == API_STEP_TAKE_KEY {
+            return Ok(ok_response(&original, &head, Vec::new(), None));
+        }
         let charges = api.products.authorize(&mut head, &api.secrets);
         let call = head.extensions.remove::<ApiCall>();
         if call.as_ref().is_some_and(|call| !is_trusted(&caller.id, &call.namespace, &compiled)) {
@@ -148,6 +163,7 @@ impl MemberState {
             ));
         }
         let (status, response) = match charges {
+            Ok(_) if step == API_STEP_IDENTIFY => return Ok(ok_response(&original, &head, Vec::new(), call.as_ref())),
             Ok(charges) => {
                 let verdict = self.limiter.charge(&charges).await;
                 let headers = header_values(&verdict).map(overwrite).collect();
@@ -176,18 +192,16 @@ fn head(attributes: &AttributeContext) -> Option<Parts> {
     head.method = http.method.parse().ok()?;
     // Without an authority of its own, which would take precedence over `host`.
     head.uri = http.path.parse::<http::uri::PathAndQuery>().ok()?.into();
-    let headers =
-        http.headers.iter().filter_map(|(name, value)| Some((name.parse::<HeaderName>().ok()?, value.parse().ok()?)));
-    for (name, value) in headers {
-        head.headers.try_insert(name, value).ok()?;
+    // An Envoy with the configuration of an earlier release still joins the values of a header.
+    let joined = http.headers.iter().map(|(name, value)| (name, value.as_bytes()));
+    let raw = http.header_map.iter().flat_map(|map| &map.headers).map(|one| (&one.key, one.raw_value.as_slice()));
+    for (name, value) in joined.chain(raw) {
+        if let (Ok(name), Ok(value)) = (name.parse::<HeaderName>(), http::HeaderValue::from_bytes(value)) {
+            head.headers.try_append(name, value).ok()?;
+        }
     }
     head.headers.try_insert(http::header::HOST, http.host.parse().ok()?).ok()?;
-    let [filter, payload] = JWT_METADATA;
-    let claims = attributes
-        .metadata_context
-        .as_ref()
-        .and_then(|metadata| metadata.filter_metadata.get(filter)?.fields.get(payload));
-    if let Some(Kind::StructValue(claims)) = claims.and_then(|claims| claims.kind.as_ref()) {
+    if let Some(Kind::StructValue(claims)) = dynamic_metadata(attributes, JWT_METADATA) {
         let text = |(name, value): (&String, &Value)| match value.kind.as_ref()? {
             Kind::StringValue(text) => Some((name.clone(), text.clone())),
             Kind::NumberValue(number) if number.fract() == 0.0 && number.abs() <= EXACT_INTEGER_MAX => {
@@ -198,6 +212,10 @@ fn head(attributes: &AttributeContext) -> Option<Parts> {
         ApiProducts::set_claims(&mut head, claims.fields.iter().filter_map(text).collect());
     }
     Some(head)
+}
+
+fn dynamic_metadata<'a>(attributes: &'a AttributeContext, [filter, key]: [&str; 2]) -> Option<&'a Kind> {
+    attributes.metadata_context.as_ref()?.filter_metadata.get(filter)?.fields.get(key)?.kind.as_ref()
 }
 
 fn header_values(verdict: &Verdict) -> impl Iterator<Item = HeaderValue> {
@@ -215,7 +233,7 @@ fn overwrite(header: HeaderValue) -> HeaderValueOption {
 
 /// The headers of `after` that `before` lacks or has with another value.
 fn added(before: &HeaderMap, after: &HeaderMap) -> Vec<HeaderValueOption> {
-    let changed = after.iter().filter(|(name, value)| before.get(*name) != Some(value));
+    let changed = after.iter().filter(|(name, _)| before.get_all(*name) != after.get_all(*name));
     changed
         .map(|(name, value)| overwrite(header(name.as_str(), String::from_utf8_lossy(value.as_bytes()).into())))
         .collect()
@@ -256,10 +274,13 @@ fn ok_response(
         response_headers_to_add,
         ..OkHttpResponse::default()
     };
-    let client = call
-        .map(|call| (API_CLIENT_METADATA.to_owned(), Value { kind: Some(Kind::StringValue(call.client.to_string())) }));
-    let dynamic_metadata = Some(Struct { fields: client.into_iter().collect() });
-    CheckResponse { dynamic_metadata, ..decision(Code::Ok, Some(HttpResponse::OkResponse(changes))) }
+    let client = call.map(|call| (API_CLIENT_METADATA, call.client.to_string()));
+    let keys = ApiProducts::export_keys(head).map(|keys| (API_KEYS_METADATA, keys));
+    let field = |(name, text): (&str, String)| (name.to_owned(), Value { kind: Some(Kind::StringValue(text)) });
+    CheckResponse {
+        dynamic_metadata: Some(Struct { fields: client.into_iter().chain(keys).map(field).collect() }),
+        ..decision(Code::Ok, Some(HttpResponse::OkResponse(changes)))
+    }
 }
 
 /// The value of a descriptor's entry; empty if there is none.
@@ -306,9 +327,10 @@ impl Authorization for RateLimitService {
         let caller = Caller::of(&request)?;
         let attributes = request.get_ref().attributes.as_ref();
         let attributes = attributes.ok_or_else(|| Status::invalid_argument("the check has no attributes"))?;
+        let step = request.metadata().get(API_STEP_METADATA).and_then(|step| step.to_str().ok()).unwrap_or_default();
         let checked = match request.metadata().get(RATE_LIMIT_METADATA) {
             Some(rule) => self.0.check_connection(&caller, rule.to_str().unwrap_or_default(), attributes).await,
-            None => self.0.check_request(&caller, attributes).await,
+            None => self.0.check_request(&caller, step, attributes).await,
         };
         checked.map(Response::new)
     }

@@ -104,8 +104,9 @@ impl Fixture {
             assert_eq!(progress.rejected, None, "{resource_type:?}");
         }
         let done = |proxy: &ProxyStatus| proxy.types.values().all(|progress| progress.acknowledged == Some(wanted));
-        // No gateway has a certificate here, so no proxy subscribes to secrets.
-        let types = ResourceType::all().filter(|resource_type| *resource_type != ResourceType::Secret).count();
+        // No gateway has a certificate here, so no proxy subscribes to secrets. Only an Envoy uses ECDS.
+        let unused = [ResourceType::Secret, ResourceType::ExtensionConfig];
+        let types = ResourceType::COUNT - unused.len();
         proxies.len() == 1 && proxies[0].types.len() == types && proxies.iter().all(done)
     }
 }

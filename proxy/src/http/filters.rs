@@ -29,7 +29,8 @@ pub(super) async fn run(
 ) -> Result<Option<Arc<Route>>, Failure> {
     let mut request = connection.filter_request(head);
     let mut charges = Vec::new();
-    for position in 0.. {
+    let mut api_denial = None;
+    'filters: for position in 0.. {
         let overrides = route.as_ref().map(|route| &route.filters);
         let Some(filter) = connection.config.filters.of_route(overrides).nth(position) else { break };
         if let Some(mutation) = filter.header_mutation() {
@@ -54,7 +55,14 @@ pub(super) async fn run(
                 }
                 Decision::ApiProducts(products) => {
                     let secrets = &connection.shared.snapshot.load().secrets;
-                    charges.extend(products.authorize(request.head, secrets).map_err(Failure::Filter)?);
+                    match products.authorize(request.head, secrets) {
+                        Ok(of_product) => charges.extend(of_product),
+                        Err(reply) => {
+                            // The limits before this filter still count the request, and may deny it first.
+                            api_denial = Some(reply);
+                            break 'filters;
+                        }
+                    }
                     break;
                 }
                 Decision::RateLimits(limits) => {
@@ -71,6 +79,9 @@ pub(super) async fn run(
     }
     if !charges.is_empty() {
         limits::charge(&connection.shared, &charges, request.head).await?;
+    }
+    if let Some(reply) = api_denial {
+        return Err(Failure::Filter(reply));
     }
     if let (Some(RequestBodyLimit(bytes_max)), RequestBody::Streaming(upload)) = (request.head.extensions.get(), body) {
         upload.limit(*bytes_max);

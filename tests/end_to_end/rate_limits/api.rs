@@ -1,14 +1,20 @@
 //! API products, keys, quotas and usage.
 
+use bytes::Bytes;
 use harness::eventually;
+use http::Request;
+use http_body_util::{BodyExt, Empty};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
 use proto::ratelimit::{GetUsageRequest, Usage};
 use sha2::{Digest, Sha256};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpListener,
+    net::{TcpListener, TcpStream},
 };
 
-use super::{Gateways, await_coordinator, bearer, bearer_of, send, statuses, try_send};
+use super::{Gateways, await_coordinator, bearer, bearer_of, limit, send, statuses, try_send};
+use crate::envoy::headers::start_echo;
 
 const PRODUCTS: &str = "
 apiVersion: meshstore.io/v1
@@ -93,7 +99,10 @@ async fn only_a_client_with_a_product_reaches_an_operation() {
         for line in ["GET api.test/docs", "GET other.test/"] {
             assert!(!send(to, line, &[forged]).await.body.contains("bob"), "{to} {line}");
         }
-        assert!(try_send(to, "GET api.test:x/v1/orders/7", &[]).await.is_none_or(|reply| reply.status >= 400), "{to}");
+        for host in ["api.test:x", "api%2etest", "api.test,x", "x@api.test"] {
+            let reply = try_send(to, &format!("GET {host}/v1/orders/7"), &[]).await;
+            assert!(reply.is_none_or(|reply| reply.status >= 400), "{to} {host}");
+        }
     }
 
     gateways.mesh.mesh(&["delete", "apikey", "ann"]).await.unwrap();
@@ -180,7 +189,7 @@ async fn no_policy_or_limit_trusts_a_spoofed_client_header() {
         "---\n{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: admin}},
           spec: {{action: DENY, rules: [{{to: [{{operation: {{paths: [/v1/admin]}}}}], {when}}}]}}}}\n"
     );
-    let limit = super::limit(
+    let limit = limit(
         "others",
         &format!("requests: 1, per: hour, rules: [{{to: [{{operation: {{hosts: [api.test]}}}}], {when}}}]"),
     );
@@ -291,7 +300,7 @@ async fn a_product_accepts_only_its_own_credentials_and_a_claim_may_be_a_number(
         product("query", "hosts: [api.test], credentials: {query: key}, operations: [{path: /query}]"),
         product("jwts", "hosts: [api.test], credentials: {jwtClaim: uid}, operations: [{path: /jwts}]"),
         client("ann", "products: [keys, query, jwts], jwt: [{issuer: id, value: '12345678'}]"),
-        super::limit("users", "requests: 1, per: hour, by: ['request.auth.claims[uid]']"),
+        limit("users", "requests: 1, per: hour, by: ['request.auth.claims[uid]']"),
     ];
     gateways.apply(&resources.concat()).await;
     let [ann, other] = [12_345_678, 12_345_679].map(|uid| bearer_of(&serde_json::json!({"iss": "id", "uid": uid})));
@@ -331,4 +340,89 @@ async fn a_failed_grpc_call_is_counted_by_its_grpc_status() {
     let all = GetUsageRequest { from: "2000-01-01".into(), to: "9999-01-01".into(), namespace: String::new(), by };
     let is_stored = || async { gateways.mesh.administrator().api_usage(all.clone()).await.ok()?.pop() };
     assert_eq!(eventually("the usage is stored", is_stored).await.status, 503);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_connection_needs_a_key_as_soon_as_its_host_has_a_product() {
+    let mut gateways = Gateways::start().await;
+    let mut connections = Vec::new();
+    for to in gateways.both() {
+        let stream = TokioIo::new(TcpStream::connect(to).await.unwrap());
+        let (sender, connection) = http1::handshake(stream).await.unwrap();
+        tokio::spawn(connection);
+        connections.push((to, sender));
+    }
+    let request = || Request::get("/").header("host", "api.test").body(Empty::<Bytes>::new()).unwrap();
+    for expected in [200, 401] {
+        for (to, sender) in &mut connections {
+            let to = *to;
+            let is_applied = || async { (try_send(to, "GET api.test/", &[]).await?.status == expected).then_some(()) };
+            eventually(&format!("{to} responds with {expected}"), is_applied).await;
+            sender.ready().await.unwrap();
+            let response = sender.send_request(request()).await.unwrap();
+            assert_eq!(response.status().as_u16(), expected, "{to}");
+            response.into_body().collect().await.unwrap();
+        }
+        // Not by `Gateways::apply`, whose policy changes the listeners.
+        gateways.mesh.apply_text("all.yaml", &product("all", "hosts: [api.test]")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_members_only_keyed_operations_fail_closed() {
+    let mut gateways = Gateways::start().await;
+    let others = product("dry", "hosts: [dry.test], dryRun: true") + &limit("local", "requests: 100, per: hour");
+    gateways.apply(&(PRODUCTS.to_owned() + &others)).await;
+    gateways.mesh.kill_server();
+    for to in gateways.both() {
+        for line in ["GET api.test/docs/a", "GET dry.test/", "GET local/"] {
+            assert_eq!(send(to, line, &[]).await.status, 200, "{to} {line}");
+        }
+        for line in [ORDER, "GET api.test/docs/..%2fv1/orders/7"] {
+            assert!([401, 503].contains(&send(to, line, &[]).await.status), "{to} {line}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_limit_by_address_counts_requests_without_a_valid_key() {
+    let mut gateways = Gateways::start().await;
+    let resources = [
+        product("all", "hosts: [shared.test, address.test], quota: {requests: 100, per: month}"),
+        client("ann", "products: [all]"),
+        limit("shared.test", "requests: 2, per: hour"),
+        limit("address.test", "requests: 2, per: hour, by: [remote.ip]"),
+    ];
+    gateways.apply(&resources.concat()).await;
+    await_coordinator(&gateways.mesh).await;
+    let made_up = [("x-api-key", "made up")];
+    for to in gateways.both() {
+        assert_eq!(statuses(to, "GET shared.test/", &made_up).await, [401; 3], "{to}");
+        assert_eq!(statuses(to, "GET shared.test/", &[ANN]).await, [200, 200, 429], "{to}");
+        assert_eq!(statuses(to, "GET address.test/", &made_up).await, [401, 401, 429], "{to}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_provider_gets_no_key_and_a_key_may_be_in_any_cookie_header() {
+    let mut gateways = Gateways::start().await;
+    let provider = start_echo().await.port();
+    // The policy `leaked` sees a request as the provider has.
+    let external = format!(
+        "---\n{{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {{name: authz}}, spec: {{hosts: [authz.test],
+          resolution: STATIC, ports: [{{number: {provider}, name: http}}], endpoints: [{{address: 127.0.0.1}}]}}}}\n\
+         ---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: istio, namespace: istio-system}},
+          data: {{mesh: 'extensionProviders: [{{name: authz, envoyExtAuthzHttp: {{service: authz.test, port: {provider}}}}}]'}}}}\n\
+         ---\n{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: authz}},
+          spec: {{action: CUSTOM, provider: {{name: authz}}, rules: [{{to: [{{operation: {{hosts: [api.test]}}}}]}}]}}}}\n\
+         ---\n{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: leaked}},
+          spec: {{action: DENY, rules: [{{when: [{{key: 'request.headers[cookie]', values: ['*annann']}}]}}]}}}}\n"
+    );
+    gateways.apply(&format!("{PRODUCTS}{}{external}", client("ann", "products: [free]"))).await;
+    await_coordinator(&gateways.mesh).await;
+    for to in gateways.both() {
+        let reply = send(to, ORDER, &[("cookie", "a=1"), ("cookie", "key=annann; key=annann")]).await;
+        assert!(reply.body.contains("x-api-client: ann\n") && reply.body.contains("cookie: a=1\n"), "{to} {reply:?}");
+        assert!(!reply.body.contains("annann"), "{to} {reply:?}");
+    }
 }

@@ -1,6 +1,7 @@
 //! API products at a gateway: which client a request belongs to, and whether one of its products has the operation.
 //!
 //! - A host that no product names is untouched, but for two headers that only the gateway sets. On the others, a request needs an anonymous operation, or a client with a product for it.
+//! - While a product is enforced, an authority with unusual characters is denied. An application could read it as a product's host.
 //! - As in OpenAPI, a concrete path wins: a parameter does not match where another product of the namespace has a literal.
 //! - An editor's product admits no client to a host that another namespace protects, unless an administrator has granted that host.
 //! - The API key is stripped from the request before anything is logged. Only its digest stays, in the extensions.
@@ -8,6 +9,7 @@
 //!
 //! The members run the same code for an Envoy.
 
+mod anonymous;
 mod path;
 
 use std::{
@@ -29,7 +31,10 @@ use types::{
     rate::{ApiCall, Charge, Enforcement, Rate},
 };
 
-pub use self::path::{PathTemplate, TemplateError};
+pub use self::{
+    anonymous::{AnonymousRequests, anonymous_requests},
+    path::{PathTemplate, TemplateError},
+};
 use crate::{
     DryRun, LocalReply, SecretContent,
     api_clients::{Client, Credential},
@@ -71,6 +76,8 @@ struct ProductIndex {
     /// A wildcard is without its `*`.
     by_host: HashMap<String, Vec<Arc<Product>>>,
     secret_names: Vec<Arc<str>>,
+    /// Whether any product is not in a dry run.
+    is_enforced: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -106,6 +113,7 @@ struct Operation {
 /// Why a request is denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Denial {
+    InvalidHost,
     NoCredential,
     UnknownCredential,
     Suspended,
@@ -115,6 +123,7 @@ enum Denial {
 impl Denial {
     fn reply(self) -> LocalReply {
         let (status, body, details) = match self {
+            Self::InvalidHost => (StatusCode::BAD_REQUEST, "the host is not a valid host name", "api_invalid_host"),
             Self::NoCredential => (StatusCode::UNAUTHORIZED, "an API key is required", "api_key_missing"),
             Self::UnknownCredential => {
                 (StatusCode::UNAUTHORIZED, "the API key is unknown, expired or revoked", "api_key_invalid")
@@ -146,7 +155,8 @@ impl ApiProducts {
                 by_host.entry(host.trim_start_matches('*').to_owned()).or_default().push(product.clone());
             }
         }
-        Ok(Self(Arc::new(ProductIndex { by_host, secret_names: secret_names.into_iter().collect() })))
+        let is_enforced = wire.products.iter().any(|product| !product.dry_run);
+        Ok(Self(Arc::new(ProductIndex { by_host, secret_names: secret_names.into_iter().collect(), is_enforced })))
     }
 
     /// The secrets with the clients.
@@ -156,9 +166,7 @@ impl ApiProducts {
 
     /// The products that name the host of a request, also by a wildcard.
     fn of_host(&self, head: &Parts) -> Vec<&Product> {
-        let header = || head.headers.get(HOST)?.to_str().ok();
-        let authority = head.uri.authority().map(http::uri::Authority::as_str).or_else(header).unwrap_or_default();
-        let host = bare_host(authority).to_ascii_lowercase();
+        let host = bare_host(str::from_utf8(authority(head)).unwrap_or_default()).to_ascii_lowercase();
         let suffixes = host.match_indices('.').map(|(at, _)| &host[at..]);
         let names = Some(&*host).filter(|host| !host.is_empty()).into_iter().chain(suffixes).chain([""]);
         names.filter_map(|name| self.0.by_host.get(name)).flatten().map(Arc::as_ref).collect()
@@ -192,6 +200,10 @@ impl ApiProducts {
     /// # Errors
     /// The response to a denied request.
     pub fn authorize(&self, head: &mut Parts, secrets: &Secrets) -> Result<Vec<Charge>, Box<LocalReply>> {
+        let is_usual = |byte: &u8| byte.is_ascii_alphanumeric() || b"_.:[]-".contains(byte);
+        if self.0.is_enforced && !authority(head).iter().all(is_usual) {
+            return Err(Box::new(Denial::InvalidHost.reply()));
+        }
         let products = self.of_host(head);
         if products.is_empty() {
             return Ok(Vec::new());
@@ -210,6 +222,40 @@ impl ApiProducts {
     pub fn set_claims(head: &mut Parts, claims: Value) {
         head.extensions.insert(Claims(Arc::new(claims)));
     }
+
+    /// The locations and digests of the keys that [`Self::take_key`] has found, for a later check of an Envoy's request.
+    pub fn export_keys(head: &Parts) -> Option<String> {
+        let PresentedKeys(keys) = head.extensions.get()?;
+        let export = |(location, credential): &(KeyLocation, Credential)| {
+            let (kind, name) = match location {
+                KeyLocation::Header(name) => ("header", name.as_str()),
+                KeyLocation::Query(name) => ("query", name.as_str()),
+                KeyLocation::Cookie(name) => ("cookie", name.as_str()),
+            };
+            [kind.to_owned(), name.to_owned(), const_hex::encode(credential.digest)]
+        };
+        serde_json::to_string(&keys.iter().map(export).collect::<Vec<_>>()).ok()
+    }
+
+    /// Gives a request the keys of [`Self::export_keys`]. A malformed one is skipped.
+    pub fn import_keys(head: &mut Parts, exported: &str) {
+        let import = |[kind, name, digest]: [String; 3]| {
+            let location = match kind.as_str() {
+                "header" => KeyLocation::Header(name.parse().ok()?),
+                "query" => KeyLocation::Query(name),
+                "cookie" => KeyLocation::Cookie(name),
+                _ => return None,
+            };
+            Some((location, Credential { digest: const_hex::decode_to_array(digest).ok()?, is_jwt: false }))
+        };
+        let keys: Vec<[String; 3]> = serde_json::from_str(exported).unwrap_or_default();
+        head.extensions.insert(PresentedKeys(keys.into_iter().filter_map(import).collect()));
+    }
+}
+
+fn authority(head: &Parts) -> &[u8] {
+    let header = || head.headers.get(HOST).map(HeaderValue::as_bytes);
+    head.uri.authority().map(|authority| authority.as_str().as_bytes()).or_else(header).unwrap_or_default()
 }
 
 fn is_dry_run(products: &[&Product]) -> bool {

@@ -62,6 +62,32 @@ impl PathTemplate {
         let own = self.segments.iter().take(other.segments.len()).map(Segment::specificity);
         own.lt(other.segments.iter().take(self.segments.len()).map(Segment::specificity))
     }
+
+    /// `false` only if no path matches both templates.
+    pub(super) fn may_overlap(&self, other: &Self) -> bool {
+        let reaches = |one: &Self, other: &Self| one.has_rest || one.segments.len() >= other.segments.len();
+        let may_match_both = |pair: (&Segment, &Segment)| match pair {
+            (Segment::Literal(text), segment) | (segment, Segment::Literal(text)) => segment.matches(text, false),
+            (Segment::Parameter(..), Segment::Parameter(..)) => true,
+        };
+        reaches(self, other) && reaches(other, self) && self.segments.iter().zip(&other.segments).all(may_match_both)
+    }
+
+    /// A regex for the paths that match exactly, and in which a parameter has no escape and does not begin with a dot.
+    pub(super) fn plain_regex(&self) -> String {
+        const PLAIN: &str = "[0-9A-Za-z_~-][0-9A-Za-z_~.-]*";
+        let mut parts = Vec::new();
+        for segment in &self.segments {
+            parts.push(match segment {
+                Segment::Literal(text) => format!("/{}", regex::escape(text)),
+                Segment::Parameter(before, after) => {
+                    format!("/{}{PLAIN}{}", regex::escape(before), regex::escape(after))
+                }
+            });
+        }
+        parts.extend(self.has_rest.then(|| format!("(?:/{PLAIN})*")));
+        parts.concat() + "/?"
+    }
 }
 
 impl Segment {

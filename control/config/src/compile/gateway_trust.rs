@@ -3,8 +3,8 @@
 //! - The client's address is the last address in a gateway's `x-forwarded-for`. For other callers it is the peer's address, unless
 //!   the workload's `ProxySettings` trusts proxies. The header itself passes unchanged.
 //! - The headers of API products are removed from the requests of other callers, while the mesh has a product.
-//! - Our proxy reads this from its listener's metadata. An Envoy gets early header mutations with CEL expressions. It drains its
-//!   connections when the gateways in those change, so it gets them only where something depends on them.
+//! - Our proxy reads this from its listener's metadata. An Envoy gets header mutations with CEL expressions. Those for the client's address
+//!   are in its listener, which drains when the gateways change. So it gets them only where something depends on them.
 
 use proto::envoy::{
     config::{
@@ -54,20 +54,21 @@ pub(super) fn apply(listeners: &mut [Listener], compiled: &Compiled, proxy: &Pro
     }
     let snapshot = &compiled.snapshot;
     let gateways = || compiled.gateway_accounts.identities(&compiled.trust_domain);
-    let has_products = snapshot.all::<ApiProduct>().next().is_some();
     let hops = settings.trusted_proxies_of_sidecar();
     if hops > 0 {
         // Without `use_remote_address`, Envoy always trusts its peer, and counts only the proxies before that.
         edit_managers(listeners, |manager| manager.xff_num_trusted_hops = hops - u32::from(proxy.is_envoy));
     }
     if proxy.is_envoy {
-        let detects_client = hops == 0 && reads_client_address(snapshot, proxy);
-        if detects_client || has_products {
-            let mutations = envoy_mutations(&gateways(), detects_client, has_products);
-            edit_managers(listeners, |manager| configure_envoy(manager, &mutations, detects_client));
+        if hops == 0 && reads_client_address(snapshot, proxy) {
+            let last_entry = r"re.extract(request.headers['x-forwarded-for'], '([^, ]*)$', r'\1')";
+            let actions = [remove(CLIENT_ADDRESS), add(CLIENT_ADDRESS, of_gateway("x-forwarded-for", last_entry))];
+            let mutations = EarlyHeaderMutation { mutations: envoy_mutations(&gateways(), actions) };
+            edit_managers(listeners, |manager| detect_client(manager, &mutations));
         }
         return;
     }
+    let has_products = snapshot.all::<ApiProduct>().next().is_some();
     let gateways = gateways().join(",");
     let client_cert = appends_for_gateways(&snapshot.mesh_config).then_some("x-forwarded-client-cert");
     let headers: Vec<_> = API_HEADERS.into_iter().filter(|_| has_products).chain(client_cert).collect();
@@ -75,6 +76,23 @@ pub(super) fn apply(listeners: &mut [Listener], compiled: &Compiled, proxy: &Pro
         let trust = fields([(GATEWAYS_KEY, text(&gateways)), (GATEWAY_HEADERS_KEY, text(&headers.join(",")))]);
         listener.metadata.get_or_insert_default().filter_metadata.insert(DISCOVERY_METADATA.to_owned(), trust);
     }
+}
+
+/// For an Envoy sidecar: removes the headers of API products, unless the caller is a gateway. Empty while the mesh has no product.
+pub(super) fn api_header_mutations(compiled: &Compiled) -> Vec<HeaderMutation> {
+    if compiled.snapshot.all::<ApiProduct>().next().is_none() {
+        return Vec::new();
+    }
+    let keep_of_gateway = |name: &str| {
+        [
+            remove(SAVED),
+            add(SAVED, of_gateway(name, &format!("request.headers['{name}']"))),
+            remove_all_spellings(name),
+            add(name, format!("%REQ({SAVED})%")),
+        ]
+    };
+    let actions = API_HEADERS.into_iter().flat_map(keep_of_gateway).chain([remove(SAVED)]);
+    envoy_mutations(&compiled.gateway_accounts.identities(&compiled.trust_domain), actions)
 }
 
 fn edit_managers(listeners: &mut [Listener], change: impl Fn(&mut HttpConnectionManager)) {
@@ -95,29 +113,34 @@ fn reads_client_address(snapshot: &Snapshot, Proxy { namespace, labels, .. }: &P
         })
 }
 
-fn configure_envoy(manager: &mut HttpConnectionManager, mutations: &EarlyHeaderMutation, detects_client: bool) {
+fn detect_client(manager: &mut HttpConnectionManager, mutations: &EarlyHeaderMutation) {
     let extension = |name: &str, config| TypedExtensionConfig { name: name.to_owned(), typed_config: Some(config) };
     manager.early_header_mutation_extensions.push(extension("meshstore.gateway_headers", any(mutations)));
-    if detects_client {
-        // Without this header, Envoy takes the peer's address.
-        let detection = CustomHeaderConfig { header_name: CLIENT_ADDRESS.to_owned(), ..CustomHeaderConfig::default() };
-        manager.original_ip_detection_extensions.push(extension("meshstore.client_address", any(&detection)));
-        if let Some(RouteSpecifier::RouteConfig(table)) = &mut manager.route_specifier {
-            table.request_headers_to_remove.push(CLIENT_ADDRESS.to_owned());
-        }
+    // Without this header, Envoy takes the peer's address.
+    let detection = CustomHeaderConfig { header_name: CLIENT_ADDRESS.to_owned(), ..CustomHeaderConfig::default() };
+    manager.original_ip_detection_extensions.push(extension("meshstore.client_address", any(&detection)));
+    if let Some(RouteSpecifier::RouteConfig(table)) = &mut manager.route_specifier {
+        table.request_headers_to_remove.push(CLIENT_ADDRESS.to_owned());
     }
 }
 
-/// Envoy's header mutations have no conditions, but they add no header whose value is empty.
-fn envoy_mutations(gateways: &[String], detects_client: bool, has_products: bool) -> EarlyHeaderMutation {
-    let remove = |name: &str| Action::Remove(name.to_owned());
-    let add = |name: &str, value: String| {
-        let header = Some(HeaderValue { key: name.to_owned(), value, ..HeaderValue::default() });
-        Action::Append(HeaderValueOption { header, ..HeaderValueOption::default() })
-    };
-    let of_gateway = |name: &str, value: &str| {
-        format!("%CEL('{IS_GATEWAY}' in request.headers && '{name}' in request.headers ? {value} : '')%")
-    };
+fn remove(name: &str) -> Action {
+    Action::Remove(name.to_owned())
+}
+
+fn add(name: &str, value: String) -> Action {
+    let header = Some(HeaderValue { key: name.to_owned(), value, ..HeaderValue::default() });
+    Action::Append(HeaderValueOption { header, ..HeaderValueOption::default() })
+}
+
+/// The CEL expression `value` if a gateway has sent the header `name`. Envoy's header mutations have no conditions, but they add no header
+/// whose value is empty.
+fn of_gateway(name: &str, value: &str) -> String {
+    format!("%CEL('{IS_GATEWAY}' in request.headers && '{name}' in request.headers ? {value} : '')%")
+}
+
+/// Surrounds `inner` with the mutations that [`of_gateway`] needs.
+fn envoy_mutations(gateways: &[String], inner: impl IntoIterator<Item = Action>) -> Vec<HeaderMutation> {
     let mut actions = vec![remove(IS_GATEWAY)];
     // No SPIFFE ID has another character, and one could terminate a string literal in a CEL expression.
     let is_valid = |id: &&String| id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b":/._-".contains(&byte));
@@ -126,20 +149,7 @@ fn envoy_mutations(gateways: &[String], detects_client: bool, has_products: bool
         let peer = "connection.uri_san_peer_certificate";
         actions.push(add(IS_GATEWAY, format!("%CEL(has({peer}) && {peer} in [{}] ? 'true' : '')%", ids.join(","))));
     }
-    if detects_client {
-        let last_entry = r"re.extract(request.headers['x-forwarded-for'], '([^, ]*)$', r'\1')";
-        actions.extend([remove(CLIENT_ADDRESS), add(CLIENT_ADDRESS, of_gateway("x-forwarded-for", last_entry))]);
-    }
-    for name in API_HEADERS.into_iter().filter(|_| has_products) {
-        actions.extend([
-            remove(SAVED),
-            add(SAVED, of_gateway(name, &format!("request.headers['{name}']"))),
-            remove_all_spellings(name),
-            add(name, format!("%REQ({SAVED})%")),
-        ]);
-    }
-    actions.extend([remove(SAVED), remove(IS_GATEWAY)]);
-    EarlyHeaderMutation {
-        mutations: actions.into_iter().map(|action| HeaderMutation { action: Some(action) }).collect(),
-    }
+    actions.extend(inner);
+    actions.push(remove(IS_GATEWAY));
+    actions.into_iter().map(|action| HeaderMutation { action: Some(action) }).collect()
 }

@@ -348,17 +348,19 @@ impl Compiled {
         secrets.extend(cluster::transport::secrets(&self.mesh, proxy));
         secrets.extend(Peer::all(&self.snapshot).iter().filter(|peer| peer.is_trusted()).map(tls::peer_bundle_secret));
         cluster::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
-        let api_secrets = rate_limits::add(&mut listeners, proxy, self, &authorization);
+        let (api_secrets, filters) = rate_limits::add(&mut listeners, proxy, self, &authorization);
         telemetry::add(&mut listeners, proxy, self);
         let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));
         let listeners = self.encode(&listeners, |listener| &listener.name, own(ResourceType::Listener));
         let secrets = secrets.iter().map(|secret| EncodedResource::new(&secret.name, secret, self.revision()));
         let secrets = named(secrets.chain(api_secrets), own(ResourceType::Secret));
+        let filters = self.encode(&filters, |filter| &filter.name, own(ResourceType::ExtensionConfig));
         let none = |resource_type| own(resource_type).cloned().unwrap_or_default();
         BTreeMap::from([
             (ResourceType::Cluster, clusters),
             (ResourceType::Endpoints, none(ResourceType::Endpoints)),
             (ResourceType::Secret, secrets),
+            (ResourceType::ExtensionConfig, filters),
             (ResourceType::Listener, listeners),
             (ResourceType::Route, none(ResourceType::Route)),
         ])

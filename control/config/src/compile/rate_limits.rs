@@ -1,16 +1,21 @@
 //! Adds rate limits and API products to the listeners of a gateway, and rate limits to the inbound listeners of a sidecar.
 //!
 //! - They come after authorization, so that a denied request uses no tokens; and after CORS, so that a preflight request needs no API key.
+//! - The order is: limits by client address, the API key check, all other limits, the product's own limit and quota.
 //! - Our proxy enforces them itself. An Envoy calls the members: see [`envoy`].
+//! - An Envoy drains its connections when a listener changes. So its listeners have two fixed filters, whose content comes by ECDS.
 
 mod envoy;
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
 
 use proto::{
     envoy::{
         config::{
-            core::v3::{TrafficDirection, address::Address, socket_address::PortSpecifier},
+            core::v3::{TrafficDirection, TypedExtensionConfig, address::Address, socket_address::PortSpecifier},
             listener::v3::{Filter, Listener, filter::ConfigType},
             rbac::v3::Rbac,
         },
@@ -26,6 +31,7 @@ use resources::{
 use super::{
     Authorization, Compiled, EncodedResource,
     authorization::{Port, policy, rule_conditions},
+    gateway_trust,
     http_filters::{self, FORWARD, ROUTER},
     listener::network_filter,
     names,
@@ -37,6 +43,8 @@ use crate::{
     proxy::{Proxy, Role},
 };
 
+/// The first filter of an Envoy, which removes what later filters must not see.
+pub(super) const API_CREDENTIALS: &str = "meshstore.api_credentials";
 pub(super) const API_PRODUCTS: &str = "meshstore.api_products";
 pub(super) const RATE_LIMITS: &str = "meshstore.rate_limits";
 pub(super) const ENVOY_RATE_LIMIT: &str = "envoy.filters.http.ratelimit";
@@ -62,20 +70,28 @@ fn is_for(snapshot: &Snapshot, stored: &Stored, spec: &RateLimit, proxy: &Proxy)
     applies_to(spec.targets(), stored, snapshot, &proxy.namespace, &proxy.labels)
 }
 
-/// Adds the filters. Returns the secrets that they need.
+/// The name of an Envoy's filter, and of its ECDS resource, with the products and limits of a listener that has these [`ports`].
+pub(super) fn discovered_name(ports: &[u16]) -> String {
+    ports.iter().fold(RATE_LIMITS.to_owned(), |name, port| format!("{name}.{port}"))
+}
+
+/// Adds the filters. Returns the secrets and the ECDS resources that they need.
 pub(super) fn add(
     listeners: &mut [Listener],
     proxy: &Proxy,
     compiled: &Compiled,
     authorization: &Authorization,
-) -> Vec<Arc<EncodedResource>> {
+) -> (Vec<Arc<EncodedResource>>, Vec<TypedExtensionConfig>) {
     let snapshot = &compiled.snapshot;
     let limits = snapshot.policies::<RateLimit>(&proxy.namespace);
     let limits: Vec<_> = limits.filter(|(stored, spec)| is_for(snapshot, stored, spec, proxy)).collect();
     let api = (proxy.role == Role::Gateway).then(|| compiled.api()).filter(|api| !api.filter.products.is_empty());
-    if limits.is_empty() && api.is_none() {
-        return Vec::new();
+    if limits.is_empty() && api.is_none() && !proxy.is_envoy {
+        return (Vec::new(), Vec::new());
     }
+    let products = api.as_ref().map(|api| &api.filter);
+    let selector = products.filter(|_| proxy.is_envoy).map(envoy::select_api_requests);
+    let mut discovered = BTreeMap::new();
     for listener in listeners {
         let Some(ports) = ports(listener, proxy) else { continue };
         let of_unit = |unit: Unit| -> Vec<_> {
@@ -83,30 +99,45 @@ pub(super) fn add(
             let counting = limits.iter().filter(|(_, spec)| spec.unit == unit);
             counting.filter_map(|(stored, spec)| PortLimit::new(stored, spec, port)).collect()
         };
-        let http = http_filters(&of_unit(Unit::Requests), api.as_ref().map(|api| &api.filter), proxy);
-        let network = network_filters(&of_unit(Unit::Connections), proxy);
-        for chain in listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain) {
-            let Some(mut terminal) = chain.filters.pop() else { continue };
-            if let Some(ConfigType::TypedConfig(config)) = &mut terminal.config_type {
-                edit(
-                    config,
-                    |HttpConnectionManager {
-                         http_filters: filters, early_header_mutation_extensions: early, ..
-                     }| {
-                        let later = [FORWARD, BUFFER, REQUEST_HEADERS, ROUTER];
-                        let last = filters.iter().rposition(|one| !later.contains(&&*one.name)).map_or(0, |at| at + 1);
-                        filters.splice(last..last, http.iter().cloned());
-                        // Before routing, so that no route, policy, limit or authorization service trusts what a client has sent.
-                        if proxy.is_envoy && api.is_some() {
-                            early.push(envoy::remove_api_headers());
-                        }
-                    },
-                );
+        let of_requests = of_unit(Unit::Requests);
+        let (before, after): (Vec<_>, Vec<_>) =
+            of_requests.iter().partition(|limit| products.is_some() && limit.spec.precedes_key_check());
+        let (mut first, mut last) = if proxy.is_envoy {
+            let first = match proxy.role {
+                Role::Sidecar => envoy::mutate_headers(gateway_trust::api_header_mutations(compiled)),
+                Role::Gateway => envoy::take_credentials(selector.as_ref(), authorization.has_provider()),
+            };
+            (first, envoy::http_filters(&before, selector.as_ref(), &after))
+        } else {
+            (Vec::new(), native_http_filters(&before, products, &after))
+        };
+        if proxy.has_filter_chain {
+            for (name, filters) in [(API_CREDENTIALS.to_owned(), &mut first), (discovered_name(&ports), &mut last)] {
+                let content = std::mem::replace(filters, vec![envoy::discovered_filter(&name)]);
+                discovered.insert(name, content);
             }
-            chain.filters.extend(network.iter().cloned().chain([terminal]));
         }
+        let of_connections = of_unit(Unit::Connections);
+        insert(listener, &first, &last, &network_filters(&of_connections, proxy));
     }
-    api.filter(|_| !proxy.is_envoy).map(|api| api.secrets.clone()).unwrap_or_default()
+    let secrets = api.filter(|_| !proxy.is_envoy).map(|api| api.secrets.clone()).unwrap_or_default();
+    (secrets, discovered.into_iter().map(|(name, filters)| envoy::filter_chain(name, filters)).collect())
+}
+
+/// `first` precedes all HTTP filters, and `last` follows those that can deny a request. `network` precedes the terminal filter.
+fn insert(listener: &mut Listener, first: &[HttpFilter], last: &[HttpFilter], network: &[Filter]) {
+    for chain in listener.filter_chains.iter_mut().chain(&mut listener.default_filter_chain) {
+        let Some(mut terminal) = chain.filters.pop() else { continue };
+        if let Some(ConfigType::TypedConfig(config)) = &mut terminal.config_type {
+            edit(config, |HttpConnectionManager { http_filters: filters, .. }| {
+                let later = [FORWARD, BUFFER, REQUEST_HEADERS, ROUTER];
+                let end = filters.iter().rposition(|one| !later.contains(&&*one.name)).map_or(0, |at| at + 1);
+                filters.splice(end..end, last.iter().cloned());
+                filters.splice(..0, first.iter().cloned());
+            });
+        }
+        chain.filters.extend(network.iter().cloned().chain([terminal]));
+    }
 }
 
 /// The numbers by which a rule may name a listener's port. `None` for an outbound listener of a sidecar.
@@ -121,28 +152,25 @@ fn ports(listener: &Listener, proxy: &Proxy) -> Option<Vec<u16>> {
     Some(vec![u16::try_from(*port).ok()?])
 }
 
-fn http_filters(limits: &[PortLimit<'_>], products: Option<&ApiProductsFilter>, proxy: &Proxy) -> Vec<HttpFilter> {
-    if proxy.is_envoy {
-        // Envoy's filters cannot refund each other, so the quota is charged as late as possible.
-        let (after, before): (Vec<_>, Vec<_>) = limits.iter().partition(|limit| limit.spec.reads_api_client());
-        let products = products.into_iter().flat_map(envoy::api_products).collect();
-        return [envoy::requests(&before), products, envoy::requests(&after)].concat();
-    }
+fn native_http_filters(
+    before: &[&PortLimit<'_>],
+    products: Option<&ApiProductsFilter>,
+    after: &[&PortLimit<'_>],
+) -> Vec<HttpFilter> {
+    let [before, after] = [native_filter(before.iter().copied()), native_filter(after.iter().copied())]
+        .map(|config| config.map(|config| http_filters::filter(RATE_LIMITS, any(&config))));
     let products = products.map(|products| http_filters::filter(API_PRODUCTS, any(products)));
-    products
-        .into_iter()
-        .chain(native_filter(limits).map(|config| http_filters::filter(RATE_LIMITS, any(&config))))
-        .collect()
+    [before, products, after].into_iter().flatten().collect()
 }
 
 fn network_filters(limits: &[PortLimit<'_>], proxy: &Proxy) -> Vec<Filter> {
     if proxy.is_envoy {
         return limits.iter().flat_map(envoy::connections).collect();
     }
-    native_filter(limits).map(|config| network_filter(RATE_LIMITS, any(&config))).into_iter().collect()
+    native_filter(limits.iter()).map(|config| network_filter(RATE_LIMITS, any(&config))).into_iter().collect()
 }
 
-fn native_filter(limits: &[PortLimit<'_>]) -> Option<RateLimitFilter> {
+fn native_filter<'a>(limits: impl Iterator<Item = &'a PortLimit<'a>>) -> Option<RateLimitFilter> {
     let limit = |PortLimit { id, spec, routes, rules }: &PortLimit<'_>| wire::Limit {
         id: id.clone(),
         rate: Some(rate(&spec.rate())),
@@ -154,7 +182,7 @@ fn native_filter(limits: &[PortLimit<'_>]) -> Option<RateLimitFilter> {
         routes: routes.clone(),
         by: spec.by.clone(),
     };
-    (!limits.is_empty()).then(|| RateLimitFilter { limits: limits.iter().map(limit).collect() })
+    Some(RateLimitFilter { limits: limits.map(limit).collect() }).filter(|config| !config.limits.is_empty())
 }
 
 pub(super) fn rate(rate: &Rate) -> wire::Rate {
@@ -180,5 +208,35 @@ impl<'a> PortLimit<'a> {
         let routes = spec.route_names(&id.namespace);
         let id = format!("ratelimit/{}/{}", id.namespace, id.name);
         (!policies.is_empty()).then(|| Self { id, spec, routes, rules: Rbac { policies, ..Rbac::default() } })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        compile::ResourceType,
+        proxy::Inbound,
+        testing::{gateway, istio, mesh, sidecar, trust_domain},
+    };
+
+    #[test]
+    fn products_and_limits_change_no_listener_of_an_envoy() {
+        let open = istio("Gateway", "web", "servers: [{port: {number: 80, protocol: HTTP}, hosts: ['*']}]");
+        let protected = format!(
+            "{open}---\n{{apiVersion: meshstore.io/v1, kind: ApiProduct, metadata: {{name: a}}, spec: {{hosts: [a.test]}}}}\n\
+             ---\n{{apiVersion: meshstore.io/v1, kind: RateLimit, metadata: {{name: a}}, spec: {{requests: 1, per: hour}}}}\n"
+        );
+        let bind = [127, 0, 0, 1].into();
+        let port = Inbound { name: "http".to_owned(), protocol: "HTTP".to_owned(), bind, port: 15006, app_port: 80 };
+        for proxy in [gateway(), Proxy { inbound: vec![port], ..sidecar("web") }] {
+            let envoy = Proxy { is_envoy: true, has_filter_chain: true, ..proxy };
+            let bodies = |text: &str, resource_type| -> Vec<_> {
+                let config = Compiled::new(mesh(text), &trust_domain(), None).for_proxy(&envoy, None);
+                config.resources(resource_type).iter().map(|resource| resource.body.clone()).collect()
+            };
+            assert_eq!(bodies(&open, ResourceType::Listener), bodies(&protected, ResourceType::Listener));
+            assert_ne!(bodies(&open, ResourceType::ExtensionConfig), bodies(&protected, ResourceType::ExtensionConfig));
+        }
     }
 }

@@ -91,6 +91,7 @@ fn type_name(status: &TypeStatus) -> &str {
         "ClusterLoadAssignment" => "endpoints",
         "Listener" => "listeners",
         "RouteConfiguration" => "routes",
+        "TypedExtensionConfig" => "HTTP filters",
         other => other,
     }
 }

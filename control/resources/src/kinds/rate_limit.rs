@@ -200,6 +200,11 @@ impl RateLimit {
         self.by.iter().chain(conditions).any(|name| name == "api.client" || is_api_header(name))
     }
 
+    /// Whether a gateway applies it before it checks the API key. Such a limit also counts requests with made-up keys.
+    pub fn precedes_key_check(&self) -> bool {
+        self.by.iter().any(|name| name == "remote.ip") && !self.reads_api_client()
+    }
+
     /// Whether it needs the address of the original client.
     pub fn reads_client_address(&self) -> bool {
         self.by.iter().any(|name| name == "remote.ip")
@@ -225,7 +230,7 @@ impl RateLimit {
     }
 }
 
-/// Whether a rolling restart of three members can leave a bucket of this rate empty for longer than a minute.
+/// Whether three crashes of the coordinator can leave a bucket of this rate empty for longer than a minute.
 fn is_drained_by_failover(rate: rate::Rate) -> bool {
     rate.burst() <= 3 && rate.interval().is_none_or(|interval| interval > Duration::from_mins(1))
 }
@@ -248,7 +253,7 @@ impl ConfigKind for RateLimit {
         if self.scope == LimitScope::Global && !self.by.is_empty() && rate.bucket().is_some_and(is_drained_by_failover)
         {
             let message =
-                "after a restart of the coordinating member, every key counts as having used one of these few tokens";
+                "after a crash of the coordinating member, every key counts as having used one of these few tokens";
             check.warn("spec.requests", message, "allow at least 4, over a longer period if necessary");
         }
         for (name, count) in [("by", self.by.len()), ("rules", self.rules.len()), ("routes", self.routes.len())] {

@@ -16,15 +16,23 @@ use crate::compile::{
     authorization, ext_authz,
     jwt::JWT_AUTHN,
     proxy_settings::BUFFER,
-    rate_limits::{API_PRODUCTS, ENVOY_RATE_LIMIT, RATE_LIMITS},
+    rate_limits::{API_CREDENTIALS, API_PRODUCTS, ENVOY_RATE_LIMIT, RATE_LIMITS, discovered_name},
     routes::{every_path, plain_route},
     wire::{any, exact_matcher, inline, match_header},
 };
 
 /// The filters that a challenge skips. It must include every filter that clears the route cache, as JWT and `ext_authz` do: Envoy
 /// keeps the filters disabled when a request gets another route. The buffer is here so that an unauthorized client cannot fill it.
-const DISABLED_FILTERS: [&str; 7] =
-    [JWT_AUTHN, ext_authz::HTTP, authorization::HTTP, API_PRODUCTS, RATE_LIMITS, ENVOY_RATE_LIMIT, BUFFER];
+const DISABLED_FILTERS: [&str; 8] = [
+    JWT_AUTHN,
+    ext_authz::HTTP,
+    authorization::HTTP,
+    API_CREDENTIALS,
+    API_PRODUCTS,
+    RATE_LIMITS,
+    ENVOY_RATE_LIMIT,
+    BUFFER,
+];
 
 /// The virtual hosts that have a challenge: its route, and then those that `hosts` has for the host.
 ///
@@ -32,6 +40,7 @@ const DISABLED_FILTERS: [&str; 7] =
 /// before any route, so a route takes its place.
 pub(super) fn challenged_hosts(
     gateways: Gateways<'_>,
+    port: u16,
     hosts: &Hosts,
     serves: impl Fn(&str) -> bool,
     redirects: impl Fn(&str) -> bool,
@@ -40,7 +49,7 @@ pub(super) fn challenged_hosts(
     let pending = certificates.filter_map(|stored| stored.spec::<AcmeCertificate>()).flat_map(|one| &one.challenges);
     let mut challenged = Hosts::new();
     for (host, key_authorization) in pending.filter(|(host, _)| serves(host)) {
-        challenged.entry(host.clone()).or_default().push(challenge_route(key_authorization));
+        challenged.entry(host.clone()).or_default().push(challenge_route(key_authorization, port));
     }
     for (host, routes) in &mut challenged {
         let covering = hosts.iter().filter(|(domain, _)| covers(domain, host));
@@ -53,13 +62,14 @@ pub(super) fn challenged_hosts(
 }
 
 /// A key authorization is `TOKEN.THUMBPRINT`.
-fn challenge_route(key_authorization: &str) -> Route {
+fn challenge_route(key_authorization: &str, port: u16) -> Route {
     let token = key_authorization.split('.').next().unwrap_or_default();
     let path = PathSpecifier::Path(format!("/.well-known/acme-challenge/{token}"));
     let matched = RouteMatch { path_specifier: Some(path), ..Default::default() };
     let response = DirectResponseAction { status: 200, body: inline(key_authorization.into()), ..Default::default() };
     let disabled = any(&FilterConfig { disabled: true, ..Default::default() });
-    let typed_per_filter_config = DISABLED_FILTERS.map(|name| (name.to_owned(), disabled.clone())).into();
+    let names = DISABLED_FILTERS.into_iter().map(str::to_owned).chain([discovered_name(&[port])]);
+    let typed_per_filter_config = names.map(|name| (name, disabled.clone())).collect();
     Route { typed_per_filter_config, ..plain_route("acme-challenge", matched, Action::DirectResponse(response)) }
 }
 

@@ -2,16 +2,21 @@
 //!
 //! Shadow rules of an RBAC filter decide what matches, as Istio does it for `CUSTOM` policies.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
+use prost::Name;
 use proto::{
     envoy::{
         config::{
             common::mutation_rules::v3::HeaderMutation,
-            core::v3::{ApiVersion, GrpcService, HeaderValue, TypedExtensionConfig},
+            core::v3::{ApiVersion, ExtensionConfigSource, GrpcService, HeaderValue, TypedExtensionConfig},
             listener::v3::Filter,
             ratelimit::v3::RateLimitServiceConfig,
-            rbac::v3::{Permission, Policy, Principal, Rbac, permission::Rule, principal::Identifier},
+            rbac::v3::{
+                Permission, Policy, Principal, Rbac,
+                permission::{Rule, Set},
+                principal::Identifier,
+            },
             route::v3::{
                 RateLimit as Descriptor,
                 header_matcher::HeaderMatchSpecifier,
@@ -25,45 +30,59 @@ use proto::{
             filters::{
                 http::{
                     ext_authz::v3::{ExtAuthz, ext_authz::Services},
+                    filter_chain::v3::{FilterChain, FilterChainConfig},
+                    header_mutation::v3::{HeaderMutation as HeaderMutationFilter, Mutations},
                     ratelimit::v3::RateLimit as RateLimitFilter,
                     rbac::v3::Rbac as HttpRbac,
+                    set_filter_state::v3::Config as SetFilterState,
                 },
                 network::{
-                    ext_authz::v3::ExtAuthz as NetworkExtAuthz, http_connection_manager::v3::HttpFilter,
+                    ext_authz::v3::ExtAuthz as NetworkExtAuthz,
+                    http_connection_manager::v3::{HttpFilter, http_filter::ConfigType},
                     rbac::v3::Rbac as NetworkRbac,
                 },
             },
-            http::early_header_mutation::header_mutation::v3::HeaderMutation as EarlyHeaderMutation,
             rate_limit_descriptors::expr::v3::{Descriptor as Expression, descriptor::ExprSpecifier},
         },
         r#type::{
             matcher::v3::{
-                MetadataMatcher, ValueMatcher,
+                MetadataMatcher, PathMatcher, ValueMatcher,
                 metadata_matcher::{PathSegment, path_segment::Segment},
+                path_matcher,
                 value_matcher::MatchPattern,
             },
             metadata::v3::{MetadataKey, metadata_key},
             v3::{HttpStatus, StatusCode},
         },
     },
-    ratelimit::ApiProductsFilter,
+    ratelimit::{ApiProductsFilter, Operation},
 };
-use types::names::{API_CLIENT_METADATA, API_HEADERS, DESCRIPTOR_KEYS, JWT_METADATA, RATE_LIMIT_METADATA};
-use xds::LimitAttribute;
+use types::names::{
+    API_CLIENT_METADATA, API_HEADERS, API_STEP_CHARGE, API_STEP_IDENTIFY, API_STEP_METADATA, API_STEP_TAKE_KEY,
+    DESCRIPTOR_KEYS, EXT_AUTHZ_METADATA, JWT_METADATA, RATE_LIMIT_METADATA,
+};
+use xds::{AnonymousRequests, LimitAttribute, anonymous_requests};
 
-use super::{ENVOY_RATE_LIMIT, PortLimit};
+use super::{API_CREDENTIALS, ENVOY_RATE_LIMIT, PortLimit};
 use crate::compile::{
-    authorization, ext_authz,
+    authorization,
+    envoy_hardening::deny_lower_case_methods,
+    ext_authz,
     http_filters::filter,
     listener::network_filter,
     proxy_settings::remove_all_spellings,
     telemetry::members,
-    wire::{any, duration, exact_matcher, match_header, safe_regex_matcher},
+    wire::{any, duration, exact_matcher, from_ads, match_header, safe_regex_matcher},
 };
 
 /// Longer than a member waits for tokens.
 const TIMEOUT: Duration = Duration::from_millis(1_500);
 const API_PREFIX: &str = "api_products_";
+/// The shadow rules for API requests. The first one that matches applies, in the order of their names.
+const FAIL_CLOSED: &str = "fail-closed";
+const FAIL_OPEN: &str = "fail-open";
+/// An authority that [`xds::ApiProducts::authorize`] does not deny for its characters.
+const USUAL_AUTHORITY: &str = r"[\w.:\[\]-]*";
 
 /// The key of the dynamic metadata that has the name of the shadow rule that matched.
 fn matched_rule(prefix: &str) -> String {
@@ -92,56 +111,165 @@ fn unavailable() -> HttpStatus {
     HttpStatus { code: StatusCode::ServiceUnavailable.into() }
 }
 
-/// Sends the requests for the products' hosts to the members.
-pub(super) fn api_products(products: &ApiProductsFilter) -> [HttpFilter; 2] {
-    let permission = |host: &String| {
-        let name =
-            host.strip_prefix('*').map_or_else(|| regex::escape(host), |suffix| format!(".*{}", regex::escape(suffix)));
-        let authority = HeaderMatchSpecifier::StringMatch(safe_regex_matcher(&format!(r"(?i){name}\.*(:.*)?")));
-        Permission { rule: Some(Rule::Header(match_header(":authority", authority))) }
+/// A filter that has the content of the ECDS resource with its name. The listener warms until that has arrived.
+pub(super) fn discovered_filter(name: &str) -> HttpFilter {
+    let source = ExtensionConfigSource {
+        config_source: Some(from_ads()),
+        type_urls: vec![FilterChainConfig::type_url()],
+        ..ExtensionConfigSource::default()
     };
-    let policy = Policy {
-        permissions: products
-            .products
-            .iter()
-            .flat_map(|product| &product.hosts)
-            .map(permission)
-            .chain([never()])
-            .collect(),
-        principals: vec![Principal { identifier: Some(Identifier::Any(true)) }],
-        ..Policy::default()
-    };
-    let check = ExtAuthz {
-        services: Some(Services::GrpcService(GrpcService { timeout: Some(duration(TIMEOUT)), ..members() })),
-        transport_api_version: ApiVersion::V3.into(),
-        filter_enabled_metadata: Some(has_matched(authorization::HTTP, API_PREFIX, "hosts")),
-        failure_mode_allow: products.products.iter().all(|product| product.dry_run),
-        metadata_context_namespaces: vec![JWT_METADATA[0].to_owned()],
-        status_on_error: Some(unavailable()),
-        ..ExtAuthz::default()
-    };
-    let rules = Rbac { policies: [("hosts".to_owned(), policy)].into(), ..Rbac::default() };
-    [shadow(API_PREFIX.to_owned(), rules), filter(ext_authz::HTTP, any(&check))]
+    HttpFilter {
+        name: name.to_owned(),
+        config_type: Some(ConfigType::ConfigDiscovery(source)),
+        ..HttpFilter::default()
+    }
 }
 
-/// Removes the headers that only the gateway may set.
-pub(super) fn remove_api_headers() -> TypedExtensionConfig {
+/// The ECDS resource for a [`discovered_filter`]. Envoy replaces all of its filters at once.
+pub(super) fn filter_chain(name: String, filters: Vec<HttpFilter>) -> TypedExtensionConfig {
+    let extension = |one: HttpFilter| match one.config_type? {
+        ConfigType::TypedConfig(config) => Some(TypedExtensionConfig { name: one.name, typed_config: Some(config) }),
+        ConfigType::ConfigDiscovery(_) => None,
+    };
+    let chain = FilterChain { filters: filters.into_iter().filter_map(extension).collect() };
+    let config = FilterChainConfig { default_filter_chain: Some(chain).filter(|chain| !chain.filters.is_empty()) };
+    TypedExtensionConfig { name, typed_config: Some(any(&config)) }
+}
+
+fn permission(rule: Rule) -> Permission {
+    Permission { rule: Some(rule) }
+}
+
+fn not(inner: Permission) -> Permission {
+    permission(Rule::NotRule(Box::new(inner)))
+}
+
+fn all_of(rules: Vec<Permission>) -> Permission {
+    permission(Rule::AndRules(Set { rules }))
+}
+
+/// Envoy rejects an empty set, but the substitute of an unreadable product may have no host.
+fn any_of(rules: impl Iterator<Item = Permission>) -> Permission {
+    let rules: Vec<_> = rules.collect();
+    if rules.is_empty() { not(permission(Rule::Any(true))) } else { permission(Rule::OrRules(Set { rules })) }
+}
+
+fn header_matches(name: &str, expression: &str) -> Permission {
+    permission(Rule::Header(match_header(name, HeaderMatchSpecifier::StringMatch(safe_regex_matcher(expression)))))
+}
+
+fn is_host(host: &str) -> Permission {
+    let name =
+        host.strip_prefix('*').map_or_else(|| regex::escape(host), |suffix| format!(".*{}", regex::escape(suffix)));
+    header_matches(":authority", &format!(r"(?i){name}\.*(:.*)?"))
+}
+
+fn is_anonymous(AnonymousRequests { methods, path }: AnonymousRequests) -> Permission {
+    let path = PathMatcher { rule: Some(path_matcher::Rule::Path(safe_regex_matcher(&path))) };
+    let methods: Vec<_> = methods.into_iter().map(|method| regex::escape(method.as_str())).collect();
+    let method = (!methods.is_empty()).then(|| header_matches(":method", &methods.join("|")));
+    all_of(method.into_iter().chain([permission(Rule::UrlPath(path))]).collect())
+}
+
+/// Marks the requests that a member has to check, and what happens to them if none responds. Only a member can verify a key, so a
+/// request fails closed unless it is certainly anonymous, or all products of its host are in a dry run.
+pub(super) fn select_api_requests(products: &ApiProductsFilter) -> HttpFilter {
+    // If each group finds a request anonymous, then so do all products together.
+    let mut enforced = BTreeMap::<_, Vec<&Operation>>::new();
+    for product in products.products.iter().filter(|product| !product.dry_run) {
+        enforced.entry((&product.namespace, &product.hosts)).or_default().extend(&product.operations);
+    }
+    let mut closed = Vec::new();
+    closed.extend((!enforced.is_empty()).then(|| not(header_matches(":authority", USUAL_AUTHORITY))));
+    for ((_, hosts), operations) in enforced {
+        let anonymous = any_of(anonymous_requests(operations).into_iter().map(is_anonymous));
+        closed.push(all_of(vec![any_of(hosts.iter().map(String::as_str).map(is_host)), not(anonymous)]));
+    }
+    let hosts = products.products.iter().flat_map(|product| &product.hosts).map(String::as_str).map(is_host);
+    let policies = [(FAIL_CLOSED, any_of(closed.into_iter())), (FAIL_OPEN, any_of(hosts))].map(|(name, matched)| {
+        let principals = vec![Principal { identifier: Some(Identifier::Any(true)) }];
+        (name.to_owned(), Policy { permissions: vec![matched], principals, ..Policy::default() })
+    });
+    shadow(API_PREFIX.to_owned(), Rbac { policies: policies.into(), ..Rbac::default() })
+}
+
+/// One step of the check of the requests that [`select_api_requests`] has marked. At most one of the filters makes a call.
+fn check(step: &str) -> [HttpFilter; 2] {
+    [FAIL_CLOSED, FAIL_OPEN].map(|rule| {
+        let initial_metadata =
+            vec![HeaderValue { key: API_STEP_METADATA.to_owned(), value: step.to_owned(), ..HeaderValue::default() }];
+        let service = GrpcService { timeout: Some(duration(TIMEOUT)), initial_metadata, ..members() };
+        let config = ExtAuthz {
+            services: Some(Services::GrpcService(service)),
+            transport_api_version: ApiVersion::V3.into(),
+            filter_enabled_metadata: Some(has_matched(authorization::HTTP, API_PREFIX, rule)),
+            failure_mode_allow: rule == FAIL_OPEN,
+            metadata_context_namespaces: vec![JWT_METADATA[0].to_owned(), EXT_AUTHZ_METADATA.to_owned()],
+            status_on_error: Some(unavailable()),
+            // Otherwise Envoy joins several `cookie` headers by commas.
+            encode_raw_headers: true,
+            ..ExtAuthz::default()
+        };
+        filter(ext_authz::HTTP, any(&config))
+    })
+}
+
+/// No filter if there are no mutations.
+pub(super) fn mutate_headers(request_mutations: Vec<HeaderMutation>) -> Vec<HttpFilter> {
+    if request_mutations.is_empty() {
+        return Vec::new();
+    }
+    let mutations = Some(Mutations { request_mutations, ..Mutations::default() });
+    vec![filter(API_CREDENTIALS, any(&HeaderMutationFilter { mutations, ..HeaderMutationFilter::default() }))]
+}
+
+/// The first filters of a gateway. They remove the headers that only the gateway may set, and the API key if an external
+/// authorization provider would get it. `selector`: see [`select_api_requests`]; `None` without products.
+pub(super) fn take_credentials(selector: Option<&HttpFilter>, has_provider: bool) -> Vec<HttpFilter> {
+    let Some(selector) = selector else { return Vec::new() };
     let remove = |name: &str| HeaderMutation { action: Some(remove_all_spellings(name)) };
-    let mutations = EarlyHeaderMutation { mutations: API_HEADERS.map(remove).into() };
-    TypedExtensionConfig { name: "meshstore.api_headers".to_owned(), typed_config: Some(any(&mutations)) }
+    let mut filters = mutate_headers(API_HEADERS.map(remove).into());
+    // Envoy has already chosen a route, perhaps by one of these headers.
+    filters
+        .push(filter(API_CREDENTIALS, any(&SetFilterState { clear_route_cache: true, ..SetFilterState::default() })));
+    if has_provider {
+        filters.push(selector.clone());
+        filters.extend(check(API_STEP_TAKE_KEY));
+    }
+    filters
 }
 
-/// A policy needs a permission, but the substitute of an unreadable product may have no host.
-fn never() -> Permission {
-    Permission { rule: Some(Rule::NotRule(Box::new(Permission { rule: Some(Rule::Any(true)) }))) }
+/// The limits before the key check, the products, and the limits after it.
+pub(super) fn http_filters(
+    before: &[&PortLimit<'_>],
+    selector: Option<&HttpFilter>,
+    after: &[&PortLimit<'_>],
+) -> Vec<HttpFilter> {
+    if before.is_empty() && selector.is_none() && after.is_empty() {
+        return Vec::new();
+    }
+    let mut filters = vec![deny_lower_case_methods()];
+    filters.extend(requests(before));
+    filters.extend(selector.cloned());
+    // Envoy's filters cannot refund each other, so the quota is charged by a later call, after all limits.
+    if selector.is_some() && !after.is_empty() {
+        filters.extend(check(API_STEP_IDENTIFY));
+    }
+    filters.extend(requests(after));
+    if selector.is_some() {
+        filters.extend(check(API_STEP_CHARGE));
+    }
+    filters
 }
 
+/// Our proxy needs no member for a `Local` limit, so an Envoy must not depend on one either.
 fn fails_closed(limit: &PortLimit<'_>) -> bool {
-    !limit.spec.fail_open && !limit.spec.dry_run
+    let enforcement = limit.spec.enforcement();
+    enforcement.is_global && !enforcement.fails_open && !enforcement.is_dry_run
 }
 
-/// One filter for the limits that fail closed, and one for the others.
-pub(super) fn requests(limits: &[&PortLimit<'_>]) -> Vec<HttpFilter> {
+/// One filter for the limits that fail open, and then one for the others. So a `Local` limit that denies costs those no token.
+fn requests(limits: &[&PortLimit<'_>]) -> Vec<HttpFilter> {
     let rate_limit = |failure_mode_deny: bool| {
         let rate_limits: Vec<_> =
             limits.iter().filter(|limit| fails_closed(limit) == failure_mode_deny).copied().map(descriptor).collect();
@@ -160,7 +288,7 @@ pub(super) fn requests(limits: &[&PortLimit<'_>]) -> Vec<HttpFilter> {
         (!config.rate_limits.is_empty()).then(|| filter(ENVOY_RATE_LIMIT, any(&config)))
     };
     let shadows = limits.iter().map(|limit| shadow(shadow_prefix(limit), limit.rules.clone()));
-    shadows.chain([true, false].into_iter().filter_map(rate_limit)).collect()
+    shadows.chain([false, true].into_iter().filter_map(rate_limit)).collect()
 }
 
 /// Envoy sends it only if a rule has matched. An attribute that a request lacks is left out.
@@ -173,13 +301,14 @@ fn descriptor(limit: &PortLimit<'_>) -> Descriptor {
     let rule = MetaData { descriptor_key: rule_key, metadata_key, ..MetaData::default() };
     let route = (!limit.spec.routes.is_empty()).then_some("route.name");
     let attributes = limit.spec.by.iter().map(String::as_str).chain(route).filter_map(attribute);
-    let actions = [ActionSpecifier::GenericKey(id), ActionSpecifier::Metadata(rule)].into_iter().chain(attributes);
+    let guards = limit.spec.by.iter().filter(|_| !fails_closed(limit)).filter_map(|name| require_utf8(name));
+    let actions =
+        [ActionSpecifier::GenericKey(id), ActionSpecifier::Metadata(rule)].into_iter().chain(guards).chain(attributes);
     Descriptor { actions: actions.map(|one| Action { action_specifier: Some(one) }).collect(), ..Descriptor::default() }
 }
 
 /// The entry has the attribute's name as its key, except for Envoy's `remote_address`.
 fn attribute(name: &str) -> Option<ActionSpecifier> {
-    let descriptor_key = name.to_owned();
     let header = |header_name: &str| RequestHeaders {
         header_name: header_name.to_owned(),
         descriptor_key: name.to_owned(),
@@ -194,17 +323,32 @@ fn attribute(name: &str) -> Option<ActionSpecifier> {
         LimitAttribute::Header(name) => return Some(ActionSpecifier::RequestHeaders(header(name.as_str()))),
         LimitAttribute::Principal => "connection.uri_san_peer_certificate".to_owned(),
         LimitAttribute::Route => "xds.route_name".to_owned(),
-        LimitAttribute::ApiClient => metadata(&mut [ext_authz::HTTP, API_CLIENT_METADATA].into_iter()),
+        LimitAttribute::ApiClient => metadata(&mut [EXT_AUTHZ_METADATA, API_CLIENT_METADATA].into_iter()),
         LimitAttribute::Claim(path) => {
             let claim = metadata(&mut JWT_METADATA.into_iter().chain(path.iter().map(String::as_str)));
             // A numeric claim is a double, of which Envoy prints only six digits.
             format!("type({claim}) == type(0.5) ? int({claim}) : {claim}")
         }
     };
-    let expression =
-        Expression { descriptor_key, skip_if_error: true, expr_specifier: Some(ExprSpecifier::Text(text)) };
+    Some(expression(name, text, true))
+}
+
+/// For an attribute that is a header: drops the descriptor if the value is not UTF-8. A member could not decode the call, and
+/// all limits of the filter would fail open.
+fn require_utf8(attribute: &str) -> Option<ActionSpecifier> {
+    const UTF8: &str = r"^[\x{0}-\x{D7FF}\x{E000}-\x{10FFFF}]*$";
+    let LimitAttribute::Header(name) = LimitAttribute::parse(attribute)? else { return None };
+    let is_valid = format!(r#"!("{name}" in request.headers) || request.headers["{name}"].matches(r'{UTF8}')"#);
+    // The lookup of a missing key is an error.
+    Some(expression("encoding", format!("{{true: 'utf-8'}}[{is_valid}]"), false))
+}
+
+/// An entry from a CEL expression. After an error, Envoy leaves out the entry with `skip_if_error`, and else the descriptor.
+fn expression(key: &str, text: String, skip_if_error: bool) -> ActionSpecifier {
+    let config =
+        Expression { descriptor_key: key.to_owned(), skip_if_error, expr_specifier: Some(ExprSpecifier::Text(text)) };
     let name = "envoy.rate_limit_descriptors.expr".to_owned();
-    Some(ActionSpecifier::Extension(TypedExtensionConfig { name, typed_config: Some(any(&expression)) }))
+    ActionSpecifier::Extension(TypedExtensionConfig { name, typed_config: Some(any(&config)) })
 }
 
 /// Envoy's network rate limit filter runs before the TLS handshake, where a client has no identity. So `ext_authz` is used, with
