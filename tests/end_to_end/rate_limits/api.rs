@@ -344,7 +344,7 @@ async fn a_failed_grpc_call_is_counted_by_its_grpc_status() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_connection_needs_a_key_as_soon_as_its_host_has_a_product() {
-    let mut gateways = Gateways::start().await;
+    let gateways = Gateways::start().await;
     let mut connections = Vec::new();
     for to in gateways.both() {
         let stream = TokioIo::new(TcpStream::connect(to).await.unwrap());
