@@ -17,8 +17,12 @@ pub const DEFAULT_ROUTE: &str = "default";
 pub const BLOCK_ALL_ROUTE: &str = "block_all";
 /// The xDS cluster of hosts outside the service registry.
 pub const PASSTHROUGH_CLUSTER: &str = "PassthroughCluster";
-/// The xDS cluster that reports name for requests that `REGISTRY_ONLY` blocks.
+/// The xDS cluster that reports name for requests that `REGISTRY_ONLY` blocks, and that of a gateway's connections without a route.
 pub const BLACK_HOLE_CLUSTER: &str = "BlackHoleCluster";
+/// With a host, the missing xDS cluster of a TCP route's backend that the route may no longer use.
+pub const REVOKED_BACKEND_PREFIX: &str = "RevokedBackend|";
+/// The field of a route's [`DISCOVERY_METADATA`] with the hosts of backends that its rule may no longer use, separated by commas.
+pub const REVOKED_BACKENDS_KEY: &str = "revoked_backends";
 /// The SDS secret with the roots of the mesh and the revocation lists.
 pub const ROOTS_SECRET: &str = "ROOTCA";
 /// The metadata of xDS clusters and endpoints that only our proxy reads: what its DNS records and instance addresses need.

@@ -595,6 +595,11 @@ impl TcpConfig {
         Self { weighted_clusters: vec![(1, Arc::default())], idle_timeout: None, direction, logs, metrics }
     }
 
+    /// Whether it may choose the cluster with this name.
+    pub fn has_cluster(&self, name: &str) -> bool {
+        self.weighted_clusters.iter().any(|(_, cluster)| **cluster == *name)
+    }
+
     /// A random cluster, by weight.
     pub fn pick_cluster(&self) -> &Arc<str> {
         let total = self.weighted_clusters.last().map_or(1, |(sum, _)| *sum);

@@ -23,6 +23,7 @@ use proto::envoy::config::{
         VirtualHost as WireHost, route::Action as WireAction, virtual_host::TlsRequirementType,
     },
 };
+use types::names::{ALLOW_ANY_ROUTE, DISCOVERY_METADATA, REVOKED_BACKENDS_KEY};
 
 use super::{
     action::{self, Action, DirectResponse},
@@ -88,6 +89,8 @@ pub struct Route {
     pub filters: RouteFilters,
     /// Each attempt carries its number in the `x-envoy-attempt-count` header.
     pub attempt_count: bool,
+    /// The hosts of backends that its rule may no longer use.
+    pub revoked_hosts: Vec<String>,
     /// Whether it rewrites the path, or any route of its virtual host matches by path.
     pub(crate) depends_on_path: bool,
 }
@@ -202,6 +205,12 @@ impl RouteTable {
         let mut routes = all.filter(|(matcher, _)| !matches!(matcher.path, PathMatch::Connect));
         let (_, first) = routes.next()?;
         routes.next().is_none().then_some(first)
+    }
+
+    /// Whether it lets a sidecar call hosts outside the service registry: `ALLOW_ANY`.
+    pub fn allows_any(&self) -> bool {
+        let last = self.hosts.any().and_then(|any| self.virtual_hosts[any].routes.last());
+        last.is_some_and(|(_, route)| &*route.name == ALLOW_ANY_ROUTE)
     }
 
     /// Whether it has no virtual host.
@@ -328,6 +337,7 @@ impl Route {
             response: Mutations::default(),
             filters: RouteFilters::default(),
             attempt_count: false,
+            revoked_hosts: Vec::new(),
             depends_on_path: false,
         }
     }
@@ -349,7 +359,9 @@ fn compile_route(
         None => return Err(XdsError::Missing("action")),
     };
     let (request, response) = take_mutations!(wire);
+    let revoked = metadata_strings(wire.metadata.as_ref(), DISCOVERY_METADATA).remove(REVOKED_BACKENDS_KEY);
     let route = Route {
+        revoked_hosts: revoked.iter().flat_map(|all| all.split(',')).map(str::to_owned).collect(),
         name: mem::take(&mut wire.name).into(),
         depends_on_path: matches!(&action, Action::Forward(forward) if forward.path.is_some()),
         action,

@@ -24,10 +24,19 @@ const ENDPOINT_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The server name that a client requests: `Host` or SNI.
 #[derive(Clone, Copy)]
-pub(crate) enum RequestedName<'a> {
+pub(crate) enum RequestedName<S> {
     /// A reverse proxy may have it from an untrusted client.
-    Host(&'a str),
-    ServerName(&'a str),
+    Host(S),
+    ServerName(S),
+}
+
+impl RequestedName<String> {
+    pub(crate) fn as_deref(&self) -> RequestedName<&str> {
+        match self {
+            Self::Host(name) => RequestedName::Host(name.as_str()),
+            Self::ServerName(name) => RequestedName::ServerName(name.as_str()),
+        }
+    }
 }
 
 /// The routes of one connection of a captured application.
@@ -41,7 +50,7 @@ pub(crate) struct CapturedRoutes<'a> {
 
 impl CapturedRoutes<'_> {
     /// Gives an address outside the mesh the first of its [possible names](possible_names) that the mesh has routes for.
-    pub(crate) async fn named(self, destination: &Destination, requested: Option<RequestedName<'_>>) -> Destination {
+    pub(crate) async fn named(self, destination: &Destination, requested: Option<RequestedName<&str>>) -> Destination {
         let Some(address) = destination.address else { return destination.clone() };
         let resolved = self.state.resolved.get(&address.ip()).unwrap_or_default();
         let candidates = possible_names(&resolved, requested);
@@ -59,6 +68,31 @@ impl CapturedRoutes<'_> {
             }
         }
         destination.clone()
+    }
+
+    /// Whether an open TCP connection, which uses `cluster`, may continue. Its address may get another name for that: a `ServiceEntry` that
+    /// comes together with `REGISTRY_ONLY` keeps the connections that have passed through to its host.
+    pub(crate) async fn still_allows(
+        self,
+        destination: &mut Destination,
+        requested: Option<RequestedName<&str>>,
+        cluster: &str,
+    ) -> bool {
+        let is_revoked = |to: &Destination| {
+            self.shared.snapshot.load().revokes_egress(self.routes, &Method::CONNECT, &to.authority, cluster)
+        };
+        if self.is_host_loopback(destination) || !is_revoked(destination) {
+            return true;
+        }
+        let Some(address) = destination.address else { return false };
+        *destination = self.named(&self.state.destination(self.shared, address), requested).await;
+        !is_revoked(destination)
+    }
+
+    /// Whether it is an allowed port of the host's loopback. Neither the egress policy nor an egress proxy applies there.
+    fn is_host_loopback(self, destination: &Destination) -> bool {
+        let is_allowed = |port| self.state.sockets.host_loopback_ports.contains(&port);
+        destination.address.is_some_and(|address| address.ip() == Ipv4Addr::LOCALHOST && is_allowed(address.port()))
     }
 
     /// A Service has only its virtual IP, whatever the upstream DNS returns for its short name.
@@ -153,10 +187,7 @@ impl CapturedRoutes<'_> {
 
     /// It has the route that `CONNECT` would have.
     async fn routed_cluster(self, destination: &Destination) -> Result<Arc<Cluster>, tcp::Failure> {
-        // Such a port is on this host, so neither the egress policy nor an egress proxy applies.
-        let is_allowed = |port| self.state.sockets.host_loopback_ports.contains(&port);
-        if destination.address.is_some_and(|address| address.ip() == Ipv4Addr::LOCALHOST && is_allowed(address.port()))
-        {
+        if self.is_host_loopback(destination) {
             return tcp::cluster(self.shared, &PASSTHROUGH_CLUSTER.into());
         }
         let route = self.route(Method::CONNECT, &destination.authority).await?;
@@ -181,7 +212,7 @@ fn has_no_endpoints(cluster: &Cluster) -> bool {
 }
 
 /// The requested name, else those that the application has looked up for the address. The latest overrides a `Host` that is none of them.
-fn possible_names<'a>(looked_up: &'a [Arc<str>], requested: Option<RequestedName<'a>>) -> Vec<&'a str> {
+fn possible_names<'a>(looked_up: &'a [Arc<str>], requested: Option<RequestedName<&'a str>>) -> Vec<&'a str> {
     let looked_up: Vec<_> = looked_up.iter().map(|name| &**name).collect();
     match requested {
         Some(RequestedName::ServerName(name)) => vec![name],

@@ -1,15 +1,19 @@
-//! Re-authorizes an in-flight request when policies change, or its API key expires.
+//! Re-authorizes an in-flight request when policies or routes change, or its API key expires.
 //!
 //! - When the listener changes, the request's original head passes the new filters that control access. The request pauses
 //!   meanwhile, and is aborted if they deny it. The other requests of its connection are not affected.
 //! - An external authorization service is called again only if it did not check the request before, or if its
 //!   settings have changed. It then gets no body.
+//! - When routes change, an outbound request is aborted if they have revoked its access: see `Snapshot::revokes_request`.
 
-use std::{pin::Pin, sync::Arc, time::Instant};
+use std::{future::poll_fn, pin::Pin, sync::Arc, task::Poll, time::Instant};
 
 use bytes::Bytes;
-use http::{StatusCode, request::Parts};
-use xds::{Authorizer, AuthzError, AuthzResponse, BufferedBody, Decision, KeyExpiry, LocalReply, RequestAge, Route};
+use http::{HeaderValue, Method, StatusCode, request::Parts};
+use xds::{
+    Authorizer, AuthzError, AuthzResponse, BufferedBody, Decision, KeyExpiry, LocalReply, RequestAge, RequestView,
+    ResponseFlags, Route,
+};
 
 use super::{
     connection::{ConnectionVersions, HttpConnection},
@@ -20,6 +24,11 @@ use super::{
 /// The authorization state of one request in flight.
 pub(super) struct RequestAuthorization {
     versions: ConnectionVersions,
+    needs_waker: bool,
+    /// That of the filters that the request has passed last.
+    policy_version: u64,
+    /// `None` unless the request is forwarded by an outbound listener.
+    forwarded: Option<ForwardedRequest>,
     /// `None` before the filters have passed the request, and on a listener that no policy protects.
     authorized: Option<AuthorizedRequest>,
 }
@@ -43,37 +52,113 @@ pub(super) struct ExtAuthzResult {
     pub(super) reply: Result<AuthzResponse, AuthzError>,
 }
 
+/// What an outbound request was forwarded by, and where to.
+pub(super) struct ForwardedRequest {
+    pub(super) cluster: Arc<str>,
+    pub(super) routed_by: RoutedBy,
+}
+
+/// The part of a request that is routed again.
+pub(super) enum RoutedBy {
+    /// At a gateway: the head of its [`AuthorizedRequest`].
+    OriginalHead,
+    /// At a gateway: the head for which a filter has chosen another route.
+    FilteredHead(Box<Parts>),
+    /// At a sidecar, which keeps no copy of the head. `host` is `None` if the connection's original destination decides.
+    Authority { is_connect: bool, host: Option<HeaderValue> },
+}
+
 impl RequestAuthorization {
-    pub(super) fn new(versions: ConnectionVersions) -> Self {
-        Self { versions, authorized: None }
+    /// For requests that run in the task of their connection. That task sends each new version, and then polls them. So they need no waker.
+    pub(super) fn of_connection(versions: ConnectionVersions) -> Self {
+        Self { versions, needs_waker: false, policy_version: 0, authorized: None, forwarded: None }
+    }
+
+    /// For a request with a task of its own.
+    pub(super) fn of_stream(versions: ConnectionVersions) -> Self {
+        Self { needs_waker: true, ..Self::of_connection(versions) }
     }
 
     /// Begins a request. Returns its connection with the current configuration.
     pub(super) fn begin(&mut self) -> Arc<HttpConnection> {
-        self.versions.borrow_and_update().clone()
+        let connection = self.versions.borrow_and_update().clone();
+        self.policy_version = connection.policy_version;
+        connection
     }
 
-    /// Records that the filters have passed the request, or with `None` that it has completed.
-    pub(super) fn set(&mut self, authorized: Option<AuthorizedRequest>) {
+    /// Records that the filters have passed the request, or with `None` for both that it has completed.
+    pub(super) fn set(&mut self, authorized: Option<AuthorizedRequest>, forwarded: Option<ForwardedRequest>) {
         self.authorized = authorized;
+        self.forwarded = forwarded;
     }
 
-    /// Runs a step of the request for as long as the policies allow the request.
+    /// Runs a step of the request for as long as the policies and routes allow the request.
     ///
     /// # Errors
-    /// [`Failure::Filter`] with the local reply that a new request would get.
+    /// [`Failure::Filter`] with the local reply that a new request would get from a policy, or with one for a revoked route.
     pub(super) async fn guard<T>(&mut self, mut step: Pin<&mut impl Future<Output = T>>) -> Result<T, Failure> {
-        let Some(authorized) = &mut self.authorized else { return Ok(step.await) };
+        if self.authorized.is_none() && self.forwarded.is_none() {
+            return Ok(step.await);
+        }
         loop {
-            tokio::select! {
+            let key_expiry = self.authorized.as_ref().and_then(|authorized| authorized.key_expiry);
+            let has_expired = tokio::select! {
                 biased;
-                Ok(()) = self.versions.changed() => {}
-                () = net::expiry(authorized.key_expiry.map(|KeyExpiry(time)| time)) => {}
+                () = changed(&mut self.versions, self.needs_waker) => false,
+                () = net::expiry(key_expiry.map(|KeyExpiry(time)| time)) => true,
                 done = step.as_mut() => return Ok(done),
-            }
-            let connection = self.versions.borrow_and_update().clone();
+            };
             // Boxed, so that the future of every request does not grow by it.
-            Box::pin(authorized.authorize(&connection)).await?;
+            Box::pin(self.check(has_expired)).await?;
+        }
+    }
+
+    async fn check(&mut self, has_expired: bool) -> Result<(), Failure> {
+        let policy_version = self.policy_version;
+        let connection = self.begin();
+        // After a denial, new routes must not interrupt the local reply.
+        let forwarded = self.forwarded.take();
+        let needs_filters = has_expired || connection.policy_version != policy_version;
+        if let Some(authorized) = self.authorized.as_mut().filter(|_| needs_filters) {
+            authorized.authorize(&connection).await?;
+        }
+        let original = self.authorized.as_ref().map(|authorized| &authorized.head);
+        if forwarded.as_ref().is_some_and(|forwarded| forwarded.is_revoked(&connection, original)) {
+            return Err(Failure::Filter(Box::new(LocalReply {
+                flags: ResponseFlags::NO_ROUTE,
+                details: Some("route_revoked".into()),
+                ..LocalReply::new(StatusCode::SERVICE_UNAVAILABLE, "no route allows this request any more")
+            })));
+        }
+        self.forwarded = forwarded;
+        Ok(())
+    }
+}
+
+/// Waits for a new version of the connection.
+async fn changed(versions: &mut ConnectionVersions, needs_waker: bool) {
+    if needs_waker && versions.changed().await.is_ok() {
+        return;
+    }
+    poll_fn(|_| if versions.has_changed().unwrap_or(false) { Poll::Ready(()) } else { Poll::Pending }).await;
+}
+
+impl ForwardedRequest {
+    fn is_revoked(&self, connection: &HttpConnection, original: Option<&Parts>) -> bool {
+        let snapshot = connection.shared.snapshot.load();
+        let routes = &connection.config.routes;
+        let revokes = |head: &Parts| {
+            snapshot.revokes_request(routes, &RequestView::new(head, &connection.downstream.info), &self.cluster)
+        };
+        match &self.routed_by {
+            RoutedBy::OriginalHead => original.is_some_and(revokes),
+            RoutedBy::FilteredHead(head) => revokes(head),
+            RoutedBy::Authority { is_connect, host } => {
+                let method = if *is_connect { Method::CONNECT } else { Method::GET };
+                let captured = connection.downstream.destination.as_ref().map(|to| &*to.authority);
+                let authority = captured.or_else(|| host.as_ref()?.to_str().ok());
+                authority.is_some_and(|authority| snapshot.revokes_egress(routes, &method, authority, &self.cluster))
+            }
         }
     }
 }
@@ -88,7 +173,7 @@ impl AuthorizedRequest {
         let filters = connection.config.filters.of_route(self.route.as_ref().map(|route| &route.filters));
         let filters: Vec<_> = filters.filter(|filter| filter.controls_access()).collect();
         // A new policy on paths cannot know how the endpoint has interpreted the original one.
-        if (self.has_original_path || self.head.method == http::Method::CONNECT)
+        if (self.has_original_path || self.head.method == Method::CONNECT)
             && filters.iter().any(|filter| filter.reads_path())
         {
             let details = Some("path_not_normalized_before_the_policy".into());

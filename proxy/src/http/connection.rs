@@ -22,6 +22,8 @@ pub(crate) struct HttpConnection {
     pub(crate) shared: Arc<ProxyShared>,
     pub(crate) worker: usize,
     pub(crate) config: Arc<HttpConfig>,
+    /// The same for versions that differ only in their routes.
+    pub(crate) policy_version: u64,
     pub(crate) downstream: Downstream,
     /// Cancelled when the connection should close after its current requests.
     pub(crate) drain: CancellationToken,

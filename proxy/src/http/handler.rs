@@ -13,7 +13,7 @@ use xds::{
 };
 
 use super::{
-    access::{AuthorizedRequest, RequestAuthorization},
+    access::{AuthorizedRequest, ForwardedRequest, RequestAuthorization, RoutedBy},
     compression,
     connection::HttpConnection,
     exchange::{AttemptStats, Exchange, Outcome},
@@ -63,6 +63,22 @@ struct Destination<'a> {
     cluster_entry: &'a ClusterEntry,
     /// The status is the response when there is no such cluster.
     cluster: Result<Arc<Cluster>, StatusCode>,
+}
+
+impl Destination<'_> {
+    /// What later routes need to check an outbound request again. `is_rerouted`: a filter has changed its route.
+    fn forwarded(&self, connection: &HttpConnection, head: &Parts, is_rerouted: bool) -> Option<ForwardedRequest> {
+        let cluster = self.cluster.as_ref().ok().filter(|_| connection.config.direction == Direction::Outbound)?;
+        let routed_by = match (connection.config.edge, is_rerouted) {
+            (true, false) => RoutedBy::OriginalHead,
+            (true, true) => RoutedBy::FilteredHead(Box::new(head.clone())),
+            (false, _) => RoutedBy::Authority {
+                is_connect: head.method == Method::CONNECT,
+                host: head.headers.get(header::HOST).filter(|_| connection.downstream.destination.is_none()).cloned(),
+            },
+        };
+        Some(ForwardedRequest { cluster: cluster.config.name.clone(), routed_by })
+    }
 }
 
 /// Serves one request until its response begins. `connection` is what `access` has begun with.
@@ -236,7 +252,8 @@ async fn serve(
         report.translated_to_grpc();
     }
     let (last, filter_failure) = passed.map_or_else(|failure| (route.clone(), Some(failure)), |last| (last, None));
-    if last.as_ref().map(Arc::as_ptr) != route.as_ref().map(Arc::as_ptr) {
+    let is_rerouted = last.as_ref().map(Arc::as_ptr) != route.as_ref().map(Arc::as_ptr);
+    if is_rerouted {
         destination =
             last.as_deref().and_then(|last| choose_cluster(connection, last, &received.head, &snapshot, report));
     }
@@ -251,8 +268,9 @@ async fn serve(
         (None, Some(last)) => {
             let has_body = received.body_stats.is_some();
             let route = Some(last.clone());
+            let forwarded = destination.as_ref().and_then(|to| to.forwarded(connection, &received.head, is_rerouted));
             let has_original_path = cluster_entry.is_some() && restore_path(connection, last, &mut received.head);
-            access.set(original.map(|head| AuthorizedRequest {
+            let authorized = original.map(|head| AuthorizedRequest {
                 head,
                 has_original_path,
                 route,
@@ -260,7 +278,8 @@ async fn serve(
                 started: report.started(),
                 checks,
                 key_expiry: filter_state.get().copied(),
-            }));
+            });
+            access.set(authorized, forwarded);
             access.guard(pin!(run_action(connection, last, destination, received, report))).await.flatten()
         }
     };

@@ -47,7 +47,7 @@ const PROMPT_FIN_GRACE: Duration = Duration::from_secs(5);
 
 /// Serves requests until the connection closes.
 pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) -> io::Result<()> {
-    let mut access = RequestAuthorization::new(versions);
+    let mut access = RequestAuthorization::of_connection(versions);
     let connection = access.begin();
     let drain = connection.drain.clone();
     let limits = &connection.shared.limits;
@@ -81,7 +81,7 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
             NextRequest::Closed => AfterResponse::Close { sending: false },
         };
         match next {
-            AfterResponse::Request => access.set(None),
+            AfterResponse::Request => access.set(None, None),
             AfterResponse::Close { sending } => {
                 let Some(socket) = server.shared.0.lock().socket.take() else { return Ok(()) };
                 return socket.close(sending, linger).await;

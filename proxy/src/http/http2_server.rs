@@ -122,7 +122,7 @@ fn poll_streams(
             meter.stream_started();
             let (head, stream) = request.into_parts();
             let incoming = Incoming::new(stream, &head.headers, meter);
-            streams.spawn(serve_stream(RequestAuthorization::new(versions.clone()), head, incoming, respond));
+            streams.spawn(serve_stream(RequestAuthorization::of_stream(versions.clone()), head, incoming, respond));
         }
     }
     if meter.is_flooded() { Poll::Ready(Err(Reason::ENHANCE_YOUR_CALM.into())) } else { Poll::Pending }

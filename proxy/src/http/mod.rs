@@ -6,7 +6,7 @@
 //!
 //! - A request is normalized once. Routes, filters and endpoints see the same normalized form.
 //! - Every request passes the listener's filters before the proxy acts on its route.
-//! - A request begins under the current configuration, and continues only while the current policies allow it.
+//! - A request begins under the current configuration, and continues only while the current policies and routes allow it.
 //! - Every request is reported once, whatever its outcome.
 
 mod access;

@@ -79,6 +79,8 @@ pub(super) enum CloseReason {
     PlainText(std::net::IpAddr),
     #[error("the listener's new configuration does not accept the connection")]
     Changed,
+    #[error("the new routes do not allow the connection's destination")]
+    RouteRevoked,
     #[error("the connection did not finish within the drain timeout")]
     Drained,
     #[error("the TLS handshake timed out")]
@@ -188,6 +190,8 @@ impl AcceptLoop {
             is_charged: false,
             drain: drain.clone(),
             versions: None,
+            tcp_cluster: None,
+            requested: None,
         };
         tokio::select! {
             biased;

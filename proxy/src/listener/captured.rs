@@ -26,8 +26,8 @@ use crate::{
 /// The detected protocol of a captured connection.
 pub(super) enum DetectedProtocol {
     Http,
-    /// Any other protocol, with the connection to its server.
-    Tcp(Box<Attempt>),
+    /// Any other protocol, with the connection to its server, and the name that the client has requested.
+    Tcp(Box<Attempt>, Option<RequestedName<String>>),
 }
 
 /// Detects the protocol of a connection, and the mesh's name for its original destination.
@@ -51,9 +51,10 @@ pub(super) async fn detect(
         Some(protocol) => inspect(routes, original_destination, stream, protocol).await?,
         None => (false, None),
     };
-    let destination = match requested {
-        Some(name) if is_http => routes.named(original_destination, Some(RequestedName::Host(&name))).await,
-        Some(name) => routes.named(original_destination, Some(RequestedName::ServerName(&name))).await,
+    let requested =
+        requested.map(|name| if is_http { RequestedName::Host(name) } else { RequestedName::ServerName(name) });
+    let destination = match &requested {
+        Some(name) => routes.named(original_destination, Some(name.as_deref())).await,
         None => assumed.clone(),
     };
     if is_http && !routes.is_opaque(&destination).await {
@@ -64,7 +65,7 @@ pub(super) async fn detect(
         Some(attempt) => attempt,
         None => routes.connect(&destination).await,
     };
-    Ok((destination, DetectedProtocol::Tcp(Box::new(attempt))))
+    Ok((destination, DetectedProtocol::Tcp(Box::new(attempt), requested)))
 }
 
 /// Waits until either side speaks. Returns what the client begins with, if it is first. `early` gets the connection to the server,

@@ -7,7 +7,7 @@
 //! - A port that cannot be bound is retried with exponential backoff. The failure is logged once and reported.
 //! - A listener with unchanged configuration is not touched. A listener with the same address keeps its sockets.
 //! - The listener of an application that `meshstore run` starts stays open until the application has exited.
-//! - New configuration also applies to open connections, at once: see [`serve`].
+//! - New configuration also applies to open connections, at once: see [`serve`]. So do the new routes of an outbound listener.
 //! - No policy reaches the connections of a removed listener, so they are closed within a second.
 
 mod accept;
@@ -53,12 +53,17 @@ const BIND_RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::f
 const REMOVAL_GRACE: Duration = Duration::from_millis(500);
 
 /// One version of a listener's configuration, ready for use.
+#[derive(Clone)]
 pub(crate) struct ListenerGeneration {
     pub(crate) config: Arc<ListenerConfig>,
     /// Cancelled when the next version replaces this one.
     replaced: CancellationToken,
     tls: Arc<HashMap<DownstreamTls, TlsServer>>,
     access_secrets: Vec<SecretContent>,
+    /// It stays if only routes have changed, so that they cause no new verification of every JWT.
+    policy_version: u64,
+    /// That of the snapshot at the time.
+    routing_version: u64,
 }
 
 impl ListenerGeneration {
@@ -74,16 +79,27 @@ impl ListenerGeneration {
         shared: &ProxyShared,
     ) -> Self {
         let access_secrets = access_secrets(&config, &tls, shared);
-        Self { tls, replaced: CancellationToken::new(), access_secrets, config }
+        let routing_version = shared.snapshot.load().routing_version;
+        Self { tls, replaced: CancellationToken::new(), access_secrets, config, policy_version: 0, routing_version }
     }
 
-    /// The next version. If only secrets have changed, it keeps the last valid content of the TLS files.
-    fn successor(&self, config: &Arc<ListenerConfig>, shared: &Arc<ProxyShared>) -> Self {
-        if Arc::ptr_eq(&self.config, config) {
+    /// The next version, if anything has changed. If only secrets have, it keeps the last valid content of the TLS files.
+    fn successor(&self, config: &Arc<ListenerConfig>, shared: &Arc<ProxyShared>) -> Option<Self> {
+        if self.is_current(config, shared) {
+            let routing_version = shared.snapshot.load().routing_version;
+            let has_new_routes = config.direction == Direction::Outbound && routing_version != self.routing_version;
+            return has_new_routes.then(|| Self {
+                replaced: CancellationToken::new(),
+                routing_version,
+                ..self.clone()
+            });
+        }
+        let next = if Arc::ptr_eq(&self.config, config) {
             Self::with_tls(config.clone(), self.tls.clone(), shared)
         } else {
             Self::new(config.clone(), shared)
-        }
+        };
+        Some(Self { policy_version: self.policy_version + 1, ..next })
     }
 
     /// Whether `config` and the current secrets admit the same connections.
@@ -188,10 +204,11 @@ impl Listeners {
                 captured.configure(config);
             }
             match self.open.get(&config.name) {
-                Some(listener) if listener.current.load().is_current(config, &self.shared) => {}
                 Some(listener) => {
                     let next = listener.current.load().successor(config, &self.shared);
-                    listener.current.swap(Arc::new(next)).replaced.cancel();
+                    if let Some(next) = next {
+                        listener.current.swap(Arc::new(next)).replaced.cancel();
+                    }
                 }
                 None if self.is_closed => {}
                 None if self.failed.get(&config.name).is_some_and(|failed| now < failed.next) => {}

@@ -4,6 +4,7 @@
 //! - A connection that the new configuration would reject is closed at once, whatever its client does.
 //! - A connection that is still allowed continues, and its requests get the new configuration. It drains only if it would now
 //!   be served in another way.
+//! - An outbound TCP connection is closed if new routes revoke its access. Each HTTP request checks that itself.
 
 use std::{
     pin::{Pin, pin},
@@ -27,7 +28,7 @@ use super::{
     captured::{self, DetectedProtocol},
 };
 use crate::{
-    capture::CapturedRoutes,
+    capture::{CapturedRoutes, RequestedName},
     downstream::Downstream,
     http::{self, HttpConnection},
     tcp::{
@@ -57,6 +58,10 @@ pub(super) struct ActiveConnection<'a> {
     pub(super) drain: CancellationToken,
     /// Passes new configuration to its requests, if it carries HTTP.
     pub(super) versions: Option<watch::Sender<Arc<HttpConnection>>>,
+    /// The cluster that it is connected to, if it is outbound and carries TCP.
+    pub(super) tcp_cluster: Option<Arc<str>>,
+    /// The name that a captured client has requested, if it carries TCP.
+    pub(super) requested: Option<RequestedName<String>>,
 }
 
 impl ActiveConnection<'_> {
@@ -71,7 +76,8 @@ impl ActiveConnection<'_> {
                 // Boxed, so that the future of every connection does not grow by it.
                 let (destination, protocol) = Box::pin(captured::detect(routes, original_destination, stream)).await?;
                 self.downstream.destination = Some(destination);
-                if let DetectedProtocol::Tcp(attempt) = protocol {
+                if let DetectedProtocol::Tcp(attempt, requested) = protocol {
+                    self.requested = requested;
                     let client = TcpClient::new(BufferedSocket::new(io), false);
                     return self.serve_tcp(&TcpConfig::from_http(config), client, *attempt).await;
                 }
@@ -150,6 +156,7 @@ impl ActiveConnection<'_> {
             shared,
             worker: self.listener.worker,
             config: config.clone(),
+            policy_version: self.generation.policy_version,
             downstream: Downstream { client_cert, ..self.downstream.clone() },
             drain: self.drain.clone(),
             activity: self.slot.activity().clone(),
@@ -162,6 +169,11 @@ impl ActiveConnection<'_> {
         let _active = self.slot.activity().begin();
         let listener = self.listener;
         let downstream = self.downstream.clone();
+        if self.generation.config.direction == Direction::Outbound {
+            self.tcp_cluster = attempt.connected_cluster();
+            // The routes may have changed while it connected.
+            self.check_route().await?;
+        }
         self.watch(pin!(tcp::serve(&listener.shared, listener.worker, config, &downstream, client, attempt))).await
     }
 
@@ -181,10 +193,13 @@ impl ActiveConnection<'_> {
 
     /// Moves the connection to the listener's current configuration.
     async fn readmit(&mut self) -> Result<(), CloseReason> {
+        let policy_version = self.generation.policy_version;
         self.generation = self.listener.current.load_full();
         self.is_charged = true;
         let chain = self.matching_chain()?;
-        self.admit(&chain).await?;
+        if self.generation.policy_version != policy_version {
+            self.admit(&chain).await?;
+        }
         match (self.chain.http(), chain.http()) {
             // The policies of requests cannot be enforced on opaque TCP.
             (None, Some(_)) => return Err(CloseReason::Changed),
@@ -198,7 +213,25 @@ impl ActiveConnection<'_> {
             }
             (None, None) => {}
         }
-        Ok(())
+        self.check_route().await
+    }
+
+    /// Fails if the current routes have revoked the access of an outbound TCP connection.
+    async fn check_route(&mut self) -> Result<(), CloseReason> {
+        let Some(cluster) = &self.tcp_cluster else { return Ok(()) };
+        let AcceptLoop { shared, captured, .. } = self.listener;
+        let chain = self.generation.config.chain(&self.start).ok_or(CloseReason::NoChain)?;
+        let is_allowed = match (&chain.terminal, captured.as_ref().zip(self.downstream.destination.as_mut())) {
+            (TerminalFilter::Tcp(config), _) => !shared.snapshot.load().revokes_connection(config, cluster),
+            (TerminalFilter::Http(config), Some((state, destination))) => {
+                let routes = CapturedRoutes { shared, state, routes: &config.routes, client: &self.downstream.info };
+                let requested = self.requested.as_ref().map(RequestedName::as_deref);
+                // Boxed, so that the future of every connection does not grow by it.
+                Box::pin(routes.still_allows(destination, requested, cluster)).await
+            }
+            (TerminalFilter::Http(_), None) => true,
+        };
+        if is_allowed { Ok(()) } else { Err(CloseReason::RouteRevoked) }
     }
 
     /// The connection's chain in the current generation, if that would accept its handshake.

@@ -10,6 +10,7 @@
 
 mod on_demand;
 mod resource_type;
+mod revocation;
 mod service_index;
 
 use std::{
@@ -44,6 +45,10 @@ pub(crate) struct Snapshot {
     pub(crate) clusters: HashMap<Arc<str>, Arc<Cluster>>,
     pub(crate) routes: HashMap<Arc<str>, Arc<RouteTable>>,
     pub(crate) secrets: HashMap<Arc<str>, SecretContent>,
+    /// Grows when a route table changes or a cluster is removed, but not for endpoints. Open connections are checked again then.
+    pub(crate) routing_version: u64,
+    /// The route tables whose newest version is not active yet.
+    warming_tables: Vec<Arc<str>>,
     /// `None` if the proxy has all hosts that it can call.
     loaded: Option<LoadedHosts>,
     services: OnceLock<ServiceIndex>,
@@ -254,8 +259,17 @@ impl SnapshotBuilder {
             accepted || clusters.get(name).is_some_and(|cluster| uses_dns(&cluster.config))
         });
         let loaded = self.hosts.loaded(&routes);
-        self.current =
-            Arc::new(Snapshot { clusters, routes, loaded, secrets: self.secrets.clone(), services: OnceLock::new() });
+        let is_active = |name: &str| routes.get(name).is_some_and(|table| is_accepted(&self.routes, name, table));
+        let warming_tables = self.routes.keys().filter(|name| !is_active(name)).cloned().collect();
+        self.current = Arc::new(Snapshot {
+            routing_version: self.current.next_routing_version(&routes, &clusters),
+            warming_tables,
+            clusters,
+            routes,
+            loaded,
+            secrets: self.secrets.clone(),
+            services: OnceLock::new(),
+        });
         self.current_listeners = listeners;
         let listeners = self.current_listeners.values().cloned().collect();
         BuiltSnapshot { snapshot: self.current.clone(), listeners, rebuild_at }

@@ -144,6 +144,11 @@ impl Attempt {
         Self { cluster: found, endpoint: tried.pop().map(|id| id.address), outcome }
     }
 
+    /// The name of its cluster, if it has succeeded.
+    pub(crate) fn connected_cluster(&self) -> Option<Arc<str>> {
+        self.cluster.as_ref().filter(|_| self.outcome.is_ok()).map(|cluster| cluster.config.name.clone())
+    }
+
     /// Why there is no connection.
     pub(crate) fn failure(&self) -> Option<&Failure> {
         self.outcome.as_ref().err()

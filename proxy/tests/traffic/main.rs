@@ -23,6 +23,7 @@ mod pools;
 mod protected;
 mod requests;
 mod resources;
+mod revoked_routes;
 mod routing;
 mod secrets;
 mod sharing;

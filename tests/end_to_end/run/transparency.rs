@@ -460,6 +460,52 @@ async fn the_egress_policy_terminates_a_udp_flow() {
     harness::eventually("no response", || async { host.log("sender").contains("blocked").then_some(()) }).await;
 }
 
+/// Echoes on the ports 7101 and 7102.
+const TCP_ECHO: &str = "import socketserver, threading
+class Echo(socketserver.BaseRequestHandler):
+    def handle(self):
+        while data := self.request.recv(1):
+            self.request.send(data)
+for port in 7101, 7102:
+    threading.Thread(target=socketserver.ThreadingTCPServer(('', port), Echo).serve_forever).start()
+threading.Event().wait()
+";
+
+/// Uses a connection to each of them, until that to 7101 fails.
+const TWO_CONNECTIONS: &str = "import socket, time
+def connect(port):
+    while (tcp := socket.socket()).connect_ex(('10.0.0.1', port)):
+        time.sleep(0.1)
+    return tcp
+def works(tcp):
+    try:
+        return tcp.send(b'\\0') and tcp.recv(1) == b'\\0'
+    except OSError:
+        return False
+blocked, declared = connect(7101), connect(7102)
+while works(declared) and works(blocked):
+    print('passes', flush=True)
+    time.sleep(0.1)
+print('declared:', works(declared), flush=True)
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_egress_policy_terminates_only_the_tcp_connections_that_it_blocks() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.write("echo.py", TCP_ECHO);
+    host.write("connections.py", TWO_CONNECTIONS);
+    host.start("outside", "python3 echo.py");
+    host.expect("meshstore mesh get services >/dev/null && echo up", "up").await;
+    host.start("client", "meshstore run --service shop -- python3 connections.py");
+    harness::eventually("a response", || async { host.log("client").contains("passes").then_some(()) }).await;
+    let entry = "{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {name: db}, spec: {hosts: [db.example.com],
+ addresses: [10.0.0.1], resolution: STATIC, endpoints: [{address: 10.0.0.1}], ports: [{number: 7102, name: tcp, protocol: TCP}]}}";
+    host.apply(&format!("{entry}\n---\n{REGISTRY_ONLY}")).await;
+    harness::eventually("a reset", || async { host.log("client").contains("declared:").then_some(()) }).await;
+    assert!(host.log("client").contains("declared: True"));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_ca_of_an_envoy_gateway_asserts_no_identity_of_the_mesh() {
     let Some(mut host) = Host::new(User::Root) else { return };

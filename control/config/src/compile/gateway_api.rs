@@ -23,10 +23,12 @@ use resources::{
     kinds::gateway_api::{AttachmentPoint, Backend, Route, Scheme},
     more_specific,
 };
+use types::names::{BLACK_HOLE_CLUSTER, DISCOVERY_METADATA, REVOKED_BACKEND_PREFIX, REVOKED_BACKENDS_KEY};
 
 use super::{
     names::outbound_cluster,
     routes::{Context, WeightedClusters, http_routes},
+    wire,
 };
 use crate::mesh::{
     Host, Port,
@@ -82,7 +84,7 @@ impl<'a> Resolver<'a> {
         let mut hosts: BTreeMap<_, _> = by_host
             .filter_map(|(host, routes)| Some((host, self.clusters(*routes.first()?, AttachmentPoint::Gateway))))
             .collect();
-        hosts.entry(listener.spec.hostname()).or_insert_with(invalid_backend);
+        hosts.entry(listener.spec.hostname()).or_insert_with(|| vec![(BLACK_HOLE_CLUSTER.to_owned(), 1)]);
         hosts
     }
 
@@ -159,21 +161,26 @@ impl<'a> Resolver<'a> {
                 ..Default::default()
             });
         }
+        if !entry.revoked_hosts.is_empty() {
+            let revoked = wire::fields([(REVOKED_BACKENDS_KEY, wire::text(&entry.revoked_hosts.join(",")))]);
+            for metadata in routes.iter_mut().filter_map(|route| route.metadata.as_mut()) {
+                metadata.filter_metadata.insert(DISCOVERY_METADATA.to_owned(), revoked.clone());
+            }
+        }
         routes
     }
 
     fn clusters(self, route: Route<'_>, attachment_point: AttachmentPoint) -> WeightedClusters {
         let cluster = |backend: &Backend<'_>| {
-            let destination = self.destination(route.id, backend, attachment_point).ok()?;
+            let Ok(destination) = self.destination(route.id, backend, attachment_point) else {
+                let host = self.revoked_host(route.id, backend, attachment_point)?;
+                return Some(format!("{REVOKED_BACKEND_PREFIX}{host}"));
+            };
             Some(outbound_cluster(destination.port?.number.try_into().ok()?, "", &destination.host))
         };
         let backends = route.rules().into_iter().flat_map(|rule| rule.backends).filter(|backend| backend.weight > 0);
         let clusters: Vec<_> =
             backends.map(|to| (cluster(&to).unwrap_or_else(|| INVALID_BACKEND.to_owned()), to.weight)).collect();
-        if clusters.is_empty() { invalid_backend() } else { clusters }
+        if clusters.is_empty() { vec![(INVALID_BACKEND.to_owned(), 1)] } else { clusters }
     }
-}
-
-fn invalid_backend() -> WeightedClusters {
-    vec![(INVALID_BACKEND.to_owned(), 1)]
 }

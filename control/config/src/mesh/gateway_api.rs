@@ -25,6 +25,9 @@ pub(crate) use backend_tls::{BackendTls, backend_tls, client_certificate};
 pub(crate) use listeners::Listener;
 pub(crate) use status::StatusBuilder;
 
+/// The reason of a reference that lacks its `ReferenceGrant`.
+const NOT_PERMITTED: &str = "RefNotPermitted";
+
 /// Resolves the references between resources.
 #[derive(Clone, Copy)]
 pub(crate) struct Resolver<'a> {
@@ -69,7 +72,7 @@ fn permit(snapshot: &Snapshot, referrer: &Id, target: &Id) -> Result<(), Conditi
         return Ok(());
     }
     let message = format!("no ReferenceGrant in namespace {} lets {referrer} refer to {target}", target.namespace);
-    Err(ConditionError::new("RefNotPermitted", message))
+    Err(ConditionError::new(NOT_PERMITTED, message))
 }
 
 /// The resource `id`. If it is missing, the error has `reason`.

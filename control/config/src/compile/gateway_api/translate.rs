@@ -31,6 +31,8 @@ pub(super) struct RouteEntry {
     /// The numerator, per million, of the route's `runtime_fraction`. Envoy uses one random value per request, so it is
     /// cumulative. `None` means all.
     pub(super) runtime_fraction: Option<u32>,
+    /// The hosts of the rule's backends that it may not use.
+    pub(super) revoked_hosts: Vec<String>,
 }
 
 /// The listener or Service port at which requests arrive.
@@ -63,6 +65,10 @@ struct BackendShare<'a> {
 impl<'a> Translation<'a> {
     pub(super) fn entries(&self) -> Vec<RouteEntry> {
         let shares = self.shares();
+        let attachment_point = self.listener_context.attachment_point;
+        let backends = self.rule.backends.iter();
+        let revoked_hosts: Vec<_> =
+            backends.filter_map(|backend| self.resolver.revoked_host(self.route, backend, attachment_point)).collect();
         let mut entries = Vec::new();
         for matched in &self.rule.matches {
             for alternative in matched.alternatives() {
@@ -72,6 +78,7 @@ impl<'a> Translation<'a> {
                         http,
                         rank: matched.rank,
                         runtime_fraction: share.runtime_fraction,
+                        revoked_hosts: revoked_hosts.clone(),
                     }));
                 }
             }

@@ -120,14 +120,7 @@ impl<'a> Resolver<'a> {
         attachment_point: AttachmentPoint,
     ) -> Result<Destination, ConditionError> {
         let Backend { target, port, .. } = *backend;
-        // Istio's way to name the host of a `ServiceEntry`.
-        let is_hostname = (target.group, target.kind) == (Kind::ServiceEntry.group(), "Hostname");
-        let name = if is_hostname {
-            target.name.to_owned()
-        } else {
-            target.of_kinds(&[Kind::Service], "InvalidKind")?;
-            format!("{}.{}.svc.{}", target.name, target.namespace, self.snapshot.domain)
-        };
+        let name = self.backend_name(backend)?;
         let host = self.registry.resolve(&name, &route.namespace);
         if attachment_point == AttachmentPoint::Gateway {
             // A Service also needs a `ReferenceGrant` if a hostname or an `ExternalName` resolves to it.
@@ -141,6 +134,32 @@ impl<'a> Resolver<'a> {
             ConditionError::new(NO_BACKEND, format!("{target} has no such port, only {}", known.join(", ")))
         })?;
         Ok(Destination { host: host.name.clone(), port: Some(PortSelector { number }), ..Destination::default() })
+    }
+
+    /// The host of a backend that lacks its `ReferenceGrant` or its `ServiceEntry`. Proxies end what is still open to it. A Service that
+    /// is merely missing is not revoked.
+    pub(crate) fn revoked_host(
+        self,
+        route: &Id,
+        backend: &Backend<'_>,
+        attachment_point: AttachmentPoint,
+    ) -> Option<String> {
+        let is_denied = self.destination(route, backend, attachment_point).err()?.reason == super::NOT_PERMITTED;
+        let name = self.backend_name(backend).ok()?;
+        match self.registry.resolve(&name, &route.namespace) {
+            Some(host) => is_denied.then(|| host.name.clone()),
+            None => (is_denied || types::names::service_of_host(&name).is_none()).then_some(name),
+        }
+    }
+
+    fn backend_name(self, backend: &Backend<'_>) -> Result<String, ConditionError> {
+        let target = backend.target;
+        // Istio's way to name the host of a `ServiceEntry`.
+        if (target.group, target.kind) == (Kind::ServiceEntry.group(), "Hostname") {
+            return Ok(target.name.to_owned());
+        }
+        target.of_kinds(&[Kind::Service], "InvalidKind")?;
+        Ok(format!("{}.{}.svc.{}", target.name, target.namespace, self.snapshot.domain))
     }
 
     /// The unresolved references of a route, with their fields.

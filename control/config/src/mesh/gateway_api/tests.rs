@@ -218,3 +218,27 @@ fn rules_are_rejected_where_kubernetes_rejects_them() {
         assert_eq!(fields, [format!("spec.rules[0].{field}")], "{rule}");
     }
 }
+
+#[test]
+fn only_a_backend_without_its_grant_or_service_entry_is_revoked() {
+    let base = base();
+    let by_hostname = "group: networking.istio.io, kind: Hostname, name: db.example.com, port: 80";
+    for (name, backend, expected) in [
+        ("default/r", "name: web, port: 80", None),
+        ("default/r", "name: missing, port: 80", None),
+        ("default/r", by_hostname, Some("db.example.com")),
+        ("blue/r", "name: web, namespace: default, port: 80", Some("web.default.svc.cluster.local")),
+    ] {
+        let spec =
+            format!("parentRefs: [{{name: edge, namespace: default}}], rules: [{{backendRefs: [{{{backend}}}]}}]");
+        let snapshot = with(&base, &resource("HTTPRoute", name, &spec));
+        let resolver = Resolver { snapshot: &snapshot, registry: &ServiceRegistry::new(&snapshot) };
+        let edge = snapshot.iter().find(|stored| stored.id().name == "edge").expect("applied");
+        let listeners = resolver.listeners(edge);
+        let hosts = listeners.iter().flat_map(|listener| resolver.listener_routes(listener, &listeners).into_values());
+        let route = hosts.flatten().next().expect("a route");
+        let metadata = route.metadata.expect("its source").filter_metadata.remove(types::names::DISCOVERY_METADATA);
+        let revoked = metadata.map(|mut metadata| metadata.fields.remove(types::names::REVOKED_BACKENDS_KEY));
+        assert_eq!(revoked.flatten(), expected.map(crate::compile::wire::text), "{spec}");
+    }
+}
