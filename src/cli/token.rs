@@ -71,10 +71,19 @@ pub(super) fn token_source(
             match client.create_join_token(namespace, account, labels, Some(Duration::from_mins(1))).await {
                 Ok(created) => Ok(JoinToken::new(&created.token)),
                 Err(error @ ClientError::Denied { .. }) => Err(Status::permission_denied(error.to_string())),
-                Err(error) => Err(Status::unavailable(error.to_string())),
+                Err(error) => Err(status_of(error.to_string())),
             }
         }
     })
+}
+
+/// The status of a call that got no response. The proxy retries `UNAVAILABLE`, and exits on `UNAUTHENTICATED`.
+fn status_of(error: String) -> Status {
+    if tls::mentions_revocation(&error) {
+        Status::unauthenticated("the administrator's credential was revoked: start again with other --credentials")
+    } else {
+        Status::unavailable(error)
+    }
 }
 
 /// Parses `KEY=VALUE`.
@@ -89,4 +98,22 @@ pub(crate) fn identity(text: &str) -> Result<(Namespace, ServiceAccount), String
         text.split_once('/').ok_or_else(|| format!("{text:?} is not NAMESPACE/SERVICE_ACCOUNT"))?;
     let namespace = Namespace::parse(namespace).map_err(|error| error.to_string())?;
     Ok((namespace, ServiceAccount::parse(account).map_err(|error| error.to_string())?))
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+
+    use super::*;
+
+    #[test]
+    fn a_revoked_credential_is_not_retried() {
+        for (error, expected) in [
+            ("10.0.0.1:15012: received fatal alert: CertificateRevoked", Code::Unauthenticated),
+            ("10.0.0.1:15012: our certificate was revoked", Code::Unauthenticated),
+            ("10.0.0.1:15012: the server's certificate was revoked", Code::Unavailable),
+        ] {
+            assert_eq!(status_of(error.to_owned()).code(), expected, "{error}");
+        }
+    }
 }

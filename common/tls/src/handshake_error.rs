@@ -32,6 +32,12 @@ pub fn is_rejected_as_revoked(error: &io::Error) -> bool {
     matches!(error, Some(Error::AlertReceived(AlertDescription::CertificateRevoked)))
 }
 
+/// The same for an error that only remains as text, such as that of a gRPC call.
+pub fn mentions_revocation(message: &str) -> bool {
+    let alert = AlertDescription::CertificateRevoked;
+    message.contains(alert_message(alert)) || message.contains(&Error::AlertReceived(alert).to_string())
+}
+
 /// Why the server aborted the handshake.
 fn alert_message(alert: AlertDescription) -> &'static str {
     match alert {

@@ -36,7 +36,7 @@ pub use config::{H2, H2_AND_HTTP1, client_config, server_config};
 pub use credentials::{Credentials, Rotations};
 pub use error::CredentialsError;
 pub use handshake_error::{
-    CERTIFICATE_REQUIRED, PLAINTEXT_SERVER, UNKNOWN_CA, handshake_error, is_rejected_as_revoked,
+    CERTIFICATE_REQUIRED, PLAINTEXT_SERVER, UNKNOWN_CA, handshake_error, is_rejected_as_revoked, mentions_revocation,
 };
 pub use peer::{PeerError, PeerInfo, not_after, peer_id};
 pub use pem::{
