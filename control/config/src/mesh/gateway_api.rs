@@ -22,7 +22,7 @@ use super::{Mesh, ServiceRegistry, Snapshot, visibility};
 
 pub(crate) use attachment::NO_BACKEND;
 pub(crate) use backend_tls::{BackendTls, backend_tls, client_certificate};
-pub(crate) use listeners::Listener;
+pub(crate) use listeners::{BUILT_IN as BUILT_IN_CLASSES, Listener};
 pub(crate) use status::StatusBuilder;
 
 /// The reason of a reference that lacks its `ReferenceGrant`.

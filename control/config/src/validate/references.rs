@@ -70,6 +70,7 @@ fn check_resource(stored: &Arc<Stored>, mesh: &Mesh, references: &mut References
         Spec::AuthorizationPolicy(policy) => {
             policies::check_targets(policy.scope(), stored.id(), &mesh.snapshot, references);
             policies::check_deny_rules(stored, policy, mesh, references);
+            policies::check_ports(stored, policy, mesh, references);
         }
         Spec::RateLimit(limit) => {
             policies::check_targets(limit.targets(), stored.id(), &mesh.snapshot, references);

@@ -20,7 +20,7 @@ pub(crate) struct Port<'a> {
     pub(crate) numbers: &'a [u16],
     /// It carries HTTP requests.
     pub(crate) is_http: bool,
-    /// The mesh's trust domain and its aliases. In principals, `cluster.local` and each of them mean all.
+    /// The mesh's trust domain and its aliases. In principals and trust domains, `cluster.local` and each of them mean all.
     pub(crate) trust_domains: &'a [String],
     /// The trust domains of other clusters, unless they are aliases.
     pub(crate) federated: &'a [String],
@@ -208,10 +208,11 @@ impl RuleContext<'_> {
         }
     }
 
-    /// `*` may appear at one end. Here, `cluster.local` means only itself, as in Istio.
+    /// `*` may appear at one end. Unlike in Istio, `cluster.local` is an alias here too, or a `DENY` for it would match nothing.
     fn trust_domain(self, name: &str) -> Condition<PrincipalTest> {
         let own = self.port.trust_domains;
-        if own.iter().any(|own| own == name) {
+        let is_alias = name == DEFAULT_TRUST_DOMAIN && !self.port.federated.iter().any(|peer| peer == name);
+        if is_alias || own.iter().any(|own| own == name) {
             let one = |own: &String| identity(string_matcher(&format!("spiffe://{own}/*")));
             return Condition::any(own.iter().map(one).collect());
         }
@@ -337,6 +338,7 @@ mod tests {
             (allows, from("ipBlocks: [10.0.0.0/8]"), "own"),
             (allows, from("trustDomains: ['*']"), "own"),
             (allows, from("notTrustDomains: [west]"), "own"),
+            (denies, from("trustDomains: [cluster.local]"), "own"),
             (allows, from("principals: ['*', '*/sa/cart', 'we*', cluster.local/ns/shop/sa/cart]"), "own"),
             (allows, from("principals: ['*', west/ns/shop/sa/other]"), "own"),
             (allows, from("principals: ['west/*']"), "west"),

@@ -168,7 +168,7 @@ impl Resolver<'_> {
 /// Classes of Istio count as ours.
 const ISTIO_CONTROLLER: &str = "istio.io/gateway-controller";
 /// The classes that exist without a resource.
-const BUILT_IN: [&str; 2] = ["meshstore", "istio"];
+pub(crate) const BUILT_IN: [&str; 2] = ["meshstore", "istio"];
 
 /// The name of this implementation in classes and statuses.
 pub(super) const CONTROLLER: &str = "meshstore.io/gateway-controller";

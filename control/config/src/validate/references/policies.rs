@@ -15,7 +15,8 @@ use super::References;
 use crate::{
     compile::authorization::{Port, rule_conditions},
     mesh::{
-        Host, Mesh, Snapshot, Source,
+        Host, Mesh, ResolvedTargetPort, Snapshot, Source,
+        gateway_api::BUILT_IN_CLASSES,
         policies::{applies_to, service_selector},
     },
 };
@@ -87,6 +88,39 @@ pub(super) fn check_deny_rules(
     }
 }
 
+/// Finds ports of Services where the ports of workloads belong.
+pub(super) fn check_ports(stored: &Stored, policy: &AuthorizationPolicy, mesh: &Mesh, references: &mut References) {
+    let ports = || {
+        let hosts = mesh.registry.all().filter(|host| reaches(stored, policy, host, &mesh.snapshot));
+        hosts.flat_map(|host| host.ports.iter().map(move |port| (host, port)))
+    };
+    for (index, rule) in policy.rules.iter().enumerate() {
+        let operations = rule.to.iter().flatten().filter_map(|to| to.operation.as_ref());
+        let conditions = rule.when.iter().filter(|when| when.key == "destination.port");
+        let named = operations.flat_map(|operation| operation.ports.iter().chain(&operation.not_ports));
+        let named = named.chain(conditions.flat_map(|when| when.values.iter().chain(&when.not_values)));
+        for number in named.filter_map(|port| port.parse::<u16>().ok()) {
+            if ports().any(|(_, port)| port.target == ResolvedTargetPort::Number(number)) {
+                continue;
+            }
+            let mapped = ports().find_map(|(host, port)| match port.target {
+                ResolvedTargetPort::Number(target) if port.number == number => Some((&host.name, target)),
+                _ => None,
+            });
+            if let Some((host, target)) = mapped {
+                let message =
+                    format!("policies match the port of the workload, and {host} maps port {number} to {target}");
+                references.warn(
+                    stored.id(),
+                    format_args!("spec.rules[{index}]"),
+                    message,
+                    format!("write \"{target}\""),
+                );
+            }
+        }
+    }
+}
+
 /// Whether a policy certainly applies to the workloads of a Service.
 fn reaches(policy: &Stored, spec: &AuthorizationPolicy, host: &Host, snapshot: &Snapshot) -> bool {
     let Source::Selector(labels) = &host.source else { return false };
@@ -116,6 +150,12 @@ pub(super) fn check_targets(scope: Scope<'_>, policy: &Id, snapshot: &Snapshot, 
         }
         let message = match target.kind {
             Kind::KubernetesGateway if snapshot.get(&target).is_none() => format!("there is no {target}"),
+            Kind::GatewayClass
+                if !BUILT_IN_CLASSES.contains(&target.name.as_str())
+                    && snapshot.get(&Id::new(Kind::GatewayClass, "", &target.name)).is_none() =>
+            {
+                format!("there is no GatewayClass {}", target.name)
+            }
             Kind::Service if service_selector(snapshot, &target).is_none() => {
                 format!("there is no {target} with a selector")
             }

@@ -1,9 +1,14 @@
 //! Warns of rules that are valid, but do not match what they appear to.
 
-use types::names::is_api_header;
+use std::net::Ipv6Addr;
+
+use types::{Namespace, names::is_api_header};
 
 use super::{Action, AuthorizationPolicy, Operation};
 use crate::kinds::{check::Check, gateway_api::GATEWAY_LABEL};
+
+/// The key of a condition that means the same as `hosts`.
+const AUTHORITY: &str = "request.headers[:authority]";
 
 pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
     for (index, pair) in policy.rules.windows(2).enumerate() {
@@ -25,28 +30,38 @@ pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
         }
         let sources = rule.from.iter().flatten().enumerate();
         for (at, source) in sources.filter_map(|(at, from)| Some((at, from.source.as_ref()?))) {
-            for (name, ids) in [("principals", &source.principals), ("notPrincipals", &source.not_principals)] {
-                let may_exist = |id: &str| {
-                    let is_whole = id.contains('*') || id.contains("/ns/") && id.contains("/sa/");
-                    is_whole && !id.starts_with("spiffe://") && !has_inner_wildcard(id)
-                };
-                for (position, id) in ids.iter().enumerate().filter(|(_, id)| !may_exist(id)) {
-                    let field = format!("spec.rules[{index}].from[{at}].source.{name}[{position}]");
-                    let message = format!("no workload has the identity {id:?}");
-                    check.warn(field, message, "write cluster.local/ns/NAMESPACE/sa/ACCOUNT, or use serviceAccounts");
-                }
+            for (name, key, values) in [
+                ("principals", "source.principal", &source.principals),
+                ("notPrincipals", "source.principal", &source.not_principals),
+                ("namespaces", "source.namespace", &source.namespaces),
+                ("notNamespaces", "source.namespace", &source.not_namespaces),
+                ("ipBlocks", "source.ip", &source.ip_blocks),
+                ("notIpBlocks", "source.ip", &source.not_ip_blocks),
+                ("remoteIpBlocks", "remote.ip", &source.remote_ip_blocks),
+                ("notRemoteIpBlocks", "remote.ip", &source.not_remote_ip_blocks),
+            ] {
+                impossible_values(key, values, &format!("spec.rules[{index}].from[{at}].source.{name}"), check);
+            }
+        }
+        for (at, when) in rule.when.iter().enumerate() {
+            for (name, values) in [("values", &when.values), ("notValues", &when.not_values)] {
+                impossible_values(&when.key, values, &format!("spec.rules[{index}].when[{at}].{name}"), check);
             }
         }
         let operations = rule.to.iter().flatten().enumerate();
         for (at, operation) in operations.filter_map(|(at, to)| Some((at, to.operation.as_ref()?))) {
             let field = format!("spec.rules[{index}].to[{at}].operation");
             methods_and_paths(operation, &field, check);
+            for (name, hosts) in [("hosts", &operation.hosts), ("notHosts", &operation.not_hosts)] {
+                impossible_values(AUTHORITY, hosts, &format!("{field}.{name}"), check);
+            }
             // A host that these lists fail to match is allowed.
             let (name, hosts) = match policy.action {
                 Action::Deny => ("hosts", &operation.hosts),
                 _ => ("notHosts", &operation.not_hosts),
             };
-            let lacks_port_wildcard = |host: &str| !host.contains(['*', ':']) && !hosts.contains(&format!("{host}:*"));
+            let lacks_port_wildcard =
+                |host: &str| !host.contains(['*', ':', '/']) && !hosts.contains(&format!("{host}:*"));
             for (position, host) in hosts.iter().enumerate().filter(|(_, host)| lacks_port_wildcard(host)) {
                 let field = format!("{field}.{name}[{position}]");
                 let message = format!("{host:?} does not match requests that name a port, such as {host}:8080");
@@ -54,6 +69,41 @@ pub(super) fn check(policy: &AuthorizationPolicy, check: &mut Check) {
             }
         }
     }
+}
+
+/// Warns of the values that the attribute `key` never has.
+fn impossible_values(key: &str, values: &[String], field: &str, check: &mut Check) {
+    // An empty value is an error already.
+    for (position, value) in values.iter().enumerate().filter(|(_, value)| !value.is_empty()) {
+        let (message, suggestion) = match key {
+            "source.principal" if !may_be_principal(value) => (
+                format!("no workload has the identity {value:?}"),
+                "write cluster.local/ns/NAMESPACE/sa/ACCOUNT, or use serviceAccounts",
+            ),
+            "source.namespace" if Namespace::parse(&value.replace('*', "a")).is_err() => (
+                format!("no namespace has the name {value:?}"),
+                "use lower-case letters, digits and hyphens, and one entry for each namespace",
+            ),
+            "source.ip" | "remote.ip" | "destination.ip" if is_ipv4_mapped(value) => {
+                (format!("{value:?} is an IPv4-mapped address, which policies never see"), "write the IPv4 address")
+            }
+            AUTHORITY if value.contains('/') => {
+                (format!("no request has the host {value:?}"), "leave out the scheme and the path")
+            }
+            _ => continue,
+        };
+        check.warn(format_args!("{field}[{position}]"), message, suggestion);
+    }
+}
+
+fn may_be_principal(id: &str) -> bool {
+    let is_whole = id.contains('*') || id.contains("/ns/") && id.contains("/sa/");
+    is_whole && !id.starts_with("spiffe://") && !has_inner_wildcard(id)
+}
+
+fn is_ipv4_mapped(block: &str) -> bool {
+    let address = block.split_once('/').map_or(block, |(address, _)| address);
+    address.parse::<Ipv6Addr>().is_ok_and(|address| address.to_ipv4_mapped().is_some())
 }
 
 fn may_select_gateway(policy: &AuthorizationPolicy) -> bool {

@@ -89,6 +89,34 @@ fn rules_that_decide_something_else_get_a_warning() {
 }
 
 #[test]
+fn a_policy_that_never_matches_gets_a_warning() {
+    let mesh = mesh(
+        "{apiVersion: v1, kind: Service, metadata: {name: pay},
+          spec: {selector: {app: pay}, ports: [{name: http, port: 80, targetPort: 9080}]}}",
+    );
+    let rule = |rule: &str| policy(&format!("{{action: DENY, rules: [{{{rule}}}]}}"));
+    let class = |name: &str| {
+        policy(&format!("{{targetRefs: [{{group: gateway.networking.k8s.io, kind: GatewayClass, name: {name}}}]}}"))
+            .replace("default", "istio-system")
+    };
+    for (text, expected) in [
+        (rule("to: [{operation: {ports: ['80']}}]"), "maps port 80 to 9080"),
+        (rule("to: [{operation: {ports: ['9080', '81']}}]"), ""),
+        (rule("to: [{operation: {hosts: ['http://pay']}}]"), "no request has the host"),
+        (rule("from: [{source: {namespaces: [Bank]}}]"), "no namespace"),
+        (rule("from: [{source: {namespaces: ['*', 'bank-*']}}]"), ""),
+        (rule("when: [{key: source.namespace, values: ['bank,edge']}]"), "no namespace"),
+        (rule("from: [{source: {ipBlocks: ['::ffff:10.0.0.0/104']}}]"), "IPv4-mapped"),
+        (class("meshstroe"), "there is no GatewayClass"),
+        (class("istio"), ""),
+    ] {
+        let found = warnings(&mesh, &text);
+        assert_eq!(found.len(), usize::from(!expected.is_empty()), "{text}: {found:?}");
+        assert!(found.iter().all(|warning| warning.message.contains(expected)), "{text}: {found:?}");
+    }
+}
+
+#[test]
 fn a_policy_applies_to_the_workloads_that_it_selects() {
     let one = |namespace: &str, name: &str, more: &str| {
         format!(
