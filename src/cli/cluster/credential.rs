@@ -14,7 +14,7 @@ use std::{
 
 use ca::Time;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use client::Client;
+use client::{Client, ClientError, mesh::GetRequest};
 use rcgen::{CertificateParams, KeyPair};
 use tls::{Credentials, Svid};
 use types::UserRole;
@@ -86,6 +86,17 @@ impl Credential {
             Some(data_dir) => admin.client_with(&recovery(&data_dir)?)?,
             None => admin.client().await?,
         };
+        if role == UserRole::Editor {
+            let mut others = granted_namespaces(&client, &name).await?;
+            others.retain(|namespace| !namespaces.contains(namespace));
+            if let Some(first) = others.first() {
+                let message =
+                    format!("the editor {name} would also get the existing EditorGrants in: {}", others.join(", "));
+                return Err(Failure::error(message).hint(format!(
+                    "add them to --namespaces, choose another name, or delete each: meshstore mesh delete editorgrant {name} -n {first}"
+                )));
+            }
+        }
         for namespace in &namespaces {
             let grant = serde_json::json!({
                 "apiVersion": "meshstore.io/v1",
@@ -112,6 +123,12 @@ impl Credential {
         }
         Ok(())
     }
+}
+
+/// The namespaces that have an `EditorGrant` for this name. Every credential of an editor with the name gets them.
+pub(crate) async fn granted_namespaces(client: &Client, editor: &str) -> Result<Vec<String>, ClientError> {
+    let request = GetRequest { kind: "editorgrant".to_owned(), name: editor.to_owned(), ..GetRequest::default() };
+    Ok(client.mesh_get(request).await?.resources.into_iter().map(|grant| grant.namespace).collect())
 }
 
 /// Short-lived credentials, issued with a member's CA keys.

@@ -7,8 +7,9 @@ use std::{
 
 use client::{Client, mesh::ProxiesResponse};
 use tokio::time::timeout;
+use types::{SYSTEM_NAMESPACE, UserRole};
 
-use crate::cli::mesh::proxy_name;
+use crate::cli::{cluster::credential::granted_namespaces, mesh::proxy_name};
 
 /// Names in one warning.
 const NAMES_MAX: usize = 5;
@@ -32,6 +33,19 @@ pub(super) async fn warn_of_grants(client: &Client, account: &str) -> io::Result
         io::stderr(),
         "warning: a HostGrant lets these hosts start {account} again, with a new certificate: {hosts}. Change the grant, or use \
          'meshstore host remove'"
+    )
+}
+
+/// Warns of the `EditorGrant`s that remain, if `account` is that of an editor.
+pub(super) async fn warn_of_editor_grants(client: &Client, account: &str) -> io::Result<()> {
+    let prefix = format!("{SYSTEM_NAMESPACE}/{}-", UserRole::Editor.account_prefix());
+    let Some(name) = account.strip_prefix(&prefix) else { return Ok(()) };
+    let Ok(Ok(granted)) = timeout(QUERY_TIMEOUT, granted_namespaces(client, name)).await else { return Ok(()) };
+    let Some(namespaces) = listed(granted.into_iter()) else { return Ok(()) };
+    writeln!(
+        io::stderr(),
+        "warning: the EditorGrants of {name} remain in: {namespaces}. Delete them with 'meshstore mesh delete editorgrant {name} -n \
+         NAMESPACE'"
     )
 }
 

@@ -69,6 +69,7 @@ impl RevokeArgs {
         revocation_warnings::warn_of_open_connections(&client).await?;
         if let Some(account) = &account {
             revocation_warnings::warn_of_grants(&client, account).await?;
+            revocation_warnings::warn_of_editor_grants(&client, account).await?;
         }
         let mut out = io::stdout().lock();
         writeln!(out, "Revoked: {}", count(revoked.certificates, revoked.tokens))?;

@@ -239,6 +239,17 @@ async fn the_jwks_that_an_editor_names_count_as_its_writes() {
     assert!(apply().await.unwrap_err().contains("editor-written-bytes-max"));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_editor_inherits_no_grant_silently() {
+    let mesh = with_users().await;
+    mesh.command("identity", &["revoke", "meshstore-system/editor-ed", "--reason", "left"]).await.unwrap();
+    let create = ["credential", "create", "ed", "--role=editor", "--namespaces=sandbox", "--credentials-dir=second"];
+    let refused = mesh.command("cluster", &create).await.unwrap_err();
+    assert!(refused.contains("existing EditorGrants in: shop"), "{refused}");
+    mesh.mesh(&["delete", "editorgrant", "ed", "-n", "shop"]).await.unwrap();
+    mesh.command("cluster", &create).await.unwrap();
+}
+
 /// A mesh with the viewer `vera`, and `ed`, the editor of `shop`.
 async fn with_users() -> Mesh {
     let mesh = Mesh::start(&[]).await;
