@@ -3,6 +3,7 @@
 //! - The client port may be plaintext, where clients are not authenticated. Only the mesh API writes mesh
 //!   configuration, and only a workload's own proxy keeps its registration alive.
 //! - Any client may read and watch these keys.
+//! - No client can raise an alarm, which would block policies and revocations. Clients can disarm one.
 
 use std::sync::atomic::Ordering;
 
@@ -14,11 +15,11 @@ use types::{KeyRange, LeaseId};
 use crate::{
     auth::caller::Caller,
     core::Core,
-    wire::status::{mesh_keys_are_reserved, mesh_leases_are_reserved},
+    wire::status::{alarms_are_reserved, mesh_keys_are_reserved, mesh_leases_are_reserved},
 };
 
 impl Core {
-    /// Rejects a client's command that writes under `/mesh/`, or attaches a key to the lease of such a key.
+    /// Rejects a client's command that writes under `/mesh/`, attaches a key to the lease of such a key, or raises an alarm.
     pub(crate) fn check_mesh_keys(&self, command: &Command, caller: &Caller) -> Result<(), Status> {
         if !self.protects_mesh_from(caller) {
             return Ok(());
@@ -28,6 +29,7 @@ impl Core {
             Command::DeleteRange(delete) => check_keys(&delete.keys),
             Command::Txn(txn) => self.check_txn(txn),
             Command::LeaseRevoke(revoke) => revoke.ids.iter().try_for_each(|&id| self.check_lease(id)),
+            Command::Alarm(change) if change.raised => Err(alarms_are_reserved()),
             Command::Compact(_)
             | Command::LeaseGrant(_)
             | Command::LeaseCheckpoint(_)

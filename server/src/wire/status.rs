@@ -218,6 +218,13 @@ pub(crate) fn mesh_keys_are_reserved() -> Status {
     )
 }
 
+/// A client tried to raise an alarm in a cluster with a mesh.
+pub(crate) fn alarms_are_reserved() -> Status {
+    Status::permission_denied(
+        "in a cluster with a mesh, only members raise alarms, since an alarm blocks policies: clients can list and disarm them",
+    )
+}
+
 /// A client tried to use the lease of a key under `/mesh/`.
 pub(crate) fn mesh_leases_are_reserved(lease: LeaseId) -> Status {
     Status::permission_denied(format!(

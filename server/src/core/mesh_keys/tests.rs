@@ -69,6 +69,25 @@ async fn clients_cannot_use_the_lease_of_a_workload() {
     tokio::time::timeout(Duration::from_secs(30), member.shutdown()).await.expect("in time").expect("stops");
 }
 
+#[tokio::test]
+async fn clients_of_a_mesh_disarm_alarms_but_raise_none() {
+    use proto::etcdserverpb::{
+        AlarmRequest, AlarmType, alarm_request::AlarmAction, maintenance_client::MaintenanceClient,
+    };
+
+    let dir = tempfile::tempdir().expect("a directory");
+    let member = small_member(dir.path(), None).await;
+    let mut client = MaintenanceClient::new(member.routes());
+    let request =
+        |action: AlarmAction| AlarmRequest { action: action.into(), member_id: 1, alarm: AlarmType::Corrupt.into() };
+    assert_eq!(
+        client.alarm(request(AlarmAction::Activate)).await.expect_err("reserved").code(),
+        Code::PermissionDenied
+    );
+    client.alarm(request(AlarmAction::Deactivate)).await.expect("any client may");
+    tokio::time::timeout(Duration::from_secs(30), member.shutdown()).await.expect("in time").expect("stops");
+}
+
 /// A member with a mesh and a quota of 4 MiB.
 async fn small_member(dir: &std::path::Path, auto_compaction: Option<store::AutoCompaction>) -> Member {
     let store = store::Limits { quota_backend_bytes: 4 << 20, auto_compaction, ..store::Limits::default() };
