@@ -80,6 +80,14 @@ impl AdminFlags {
         Ok(self.servers()?.first().map(ToString::to_string).unwrap_or_default())
     }
 
+    /// The same flags, with more servers to fail over to.
+    pub(crate) fn with_fallback(&self, mut others: Vec<ServerAddress>) -> Result<Self, Failure> {
+        let mut servers = self.servers()?;
+        others.retain(|server| !servers.contains(server));
+        servers.append(&mut others);
+        Ok(Self { mesh_endpoint: servers, ..self.clone() })
+    }
+
     /// `--server`.
     pub(crate) fn server_flag(&self) -> &ServerFlag {
         &self.server

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{allocator, host_address};
 use capture::{Launch, NetworkNamespace, NetworkSettings, ReservedPort};
+use futures_util::future::select_ok;
 use proxy::{Config, HealthCheck, InboundPort, JoinToken, Limits, ServerAddress};
 use rand::RngExt;
 use std::{
@@ -279,7 +280,9 @@ impl Args {
     /// Creates a token, and the Service if there is none.
     async fn admin_config(&self) -> Result<(Config, Vec<Port>), Failure> {
         let labels = self.labels();
-        self.wait_for_server(&self.admin.first_server()?).await;
+        let saved = self.state_dir.as_deref().map(proxy::saved_servers).unwrap_or_default();
+        let admin = &self.admin.with_fallback(saved)?;
+        self.wait_for_server(&admin.servers()?).await;
         if !self.admin.has_credentials() {
             let failure =
                 Failure::bad_args("there are no administrator's credentials here, and this host has joined no mesh");
@@ -287,7 +290,6 @@ impl Args {
                 "run 'meshstore server' in this directory first, or 'meshstore host add' beside the server and its output here",
             ));
         }
-        let admin = &self.admin;
         let client = admin.client().await?;
         let ports = if self.ports.is_empty() {
             Vec::new()
@@ -298,7 +300,7 @@ impl Args {
         let created = client.create_join_token(&self.namespace, &self.account()?, &labels, Some(TOKEN_TTL)).await;
         let token = JoinToken::new(&created.map_err(super::mesh::failed)?.token);
         // The program registers the address by which it reaches the control plane. Other hosts cannot use loopback.
-        let servers = admin.external_servers().await?;
+        let servers = self.admin.external_servers().await?;
         let token_source = Some(token_source(admin.clone(), self.namespace.clone(), self.account()?, labels.clone()));
         Ok((
             Config { servers, labels, token: Some(token), token_source, ..token_config(&admin.roots()?, None)? },
@@ -307,9 +309,11 @@ impl Args {
     }
 
     /// Waits for a server that was started a moment ago.
-    async fn wait_for_server(&self, server: &str) {
+    async fn wait_for_server(&self, servers: &[ServerAddress]) {
+        let connect = |server: &ServerAddress| Box::pin(TcpStream::connect(server.to_string()));
         let started = async {
-            while !self.admin.has_credentials() || TcpStream::connect(server).await.is_err() {
+            // There is at least one server.
+            while !self.admin.has_credentials() || select_ok(servers.iter().map(connect)).await.is_err() {
                 sleep(START_INTERVAL).await;
             }
         };

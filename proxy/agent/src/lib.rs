@@ -33,7 +33,7 @@ pub use hot_restart::{HotRestart, NamedFds};
 pub use identity::{CRL_FILE, IDENTITY_FILE, Identity, IdentityError, ROOTS_FILE, TrustStore, host_credentials};
 pub use node::{metadata, node};
 pub use problems::{ProblemSource, Problems};
-pub use servers::{ServerConnection, ServerConnections, Servers, ServersUnreachable};
+pub use servers::{ServerConnection, ServerConnections, Servers, ServersUnreachable, saved_servers};
 pub use settings::{
     AccessLogTarget, AppRoute, AppRouteV6, Capture, Config, HealthCheck, InboundPort, InvalidHealthCheck,
     InvalidServerAddress, JoinToken, Limits, OutboundUser, Program, Role, ServerAddress, SocketRequest, TcpOutbound,

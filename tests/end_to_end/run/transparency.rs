@@ -328,6 +328,15 @@ async fn a_program_reaches_only_the_allowed_ports_of_its_hosts_loopback() {
     assert_eq!(host.run(&format!("{run} curl -s 127.0.0.1:7002; echo $?")).await.unwrap().trim(), "7");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_restarts_by_the_members_in_its_state_directory() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
+    let run = "meshstore run --service shop --state-dir state --server 10.0.0.1";
+    host.expect(&format!("{run}:15012 -- sleep 1 && grep -c :15012 state/servers"), "1").await;
+    host.expect(&format!("{run}:1 -- echo started"), "started").await;
+}
+
 /// Prints how its command has exited, and the first notification on an abstract socket.
 const PARENT: &str = "import os, socket, subprocess, sys
 notifications = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)

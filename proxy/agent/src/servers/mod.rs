@@ -93,11 +93,19 @@ pub(crate) struct Connection {
     pub(crate) expires: Option<SystemTime>,
 }
 
+/// The members that an earlier run with this state directory has discovered. Empty if their file cannot be read.
+pub fn saved_servers(state_dir: &std::path::Path) -> Vec<ServerAddress> {
+    parse_saved(&std::fs::read(state_dir.join(FILE)).unwrap_or_default())
+}
+
+fn parse_saved(saved: &[u8]) -> Vec<ServerAddress> {
+    String::from_utf8_lossy(saved).lines().filter_map(|line| line.parse().ok()).collect()
+}
+
 impl Servers {
     /// The configured servers, and those that an earlier run discovered.
     pub(crate) fn load(configured: &[ServerAddress], credentials: &Credentials, dir: StateDir) -> io::Result<Self> {
-        let saved = dir.read(FILE)?.unwrap_or_default();
-        let discovered = String::from_utf8_lossy(&saved).lines().filter_map(|line| line.parse().ok()).collect();
+        let discovered = parse_saved(&dir.read(FILE)?.unwrap_or_default());
         let expect = ExpectedPeer::OneOf(vec![SpiffeId::server(credentials.trust_domain())]);
         Ok(Self(Arc::new(Inner {
             configured: configured.to_vec(),
