@@ -88,6 +88,8 @@ fn tables() -> anyhow::Result<Vec<String>> {
 ///
 /// An inbound packet has no UID. So a port of the user that is not captured shows only when it responds to another host: the
 /// response is dropped, and the port is added to an nftables set. Dropping alone would not do, since SYN cookies are sent without a UID.
+///
+/// The sidecars of other workloads connect from this host. So outside loopback, the user accepts only the marked connections of a proxy.
 fn rules(ports: &[u16], uid: Option<u32>) -> String {
     let close = |port| format!("tcp dport {port} jump refuse; iif != lo udp dport {port} ct direction original drop;");
     let captured: Vec<_> = ports.iter().map(close).collect();
@@ -103,15 +105,17 @@ fn rules(ports: &[u16], uid: Option<u32>) -> String {
            type filter hook input priority 0
            iif lo ip daddr 127.0.0.0/8 accept
            iif lo ip6 daddr ::1 accept
+           iif lo meta mark {MARK} meta l4proto tcp ct mark set {MARK}
            iif lo meta mark {MARK} accept
-           iif != lo tcp dport @uncaptured_tcp jump refuse
+           tcp dport @uncaptured_tcp jump refuse
            iif != lo udp dport @uncaptured_udp ct direction original drop
            {captured}
          }}
          chain outbound {{
            ip daddr 127.0.0.0/8 accept
            ip6 daddr ::1 accept
-           ct direction reply fib daddr type local accept
+           ct direction reply ct mark {MARK} accept
+           ct direction reply meta l4proto != tcp fib daddr type local accept
            tcp flags & (syn | ack) == syn | ack update @uncaptured_tcp {{ tcp sport }} drop
            ct direction reply meta l4proto udp update @uncaptured_udp {{ udp sport }} drop
            tcp flags & syn == 0 accept

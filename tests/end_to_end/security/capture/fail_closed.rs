@@ -68,6 +68,7 @@ async fn a_service_is_closed_without_its_sidecar_and_on_ports_that_are_not_captu
     host.expect(&egress, "::ffff:10.0.0.1").await;
     host.expect(&egress_udp, "open").await;
     assert_closed(&outside, &bypasses).await;
+    assert_closed(&host, &[&uncaptured, &format!("meshstore run --service shop -- {uncaptured}")]).await;
     outside.expect(&get("http://10.0.0.1:8003/"), "10.0.0.2").await;
 
     host.process("web").kill();
