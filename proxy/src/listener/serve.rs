@@ -196,10 +196,14 @@ impl ActiveConnection<'_> {
         let policy_version = self.generation.policy_version;
         self.generation = self.listener.current.load_full();
         self.is_charged = true;
-        let chain = self.matching_chain()?;
-        if self.generation.policy_version != policy_version {
+        let chain = if self.generation.policy_version == policy_version {
+            // Only routes have changed, so no certificate is verified again.
+            self.generation.config.chain(&self.start).ok_or(CloseReason::NoChain)?.clone()
+        } else {
+            let chain = self.matching_chain()?;
             self.admit(&chain).await?;
-        }
+            chain
+        };
         match (self.chain.http(), chain.http()) {
             // The policies of requests cannot be enforced on opaque TCP.
             (None, Some(_)) => return Err(CloseReason::Changed),
