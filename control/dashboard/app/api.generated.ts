@@ -49,7 +49,7 @@ seconds: number,
  */
 total: TrafficStats, nodes: Array<GraphNode>, edges: Array<GraphEdge>,
 /**
- * Proxies that are behind, reject configuration, or are disconnected.
+ * Proxies that are out of sync, reject configuration, or are disconnected.
  */
 proxiesWithProblems: number, proxies: number, problems: Array<MemberProblem>, };
 
@@ -174,7 +174,7 @@ service: string,
  */
 description: string, targetPercent: number, observedPercent: number | null,
 /**
- * Percent of the error budget; below 0 when it is overspent.
+ * Percent of the error budget; below 0 when it is exceeded.
  */
 budgetLeftPercent: number, burnRates: Array<BurnRate>, state: "ok" | "slow burn" | "fast burn" | "no traffic",
 /**
@@ -277,7 +277,7 @@ trustDomain: string,
  */
 state: "connected" | "connecting" | "unreachable",
 /**
- * The age of what this cluster knows of it; null if it has never responded.
+ * The time since its last update; null if it has never responded.
  */
 lagSeconds: number | null,
 /**
