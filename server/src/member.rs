@@ -20,7 +20,7 @@ use proto::{
 };
 use raft::{ClusterId, Dialer, MemberId, Raft};
 use rustls::ServerConfig;
-use store::{Lessor, Store, Sweeper};
+use store::{Lessor, PhysicalCompactor, Store};
 use tasks::{Supervisor, TaskGroup};
 use tonic::{codec::CompressionEncoding::Gzip, service::Routes};
 use tracing::{error, info, warn};
@@ -94,7 +94,7 @@ pub struct PeerPort {
 /// What the background tasks need.
 struct BackgroundParts {
     identity: Identity,
-    sweeper: Sweeper,
+    compactor: PhysicalCompactor,
 }
 
 /// A running member. Stop it with [`Member::shutdown`]. Dropping it leaves the disk as a crash would.
@@ -148,7 +148,7 @@ impl Member {
     }
 
     async fn run(resources: Resources, config: Config) -> Result<Self, ServerError> {
-        let (member, BackgroundParts { identity, sweeper }) = Self::open(resources, config, false).await?;
+        let (member, BackgroundParts { identity, compactor }) = Self::open(resources, config, false).await?;
         let core = &member.core;
         if core.raft.leadership().borrow().is_ready_leader {
             publish_member::publish(core, &identity)
@@ -160,12 +160,12 @@ impl Member {
         if core.config.force_new_cluster {
             member.revoke_tokens().await?;
         }
-        member.start_background_tasks(identity, &sweeper);
+        member.start_background_tasks(identity, &compactor);
         Ok(member)
     }
 
     /// A stateless task is restarted. Without any other, the member stops.
-    fn start_background_tasks(&self, identity: Identity, sweeper: &Sweeper) {
+    fn start_background_tasks(&self, identity: Identity, compactor: &PhysicalCompactor) {
         let publishing = publish_member::run(Arc::clone(&self.core), identity);
         // It is the only task that completes.
         self.background.spawn("announce-member", publishing.then(|()| pending()));
@@ -183,8 +183,8 @@ impl Member {
         if let Some(interval) = self.core.config.corrupt_check_interval {
             self.spawn_restarting("corruption-check", move |core| corruption_check::run(core, interval));
         }
-        let new_sweeper = sweeper.factory();
-        self.background.spawn_restarting("history-sweep", move || sweep(new_sweeper()));
+        let new_compactor = compactor.factory();
+        self.background.spawn_restarting("physical-compaction", move || compact_physically(new_compactor()));
         if let Some(security @ PeerSecurity::ClusterCa { .. }) = self.security.clone() {
             self.background.spawn("peer-certificate", security.renew_certificate());
         }
@@ -205,7 +205,7 @@ impl Member {
         let (store, view) = Store::open(state.engine(), config.store.clone())?;
         let (ledger, ledger_view) = Ledger::open(state.engine())?;
         let lessor = Arc::new(Mutex::new(Lessor::new(config.store.lease_checkpoint_interval)));
-        let sweeper = store.sweeper();
+        let compactor = store.compactor();
         let tokens = Arc::new(SimpleTokens::new(config.auth.token_ttl, clock));
         let auth = Authenticator::new(&config.auth, Arc::clone(&tokens), state.engine().execution_mode())?;
         let metrics = Arc::new(Metrics::new(traffic));
@@ -241,7 +241,7 @@ impl Member {
         let snapshots = SnapshotSlots::default();
         let background = core.supervisor.group(core.stop.clone());
         let member = Self { core, state, ledger: ledger_view, methods, snapshots, security, background };
-        Ok((member, BackgroundParts { identity, sweeper }))
+        Ok((member, BackgroundParts { identity, compactor }))
     }
 
     /// The gRPC services of the client port.
@@ -451,8 +451,8 @@ impl Member {
 }
 
 /// Deletes compacted history. If this fails, the store continues and grows, so the task is only restarted.
-async fn sweep(sweeper: Sweeper) {
-    if let Err(error) = sweeper.run().await {
+async fn compact_physically(compactor: PhysicalCompactor) {
+    if let Err(error) = compactor.run().await {
         error!(%error, "cannot delete compacted history");
     }
 }

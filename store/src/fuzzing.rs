@@ -18,19 +18,20 @@ use crate::{
 
 /// Steps without a command.
 const REOPEN: u8 = 0;
-const SWEEP: u8 = 1;
+const PHYSICAL_COMPACTION: u8 = 1;
 const CLEAN_UP_LEASES: u8 = 2;
 /// Set if a command belongs to the batch of the previous one.
 const SAME_BATCH: u8 = 0x80;
 
-/// Runs commands, sweeps and restarts on a store and on its model. Compares all responses, and much of what can be
+/// Runs commands, physical compactions and restarts on a store and on its model. Compares all responses, and much of what can be
 /// read. Each step is one byte; for a command, two bytes for its length and the encoded command follow.
 ///
 /// # Panics
 /// If the store and the model differ.
 pub fn commands(bytes: &[u8]) {
     // Tiny caches, so that rows are also read from the engine.
-    let limits = Limits { sweep_rows: 3, row_cache_bytes_max: 2 << 10, sorted_bytes_max: 100, ..Limits::default() };
+    let limits =
+        Limits { compaction_batch_limit: 3, row_cache_bytes_max: 2 << 10, sorted_bytes_max: 100, ..Limits::default() };
     assert_matches_model(Fixture::with_limits(limits), steps(bytes), &ranges());
 }
 
@@ -40,7 +41,7 @@ fn steps(bytes: &[u8]) -> Vec<Step> {
     while rest.has_remaining() {
         match rest.get_u8() {
             REOPEN => steps.push(Step::Reopen),
-            SWEEP => steps.push(Step::Sweep),
+            PHYSICAL_COMPACTION => steps.push(Step::PhysicalCompaction),
             CLEAN_UP_LEASES => steps.push(Step::CleanUpLeases),
             kind if rest.remaining() >= 2 => {
                 let length = usize::from(rest.get_u16());
@@ -157,7 +158,7 @@ mod tests {
         for step in steps {
             match step {
                 Step::Reopen => bytes.push(REOPEN),
-                Step::Sweep => bytes.push(SWEEP),
+                Step::PhysicalCompaction => bytes.push(PHYSICAL_COMPACTION),
                 Step::CleanUpLeases => bytes.push(CLEAN_UP_LEASES),
                 Step::Batch(commands) => {
                     for (number, command) in commands.into_iter().enumerate() {

@@ -78,7 +78,7 @@ pub(crate) fn count(shared: &StoreState, keys: &KeyRange, at: Revision) -> Resul
         return Ok(None);
     }
     let mut written = shared.engine.cursor(HISTORY)?;
-    // Checked after the cursor was created: a sweep that deleted any of the rows was published before.
+    // Checked after the cursor was created: a physical compaction that deleted any of the rows was published before.
     if shared.published().compacted.discards(at) {
         return Ok(None);
     }
@@ -127,7 +127,7 @@ fn read_key(shared: &StoreState, range: &Range, key: &Bytes) -> Result<Option<Ra
         if let Some(row) = shared.version(&prefix, newest)? {
             return Ok(Some(response(vec![newest.key_value(key.clone(), Some(row))?])));
         }
-        // The version was superseded, compacted and swept in between. This happens once, because the key then has a newer
+        // The version was superseded and physically compacted in between. This happens once, because the key then has a newer
         // version.
         if missing.replace(newest) == Some(newest) {
             return Err(missing_version());
@@ -136,7 +136,7 @@ fn read_key(shared: &StoreState, range: &Range, key: &Bytes) -> Result<Option<Ra
 }
 
 fn read_keys(shared: &StoreState, range: &Range, bytes_max: usize) -> Result<Option<Outcome>, StoreError> {
-    // Created while the index is locked, so that no sweep can delete a row that the index refers to.
+    // Created while the index is locked, so that no physical compaction can delete a row that the index refers to.
     let cursor = |wanted| (wanted > 0).then(|| shared.engine.cursor(KEYS)).transpose();
     let Some((found, cursor)) = IndexedRange::read(shared, range, READ_KEYS_MAX, cursor)? else { return Ok(None) };
     let mut rows = cursor.map(RowReader::new);

@@ -8,7 +8,7 @@
 //!   batched.
 //! - A revision contains the writes of one transaction. It is never split or reused, not even after a restart.
 //! - Readers see a batch completely or not at all, and never wait for the writer.
-//! - Applying a compaction makes old revisions unreadable. The [`Sweeper`] deletes their rows later.
+//! - Applying a compaction makes old revisions unreadable. The [`PhysicalCompactor`] deletes their rows later.
 
 mod alarm;
 mod apply;
@@ -26,6 +26,7 @@ mod lessor;
 mod limits;
 mod merged_rows;
 mod paged_range;
+mod physical_compaction;
 mod pinned_revision;
 mod pins;
 mod raised_alarms;
@@ -33,7 +34,6 @@ mod response;
 mod revision_reader;
 mod row_cache;
 mod state;
-mod sweep;
 mod transfer;
 mod user;
 mod validate;
@@ -60,13 +60,13 @@ pub use hash::{CompleteHistory, KeyHash};
 pub use lessor::{Lessor, Renewal};
 pub use limits::{AutoCompaction, LEASE_TTL_MAX, Limits, QueueLimits};
 pub use paged_range::PagedRange;
+pub use physical_compaction::{PhysicalCompaction, PhysicalCompactor};
 pub use raised_alarms::is_exempt_from_quota;
 pub use response::{
     AlarmResponse, AuthResponse, CommandResponse, CompactResponse, DeleteRangeResponse, KeyValue, Lease,
     LeaseCheckpointResponse, LeaseCleanupResponse, LeaseGrantResponse, LeaseRevokeResponse, OpResponse, PutResponse,
     RangeResponse, TxnResponse,
 };
-pub use sweep::{Sweep, Sweeper};
 pub use transfer::{Export, KeyWrite, KeyWrites, Load, LoadError, Loaded};
 pub use user::{PasswordHash, Permission, PermissionKind, ROOT, Role, User};
 pub use validate::{validate, validate_range, validate_read_only};

@@ -39,11 +39,11 @@ pub struct Limits {
     /// Memory for sorting a range by something else than its keys, in bytes. A larger range is scanned several times.
     /// Values count only if they are sorted by. Default 32 MiB.
     pub sorted_bytes_max: usize,
-    /// Rows of history that a sweep visits before it pauses. Default 1024.
-    pub sweep_rows: usize,
+    /// Rows of history that a physical compaction visits before it pauses. Default 1024.
+    pub compaction_batch_limit: usize,
     /// Length of the pause. Default 10 ms.
-    pub sweep_pause: Duration,
-    /// How long a paginated read can keep its revision from being swept. Default 5 min.
+    pub compaction_sleep_interval: Duration,
+    /// How long a paginated read can keep its revision from being physically compacted. Default 5 min.
     pub revision_pinned_max: Duration,
 }
 
@@ -81,8 +81,8 @@ impl Default for Limits {
             auto_compaction: None,
             row_cache_bytes_max: 64 << 20,
             sorted_bytes_max: 32 << 20,
-            sweep_rows: 1024,
-            sweep_pause: Duration::from_millis(10),
+            compaction_batch_limit: 1024,
+            compaction_sleep_interval: Duration::from_millis(10),
             revision_pinned_max: Duration::from_mins(5),
         }
     }

@@ -1,8 +1,8 @@
 //! Keeps revisions readable for long reads.
 //!
-//! - The sweeper does not delete rows that a pinned revision needs, even if the revision is compacted meanwhile.
+//! - The physical compactor does not delete rows that a pinned revision needs, even if the revision is compacted meanwhile.
 //! - A pin expires after a time limit. Reads then fail with [`Rejection::Compacted`] if the revision was compacted. They
-//!   never miss swept rows.
+//!   never miss deleted rows.
 
 use std::{ops::ControlFlow, sync::Arc};
 
@@ -32,7 +32,7 @@ impl View {
         let at = at.unwrap_or(revision);
         let number = shared.pinned_revisions.pin(at);
         let pinned = PinnedRevision { shared, revision, at, number };
-        // Checked after pinning, because a sweep may have started before.
+        // Checked after pinning, because a physical compaction may have started before.
         check_readable(at, revision, pinned.shared.published().compacted)?;
         Ok(pinned)
     }
@@ -78,7 +78,7 @@ impl PinnedRevision {
     /// Creates a reader. Drop it soon: the engine cannot free any space while it exists.
     pub(crate) fn reader(&self) -> Result<RevisionReader<'_>, Failure> {
         let reader = self.shared.reader()?;
-        // Checked after the reader was created, so that no later sweep matters.
+        // Checked after the reader was created, so that no later physical compaction matters.
         if !self.shared.pinned_revisions.has(self.number) {
             check_readable(self.at, self.revision, self.shared.published().compacted)?;
         }

@@ -50,8 +50,8 @@ impl PinnedRevisions {
         self.state.lock().pins.contains_key(&number)
     }
 
-    /// How far a sweep may go without breaking pinned revisions. Removes expired pins.
-    pub(crate) fn sweepable(&self, compacted: Compacted) -> Compacted {
+    /// How far a physical compaction may go without breaking pinned revisions. Removes expired pins.
+    pub(crate) fn deletable(&self, compacted: Compacted) -> Compacted {
         let mut state = self.state.lock();
         state.pins.retain(|_, (_, since)| since.elapsed() < self.pinned_max);
         let oldest = state.pins.values().map(|(at, _)| Compacted(at.get())).min();

@@ -134,7 +134,7 @@ pub struct RangeResponse {
     pub count: u64,
 }
 
-/// History was compacted. The [`Sweeper`](crate::Sweeper) deletes the compacted rows later.
+/// History was compacted. The [`PhysicalCompactor`](crate::PhysicalCompactor) deletes the compacted rows later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CompactResponse {
     /// The store's revision. Compactions do not change it.

@@ -1,11 +1,11 @@
-//! The published state, which the writer, the sweeper and the readers share.
+//! The published state, which the writer, the physical compactor and the readers share.
 //!
 //! Owns: what readers can see: the published revision and compaction, leases, alarms, and permissions.
 //!
 //! - Readers see a batch after `publish`, completely or not at all.
 //! - The whole state can be replaced by that of another member. A read uses either the old or the new state, never
 //!   both.
-//! - Whether a revision is compacted is checked after the rows are pinned. So a read never misses swept rows.
+//! - Whether a revision is compacted is checked after the rows are pinned. So a read never misses deleted rows.
 
 use std::{
     collections::BTreeMap,
@@ -33,7 +33,7 @@ use crate::{
 /// The current state. [`Store::reopen`](crate::Store::reopen) replaces it.
 pub(crate) type CurrentState = Arc<ArcSwap<StoreState>>;
 
-/// One state of the store, shared by the writer, the sweeper and all readers.
+/// One state of the store, shared by the writer, the physical compactor and all readers.
 #[derive(Debug)]
 pub(crate) struct StoreState {
     pub(crate) engine: Engine,
@@ -45,11 +45,11 @@ pub(crate) struct StoreState {
     /// Revoked leases whose keys are not all deleted yet.
     pub(crate) lease_cleanups: watch::Sender<LeaseCleanups>,
     pub(crate) auth: ArcSwap<Auth>,
-    /// The compaction up to which the sweeper has deleted rows.
-    pub(crate) swept: watch::Sender<Compacted>,
-    /// Number of rows that sweeps have deleted since the store was opened, including those of replaced states.
-    pub(crate) swept_rows: Arc<AtomicU64>,
-    /// The published compaction. Wakes the sweeper.
+    /// The compaction up to which the physical compactor has deleted rows.
+    pub(crate) finished_compaction: watch::Sender<Compacted>,
+    /// Number of rows that physical compactions have deleted since the store was opened, including those of replaced states.
+    pub(crate) compacted_rows: Arc<AtomicU64>,
+    /// The published compaction. Wakes the physical compactor.
     pub(crate) compacted: watch::Sender<Compacted>,
     /// Revisions that paged reads use.
     pub(crate) pinned_revisions: PinnedRevisions,
@@ -111,7 +111,7 @@ impl StoreState {
         self.leases.read().get(&id).copied()
     }
 
-    /// Reads the row of a key's latest version; `None` if it was swept.
+    /// Reads the row of a key's latest version; `None` if it was physically compacted.
     pub(crate) fn version(&self, prefix: &[u8], newest: LatestVersion) -> Result<Option<Bytes>, StoreError> {
         if let Some(row) = self.row_cache.get(newest.position()) {
             return Ok(Some(row));
@@ -127,7 +127,7 @@ impl StoreState {
 
     /// Creates a reader of the published revision.
     ///
-    /// The cursor is created before the compaction is read. So every row that a sweep deleted before belongs to a
+    /// The cursor is created before the compaction is read. So every row that a physical compaction deleted before belongs to a
     /// revision that this compaction makes unreadable.
     pub(crate) fn reader(&self) -> Result<RevisionReader<'_>, StoreError> {
         let published = self.published();

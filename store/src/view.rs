@@ -37,15 +37,15 @@ impl View {
         Revision::new(self.shared().published().compacted.0)
     }
 
-    /// Waits until the sweeper has deleted all rows that it can delete for the published compaction. Needs a running
-    /// [`Sweeper`](crate::Sweeper).
-    pub async fn swept(&self) {
+    /// Waits until the physical compactor has deleted all rows that it can delete for the published compaction. Needs a running
+    /// [`PhysicalCompactor`](crate::PhysicalCompactor).
+    pub async fn finished_compaction(&self) {
         loop {
             let shared = self.shared_owned();
-            let target = shared.pinned_revisions.sweepable(shared.published().compacted);
-            let mut swept = shared.swept.subscribe();
+            let target = shared.pinned_revisions.deletable(shared.published().compacted);
+            let mut finished_compaction = shared.finished_compaction.subscribe();
             tokio::select! {
-                _ = swept.wait_for(|swept| *swept >= target) => return,
+                _ = finished_compaction.wait_for(|finished_compaction| *finished_compaction >= target) => return,
                 () = shared.replaced() => {}
             }
         }
@@ -129,10 +129,10 @@ impl View {
         Ok(shared.lease(id).is_some() && first.iter().any(|key| keys.contains(key)))
     }
 
-    /// Number of rows that sweeps have deleted since the store was opened. Their space is free after the engine has
+    /// Number of rows that physical compactions have deleted since the store was opened. Their space is free after the engine has
     /// compacted its files.
-    pub fn swept_rows(&self) -> u64 {
-        self.shared().swept_rows.load(Ordering::Relaxed)
+    pub fn compacted_rows(&self) -> u64 {
+        self.shared().compacted_rows.load(Ordering::Relaxed)
     }
 
     /// The approximate number of rows of the keys and their history, including deleted rows that the engine has not

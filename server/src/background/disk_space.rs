@@ -24,7 +24,7 @@ pub(crate) async fn run(core: Arc<Core>) {
             warn!(error = error.message(), "cannot raise the alarm for a full disk");
         }
         if space.is_worth_reclaiming(view) {
-            view.swept().await;
+            view.finished_compaction().await;
             space.reclaim(view).await;
         }
     }

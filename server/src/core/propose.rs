@@ -104,7 +104,7 @@ impl Core {
     /// alarm alone decides.
     async fn check_space(&self, command: &Command, caller: &Caller) -> Result<(), Status> {
         let has_space = || self.space.has_space_for(command).map_err(|error| database_failed(&error));
-        if has_space()? || (self.space.reclaim_swept(&self.view).await && has_space()?) {
+        if has_space()? || (self.space.reclaim_compacted(&self.view).await && has_space()?) {
             return Ok(());
         }
         self.raise_no_space().await?;

@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// How long a defragmentation waits for compacted history to be deleted.
-const SWEEP_WAIT: Duration = Duration::from_secs(1);
+const COMPACTION_WAIT: Duration = Duration::from_secs(1);
 
 /// The service.
 #[derive(Clone, Debug)]
@@ -90,8 +90,8 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         let core = &self.core;
         // What is left is reclaimed later.
-        let _elapsed = timeout(SWEEP_WAIT, core.view.swept()).await.is_err();
-        core.space.reclaim_swept(&core.view).await;
+        let _elapsed = timeout(COMPACTION_WAIT, core.view.finished_compaction()).await.is_err();
+        core.space.reclaim_compacted(&core.view).await;
         Ok(Response::new(pb::DefragmentResponse::default()))
     }
 

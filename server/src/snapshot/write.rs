@@ -134,7 +134,7 @@ fn write_meta(
     let entries = [
         (meta::VOTERS, Some(voters.to_string().into_bytes())),
         (meta::INDEX, Some(info.index.to_be_bytes().to_vec())),
-        (meta::FINISHED, export.swept().map(compaction)),
+        (meta::FINISHED, export.finished_compaction().map(compaction)),
         (meta::SAVED_AT, Some(export.revision().get().to_be_bytes().to_vec())),
         (meta::MESHSTORE, version.map(|version| version.number().to_be_bytes().to_vec())),
         (meta::SCHEDULED, export.compacted().map(compaction)),

@@ -33,7 +33,7 @@ const RECLAIM_WAIT: Duration = Duration::from_secs(1);
 /// Write amplification: bytes are written to the log and to the state, each first unsorted and then sorted.
 const WRITE_AMPLIFICATION: u64 = 4;
 /// Fewer deleted rows than this are not worth a compaction of the database.
-const SWEPT_ROWS_MIN: u64 = 20_000;
+const COMPACTED_ROWS_MIN: u64 = 20_000;
 
 /// The space of one member.
 #[derive(Debug)]
@@ -146,8 +146,8 @@ impl SpaceQuota {
 
     /// Reclaims the space of rows that were deleted since the last time, and waits as long as a request may. Returns
     /// whether there were any.
-    pub(crate) async fn reclaim_swept(self: &Arc<Self>, view: &View) -> bool {
-        let is_any = self.swept_rows(view) > 0;
+    pub(crate) async fn reclaim_compacted(self: &Arc<Self>, view: &View) -> bool {
+        let is_any = self.compacted_rows(view) > 0;
         if is_any {
             let _elapsed = timeout(RECLAIM_WAIT, self.reclaim(view)).await.is_err();
         }
@@ -155,12 +155,12 @@ impl SpaceQuota {
     }
 
     /// Rows deleted since the last compaction of the database.
-    fn swept_rows(&self, view: &View) -> u64 {
-        view.swept_rows() - self.reclaimed_rows.load(Ordering::Relaxed)
+    fn compacted_rows(&self, view: &View) -> u64 {
+        view.compacted_rows() - self.reclaimed_rows.load(Ordering::Relaxed)
     }
 
     fn compact_database(&self, view: &View) {
-        let rows = view.swept_rows();
+        let rows = view.compacted_rows();
         match self.engine_dir.engine().compact_range(Store::KEYSPACES).and_then(|()| self.measure()) {
             Ok(bytes) => info!(bytes, "reclaimed the space of compacted history"),
             Err(error) => warn!(%error, "cannot reclaim the space of compacted history"),
@@ -173,11 +173,11 @@ impl SpaceQuota {
     /// Compacting costs as much as there is data to keep. It is worth it once about as much was deleted, or when space
     /// runs out.
     pub(crate) fn is_worth_reclaiming(&self, view: &View) -> bool {
-        let swept = self.swept_rows(view);
+        let finished_compaction = self.compacted_rows(view);
         let is_out =
             self.quota_bytes.is_some_and(|quota| self.measured_bytes.load(Ordering::Relaxed) >= quota / 10 * 9);
         let kept = view.history_rows().unwrap_or(u64::MAX);
-        swept > 0 && (is_out || swept >= (kept / 2).max(SWEPT_ROWS_MIN))
+        finished_compaction > 0 && (is_out || finished_compaction >= (kept / 2).max(COMPACTED_ROWS_MIN))
     }
 }
 

@@ -7,7 +7,7 @@
 //!
 //! - A command is rejected before it writes anything, or it is applied completely.
 //! - A command sees the effects of all earlier commands, even if they are not on the engine yet.
-//! - The effects depend only on the log: not on limits, clocks, map order, or the progress of a sweep.
+//! - The effects depend only on the log: not on limits, clocks, map order, or the progress of a physical compaction.
 
 mod authorize;
 mod lease;
@@ -25,8 +25,8 @@ use types::Revision;
 
 use self::overlay::Overlay;
 use crate::{
-    AlarmChange, AlarmResponse, Auth, Command, CommandResponse, Compact, CompactResponse, Entry, Failure, Rejection,
-    StoreError, Sweeper, WatchHub, auth,
+    AlarmChange, AlarmResponse, Auth, Command, CommandResponse, Compact, CompactResponse, Entry, Failure,
+    PhysicalCompactor, Rejection, StoreError, WatchHub, auth,
     layout::{self, Compacted},
     lease_cleanup::LeaseCleanups,
     raised_alarms::Alarms,
@@ -136,9 +136,9 @@ impl Store {
             .send_if_modified(|compacted| std::mem::replace(compacted, published.compacted) != published.compacted);
     }
 
-    /// Creates the sweeper, which deletes the rows of compacted history. Run only one at a time.
-    pub fn sweeper(&self) -> Sweeper {
-        Sweeper::new(Arc::clone(&self.current))
+    /// Creates the physical compactor, which deletes the rows of compacted history. Run only one at a time.
+    pub fn compactor(&self) -> PhysicalCompactor {
+        PhysicalCompactor::new(Arc::clone(&self.current))
     }
 
     /// Creates a reader that includes the rows of the current batch.

@@ -58,13 +58,13 @@ impl Store {
     }
 
     /// Replaces the state by that of another engine, which must have applied more of the same log. Existing views,
-    /// watches and sweepers use the new state from now on. Reads that are in progress finish on the old state.
+    /// watches and physical compactors use the new state from now on. Reads that are in progress finish on the old state.
     ///
     /// # Errors
     /// [`StoreError`] if the engine fails, or has invalid data or an earlier state. Readers then keep the old state,
     /// and the member must stop.
     pub fn reopen(&mut self, engine: Engine) -> Result<(), StoreError> {
-        let shared = Arc::new(read(engine, self.shared.limits.clone(), Arc::clone(&self.shared.swept_rows))?);
+        let shared = Arc::new(read(engine, self.shared.limits.clone(), Arc::clone(&self.shared.compacted_rows))?);
         let Published { revision, compacted } = shared.published();
         if revision < self.revision {
             return Err(layout::corrupt(layout::HISTORY, "the new state is older than the current one"));
@@ -85,7 +85,7 @@ impl Store {
 }
 
 /// Reads the state from an engine.
-fn read(engine: Engine, limits: Limits, swept_rows: Arc<AtomicU64>) -> Result<StoreState, StoreError> {
+fn read(engine: Engine, limits: Limits, compacted_rows: Arc<AtomicU64>) -> Result<StoreState, StoreError> {
     let published = Published { revision: layout::revision(&engine)?, compacted: layout::compacted(&engine)? };
     let lease_cleanups = LeaseCleanups::new(layout::lease_cleanups(&engine)?);
     let key_index = build_key_index(&engine, published, lease_cleanups.clone())?;
@@ -94,8 +94,8 @@ fn read(engine: Engine, limits: Limits, swept_rows: Arc<AtomicU64>) -> Result<St
         auth: ArcSwap::from_pointee(auth::load(&engine)?),
         leases: RwLock::new(layout::leases(&engine)?),
         row_cache: RowCache::new(limits.row_cache_bytes_max),
-        swept_rows,
-        swept: watch::Sender::new(layout::swept(&engine)?),
+        compacted_rows,
+        finished_compaction: watch::Sender::new(layout::finished_compaction(&engine)?),
         compacted: watch::Sender::new(published.compacted),
         head: RwLock::new(Head { published, key_index_is_exact: lease_cleanups.is_empty(), key_index }),
         lease_cleanups: watch::Sender::new(lease_cleanups),

@@ -13,7 +13,7 @@ use crate::{
 /// All writes: the key, whether it was deleted, and the entry in etcd's bucket.
 type Log = BTreeMap<HistoryPosition, (Vec<u8>, bool, Vec<u8>)>;
 
-/// All writes of a store that was never swept.
+/// All writes of a store that was never physically compacted.
 fn log(fixture: &mut Fixture) -> Log {
     let versions: BTreeMap<_, _> = fixture.rows(KEYS).into_iter().collect();
     let change = |(key, row): (Vec<u8>, Vec<u8>)| {
@@ -62,19 +62,19 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn it_matches_etcds_hash_after_any_compaction_and_sweep(commands in vec(command(), 1..60), swept in vec(any::<bool>(), 60)) {
-        let limits = Limits { sweep_rows: 3, ..Limits::default() };
+    fn it_matches_etcds_hash_after_any_physical_compaction(commands in vec(command(), 1..60), finished_compaction in vec(any::<bool>(), 60)) {
+        let limits = Limits { compaction_batch_limit: 3, ..Limits::default() };
         let mut fixture = Fixture::with_limits(limits);
-        let mut unswept = Fixture::in_memory();
-        for (command, sweep) in commands.into_iter().zip(swept) {
-            unswept.run(command.clone()).ok();
+        let mut uncompacted = Fixture::in_memory();
+        for (command, compact_physically) in commands.into_iter().zip(finished_compaction) {
+            uncompacted.run(command.clone()).ok();
             fixture.run(command).ok();
-            if sweep {
-                fixture.sweep();
+            if compact_physically {
+                fixture.compact_physically();
             }
         }
         let view = fixture.view();
-        let log = log(&mut unswept);
+        let log = log(&mut uncompacted);
         let compacted = view.compacted().map_or(-1, Revision::get);
         for at in compacted.max(1)..=view.revision().get() {
             let hash = fixture.hash_keys(Some(revision(at))).expect("readable");

@@ -10,13 +10,13 @@
 //! | attached | lease id; user key | – |
 //! | alarms | kind; member | – |
 //! | cleanups | revision; lease id | progress of deleting the keys of a revoked lease: see [`LeaseCleanup`] |
-//! | meta | name | the applied compaction; the swept compaction |
+//! | meta | name | the applied compaction; the finished compaction |
 //!
 //! Users and roles have their own keyspace: see [`crate::auth`].
 //!
 //! - All versions of a key are adjacent, newest first. So a read at any revision is one seek.
 //! - A key has at most one version per revision.
-//! - The store's revision is that of the last row in `history`, which is never swept, or that of the compaction.
+//! - The store's revision is that of the last row in `history`, which is never physically compacted, or that of the compaction.
 
 mod key;
 mod row;
@@ -48,7 +48,7 @@ pub(crate) const LEASE_CLEANUPS: Keyspace = Keyspace::new("store-endings");
 pub(crate) const META: Keyspace = Keyspace::new("store-meta");
 
 pub(crate) const COMPACTED_KEY: &[u8] = b"compacted";
-pub(crate) const SWEPT_KEY: &[u8] = b"swept";
+pub(crate) const FINISHED_COMPACTION_KEY: &[u8] = b"swept";
 
 /// A compacted revision; -1 before the first compaction. Not a [`Revision`], because 0 is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,8 +91,8 @@ pub(crate) fn compacted(engine: &impl Read) -> Result<Compacted, StoreError> {
 }
 
 /// The compaction up to which rows were deleted.
-pub(crate) fn swept(engine: &impl Read) -> Result<Compacted, StoreError> {
-    meta(engine, SWEPT_KEY)
+pub(crate) fn finished_compaction(engine: &impl Read) -> Result<Compacted, StoreError> {
+    meta(engine, FINISHED_COMPACTION_KEY)
 }
 
 fn meta(engine: &impl Read, name: &[u8]) -> Result<Compacted, StoreError> {
@@ -192,7 +192,7 @@ pub(crate) fn attached_from(
     Ok(keys)
 }
 
-/// The latest version of a key before a revision. `None` if there is none, or if it was swept or is a tombstone.
+/// The latest version of a key before a revision. `None` if there is none, or if it was physically compacted or is a tombstone.
 pub(crate) fn version_before(engine: &Engine, key: &Bytes, before: Revision) -> Result<Option<KeyValue>, StoreError> {
     let Some(at) = before.previous() else { return Ok(None) };
     let versions = key_prefix(key);
@@ -229,7 +229,7 @@ pub(crate) fn attached_within(
     Ok(true)
 }
 
-/// The version of a key at exactly this revision. `None` if there is none, or if it was swept or is a tombstone.
+/// The version of a key at exactly this revision. `None` if there is none, or if it was physically compacted or is a tombstone.
 pub(crate) fn version(engine: &Engine, key: &Bytes, revision: Revision) -> Result<Option<KeyValue>, StoreError> {
     let Some(row) = engine.get(KEYS, &version_key(key, revision))? else { return Ok(None) };
     let Row::Put(meta, value) = Row::decode(&row)? else { return Ok(None) };

@@ -3,7 +3,7 @@
 //! Owns: the binary format of these values.
 //!
 //! - A version has everything that `HashKV` and watches need, except for key and revision, which are in the row's key.
-//! - A history row names the version that it superseded, so that a sweep needs no other lookup.
+//! - A history row names the version that it superseded, so that a physical compaction needs no other lookup.
 
 use bytes::{Buf, Bytes};
 use types::{LeaseId, Revision};

@@ -8,7 +8,7 @@ use crate::*;
 pub(crate) enum Step {
     Batch(Vec<Command>),
     Reopen,
-    Sweep,
+    PhysicalCompaction,
     CleanUpLeases,
 }
 
@@ -29,14 +29,14 @@ pub(crate) fn assert_matches_model(mut fixture: Fixture, steps: Vec<Step>, range
             Step::CleanUpLeases => {
                 fixture.apply_without_cleanup(vec![Command::CleanUpLeases]);
             }
-            Step::Sweep => {
-                fixture.sweep();
+            Step::PhysicalCompaction => {
+                fixture.compact_physically();
             }
         }
         assert_same_view(&fixture.view(), &model, ranges);
     }
     fixture.clean_up_leases();
-    fixture.sweep_all();
+    fixture.finish_compaction();
     assert_same_view(&fixture.view(), &model, ranges);
     fixture.reopen();
     assert_same_view(&fixture.view(), &model, ranges);

@@ -24,11 +24,11 @@ proptest! {
     #[test]
     fn installing_a_snapshot_equals_applying_the_log(
         commands in vec(command(), 1..60), splits in (any::<prop::sample::Index>(), any::<prop::sample::Index>()),
-        sweeps in (0..4_usize, 0..4_usize), ranges in vec(range(), 8),
+        batches in (0..4_usize, 0..4_usize), ranges in vec(range(), 8),
     ) {
         let splits = (splits.0.index(commands.len() + 1), splits.1.index(commands.len() + 1));
         let (here, there) = (splits.0.min(splits.1), splits.0.max(splits.1));
-        let limits = Limits { sweep_rows: 3, ..Limits::default() };
+        let limits = Limits { compaction_batch_limit: 3, ..Limits::default() };
         let (mut fixture, mut other) = (Fixture::with_limits(limits.clone()), Fixture::with_limits(limits));
         let mut model = Model::default();
         for command in &commands {
@@ -36,12 +36,12 @@ proptest! {
         }
         let view = fixture.view();
         fixture.apply(commands[..here].to_vec());
-        for _ in 0..sweeps.0 {
-            fixture.sweep();
+        for _ in 0..batches.0 {
+            fixture.compact_physically();
         }
         other.apply_without_cleanup(commands[..there].to_vec());
-        for _ in 0..sweeps.1 {
-            other.sweep();
+        for _ in 0..batches.1 {
+            other.compact_physically();
         }
 
         fixture.replace_state(&other);
@@ -54,8 +54,8 @@ proptest! {
             prop_assert_eq!(hash(&fixture), hash(&other), "at {}", at);
         }
         prop_assert_eq!(fixture.hash_all().expect("readable"), other.hash_all().expect("readable"));
-        fixture.sweep_all();
-        other.sweep_all();
+        fixture.finish_compaction();
+        other.finish_compaction();
         for &keyspace in Store::KEYSPACES {
             prop_assert_eq!(fixture.rows(keyspace), other.rows(keyspace), "{}", keyspace.name());
         }
@@ -95,7 +95,7 @@ fn an_earlier_state_is_rejected() {
     assert_eq!(fixture.pairs(one("a")), ["a=1"]);
 }
 
-/// Each transaction writes the same value to both keys, and old versions are compacted and swept at once. A reader that
+/// Each transaction writes the same value to both keys, and old versions are physically compacted at once. A reader that
 /// mixes two states finds missing rows or different values.
 #[test]
 fn no_reader_sees_a_mix_of_two_states() {
@@ -142,7 +142,7 @@ fn no_reader_sees_a_mix_of_two_states() {
         for round in 1..=ROUNDS {
             other.apply(vec![both(round), put("c", "x"), both(round)]);
             other.run(compact(other.view().revision().get())).expect("not compacted yet");
-            other.sweep_all();
+            other.finish_compaction();
             fixture.replace_state(&other);
         }
         done.store(true, Ordering::Relaxed);
@@ -154,7 +154,7 @@ fn no_reader_sees_a_mix_of_two_states() {
 async fn waiters_on_the_old_state_move_to_the_new_one() {
     let (mut fixture, mut other) = (Fixture::in_memory(), Fixture::in_memory());
     let view = fixture.view();
-    let sweeping = tokio::spawn(fixture.take_sweeper().run());
+    let compacting = tokio::spawn(fixture.take_compactor().run());
     let cleanup_needed = tokio::spawn({
         let view = view.clone();
         async move { view.lease_cleanup_needed().await }
@@ -176,7 +176,7 @@ async fn waiters_on_the_old_state_move_to_the_new_one() {
     assert_eq!(hash.await.expect("it completed"), other.hash_keys(None).expect("readable"));
     fixture.run(delete(one("a"))).expect("applied");
     fixture.run(compact(fixture.view().revision().get())).expect("not compacted yet");
-    tokio::time::timeout(Duration::from_secs(30), view.swept()).await.expect("the sweeper continued");
-    sweeping.abort();
+    tokio::time::timeout(Duration::from_secs(30), view.finished_compaction()).await.expect("the compactor continued");
+    compacting.abort();
     assert!(fixture.rows(layout::KEYS).len() <= 1);
 }

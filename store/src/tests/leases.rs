@@ -159,12 +159,12 @@ fn deleting_in_batches_leaves_the_same_rows_as_one_step() {
 }
 
 #[test]
-fn a_sweep_does_not_skip_pending_deletions() {
+fn a_physical_compaction_does_not_skip_pending_deletions() {
     let mut fixture = with_revoked_lease(5);
     fixture.apply_without_cleanup(vec![put("other", "2"), compact(9)]);
-    fixture.sweep_all();
+    fixture.finish_compaction();
     fixture.clean_up_leases();
-    fixture.sweep_all();
+    fixture.finish_compaction();
     let versions = fixture.rows(layout::KEYS).len();
     assert_eq!((versions, fixture.pairs(KeyRange::all())), (1, vec!["other=2".to_owned()]));
 }

@@ -11,13 +11,13 @@ mod install_snapshot;
 mod leases;
 pub(crate) mod model;
 #[cfg(test)]
+mod physical_compaction;
+#[cfg(test)]
 pub(crate) mod properties;
 #[cfg(test)]
 mod ranges;
 #[cfg(test)]
 pub(crate) mod strategy;
-#[cfg(test)]
-mod sweeping;
 
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ struct Parts {
     engine: Engine,
     store: Store,
     view: View,
-    sweeper: Sweeper,
+    compactor: PhysicalCompactor,
 }
 
 impl Fixture {
@@ -143,15 +143,15 @@ impl Fixture {
         self.apply(vec![command]).remove(0)
     }
 
-    /// Runs one step of the sweeper.
-    pub(crate) fn sweep(&mut self) -> Sweep {
-        self.parts().sweeper.step().expect("the engine works")
+    /// Runs one step of the physical compactor.
+    pub(crate) fn compact_physically(&mut self) -> PhysicalCompaction {
+        self.parts().compactor.step().expect("the engine works")
     }
 
-    pub(crate) fn sweep_all(&mut self) {
-        while self.sweep() == Sweep::More {}
-        // A sweep that was in progress had an older target.
-        while self.sweep() == Sweep::More {}
+    pub(crate) fn finish_compaction(&mut self) {
+        while self.compact_physically() == PhysicalCompaction::More {}
+        // A physical compaction that was in progress had an older target.
+        while self.compact_physically() == PhysicalCompaction::More {}
     }
 
     /// All rows of a keyspace.
@@ -206,17 +206,17 @@ impl Fixture {
         copy
     }
 
-    /// Takes the sweeper, to run it separately. Later steps use a new one.
-    pub(crate) fn take_sweeper(&mut self) -> Sweeper {
-        let other = self.parts().store.sweeper();
-        std::mem::replace(&mut self.parts().sweeper, other)
+    /// Takes the physical compactor, to run it separately. Later steps use a new one.
+    pub(crate) fn take_compactor(&mut self) -> PhysicalCompactor {
+        let other = self.parts().store.compactor();
+        std::mem::replace(&mut self.parts().compactor, other)
     }
 }
 
 impl Parts {
     fn open(engine: Engine, limits: &Limits) -> Self {
         let (store, view) = Store::open(engine.clone(), limits.clone()).expect("the engine works");
-        Self { engine, sweeper: store.sweeper(), store, view }
+        Self { engine, compactor: store.compactor(), store, view }
     }
 }
 

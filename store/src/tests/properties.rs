@@ -14,7 +14,7 @@ pub(crate) fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => vec(command(), 1..6).prop_map(Step::Batch),
         1 => Just(Step::Reopen),
-        1 => Just(Step::Sweep),
+        1 => Just(Step::PhysicalCompaction),
         1 => Just(Step::CleanUpLeases),
     ]
 }
@@ -25,7 +25,7 @@ proptest! {
     #[test]
     fn the_store_agrees_with_a_map(steps in vec(step(), 1..30), ranges in vec(range(), 12)) {
         // Tiny caches, so that rows are also read from the engine, and sorting takes several scans.
-        let limits = Limits { sweep_rows: 3, row_cache_bytes_max: 2 << 10, sorted_bytes_max: 100, ..Limits::default() };
+        let limits = Limits { compaction_batch_limit: 3, row_cache_bytes_max: 2 << 10, sorted_bytes_max: 100, ..Limits::default() };
         assert_matches_model(Fixture::with_limits(limits), steps, &ranges);
     }
 
@@ -45,8 +45,8 @@ proptest! {
             for &keyspace in Store::KEYSPACES {
                 prop_assert_eq!(one.rows(keyspace), other.rows(keyspace), "{}", keyspace.name());
             }
-            one.sweep_all();
-            other.sweep_all();
+            one.finish_compaction();
+            other.finish_compaction();
         }
     }
 

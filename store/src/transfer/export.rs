@@ -17,7 +17,7 @@ pub struct Export<'a, R> {
     from: &'a R,
     revision: Revision,
     compacted: Compacted,
-    swept: Compacted,
+    finished_compaction: Compacted,
 }
 
 impl<'a, R: Read> Export<'a, R> {
@@ -31,8 +31,8 @@ impl<'a, R: Read> Export<'a, R> {
             return Err(StoreError::LeaseCleanupPending);
         }
         let compacted = layout::compacted(from)?;
-        let swept = layout::swept(from)?;
-        Ok(Self { from, revision: layout::revision(from)?, compacted, swept })
+        let finished_compaction = layout::finished_compaction(from)?;
+        Ok(Self { from, revision: layout::revision(from)?, compacted, finished_compaction })
     }
 
     /// The store's revision.
@@ -46,8 +46,8 @@ impl<'a, R: Read> Export<'a, R> {
     }
 
     /// The compaction up to which rows are deleted; `None` if there is none.
-    pub fn swept(&self) -> Option<i64> {
-        self.swept.number()
+    pub fn finished_compaction(&self) -> Option<i64> {
+        self.finished_compaction.number()
     }
 
     /// All leases, sorted by id.

@@ -270,12 +270,14 @@ impl<'a> Load<'a> {
     }
 
     /// Completes and syncs the store. `compacted` is the oldest readable revision. It becomes the store's revision if
-    /// it is above the last write. `swept` is the compaction whose rows were omitted from the export.
+    /// it is above the last write. `finished_compaction` is the compaction whose rows were omitted from the export.
     ///
     /// # Errors
     /// [`LoadError::Store`] if the engine fails.
-    pub fn finish(mut self, compacted: Option<i64>, swept: Option<i64>) -> Result<Loaded, LoadError> {
-        for (name, revision) in [(layout::COMPACTED_KEY, compacted), (layout::SWEPT_KEY, swept.min(compacted))] {
+    pub fn finish(mut self, compacted: Option<i64>, finished_compaction: Option<i64>) -> Result<Loaded, LoadError> {
+        for (name, revision) in
+            [(layout::COMPACTED_KEY, compacted), (layout::FINISHED_COMPACTION_KEY, finished_compaction.min(compacted))]
+        {
             if let Some(revision) = revision {
                 self.batch.put(layout::META, name, Bytes::copy_from_slice(&revision.to_be_bytes()));
             }

@@ -32,7 +32,7 @@ fn moved(from: &Engine) -> (Engine, Loaded) {
     for key_write in export.key_writes().expect("readable") {
         load.key_write(&key_write.expect("readable")).expect("in order");
     }
-    let loaded = load.finish(export.compacted(), export.swept()).expect("the engine works");
+    let loaded = load.finish(export.compacted(), export.finished_compaction()).expect("the engine works");
     assert_eq!(loaded.revision, export.revision());
     (to, loaded)
 }
@@ -60,13 +60,13 @@ proptest! {
 
     #[test]
     fn it_returns_the_same_for_every_read(
-        commands in vec(command(), 1..60), sweeps in vec(any::<bool>(), 60), ranges in vec(range(), 4), later in vec(command(), 1..8),
+        commands in vec(command(), 1..60), batches in vec(any::<bool>(), 60), ranges in vec(range(), 4), later in vec(command(), 1..8),
     ) {
-        let mut fixture = Fixture::with_limits(Limits { sweep_rows: 3, ..Limits::default() });
-        for (command, sweep) in commands.into_iter().zip(sweeps) {
+        let mut fixture = Fixture::with_limits(Limits { compaction_batch_limit: 3, ..Limits::default() });
+        for (command, compact_physically) in commands.into_iter().zip(batches) {
             fixture.run(command).ok();
-            if sweep {
-                fixture.sweep();
+            if compact_physically {
+                fixture.compact_physically();
             }
         }
         let ranges: Vec<_> = ranges.into_iter().chain([Range::new(KeyRange::FromKey(Bytes::new()))]).collect();
@@ -76,13 +76,13 @@ proptest! {
         for command in later {
             prop_assert_eq!(moved.run(command.clone()), fixture.run(command));
         }
-        moved.sweep_all();
-        fixture.sweep_all();
+        moved.finish_compaction();
+        fixture.finish_compaction();
         prop_assert_eq!(reads(&moved.view(), &ranges), reads(&fixture.view(), &ranges));
     }
 
     #[test]
-    fn without_a_sweep_the_rows_are_identical(commands in vec(command(), 1..60)) {
+    fn without_a_physical_compaction_the_rows_are_identical(commands in vec(command(), 1..60)) {
         let mut fixture = Fixture::in_memory();
         for command in commands {
             fixture.run(command).ok();
@@ -139,7 +139,7 @@ fn a_compaction_above_the_last_write_is_the_revision() {
     let (engine, loaded) = loaded(&[put("a", 2, 0, 1, None)], Some(1_000_000)).expect("loads");
     assert_eq!(loaded.revision, revision(1_000_000));
     let mut fixture = Fixture::on(engine);
-    fixture.sweep_all();
+    fixture.finish_compaction();
     assert_eq!(fixture.pairs(KeyRange::FromKey(Bytes::new())).len(), 1);
     let old = Range { revision: Some(revision(2)), ..Range::new(KeyRange::One("a".into())) };
     assert!(matches!(fixture.view().range(&old), Err(crate::Failure::Rejected(Rejection::Compacted { .. }))));

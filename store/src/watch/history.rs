@@ -30,7 +30,7 @@ pub(super) struct Chunk {
     pub(super) through: Revision,
 }
 
-/// Reads revisions from `from` up to `to`, or fewer. A sweep may delete rows meanwhile, so the caller must check the
+/// Reads revisions from `from` up to `to`, or fewer. A physical compaction may delete rows meanwhile, so the caller must check the
 /// compaction afterwards.
 pub(super) fn read(
     shared: &StoreState,
@@ -111,7 +111,7 @@ impl Chunk {
     }
 }
 
-/// Converts a history row to an event. `None` if its version was swept.
+/// Converts a history row to an event. `None` if its version was physically compacted.
 fn event(shared: &StoreState, revision: Revision, written: HistoryRow<'_>) -> Result<Option<Event>, StoreError> {
     let key = Bytes::copy_from_slice(written.key);
     let superseded = written.superseded.map(|position| position.revision);

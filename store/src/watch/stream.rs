@@ -311,7 +311,7 @@ impl WatchStream {
         let Some(to) = shared.last_complete_revision(to).filter(|to| from <= *to) else { return Ok(()) };
         let chunk = history::read(&shared, from, to, |key| self.interest.has_match(key))?;
         if shared.published().compacted.0 > from.get() {
-            return Ok(()); // A sweep may have deleted rows during the read. The next call cancels the affected watchers.
+            return Ok(()); // A physical compaction may have deleted rows during the read. The next call cancels the affected watchers.
         }
         self.offer(&chunk.revisions, Source::History)?;
         let next = chunk.through.next();

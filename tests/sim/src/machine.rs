@@ -170,7 +170,7 @@ impl Machine {
             store: store::Limits {
                 lease_ttl_min: Duration::from_secs(1),
                 watch_queue: store::QueueLimits { revisions: plan.watch_queue, ..defaults.watch_queue },
-                sweep_rows: plan.sweep_rows,
+                compaction_batch_limit: plan.compaction_batch_limit,
                 lease_checkpoint_interval: Duration::from_secs(2),
                 row_cache_bytes_max: 4 << 10,
                 ..defaults

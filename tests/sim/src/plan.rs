@@ -77,8 +77,8 @@ pub(crate) struct Plan {
     pub(crate) snapshot_catchup_entries: u64,
     /// Revisions that a watch stream may lag before it reads from history.
     pub(crate) watch_queue: usize,
-    /// Rows that a sweep visits before it pauses.
-    pub(crate) sweep_rows: usize,
+    /// Rows that a physical compaction visits before it pauses.
+    pub(crate) compaction_batch_limit: usize,
     /// Number of clients that read and write.
     pub(crate) clients: u32,
     /// Number of keys that they share.
@@ -112,7 +112,7 @@ impl Plan {
             snapshot_count: *[10, 30, 100, 1_000].choose(&mut rng).expect("there are some"),
             snapshot_catchup_entries: *[0, 5, 20, 100].choose(&mut rng).expect("there are some"),
             watch_queue: *[1, 4, 1_024].choose(&mut rng).expect("there are some"),
-            sweep_rows: *[3, 1_024].choose(&mut rng).expect("there are some"),
+            compaction_batch_limit: *[3, 1_024].choose(&mut rng).expect("there are some"),
             clients: rng.random_range(2..=4),
             keys: rng.random_range(1..=6),
             client_pause: Duration::from_millis(rng.random_range(5..=120)),

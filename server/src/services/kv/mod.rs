@@ -109,7 +109,7 @@ impl Kv for KvService {
         match self.propose(Command::Compact(Compact { revision: request.revision }), &caller).await? {
             CommandResponse::Compact(response) => {
                 if request.physical {
-                    self.core.view.swept().await;
+                    self.core.view.finished_compaction().await;
                 }
                 Ok(Response::new(pb::CompactionResponse { header: Some(self.core.header(response.revision)) }))
             }

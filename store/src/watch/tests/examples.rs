@@ -84,7 +84,7 @@ async fn a_compacted_start_cancels_the_watcher_and_one_at_the_compaction_does_no
     let mut fixture = Fixture::in_memory();
     fixture.apply(vec![put("a", "1"), delete(one("a")), put("b", "1")]);
     fixture.run(compact(3)).expect("a compaction");
-    fixture.sweep_all();
+    fixture.finish_compaction();
     let mut stream = Reader::new(&fixture);
     stream.watch(request(7, KeyRange::all(), at(2))).expect("a free id");
     assert!(

@@ -1,4 +1,4 @@
-//! Compares watchers with the log, with lag, compactions, sweeps, and watcher churn.
+//! Compares watchers with the log, with lag, logical and physical compactions, and watcher churn.
 
 use std::collections::BTreeMap;
 
@@ -21,8 +21,8 @@ enum Step {
     Batch(Vec<Command>),
     /// Another member applies more commands, and this store installs its snapshot.
     InstallSnapshot(Vec<Command>),
-    Sweep,
-    SweepOther,
+    PhysicalCompaction,
+    PhysicalCompactionOfOther,
     Watch {
         id: i64,
         keys: KeyRange,
@@ -49,8 +49,8 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => vec(strategy::command(), 1..8).prop_map(Step::Batch),
         1 => vec(strategy::command(), 0..12).prop_map(Step::InstallSnapshot),
-        1 => Just(Step::Sweep),
-        1 => Just(Step::SweepOther),
+        1 => Just(Step::PhysicalCompaction),
+        1 => Just(Step::PhysicalCompactionOfOther),
         4 => (0..6_i64, strategy::keys(), prop::option::of(1..40_i64), filter, any::<bool>())
             .prop_map(|(id, keys, start, filter, prev_kv)| Step::Watch { id, keys, start, filter, prev_kv }),
         1 => (0..6_i64).prop_map(|id| Step::Cancel { id }),
@@ -104,11 +104,11 @@ impl Watching {
                 self.fixture.clean_up_leases();
                 self.other.clean_up_leases();
             }
-            Step::Sweep => {
-                self.fixture.sweep();
+            Step::PhysicalCompaction => {
+                self.fixture.compact_physically();
             }
-            Step::SweepOther => {
-                self.other.sweep();
+            Step::PhysicalCompactionOfOther => {
+                self.other.compact_physically();
             }
             Step::Watch { id, keys, start, filter, prev_kv } => self.watch(id, keys, start, filter, prev_kv),
             Step::Cancel { id } => assert_eq!(self.stream.cancel(WatchId(id)), self.watchers.remove(&id).is_some()),
@@ -221,7 +221,7 @@ proptest! {
     }
 }
 
-/// A writer that does not wait, a sweeper, and readers of different speed, each on its own thread.
+/// A writer that does not wait, a physical compactor, and readers of different speed, each on its own thread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn readers_of_any_speed_see_the_log() {
     const REVISIONS: i64 = 6000;

@@ -1,4 +1,4 @@
-//! Physical compaction, as etcd calls it: a background sweep deletes the rows of compacted history.
+//! Physical compaction, as in etcd: a background task deletes the rows of compacted history.
 //!
 //! Owns: the progress of the deletion.
 //! In:   published compactions.
@@ -8,9 +8,9 @@
 //!   it. The newest version at or below the compaction stays. So does a tombstone exactly at it, for a watcher that starts
 //!   there.
 //! - Rows that a paged read needs are kept until the read completes or its pin expires.
-//! - Commands and reads behave the same however far the sweep is.
-//! - An interrupted sweep resumes. Deleting a row twice is harmless.
-//! - If another state replaces the store's state, the sweep continues with that state's own progress.
+//! - Commands and reads behave the same whatever its progress.
+//! - An interrupted physical compaction resumes. Deleting a row twice is harmless.
+//! - If another state replaces the store's state, the physical compaction continues with that state's own progress.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -26,41 +26,41 @@ use crate::{
 
 /// Deletes the rows of compacted history. There is one for each store.
 #[derive(Debug)]
-pub struct Sweeper {
+pub struct PhysicalCompactor {
     current: CurrentState,
     shared: Arc<StoreState>,
     progress: Option<Progress>,
 }
 
-/// An unfinished sweep.
+/// An unfinished physical compaction.
 #[derive(Clone, Copy, Debug)]
 struct Progress {
     target: Compacted,
     from: HistoryPosition,
 }
 
-/// The result of a sweep's step.
+/// The result of a physical compaction's step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sweep {
-    /// There is more to delete. Pause, then call [`Sweeper::step`] again.
+pub enum PhysicalCompaction {
+    /// There is more to delete. Pause, then call [`PhysicalCompactor::step`] again.
     More,
     /// Everything that can be deleted is deleted.
     Done,
 }
 
-impl Sweeper {
+impl PhysicalCompactor {
     pub(crate) fn new(current: CurrentState) -> Self {
         Self { shared: current.load_full(), current, progress: None }
     }
 
-    /// A factory of new sweepers, to continue after a failure. Unlike an idle sweeper, it keeps no old state
+    /// A factory of new physical compactors, to continue after a failure. Unlike an idle physical compactor, it keeps no old state
     /// open.
     pub fn factory(&self) -> impl Fn() -> Self + use<> {
         let current = Arc::clone(&self.current);
         move || Self::new(Arc::clone(&current))
     }
 
-    /// Sweeps whenever there is something to delete, until it is dropped or the disk fails.
+    /// Compacts whenever there is something to delete, until it is dropped or the disk fails.
     ///
     /// # Errors
     /// [`StoreError`] if the engine fails.
@@ -73,11 +73,11 @@ impl Sweeper {
                 let step = self.step();
                 (self, step)
             });
-            let Ok((sweeper, step)) = blocking.await else { return Ok(()) }; // The runtime is shutting down.
-            self = sweeper;
+            let Ok((compactor, step)) = blocking.await else { return Ok(()) }; // The runtime is shutting down.
+            self = compactor;
             match step? {
-                Sweep::More => tokio::time::sleep(self.shared.limits.sweep_pause).await,
-                Sweep::Done => {
+                PhysicalCompaction::More => tokio::time::sleep(self.shared.limits.compaction_sleep_interval).await,
+                PhysicalCompaction::Done => {
                     tokio::select! {
                         Ok(()) = compacted.changed() => {}
                         Ok(()) = lease_cleanups.changed() => {}
@@ -89,25 +89,29 @@ impl Sweeper {
         }
     }
 
-    /// Visits [`Limits::sweep_rows`](crate::Limits) rows of history, and deletes what is unreachable.
+    /// Visits [`Limits::compaction_batch_limit`](crate::Limits) rows of history, and deletes what is unreachable.
     ///
     /// # Errors
     /// [`StoreError`] if the engine fails.
-    pub fn step(&mut self) -> Result<Sweep, StoreError> {
+    pub fn step(&mut self) -> Result<PhysicalCompaction, StoreError> {
         self.use_current_state();
         let Some(Progress { target, from }) = self.progress.take().or_else(|| self.begin()) else {
-            return Ok(Sweep::Done);
+            return Ok(PhysicalCompaction::Done);
         };
         let mut batch = Batch::new();
         let rest = self.collect(&mut batch, target, from)?;
         let rows = batch.len() as u64;
-        let swept = rest.map_or(target, |rest| Compacted(rest.revision.get() - 1));
-        batch.put(layout::META, layout::SWEPT_KEY, Bytes::copy_from_slice(&swept.0.to_be_bytes()));
+        let finished_compaction = rest.map_or(target, |rest| Compacted(rest.revision.get() - 1));
+        batch.put(
+            layout::META,
+            layout::FINISHED_COMPACTION_KEY,
+            Bytes::copy_from_slice(&finished_compaction.0.to_be_bytes()),
+        );
         self.shared.engine.write(batch, Durability::Buffered)?;
-        self.shared.swept_rows.fetch_add(rows, Ordering::Relaxed);
+        self.shared.compacted_rows.fetch_add(rows, Ordering::Relaxed);
         self.progress = rest.map(|from| Progress { target, from });
-        self.shared.swept.send_replace(swept);
-        Ok(if self.progress.is_some() { Sweep::More } else { Sweep::Done })
+        self.shared.finished_compaction.send_replace(finished_compaction);
+        Ok(if self.progress.is_some() { PhysicalCompaction::More } else { PhysicalCompaction::Done })
     }
 
     /// Switches to the current state if it was replaced.
@@ -119,16 +123,17 @@ impl Sweeper {
         }
     }
 
-    /// Starts the next sweep, if there is one. It starts at the last revision of the previous sweep, whose tombstones were
+    /// Starts the next physical compaction, if there is one. It starts at the last revision of the previous one, whose tombstones were
     /// kept.
     fn begin(&self) -> Option<Progress> {
         let compacted = self.shared.published().compacted;
-        let swept = *self.shared.swept.borrow();
+        let finished_compaction = *self.shared.finished_compaction.borrow();
         // Revisions with missing tombstones must not be skipped.
         let complete = self.shared.lease_cleanups.borrow().first_revision().map_or(i64::MAX, |first| first.get() - 1);
-        let target = self.shared.pinned_revisions.sweepable(Compacted(compacted.0.min(complete)));
-        let revision = Revision::new(swept.0).unwrap_or(Revision::FIRST);
-        (swept < target).then_some(Progress { target, from: HistoryPosition { revision, sub_revision: 0 } })
+        let target = self.shared.pinned_revisions.deletable(Compacted(compacted.0.min(complete)));
+        let revision = Revision::new(finished_compaction.0).unwrap_or(Revision::FIRST);
+        (finished_compaction < target)
+            .then_some(Progress { target, from: HistoryPosition { revision, sub_revision: 0 } })
     }
 
     /// Collects deletes from `from` up to the target. Returns where to continue, if the target was not reached.
@@ -146,7 +151,7 @@ impl Sweeper {
             if position.revision.get() > target.0 {
                 return Ok(None);
             }
-            if rows == self.shared.limits.sweep_rows {
+            if rows == self.shared.limits.compaction_batch_limit {
                 return Ok(Some(position));
             }
             rows += 1;
