@@ -105,9 +105,11 @@ impl Fixture {
         }
         let done = |proxy: &ProxyStatus| proxy.types.values().all(|progress| progress.acknowledged == Some(wanted));
         // No gateway has a certificate here, so no proxy subscribes to secrets. Only an Envoy uses ECDS.
-        let unused = [ResourceType::Secret, ResourceType::ExtensionConfig];
-        let types = ResourceType::COUNT - unused.len();
-        proxies.len() == 1 && proxies[0].types.len() == types && proxies.iter().all(done)
+        let optional = [ResourceType::Secret, ResourceType::ExtensionConfig];
+        let is_subscribed = |proxy: &ProxyStatus| {
+            ResourceType::all().all(|one| optional.contains(&one) || proxy.types.contains_key(&one))
+        };
+        proxies.len() == 1 && is_subscribed(&proxies[0]) && proxies.iter().all(done)
     }
 }
 

@@ -358,7 +358,10 @@ fn nothing_empty_or_misspelled_weakens_security_silently() {
     let waypoint = "{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: w}, \
                     spec: {gatewayClassName: istio-waypoint, listeners: [{name: mesh, port: 15008, protocol: HBONE}]}}";
     let rejected = [
-        (istio("VirtualService", "all", "hosts: ['*'], http: [{directResponse: {status: 418}}]"), "all calls"),
+        (
+            istio("VirtualService", "all", "hosts: ['*'], http: [{directResponse: {status: 418}}]"),
+            "all outbound traffic",
+        ),
         (istio("Sidecar", "default", ""), "without settings"),
         (istio("DestinationRule", "a", &tls_except("{port: {number: 80}}")), "without settings"),
         (policy("{name: a, annotations: {istio.io/dry-run: 'yes'}}", "{}"), "not a boolean"),

@@ -55,7 +55,7 @@ use proto::{
             v3::{HttpStatus, StatusCode},
         },
     },
-    ratelimit::{ApiProductsFilter, Operation},
+    ratelimit::ApiProductsFilter,
 };
 use types::names::{
     API_CLIENT_METADATA, API_HEADERS, API_STEP_CHARGE, API_STEP_IDENTIFY, API_STEP_METADATA, API_STEP_TAKE_KEY,
@@ -174,16 +174,23 @@ fn is_anonymous(AnonymousRequests { methods, path }: AnonymousRequests) -> Permi
 /// Marks the requests that a member has to check, and what happens to them if none responds. Only a member can verify a key, so a
 /// request fails closed unless it is certainly anonymous, or all products of its host are in a dry run.
 pub(super) fn select_api_requests(products: &ApiProductsFilter) -> HttpFilter {
-    // If each group finds a request anonymous, then so do all products together.
-    let mut enforced = BTreeMap::<_, Vec<&Operation>>::new();
-    for product in products.products.iter().filter(|product| !product.dry_run) {
-        enforced.entry((&product.namespace, &product.hosts)).or_default().extend(&product.operations);
+    let mut by_host = BTreeMap::<_, Vec<usize>>::new();
+    for (index, product) in products.products.iter().enumerate().filter(|(_, product)| !product.dry_run) {
+        for host in &product.hosts {
+            by_host.entry((&product.namespace, host.as_str())).or_default().push(index);
+        }
+    }
+    // Hosts with the same products share their regexes. If each group finds a request anonymous, then so do all products together.
+    let mut groups = BTreeMap::<_, Vec<&str>>::new();
+    for ((_, host), indexes) in by_host {
+        groups.entry(indexes).or_default().push(host);
     }
     let mut closed = Vec::new();
-    closed.extend((!enforced.is_empty()).then(|| not(header_matches(":authority", USUAL_AUTHORITY))));
-    for ((_, hosts), operations) in enforced {
+    closed.extend((!groups.is_empty()).then(|| not(header_matches(":authority", USUAL_AUTHORITY))));
+    for (indexes, hosts) in groups {
+        let operations = indexes.into_iter().flat_map(|index| &products.products[index].operations);
         let anonymous = any_of(anonymous_requests(operations).into_iter().map(is_anonymous));
-        closed.push(all_of(vec![any_of(hosts.iter().map(String::as_str).map(is_host)), not(anonymous)]));
+        closed.push(all_of(vec![any_of(hosts.into_iter().map(is_host)), not(anonymous)]));
     }
     let hosts = products.products.iter().flat_map(|product| &product.hosts).map(String::as_str).map(is_host);
     let policies = [(FAIL_CLOSED, any_of(closed.into_iter())), (FAIL_OPEN, any_of(hosts))].map(|(name, matched)| {
