@@ -111,7 +111,7 @@ impl CapturedRoutes<'_> {
     /// The cluster whose endpoints decide whether `connect` succeeds on a port that may carry HTTP: that of an instance, or of a host
     /// without routes that could respond in their place.
     ///
-    /// An application that waits for a port to open, or fails over to another server, has to be refused. One that has sent HTTP to a
+    /// An application that waits for a port to open, or fails over to another server, has to be refused. One that has sent HTTP/1.1 to a
     /// service gets 503 instead, which counts for the service's SLOs.
     pub(super) fn direct_cluster(self, destination: &Destination) -> Option<Arc<Cluster>> {
         let snapshot = self.shared.snapshot.load();
@@ -127,6 +127,29 @@ impl CapturedRoutes<'_> {
                 && self.state.http_destinations.get(&destination.authority).is_none()
                 && table.and_then(|table| table.only_request_route(&destination.authority)).is_some_and(is_default));
         is_direct.then(|| port.cluster.clone())
+    }
+
+    /// Waits until the [direct cluster](Self::direct_cluster) of an HTTP connection loses the called instance, or its last endpoint. A
+    /// client fails over, or waits for the server, only when its connection closes.
+    pub(crate) async fn server_down(self, destination: &Destination) {
+        if !destination.is_instance() && self.state.http_destinations.get(&destination.authority).is_some() {
+            return std::future::pending().await;
+        }
+        // Under `--capture`, `connect` succeeds without a server. Closing such a connection would make its client reconnect in a loop.
+        let mut was_up = false;
+        loop {
+            let replaced = self.shared.awaited_hosts.snapshot_replaced.notified();
+            let is_up =
+                self.direct_cluster(destination).map(|cluster| match destination.instance_in(&cluster.config.name) {
+                    Some(instance) => cluster.instance(instance).is_some(),
+                    None => !has_no_endpoints(&cluster),
+                });
+            if was_up && is_up == Some(false) {
+                return;
+            }
+            was_up |= is_up == Some(true);
+            replaced.await;
+        }
     }
 
     /// Whether the mesh has routes of its own for requests or connections to this host and port.

@@ -69,7 +69,7 @@ pub(crate) struct CaptureState {
     /// The names that the system's DNS servers have resolved to an address, the latest first. Applications keep addresses beyond their
     /// TTL, so an entry does not expire.
     resolved: Cache<IpAddr, Vec<Arc<str>>>,
-    /// The authorities of the services that the application has sent HTTP to.
+    /// The authorities of the services that the application has sent HTTP/1.1 to.
     http_destinations: Cache<Arc<str>, ()>,
     reachable: ReachableSidecars,
     /// That of the listener for the application's connections.

@@ -27,6 +27,8 @@ pub(crate) struct HttpConnection {
     pub(crate) downstream: Downstream,
     /// Cancelled when the connection should close after its current requests.
     pub(crate) drain: CancellationToken,
+    /// Cancelled when the server of a captured connection is gone. The connection then takes no new request, but has no drain timeout.
+    pub(crate) server_down: CancellationToken,
     pub(crate) activity: Arc<Activity>,
     pub(crate) pinned: Arc<PinnedConnections>,
     /// The labels that the listener adds to metrics, if they are the same for all requests.
@@ -35,7 +37,7 @@ pub(crate) struct HttpConnection {
 
 impl HttpConnection {
     pub(crate) fn drains(&self) -> bool {
-        self.drain.is_cancelled()
+        self.drain.is_cancelled() || self.server_down.is_cancelled()
     }
 
     /// How long the connection may be without a request, or its client may read nothing of a response.

@@ -25,7 +25,6 @@ use http1::{
 };
 use net::ByteStream;
 use tokio::time::Instant;
-use tokio_util::sync::WaitForCancellationFuture;
 
 use super::{
     access::RequestAuthorization,
@@ -50,9 +49,10 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let mut access = RequestAuthorization::of_connection(versions);
     let connection = access.begin();
     let drain = connection.drain.clone();
+    let server_down = connection.server_down.clone();
     let limits = &connection.shared.limits;
     let linger = limits.lingering_close_timeout;
-    let mut drained = pin!(drain.cancelled());
+    let mut drained = pin!(server_down.run_until_cancelled(drain.cancelled()));
     let mut server = Server {
         shared: SharedSocket::new(socket),
         limits: HeadLimits {
@@ -75,6 +75,8 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
         server.connection = access.begin();
         let is_connect = matches!(&request, NextRequest::Request(head) if head.parts.method == Method::CONNECT);
         let next = match request {
+            // Without a proxy, the client would find the connection closed, and fail over.
+            NextRequest::Request(_) if server_down.is_cancelled() => AfterResponse::Close { sending: false },
             NextRequest::Request(head) => server.respond_to(head, &mut access).await?,
             NextRequest::MalformedHead(malformed) => server.reject_head(&malformed, &mut access).await?,
             NextRequest::TimedOut => server.time_out(&mut access).await?,
@@ -157,7 +159,7 @@ impl Drop for Server {
 }
 
 impl Server {
-    async fn read_head(&mut self, mut drained: Pin<&mut WaitForCancellationFuture<'_>>) -> io::Result<NextRequest> {
+    async fn read_head(&mut self, mut drained: Pin<&mut impl Future>) -> io::Result<NextRequest> {
         let idle = self.connection.idle_timeout();
         let limit = self.connection.shared.limits.request_headers_timeout;
         let shared = self.shared.clone();
@@ -189,6 +191,9 @@ impl Server {
                     Poll::Ready(_) => {}
                     Poll::Pending if !begun && !is_draining && drained.as_mut().poll(cx).is_ready() => {
                         is_draining = true;
+                        if self.connection.server_down.is_cancelled() {
+                            return Poll::Ready(Ok(NextRequest::Closed));
+                        }
                         self.timer.set(DRAIN_GRACE);
                     }
                     Poll::Pending => {

@@ -78,7 +78,9 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     let mut connection = timeout(idle, handshake).await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
     let mut is_dead =
         pin!(meter.keep_alive(connection.ping_pong(), KEEP_ALIVE, || client.downstream.info.peer_identity.is_some()));
-    let mut drains = pin!(client.drain.run_until_cancelled(client.activity.idle(idle)).fuse());
+    let mut drains = pin!(
+        client.server_down.run_until_cancelled(client.drain.run_until_cancelled(client.activity.idle(idle))).fuse()
+    );
     let mut ignores_goaway = pin!(client.activity.idle(idle + limits.drain_timeout));
     let mut streams = JoinSet::new();
     let ended = loop {
@@ -117,6 +119,11 @@ fn poll_streams(
     while streams.try_join_next().is_some() {}
     while let Poll::Ready(accepted) = connection.poll_accept(cx) {
         let Some((request, mut respond)) = accepted.transpose()? else { return Poll::Ready(Ok(())) };
+        if versions.borrow().server_down.is_cancelled() {
+            // It has crossed the GOAWAY. The client sends it again, on a new connection (RFC 9113, section 8.7).
+            respond.send_reset(Reason::REFUSED_STREAM);
+            continue;
+        }
         // A request that is cancelled already causes no work.
         if respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_pending() {
             meter.stream_started();

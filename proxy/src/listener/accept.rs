@@ -189,6 +189,7 @@ impl AcceptLoop {
             authorizers: Vec::new(),
             is_charged: false,
             drain: drain.clone(),
+            server_down: CancellationToken::new(),
             versions: None,
             tcp_cluster: None,
             requested: None,

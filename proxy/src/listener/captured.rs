@@ -47,10 +47,11 @@ pub(super) async fn detect(
     // A real address may have several names.
     let is_inspected = original_destination.address.is_some() || !routes.is_opaque(&assumed).await;
     let first = if is_inspected { client_speaks_first(routes, &assumed, stream, &mut early).await } else { None };
-    let (is_http, requested) = match first {
+    let (http_version, requested) = match first {
         Some(protocol) => inspect(routes, original_destination, stream, protocol).await?,
-        None => (false, None),
+        None => (None, None),
     };
+    let is_http = http_version.is_some();
     let requested =
         requested.map(|name| if is_http { RequestedName::Host(name) } else { RequestedName::ServerName(name) });
     let destination = match &requested {
@@ -58,7 +59,10 @@ pub(super) async fn detect(
         None => assumed.clone(),
     };
     if is_http && !routes.is_opaque(&destination).await {
-        routes.state.record_http(&destination);
+        // gRPC's failover and `wait_for_ready` depend on refused connections.
+        if http_version.as_deref() != Some("h2c") {
+            routes.state.record_http(&destination);
+        }
         return Ok((destination, DetectedProtocol::Http));
     }
     let attempt = match early.filter(|_| destination == assumed) {
@@ -97,19 +101,19 @@ async fn client_speaks_first(
     }
 }
 
-/// Whether the client speaks HTTP, and the name that it requests for a real address.
+/// The version of HTTP if the client speaks it, and the name that it requests for a real address.
 async fn inspect(
     routes: CapturedRoutes<'_>,
     original_destination: &Destination,
     stream: &TcpStream,
     protocol: TransportProtocol,
-) -> io::Result<(bool, Option<String>)> {
+) -> io::Result<(Option<String>, Option<String>)> {
     let start = read_start(stream, protocol, routes.shared.limits.protocol_detection_timeout).await?;
-    let is_http = protocol == TransportProtocol::Raw && !start.application_protocols.is_empty();
-    if !is_http || original_destination.address.is_none() {
-        return Ok((is_http, start.server_name));
+    let http_version = start.application_protocols.into_iter().next().filter(|_| protocol == TransportProtocol::Raw);
+    if http_version.is_none() || original_destination.address.is_none() {
+        return Ok((http_version, start.server_name));
     }
-    Ok((true, timeout(LINE_TIMEOUT, peek_until(stream, host_header)).await.unwrap_or(Ok(None))?))
+    Ok((http_version, timeout(LINE_TIMEOUT, peek_until(stream, host_header)).await.unwrap_or(Ok(None))?))
 }
 
 /// The host of the first request of an HTTP/1.1 connection, in lower case and without its port.

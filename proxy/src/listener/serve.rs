@@ -11,6 +11,7 @@ use std::{
     sync::Arc,
 };
 
+use futures_util::future::select;
 use http1::BufferedSocket;
 use net::Io;
 use tokio::{sync::watch, time::timeout};
@@ -56,6 +57,8 @@ pub(super) struct ActiveConnection<'a> {
     pub(super) is_charged: bool,
     /// Cancelled when the connection should close after its current requests.
     pub(super) drain: CancellationToken,
+    /// See [`HttpConnection::server_down`].
+    pub(super) server_down: CancellationToken,
     /// Passes new configuration to its requests, if it carries HTTP.
     pub(super) versions: Option<watch::Sender<Arc<HttpConnection>>>,
     /// The cluster that it is connected to, if it is outbound and carries TCP.
@@ -72,16 +75,25 @@ impl ActiveConnection<'_> {
         let AcceptLoop { shared, captured, .. } = self.listener;
         let socket = match (&chain.terminal, captured.as_ref().zip(self.downstream.destination.as_ref()), &io) {
             (TerminalFilter::Http(config), Some((state, original_destination)), Io::Plain(stream)) => {
-                let routes = CapturedRoutes { shared, state, routes: &config.routes, client: &self.downstream.info };
+                let client = self.downstream.info.clone();
+                let routes = CapturedRoutes { shared, state, routes: &config.routes, client: &client };
                 // Boxed, so that the future of every connection does not grow by it.
                 let (destination, protocol) = Box::pin(captured::detect(routes, original_destination, stream)).await?;
-                self.downstream.destination = Some(destination);
+                self.downstream.destination = Some(destination.clone());
                 if let DetectedProtocol::Tcp(attempt, requested) = protocol {
                     self.requested = requested;
                     let client = TcpClient::new(BufferedSocket::new(io), false);
                     return self.serve_tcp(&TcpConfig::from_http(config), client, *attempt).await;
                 }
-                BufferedSocket::new(io)
+                let server_down = self.server_down.clone();
+                let watch_server = Box::pin(async move {
+                    routes.server_down(&destination).await;
+                    server_down.cancel();
+                    std::future::pending().await
+                });
+                // Boxed as well, since it would be a second copy of the largest state.
+                let served = Box::pin(self.serve_http(BufferedSocket::new(io)));
+                return select(watch_server, served).await.factor_first().0;
             }
             (TerminalFilter::Http(_), ..) => BufferedSocket::new(io),
             (TerminalFilter::Tcp(config), ..) => {
@@ -159,6 +171,7 @@ impl ActiveConnection<'_> {
             policy_version: self.generation.policy_version,
             downstream: Downstream { client_cert, ..self.downstream.clone() },
             drain: self.drain.clone(),
+            server_down: self.server_down.clone(),
             activity: self.slot.activity().clone(),
             pinned,
         })

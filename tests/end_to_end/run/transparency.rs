@@ -121,6 +121,39 @@ async fn a_stopped_instance_refuses_connections_also_after_http() {
     harness::eventually("a refused connection", is_refused).await;
 }
 
+/// Keeps an HTTP/1.1 connection to an instance, and an HTTP/2 connection to its service, and waits until they are told to go.
+const UNTIL_CLOSED: &str = r"import socket
+http1 = socket.create_connection(('one.web', 8080))
+http1.sendall(b'HEAD / HTTP/1.1\r\nhost: web\r\n\r\n')
+http1.recv(9999)
+http2 = socket.create_connection(('web', 8080))
+http2.sendall(b'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n' + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0]))
+frames = http2.makefile('rb')
+def frame_type():
+    head = frames.read(9)
+    frames.read(int.from_bytes(head[:3], 'big'))
+    return head[3]
+frame_type()
+print('connected', flush=True)
+while frame_type() != 7:
+    pass
+print('GOAWAY', http1.recv(1), socket.socket().connect_ex(('web', 8080)), flush=True)
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_http_connections_close_with_their_server() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.serve("web", "--name one --port 8080 -- python3 web.py").await;
+    host.write("until_closed.py", UNTIL_CLOSED);
+    host.start("client", "meshstore run --service shop -- python3 until_closed.py");
+    harness::eventually("two connections", || async { host.log("client").contains("connected\n").then_some(()) }).await;
+    host.terminate("web").await;
+    // 111 is ECONNREFUSED.
+    let is_closed = || async { host.log("client").contains("GOAWAY b'' 111").then_some(()) };
+    harness::eventually("both close, and a new one is refused", is_closed).await;
+}
+
 /// As in passive FTP, sends each client another port, and greets it there. It also listens on a port outside its range.
 const PASSIVE: &str = "import itertools, socket, sys
 if sys.argv[1] == 'call':
