@@ -4,6 +4,7 @@
 //!   It is renewed before it is exhausted. Then no request waits.
 //! - It is renewed when half of the last granted prefetch is left. So it holds at most one and a half prefetches.
 //! - A key's first request leases only its own cost. So keys that occur once hold no tokens.
+//! - A request that the bucket cannot pay in full leases nothing.
 //! - Tokens are never returned. They expire when their bucket is refilled.
 //! - One call is in flight at a time, for all buckets that need tokens.
 
@@ -114,6 +115,9 @@ impl Lease {
 
     /// `None` if only the global bucket can decide.
     fn try_take(&mut self, cost: u64, now: Instant) -> Option<Outcome> {
+        if cost > self.rate.burst() && self.remaining.is_some() {
+            return Some(Outcome::Exhausted(self.bucket_status(now)));
+        }
         if now >= self.expires {
             self.tokens = 0;
             return None;
@@ -136,13 +140,20 @@ impl Lease {
             Some((_, at)) if now < at + target => self.size.saturating_mul(2).max(least),
             Some(_) => (self.size / 2).max(least),
         };
-        let waiting = self.waiters.iter().fold(0, |sum: u64, (cost, _)| sum.saturating_add(*cost));
+        let held = if now < self.expires { self.tokens } else { 0 };
+        let all_or_nothing = self.waiters.iter().any(|(cost, _)| *cost > 1);
+        // After a refusal, only the waiters that the bucket can pay for.
+        let recent = self.remaining.filter(|(_, at)| all_or_nothing && now < *at + DENIAL_TTL);
+        let payable = recent.map_or(u64::MAX, |(remaining, _)| remaining.saturating_add(held));
+        let add = |sum: u64, cost: u64| sum.checked_add(cost).filter(|sum| *sum <= payable).unwrap_or(sum);
+        let waiting = self.waiters.iter().map(|(cost, _)| *cost).fold(0, add);
         TokenRequest {
             limit: limit.to_string(),
             key: key.to_vec().into(),
             client: self.client.as_deref().unwrap_or_default().to_owned(),
-            needed: waiting.saturating_sub(if now < self.expires { self.tokens } else { 0 }),
+            needed: waiting.saturating_sub(held),
             prefetch: prefetch.min(self.rate.burst()),
+            all_or_nothing,
         }
     }
 

@@ -206,7 +206,7 @@ impl Coordinator {
 
 fn grant(reservations: &mut Reservations, request: &TokenRequest, snapshot: &Snapshot, now: u64) -> TokenLease {
     match LimitId::parse(&request.limit).and_then(|limit| limit.bucket(request, snapshot)) {
-        Some(bucket) => reservations.grant(&request.limit, bucket, request.needed, request.prefetch, now),
+        Some(bucket) => reservations.grant(bucket, request, now),
         None => TokenLease { error: "the configuration has no such global limit".to_owned(), ..TokenLease::default() },
     }
 }

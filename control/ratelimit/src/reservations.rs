@@ -13,7 +13,7 @@ use std::{
 };
 
 use client::Op;
-use proto::ratelimit::TokenLease;
+use proto::ratelimit::{TokenLease, TokenRequest};
 use serde::{Deserialize, Serialize};
 use types::rate::{Bucket, BucketKey, Buckets};
 
@@ -105,15 +105,18 @@ impl Reservations {
     }
 
     /// Takes tokens from a bucket. They may be sent once [`Self::take_unsaved`] is stored.
-    pub(crate) fn grant(&mut self, id: &str, global: GlobalBucket, needed: u64, prefetch: u64, now: u64) -> TokenLease {
+    pub(crate) fn grant(&mut self, global: GlobalBucket, request: &TokenRequest, now: u64) -> TokenLease {
         let GlobalBucket { key, rate, has_unbounded_keys } = global;
+        let id = request.limit.as_str();
         let (unreserved, spare) = steps(global);
         let limit = self.limits.entry(id.to_owned()).or_default();
         let inherited = limit.inherited(global, self.began).at(rate, now);
         let reserved = limit.reserved.get(&key).map(|reserved| reserved.at(rate, now));
         let worst_case = reserved.filter(|reserved| reserved.used >= inherited.used).unwrap_or(inherited);
         let before = limit.buckets.get(&key).map_or(worst_case, |known| known.at(rate, now));
-        let needed = needed.min(before.available(rate));
+        let is_refused = request.all_or_nothing && request.needed > before.available(rate);
+        let needed = if is_refused { 0 } else { request.needed.min(before.available(rate)) };
+        let prefetch = if is_refused { 0 } else { request.prefetch };
         // What a proxy does not use of a quota is lost until the end of the day or month.
         let prefetch = if rate.is_quota() { prefetch.min((rate.burst() / QUOTA_STEPS).max(1)) } else { prefetch };
         let tokens = needed + prefetch.min((before.available(rate) - needed) / PREFETCH_DIVISOR);
@@ -240,7 +243,7 @@ mod tests {
     use limiter::Limiter;
     use parking_lot::Mutex;
     use proptest::{collection::vec, prelude::*, sample::select};
-    use proto::ratelimit::{LeaseTokensRequest, LeaseTokensResponse, TokenRequest};
+    use proto::ratelimit::{LeaseTokensRequest, LeaseTokensResponse};
     use tokio::time::sleep;
     use types::rate::{Charge, Enforcement, Period, Rate};
 
@@ -261,7 +264,8 @@ mod tests {
         }
 
         fn grant(&mut self, bucket: GlobalBucket, needed: u64, prefetch: u64, now: u64) -> u64 {
-            let tokens = self.coordinator.grant("ratelimit/a/b", bucket, needed, prefetch, now).tokens;
+            let request = TokenRequest { limit: "ratelimit/a/b".to_owned(), needed, prefetch, ..Default::default() };
+            let tokens = self.coordinator.grant(bucket, &request, now).tokens;
             for (key, value) in std::mem::take(&mut self.coordinator.unsaved) {
                 self.writes += 1;
                 match value {
@@ -373,7 +377,7 @@ mod tests {
             let cluster = Mutex::new(Cluster::new());
             let members = |request: LeaseTokensRequest| {
                 let coordinator = &mut cluster.lock().coordinator;
-                let grant = |one: &TokenRequest| coordinator.grant(&one.limit, quota, one.needed, one.prefetch, 1);
+                let grant = |one: &TokenRequest| coordinator.grant(quota, one, 1);
                 ready(Ok(LeaseTokensResponse { leases: request.buckets.iter().map(grant).collect() }))
             };
             let enforcement = Enforcement { is_global: true, is_dry_run: false, fails_open: false };
@@ -398,6 +402,35 @@ mod tests {
             }
             let stranded = requests - 500 - cluster.lock().grant(quota, u64::MAX, 0, 1);
             assert!(stranded <= requests / 500 + 1, "{stranded} of {requests}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_denied_request_leases_nothing() {
+        for (costs, admitted) in [(&[600, 600, 1][..], 601), (&[2_000], 0), (&[300, 600, 600, 300], 900)] {
+            let quota = bucket(0, 1_000, Period::Month, false);
+            let cluster = Mutex::new(Cluster::new());
+            let members = |request: LeaseTokensRequest| {
+                let coordinator = &mut cluster.lock().coordinator;
+                let grant = |one: &TokenRequest| coordinator.grant(quota, one, 1);
+                ready(Ok(LeaseTokensResponse { leases: request.buckets.iter().map(grant).collect() }))
+            };
+            let limiter = Limiter::new(10);
+            let pay = async |cost: &u64| {
+                let enforcement = Enforcement { is_global: true, is_dry_run: false, fails_open: false };
+                let limit = "ratelimit/a/b".into();
+                let charge = Charge { limit, key: quota.key, client: None, rate: quota.rate, cost: *cost, enforcement };
+                let denial = limiter.charge(&[charge]).await.denial;
+                assert!(!matches!(denial, Some(limiter::Denial::Unavailable(_))));
+                if denial.is_none() { *cost } else { 0 }
+            };
+            let paid = tokio::select! {
+                () = limiter.run(members) => unreachable!("it never returns"),
+                paid = futures_util::future::join_all(costs.iter().map(pay)) => paid,
+            };
+            assert_eq!(paid.iter().sum::<u64>(), admitted, "{costs:?}");
+            let stranded = 1_000 - admitted - cluster.lock().grant(quota, u64::MAX, 0, 1);
+            assert!(stranded <= 2, "{stranded} for {costs:?}");
         }
     }
 

@@ -22,6 +22,9 @@ pub struct TokenRequest {
     /// For later requests. A bucket that is nearly empty grants none.
     #[prost(uint64, tag = "5")]
     pub prefetch: u64,
+    /// Grants nothing unless the bucket has all that is needed. A part of a request's cost would be stranded at its proxy.
+    #[prost(bool, tag = "6")]
+    pub all_or_nothing: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LeaseTokensResponse {

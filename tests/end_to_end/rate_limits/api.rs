@@ -369,6 +369,17 @@ async fn an_open_connection_needs_a_key_as_soon_as_its_host_has_a_product() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_wildcard_does_not_open_a_host_without_operations() {
+    let mut gateways = Gateways::start().await;
+    let open = product("open", "hosts: ['*.test'], operations: [{path: '/**', anonymous: true}]");
+    gateways.apply(&(open + &product("closed", "hosts: [closed.test], operations: []"))).await;
+    for to in gateways.both() {
+        assert_eq!(send(to, "GET other.test/", &[]).await.status, 200, "{to}");
+        assert_eq!(send(to, "GET closed.test/", &[]).await.status, 401, "{to}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_members_only_keyed_operations_fail_closed() {
     let mut gateways = Gateways::start().await;
     let others = product("dry", "hosts: [dry.test], dryRun: true") + &limit("local", "requests: 100, per: hour");

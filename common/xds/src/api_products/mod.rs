@@ -166,10 +166,22 @@ impl ApiProducts {
 
     /// The products that name the host of a request, also by a wildcard.
     fn of_host(&self, head: &Parts) -> Vec<&Product> {
+        self.by_specificity(head).into_iter().flatten().map(Arc::as_ref).collect()
+    }
+
+    /// Whether the most specific name of the host has only products without operations. No wildcard's product opens it then.
+    fn is_closed(&self, head: &Parts) -> bool {
+        let counts = |product: &&Arc<Product>| product.is_granted && !product.enforcement.is_dry_run;
+        let first = self.by_specificity(head).into_iter().find(|products| products.iter().any(|one| counts(&one)));
+        first.is_some_and(|products| products.iter().filter(counts).all(|product| product.operations.is_empty()))
+    }
+
+    /// The products of each name that matches the host of a request, the most specific name first.
+    fn by_specificity(&self, head: &Parts) -> Vec<&[Arc<Product>]> {
         let host = bare_host(str::from_utf8(authority(head)).unwrap_or_default()).to_ascii_lowercase();
         let suffixes = host.match_indices('.').map(|(at, _)| &host[at..]);
         let names = Some(&*host).filter(|host| !host.is_empty()).into_iter().chain(suffixes).chain([""]);
-        names.filter_map(|name| self.0.by_host.get(name)).flatten().map(Arc::as_ref).collect()
+        names.filter_map(|name| self.0.by_host.get(name)).map(Vec::as_slice).collect()
     }
 
     /// Replaces the API key of a request by its [`Credential`], and removes the headers that only the gateway may set. In a dry run,
@@ -204,9 +216,12 @@ impl ApiProducts {
         if self.0.is_enforced && !authority(head).iter().all(is_usual) {
             return Err(Box::new(Denial::InvalidHost.reply()));
         }
-        let products = self.of_host(head);
+        let mut products = self.of_host(head);
         if products.is_empty() {
             return Ok(Vec::new());
+        }
+        if products.iter().any(|product| product.operations.is_empty()) && self.is_closed(head) {
+            products.retain(|product| product.operations.is_empty());
         }
         match decide(&products, head, secrets) {
             Ok(charges) => Ok(charges),
