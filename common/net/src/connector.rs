@@ -18,6 +18,7 @@ use hyper_util::{
 use rustls::{ClientConfig, pki_types::ServerName};
 use tls::{
     Credentials, CredentialsError, ExpectedPeer, H2, Svid, UNKNOWN_CA, handshake_error, is_rejected_as_revoked,
+    is_rejected_as_untrusted,
     web::{self, ServerVerification},
 };
 use tokio::{
@@ -128,7 +129,7 @@ impl Connector {
         Self { tls: Some(TlsConnector::from(config)), ..Self::plain() }
     }
 
-    /// For gRPC servers inside the mesh. Connections are closed when the server's certificate is revoked.
+    /// For gRPC servers inside the mesh. Connections are closed when the server's certificate is revoked, or its CA is removed.
     pub fn mesh(credentials: &Credentials, expect: ExpectedPeer) -> Self {
         Self { credentials: Some(credentials.clone()), ..Self::tls(tls::client_config(credentials, expect, H2)) }
     }
@@ -181,6 +182,9 @@ impl Connector {
         let stream = stream.map_err(|source| ConnectorError::Handshake { endpoint: endpoint.clone(), source })?;
         let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let peer = self.credentials.as_ref().and_then(|credentials| credentials.watch_revocation(presented));
+        // A server of another trust domain has no say about our certificate.
+        let server = tls::peer_id(presented).ok();
+        let own = own.filter(|own| server.is_some_and(|server| server.trust_domain() == own.id().trust_domain()));
         let own = self.credentials.zip(own);
         Ok(TokioIo::new(ClientStream { stream: Revocable::new(Stream::Right(Box::new(stream)), peer), own }))
     }
@@ -210,7 +214,7 @@ fn host(uri: &Uri) -> Option<&str> {
 #[derive(Debug)]
 pub struct ClientStream {
     stream: Revocable<Stream<TlsStream<TcpStream>>>,
-    /// Towards a server of the mesh: where to record that it rejects our certificate as revoked, and that certificate.
+    /// Towards a server of the mesh: where to record that it rejects our certificate, and that certificate.
     own: Option<(Credentials, Svid)>,
 }
 
@@ -228,10 +232,14 @@ impl AsyncRead for ClientStream {
         let read = Pin::new(&mut self.stream).poll_read(cx, buffer);
         // In TLS 1.3, the client learns this after its handshake.
         if let Poll::Ready(Err(error)) = &read
-            && is_rejected_as_revoked(error)
             && let Some((credentials, svid)) = self.own.take()
+            && let Stream::Right(session) = self.stream.get_ref()
         {
-            credentials.mark_revoked(&svid);
+            if is_rejected_as_revoked(error) {
+                credentials.mark_revoked(&svid);
+            } else if is_rejected_as_untrusted(error) {
+                credentials.mark_untrusted(&svid, session.get_ref().1.peer_certificates().unwrap_or_default());
+            }
         }
         read
     }

@@ -216,8 +216,9 @@ impl Worker {
             let authenticated = credentials.as_ref().zip(peer.spiffe_id.as_ref());
             let is_federated = authenticated.is_some_and(|(own, id)| *id.trust_domain() != own.trust_domain());
             let service = router.service(&connection, is_federated, budget);
-            let revocation = authenticated
-                .map(|(own, id)| own.watch_revocation_of(id.trust_domain(), peer.serial.unwrap_or_default()));
+            let revocation = authenticated.map(|(own, id)| {
+                own.watch_revocation_of(id.trust_domain(), peer.serial.unwrap_or_default(), peer.root)
+            });
             let control_frames_max = credentials.is_some().then_some(CONTROL_FRAMES_MAX);
             let lifetime = ConnectionExpiry { age_max, control_frames_max, revocation, stop: self.stop.clone() };
             connections.spawn(serve_connection::<R>(connection, service, protocols.clone(), lifetime));

@@ -135,7 +135,8 @@ mod tests {
     async fn a_waiting_read_fails_when_the_peer_is_revoked() {
         let server = TestCa::new("cluster.local").credentials("server");
         let (near, _far) = tokio::io::duplex(1);
-        let mut connection = Revocable::new(near, Some(server.watch_revocation_of(&server.trust_domain(), [1; 16])));
+        let watch = server.watch_revocation_of(&server.trust_domain(), [1; 16], server.svid().unwrap().root());
+        let mut connection = Revocable::new(near, Some(watch));
         let reading = tokio::spawn(async move { connection.read_u8().await.unwrap_err().to_string() });
         tokio::task::yield_now().await;
         server.replace_revocations(&Revocations::default().with([1; 16]));

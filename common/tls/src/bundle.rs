@@ -9,7 +9,7 @@ use rustls::{
 };
 use types::TrustDomain;
 
-use crate::{CredentialsError, Revocations, peer, pem, provider};
+use crate::{CredentialsError, Revocations, RootId, peer, pem, provider};
 
 /// The roots of one trust domain: one, or several during a rotation. A clone shares them.
 #[derive(Clone, derive_more::Debug)]
@@ -17,6 +17,8 @@ use crate::{CredentialsError, Revocations, peer, pem, provider};
 pub struct TrustBundle {
     trust_domain: TrustDomain,
     roots: Vec<CertificateDer<'static>>,
+    /// In the same order. The control plane sends the root of the active CA first.
+    pub(crate) root_ids: Vec<RootId>,
     /// The trust anchors for webpki, and its client certificate verifier for them.
     pub(crate) anchors: Arc<RootCertStore>,
     pub(crate) client_verifier: Arc<dyn ClientCertVerifier>,
@@ -35,7 +37,8 @@ impl TrustBundle {
         let client_verifier = WebPkiClientVerifier::builder_with_provider(anchors.clone(), provider())
             .build()
             .map_err(|error| CredentialsError::Root(error.to_string()))?;
-        Ok(Self { trust_domain, roots, anchors, client_verifier, revocations: Revocations::default() })
+        let root_ids = roots.iter().filter_map(RootId::of_root).collect();
+        Ok(Self { trust_domain, roots, root_ids, anchors, client_verifier, revocations: Revocations::default() })
     }
 
     /// Parses PEM roots. Each root states its trust domain as a URI SAN, `spiffe://TRUST_DOMAIN`; it must be the same for all.
@@ -121,6 +124,11 @@ impl TrustBundles {
     pub(crate) fn with_federated(&self, federated: impl Iterator<Item = TrustBundle>) -> Self {
         let federated = federated.filter(|other| other.trust_domain != self.own.trust_domain);
         Self { own: self.own.clone(), federated: federated.map(|other| (other.trust_domain.clone(), other)).collect() }
+    }
+
+    /// Whether this is the root of the active CA of any trust domain.
+    pub(crate) fn is_active(&self, root: RootId) -> bool {
+        std::iter::once(&self.own).chain(self.federated.values()).any(|bundle| bundle.root_ids.first() == Some(&root))
     }
 
     /// The roots of our own trust domain.

@@ -10,8 +10,8 @@ use rustls::pki_types::CertificateDer;
 use types::{SpiffeId, TrustDomain};
 
 use crate::{
-    CredentialsError, RevocationWatch, Revocations, Svid, TrustBundle, TrustBundles, peer,
-    revocation_watch::RevocationWatches,
+    CredentialsError, RevocationWatch, Revocations, RootId, Svid, TrustBundle, TrustBundles, peer,
+    revocation_watch::{CertificateStatus, RevocationWatches, WatchedCertificate},
 };
 
 /// Our certificate, if we have one yet, and the roots that we trust. Clones share them: a rotation through one clone
@@ -63,10 +63,18 @@ impl State {
         if bundle.trust_domain() == self.bundles.own().trust_domain() { &self.revocations } else { &bundle.revocations }
     }
 
-    /// Whether a certificate is revoked, or its trust domain is not trusted any more. `None` is our own trust domain.
-    pub(crate) fn rejects(&self, federated: Option<&TrustDomain>, serial: &[u8; 16]) -> bool {
-        let bundle = federated.map_or(Some(self.bundles.own()), |trust_domain| self.bundles.get(trust_domain));
-        bundle.is_none_or(|bundle| self.revoked_by(bundle).contains(serial))
+    /// A certificate also counts as revoked if its root or its trust domain is not trusted any more.
+    fn status(&self, certificate: &WatchedCertificate) -> CertificateStatus {
+        let WatchedCertificate { federated, serial, roots } = certificate;
+        let bundle = federated.as_ref().map_or(Some(self.bundles.own()), |trust_domain| self.bundles.get(trust_domain));
+        let Some(bundle) = bundle else { return CertificateStatus::Revoked };
+        if self.revoked_by(bundle).contains(serial) || roots.iter().any(|root| !bundle.root_ids.contains(root)) {
+            CertificateStatus::Revoked
+        } else if roots.iter().any(|root| bundle.root_ids.first() != Some(root)) {
+            CertificateStatus::Superseded
+        } else {
+            CertificateStatus::Current
+        }
     }
 }
 
@@ -90,7 +98,7 @@ impl Credentials {
         Self::new(TrustBundle::from_file(roots)?, Some(Svid::from_files(chain, key)?))
     }
 
-    /// Replaces roots and certificate from the next handshake on. Open connections are not affected.
+    /// Replaces roots and certificate from the next handshake on. Open connections are closed if their peer's root is removed.
     ///
     /// # Errors
     /// [`CredentialsError::TrustDomain`] if `svid` is not of our own trust domain; nothing is replaced then.
@@ -144,7 +152,6 @@ impl Credentials {
     pub fn replace_revocations(&self, revocations: &Revocations) {
         let replace = |state: &State| State::new(state.bundles.clone(), state.svid.clone(), revocations.clone());
         self.change(replace).expect("bundles and certificate are the same");
-        self.close_revoked_peers();
     }
 
     /// Trusts these federated trust domains, and no more. Open connections are closed if their peers are revoked or not
@@ -159,32 +166,56 @@ impl Credentials {
             State::new(bundles, state.svid.clone(), state.revocations.clone())
         };
         self.change(replace).expect("our own bundle and certificate are the same");
-        self.close_revoked_peers();
     }
 
-    fn close_revoked_peers(&self) {
-        let state = self.state();
-        self.0.watches.close(|federated, serial| state.rejects(federated, serial));
-    }
-
-    /// Signals when a peer's certificate is revoked. `chain`: what the peer has presented. `None` if it presents no
-    /// certificate of the mesh.
+    /// Signals when a peer's certificate is revoked, or its root is removed. `chain`: what the peer has presented. `None` if it
+    /// presents no certificate of the mesh.
     pub fn watch_revocation(&self, chain: &[CertificateDer<'_>]) -> Option<RevocationWatch> {
+        self.watch_chain(chain, vec![RootId::of_chain(chain)])
+    }
+
+    /// The same, but not for the removal of its root: for a connection that can get a certificate of another CA.
+    pub fn watch_crl(&self, chain: &[CertificateDer<'_>]) -> Option<RevocationWatch> {
+        self.watch_chain(chain, Vec::new())
+    }
+
+    /// The same as [`Self::watch_revocation`] for a leaf of our own trust domain without its intermediate, as Envoy reports it.
+    /// Unless it has the issuer of our own certificate, its root is one of the others, and the removal of any of them counts.
+    pub fn watch_revocation_of_leaf(&self, leaf: &CertificateDer<'_>) -> Option<RevocationWatch> {
+        let chain = std::slice::from_ref(leaf);
+        let state = self.state();
+        let own = state.svid.as_ref();
+        let mut roots = state.bundles.own().root_ids.clone();
+        let has_our_issuer = own.is_some_and(|own| peer::issuer(own.chain()) == peer::issuer(chain));
+        roots.retain(|root| (Some(*root) == own.map(Svid::root)) == has_our_issuer);
+        if roots.is_empty() {
+            roots.push(RootId::default());
+        }
+        self.watch_chain(chain, roots)
+    }
+
+    /// The same for the certificate of this trust domain with this serial number and root.
+    pub fn watch_revocation_of(&self, trust_domain: &TrustDomain, serial: [u8; 16], root: RootId) -> RevocationWatch {
+        self.watch(trust_domain, serial, vec![root])
+    }
+
+    /// Signals when the CA of our certificate `own` is superseded.
+    pub fn watch_rotation(&self, own: &Svid) -> RevocationWatch {
+        self.watch_revocation_of(own.id().trust_domain(), [0; 16], own.root())
+    }
+
+    fn watch_chain(&self, chain: &[CertificateDer<'_>], roots: Vec<RootId>) -> Option<RevocationWatch> {
         let leaf = peer::parse(chain.first()?).ok()?;
         // Another trust domain chooses its own serial numbers, of any length. Its connections must still close when it is removed.
         let serial = leaf.raw_serial().try_into().unwrap_or_default();
-        Some(self.watch_revocation_of(peer::leaf_id(&leaf).ok()?.trust_domain(), serial))
+        Some(self.watch(peer::leaf_id(&leaf).ok()?.trust_domain(), serial, roots))
     }
 
-    /// The same for the certificate of this trust domain with this serial number.
-    pub fn watch_revocation_of(&self, trust_domain: &TrustDomain, serial: [u8; 16]) -> RevocationWatch {
+    fn watch(&self, trust_domain: &TrustDomain, serial: [u8; 16], roots: Vec<RootId>) -> RevocationWatch {
         let federated = Some(trust_domain).filter(|other| *other != self.0.state.load().bundles.own().trust_domain());
-        let peer = self.0.watches.add(federated.cloned(), serial);
+        let certificate = WatchedCertificate { federated: federated.cloned(), serial, roots };
         // It may have been revoked since the handshake.
-        if self.0.state.load().rejects(federated, &serial) {
-            peer.close();
-        }
-        peer
+        self.0.watches.add(certificate, |certificate| self.0.state.load().status(certificate))
     }
 
     /// Records that our certificate `own` is revoked: a server of the mesh has reported it.
@@ -202,7 +233,37 @@ impl Credentials {
         serial.is_some_and(|serial| state.revocations.contains(&serial))
     }
 
-    /// Replaces the state by what `change` makes of it. No other change is lost.
+    /// Removes the root of our certificate `own`: a server of the mesh with the chain `server` does not trust it. A server presents a
+    /// certificate of the oldest CA that it trusts. If ours is newer, the server only lags, and nothing changes.
+    pub fn mark_untrusted(&self, own: &Svid, server: &[CertificateDer<'_>]) {
+        let created = peer::ca_not_before(own.chain()).zip(peer::ca_not_before(server));
+        if RootId::of_chain(server) == own.root() || created.is_none_or(|(ours, theirs)| ours > theirs) {
+            return;
+        }
+        let remove = |state: &State| {
+            let mut bundles = state.bundles.clone();
+            let mut roots = bundles.own().roots().to_vec();
+            roots.retain(|root| RootId::of_root(root) != Some(own.root()));
+            bundles.insert(TrustBundle::new(bundles.own().trust_domain().clone(), roots)?);
+            State::new(bundles, state.svid.clone(), state.revocations.clone())
+        };
+        if let Err(error) = self.change(remove) {
+            tracing::warn!(%error, "cannot remove the root that the control plane no longer trusts");
+        }
+    }
+
+    /// Whether the CA of our own certificate has left the trust bundle.
+    pub fn is_ca_removed(&self) -> bool {
+        let state = self.0.state.load();
+        state.svid.as_ref().is_some_and(|svid| !state.bundles.own().root_ids.contains(&svid.root()))
+    }
+
+    /// Whether this root is not that of an active CA. A rotation removes it sooner or later.
+    pub fn is_superseded(&self, root: RootId) -> bool {
+        !self.0.state.load().bundles.is_active(root)
+    }
+
+    /// Replaces the state by what `change` makes of it, and notifies the watches. No other change is lost.
     fn change(&self, change: impl Fn(&State) -> Result<State, CredentialsError>) -> Result<(), CredentialsError> {
         let mut current = self.0.state.load_full();
         loop {
@@ -211,6 +272,7 @@ impl Credentials {
                 for subscriber in self.0.subscribers.lock().iter_mut() {
                     let _already_notified_or_closed = subscriber.try_send(());
                 }
+                self.0.watches.update(|certificate| self.0.state.load().status(certificate));
                 return Ok(());
             }
             current = Arc::clone(&found);

@@ -34,7 +34,21 @@ pub fn is_rejected_as_revoked(error: &io::Error) -> bool {
 
 /// The same for an error that only remains as text, such as that of a gRPC call.
 pub fn mentions_revocation(message: &str) -> bool {
-    let alert = AlertDescription::CertificateRevoked;
+    mentions(message, AlertDescription::CertificateRevoked)
+}
+
+/// Whether the server rejects our certificate because it does not trust its CA.
+pub fn is_rejected_as_untrusted(error: &io::Error) -> bool {
+    let error = error.get_ref().and_then(|inner| inner.downcast_ref());
+    matches!(error, Some(Error::AlertReceived(AlertDescription::UnknownCA)))
+}
+
+/// The same for an error that only remains as text.
+pub fn mentions_untrusted(message: &str) -> bool {
+    mentions(message, AlertDescription::UnknownCA)
+}
+
+fn mentions(message: &str, alert: AlertDescription) -> bool {
     message.contains(alert_message(alert)) || message.contains(&Error::AlertReceived(alert).to_string())
 }
 

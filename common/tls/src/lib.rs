@@ -8,6 +8,7 @@
 //! - A peer's certificate is checked by the roots of the trust domain that it names, never by another domain's.
 //! - Credentials are read at each handshake. Rotating them needs no new configuration and no restart.
 //! - A revoked certificate is rejected, and connections that use it are closed: see [`Revocations`] and [`RevocationWatch`].
+//! - A certificate whose root has left the trust bundle counts as revoked, since no CRL lists it any more.
 //! - Sessions are never resumed: each connection is checked against the current roots.
 //! - Inside the mesh TLS 1.3 only. The aws-lc provider is passed explicitly; rustls's process-wide default is not used.
 //! - Private keys are never printed: `Debug` shows the identity, and errors name files, not their content.
@@ -36,9 +37,10 @@ pub use config::{H2, H2_AND_HTTP1, client_config, server_config};
 pub use credentials::{Credentials, Rotations};
 pub use error::CredentialsError;
 pub use handshake_error::{
-    CERTIFICATE_REQUIRED, PLAINTEXT_SERVER, UNKNOWN_CA, handshake_error, is_rejected_as_revoked, mentions_revocation,
+    CERTIFICATE_REQUIRED, PLAINTEXT_SERVER, UNKNOWN_CA, handshake_error, is_rejected_as_revoked,
+    is_rejected_as_untrusted, mentions_revocation, mentions_untrusted,
 };
-pub use peer::{PeerError, PeerInfo, not_after, peer_id};
+pub use peer::{PeerError, PeerInfo, RootId, not_after, peer_id};
 pub use pem::{
     certificate_pem, certificates_in_file, private_key_pem, read_pem_file, revocation_list_pem, spki_hash,
     write_private, write_public,

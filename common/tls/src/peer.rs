@@ -9,6 +9,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use aws_lc_rs::digest::{SHA256, digest};
 use rustls::pki_types::CertificateDer;
 use types::{IdentityError, SpiffeId, TrustDomain};
 use x509_parser::{
@@ -51,6 +52,39 @@ pub enum PeerError {
     Unexpected(SpiffeId),
 }
 
+/// Identifies a root by a hash of its subject, which names its key. The default is that of no root.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RootId(pub [u8; 16]);
+
+impl RootId {
+    /// The root of a verified chain, leaf first. A CA of the mesh has at most one intermediate.
+    ///
+    /// A peer can add any certificates to its chain. The verified intermediate is among those with the name of the leaf's issuer,
+    /// so the chain has no root unless they agree.
+    pub fn of_chain(chain: &[CertificateDer<'_>]) -> Self {
+        let mut parsed = chain.iter().map(parse);
+        let Some(Ok(leaf)) = parsed.next() else { return Self::default() };
+        let issuer = leaf.issuer().as_raw();
+        let mut root = None;
+        for certificate in parsed {
+            let Ok(certificate) = certificate else { return Self::default() };
+            let named = Self::of_name(certificate.issuer().as_raw());
+            if certificate.subject().as_raw() == issuer && *root.get_or_insert(named) != named {
+                return Self::default();
+            }
+        }
+        root.unwrap_or_else(|| Self::of_name(issuer))
+    }
+
+    pub(crate) fn of_root(root: &CertificateDer<'_>) -> Option<Self> {
+        parse(root).ok().map(|root| Self::of_name(root.subject().as_raw()))
+    }
+
+    fn of_name(name: &[u8]) -> Self {
+        Self(*digest(&SHA256, name).as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+    }
+}
+
 /// The peer of a connection. gRPC servers find it in a request's extensions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerInfo {
@@ -61,6 +95,8 @@ pub struct PeerInfo {
     pub spiffe_id: Option<SpiffeId>,
     /// The serial number of the certificate that proved the identity, if it has the 16 bytes of the mesh's own certificates.
     pub serial: Option<[u8; 16]>,
+    /// The root of that certificate.
+    pub root: RootId,
     /// The common name in the client's verified certificate, on listeners for clients outside the mesh.
     pub common_name: Option<Arc<str>>,
     /// When the client's certificate expires. `None` without one.
@@ -70,14 +106,14 @@ pub struct PeerInfo {
 impl PeerInfo {
     /// A peer that has presented no certificate.
     pub fn without_certificate(addr: SocketAddr) -> Self {
-        Self { addr, spiffe_id: None, serial: None, common_name: None, not_after: None }
+        Self { addr, spiffe_id: None, serial: None, root: RootId::default(), common_name: None, not_after: None }
     }
 
     /// A peer whose `chain` a verifier of the mesh has accepted.
     pub fn in_mesh(addr: SocketAddr, chain: &[CertificateDer<'_>]) -> Self {
         let spiffe_id = peer_id(chain).ok();
         let serial = serial(chain).filter(|_| spiffe_id.is_some());
-        Self { addr, spiffe_id, serial, common_name: None, not_after: not_after(chain) }
+        Self { addr, spiffe_id, serial, root: RootId::of_chain(chain), common_name: None, not_after: not_after(chain) }
     }
 
     /// A peer whose `chain` a verifier outside the mesh has accepted. A SPIFFE ID in it is not trusted.
@@ -103,6 +139,16 @@ pub fn not_after(chain: &[CertificateDer<'_>]) -> Option<SystemTime> {
     let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
     let seconds = u64::try_from(leaf.validity().not_after.timestamp()).ok()?;
     SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))
+}
+
+/// The name of the leaf's issuer, DER.
+pub(crate) fn issuer(chain: &[CertificateDer<'_>]) -> Option<Vec<u8>> {
+    Some(parse(chain.first()?).ok()?.issuer().as_raw().to_vec())
+}
+
+/// When the leaf's issuing CA was created, in seconds of Unix time.
+pub(crate) fn ca_not_before(chain: &[CertificateDer<'_>]) -> Option<i64> {
+    Some(parse(chain.get(1)?).ok()?.validity().not_before.timestamp())
 }
 
 /// Parses one certificate. Trailing bytes are an error.

@@ -1,4 +1,4 @@
-//! Notifies an open connection when its peer's certificate is revoked.
+//! Notifies an open connection when its peer's certificate is revoked, and when a rotation supersedes its CA.
 //!
 //! - A connection costs some bytes for this, and one atomic operation when it waits.
 
@@ -15,17 +15,35 @@ use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use types::TrustDomain;
 
+use crate::RootId;
+
 /// The peer of an open connection. One task waits for its revocation.
 #[derive(Debug)]
 pub struct RevocationWatch(Arc<State>);
 
 #[derive(Debug)]
 struct State {
-    /// The peer's trust domain, unless it is our own.
-    federated: Option<TrustDomain>,
-    serial: [u8; 16],
+    certificate: WatchedCertificate,
     revoked: AtomicBool,
+    superseded: AtomicBool,
     waiting: AtomicWaker,
+}
+
+#[derive(Debug)]
+pub(crate) struct WatchedCertificate {
+    /// Its trust domain, unless that is our own.
+    pub(crate) federated: Option<TrustDomain>,
+    pub(crate) serial: [u8; 16],
+    /// It is valid while all of these are trusted.
+    pub(crate) roots: Vec<RootId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CertificateStatus {
+    Current,
+    /// Valid, but its CA is not the active one.
+    Superseded,
+    Revoked,
 }
 
 impl RevocationWatch {
@@ -39,9 +57,13 @@ impl RevocationWatch {
         poll_fn(|cx| self.poll_revoked(cx)).await;
     }
 
-    /// Closes the connection. Returns whether it was open.
-    pub(crate) fn close(&self) -> bool {
-        self.0.close()
+    /// Waits until its certificate is valid, but not of the active CA.
+    pub async fn superseded(&self) {
+        let poll = |cx: &mut Context<'_>| {
+            self.0.waiting.register(cx.waker());
+            if self.0.superseded.load(SeqCst) { Poll::Ready(()) } else { Poll::Pending }
+        };
+        poll_fn(poll).await;
     }
 
     /// Ready once its certificate is revoked.
@@ -52,10 +74,15 @@ impl RevocationWatch {
 }
 
 impl State {
-    fn close(&self) -> bool {
-        let was_open = !self.revoked.swap(true, SeqCst);
-        self.waiting.wake();
-        was_open
+    /// Returns whether this revokes it. A revocation is final.
+    fn set(&self, status: CertificateStatus) -> bool {
+        let is_superseded = status == CertificateStatus::Superseded;
+        let was_superseded = self.superseded.swap(is_superseded, SeqCst);
+        let revokes = status == CertificateStatus::Revoked && !self.revoked.swap(true, SeqCst);
+        if revokes || (is_superseded && !was_superseded) {
+            self.waiting.wake();
+        }
+        revokes
     }
 }
 
@@ -64,31 +91,42 @@ impl State {
 pub(crate) struct RevocationWatches(Mutex<Vec<Weak<State>>>);
 
 impl RevocationWatches {
-    pub(crate) fn add(&self, federated: Option<TrustDomain>, serial: [u8; 16]) -> RevocationWatch {
-        let state = Arc::new(State { federated, serial, revoked: AtomicBool::new(false), waiting: AtomicWaker::new() });
+    /// `status` is called under the lock, here and in [`Self::update`], so that no older status overwrites a newer one.
+    pub(crate) fn add(
+        &self,
+        certificate: WatchedCertificate,
+        status: impl Fn(&WatchedCertificate) -> CertificateStatus,
+    ) -> RevocationWatch {
+        let state = Arc::new(State {
+            certificate,
+            revoked: AtomicBool::new(false),
+            superseded: AtomicBool::new(false),
+            waiting: AtomicWaker::new(),
+        });
         let mut all = self.0.lock();
         // Before the list grows, the entries of closed connections are removed.
         if all.len() == all.capacity() {
             all.retain(|peer| peer.strong_count() > 0);
         }
         all.push(Arc::downgrade(&state));
+        state.set(status(&state.certificate));
         RevocationWatch(state)
     }
 
-    /// Closes the connections whose trust domain and serial number `rejects` is true for.
-    pub(crate) fn close(&self, rejects: impl Fn(Option<&TrustDomain>, &[u8; 16]) -> bool) {
-        let revoked = |peer: &Weak<State>| peer.upgrade().filter(|peer| rejects(peer.federated.as_ref(), &peer.serial));
-        let revoked_peers: Vec<_> = self.0.lock().iter().filter_map(revoked).collect();
-        let count = revoked_peers.iter().filter(|peer| peer.close()).count();
+    /// Gives each watch the `status` of its certificate.
+    pub(crate) fn update(&self, status: impl Fn(&WatchedCertificate) -> CertificateStatus) {
+        let count =
+            self.0.lock().iter().filter_map(Weak::upgrade).filter(|peer| peer.set(status(&peer.certificate))).count();
         if count > 0 {
-            tracing::info!(count, "closed connections: their peers' certificates are revoked");
+            tracing::info!(count, "closed connections: their peers' certificates are revoked, or of a removed CA");
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use rustls::{CertificateError, Error};
+    use futures_util::FutureExt;
+    use rustls::{CertificateError, Error, pki_types::CertificateDer};
 
     use crate::{
         ClientAuth, Credentials, ExpectedPeer, H2, Revocations, TrustBundle, client_config, server_config,
@@ -121,6 +159,51 @@ mod tests {
         assert_eq!(connect(&unrevoked), Ok(()));
     }
 
+    fn bundle_of(cas: &[&TestCa]) -> TrustBundle {
+        TrustBundle::from_pem(cas.iter().map(|one| one.pem()).collect::<String>().as_bytes()).unwrap()
+    }
+
+    #[test]
+    fn a_certificate_of_a_removed_ca_counts_as_revoked() {
+        for trust_domain in ["east", "west"] {
+            let [old, new] = ["old", "new"].map(|name| TestCa::named(trust_domain, name));
+            let server = TestCa::new("east").credentials("server");
+            let trust = |cas: &[&TestCa]| match trust_domain {
+                "east" => server.replace_bundle(&bundle_of(cas)).unwrap(),
+                _ => server.replace_federated(&[bundle_of(cas)]),
+            };
+            trust(&[&old, &new]);
+            let stolen = old.svid("client");
+            let padded = [stolen.chain(), new.bundle().roots()].concat();
+            let watch = |chain: &[CertificateDer<'_>]| server.watch_revocation(chain).unwrap();
+            let open = [watch(stolen.chain()), watch(&padded)];
+            let renewed = watch(new.svid("client").chain());
+            assert!(open[0].superseded().now_or_never().is_none());
+
+            trust(&[&new, &old]);
+            assert!(open[0].superseded().now_or_never().is_some() && !open[0].is_revoked());
+            assert!(renewed.superseded().now_or_never().is_none());
+
+            trust(&[&new]);
+            assert!(open[0].is_revoked() && open[1].is_revoked() && watch(&padded).is_revoked());
+            assert!(!renewed.is_revoked() && !server.watch_crl(stolen.chain()).unwrap().is_revoked());
+        }
+    }
+
+    #[test]
+    fn a_leaf_without_its_chain_is_revoked_with_its_ca() {
+        let [old, new] = ["old", "new"].map(|name| TestCa::named("east", name));
+        for own in [&old, &new] {
+            let agent = Credentials::new(bundle_of(&[&new, &old]), Some(own.svid("envoy"))).unwrap();
+            let watch = |test_ca: &TestCa| agent.watch_revocation_of_leaf(&test_ca.svid("client").chain()[0]).unwrap();
+            let stolen = watch(&old);
+            let renewed = watch(&new);
+            assert!(!stolen.is_revoked());
+            agent.replace_bundle(&new.bundle()).unwrap();
+            assert!(stolen.is_revoked() && !renewed.is_revoked());
+        }
+    }
+
     #[test]
     fn another_trust_domain_revokes_only_its_own_certificates() {
         let ours = TestCa::new("east");
@@ -132,8 +215,9 @@ mod tests {
             bundle
         };
         server.replace_federated(&[theirs.bundle()]);
-        let watch =
-            |test_ca: &TestCa, serial| server.watch_revocation_of(test_ca.bundle().trust_domain(), [serial; 16]);
+        let watch = |test_ca: &TestCa, serial| {
+            server.watch_revocation_of(test_ca.bundle().trust_domain(), [serial; 16], test_ca.svid("peer").root())
+        };
         let own = watch(&ours, 1);
         let stolen = watch(&theirs, 1);
         let unrevoked = watch(&theirs, 2);

@@ -14,7 +14,7 @@ use types::SpiffeId;
 use x509_parser::time::ASN1Time;
 use zeroize::Zeroizing;
 
-use crate::{CredentialsError, peer, pem, provider};
+use crate::{CredentialsError, RootId, peer, pem, provider};
 
 /// When a certificate is valid; both times are inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +45,8 @@ pub struct Svid {
     id: SpiffeId,
     validity: Validity,
     #[debug(skip)]
+    root: RootId,
+    #[debug(skip)]
     pub(crate) certified: Arc<CertifiedKey>,
     /// In the format in which it was given.
     #[debug(skip)]
@@ -62,7 +64,8 @@ impl Svid {
             not_after: system_time(leaf.validity.not_after),
         };
         let der = Arc::new(Zeroizing::new(key.secret_der().to_vec()));
-        Ok(Self { id, validity, certified: certified_key(chain, key)?, key: der })
+        let root = RootId::of_chain(&chain);
+        Ok(Self { id, validity, root, certified: certified_key(chain, key)?, key: der })
     }
 
     /// Parses a PEM chain and a PEM key.
@@ -89,6 +92,11 @@ impl Svid {
     /// The validity of the leaf.
     pub fn validity(&self) -> Validity {
         self.validity
+    }
+
+    /// The root of the chain.
+    pub fn root(&self) -> RootId {
+        self.root
     }
 
     /// Whether the chain names this root as its last issuer. Checks no signature.

@@ -32,9 +32,14 @@ pub(crate) struct Issued {
 
 impl TestCa {
     pub(crate) fn new(trust_domain: &str) -> Self {
+        Self::named(trust_domain, "root")
+    }
+
+    /// The roots of a rotation have different names.
+    pub(crate) fn named(trust_domain: &str, name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, format!("root of {trust_domain}"));
+        params.distinguished_name.push(DnType::CommonName, format!("{name} of {trust_domain}"));
         params.subject_alt_names = vec![uri(&format!("spiffe://{trust_domain}"))];
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();

@@ -25,8 +25,7 @@ pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(3);
 /// Connects to any server of `peer`, by mutual TLS. `learned`: the servers that the peer has advertised.
 pub(crate) async fn peer(config: &Config, peer: &Peer, learned: Vec<String>) -> Result<Channel, PeerCallError> {
     let server = ExpectedPeer::OneOf(vec![SpiffeId::server(peer.trust_domain().clone())]);
-    // `Connector::mesh` would trust a peer that rejects our own certificate as revoked.
-    let connector = Connector::tls(tls::client_config(&config.credentials, server, tls::H2));
+    let connector = Connector::mesh(&config.credentials, server);
     any([peer.addresses().servers, learned].concat(), &connector).await
 }
 

@@ -1,7 +1,7 @@
 //! The sessions of the dashboard.
 //!
 //! - A session belongs to the certificate of the user that started it. It has that user's role, and is valid until
-//!   the certificate is revoked or expires.
+//!   the certificate is revoked or expires, or its CA is removed.
 //! - Its token is the session itself, encrypted with the key that all members share. So it works on every member, also after
 //!   a restart, and signing in needs no quorum.
 //! - A link has a random token instead, which the member that issued it exchanges for a session once.
@@ -17,7 +17,7 @@ use client::{Client, ClientError, Compare, Get, Op, Txn};
 use control::Cipher;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tls::{Credentials, PeerInfo};
+use tls::{Credentials, PeerInfo, RootId};
 use tokio::time::timeout;
 use tonic::Status;
 use types::{RateLimiter, SpiffeId};
@@ -42,16 +42,12 @@ const SIGN_OUT_TIMEOUT: Duration = Duration::from_secs(5);
 struct Claims {
     user: String,
     serial: [u8; 16],
+    /// The [`RootId`] of the certificate. A token without one is invalid.
+    root: [u8; 16],
     /// Nanoseconds of Unix time. It identifies the session among those of its user.
-    #[serde(default = "before_all_others")]
     issued: u64,
     /// Seconds of Unix time.
     expires: u64,
-}
-
-/// The tokens of earlier builds have no time of issue. They are invalidated together.
-fn before_all_others() -> u64 {
-    1
 }
 
 impl Claims {
@@ -125,7 +121,8 @@ impl Sessions {
         let lifetime = ttl.min(not_after.duration_since(std::time::SystemTime::now()).unwrap_or_default());
         let now = unix_time();
         let issued = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
-        let claims = Claims { user: user.to_string(), serial, issued, expires: (now + lifetime).as_secs() };
+        let claims =
+            Claims { user: user.to_string(), serial, root: peer.root.0, issued, expires: (now + lifetime).as_secs() };
         let claims = serde_json::to_vec(&claims).expect("numbers and strings are written as JSON");
         let token = self.cipher.encrypt(PURPOSE, &claims).map_err(|error| Status::internal(error.to_string()))?;
         Ok(BASE64_URL_SAFE_NO_PAD.encode(token))
@@ -150,7 +147,10 @@ impl Sessions {
         let claims = self.claims(session)?;
         let user = SpiffeId::parse(&claims.user).ok()?;
         let is_invalid = claims.expires <= unix_time().as_secs()
-            || self.credentials.watch_revocation_of(user.trust_domain(), claims.serial).is_revoked()
+            || self
+                .credentials
+                .watch_revocation_of(user.trust_domain(), claims.serial, RootId(claims.root))
+                .is_revoked()
             || self.sign_outs(&claims, true).await.ok()?.0.contains(claims.issued);
         (!is_invalid).then_some(user)
     }

@@ -140,7 +140,7 @@ impl ConnectionChecks {
         let not_after = tls::not_after(&chain).ok_or(Denial::Malformed)?;
         // Only Envoy has the CRLs of federated clusters.
         let is_own = tls::peer_id(&chain).is_ok_and(|id| *id.trust_domain() == self.credentials.trust_domain());
-        let revocation = is_own.then(|| self.credentials.watch_revocation(&chain)).flatten();
+        let revocation = is_own.then(|| self.credentials.watch_revocation_of_leaf(&chain[0])).flatten();
         // The client may have been idle since its handshake.
         if not_after <= SystemTime::now() || revocation.as_ref().is_some_and(RevocationWatch::is_revoked) {
             return Err(Denial::Certificate);

@@ -177,6 +177,17 @@ async fn a_session_survives_a_restart_and_is_revoked_with_its_credential() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_session_ends_with_the_ca_of_its_credential() {
+    let mesh = with_users().await;
+    let token = run_as(&mesh, "credentials-vera", &["dashboard", "--token"]).await.unwrap();
+    let (status, mut tap) = get(&mesh, None, "/v1/mesh/tap", &token).await;
+    assert_eq!(status, 200);
+    super::identity::remove_ca_now(&mesh).await;
+    tap.read_to_end(&mut Vec::new()).await.expect("the open tap is closed");
+    assert_eq!(get(&mesh, None, "/v1/session", &token).await.0, 401);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_editor_changes_only_its_namespaces_and_only_while_it_has_a_grant() {
     let mesh = with_users().await;
     let policy = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: none}, spec: {}}";
