@@ -9,7 +9,8 @@
 //! - Only the two ends of a connection know its channel binding. So the renewal of a certificate does not extend the connection of an
 //!   attacker who has stolen the old one.
 //! - The SPIFFE ID has to be the same.
-//! - A connection whose peer does not support this, such as Envoy, is closed when a certificate expires.
+//! - The client does this before a certificate expires, and as soon as both sides have left a CA that a rotation has superseded.
+//! - A connection whose peer does not support this, such as Envoy, is closed when a certificate expires or its CA is removed.
 
 use std::{
     collections::HashMap,
@@ -18,14 +19,14 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use futures_util::future::OptionFuture;
 use net::expiry;
 use parking_lot::Mutex;
-use tls::{Credentials, RevocationWatch};
+use tls::{Credentials, RevocationWatch, RootId};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
     sync::Notify,
+    time::sleep,
 };
 use tokio_rustls::{
     client,
@@ -40,6 +41,9 @@ pub(crate) const ALPN: &[u8] = b"meshstore-reauth/1";
 const EXPORTER_LABEL: &[u8] = b"EXPERIMENTAL meshstore reauthentication";
 /// The shortest interval between two attempts.
 const RETRY_MIN: Duration = Duration::from_millis(250);
+/// How often a connection with a certificate of a superseded CA is reauthenticated or replaced, at least. The control plane removes
+/// that CA no sooner than three times this after the last renewal.
+pub(crate) const ROTATION_INTERVAL: Duration = Duration::from_secs(2);
 
 type Secret = [u8; 32];
 
@@ -61,6 +65,7 @@ impl ChannelBinding {
 /// The certificate that a connection's peer has last presented.
 pub(crate) struct PeerCertificate {
     pub(crate) not_after: SystemTime,
+    root: RootId,
     /// `None` for one that is not of the mesh.
     revocation: Option<RevocationWatch>,
 }
@@ -69,7 +74,7 @@ impl PeerCertificate {
     /// Of a chain that a handshake has verified. `mesh`: the credentials that have verified it, if any.
     pub(crate) fn new(chain: &[CertificateDer<'_>], mesh: Option<&Credentials>) -> Option<Self> {
         let revocation = mesh.and_then(|credentials| credentials.watch_revocation(chain));
-        Some(Self { not_after: tls::not_after(chain)?, revocation })
+        Some(Self { not_after: tls::not_after(chain)?, root: RootId::of_chain(chain), revocation })
     }
 
     /// Waits until it is revoked.
@@ -79,6 +84,25 @@ impl PeerCertificate {
             None => std::future::pending().await,
         }
     }
+
+    /// Waits until a rotation has superseded its CA, and then for the peer to renew it.
+    pub(crate) async fn superseded(&self) {
+        let Some(revocation) = &self.revocation else { return std::future::pending().await };
+        superseded(revocation).await;
+    }
+}
+
+/// Waits until a rotation has superseded the CA of a certificate, and then pauses.
+async fn superseded(certificate: &RevocationWatch) {
+    certificate.superseded().await;
+    rotation_pause().await;
+}
+
+/// Sleeps for up to [`ROTATION_INTERVAL`]. The jitter spreads the handshakes.
+async fn rotation_pause() {
+    let pause = ROTATION_INTERVAL.mul_f64(rand::random_range(0.5..1.0));
+    // Boxed, so that the future of every connection does not grow by it.
+    Box::pin(sleep(pause)).await;
 }
 
 /// The inbound connections that can be reauthenticated, by the client's half of their channel binding.
@@ -138,12 +162,14 @@ impl InboundBindings {
 }
 
 impl BindingGuard<'_> {
-    /// Waits until the client presents a certificate that expires after `current`. Cancel-safe.
+    /// Waits until the client presents a certificate that expires after `current`, or is of another CA. Cancel-safe.
     pub(crate) async fn renewed(&self, current: &PeerCertificate) -> PeerCertificate {
         loop {
             self.is_renewed.notified().await;
             let renewed = self.bindings.0.lock().get_mut(&self.key).and_then(|connection| connection.renewed.take());
-            if let Some(renewed) = renewed.filter(|renewed| renewed.not_after > current.not_after) {
+            if let Some(renewed) =
+                renewed.filter(|renewed| renewed.not_after > current.not_after || renewed.root != current.root)
+            {
                 return renewed;
             }
         }
@@ -161,9 +187,10 @@ pub(crate) struct OutboundBinding {
     pub(crate) binding: ChannelBinding,
     pub(crate) server: SpiffeId,
     pub(crate) credentials: Credentials,
-    /// The expiry of the certificate that this proxy has last presented, and that of the server's.
+    /// The expiry and the CA of the certificate that this proxy has last presented.
     pub(crate) own_not_after: SystemTime,
-    pub(crate) server_not_after: SystemTime,
+    pub(crate) own_rotation: RevocationWatch,
+    pub(crate) server_certificate: PeerCertificate,
 }
 
 /// Why a connection was not reauthenticated.
@@ -178,38 +205,44 @@ enum Failure {
 }
 
 impl OutboundBinding {
-    /// Reauthenticates the connection in time, until the server's certificate expires or a renewed one is revoked.
+    /// Reauthenticates the connection in time, until the server's certificate expires or is revoked, or its CA is removed.
     ///
     /// `connect` opens a connection to the same endpoint that offers [`ALPN`]. `limit` is the timeout of one attempt.
     pub(crate) async fn maintain<Connecting>(mut self, connect: impl Fn() -> Connecting, limit: Duration)
     where
         Connecting: Future<Output = io::Result<client::TlsStream<TcpStream>>>,
     {
-        let mut renewed: Option<PeerCertificate> = None;
+        let mut is_supported = true;
         // Certificates are renewed at half of their lifetime. The server begins to drain in the last quarter.
         let mut next = self.next_attempt(2);
         loop {
             let attempt = async {
-                expiry(next).await;
-                let own_not_after = self.credentials.not_after();
+                tokio::select! {
+                    () = expiry(next) => {}
+                    () = self.ca_rotated(), if is_supported => {}
+                }
+                let own = self.credentials.svid();
                 // Boxed, so that the future of every connection does not grow by it.
                 let exchanged = Box::pin(tokio::time::timeout(limit, self.exchange(connect()))).await;
-                (own_not_after, exchanged.unwrap_or_else(|elapsed| Err(Failure::Io(elapsed.into()))))
+                (own, exchanged.unwrap_or_else(|elapsed| Err(Failure::Io(elapsed.into()))))
             };
-            let (own_not_after, outcome) = tokio::select! {
+            let (own, outcome) = tokio::select! {
                 biased;
-                Some(()) = OptionFuture::from(renewed.as_ref().map(PeerCertificate::revoked)) => return,
-                () = expiry(Some(self.server_not_after)) => return,
+                () = self.server_certificate.revoked() => return,
+                () = expiry(Some(self.server_certificate.not_after)) => return,
                 attempted = attempt => attempted,
             };
             let before = self.not_after();
             match outcome {
                 Ok(certificate) => {
-                    self.own_not_after = own_not_after.unwrap_or(self.own_not_after);
-                    self.server_not_after = certificate.not_after;
-                    renewed = Some(certificate);
+                    if let Some(own) = own {
+                        self.own_not_after = own.validity().not_after;
+                        self.own_rotation = self.credentials.watch_rotation(&own);
+                    }
+                    self.server_certificate = certificate;
                 }
                 Err(Failure::Unsupported) => {
+                    is_supported = false;
                     next = None;
                     continue;
                 }
@@ -219,9 +252,21 @@ impl OutboundBinding {
         }
     }
 
+    /// Waits until the CA of either certificate is superseded, and this proxy has a certificate of the active one. Only an attempt
+    /// shows whether the server has.
+    async fn ca_rotated(&self) {
+        tokio::select! {
+            () = superseded(&self.own_rotation) => {}
+            () = self.server_certificate.superseded() => {}
+        }
+        while self.credentials.svid().is_some_and(|own| self.credentials.is_superseded(own.root())) {
+            rotation_pause().await;
+        }
+    }
+
     /// When the first of the two certificates expires.
     fn not_after(&self) -> SystemTime {
-        self.own_not_after.min(self.server_not_after)
+        self.own_not_after.min(self.server_certificate.not_after)
     }
 
     /// The time after one of `parts` equal parts of what is left. `None` if nothing is.
@@ -271,7 +316,11 @@ mod tests {
     }
 
     fn expiring_at(seconds: u64) -> PeerCertificate {
-        PeerCertificate { not_after: SystemTime::UNIX_EPOCH + Duration::from_secs(seconds), revocation: None }
+        PeerCertificate {
+            not_after: SystemTime::UNIX_EPOCH + Duration::from_secs(seconds),
+            root: RootId::default(),
+            revocation: None,
+        }
     }
 
     #[test]

@@ -30,6 +30,9 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// How long all connected proxies must have acknowledged a root before it signs anything. A proxy that fails over to
 /// another member is briefly connected to none, and a single check would miss it.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
+/// How long no certificate of a previous CA must have been in use before it is removed. The removal closes the connections that
+/// still depend on it. Proxies reauthenticate or replace theirs within two seconds of a renewal.
+const REMOVAL_DELAY: Duration = Duration::from_secs(6);
 /// Looking for certificates in use reads the whole ledger: after a search, the next one waits this many times its
 /// duration.
 const SEARCH_PAUSE_FACTOR: u32 = 50;
@@ -71,6 +74,7 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut stored = Vec::new();
     let mut acknowledged_since = None;
+    let mut unused_since = None::<([u8; 20], Instant)>;
     let mut reported = None;
     let mut next_search = Instant::now();
     loop {
@@ -116,7 +120,9 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
                 let started = Instant::now();
                 let in_use = issuer.in_use(old.issuer_key_id).await?;
                 next_search = Instant::now() + started.elapsed() * SEARCH_PAUSE_FACTOR;
-                if in_use.is_empty() {
+                let earlier = unused_since.filter(|(key, _)| *key == old.issuer_key_id);
+                unused_since = in_use.is_empty().then(|| earlier.unwrap_or((old.issuer_key_id, Instant::now())));
+                if unused_since.is_some_and(|(_, since)| since.elapsed() >= REMOVAL_DELAY) {
                     let reason = "none of its certificates is in use".to_owned();
                     issuer.advance_rotation(old.issuer_key_id, RotationStep::Remove, reason).await?;
                 }

@@ -177,6 +177,7 @@ impl AcceptLoop {
             Downstream { destination, ..self.downstream((address, local), &io, identity.as_ref(), server_name) };
         self.set_client_principals(&chain, &io, &mut downstream.info);
         let drain = self.closed.child_token();
+        let http_drain = drain.child_token();
         let mut active = ActiveConnection {
             listener: self,
             slot,
@@ -189,6 +190,7 @@ impl AcceptLoop {
             authorizers: Vec::new(),
             is_charged: false,
             drain: drain.clone(),
+            http_drain: http_drain.clone(),
             server_down: CancellationToken::new(),
             versions: None,
             tcp_cluster: None,
@@ -196,7 +198,7 @@ impl AcceptLoop {
         };
         tokio::select! {
             biased;
-            reason = self.deadline(&drain, certificate, binding) => Err(reason),
+            reason = self.deadline(&drain, &http_drain, certificate, binding) => Err(reason),
             served = active.serve(io) => served,
         }
     }
@@ -222,6 +224,7 @@ impl AcceptLoop {
     async fn deadline(
         &self,
         drain: &CancellationToken,
+        http_drain: &CancellationToken,
         certificate: Option<PeerCertificate>,
         binding: Option<BindingGuard<'_>>,
     ) -> CloseReason {
@@ -239,6 +242,11 @@ impl AcceptLoop {
                 () = drain.cancelled() => break,
                 Some(renewed) = OptionFuture::from(binding.as_ref().map(|binding| binding.renewed(&certificate))) => renewed,
                 () = expiry(Some(certificate.not_after - limit.min(left / 4))) => break drain.cancel(),
+                // The removal of the CA would fail the requests of a client that cannot reauthenticate, such as Envoy.
+                () = certificate.superseded(), if !http_drain.is_cancelled() => {
+                    http_drain.cancel();
+                    continue;
+                }
             };
         }
         tokio::select! {

@@ -57,6 +57,8 @@ pub(super) struct ActiveConnection<'a> {
     pub(super) is_charged: bool,
     /// Cancelled when the connection should close after its current requests.
     pub(super) drain: CancellationToken,
+    /// A child of `drain`. By itself it asks an HTTP client for a new connection, without a drain timeout.
+    pub(super) http_drain: CancellationToken,
     /// See [`HttpConnection::server_down`].
     pub(super) server_down: CancellationToken,
     /// Passes new configuration to its requests, if it carries HTTP.
@@ -170,7 +172,7 @@ impl ActiveConnection<'_> {
             config: config.clone(),
             policy_version: self.generation.policy_version,
             downstream: Downstream { client_cert, ..self.downstream.clone() },
-            drain: self.drain.clone(),
+            drain: self.http_drain.clone(),
             server_down: self.server_down.clone(),
             activity: self.slot.activity().clone(),
             pinned,

@@ -24,7 +24,7 @@ use super::{
     pool::HttpVersion,
     proxy_protocol,
 };
-use crate::reauthentication::{self, ChannelBinding, OutboundBinding};
+use crate::reauthentication::{self, ChannelBinding, OutboundBinding, PeerCertificate, ROTATION_INTERVAL};
 
 /// If connecting takes longer than this, other requests prefer other endpoints.
 const SLOW_CONNECT: Duration = Duration::from_secs(1);
@@ -74,18 +74,24 @@ pub(super) struct CertificateExpiry {
     own_not_after: SystemTime,
     /// Half of the time that was left at the handshake has passed then. The last request has the other half.
     drain_at: SystemTime,
+    peer_root: tls::RootId,
+    handshake: SystemTime,
 }
 
 impl CertificateExpiry {
-    fn new(own_not_after: SystemTime, peer_not_after: SystemTime) -> Self {
+    fn new(own_not_after: SystemTime, peer_not_after: SystemTime, peer_root: tls::RootId) -> Self {
         let now = SystemTime::now();
         let left = own_not_after.min(peer_not_after).duration_since(now).unwrap_or_default();
-        Self { own_not_after, drain_at: now + left / 2 }
+        Self { own_not_after, drain_at: now + left / 2, peer_root, handshake: now }
     }
 
-    /// Whether the connection should be replaced. That is also so after a renewal, since the new one would last longer.
+    /// Whether the connection should be replaced. That is also so after a renewal, since the new one would last longer,
+    /// and while the peer's CA is superseded, since its removal closes the connection.
     pub(super) fn should_drain(&self, credentials: &tls::Credentials) -> bool {
-        SystemTime::now() >= self.drain_at || credentials.not_after() != Some(self.own_not_after)
+        let now = SystemTime::now();
+        now >= self.drain_at
+            || credentials.not_after() != Some(self.own_not_after)
+            || (now >= self.handshake + ROTATION_INTERVAL && credentials.is_superseded(self.peer_root))
     }
 }
 
@@ -137,7 +143,8 @@ impl Endpoint {
         else {
             return Ok(Connected { io: Io::Plain(tcp), peer: None, certificates: None });
         };
-        let own_not_after = self.connector.credentials.not_after();
+        let credentials = &self.connector.credentials;
+        let own = credentials.svid();
         let tls = connector.with_alpn(alpn(connector, http)).connect(name.clone(), tcp).await;
         let tls = tls.map_err(ConnectFailure::Tls)?;
         if let Transport::Origination(_) = self.connector.settings.transport {
@@ -149,21 +156,31 @@ impl Endpoint {
         }
         let presented = tls.get_ref().1.peer_certificates().unwrap_or_default();
         let peer = tls::peer_id(presented)?;
-        let revocation = self.connector.credentials.watch_revocation(presented);
         if let Transport::Tls(context) = &self.connector.settings.transport
             && !context.peers.accept(&peer)
         {
             return Err(tls::PeerError::Unexpected(peer).into());
         }
         let not_after = tls::not_after(presented);
-        let certificates = own_not_after.zip(not_after).map(|(own, peer)| CertificateExpiry::new(own, peer));
+        let certificates = own.as_ref().zip(not_after).map(|(own, peer)| {
+            CertificateExpiry::new(own.validity().not_after, peer, tls::RootId::of_chain(presented))
+        });
         let binding = self.connector.settings.is_proxy.then(|| ChannelBinding::of(tls.get_ref().1)).flatten();
+        let bound = binding.zip(own).and_then(|(binding, own)| {
+            Some(OutboundBinding {
+                binding,
+                server: peer.clone(),
+                credentials: credentials.clone(),
+                own_not_after: own.validity().not_after,
+                own_rotation: credentials.watch_rotation(&own),
+                server_certificate: PeerCertificate::new(presented, Some(credentials))?,
+            })
+        });
+        // The binding watches the CA, which reauthentication can change.
+        let revocation =
+            if bound.is_some() { credentials.watch_crl(presented) } else { credentials.watch_revocation(presented) };
         let stream = Revocable::new(tls.into(), revocation);
-        let stream = if let (Some(binding), Some(own_not_after), Some(server_not_after)) =
-            (binding, own_not_after, not_after)
-        {
-            let credentials = self.connector.credentials.clone();
-            let bound = OutboundBinding { binding, server: peer.clone(), credentials, own_not_after, server_not_after };
+        let stream = if let Some(bound) = bound {
             let connector = self.connector.clone();
             let address = self.address;
             let connect = move || connector.clone().connect_to_reauthenticate(address, http, client);

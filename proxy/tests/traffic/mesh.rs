@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
     pin::Pin,
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, SystemTime},
@@ -70,6 +70,8 @@ type Stored = BTreeMap<String, BTreeMap<String, (u64, Option<String>, Any)>>;
 /// The CA and the state of the control plane.
 pub(crate) struct State {
     issuer: CertifiedIssuer<'static, KeyPair>,
+    /// Issues the certificates of workloads after a rotation.
+    successor: OnceLock<CertifiedIssuer<'static, KeyPair>>,
     lifetime: Duration,
     tokens: Mutex<HashMap<String, SpiffeId>>,
     resources: Mutex<Stored>,
@@ -101,15 +103,19 @@ impl Drop for Mesh {
 }
 
 impl State {
-    fn new(lifetime: Duration) -> Self {
+    fn new_ca(name: &str) -> CertifiedIssuer<'static, KeyPair> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "test root");
+        params.distinguished_name.push(DnType::CommonName, name);
         params.subject_alt_names = vec![uri("spiffe://cluster.local")];
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+    }
+
+    fn new(lifetime: Duration) -> Self {
         Self {
-            issuer,
+            issuer: Self::new_ca("test root"),
+            successor: OnceLock::new(),
             lifetime,
             tokens: Mutex::default(),
             resources: Mutex::default(),
@@ -148,6 +154,11 @@ impl State {
     /// The root, PEM.
     pub(crate) fn root(&self) -> String {
         self.issuer.pem()
+    }
+
+    /// Activates a second CA, and returns its root.
+    pub(crate) fn rotate(&self) -> String {
+        self.successor.get_or_init(|| Self::new_ca("next root")).pem()
     }
 
     /// Stores a resource for all proxies.
@@ -452,9 +463,10 @@ impl IstioCertificateService for FakeControlPlane {
         let mut csr = CertificateSigningRequestParams::from_pem(&request.get_ref().csr)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         csr.params = self.0.profile(csr.params, &id.to_string());
-        let leaf = csr.signed_by(&self.0.issuer).map_err(|error| Status::internal(error.to_string()))?;
+        let issuer = self.0.successor.get().unwrap_or(&self.0.issuer);
+        let leaf = csr.signed_by(issuer).map_err(|error| Status::internal(error.to_string()))?;
         self.0.issued.send_modify(|issued| *issued += 1);
-        Ok(Response::new(IstioCertificateResponse { cert_chain: vec![leaf.pem(), self.0.issuer.pem()] }))
+        Ok(Response::new(IstioCertificateResponse { cert_chain: vec![leaf.pem(), issuer.pem()] }))
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
     protected::{receive, streaming_app},
     resources::{
         Mode, assignment, cluster, h2_cluster, http_listener, inbound_listener, manager, mesh_assignment, mesh_cluster,
-        route_to, table,
+        roots, route_to, table,
     },
 };
 
@@ -24,7 +24,7 @@ struct Pair {
     outbound: u16,
     inbound: u16,
     _app: App,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 /// A client's proxy, and the proxy of an application that accepts clients in `mode`.
@@ -48,7 +48,7 @@ async fn pair_in(mesh: Mesh, mode: Mode, peers: &[&str], h2: bool) -> Pair {
     mesh.state.put_for("client", "outbound", &http_listener("outbound", outbound, &manager("out")));
     let server = Proxy::ready(mesh.config("server", &dir)).await;
     let client = Proxy::ready(mesh.config("client", &dir)).await;
-    Pair { mesh, client, server, outbound, inbound, _app: app, _dir: dir }
+    Pair { mesh, client, server, outbound, inbound, _app: app, dir }
 }
 
 impl Pair {
@@ -173,4 +173,43 @@ async fn an_idle_stream_outlives_the_certificates_of_its_handshake() {
         pair.stop().await;
     };
     tokio::join!(stream_through_renewals(false), stream_through_renewals(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_outlives_a_ca_rotation() {
+    /// The control plane removes a CA this long after the last renewal.
+    const REMOVAL_DELAY: Duration = Duration::from_secs(6);
+    let stream_through_rotation = async |h2| {
+        let pair = pair(Mode::Strict, &[SERVER], h2).await;
+        let state = &pair.mesh.state;
+        let app = streaming_app().await;
+        state.put_for("server", "local", &assignment("local", &[app.address]));
+        eventually("the endpoint is replaced", async || {
+            get(local(pair.outbound), "/", &[])
+                .await
+                .is_ok_and(|reply| reply.status == 200 && !reply.body.contains("x-forwarded"))
+        })
+        .await;
+        let mut upload = TcpStream::connect(local(pair.outbound)).await.unwrap();
+        upload.write_all(b"POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n").await.unwrap();
+        receive(&mut upload, "\r\n\r\n").await.unwrap();
+
+        let mut issued = state.issued.subscribe();
+        let before = *issued.borrow();
+        let new = state.rotate();
+        state.put("ROOTCA", &roots(&(new.clone() + &state.root())));
+        issued.wait_for(|issued| *issued >= before + 2).await.unwrap();
+        tokio::time::sleep(REMOVAL_DELAY).await;
+        state.put("ROOTCA", &roots(&new));
+        for proxy in ["client", "server"] {
+            let saved = pair.dir.path().join(proxy).join("roots.pem");
+            eventually("the old root is removed", async || std::fs::read_to_string(&saved).is_ok_and(|pem| pem == new))
+                .await;
+        }
+        upload.write_all(b"4\r\nping\r\n").await.unwrap();
+        assert!(receive(&mut upload, "ping").await.is_some(), "h2: {h2}");
+        drop(upload);
+        pair.stop().await;
+    };
+    tokio::join!(stream_through_rotation(false), stream_through_rotation(true));
 }
