@@ -81,6 +81,10 @@ pub(super) fn token_source(
 fn status_of(error: String) -> Status {
     if tls::mentions_revocation(&error) {
         Status::unauthenticated("the administrator's credential was revoked: start again with other --credentials")
+    } else if tls::mentions_untrusted(&error) {
+        Status::unauthenticated(
+            "the CA of the administrator's credential was removed: start again with other --credentials",
+        )
     } else {
         Status::unavailable(error)
     }
@@ -110,6 +114,7 @@ mod tests {
     fn a_revoked_credential_is_not_retried() {
         for (error, expected) in [
             ("10.0.0.1:15012: received fatal alert: CertificateRevoked", Code::Unauthenticated),
+            ("10.0.0.1:15012: received fatal alert: UnknownCA", Code::Unauthenticated),
             ("10.0.0.1:15012: our certificate was revoked", Code::Unauthenticated),
             ("10.0.0.1:15012: the server's certificate was revoked", Code::Unavailable),
         ] {

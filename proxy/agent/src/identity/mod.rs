@@ -6,7 +6,7 @@
 //!
 //! - The proxy generates the private key. The key is never sent or logged.
 //! - Renewal starts at half of the certificate's lifetime: see [`schedule`].
-//! - Each attempt chooses its credential: the certificate; once that has expired, the host's credentials, else a new token of
+//! - Each attempt chooses its credential: the certificate; once that has expired or its CA is removed, the host's credentials, else a new token of
 //!   the [`TokenSource`](crate::TokenSource), else an unused token. With none left, the proxy exits.
 //! - A revoked certificate is reissued only with a token that an administrator gives to the proxy.
 //! - With a valid certificate on disk, the proxy starts without a token and without the control plane.
@@ -133,6 +133,17 @@ pub enum IdentityError {
         /// Why the last credential has failed.
         cause: Box<IdentityError>,
     },
+    /// The certificate's CA has left the trust bundle, and no other credential attests the identity.
+    #[error("the CA of this proxy's certificate was removed from the mesh, and it cannot get another: {cause}")]
+    CaRemoved {
+        /// Why the last credential has failed.
+        cause: Box<IdentityError>,
+    },
+    /// The CA of the host's certificate has left the trust bundle.
+    #[error(
+        "the CA of this host's certificate was removed from the mesh: it needs a new join token, by 'meshstore host add'"
+    )]
+    HostCaRemoved,
     /// The host's certificate was revoked.
     #[error("this host was removed from the mesh: it needs a new join token, by 'meshstore host add'")]
     HostRemoved,
@@ -160,7 +171,11 @@ impl IdentityError {
     fn is_permanent(&self) -> bool {
         match self {
             Self::Rejected(status) => matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied),
-            Self::NoToken { .. } | Self::TokenRejected { .. } | Self::HostExpired | Self::HostRemoved => true,
+            Self::NoToken { .. }
+            | Self::TokenRejected { .. }
+            | Self::HostExpired
+            | Self::HostRemoved
+            | Self::HostCaRemoved => true,
             _ => false,
         }
     }
@@ -246,7 +261,7 @@ impl Identity {
     /// Renews the certificate at half of its lifetime, and when the active CA changes.
     ///
     /// # Errors
-    /// [`IdentityError`] if the certificate was revoked or has expired, and no other credential is accepted.
+    /// [`IdentityError`] if the certificate was revoked, has expired or has lost its CA, and no other credential is accepted.
     pub(crate) async fn renew(
         self,
         servers: &Servers,
@@ -257,17 +272,21 @@ impl Identity {
         let mut rotated_for = None;
         loop {
             tokio::select! {
-                () = self.revoked() => {
+                () = self.until(Credentials::is_revoked) => {
                     self.replace_revoked(servers, counters).await?;
                     schedule = RenewalSchedule::saved(self.validity()?, SystemTime::now());
                     continue;
                 }
+                () = self.until(Credentials::is_ca_removed) => {}
                 () = schedule.due() => {}
                 root = self.ca_rotated(rotated_for.as_ref()) => rotated_for = Some(root),
             }
             match self.obtain(servers, &new_key()?, counters).await {
                 Ok(()) => {}
                 Err(_) if self.credentials.is_revoked() => continue,
+                Err(error) if self.credentials.is_ca_removed() => {
+                    return Err(IdentityError::CaRemoved { cause: error.into() });
+                }
                 Err(error) => {
                     return Err(IdentityError::Expired { at: self.validity()?.not_after, cause: error.into() });
                 }
@@ -297,10 +316,10 @@ impl Identity {
         }
     }
 
-    /// Waits until the certificate is revoked.
-    async fn revoked(&self) {
+    /// Waits until `condition` holds for the credentials.
+    async fn until(&self, condition: fn(&Credentials) -> bool) {
         let mut rotations = self.credentials.rotations();
-        while !self.credentials.is_revoked() {
+        while !condition(&self.credentials) {
             rotations.changed().await;
         }
     }
@@ -332,7 +351,8 @@ impl Identity {
     async fn obtain(&self, servers: &Servers, key: &KeyPair, counters: &IssuanceCounters) -> Result<(), IdentityError> {
         let mut backoff = BACKOFF;
         loop {
-            let can_renew = self.credentials.svid().is_some_and(|svid| !has_expired(&svid));
+            let can_renew =
+                self.credentials.svid().is_some_and(|svid| !has_expired(&svid)) && !self.credentials.is_ca_removed();
             let issued = if can_renew {
                 request(servers, &self.id(), key, Attestation::Certificate).await
             } else {
@@ -368,7 +388,11 @@ impl Identity {
             let own = host.svid().filter(|svid| !has_expired(svid)).ok_or(IdentityError::HostExpired)?;
             let (servers, host) = presenting(Some(own))?;
             let issued = request_reissue(expired.as_ref(), &servers, &id, key, Attestation::Workload(&[])).await;
-            return if host.is_revoked() { Err(IdentityError::HostRemoved) } else { issued };
+            return match issued {
+                _ if host.is_revoked() => Err(IdentityError::HostRemoved),
+                Err(_) if host.is_ca_removed() => Err(IdentityError::HostCaRemoved),
+                issued => issued,
+            };
         }
         let (servers, _) = presenting(None)?;
         if let (Some(source), Some(_)) = (&self.config.token_source, &expired) {
