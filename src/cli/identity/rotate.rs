@@ -62,7 +62,7 @@ pub(crate) struct RotateArgs {
 
 impl RotateArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.admin.client().await?;
+        let mut client = self.admin.client().await?;
         if self.status {
             return print(&client.trusted_cas().await.map_err(failed)?, self.output, &mut io::stdout().lock());
         }
@@ -71,9 +71,20 @@ impl RotateArgs {
             (_, true) => RotationStep::Remove,
             _ => RotationStep::Prepare,
         };
+        if self.remove_now {
+            // Afterwards no server would accept a certificate of the removed CA.
+            client = renew(&client, &self.admin).await?;
+        }
         client.rotate_ca(step).await.map_err(failed)?;
         follow(client, &self.admin, Duration::from_secs(self.follow)).await
     }
+}
+
+/// Moves the caller's own credentials to the active CA. Returns a client with them.
+async fn renew(client: &Client, admin: &AdminFlags) -> Result<Client, Failure> {
+    let renewed = admin.renewed_client(client).await?;
+    writeln!(io::stdout(), "your own certificate and ca.crt are renewed")?;
+    Ok(renewed)
 }
 
 /// Prints each step, until there is a single CA.
@@ -88,15 +99,16 @@ async fn follow(mut client: Client, admin: &AdminFlags, timeout: Duration) -> Re
             known.remove(&key);
             writeln!(out, "{} is removed: it is no longer trusted", short(&key))?;
         }
+        let mut is_superseded = false;
         for one in &all {
             let before = known.insert(one.key.clone(), one.phase());
             if before != Some(one.phase()) {
                 writeln!(out, "{} {}", short(&one.key), describe_phase(one.phase()))?;
-                if before == Some(CaPhase::Active) {
-                    client = admin.renewed_client(&client).await?;
-                    writeln!(out, "your own certificate and ca.crt are renewed")?;
-                }
+                is_superseded |= one.phase() == CaPhase::Old;
             }
+        }
+        if is_superseded {
+            client = renew(&client, admin).await?;
         }
         if all.len() == 1 {
             return Ok(());

@@ -20,6 +20,7 @@ use proto::{
     istio_ca::{IstioCertificateRequest, istio_certificate_service_client::IstioCertificateServiceClient},
     mesh::{RegisterRequest, Workload, register_request, workloads_client::WorkloadsClient},
 };
+use rustix::process::Signal;
 use tls::{Credentials, ExpectedPeer, H2, Svid, TrustBundle};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -311,4 +312,43 @@ async fn an_expired_certificate_is_reissued_or_the_proxy_exits() {
     eventually("the workload is registered again", || async { (issued() > before).then_some(()) }).await;
     let log = by_token.fails().await;
     assert!(log.contains("the certificate of this proxy expired at") && log.contains("make another"), "{log}");
+}
+
+/// Replaces the CA without waiting for anything. The administrator keeps its access.
+pub(super) async fn remove_ca_now(mesh: &Mesh) {
+    mesh.command("identity", &["rotate", "--follow=0"]).await.unwrap();
+    // It fails if the mesh was faster. `--remove-now` fails unless either has activated the CA.
+    let _activated = mesh.command("identity", &["rotate", "--activate-now", "--follow=0"]).await;
+    mesh.command("identity", &["rotate", "--remove-now", "--follow=0"]).await.unwrap();
+    eventually("the administrator is accepted", || async { mesh.mesh(&["status"]).await.ok() }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_removed_ca_closes_its_connections_to_the_mesh_port() {
+    let mesh = Mesh::start(&[]).await;
+    let stolen = joined(&mesh, "blog", &[]).await;
+    let mut client = WorkloadsClient::new(connect(&mesh, &stolen));
+    let mut servers = client.servers(proto::mesh::ServersRequest {}).await.unwrap().into_inner();
+    remove_ca_now(&mesh).await;
+    while let Ok(Some(_)) = servers.message().await {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_exits_when_its_ca_is_removed_before_it_renews() {
+    let mesh = Mesh::start(&[]).await;
+    join_host(&mesh, "vm", &["--service-accounts=web"]).await;
+    let sidecar = Sidecar::on_host(&mesh, "vm", "web", &[]);
+    sidecar.logs("workload registered").await;
+    mesh.command("identity", &["rotate", "--follow=0"]).await.unwrap();
+    eventually("the sidecar has the new root", || async {
+        let roots = fs::read_to_string(mesh.path("vm-web/roots.pem")).ok()?;
+        (roots.matches("BEGIN CERTIFICATE").count() == 2).then_some(())
+    })
+    .await;
+    sidecar.process.borrow().signal(Signal::STOP);
+    let _activated = mesh.command("identity", &["rotate", "--activate-now", "--follow=0"]).await;
+    mesh.command("identity", &["rotate", "--remove-now", "--follow=0"]).await.unwrap();
+    sidecar.process.borrow().signal(Signal::CONT);
+    let log = sidecar.fails().await;
+    assert!(log.contains("the CA of this proxy's certificate was removed") && log.contains("host add"), "{log}");
 }
