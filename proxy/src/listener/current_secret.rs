@@ -22,7 +22,7 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 /// A certificate, or the CAs of clients.
 pub(super) enum CurrentSecret {
     Named(Arc<str>, Arc<ProxyShared>),
-    Files(SecretFiles, Mutex<LoadedFiles>),
+    Files(SecretFiles, Box<Mutex<LoadedFiles>>),
 }
 
 /// What files held when they were last usable.
@@ -43,7 +43,7 @@ impl CurrentSecret {
             SecretSource::Files(files) => {
                 let mut loaded = LoadedFiles::default();
                 loaded.refresh(files, Instant::now());
-                Self::Files(files.clone(), Mutex::new(loaded))
+                Self::Files(files.clone(), Box::new(Mutex::new(loaded)))
             }
         }
     }
