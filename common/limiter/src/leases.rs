@@ -85,6 +85,8 @@ struct Lease {
     size: u64,
     /// Whether the bucket has granted the last prefetch.
     may_prefetch: bool,
+    /// Whether the last grant had less than was needed.
+    was_refused: bool,
     /// Whether it is in the queue, or in a call.
     is_requested: bool,
     failures: Failures,
@@ -102,6 +104,7 @@ impl Lease {
             remaining: None,
             size: 0,
             may_prefetch: false,
+            was_refused: false,
             is_requested: false,
             failures: Failures::default(),
             waiters: VecDeque::new(),
@@ -143,7 +146,7 @@ impl Lease {
         let held = if now < self.expires { self.tokens } else { 0 };
         let all_or_nothing = self.waiters.iter().any(|(cost, _)| *cost > 1);
         // After a refusal, only the waiters that the bucket can pay for.
-        let recent = self.remaining.filter(|(_, at)| all_or_nothing && now < *at + DENIAL_TTL);
+        let recent = self.remaining.filter(|(_, at)| all_or_nothing && self.was_refused && now < *at + DENIAL_TTL);
         let payable = recent.map_or(u64::MAX, |(remaining, _)| remaining.saturating_add(held));
         let add = |sum: u64, cost: u64| sum.checked_add(cost).filter(|sum| *sum <= payable).unwrap_or(sum);
         let waiting = self.waiters.iter().map(|(cost, _)| *cost).fold(0, add);
@@ -165,6 +168,7 @@ impl Lease {
         self.tokens = kept.saturating_add(granted.tokens);
         self.expires = expires;
         self.size = granted.tokens.saturating_sub(needed);
+        self.was_refused = granted.tokens < needed;
         // The first call requests no prefetch.
         self.may_prefetch = self.remaining.is_none() || self.size > 0;
         self.remaining = Some((granted.remaining, now));

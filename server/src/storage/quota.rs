@@ -173,11 +173,11 @@ impl SpaceQuota {
     /// Compacting costs as much as there is data to keep. It is worth it once about as much was deleted, or when space
     /// runs out.
     pub(crate) fn is_worth_reclaiming(&self, view: &View) -> bool {
-        let finished_compaction = self.compacted_rows(view);
+        let compacted_rows = self.compacted_rows(view);
         let is_out =
             self.quota_bytes.is_some_and(|quota| self.measured_bytes.load(Ordering::Relaxed) >= quota / 10 * 9);
         let kept = view.history_rows().unwrap_or(u64::MAX);
-        finished_compaction > 0 && (is_out || finished_compaction >= (kept / 2).max(COMPACTED_ROWS_MIN))
+        compacted_rows > 0 && (is_out || compacted_rows >= (kept / 2).max(COMPACTED_ROWS_MIN))
     }
 }
 

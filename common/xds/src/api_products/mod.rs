@@ -171,9 +171,10 @@ impl ApiProducts {
 
     /// Whether the most specific name of the host has only products without operations. No wildcard's product opens it then.
     fn is_closed(&self, head: &Parts) -> bool {
-        let counts = |product: &&Arc<Product>| product.is_granted && !product.enforcement.is_dry_run;
-        let first = self.by_specificity(head).into_iter().find(|products| products.iter().any(|one| counts(&one)));
-        first.is_some_and(|products| products.iter().filter(counts).all(|product| product.operations.is_empty()))
+        let first = self.by_specificity(head).into_iter().find(|products| products.iter().any(|one| one.is_granted));
+        let mut enforced =
+            first.into_iter().flatten().filter(|one| one.is_granted && !one.enforcement.is_dry_run).peekable();
+        enforced.peek().is_some() && enforced.all(|product| product.operations.is_empty())
     }
 
     /// The products of each name that matches the host of a request, the most specific name first.
