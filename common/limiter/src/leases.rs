@@ -29,6 +29,8 @@ use crate::{BucketStatus, Outcome};
 pub const LEASES_PER_CALL_MAX: usize = 256;
 /// How long a request waits for tokens, and a call for its response. After failures for this long, requests do not wait.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+/// A prefetch gets at most this fraction of what its bucket has left.
+pub const PREFETCH_DIVISOR: u64 = 16;
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 /// A lease that is exhausted within this time is doubled. One that lasts longer is halved.
 const LEASE_TARGET: Duration = Duration::from_millis(200);
@@ -85,6 +87,8 @@ struct Lease {
     size: u64,
     /// Whether the bucket has granted the last prefetch.
     may_prefetch: bool,
+    /// That of the last request.
+    cost: u64,
     /// Whether the last grant had less than was needed.
     was_refused: bool,
     /// Whether it is in the queue, or in a call.
@@ -104,6 +108,7 @@ impl Lease {
             remaining: None,
             size: 0,
             may_prefetch: false,
+            cost: charge.cost,
             was_refused: false,
             is_requested: false,
             failures: Failures::default(),
@@ -140,6 +145,8 @@ impl Lease {
             if self.rate.is_quota() { (QUOTA_LEASE_TARGET, QUOTA_PREFETCH_MIN) } else { (LEASE_TARGET, 1) };
         let prefetch = match self.remaining {
             None => 0,
+            // No prefetch could pay for such a request. It would only leave the bucket short for another proxy.
+            Some(_) if self.cost > (self.rate.burst() / PREFETCH_DIVISOR).max(1) => 0,
             Some((_, at)) if now < at + target => self.size.saturating_mul(2).max(least),
             Some(_) => (self.size / 2).max(least),
         };
@@ -214,6 +221,7 @@ impl Leases {
             lease.rate = charge.rate;
             lease.expires = now;
         }
+        lease.cost = charge.cost;
         let outcome = lease.try_take(charge.cost, now);
         let runs_low =
             matches!(outcome, Some(Outcome::Taken(_))) && lease.may_prefetch && lease.tokens <= lease.size / 2;

@@ -5,7 +5,8 @@
 //! Out:  a [`Verdict`]; calls to the members, by a function that the owner passes.
 //!
 //! - A token of a global bucket is used only while it is leased. So all proxies together never exceed a limit.
-//! - A request that one limit denies costs the others nothing.
+//! - A request that one limit denies costs the others nothing. Its refunded tokens stay in this process, so buckets that many
+//!   clients share are charged last.
 //! - Memory is bounded, however many keys clients generate.
 
 mod leases;
@@ -21,11 +22,11 @@ use parking_lot::Mutex;
 use proto::ratelimit::{LeaseTokensRequest, LeaseTokensResponse};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
-use types::rate::{Buckets, Charge, unix_micros};
+use types::rate::{Buckets, Charge, SHARED_BUCKET, unix_micros};
 
 use self::leases::Leases;
 pub use self::{
-    leases::LEASES_PER_CALL_MAX,
+    leases::{LEASES_PER_CALL_MAX, PREFETCH_DIVISOR},
     usage::{ROWS_PER_CALL_MAX, UsageCounters},
 };
 
@@ -123,6 +124,17 @@ impl Limiter {
 
     /// Takes the tokens of all charges, or of none. It waits for the members only if a global bucket has no lease left.
     pub async fn charge(&self, charges: &[Charge]) -> Verdict {
+        self.take_all(charges, false).await
+    }
+
+    /// The verdict that [`Self::charge`] would give now. It takes no tokens.
+    pub async fn check(&self, charges: &[Charge]) -> Verdict {
+        self.take_all(charges, true).await
+    }
+
+    async fn take_all(&self, charges: &[Charge], always_refunds: bool) -> Verdict {
+        let mut charges: Vec<_> = charges.iter().collect();
+        charges.sort_by_key(|one| (one.enforcement.is_global, one.client.is_none(), one.key == SHARED_BUCKET));
         let mut verdict = Verdict::default();
         let mut taken = Vec::new();
         let began = Instant::now();
@@ -143,13 +155,16 @@ impl Limiter {
                 Outcome::Exhausted(status) => (Denial::Exceeded(charge.limit.clone()), Some(status)),
             };
             if !enforcement.is_dry_run {
-                // A token from before a refill must not be added to the new ones.
-                for (charge, _) in taken.into_iter().filter(|(_, refill)| Instant::now() < *refill) {
-                    self.refund(charge);
-                }
-                return Verdict { denial: Some(denial), bucket_status: status, ..verdict };
+                verdict = Verdict { denial: Some(denial), bucket_status: status, ..verdict };
+                break;
             }
             verdict.dry_run = Some(denial);
+        }
+        if always_refunds || verdict.denial.is_some() {
+            // A token from before a refill must not be added to the new ones.
+            for (charge, _) in taken.into_iter().filter(|(_, refill)| Instant::now() < *refill) {
+                self.refund(charge);
+            }
         }
         verdict
     }

@@ -49,6 +49,33 @@ async fn a_denied_request_costs_the_other_limits_nothing() {
     assert_eq!(limiter.charge(&both[..1]).await.bucket_status.map(|one| one.remaining), Some(1));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_client_beyond_its_own_limit_leases_nothing_of_a_shared_one() {
+    let limiter = Limiter::new(10);
+    let members = |request: LeaseTokensRequest| {
+        assert!(request.buckets.iter().all(|one| one.limit == "own"), "{request:?}");
+        Ok(LeaseTokensResponse { leases: vec![TokenLease { ttl_micros: 1 << 40, ..TokenLease::default() }] })
+    };
+    let charges = [Charge { key: SHARED_BUCKET, ..charge("shared", 9, true) }, charge("own", 9, true)];
+    let denied = async { assert_eq!(limiter.charge(&charges).await.denial, Some(Denial::Exceeded("own".into()))) };
+    with_members(&limiter, members, denied).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_costly_request_prefetches_nothing() {
+    let limiter = Limiter::new(10);
+    let members = |request: LeaseTokensRequest| {
+        assert_eq!(request.buckets[0].prefetch, 0);
+        Ok(grant_all(&request))
+    };
+    let traffic = async {
+        for _ in 0..3 {
+            assert_eq!(limiter.charge(&[Charge { cost: 50, ..charge("a", 100, true) }]).await.denial, None);
+        }
+    };
+    with_members(&limiter, members, traffic).await;
+}
+
 #[tokio::test]
 async fn a_dry_run_only_reports() {
     let limiter = Limiter::new(10);

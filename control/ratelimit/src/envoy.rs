@@ -163,9 +163,14 @@ impl MemberState {
             ));
         }
         let (status, response) = match charges {
-            Ok(_) if step == API_STEP_IDENTIFY => return Ok(ok_response(&original, &head, Vec::new(), call.as_ref())),
             Ok(charges) => {
-                let verdict = self.limiter.charge(&charges).await;
+                // Envoy's rate limit filter comes next, and cannot refund. So it sees no request that the product would deny.
+                let is_early = step == API_STEP_IDENTIFY;
+                let verdict =
+                    if is_early { self.limiter.check(&charges).await } else { self.limiter.charge(&charges).await };
+                if is_early && verdict.denial.is_none() {
+                    return Ok(ok_response(&original, &head, Vec::new(), call.as_ref()));
+                }
                 let headers = header_values(&verdict).map(overwrite).collect();
                 match verdict.denial.as_ref().map(Denial::response) {
                     Some((status, body)) => (status, denial(status, body, headers, &head)),

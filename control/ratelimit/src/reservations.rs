@@ -13,6 +13,7 @@ use std::{
 };
 
 use client::Op;
+use limiter::PREFETCH_DIVISOR;
 use proto::ratelimit::{TokenLease, TokenRequest};
 use serde::{Deserialize, Serialize};
 use types::rate::{Bucket, BucketKey, Buckets};
@@ -29,8 +30,6 @@ const STEPS: u64 = 8;
 const QUOTA_STEPS: u64 = 1_000;
 /// Maximum number of reservations of a limit whose keys clients choose.
 const UNBOUNDED_KEY_RESERVATIONS_MAX: usize = 10_000;
-/// A prefetch gets at most this fraction of what is left. So the last tokens go only to requests that wait for them.
-const PREFETCH_DIVISOR: u64 = 16;
 
 /// What the buckets of a limit may have used without a reservation. Without a record they have used nothing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -380,6 +380,25 @@ async fn a_wildcard_does_not_open_a_host_without_operations() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_throttled_client_uses_up_no_shared_limit() {
+    let mut gateways = Gateways::start().await;
+    let resources = [
+        product("small", "hosts: [shared.test], quota: {requests: 1, per: month}"),
+        product("large", "hosts: [shared.test]"),
+        client("ann", "products: [small]"),
+        client("bob", "products: [large]"),
+        limit("shared.test", "requests: 3, per: hour"),
+    ];
+    gateways.apply(&resources.concat()).await;
+    await_coordinator(&gateways.mesh).await;
+    assert_eq!(send(gateways.both()[0], "GET shared.test/", &[ANN]).await.status, 200);
+    for to in gateways.both() {
+        assert_eq!(statuses(to, "GET shared.test/", &[ANN]).await, [429; 5], "{to}");
+        assert_eq!(send(to, "GET shared.test/", &[("x-api-key", "bobbob")]).await.status, 200, "{to}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_members_only_keyed_operations_fail_closed() {
     let mut gateways = Gateways::start().await;
     let others = product("dry", "hosts: [dry.test], dryRun: true") + &limit("local", "requests: 100, per: hour");
