@@ -3,7 +3,7 @@
 //! - A lease grows with the demand, to a fraction of a second of it, or seconds for a quota.
 //!   It is renewed before it is exhausted. Then no request waits.
 //! - It is renewed when half of the last granted prefetch is left. So it holds at most one and a half prefetches.
-//! - A key's first request leases only its own cost. So keys that occur once hold no tokens.
+//! - A key's first request leases only its own cost. So keys that occur once hold no tokens, unless they are checked before they are charged.
 //! - A request that the bucket cannot pay in full leases nothing.
 //! - Tokens are never returned. They expire when their bucket is refilled.
 //! - One call is in flight at a time, for all buckets that need tokens.

@@ -5,8 +5,8 @@
 //! Out:  a [`Verdict`]; calls to the members, by a function that the owner passes.
 //!
 //! - A token of a global bucket is used only while it is leased. So all proxies together never exceed a limit.
-//! - A request that one limit denies costs the others nothing. Its refunded tokens stay in this process, so buckets that many
-//!   clients share are charged last.
+//! - A request that one limit denies costs the others nothing. Its refunded tokens stay in this process, so quotas are charged
+//!   after rate limits, and limits without `by`, which all clients share, last.
 //! - Memory is bounded, however many keys clients generate.
 
 mod leases;
@@ -134,7 +134,7 @@ impl Limiter {
 
     async fn take_all(&self, charges: &[Charge], always_refunds: bool) -> Verdict {
         let mut charges: Vec<_> = charges.iter().collect();
-        charges.sort_by_key(|one| (one.enforcement.is_global, one.client.is_none(), one.key == SHARED_BUCKET));
+        charges.sort_by_key(|one| (one.enforcement.is_global, one.key == SHARED_BUCKET, one.rate.is_quota()));
         let mut verdict = Verdict::default();
         let mut taken = Vec::new();
         let began = Instant::now();

@@ -164,7 +164,7 @@ impl MemberState {
         }
         let (status, response) = match charges {
             Ok(charges) => {
-                // Envoy's rate limit filter comes next, and cannot refund. So it sees no request that the product would deny.
+                // Envoy's rate limit filter comes next, and cannot refund. So a client that is already throttled is denied here.
                 let is_early = step == API_STEP_IDENTIFY;
                 let verdict =
                     if is_early { self.limiter.check(&charges).await } else { self.limiter.charge(&charges).await };

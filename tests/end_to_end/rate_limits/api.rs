@@ -372,10 +372,13 @@ async fn an_open_connection_needs_a_key_as_soon_as_its_host_has_a_product() {
 async fn a_wildcard_does_not_open_a_host_without_operations() {
     let mut gateways = Gateways::start().await;
     let open = product("open", "hosts: ['*.test'], operations: [{path: '/**', anonymous: true}]");
-    gateways.apply(&(open + &product("closed", "hosts: [closed.test], operations: []"))).await;
+    let closed = product("closed", "hosts: [closed.test, '*.closed.test'], operations: []");
+    gateways.apply(&(open + &closed + &product("dry", "hosts: [dry.closed.test], dryRun: true"))).await;
     for to in gateways.both() {
         assert_eq!(send(to, "GET other.test/", &[]).await.status, 200, "{to}");
-        assert_eq!(send(to, "GET closed.test/", &[]).await.status, 401, "{to}");
+        for line in ["GET closed.test/", "GET dry.closed.test/"] {
+            assert_eq!(send(to, line, &[]).await.status, 401, "{to} {line}");
+        }
     }
 }
 

@@ -169,12 +169,17 @@ impl ApiProducts {
         self.by_specificity(head).into_iter().flatten().map(Arc::as_ref).collect()
     }
 
-    /// Whether the most specific name of the host has only products without operations. No wildcard's product opens it then.
-    fn is_closed(&self, head: &Parts) -> bool {
-        let first = self.by_specificity(head).into_iter().find(|products| products.iter().any(|one| one.is_granted));
-        let mut enforced =
-            first.into_iter().flatten().filter(|one| one.is_granted && !one.enforcement.is_dry_run).peekable();
-        enforced.peek().is_some() && enforced.all(|product| product.operations.is_empty())
+    /// How many of the products [`Self::of_host`] decide. A name whose enforced products have no operations hides the wildcards above it.
+    fn deciding_count(&self, head: &Parts) -> usize {
+        let mut count = 0;
+        for products in self.by_specificity(head) {
+            count += products.len();
+            let mut enforced = products.iter().filter(|one| one.is_granted && !one.enforcement.is_dry_run).peekable();
+            if enforced.peek().is_some() {
+                return if enforced.all(|product| product.operations.is_empty()) { count } else { usize::MAX };
+            }
+        }
+        count
     }
 
     /// The products of each name that matches the host of a request, the most specific name first.
@@ -221,8 +226,8 @@ impl ApiProducts {
         if products.is_empty() {
             return Ok(Vec::new());
         }
-        if products.iter().any(|product| product.operations.is_empty()) && self.is_closed(head) {
-            products.retain(|product| product.operations.is_empty());
+        if products.iter().any(|product| product.operations.is_empty()) {
+            products.truncate(self.deciding_count(head));
         }
         match decide(&products, head, secrets) {
             Ok(charges) => Ok(charges),
