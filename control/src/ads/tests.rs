@@ -105,9 +105,9 @@ impl Fixture {
         }
         let done = |proxy: &ProxyStatus| proxy.types.values().all(|progress| progress.acknowledged == Some(wanted));
         // No gateway has a certificate here, so no proxy subscribes to secrets. Only an Envoy uses ECDS.
-        let optional = [ResourceType::Secret, ResourceType::ExtensionConfig];
         let is_subscribed = |proxy: &ProxyStatus| {
-            ResourceType::all().all(|one| optional.contains(&one) || proxy.types.contains_key(&one))
+            let mut types = ResourceType::all().filter(|one| *one != ResourceType::ExtensionConfig);
+            types.all(|one| proxy.types.contains_key(&one) == (one != ResourceType::Secret))
         };
         proxies.len() == 1 && is_subscribed(&proxies[0]) && proxies.iter().all(done)
     }

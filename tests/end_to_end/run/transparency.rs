@@ -124,8 +124,11 @@ async fn a_stopped_instance_refuses_connections_also_after_http() {
 /// Keeps an HTTP/1.1 connection to an instance, and an HTTP/2 connection to its service, and waits until they are told to go.
 const UNTIL_CLOSED: &str = r"import socket
 http1 = socket.create_connection(('one.web', 8080))
-http1.sendall(b'HEAD / HTTP/1.1\r\nhost: web\r\n\r\n')
-http1.recv(9999)
+http1.sendall(b'GET / HTTP/1.1\r\nhost: web\r\n\r\n')
+response = b''
+while not response.endswith(b'called by shop'):
+    response += http1.recv(9999)
+assert b'connection: close' not in response.lower()
 http2 = socket.create_connection(('web', 8080))
 http2.sendall(b'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n' + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0]))
 frames = http2.makefile('rb')
