@@ -66,9 +66,15 @@ pub(crate) fn spawn_saved_usage(dir: StateDir, connections: ServerConnections, t
     });
 }
 
-/// Tries to store the usage that is left. The ADS stream has to be open, since that proves the proxy to be a gateway.
+/// Tries to return the leased tokens, and to store the usage that is left. The ADS stream has to be open, since that proves
+/// which limits the proxy enforces.
 pub(crate) async fn flush(shared: &ProxyShared, connections: &ServerConnections) {
-    shared.usage.flush(|usage| report(connections.clone(), usage), FLUSH_TIMEOUT).await;
+    let lease = |request| async move {
+        let channel = connections.clone().next().await.channel;
+        RateLimitsClient::new(channel).lease_tokens(request).await.map(Response::into_inner)
+    };
+    let usage = shared.usage.flush(|usage| report(connections.clone(), usage), FLUSH_TIMEOUT);
+    tokio::join!(shared.limiter.return_leases(lease), usage);
 }
 
 async fn report(mut connections: ServerConnections, usage: ReportUsageRequest) -> Result<(), Status> {

@@ -2,10 +2,12 @@
 //!
 //! - A lease grows with the demand, to a fraction of a second of it, or seconds for a quota.
 //!   It is renewed before it is exhausted. Then no request waits.
-//! - It is renewed when half of the last granted prefetch is left. So it holds at most one and a half prefetches.
-//! - A key's first request leases only its own cost. So keys that occur once hold no tokens, unless they are checked before they are charged.
+//! - It is renewed when half of the last granted prefetch is left. What it holds beyond one and a half prefetches is returned:
+//!   those are the tokens of denied or cancelled requests.
+//! - A key's first request leases only its own cost. So keys that occur once hold no tokens.
 //! - A request that the bucket cannot pay in full leases nothing.
-//! - Tokens are never returned. They expire when their bucket is refilled.
+//! - Tokens expire when their bucket is refilled.
+//! - Tokens leave the lease before the call that returns them. So a failed call loses them, and none is ever used twice.
 //! - One call is in flight at a time, for all buckets that need tokens.
 
 use std::{
@@ -18,7 +20,7 @@ use parking_lot::Mutex;
 use proto::ratelimit::{LeaseTokensRequest, LeaseTokensResponse, TokenLease, TokenRequest};
 use tokio::{
     sync::{Notify, oneshot},
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tonic::Status;
 use types::rate::{BucketKey, Charge, Rate};
@@ -81,6 +83,8 @@ struct Lease {
     rate: Rate,
     tokens: u64,
     expires: Instant,
+    /// [`TokenLease::refill_at`].
+    refill_at: u64,
     /// What the bucket had left, and when that was. `None` before the first response.
     remaining: Option<(u64, Instant)>,
     /// The tokens that the last grant had beyond those that were needed.
@@ -105,6 +109,7 @@ impl Lease {
             rate: charge.rate,
             tokens: 0,
             expires: now,
+            refill_at: 0,
             remaining: None,
             size: 0,
             may_prefetch: false,
@@ -119,6 +124,29 @@ impl Lease {
     fn bucket_status(&self, now: Instant) -> BucketStatus {
         let remaining = self.tokens.saturating_add(self.remaining.map_or(0, |(remaining, _)| remaining));
         BucketStatus { limit: self.rate.burst(), remaining, reset: self.expires.saturating_duration_since(now) }
+    }
+
+    /// The tokens that have not expired.
+    fn held(&self, now: Instant) -> u64 {
+        if now < self.expires { self.tokens } else { 0 }
+    }
+
+    /// The tokens that it should return.
+    fn surplus(&self, now: Instant) -> u64 {
+        if self.waiters.is_empty() { self.held(now).saturating_sub(self.size.saturating_add(self.size / 2)) } else { 0 }
+    }
+
+    /// A request that leases nothing, and returns these tokens.
+    fn give_up(&mut self, (limit, key): &LeaseKey, returned: u64) -> TokenRequest {
+        self.tokens -= returned;
+        TokenRequest {
+            limit: limit.to_string(),
+            key: key.to_vec().into(),
+            client: self.client.as_deref().unwrap_or_default().to_owned(),
+            returned,
+            refill_at: self.refill_at,
+            ..TokenRequest::default()
+        }
     }
 
     /// `None` if only the global bucket can decide.
@@ -139,8 +167,12 @@ impl Lease {
         (is_recent && status.remaining < cost).then_some(Outcome::Exhausted(status))
     }
 
-    fn request(&mut self, (limit, key): &LeaseKey, now: Instant) -> TokenRequest {
+    fn request(&mut self, key: &LeaseKey, now: Instant) -> TokenRequest {
         self.waiters.retain(|(_, waiter)| !waiter.is_closed());
+        let surplus = self.surplus(now);
+        if surplus > 0 {
+            return self.give_up(key, surplus);
+        }
         let (target, least) =
             if self.rate.is_quota() { (QUOTA_LEASE_TARGET, QUOTA_PREFETCH_MIN) } else { (LEASE_TARGET, 1) };
         let prefetch = match self.remaining {
@@ -150,7 +182,7 @@ impl Lease {
             Some((_, at)) if now < at + target => self.size.saturating_mul(2).max(least),
             Some(_) => (self.size / 2).max(least),
         };
-        let held = if now < self.expires { self.tokens } else { 0 };
+        let held = self.held(now);
         let all_or_nothing = self.waiters.iter().any(|(cost, _)| *cost > 1);
         // After a refusal, only the waiters that the bucket can pay for.
         let recent = self.remaining.filter(|(_, at)| all_or_nothing && self.was_refused && now < *at + DENIAL_TTL);
@@ -158,26 +190,26 @@ impl Lease {
         let add = |sum: u64, cost: u64| sum.checked_add(cost).filter(|sum| *sum <= payable).unwrap_or(sum);
         let waiting = self.waiters.iter().map(|(cost, _)| *cost).fold(0, add);
         TokenRequest {
-            limit: limit.to_string(),
-            key: key.to_vec().into(),
-            client: self.client.as_deref().unwrap_or_default().to_owned(),
             needed: waiting.saturating_sub(held),
             prefetch: prefetch.min(self.rate.burst()),
             all_or_nothing,
+            ..self.give_up(key, 0)
         }
     }
 
     /// Adds what a call has got, and serves the waiters in order. `sent`: when the call began, which is before the members' clock was read.
-    fn add(&mut self, needed: u64, granted: &TokenLease, sent: Instant, now: Instant) {
+    fn add(&mut self, request: &TokenRequest, granted: &TokenLease, sent: Instant, now: Instant) {
         let expires = sent.checked_add(Duration::from_micros(granted.ttl_micros)).unwrap_or(sent);
         // Tokens that expire while the call is in flight may be from before a refill.
-        let kept = if now < self.expires { self.tokens } else { 0 };
-        self.tokens = kept.saturating_add(granted.tokens);
+        self.tokens = self.held(now).saturating_add(granted.tokens);
         self.expires = expires;
-        self.size = granted.tokens.saturating_sub(needed);
-        self.was_refused = granted.tokens < needed;
-        // The first call requests no prefetch.
-        self.may_prefetch = self.remaining.is_none() || self.size > 0;
+        self.refill_at = granted.refill_at;
+        self.was_refused = granted.tokens < request.needed;
+        if request.returned == 0 {
+            self.size = granted.tokens.saturating_sub(request.needed);
+            // The first call requests no prefetch.
+            self.may_prefetch = self.remaining.is_none() || self.size > 0;
+        }
         self.remaining = Some((granted.remaining, now));
         // Tokens that have expired in flight still serve the waiters. Otherwise a bucket that is refilled faster than a round trip would serve none.
         while let Some((cost, waiter)) = self.waiters.pop_front() {
@@ -196,6 +228,20 @@ impl Lease {
 impl Leases {
     pub(crate) fn new(capacity: usize) -> Self {
         Self { state: Mutex::default(), has_queued: Notify::new(), capacity }
+    }
+
+    /// Orders the charges of a request: the local ones, and then the global ones by how many such requests their buckets can pay for.
+    pub(crate) fn sort(&self, charges: &mut [&Charge]) {
+        if charges.iter().filter(|charge| charge.enforcement.is_global).count() < 2 {
+            return charges.sort_by_key(|charge| charge.enforcement.is_global);
+        }
+        let now = Instant::now();
+        let leases = &self.state.lock().leases;
+        let payable = |charge: &Charge| {
+            let lease = leases.get(&(charge.limit.clone(), charge.key)).filter(|lease| now < lease.expires);
+            lease.map_or(charge.rate.burst(), |lease| lease.bucket_status(now).remaining) / charge.cost.max(1)
+        };
+        charges.sort_by_key(|charge| charge.enforcement.is_global.then(|| payable(charge)));
     }
 
     pub(crate) async fn take(&self, charge: &Charge) -> Outcome {
@@ -239,9 +285,31 @@ impl Leases {
     }
 
     pub(crate) fn refund(&self, charge: &Charge) {
-        if let Some(lease) = self.state.lock().leases.get_mut(&(charge.limit.clone(), charge.key)) {
-            lease.tokens = lease.tokens.saturating_add(charge.cost);
+        let key = (charge.limit.clone(), charge.key);
+        let LeaseTable { leases, queue, .. } = &mut *self.state.lock();
+        let Some(lease) = leases.get_mut(&key) else { return };
+        lease.tokens = lease.tokens.saturating_add(charge.cost);
+        if lease.surplus(Instant::now()) > 0 && !std::mem::replace(&mut lease.is_requested, true) {
+            queue.push_back(key);
+            self.has_queued.notify_one();
         }
+    }
+
+    pub(crate) async fn return_all<Call>(&self, call: impl Fn(LeaseTokensRequest) -> Call) -> Result<(), Status>
+    where
+        Call: Future<Output = Result<LeaseTokensResponse, Status>>,
+    {
+        let now = Instant::now();
+        let give_up = |(key, lease): (&LeaseKey, &mut Lease)| {
+            let held = lease.held(now);
+            (held > 0).then(|| lease.give_up(key, held))
+        };
+        let all: Vec<_> = self.state.lock().leases.iter_mut().filter_map(give_up).collect();
+        for buckets in all.chunks(LEASES_PER_CALL_MAX) {
+            let response = timeout_at(now + WAIT_MAX, call(LeaseTokensRequest { buckets: buckets.to_vec() })).await;
+            response.unwrap_or_else(|_| Err(no_response()))?;
+        }
+        Ok(())
     }
 
     /// Evicts the leases that have expired.
@@ -259,15 +327,14 @@ impl Leases {
         let mut last_error = String::new();
         loop {
             let sent = Instant::now();
-            let (keys, buckets): (Vec<_>, Vec<_>) = self.next_requests(sent).into_iter().unzip();
-            if keys.is_empty() {
+            let requests = self.next_requests(sent);
+            if requests.is_empty() {
                 self.has_queued.notified().await;
                 continue;
             }
-            let requests: Vec<_> = keys.into_iter().zip(buckets.iter().map(|bucket| bucket.needed)).collect();
+            let buckets = requests.iter().map(|(_, request)| request.clone()).collect();
             let response = timeout(WAIT_MAX, call(LeaseTokensRequest { buckets })).await;
-            let response =
-                response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the control plane does not respond")));
+            let response = response.unwrap_or_else(|_| Err(no_response()));
             self.apply(requests, response.as_ref().ok().map(|response| &response.leases[..]), sent);
             let error = match &response {
                 Ok(response) => response.leases.iter().map(|lease| &*lease.error).find(|error| !error.is_empty()),
@@ -292,20 +359,20 @@ impl Leases {
         keys.filter_map(|key| Some((key.clone(), leases.get_mut(&key)?.request(&key, now)))).collect()
     }
 
-    /// `requests`: each bucket with the tokens that were needed. `granted`: `None` if the call has failed.
-    fn apply(&self, requests: Vec<(LeaseKey, u64)>, granted: Option<&[TokenLease]>, sent: Instant) {
+    /// `granted`: `None` if the call has failed.
+    fn apply(&self, requests: Vec<(LeaseKey, TokenRequest)>, granted: Option<&[TokenLease]>, sent: Instant) {
         let now = Instant::now();
         let LeaseTable { leases, queue, failures } = &mut *self.state.lock();
         failures.record(granted.is_none(), sent, now);
-        for (index, (key, needed)) in requests.into_iter().enumerate() {
+        for (index, (key, request)) in requests.into_iter().enumerate() {
             let Some(lease) = leases.get_mut(&key) else { continue };
             let granted = granted.and_then(|all| all.get(index));
             lease.failures.record(granted.is_some_and(|granted| !granted.error.is_empty()), sent, now);
             if let Some(granted) = granted.filter(|granted| granted.error.is_empty()) {
-                lease.add(needed, granted, sent, now);
+                lease.add(&request, granted, sent, now);
             }
             lease.waiters.retain(|(_, waiter)| !waiter.is_closed());
-            lease.is_requested = !lease.waiters.is_empty();
+            lease.is_requested = !lease.waiters.is_empty() || lease.surplus(now) > 0;
             if lease.is_requested {
                 queue.push_back(key);
             }
@@ -313,10 +380,14 @@ impl Leases {
     }
 }
 
+fn no_response() -> Status {
+    Status::deadline_exceeded("the control plane does not respond")
+}
+
 /// Keeps the leases that requests wait for, and up to `kept` of those with tokens. Evicting a lease only wastes its tokens.
 fn evict(leases: &mut HashMap<LeaseKey, Lease>, queue: &mut VecDeque<LeaseKey>, mut kept: usize, now: Instant) {
     leases.retain(|_, lease| {
-        let is_kept = lease.tokens > 0 && now < lease.expires && kept > 0;
+        let is_kept = lease.held(now) > 0 && kept > 0;
         kept -= usize::from(is_kept);
         is_kept || lease.waiters.iter().any(|(_, waiter)| !waiter.is_closed())
     });

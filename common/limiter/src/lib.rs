@@ -5,8 +5,8 @@
 //! Out:  a [`Verdict`]; calls to the members, by a function that the owner passes.
 //!
 //! - A token of a global bucket is used only while it is leased. So all proxies together never exceed a limit.
-//! - A request that one limit denies costs the others nothing. Its refunded tokens stay in this process, so quotas are charged
-//!   after rate limits, and limits without `by`, which all clients share, last.
+//! - A request that one limit denies costs the others nothing. Its tightest global bucket is charged first, so a flood of denied
+//!   requests rarely leases tokens that others need. What it does lease is returned.
 //! - Memory is bounded, however many keys clients generate.
 
 mod leases;
@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use proto::ratelimit::{LeaseTokensRequest, LeaseTokensResponse};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
-use types::rate::{Buckets, Charge, SHARED_BUCKET, unix_micros};
+use types::rate::{Buckets, Charge, unix_micros};
 
 use self::leases::Leases;
 pub use self::{
@@ -124,17 +124,8 @@ impl Limiter {
 
     /// Takes the tokens of all charges, or of none. It waits for the members only if a global bucket has no lease left.
     pub async fn charge(&self, charges: &[Charge]) -> Verdict {
-        self.take_all(charges, false).await
-    }
-
-    /// The verdict that [`Self::charge`] would give now. It takes no tokens.
-    pub async fn check(&self, charges: &[Charge]) -> Verdict {
-        self.take_all(charges, true).await
-    }
-
-    async fn take_all(&self, charges: &[Charge], always_refunds: bool) -> Verdict {
         let mut charges: Vec<_> = charges.iter().collect();
-        charges.sort_by_key(|one| (one.enforcement.is_global, one.key == SHARED_BUCKET, one.rate.is_quota()));
+        self.leases.sort(&mut charges);
         let mut verdict = Verdict::default();
         let mut taken = Vec::new();
         let began = Instant::now();
@@ -160,7 +151,7 @@ impl Limiter {
             }
             verdict.dry_run = Some(denial);
         }
-        if always_refunds || verdict.denial.is_some() {
+        if verdict.denial.is_some() {
             // A token from before a refill must not be added to the new ones.
             for (charge, _) in taken.into_iter().filter(|(_, refill)| Instant::now() < *refill) {
                 self.refund(charge);
@@ -183,6 +174,16 @@ impl Limiter {
             }
         };
         tokio::join!(self.leases.run(call), prune);
+    }
+
+    /// Returns all leased tokens by `call`, before the process exits. It gives up after a second, and what is left then is lost.
+    pub async fn return_leases<Call>(&self, call: impl Fn(LeaseTokensRequest) -> Call)
+    where
+        Call: Future<Output = Result<LeaseTokensResponse, Status>>,
+    {
+        if let Err(status) = self.leases.return_all(call).await {
+            tracing::warn!(error = status.message(), "cannot return the leased tokens of global rate limits");
+        }
     }
 
     fn take_local(&self, charge: &Charge) -> Outcome {

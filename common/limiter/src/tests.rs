@@ -32,7 +32,7 @@ async fn with_members(
 }
 
 fn grant_all(request: &LeaseTokensRequest) -> LeaseTokensResponse {
-    let lease = |tokens| TokenLease { tokens, remaining: 1 << 30, ttl_micros: 1 << 40, error: String::new() };
+    let lease = |tokens| TokenLease { tokens, remaining: 1 << 30, ttl_micros: 1 << 40, ..TokenLease::default() };
     LeaseTokensResponse { leases: request.buckets.iter().map(|one| lease(one.needed + one.prefetch)).collect() }
 }
 
@@ -56,7 +56,7 @@ async fn a_client_beyond_its_own_limit_leases_nothing_of_a_shared_one() {
         assert!(request.buckets.iter().all(|one| one.limit == "own"), "{request:?}");
         Ok(LeaseTokensResponse { leases: vec![TokenLease { ttl_micros: 1 << 40, ..TokenLease::default() }] })
     };
-    let charges = [Charge { key: SHARED_BUCKET, ..charge("shared", 9, true) }, charge("own", 9, true)];
+    let charges = [charge("shared", 90, true), charge("own", 9, true)];
     let denied = async { assert_eq!(limiter.charge(&charges).await.denial, Some(Denial::Exceeded("own".into()))) };
     with_members(&limiter, members, denied).await;
 }

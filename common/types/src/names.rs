@@ -133,6 +133,10 @@ pub const JWT_METADATA: [&str; 2] = ["envoy.filters.http.jwt_authn", "payload"];
 pub const API_CLIENT_METADATA: &str = "api_client";
 /// The key of the dynamic metadata that has the digests of the API keys which an earlier check has removed from an Envoy's request.
 pub const API_KEYS_METADATA: &str = "api_keys";
+/// The key of the dynamic metadata, and of the descriptor entry, which says that [`API_STEP_CHARGE`] charges the `RateLimit`s too.
+pub const DEFERRED_METADATA: &str = "deferred";
+/// The namespace of the dynamic metadata that Envoy's rate limit filter sets. It has the deferred descriptors, by the IDs of their limits.
+pub const DESCRIPTORS_METADATA: &str = "envoy.filters.http.ratelimit";
 /// The namespace of the dynamic metadata that Envoy's `ext_authz` filter sets.
 pub const EXT_AUTHZ_METADATA: &str = "envoy.filters.http.ext_authz";
 /// The gRPC metadata by which an Envoy names the step of an API request that it checks. Each step includes those before it.

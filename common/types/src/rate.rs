@@ -173,9 +173,6 @@ impl Bucket {
 /// Names a bucket among those of its limit. It is a digest, so that its size is fixed and it reveals no header or address.
 pub type BucketKey = [u8; 16];
 
-/// The key of the only bucket of a limit without `by`: the SHA-256 digest of nothing.
-pub const SHARED_BUCKET: BucketKey = 0xe3b0_c442_98fc_1c14_9afb_f4c8_996f_b924_u128.to_be_bytes();
-
 /// The buckets of one limit that are not full.
 #[derive(Debug, Default)]
 pub struct Buckets(HashMap<BucketKey, Bucket>);

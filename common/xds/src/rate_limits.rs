@@ -215,11 +215,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_limit_without_attributes_has_the_shared_bucket() {
-        assert_eq!(bucket_key([""; 0]), types::rate::SHARED_BUCKET);
-    }
-
-    #[test]
     fn other_spellings_have_the_same_bucket() {
         let key =
             |attribute: &str, value| bucket_key([LimitAttribute::parse(attribute).expect("known").canonical(value)]);

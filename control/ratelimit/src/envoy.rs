@@ -2,6 +2,7 @@
 //!
 //! - A `Local` limit has separate buckets for each Envoy, on the member that it is connected to.
 //! - An Envoy may check an API request in up to three steps, with other filters between them. Only the last one charges it.
+//!   Envoy's filters cannot refund each other. So the rate limit service defers the descriptors of such a request to that step, by dynamic metadata.
 //! - A check does not learn the status of the response, so usage has 0 for a request that is forwarded.
 
 use std::sync::Arc;
@@ -35,7 +36,7 @@ use types::{
     SpiffeId,
     names::{
         API_CLIENT_METADATA, API_KEYS_METADATA, API_STEP_IDENTIFY, API_STEP_METADATA, API_STEP_TAKE_KEY,
-        DESCRIPTOR_KEYS, EXT_AUTHZ_METADATA, JWT_METADATA, RATE_LIMIT_METADATA,
+        DEFERRED_METADATA, DESCRIPTOR_KEYS, DESCRIPTORS_METADATA, EXT_AUTHZ_METADATA, JWT_METADATA, RATE_LIMIT_METADATA,
     },
     rate::{ApiCall, Charge},
 };
@@ -103,6 +104,24 @@ impl MemberState {
         Ok(cost.zip(spec.rate().bucket()).map(charge))
     }
 
+    /// What the descriptors of a request cost, each with its entries by key.
+    fn charges<'a>(
+        &self,
+        caller: &Caller,
+        descriptors: impl Iterator<Item = &'a Struct>,
+        compiled: &Compiled,
+    ) -> Result<Vec<Charge>, Status> {
+        let mut charges = Vec::new();
+        for (index, descriptor) in descriptors.enumerate() {
+            if index == DESCRIPTORS_MAX {
+                return Err(Status::invalid_argument(format!("a request has at most {DESCRIPTORS_MAX} descriptors")));
+            }
+            let matched = DESCRIPTOR_KEYS.map(|key| entry(descriptor, key)).into();
+            charges.extend(self.charge(caller, matched, |name| entry(descriptor, name), compiled)?);
+        }
+        Ok(charges)
+    }
+
     /// Decodes the configuration once for each change.
     fn api(&self, compiled: &Compiled) -> Result<Arc<DecodedApi>, Status> {
         let source = compiled.api();
@@ -163,14 +182,18 @@ impl MemberState {
             ));
         }
         let (status, response) = match charges {
-            Ok(charges) => {
-                // Envoy's rate limit filter comes next, and cannot refund. So a client that is already throttled is denied here.
-                let is_early = step == API_STEP_IDENTIFY;
-                let verdict =
-                    if is_early { self.limiter.check(&charges).await } else { self.limiter.charge(&charges).await };
-                if is_early && verdict.denial.is_none() {
-                    return Ok(ok_response(&original, &head, Vec::new(), call.as_ref()));
+            Ok(charges) if step == API_STEP_IDENTIFY => {
+                let mut response = ok_response(&original, &head, Vec::new(), call.as_ref());
+                // The last step of a dry run or an anonymous request fails open, which a RateLimit may not.
+                if charges.iter().any(|charge| !charge.enforcement.is_dry_run) {
+                    let metadata = response.dynamic_metadata.get_or_insert_default();
+                    metadata.fields.insert(DEFERRED_METADATA.to_owned(), text("true"));
                 }
+                return Ok(response);
+            }
+            Ok(mut charges) => {
+                charges.extend(self.charges(caller, deferred_descriptors(attributes), &compiled)?);
+                let verdict = self.limiter.charge(&charges).await;
                 let headers = header_values(&verdict).map(overwrite).collect();
                 match verdict.denial.as_ref().map(Denial::response) {
                     Some((status, body)) => (status, denial(status, body, headers, &head)),
@@ -221,6 +244,18 @@ fn head(attributes: &AttributeContext) -> Option<Parts> {
 
 fn dynamic_metadata<'a>(attributes: &'a AttributeContext, [filter, key]: [&str; 2]) -> Option<&'a Kind> {
     attributes.metadata_context.as_ref()?.filter_metadata.get(filter)?.fields.get(key)?.kind.as_ref()
+}
+
+fn deferred_descriptors(attributes: &AttributeContext) -> impl Iterator<Item = &Struct> {
+    let all = attributes.metadata_context.iter().filter_map(|context| context.filter_metadata.get(DESCRIPTORS_METADATA));
+    all.flat_map(|all| all.fields.values()).filter_map(|value| match &value.kind {
+        Some(Kind::StructValue(descriptor)) => Some(descriptor),
+        _ => None,
+    })
+}
+
+fn text(text: impl Into<String>) -> Value {
+    Value { kind: Some(Kind::StringValue(text.into())) }
 }
 
 fn header_values(verdict: &Verdict) -> impl Iterator<Item = HeaderValue> {
@@ -281,7 +316,7 @@ fn ok_response(
     };
     let client = call.map(|call| (API_CLIENT_METADATA, call.client.to_string()));
     let keys = ApiProducts::export_keys(head).map(|keys| (API_KEYS_METADATA, keys));
-    let field = |(name, text): (&str, String)| (name.to_owned(), Value { kind: Some(Kind::StringValue(text)) });
+    let field = |(name, value): (&str, String)| (name.to_owned(), text(value));
     CheckResponse {
         dynamic_metadata: Some(Struct { fields: client.into_iter().chain(keys).map(field).collect() }),
         ..decision(Code::Ok, Some(HttpResponse::OkResponse(changes)))
@@ -289,9 +324,12 @@ fn ok_response(
 }
 
 /// The value of a descriptor's entry; empty if there is none.
-fn entry<'a>(descriptor: &'a RateLimitDescriptor, name: &str) -> &'a str {
+fn entry<'a>(descriptor: &'a Struct, name: &str) -> &'a str {
     let key = if name == "remote.ip" { REMOTE_ADDRESS } else { name };
-    descriptor.entries.iter().find(|entry| entry.key == key).map_or("", |entry| &entry.value)
+    match descriptor.fields.get(key).and_then(|value| value.kind.as_ref()) {
+        Some(Kind::StringValue(value)) => value,
+        _ => "",
+    }
 }
 
 #[tonic::async_trait]
@@ -301,16 +339,21 @@ impl rate_limit_service_server::RateLimitService for RateLimitService {
         request: Request<RateLimitRequest>,
     ) -> Result<Response<RateLimitResponse>, Status> {
         let caller = Caller::of(&request)?;
-        let descriptors = &request.get_ref().descriptors;
-        if descriptors.len() > DESCRIPTORS_MAX {
-            return Err(Status::invalid_argument(format!("a request has at most {DESCRIPTORS_MAX} descriptors")));
+        let by_key = |descriptor: RateLimitDescriptor| Struct {
+            fields: descriptor.entries.into_iter().map(|entry| (entry.key, text(entry.value))).collect(),
+        };
+        let descriptors: Vec<_> = request.into_inner().descriptors.into_iter().map(by_key).collect();
+        if descriptors.iter().any(|descriptor| descriptor.fields.contains_key(DEFERRED_METADATA)) {
+            let by_limit = |descriptor: Struct| {
+                (entry(&descriptor, DESCRIPTOR_KEYS[0]).to_owned(), Value { kind: Some(Kind::StructValue(descriptor)) })
+            };
+            return Ok(Response::new(RateLimitResponse {
+                overall_code: rate_limit_response::Code::Ok.into(),
+                dynamic_metadata: Some(Struct { fields: descriptors.into_iter().map(by_limit).collect() }),
+                ..RateLimitResponse::default()
+            }));
         }
-        let compiled = self.0.compiled()?;
-        let mut charges = Vec::new();
-        for descriptor in descriptors {
-            let matched = DESCRIPTOR_KEYS.map(|key| entry(descriptor, key)).into();
-            charges.extend(self.0.charge(&caller, matched, |name| entry(descriptor, name), &compiled)?);
-        }
+        let charges = self.0.charges(&caller, descriptors.iter(), &*self.0.compiled()?)?;
         let verdict = self.0.limiter.charge(&charges).await;
         let (code, body) = match &verdict.denial {
             None => (rate_limit_response::Code::Ok, ""),

@@ -12,6 +12,7 @@
 mod authz_cache;
 mod coordinator;
 mod envoy;
+mod granted;
 mod limit;
 mod reservations;
 mod usage;
@@ -46,7 +47,7 @@ use tonic::{Request, Response, Status};
 use types::{RateLimiter, SYSTEM_NAMESPACE, SpiffeId};
 
 pub use self::{authz_cache::AuthzCacheService, usage::read_usage};
-use self::{coordinator::Coordinator, envoy::DecodedApi, limit::LimitId};
+use self::{coordinator::Coordinator, envoy::DecodedApi, granted::GrantedTokens, limit::LimitId};
 
 /// Of a request to any of the services. Envoy's checks have the headers of a request.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
@@ -100,6 +101,7 @@ struct MemberState {
     coordinator: Coordinator,
     report_budgets: Mutex<RateLimiter<SpiffeId>>,
     call_slots: Mutex<HashMap<SpiffeId, Weak<Semaphore>>>,
+    granted: GrantedTokens,
     /// These three are for Envoys.
     limiter: Limiter,
     usage: UsageCounters,
@@ -120,6 +122,7 @@ impl RateLimitService {
             limits,
             report_budgets: Mutex::new(budgets),
             call_slots: Mutex::default(),
+            granted: GrantedTokens::new(limits.buckets_max),
             limiter: Limiter::new(limits.buckets_max),
             usage: UsageCounters::default(),
             api: Mutex::default(),
@@ -144,8 +147,10 @@ impl RateLimitService {
         AuthorizationServer::new(self.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    /// Stores the exact global buckets, if this member is their coordinator and is about to resign. It times out after `limit`.
+    /// Returns the tokens that this member has leased for its Envoys. Then it stores the exact global buckets, if it is their
+    /// coordinator and is about to resign. That times out after `limit`.
     pub async fn hand_over(&self, limit: Duration) {
+        self.0.limiter.return_leases(|request| self.0.coordinator.lease(request, true)).await;
         if tokio::time::timeout(limit, self.0.coordinator.hand_over()).await.is_err() {
             tracing::warn!("cannot store the buckets of global rate limits: they lose tokens as in a failover");
         }
@@ -230,8 +235,10 @@ impl rate_limits_server::RateLimits for RateLimitService {
             is_allowed.push(may_take);
             allowed.buckets.extend(may_take.then_some(bucket));
         }
+        let keys: Vec<_> = allowed.buckets.iter_mut().map(|bucket| self.0.granted.cap_return(&caller, bucket)).collect();
         let granted =
             if allowed.buckets.is_empty() { Vec::new() } else { self.0.coordinator.lease(allowed, true).await?.leases };
+        keys.into_iter().zip(&granted).for_each(|(key, lease)| self.0.granted.add(key, lease));
         let mut granted = granted.into_iter();
         let error = "this proxy does not enforce the limit, or is an editor's gateway for another namespace's product";
         let refused = || TokenLease { error: error.to_owned(), ..TokenLease::default() };

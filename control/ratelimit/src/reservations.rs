@@ -103,7 +103,7 @@ impl Reservations {
         }
     }
 
-    /// Takes tokens from a bucket. They may be sent once [`Self::take_unsaved`] is stored.
+    /// Credits the returned tokens to a bucket, and takes tokens from it. They may be sent once [`Self::take_unsaved`] is stored.
     pub(crate) fn grant(&mut self, global: GlobalBucket, request: &TokenRequest, now: u64) -> TokenLease {
         let GlobalBucket { key, rate, has_unbounded_keys } = global;
         let id = request.limit.as_str();
@@ -112,7 +112,9 @@ impl Reservations {
         let inherited = limit.inherited(global, self.began).at(rate, now);
         let reserved = limit.reserved.get(&key).map(|reserved| reserved.at(rate, now));
         let worst_case = reserved.filter(|reserved| reserved.used >= inherited.used).unwrap_or(inherited);
-        let before = limit.buckets.get(&key).map_or(worst_case, |known| known.at(rate, now));
+        let mut before = limit.buckets.get(&key).map_or(worst_case, |known| known.at(rate, now));
+        let returned = if request.refill_at == before.refill_at { request.returned.min(before.used) } else { 0 };
+        before.used -= returned;
         let is_refused = request.all_or_nothing && request.needed > before.available(rate);
         let needed = if is_refused { 0 } else { request.needed.min(before.available(rate)) };
         let prefetch = if is_refused { 0 } else { request.prefetch };
@@ -127,7 +129,10 @@ impl Reservations {
         let inherited_used = if bucket.refill_at <= inherited.refill_at { inherited.used } else { 0 };
         let is_covered = bucket.used <= inherited_used.saturating_add(unreserved)
             || reserved.is_some_and(|reserved| reserved.used >= bucket.used && reserved.refill_at >= bucket.refill_at);
-        if tokens > 0 && !is_covered {
+        // Otherwise a failover would lose the returned tokens.
+        let is_too_high =
+            returned > 0 && reserved.is_some_and(|reserved| reserved.used > bucket.used.saturating_add(spare));
+        if (tokens > 0 && !is_covered) || is_too_high {
             if has_unbounded_keys && reserved.is_none() && limit.reserved.len() >= UNBOUNDED_KEY_RESERVATIONS_MAX {
                 self.unsaved.extend(limit.drop_smaller_half(now).iter().map(|key| (bucket_record(id, key), None)));
                 writes_record = true;
@@ -144,7 +149,7 @@ impl Reservations {
             self.unsaved.insert(format!("{PREFIX}{id}/{ANY}"), Some(json(&limit.record)));
         }
         let ttl_micros = bucket.refill_at.saturating_sub(now);
-        TokenLease { tokens, remaining: bucket.available(rate), ttl_micros, error: String::new() }
+        TokenLease { tokens, remaining: bucket.available(rate), ttl_micros, error: String::new(), refill_at: bucket.refill_at }
     }
 
     /// Removes the buckets that are full again, and the limits that no longer exist.
@@ -264,7 +269,16 @@ mod tests {
 
         fn grant(&mut self, bucket: GlobalBucket, needed: u64, prefetch: u64, now: u64) -> u64 {
             let request = TokenRequest { limit: "ratelimit/a/b".to_owned(), needed, prefetch, ..Default::default() };
-            let tokens = self.coordinator.grant(bucket, &request, now).tokens;
+            self.lease(bucket, &request, now).tokens
+        }
+
+        fn give_back(&mut self, bucket: GlobalBucket, returned: u64, refill_at: u64, now: u64) {
+            let request = TokenRequest { limit: "ratelimit/a/b".to_owned(), returned, refill_at, ..Default::default() };
+            self.lease(bucket, &request, now);
+        }
+
+        fn lease(&mut self, bucket: GlobalBucket, request: &TokenRequest, now: u64) -> TokenLease {
+            let lease = self.coordinator.grant(bucket, request, now);
             for (key, value) in std::mem::take(&mut self.coordinator.unsaved) {
                 self.writes += 1;
                 match value {
@@ -272,7 +286,7 @@ mod tests {
                     None => self.store.remove(&key),
                 };
             }
-            tokens
+            lease
         }
 
         /// Stops the coordinator gracefully. At most this many of its last writes succeed.
@@ -433,24 +447,85 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn denied_requests_and_an_exit_strand_no_tokens() {
+        let [shared, own] = [(1, 100), (2, 1_000)].map(|(key, requests)| bucket(key, requests, Period::Month, false));
+        let cluster = Mutex::new(Cluster::new());
+        let members = |request: LeaseTokensRequest| {
+            let grant = |one: &TokenRequest| {
+                cluster.lock().lease(if one.key[..] == shared.key { shared } else { own }, one, 1)
+            };
+            ready(Ok(LeaseTokensResponse { leases: request.buckets.iter().map(grant).collect() }))
+        };
+        let used = |bucket: GlobalBucket| {
+            cluster.lock().coordinator.limits["ratelimit/a/b"].buckets.get(&bucket.key).map(|bucket| bucket.used)
+        };
+        // This proxy does not know that another has emptied the larger bucket, so it charges the smaller one first.
+        cluster.lock().grant(own, 1_000, 0, 1);
+        let enforcement = Enforcement { is_global: true, is_dry_run: false, fails_open: false };
+        let charges = [shared, own].map(|GlobalBucket { key, rate, .. }| Charge {
+            limit: "ratelimit/a/b".into(),
+            key,
+            client: None,
+            rate,
+            cost: 1,
+            enforcement,
+        });
+        let limiter = Limiter::new(10);
+        let traffic = async {
+            let verdicts = futures_util::future::join_all((0..60).map(|_| limiter.charge(&charges))).await;
+            assert!(verdicts.iter().all(|verdict| verdict.denial.is_some()));
+            sleep(Duration::from_millis(1)).await;
+            assert!(used(shared) <= Some(1), "{:?}", used(shared));
+            for _ in 0..3 {
+                assert_eq!(limiter.charge(&charges[..1]).await.denial, None);
+                sleep(Duration::from_millis(1)).await;
+            }
+            assert!(used(shared) > Some(3), "there is a prefetch");
+            limiter.return_leases(members).await;
+        };
+        tokio::select! {
+            () = limiter.run(members) => unreachable!("it never returns"),
+            () = traffic => {}
+        }
+        cluster.lock().fail_over(2);
+        assert_eq!(cluster.lock().grant(shared, u64::MAX, 0, 3), 97);
+    }
+
+    #[test]
+    fn tokens_from_before_a_refill_are_not_credited() {
+        let mut cluster = Cluster::new();
+        let limit = bucket(0, 10, Period::Minute, false);
+        cluster.grant(limit, 10, 0, 0);
+        cluster.grant(limit, 10, 0, 61 * SECOND);
+        cluster.give_back(limit, 10, 60 * SECOND, 62 * SECOND);
+        assert_eq!(cluster.grant(limit, 10, 0, 63 * SECOND), 0);
+    }
+
     proptest! {
         #[test]
         fn no_failover_lets_a_bucket_exceed_its_limit_within_a_period(
             requests in 1..200_u64,
             per in select(&[Period::Second, Period::Minute, Period::Day][..]),
             has_unbounded_keys: bool,
-            steps in vec((0..3_u128, 0..20_u64, 0..50_u64, prop::bool::weighted(0.1), 0..6_usize), 0..200),
+            steps in vec((0..3_u128, 0..20_u64, 0..50_u64, prop::bool::weighted(0.1), 0..6_usize, 0..10_u64), 0..200),
         ) {
             let mut cluster = Cluster::new();
-            let mut granted = [0; 3];
-            for (now, (key, needed, prefetch, fails_over, last_writes)) in (1..).map(|step| step * 1_000).zip(steps) {
+            let mut leases = [(0, 0); 3];
+            for (now, (key, needed, prefetch, fails_over, last_writes, returned)) in (1..).map(|step| step * 1_000).zip(steps) {
                 if fails_over {
                     cluster.hand_over(last_writes, now);
                 }
                 cluster.coordinator.prune(now, |_| true);
-                granted[key as usize] += cluster.grant(bucket(key, requests, per, has_unbounded_keys), needed, prefetch, now);
+                let (granted, refill_at) = &mut leases[key as usize];
+                let returned = returned.min(*granted);
+                let limit = "ratelimit/a/b".to_owned();
+                let request = TokenRequest { limit, needed, prefetch, returned, refill_at: *refill_at, ..Default::default() };
+                let lease = cluster.lease(bucket(key, requests, per, has_unbounded_keys), &request, now);
+                *granted = *granted - returned + lease.tokens;
+                *refill_at = lease.refill_at;
+                prop_assert!(*granted <= requests, "{granted} at {now}");
             }
-            prop_assert!(granted.iter().all(|granted| *granted <= requests), "{granted:?}");
         }
     }
 }

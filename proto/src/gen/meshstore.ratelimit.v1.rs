@@ -25,6 +25,12 @@ pub struct TokenRequest {
     /// Grants nothing unless the bucket has all that is needed. A part of a request's cost would be stranded at its proxy.
     #[prost(bool, tag = "6")]
     pub all_or_nothing: bool,
+    /// Leased tokens that go back to the bucket. The caller has given them up before the call, and never sends them again.
+    #[prost(uint64, tag = "7")]
+    pub returned: u64,
+    /// That of the lease of the returned tokens. They are ignored if the bucket has been refilled since.
+    #[prost(uint64, tag = "8")]
+    pub refill_at: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LeaseTokensResponse {
@@ -45,6 +51,9 @@ pub struct TokenLease {
     /// Why the bucket is unknown. Then the other fields are not set.
     #[prost(string, tag = "4")]
     pub error: ::prost::alloc::string::String,
+    /// When the bucket is refilled, in microseconds of Unix time by the coordinator's clock.
+    #[prost(uint64, tag = "5")]
+    pub refill_at: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportUsageRequest {
@@ -307,7 +316,7 @@ pub mod rate_limits_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Takes tokens from global buckets. For proxies, and for members, which forward their calls to the coordinator.
+        /// Takes tokens from global buckets, or returns them. For proxies, and for members, which forward their calls to the coordinator.
         pub async fn lease_tokens(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaseTokensRequest>,
@@ -403,7 +412,7 @@ pub mod rate_limits_server {
     /// Generated trait containing gRPC methods that should be implemented for use with RateLimitsServer.
     #[async_trait]
     pub trait RateLimits: std::marker::Send + std::marker::Sync + 'static {
-        /// Takes tokens from global buckets. For proxies, and for members, which forward their calls to the coordinator.
+        /// Takes tokens from global buckets, or returns them. For proxies, and for members, which forward their calls to the coordinator.
         async fn lease_tokens(
             &self,
             request: tonic::Request<super::LeaseTokensRequest>,

@@ -402,6 +402,29 @@ async fn a_throttled_client_uses_up_no_shared_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_concurrent_burst_takes_only_what_is_admitted_of_a_shared_limit() {
+    let mut gateways = Gateways::start().await;
+    let resources = [
+        product("small", "hosts: [shared.test], quota: {requests: 2, per: month}"),
+        product("large", "hosts: [shared.test]"),
+        client("ann", "products: [small]"),
+        client("bob", "products: [large]"),
+        client("eve", "products: [small]"),
+        limit("shared.test", "scope: Global, by: [request.host], requests: 12, per: hour"),
+    ];
+    gateways.apply(&resources.concat()).await;
+    await_coordinator(&gateways.mesh).await;
+    let admitted = async |to, key| {
+        let headers = [("x-api-key", key)];
+        let replies = futures_util::future::join_all((0..30).map(|_| send(to, "GET shared.test/", &headers))).await;
+        replies.iter().filter(|reply| reply.status == 200).count()
+    };
+    assert_eq!(admitted(gateways.envoy, "annann").await, 2);
+    assert_eq!(admitted(gateways.ours, "eveeve").await, 2);
+    assert_eq!(admitted(gateways.envoy, "bobbob").await, 8);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_members_only_keyed_operations_fail_closed() {
     let mut gateways = Gateways::start().await;
     let others = product("dry", "hosts: [dry.test], dryRun: true") + &limit("local", "requests: 100, per: hour");

@@ -59,7 +59,7 @@ use proto::{
 };
 use types::names::{
     API_CLIENT_METADATA, API_HEADERS, API_STEP_CHARGE, API_STEP_IDENTIFY, API_STEP_METADATA, API_STEP_TAKE_KEY,
-    DESCRIPTOR_KEYS, EXT_AUTHZ_METADATA, JWT_METADATA, RATE_LIMIT_METADATA,
+    DEFERRED_METADATA, DESCRIPTOR_KEYS, DESCRIPTORS_METADATA, EXT_AUTHZ_METADATA, JWT_METADATA, RATE_LIMIT_METADATA,
 };
 use xds::{AnonymousRequests, LimitAttribute, anonymous_requests};
 
@@ -211,7 +211,7 @@ fn check(step: &str) -> [HttpFilter; 2] {
             transport_api_version: ApiVersion::V3.into(),
             filter_enabled_metadata: Some(has_matched(authorization::HTTP, API_PREFIX, rule)),
             failure_mode_allow: rule == FAIL_OPEN,
-            metadata_context_namespaces: vec![JWT_METADATA[0].to_owned(), EXT_AUTHZ_METADATA.to_owned()],
+            metadata_context_namespaces: [JWT_METADATA[0], EXT_AUTHZ_METADATA, DESCRIPTORS_METADATA].map(str::to_owned).into(),
             status_on_error: Some(unavailable()),
             // Otherwise Envoy joins several `cookie` headers by commas.
             encode_raw_headers: true,
@@ -258,7 +258,7 @@ pub(super) fn http_filters(
     let mut filters = vec![deny_lower_case_methods()];
     filters.extend(requests(before));
     filters.extend(selector.cloned());
-    // Envoy's filters cannot refund each other, so the quota is charged by a later call, after all limits.
+    // Envoy's filters cannot refund each other, so the last call charges the product and these limits together.
     if selector.is_some() && !after.is_empty() {
         filters.extend(check(API_STEP_IDENTIFY));
     }
@@ -302,16 +302,21 @@ fn requests(limits: &[&PortLimit<'_>]) -> Vec<HttpFilter> {
 fn descriptor(limit: &PortLimit<'_>) -> Descriptor {
     let [limit_key, rule_key] = DESCRIPTOR_KEYS.map(str::to_owned);
     let id = GenericKey { descriptor_key: limit_key, descriptor_value: limit.id.clone(), ..GenericKey::default() };
-    let segment = metadata_key::path_segment::Segment::Key(matched_rule(&shadow_prefix(limit)));
-    let path = vec![metadata_key::PathSegment { segment: Some(segment) }];
-    let metadata_key = Some(MetadataKey { key: authorization::HTTP.to_owned(), path });
-    let rule = MetaData { descriptor_key: rule_key, metadata_key, ..MetaData::default() };
+    let rule = metadata_entry(rule_key, authorization::HTTP, matched_rule(&shadow_prefix(limit)));
+    let deferred = metadata_entry(DEFERRED_METADATA.to_owned(), EXT_AUTHZ_METADATA, DEFERRED_METADATA.to_owned());
+    let deferred = ActionSpecifier::Metadata(MetaData { skip_if_absent: true, ..deferred });
     let route = (!limit.spec.routes.is_empty()).then_some("route.name");
     let attributes = limit.spec.by.iter().map(String::as_str).chain(route).filter_map(attribute);
     let guards = limit.spec.by.iter().filter(|_| !fails_closed(limit)).filter_map(|name| require_utf8(name));
     let actions =
-        [ActionSpecifier::GenericKey(id), ActionSpecifier::Metadata(rule)].into_iter().chain(guards).chain(attributes);
+        [ActionSpecifier::GenericKey(id), ActionSpecifier::Metadata(rule), deferred].into_iter().chain(guards).chain(attributes);
     Descriptor { actions: actions.map(|one| Action { action_specifier: Some(one) }).collect(), ..Descriptor::default() }
+}
+
+/// An entry with the value of `key` in a filter's dynamic metadata.
+fn metadata_entry(descriptor_key: String, filter: &str, key: String) -> MetaData {
+    let path = vec![metadata_key::PathSegment { segment: Some(metadata_key::path_segment::Segment::Key(key)) }];
+    MetaData { descriptor_key, metadata_key: Some(MetadataKey { key: filter.to_owned(), path }), ..MetaData::default() }
 }
 
 /// The entry has the attribute's name as its key, except for Envoy's `remote_address`.
