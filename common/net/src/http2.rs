@@ -11,6 +11,7 @@
 mod incoming;
 mod meter;
 mod outgoing;
+mod ping_relay;
 mod tunnel;
 mod window;
 
@@ -23,6 +24,7 @@ pub use self::{
     incoming::Incoming,
     meter::FrameMeter,
     outgoing::{Outgoing, SendBodyError},
+    ping_relay::{ActiveUpstreamGuard, ActiveUpstreams, PingRelay},
     tunnel::TunnelStream,
     window::{WINDOW_BYTES_MAX, WindowBudget, Windows},
 };

@@ -4,7 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use http::request::Parts;
 use http1::BufferedSocket;
-use net::Activity;
+use net::{Activity, http2::ActiveUpstreams};
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 use xds::{Codec, FilterRequest, HttpConfig, RequestView, Route, RouteTable};
@@ -31,6 +31,7 @@ pub(crate) struct HttpConnection {
     pub(crate) server_down: CancellationToken,
     pub(crate) activity: Arc<Activity>,
     pub(crate) pinned: Arc<PinnedConnections>,
+    pub(crate) upstreams: ActiveUpstreams,
     /// The labels that the listener adds to metrics, if they are the same for all requests.
     pub(crate) tags: TagsId,
 }

@@ -416,6 +416,7 @@ async fn forward(
             pinned,
             interim: Some(interim),
             uploader,
+            upstreams: (request.version() == Version::HTTP_2).then(|| connection.upstreams.clone()),
             forwards_connect: forward.forwards_connect,
         },
         instance: captured

@@ -26,7 +26,9 @@ use http::{
 use http_body::Body;
 use http_body_util::BodyExt;
 use http1::{BufferedSocket, date};
-use net::http2::{FrameMeter, Incoming, Outgoing, SendBodyError, TunnelStream, Windows, strip_connection_headers};
+use net::http2::{
+    FrameMeter, Incoming, Outgoing, PingRelay, SendBodyError, TunnelStream, Windows, strip_connection_headers,
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     task::JoinSet,
@@ -74,7 +76,8 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     // A connection may carry the requests of many clients, which must not wait for each other's uploads.
     let windows = limits.h2_windows(streams_max);
     let meter = FrameMeter::downstream(limits.h2_control_frames_max, windows, client.shared.window_budget.clone());
-    let handshake = builder(&client, streams_max, windows).handshake(meter.wrap(LingeringSocket { socket, end: None }));
+    let socket = meter.wrap(LingeringSocket { socket, end: None }, ping_relay(&client));
+    let handshake = builder(&client, streams_max, windows).handshake(socket);
     let mut connection = timeout(idle, handshake).await.map_err(|_| Reason::SETTINGS_TIMEOUT)??;
     let mut is_dead =
         pin!(meter.keep_alive(connection.ping_pong(), KEEP_ALIVE, || client.downstream.info.peer_identity.is_some()));
@@ -102,6 +105,16 @@ pub(super) async fn serve(versions: ConnectionVersions, socket: BufferedSocket) 
     // A stream may still have bytes for its endpoint.
     while streams.join_next().await.is_some() {}
     ended
+}
+
+/// A gateway is the server for clients outside the mesh: one backend that hangs must not cost them the connection to all others.
+fn ping_relay(client: &HttpConnection) -> Option<PingRelay> {
+    let upstreams = client.upstreams.clone();
+    if client.downstream.info.peer_identity.is_some() {
+        Some(PingRelay::for_proxy(upstreams))
+    } else {
+        (!client.config.edge).then(|| PingRelay::for_application(upstreams))
+    }
 }
 
 /// Runs the connection for one poll, and starts a task for each new stream. Ready when it has closed or is flooded.

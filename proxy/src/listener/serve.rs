@@ -36,7 +36,6 @@ use crate::{
         self, Attempt,
         request_line::{TcpClient, client_starts_http},
     },
-    upstream::PinnedConnections,
 };
 
 /// Keeps one connection under the current configuration of its listener.
@@ -149,7 +148,7 @@ impl ActiveConnection<'_> {
 
     async fn serve_http(&mut self, socket: BufferedSocket) -> Result<(), CloseReason> {
         let config = self.chain.http().ok_or(CloseReason::Changed)?;
-        let (versions, current) = watch::channel(self.http_connection(config, Arc::default()));
+        let (versions, current) = watch::channel(self.http_connection(config, None));
         self.versions = Some(versions);
         if self.start.application_protocols.is_empty() {
             // A later version of the listener may match by it.
@@ -162,7 +161,8 @@ impl ActiveConnection<'_> {
         Ok(())
     }
 
-    fn http_connection(&self, config: &Arc<HttpConfig>, pinned: Arc<PinnedConnections>) -> Arc<HttpConnection> {
+    /// A version of the connection. It keeps the upstream connections of the `previous` one.
+    fn http_connection(&self, config: &Arc<HttpConfig>, previous: Option<&HttpConnection>) -> Arc<HttpConnection> {
         let shared = self.listener.shared.clone();
         let client_cert = config.headers.client_cert.element(&self.downstream.info, &shared.own_id);
         Arc::new(HttpConnection {
@@ -175,7 +175,8 @@ impl ActiveConnection<'_> {
             drain: self.http_drain.clone(),
             server_down: self.server_down.clone(),
             activity: self.slot.activity().clone(),
-            pinned,
+            pinned: previous.map(|previous| previous.pinned.clone()).unwrap_or_default(),
+            upstreams: previous.map(|previous| previous.upstreams.clone()).unwrap_or_default(),
         })
     }
 
@@ -226,8 +227,8 @@ impl ActiveConnection<'_> {
             (Some(_), None) => self.drain.cancel(),
             (Some(_), Some(config)) => {
                 if let Some(versions) = &self.versions {
-                    let pinned = versions.borrow().pinned.clone();
-                    versions.send_replace(self.http_connection(config, pinned));
+                    let previous = versions.borrow().clone();
+                    versions.send_replace(self.http_connection(config, Some(&previous)));
                 }
             }
             (None, None) => {}

@@ -49,7 +49,7 @@ const CANCELLED_MAX: u32 = 200;
 /// Opens streams. The connection closes when this and all its streams are gone.
 pub(super) struct Client {
     sender: SendRequest<Bytes>,
-    meter: FrameMeter,
+    pub(super) meter: FrameMeter,
     /// The requests that use the connection.
     pub(super) streams: Arc<AtomicU32>,
     /// Requests whose response has not ended, so far or at all.
@@ -71,7 +71,7 @@ impl Client {
     ) -> Result<(Self, impl Future<Output = Result<(), h2::Error>> + Send + use<>), h2::Error> {
         let settings = &connector.settings;
         let meter = FrameMeter::upstream(settings.h2_windows, connector.window_budget.clone());
-        let (sender, mut connection) = builder(settings).handshake(meter.wrap(io)).await?;
+        let (sender, mut connection) = builder(settings).handshake(meter.wrap(io, None)).await?;
         poll_fn(|cx| {
             meter.begin_poll(|_| false);
             match Pin::new(&mut connection).poll(cx) {

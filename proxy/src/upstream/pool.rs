@@ -20,6 +20,7 @@ use std::{
 };
 
 use http1::BufferedSocket;
+use net::http2::ActiveUpstreamGuard;
 use parking_lot::Mutex;
 use tokio::{
     sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard},
@@ -387,6 +388,7 @@ impl Endpoint {
             worker,
             busy,
             _request: request,
+            _active: None,
             tunnel: Some(Box::new((open, cluster.config.tcp.timeouts))),
         };
         Ok((BufferedSocket::new(connected.io), pooled, labels))
@@ -508,13 +510,20 @@ pub(crate) struct PooledConnection {
     worker: usize,
     busy: InFlightGuard,
     _request: Permit,
+    _active: Option<ActiveUpstreamGuard>,
     /// Counts a connection that has become a tunnel.
     tunnel: Option<Box<(OpenConnectionGuard, TcpTimeouts)>>,
 }
 
 impl PooledConnection {
-    pub(crate) fn new(held: Checkout, worker: usize, busy: InFlightGuard, request: Permit) -> Self {
-        Self { held: Some(held), worker, busy, _request: request, tunnel: None }
+    pub(crate) fn new(
+        held: Checkout,
+        worker: usize,
+        busy: InFlightGuard,
+        request: Permit,
+        active: Option<ActiveUpstreamGuard>,
+    ) -> Self {
+        Self { held: Some(held), worker, busy, _request: request, _active: active, tunnel: None }
     }
 
     /// When a tunnel ends. The cluster's TCP settings apply to CONNECT, not to an upgraded request.

@@ -3,6 +3,7 @@
 use std::{mem, sync::Arc};
 
 use http::{Response, StatusCode, response};
+use net::http2::ActiveUpstreams;
 use parking_lot::Mutex;
 
 use super::{ClientAddresses, PinnedConnections, Uploader};
@@ -18,6 +19,8 @@ pub(crate) struct Requester {
     pub(crate) pinned: Option<Arc<PinnedConnections>>,
     pub(crate) interim: Option<Arc<InterimResponses>>,
     pub(crate) uploader: Option<Uploader>,
+    /// The connections that the client's PINGs wait for, if it speaks HTTP/2.
+    pub(crate) upstreams: Option<ActiveUpstreams>,
     /// Whether the endpoint gets a `CONNECT` request. Otherwise the connection to it is the tunnel.
     pub(crate) forwards_connect: bool,
 }

@@ -98,6 +98,10 @@ pub(crate) async fn send(
         let labels = held.labels();
         let address = held.address();
         let _relief = if reused { None } else { endpoint.relieve_accept_queue() };
+        let active = match (&held, &requester.upstreams) {
+            (Checkout::H2(stream), Some(upstreams)) => Some(upstreams.add(&stream.connection.client.meter)),
+            _ => None,
+        };
         match held.exchange(request, requester.interim.as_deref()).await {
             Ok((parts, body)) => {
                 if !reused && let Checkout::H1(connection) = &mut held {
@@ -110,7 +114,7 @@ pub(crate) async fn send(
                 {
                     return Err(SendFailure::Malformed(Malformed::ContentLength));
                 }
-                let mut pooled = PooledConnection::new(held, worker, busy, permit);
+                let mut pooled = PooledConnection::new(held, worker, busy, permit, active);
                 let switched = (is_tunnel || parts.status == StatusCode::SWITCHING_PROTOCOLS)
                     .then(|| pooled.take_socket())
                     .flatten();

@@ -234,6 +234,7 @@ pub(crate) async fn status(socket: &mut Socket, path: &str) -> Option<u16> {
 /// An HTTP/2 connection.
 pub(crate) struct H2Client {
     sender: SendRequest<Bytes>,
+    pub(crate) pings: h2::PingPong,
     pub(crate) task: AbortOnDropHandle<()>,
 }
 
@@ -250,8 +251,9 @@ impl H2Client {
             .initial_connection_window_size(1 << 30)
             .data_frame_budget(usize::MAX)
             .max_local_error_reset_streams(None);
-        let (sender, connection) = builder.handshake(socket).await.unwrap();
-        Self { sender, task: AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) })) }
+        let (sender, mut connection) = builder.handshake(socket).await.unwrap();
+        let pings = connection.ping_pong().unwrap();
+        Self { sender, pings, task: AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) })) }
     }
 
     /// Sends the head of a request.

@@ -9,7 +9,7 @@ use std::{
     io::{self, IoSlice},
     pin::Pin,
     sync::{Arc, Weak},
-    task::{Context, Poll, ready},
+    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
@@ -22,13 +22,15 @@ use tokio::{
 
 use super::{
     incoming::Received,
+    ping_relay::PingRelay,
     window::{WindowBudget, WindowSizer, Windows},
 };
 
-const PREFACE_BYTES: usize = 24;
-const FRAME_HEADER_BYTES: usize = 9;
+pub(super) const PREFACE_BYTES: usize = 24;
+pub(super) const FRAME_HEADER_BYTES: usize = 9;
 const DATA: u8 = 0;
-const SETTINGS: u8 = 4;
+pub(super) const SETTINGS: u8 = 4;
+const ACK: u8 = 1;
 
 /// After this many frames, a connection reads no more in this poll.
 const FRAMES_PER_POLL_MAX: u32 = 256;
@@ -54,6 +56,13 @@ struct Counters {
     last_read: Instant,
     /// When the unacknowledged PING was sent.
     pinged: Option<Instant>,
+    /// When the peer last sent DATA or acknowledged SETTINGS. A proxy does neither for a workload that hangs.
+    responded: Instant,
+    is_probe_wanted: bool,
+    /// That of the connection's task.
+    waker: Waker,
+    /// When a client last got DATA.
+    data_sent: Option<Instant>,
     /// The second one acknowledges ours, which gives the RTT without a PING.
     settings_frames: u32,
     round_trip: Duration,
@@ -89,11 +98,15 @@ impl FrameMeter {
 
     fn new(preface_bytes: usize, rate: Option<f64>, windows: WindowSizer) -> Self {
         Self(Arc::new(Mutex::new(Counters {
-            received: FrameScanner { skipped: preface_bytes, ..FrameScanner::default() },
+            received: FrameScanner::after(preface_bytes),
             sent: FrameScanner::default(),
             opened: Instant::now(),
             last_read: Instant::now(),
             pinged: None,
+            responded: Instant::now(),
+            is_probe_wanted: false,
+            waker: Waker::noop().clone(),
+            data_sent: None,
             settings_frames: 0,
             round_trip: Duration::ZERO,
             settings_ack: SettingsAck::None,
@@ -106,9 +119,13 @@ impl FrameMeter {
         })))
     }
 
-    /// The byte stream for `h2`.
-    pub fn wrap<T: AsyncRead + AsyncWrite + Unpin>(&self, io: T) -> impl AsyncRead + AsyncWrite + Unpin + use<T> {
-        Metered { io, meter: self.clone(), is_standalone: false }
+    /// The byte stream for `h2`. Without a `relay`, `h2` acknowledges each PING at once.
+    pub fn wrap<T: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        io: T,
+        relay: Option<PingRelay>,
+    ) -> impl AsyncRead + AsyncWrite + Unpin + use<T> {
+        Metered { io, meter: self.clone(), relay, is_standalone: false }
     }
 
     /// The byte stream for a server that sizes its own windows, as hyper does. Reading it fails when the client floods it.
@@ -117,16 +134,21 @@ impl FrameMeter {
         control_frames_max: u32,
     ) -> impl AsyncRead + AsyncWrite + Unpin {
         let unused = Windows { stream: 0, connection: 0 };
-        Metered { io, meter: Self::downstream(control_frames_max, unused, WindowBudget::new(0)), is_standalone: true }
+        Metered {
+            io,
+            meter: Self::downstream(control_frames_max, unused, WindowBudget::new(0)),
+            relay: None,
+            is_standalone: true,
+        }
     }
 
-    /// Call it whenever the connection's task is about to poll `h2`. If the receive windows should change, it passes them to
-    /// `set_windows`, which returns whether `h2` has applied them.
+    /// Call it whenever the connection's task is about to poll `h2`. If the receive windows should change, or the peer be
+    /// probed, it passes them to `set_windows`, which sends SETTINGS and returns whether `h2` has applied them.
     pub fn begin_poll(&self, set_windows: impl FnOnce(Windows) -> bool) {
         let mut counters = self.0.lock();
-        let Counters { windows, bodies, round_trip, .. } = &mut *counters;
+        let Counters { windows, bodies, round_trip, is_probe_wanted, .. } = &mut *counters;
         windows.update(*round_trip, || bodies.iter().filter_map(Weak::upgrade).map(|body| body.lock().unread()).sum());
-        windows.apply(set_windows);
+        windows.apply(std::mem::take(is_probe_wanted), set_windows);
         if counters.settings_ack == SettingsAck::Processed {
             counters.settings_ack = SettingsAck::None;
             counters.bodies.iter().filter_map(Weak::upgrade).for_each(|body| body.lock().send_window_update());
@@ -145,6 +167,17 @@ impl FrameMeter {
             bodies.retain(|body| body.strong_count() > 0);
         }
         bodies.push(Arc::downgrade(body));
+    }
+
+    /// Whether the peer's last response `is_recent`. If not, the connection's task sends SETTINGS, unless some are unacknowledged.
+    pub(super) fn probe(&self, is_recent: impl FnOnce(Instant) -> bool) -> bool {
+        let mut counters = self.0.lock();
+        if is_recent(counters.responded) {
+            return true;
+        }
+        counters.is_probe_wanted = true;
+        counters.waker.wake_by_ref();
+        false
     }
 
     /// Counts a request that the proxy serves.
@@ -195,8 +228,12 @@ impl Counters {
             let refilled = (self.tokens + elapsed.as_secs_f64() * rate).min(rate * BURST_SECONDS);
             self.tokens = self.tokens.max(refilled);
         }
-        self.received.scan(bytes, |kind, length| {
+        self.received.scan(bytes, |FrameHead { kind, flags, length, .. }| {
             self.frames_in_poll += 1;
+            if kind == DATA || (kind == SETTINGS && flags & ACK != 0) {
+                self.responded = now;
+                self.is_probe_wanted = false;
+            }
             if kind == DATA && length > 0 {
                 self.small_frames += u32::from(length < SMALL_FRAME_BYTES);
                 self.windows.received(length);
@@ -217,14 +254,30 @@ impl Counters {
         for part in parts.iter().filter(|_| self.rate.is_some()) {
             let bytes = &part[..written.min(part.len())];
             written -= bytes.len();
-            self.sent.scan(bytes, |kind, _| self.tokens += if kind == DATA { TOKENS_PER_DATA_FRAME } else { 0.0 });
+            self.sent.scan(bytes, |head| {
+                if head.kind == DATA {
+                    self.tokens += TOKENS_PER_DATA_FRAME;
+                    self.data_sent = Some(Instant::now());
+                }
+            });
         }
     }
 }
 
+/// The header of a frame.
+#[derive(Clone, Copy)]
+pub(super) struct FrameHead {
+    pub(super) kind: u8,
+    pub(super) flags: u8,
+    /// That of the payload.
+    pub(super) length: usize,
+    /// Its offset in the scanned bytes. `None` if it began in earlier ones.
+    pub(super) start: Option<usize>,
+}
+
 /// The position in a sequence of frames.
 #[derive(Default)]
-struct FrameScanner {
+pub(super) struct FrameScanner {
     /// Bytes that are still to come before the next frame.
     skipped: usize,
     head: [u8; FRAME_HEADER_BYTES],
@@ -232,8 +285,18 @@ struct FrameScanner {
 }
 
 impl FrameScanner {
-    /// Calls `found` with the type and the length of each frame whose header ends in `bytes`.
-    fn scan(&mut self, mut bytes: &[u8], mut found: impl FnMut(u8, usize)) {
+    /// For frames that follow a preface of this length.
+    pub(super) fn after(preface_bytes: usize) -> Self {
+        Self { skipped: preface_bytes, ..Self::default() }
+    }
+
+    pub(super) fn is_between_frames(&self) -> bool {
+        self.skipped == 0 && self.arrived == 0
+    }
+
+    /// Calls `found` with each frame header that ends in `bytes`.
+    pub(super) fn scan(&mut self, mut bytes: &[u8], mut found: impl FnMut(FrameHead)) {
+        let total = bytes.len();
         while !bytes.is_empty() {
             let skipped = self.skipped.min(bytes.len());
             self.skipped -= skipped;
@@ -243,10 +306,11 @@ impl FrameScanner {
             self.arrived += head.len();
             bytes = rest;
             if self.arrived == FRAME_HEADER_BYTES {
-                let [high, middle, low, kind, ..] = self.head;
+                let [high, middle, low, kind, flags, ..] = self.head;
                 self.skipped = u32::from_be_bytes([0, high, middle, low]) as usize;
                 self.arrived = 0;
-                found(kind, self.skipped);
+                let start = (total - bytes.len()).checked_sub(FRAME_HEADER_BYTES);
+                found(FrameHead { kind, flags, length: self.skipped, start });
             }
         }
     }
@@ -255,6 +319,7 @@ impl FrameScanner {
 struct Metered<T> {
     io: T,
     meter: FrameMeter,
+    relay: Option<PingRelay>,
     /// Nothing else has the meter, to begin a poll or to check for a flood.
     is_standalone: bool,
 }
@@ -262,7 +327,11 @@ struct Metered<T> {
 impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        if this.relay.as_mut().is_some_and(|relay| relay.release(cx, buffer)) {
+            return Poll::Ready(Ok(()));
+        }
         let mut counters = this.meter.0.lock();
+        counters.waker.clone_from(cx.waker());
         if counters.settings_ack == SettingsAck::Read {
             counters.settings_ack = SettingsAck::Processed;
             cx.waker().wake_by_ref();
@@ -280,6 +349,14 @@ impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut this.io).poll_read(cx, buffer))?;
         counters.count_received(&buffer.filled()[before..]);
+        if let Some(relay) = this.relay.as_mut().filter(|_| buffer.filled().len() > before) {
+            relay.hold(buffer, before, counters.data_sent);
+            // An empty read would mean EOF.
+            if buffer.filled().len() == before {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+        }
         Poll::Ready(Ok(()))
     }
 }
@@ -323,9 +400,9 @@ mod tests {
         let frame = |kind, length: u8| [&[0, 0, length, kind, 0, 0, 0, 0, 1][..], &vec![7; length.into()]].concat();
         let bytes = [vec![7; PREFACE_BYTES], frame(4, 0), frame(0, 200), frame(6, 8)].concat();
         for size in [1, 2, 9, 10, 1_000] {
-            let mut scanner = FrameScanner { skipped: PREFACE_BYTES, ..FrameScanner::default() };
+            let mut scanner = FrameScanner::after(PREFACE_BYTES);
             let mut found = Vec::new();
-            bytes.chunks(size).for_each(|part| scanner.scan(part, |kind, length| found.push((kind, length))));
+            bytes.chunks(size).for_each(|part| scanner.scan(part, |head| found.push((head.kind, head.length))));
             assert_eq!(found, [(4, 0), (0, 200), (6, 8)], "{size}");
         }
     }

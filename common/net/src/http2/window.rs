@@ -98,9 +98,9 @@ impl WindowSizer {
         self.wanted = Windows { stream, connection };
     }
 
-    /// Passes a change to `apply`, until that returns true.
-    pub(super) fn apply(&mut self, apply: impl FnOnce(Windows) -> bool) {
-        if self.wanted != self.applied && apply(self.wanted) {
+    /// Passes a change to `apply`, until that returns true. `is_forced`: also if nothing has changed.
+    pub(super) fn apply(&mut self, is_forced: bool, apply: impl FnOnce(Windows) -> bool) {
+        if (is_forced || self.wanted != self.applied) && apply(self.wanted) {
             self.applied = self.wanted;
         }
     }
