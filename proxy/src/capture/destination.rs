@@ -135,7 +135,6 @@ impl CapturedRoutes<'_> {
         if !destination.is_instance() && self.state.http_destinations.get(&destination.authority).is_some() {
             return std::future::pending().await;
         }
-        // Under `--capture`, `connect` succeeds without a server. Closing such a connection would make its client reconnect in a loop.
         let mut was_up = false;
         loop {
             let replaced = self.shared.awaited_hosts.snapshot_replaced.notified();
@@ -144,12 +143,21 @@ impl CapturedRoutes<'_> {
                     Some(instance) => cluster.instance(instance).is_some(),
                     None => !has_no_endpoints(&cluster),
                 });
-            if was_up && is_up == Some(false) {
+            // Where `connect` succeeds without a server, closing a connection that never had one would make its client reconnect in a loop.
+            if is_up == Some(false) && (was_up || self.connect_needs_server(destination).await) {
                 return;
             }
             was_up |= is_up == Some(true);
             replaced.await;
         }
+    }
+
+    /// Whether the [direct cluster](Self::direct_cluster) decides the application's handshakes, so that an accepted connection has had a
+    /// server. It does not under `--capture`, nor if a TCP route has another destination.
+    async fn connect_needs_server(self, destination: &Destination) -> bool {
+        let Some(direct) = self.direct_cluster(destination) else { return false };
+        self.state.has_network_namespace()
+            && self.routed_cluster(destination).await.is_ok_and(|routed| routed.config.name == direct.config.name)
     }
 
     /// Whether the mesh has routes of its own for requests or connections to this host and port.

@@ -157,6 +157,31 @@ async fn idle_http_connections_close_with_their_server() {
     harness::eventually("both close, and a new one is refused", is_closed).await;
 }
 
+/// Connects to a service, but begins HTTP/2 only when the service has lost its server. Then it waits for GOAWAY.
+const LATE_PREFACE: &str = r"import socket, time
+http2 = socket.create_connection(('web', 8080))
+print('connected', flush=True)
+while not socket.socket().connect_ex(('web', 8080)):
+    time.sleep(0.1)
+http2.sendall(b'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n' + bytes([0, 0, 0, 4, 0, 0, 0, 0, 0]))
+frames = http2.makefile('rb')
+while (head := frames.read(9))[3] != 7:
+    frames.read(int.from_bytes(head[:3], 'big'))
+print('got GOAWAY', flush=True)
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_closes_if_its_server_stops_before_the_first_byte() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.serve("web", "--port 8080 -- python3 web.py").await;
+    host.write("late_preface.py", LATE_PREFACE);
+    host.start("client", "meshstore run --service shop -- python3 late_preface.py");
+    harness::eventually("a connection", || async { host.log("client").contains("connected\n").then_some(()) }).await;
+    host.terminate("web").await;
+    harness::eventually("a GOAWAY", || async { host.log("client").contains("got GOAWAY").then_some(()) }).await;
+}
+
 /// As in passive FTP, sends each client another port, and greets it there. It also listens on a port outside its range.
 const PASSIVE: &str = "import itertools, socket, sys
 if sys.argv[1] == 'call':
