@@ -117,6 +117,16 @@ async fn readiness_is_notified_or_times_out() {
     assert!(failure.contains("--start-timeout"), "{failure}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unbound_label_fails_the_start_without_a_timeout() {
+    let Some(mut host) = Host::new(User::Nobody) else { return };
+    host.start("server", "meshstore server");
+    host.expect("meshstore cluster token create default/shop > shop.token && echo up", "up").await;
+    let flags = "--trust-bundle credentials/ca.crt --token-file shop.token --labels tier=gold --start-timeout 0s";
+    let failure = host.run(&format!("meshstore run --service shop {flags} -- true")).await.unwrap_err();
+    assert!(failure.contains("no administrator has bound the label tier=gold"), "{failure}");
+}
+
 const WATCHDOG: &str = "import os, signal, socket
 assert os.environ['WATCHDOG_PID'] == str(os.getpid())
 socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(b'MAINPID=1\\nWATCHDOG=1', os.environ['NOTIFY_SOCKET'])

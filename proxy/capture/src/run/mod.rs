@@ -105,6 +105,11 @@ pub async fn run(
     let child = tokio::select! {
         child = timeout(limit, started) => child.unwrap_or_else(|_| Err(not_ready(limit))).map(Some),
         result = &mut proxy => Err(early_exit(result)),
+        // The proxy has failed, and returns its error only when it has no program to wait for.
+        () = program.should_exit.cancelled() => {
+            program.exited.cancel();
+            Err(early_exit((&mut proxy).await))
+        }
         () = signals.terminated() => Ok(None),
     };
     let status = match child {
