@@ -2,7 +2,7 @@
 //!
 //! - A lease grows with the demand, to a fraction of a second of it, or seconds for a quota.
 //!   It is renewed before it is exhausted. Then no request waits.
-//! - It is renewed when half of the last granted prefetch is left. What it holds beyond one and a half prefetches is returned:
+//! - It is renewed when half of the last granted prefetch is left. What it holds beyond two prefetches is returned:
 //!   those are the tokens of denied or cancelled requests.
 //! - A key's first request leases only its own cost. So keys that occur once hold no tokens.
 //! - A request that the bucket cannot pay in full leases nothing.
@@ -133,7 +133,7 @@ impl Lease {
 
     /// The tokens that it should return.
     fn surplus(&self, now: Instant) -> u64 {
-        if self.waiters.is_empty() { self.held(now).saturating_sub(self.size.saturating_add(self.size / 2)) } else { 0 }
+        if self.waiters.is_empty() { self.held(now).saturating_sub(self.size.saturating_mul(2)) } else { 0 }
     }
 
     /// A request that leases nothing, and returns these tokens.

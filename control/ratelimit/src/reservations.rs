@@ -476,7 +476,7 @@ mod tests {
             let verdicts = futures_util::future::join_all((0..60).map(|_| limiter.charge(&charges))).await;
             assert!(verdicts.iter().all(|verdict| verdict.denial.is_some()));
             sleep(Duration::from_millis(1)).await;
-            assert!(used(shared) <= Some(1), "{:?}", used(shared));
+            assert!(used(shared) <= Some(2), "{:?}", used(shared));
             for _ in 0..3 {
                 assert_eq!(limiter.charge(&charges[..1]).await.denial, None);
                 sleep(Duration::from_millis(1)).await;
