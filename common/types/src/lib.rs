@@ -16,6 +16,7 @@ pub mod istio_labels;
 mod key_range;
 mod limits;
 pub mod names;
+pub mod pod;
 mod network;
 mod printable;
 pub mod prometheus;

@@ -40,6 +40,6 @@ pub use mesh::{
     Learned, Mesh, Peer, ResolvedEntry, Snapshot, complete_entry, grant_of, granting, policies::jwks_urls, probe_of,
     registered, telemetry::TelemetrySettings,
 };
-pub use proxy::{Proxy, Role};
+pub use proxy::{Pod, Proxy, Role};
 pub use validate::{Conditions, Dependents, ValidationResult, validate_affected};
 pub use wire::{diagnostic, resource_name, sources};

@@ -41,6 +41,8 @@ pub struct Proxy {
     pub service_account: String,
     /// The labels of its workload.
     pub labels: BTreeMap<String, String>,
+    /// Set if its certificate is that of a Kubernetes pod. Then its labels are those of the pod, whatever its node says.
+    pub pod: Option<Pod>,
     /// The port of the HTTP proxy for outbound requests, on loopback.
     pub(crate) http_proxy_port: Option<u16>,
     pub(crate) inbound: Vec<Inbound>,
@@ -58,6 +60,13 @@ pub struct Proxy {
     pub secrets_dir: Option<String>,
     /// The cluster of an Envoy's bootstrap file that checks its connections: see [`crate::with_connection_checks`].
     pub agent_cluster: Option<String>,
+}
+
+/// What the API server says of a proxy's pod, besides its labels.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pod {
+    /// The named TCP ports of its containers.
+    pub ports: BTreeMap<String, u32>,
 }
 
 /// An inbound listener for a port of the workload.
@@ -118,6 +127,7 @@ impl Proxy {
                 .ok_or_else(|| error("metadata SERVICE_ACCOUNT is missing"))?
                 .to_owned(),
             labels: labels(metadata),
+            pod: None,
             http_proxy_port: http_proxy_port
                 .map(|port| port.ok_or_else(|| error("metadata HTTP_PROXY_PORT is not a port")))
                 .transpose()?,

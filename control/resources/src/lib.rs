@@ -25,7 +25,7 @@ pub use host::{
     MESH, Protocol, ROOT_NAMESPACE, Resolution, Subnet, covers, intersection, more_specific, selects, visible,
 };
 pub use kinds::{
-    Check, CipherError, FieldError, Id, KEY_PREFIX, Kind, KindFilter, Metadata, Resource, Spec, Stored, Typed,
+    Check, CipherError, FieldError, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, UID_ANNOTATION, Kind, KindFilter, Metadata, Resource, Spec, Stored, Typed,
     UnreadableResource, is_dns_label,
 };
 pub use parse::{Documents, Origin, Parsed, SourceText, parse};

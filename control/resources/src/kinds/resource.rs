@@ -12,6 +12,11 @@ use crate::document::{Entry, Finding, Ignored, Node, Schema, Unsupported, Value,
 /// The prefix of all configuration in the store. Keys are `/mesh/config/GROUP/KIND/NAMESPACE/NAME`.
 pub const KEY_PREFIX: &str = "/mesh/config/";
 
+/// The controller that owns the resources which are mirrored from Kubernetes.
+pub const KUBERNETES_CONTROLLER: &str = "kubernetes";
+/// The annotation of a mirrored resource that has its `metadata.uid`.
+pub const UID_ANNOTATION: &str = "meshstore.io/uid";
+
 /// The name of a resource. Its order is the order of lists.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id {

@@ -215,6 +215,9 @@ pub struct Config {
     pub host: Option<Credentials>,
     /// Provides a token if the certificate has expired. Default none.
     pub token_source: Option<TokenSource>,
+    /// In a Kubernetes pod: the file with its service account token, which authenticates each CSR. Such a proxy does not register,
+    /// since the control plane reads pods from the API server. Default none.
+    pub pod_token: Option<PathBuf>,
     /// Workload name. Default `proxy`.
     pub name: String,
     /// Namespace. Default `default`.
@@ -286,6 +289,7 @@ impl Default for Config {
             token: None,
             host: None,
             token_source: None,
+            pod_token: None,
             name: "proxy".to_owned(),
             namespace: Namespace::parse("default").expect("a valid namespace"),
             cluster_domain: ClusterDomain::default(),

@@ -1,0 +1,46 @@
+//! What the proxy in a Kubernetes pod, the control plane and the injected pod spec agree on.
+
+/// The user and group of the proxy in a pod. Its connections are not redirected. Source: Istio.
+pub const PROXY_UID: u32 = 1337;
+/// The port to which the application's outbound connections are redirected.
+pub const OUTBOUND_PORT: u16 = 15_001;
+/// The port to which inbound connections are redirected.
+pub const INBOUND_PORT: u16 = 15_006;
+/// The port to which the application's DNS queries are redirected.
+pub const DNS_PORT: u16 = 15_053;
+/// The port on which the proxy serves the kubelet, in plaintext. It is not redirected.
+pub const STATUS_PORT: u16 = 15_021;
+/// On the [`STATUS_PORT`]: 200 once the proxy has its configuration, and a sidecar has seen the pod's redirection work.
+pub const READY_PATH: &str = "/ready";
+/// On the [`STATUS_PORT`], followed by a name: runs that probe of the application.
+pub const PROBE_PATH: &str = "/probes/";
+/// On the [`STATUS_PORT`]: responds once no caller sends new requests to the terminating pod.
+pub const PRE_STOP_PATH: &str = "/pre-stop";
+
+/// The audience of the service account token with which a pod gets its certificate.
+pub const TOKEN_AUDIENCE: &str = "meshstore.io";
+
+/// The label of a pod's `WorkloadEntry` and of its certificates that has its UID. Only the entry of a pod has it.
+pub const UID_LABEL: &str = "meshstore.io/pod-uid";
+/// The label of a pod's certificates that has its name.
+pub const NAME_LABEL: &str = "meshstore.io/pod-name";
+/// The label of a pod's certificates that has its node.
+pub const NODE_LABEL: &str = "meshstore.io/pod-node";
+/// The label of the `WorkloadEntry` of a pod that is not ready: [`UNREADY`] or [`TERMINATING`].
+pub const STATE_LABEL: &str = "meshstore.io/pod-state";
+/// See [`STATE_LABEL`].
+pub const UNREADY: &str = "unready";
+/// See [`STATE_LABEL`].
+pub const TERMINATING: &str = "terminating";
+
+/// The name of the proxy's container, in a pod with a sidecar and in that of a gateway.
+pub const CONTAINER: &str = "meshstore-proxy";
+
+/// The longest name of a resource.
+const NAME_LENGTH_MAX: usize = 253;
+
+/// The name of a pod's `WorkloadEntry`. As for a registered workload it is `NAME.ACCOUNT`, unless that is too long.
+pub fn entry_name(pod: &str, service_account: &str) -> String {
+    let name = format!("{pod}.{service_account}");
+    if name.len() <= NAME_LENGTH_MAX { name } else { pod.to_owned() }
+}

@@ -1,0 +1,41 @@
+//! What all parts of the crate need of their member.
+
+use std::sync::Arc;
+
+use client::Client;
+use config::Compiled;
+use control::ConfigStore;
+use futures_util::future::BoxFuture;
+use proto::mesh::ProxiesResponse;
+use tls::Credentials;
+use tokio::sync::watch;
+
+/// Lists the proxies of all members.
+pub type AllProxies = Box<dyn Fn() -> BoxFuture<'static, ProxiesResponse> + Send + Sync>;
+
+/// The settings of `meshstore server --kubernetes`.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    /// The image of sidecars and gateways.
+    pub image: String,
+    /// Where pods reach the mesh port, as `HOST:PORT`.
+    pub server: String,
+}
+
+/// A member, and its Kubernetes cluster.
+pub struct Context {
+    /// The API server.
+    pub api: kube::Client,
+    /// The local store.
+    pub store: Client,
+    /// The write path of the configuration.
+    pub config_store: ConfigStore,
+    /// The configuration that this member has compiled last. `None` before the first.
+    pub configuration: watch::Receiver<Option<Arc<Compiled>>>,
+    /// Lists the proxies, to tell whether they have acknowledged a change.
+    pub proxies: AllProxies,
+    /// The member's certificate, which also has the name of the servers' Service, and the trust bundle.
+    pub credentials: Credentials,
+    /// The flags.
+    pub settings: Settings,
+}

@@ -1,0 +1,52 @@
+//! Kubernetes as one more author of the store.
+//!
+//! Owns: the resources of the owner `controller/kubernetes`; in the cluster, the status of the mirrored objects, the Deployments of
+//!       Gateways, and the ConfigMaps with the trust bundle.
+//! In:   watches of the API server, admission reviews, and the service account tokens of pods.
+//! Out:  commits of the configuration, patches of pods, and the manifests of an installation.
+//!
+//! - The rest of the control plane reads the store as before, and does not know this crate.
+//! - One member mirrors and writes, under a lock. Its commits are fenced. Every member serves the webhooks and reviews tokens.
+//! - An idle cluster causes no write, in either direction.
+
+mod context;
+mod gateways;
+pub mod install;
+mod mirror;
+mod names;
+mod proxy_container;
+mod token_review;
+mod trust_bundle;
+mod webhooks;
+
+use std::{net::TcpListener, sync::Arc, time::Duration};
+
+use tasks::TaskGroup;
+
+pub use self::{
+    context::{AllProxies, Context, Settings},
+    names::{WEBHOOK_PORT, server_host},
+};
+
+/// The leader election lock of the member that mirrors and writes, and its TTL.
+const LOCK: &str = "/mesh/kubernetes/leader";
+const LOCK_TTL: Duration = Duration::from_secs(5);
+
+/// Runs the controllers, and serves the webhooks on `webhooks`, until `tasks` stops.
+pub fn start(context: Context, webhooks: TcpListener, tasks: &TaskGroup) {
+    let context = Arc::new(context);
+    tasks.spawn_fallible("kubernetes-webhooks", webhooks::serve(context.clone(), webhooks, tasks.stop_token().clone()));
+    tasks.spawn_restarting("kubernetes", move || lead(context.clone()));
+}
+
+async fn lead(context: Arc<Context>) {
+    let context = &*context;
+    let work = |fence| async move {
+        tokio::select! {
+            failed = mirror::run(context, fence) => failed,
+            never = gateways::run(context) => match never {},
+            never = trust_bundle::run(context) => match never {},
+        }
+    };
+    context.store.run_as_leader(LOCK, LOCK_TTL, || async {}, work).await;
+}
