@@ -13,6 +13,7 @@
 mod certificate_ledger;
 mod dashboard;
 mod dispatch;
+mod kubernetes_cluster;
 mod lagging_proxies;
 mod mesh_port;
 mod raft_thread;
@@ -36,7 +37,8 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use self::{mesh_port::MeshPort, raft_thread::RaftThread};
+pub(crate) use self::kubernetes_cluster::KubernetesSettings;
+use self::{kubernetes_cluster::KubernetesCluster, mesh_port::MeshPort, raft_thread::RaftThread};
 
 /// How long requests and streams may take to finish at a shutdown.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -71,6 +73,8 @@ pub(crate) struct Settings {
     pub(crate) advertise_mesh: String,
     /// Every user of this host may use the dashboard without signing in.
     pub(crate) open_dashboard: bool,
+    /// Set if this member mirrors a Kubernetes cluster.
+    pub(crate) kubernetes: Option<KubernetesSettings>,
     /// Resource limits for clients.
     pub(crate) limits: ServerLimits,
 }
@@ -141,6 +145,7 @@ pub(crate) enum Purpose {
 pub(crate) async fn run(settings: Settings, stop: CancellationToken) -> anyhow::Result<()> {
     let ports = open_ports(&settings)?;
     let peer_ports = open_peer_ports(&settings)?;
+    let kubernetes = KubernetesCluster::open(&settings).await?;
     let raft_thread = RaftThread::start()?;
     let member = raft_thread.runtime.spawn(Member::start(settings.member.clone())).await??;
     let listeners = member.supervisor().group(stop.clone());
@@ -162,7 +167,9 @@ pub(crate) async fn run(settings: Settings, stop: CancellationToken) -> anyhow::
             .spawn_fallible("client-listener", server.serve(Services { http, ..services }, listener, stop.clone()));
     }
     if let Some(mesh) = mesh {
-        listeners.spawn_fallible("mesh-port", mesh.serve(dashboard, stop.clone()));
+        listeners.spawn_fallible("mesh-port", mesh.serve(dashboard, kubernetes, stop.clone()));
+    } else if kubernetes.is_some() {
+        bail!("--kubernetes needs a mesh, and this server has none: run 'meshstore cluster bootstrap' first");
     } else {
         info!("mesh port is closed: to run a mesh, stop this server and run 'meshstore cluster bootstrap'");
     }

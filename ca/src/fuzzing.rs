@@ -164,7 +164,7 @@ fn issue_command(time: Time, next: &mut impl FnMut() -> u8) -> Issue {
     let caller = next();
     let requested = next();
     let names = next();
-    let caller = match caller % 7 {
+    let caller = match caller % 8 {
         0 => Caller::Token(hash(caller / 4)),
         1 => Caller::Svid(account(caller / 4)),
         2 => Caller::Certificate(account(caller / 4), [1 + caller / 64; 16]),
@@ -176,6 +176,7 @@ fn issue_command(time: Time, next: &mut impl FnMut() -> u8) -> Issue {
         }),
         4 => Caller::Administrator(account(caller / 4)),
         6 => Caller::TracedToken(hash(caller / 4)),
+        7 => Caller::Pod(crate::AttestedPod { name: "a".to_owned(), uid: caller.to_string(), node: String::new() }),
         _ => Caller::Admin,
     };
     let mut serial = [next(); 16];

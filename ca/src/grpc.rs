@@ -1,6 +1,6 @@
 //! The gRPC services: Istio's certificate service, and the administration of the CA.
 //!
-//! - A caller is identified by its join token, or by the client certificate of its connection.
+//! - A caller is identified by its join token, by the service account token of its pod, or by the client certificate of its connection.
 //! - Administration requires the administrator's identity.
 
 mod identities;
@@ -33,6 +33,7 @@ use tls::PeerInfo;
 use tonic::{Request, Response, Status};
 use tracing::info;
 use types::{Namespace, ServiceAccount, SpiffeId, UserRole};
+use zeroize::Zeroizing;
 
 pub use jwt_svids::jwt_svid_service;
 pub use proofs::proof_service;
@@ -40,7 +41,7 @@ pub use proofs::proof_service;
 use crate::{
     csr::CSR_BYTES_MAX,
     issuer::{IssueError, Issuer, LaggingProxies},
-    ledger::{IssuedRecord, Rejection},
+    ledger::{AttestedPod, IssuedRecord, Rejection},
     log::LogError,
     registration_policy::RegistrationPolicy,
     signer::SignError,
@@ -50,13 +51,24 @@ use crate::{
 /// Longest accepted message: a certificate signing request, and space for Istio's metadata.
 const MESSAGE_BYTES_MAX: usize = 2 * CSR_BYTES_MAX;
 
+/// Authenticates Kubernetes pods.
+#[tonic::async_trait]
+pub trait PodAttestor: Send + Sync {
+    /// The pod of a service account token, with its namespace and service account.
+    ///
+    /// # Errors
+    /// `Unauthenticated` if the token is not that of a running pod, for the mesh's audience. Else a retryable status.
+    async fn attest(&self, token: &str) -> Result<(Namespace, ServiceAccount, AttestedPod), Status>;
+}
+
 /// Istio's certificate service: issues certificates for join tokens, and renews them. `policy`: which proxies get
-/// certificates for workloads of their hosts.
+/// certificates for workloads of their hosts. Without `pods`, service account tokens are rejected.
 pub fn certificate_service(
     issuer: Arc<Issuer>,
     policy: RegistrationPolicy,
+    pods: Option<Arc<dyn PodAttestor>>,
 ) -> IstioCertificateServiceServer<impl IstioCertificateService> {
-    let service = IstioCertificateServiceServer::new(CertificateService { issuer, policy });
+    let service = IstioCertificateServiceServer::new(CertificateService { issuer, policy, pods });
     service.max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
@@ -71,6 +83,7 @@ pub fn ca_admin_service(
 struct CertificateService {
     issuer: Arc<Issuer>,
     policy: RegistrationPolicy,
+    pods: Option<Arc<dyn PodAttestor>>,
 }
 
 #[tonic::async_trait]
@@ -79,7 +92,7 @@ impl IstioCertificateService for CertificateService {
         &self,
         request: Request<IstioCertificateRequest>,
     ) -> Result<Response<IstioCertificateResponse>, Status> {
-        let token = bearer_token(&request)?;
+        let token = bearer_token(&request)?.map(|token| Zeroizing::new(token.to_owned()));
         let connection = request.extensions().get::<PeerInfo>().cloned();
         let connection = connection.ok_or_else(|| Status::internal("the connection's peer is not known"))?;
         let IstioCertificateRequest { csr, validity_duration, metadata } = request.into_inner();
@@ -95,9 +108,18 @@ impl IstioCertificateService for CertificateService {
                 self.issuer.issue_to_workload(identity, attestation, csr, ttl).await
             }
             (Some(_), _, Some(_)) => {
-                return Err(Status::permission_denied("a join token is valid only for its own identity"));
+                return Err(Status::permission_denied("a token is valid only for its own identity"));
             }
-            (Some(token), _, None) => self.issuer.join(&token, connection.addr.ip(), csr, ttl).await,
+            (Some(token), _, None) => match (JoinToken::parse(&token), &self.pods) {
+                (Some(token), _) => self.issuer.join(&token, connection.addr.ip(), csr, ttl).await,
+                (None, Some(pods)) => {
+                    self.issuer.admit_pod_token(connection.addr.ip()).map_err(status)?;
+                    let (namespace, account, pod) = pods.attest(&token).await?;
+                    let id = SpiffeId::new(self.issuer.trust_domain().map_err(status)?, namespace, account);
+                    self.issuer.issue_to_pod(id, pod, csr, ttl).await
+                }
+                (None, None) => Err(IssueError::Unauthenticated),
+            },
             (None, Some(id), None) => {
                 self.check_grant(&id, connection.serial).await?;
                 self.issuer.renew(id, connection.serial, csr, ttl).await
@@ -259,11 +281,11 @@ fn peer_id(peer: &PeerInfo) -> Result<Option<SpiffeId>, Status> {
     Ok(peer.spiffe_id.clone())
 }
 
-/// The join token in the `authorization` header, if there is one. Anything else in that header is rejected.
-fn bearer_token<T>(request: &Request<T>) -> Result<Option<JoinToken>, Status> {
+/// The token in the `authorization` header, if there is one. Anything else in that header is rejected.
+fn bearer_token<T>(request: &Request<T>) -> Result<Option<&str>, Status> {
     let Some(value) = request.metadata().get("authorization") else { return Ok(None) };
     let text = value.to_str().ok().and_then(|value| value.strip_prefix("Bearer "));
-    text.and_then(JoinToken::parse).map(Some).ok_or_else(|| status(IssueError::Unauthenticated))
+    text.map(Some).ok_or_else(|| status(IssueError::Unauthenticated))
 }
 
 /// The response to the caller. Internal errors are logged here, and not sent.

@@ -43,8 +43,8 @@ pub(crate) use self::{
 };
 pub use self::{
     command::{
-        Admit, AdvanceRotation, AttestedWorkload, CaInit, Caller, ClaimApp, CreateMemberToken, CreateToken,
-        DeleteToken, Issue, Labels, LedgerCommand, PrepareCa, Profile, RotationStep,
+        Admit, AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, Caller, ClaimApp, CreateMemberToken,
+        CreateToken, DeleteToken, Issue, Labels, LedgerCommand, PrepareCa, Profile, RotationStep,
     },
     lineage::{Delegator, Lineage},
     listing::{Issued, IssuedPage, IssuedQuery},

@@ -39,17 +39,17 @@ mod time;
 mod token;
 
 pub use csr::CsrError;
-pub use grpc::{ca_admin_service, certificate_service, jwt_svid_service, proof_service};
+pub use grpc::{PodAttestor, ca_admin_service, certificate_service, jwt_svid_service, proof_service};
 pub use issuer::{
     CaStatus, Certificate, Credential, IssueError, Issuer, LaggingProxies, LaggingUnknown, Limits, Revoked,
     ServerIdentity, ServerIdentityError, TrustBundleSnapshot, keep_ledger_time, publish_trust_bundle, run_rotation,
 };
 pub use ledger::{
-    Admit, AdvanceRotation, AttestedWorkload, CaInit, CaPhase, Caller, ClaimApp, CreateMemberToken, CreateToken,
-    DecodeError, Delegator, DeleteToken, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels, LeafIndex,
-    Ledger, LedgerCommand, LedgerError, LedgerResponse, LedgerView, Lineage, MemberToken, Outcome, PrepareCa, Profile,
-    Rejection, Revocation, RevocationTarget, Revoke, RotationStep, TokenId, TreeHead, TrustedCa, UnusedToken,
-    UnusedTokens,
+    Admit, AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, CaPhase, Caller, ClaimApp, CreateMemberToken,
+    CreateToken, DecodeError, Delegator, DeleteToken, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels,
+    LeafIndex, Ledger, LedgerCommand, LedgerError, LedgerResponse, LedgerView, Lineage, MemberToken, Outcome,
+    PrepareCa, Profile, Rejection, Revocation, RevocationTarget, Revoke, RotationStep, TokenId, TreeHead, TrustedCa,
+    UnusedToken, UnusedTokens,
 };
 pub use log::{Log, LogError};
 pub use registration_policy::RegistrationPolicy;

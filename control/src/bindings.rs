@@ -4,17 +4,22 @@
 //!   those that an administrator has bound to it, `app=ITS_ACCOUNT`, and the
 //!   [self-assignable ones](is_self_assignable_label).
 //! - A join token binds labels that the workload must have. A `HostGrant` binds labels that it may have.
+//! - A Kubernetes pod claims nothing. It has the labels that the API server has for it.
 //! - A gateway gets Secrets and plaintext traffic. So it needs one of the [`GATEWAY_LABELS`] bound, or the east-west gateway's account.
 
 use std::collections::BTreeMap;
 
-use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, Snapshot, TLS_MODE_LABEL, grant_of};
-use resources::kinds::{
-    gateway_api::GATEWAY_LABEL,
-    host_grant::HostGrant,
-    workload_entry::{GATEWAY_TLS_MODE, is_self_assignable_label},
+use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, Pod, Snapshot, TLS_MODE_LABEL, grant_of};
+use resources::{
+    Id, Kind,
+    kinds::{
+        gateway_api::GATEWAY_LABEL,
+        host_grant::HostGrant,
+        workload_entry::{GATEWAY_TLS_MODE, WorkloadEntry, is_internal_label, is_self_assignable_label},
+    },
 };
 use tonic::Status;
+use types::pod;
 
 use crate::{
     certificates::{IssuedCertificate, SharedLedger},
@@ -56,6 +61,13 @@ pub(crate) fn check_claims(
     let Some((namespace, account)) = id.account().filter(|_| !id.is_reserved()) else {
         return Err(Status::permission_denied(format!("{id} is not the identity of a workload")));
     };
+    if certificate.is_of_pod() {
+        if is_router && !GATEWAY_LABELS.iter().any(|key| labels.contains_key(*key)) {
+            let text = format!("the pod of a gateway needs one of the labels {}", GATEWAY_LABELS.join(" and "));
+            return Err(Status::failed_precondition(text));
+        }
+        return Ok(());
+    }
     let mut claim = Claim { namespace: namespace.as_str(), account: account.as_str(), labels, grant: None };
     if let Some(host) = certificate.host_name().filter(|_| certificate.is_granted) {
         // Not `PermissionDenied`, after which the proxy would exit: this member may not have the grant yet.
@@ -73,6 +85,20 @@ pub(crate) fn check_claims(
             "the ledger was restored from a backup before this certificate, so {reason}"
         ))
     })
+}
+
+/// The labels and ports of a certificate's pod. `None` while the configuration lacks that pod, and for other certificates.
+pub(crate) fn pod_of(certificate: &IssuedCertificate, snapshot: &Snapshot) -> Option<(Labels, Pod)> {
+    let (namespace, account) = certificate.spiffe_id.account()?;
+    let name = pod::entry_name(certificate.labels.get(pod::NAME_LABEL)?, account.as_str());
+    let entry = snapshot.get(&Id::new(Kind::WorkloadEntry, namespace.as_str(), &name))?.spec::<WorkloadEntry>()?;
+    // A StatefulSet reuses the names of its pods.
+    if entry.labels.get(pod::UID_LABEL) != Some(certificate.labels.get(pod::UID_LABEL)?) {
+        return None;
+    }
+    let mut labels = entry.labels.clone();
+    labels.retain(|key, _| !is_internal_label(key) && ![pod::UID_LABEL, pod::STATE_LABEL].contains(&key.as_str()));
+    Some((labels, Pod { ports: entry.ports.clone() }))
 }
 
 /// The labels that a workload claims.

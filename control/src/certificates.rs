@@ -14,7 +14,7 @@ pub struct IssuedCertificate {
     pub serial: [u8; 16],
     /// Its expiry, in Unix seconds.
     pub expires_at: i64,
-    /// The labels that its join token binds.
+    /// The labels that its join token binds, or those of [`types::pod`] that name its pod.
     pub labels: BTreeMap<String, String>,
     /// The joined host that it belongs to or descends from.
     pub host: Option<SpiffeId>,
@@ -25,6 +25,11 @@ pub struct IssuedCertificate {
 }
 
 impl IssuedCertificate {
+    /// Whether a Kubernetes pod has obtained it by its service account token.
+    pub(crate) fn is_of_pod(&self) -> bool {
+        self.labels.contains_key(types::pod::UID_LABEL)
+    }
+
     pub(crate) fn host_name(&self) -> Option<&str> {
         self.host.as_ref()?.host()
     }

@@ -165,9 +165,13 @@ impl workloads_server::Workloads for Workloads {
         request: Request<Streaming<RegisterRequest>>,
     ) -> Result<Response<Self::RegisterStream>, Status> {
         let stream = self.0.registrations.open(&request)?;
+        let certificate = certificate_of(self.0.config.ledger.as_ref(), &stream).await?;
+        if certificate.as_ref().is_some_and(IssuedCertificate::is_of_pod) {
+            return Err(Status::permission_denied("a pod does not register: start its proxy with --pod"));
+        }
         let registration = Registration {
             shared: self.0.clone(),
-            certificate: certificate_of(self.0.config.ledger.as_ref(), &stream).await?,
+            certificate,
             stream,
             info: request.extensions().get::<PeerInfo>().cloned(),
             requests: request.into_inner(),

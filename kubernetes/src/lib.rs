@@ -17,15 +17,19 @@ mod names;
 mod proxy_container;
 mod token_review;
 mod trust_bundle;
+mod watched;
 mod webhooks;
 
 use std::{net::TcpListener, sync::Arc, time::Duration};
 
 use tasks::TaskGroup;
 
+pub use kube::Client as ApiClient;
+
 pub use self::{
     context::{AllProxies, Context, Settings},
-    names::{WEBHOOK_PORT, server_host},
+    names::{MESH_PORT, WEBHOOK_PORT, server_host},
+    token_review::TokenReviewer,
 };
 
 /// The leader election lock of the member that mirrors and writes, and its TTL.

@@ -5,7 +5,7 @@ pub(crate) const FIELD_MANAGER: &str = "meshstore";
 /// The name of the servers' StatefulSet, Service and ServiceAccount in [`types::SYSTEM_NAMESPACE`], and of both webhook configurations.
 pub(crate) const SERVER: &str = "meshstore";
 /// The mesh port of that Service.
-pub(crate) const MESH_PORT: u16 = 15_012;
+pub const MESH_PORT: u16 = 15_012;
 /// The port on which a server serves the admission webhooks.
 pub const WEBHOOK_PORT: u16 = 15_017;
 /// The ConfigMap with the mesh's trust bundle, which every namespace has, and its key.

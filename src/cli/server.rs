@@ -10,6 +10,7 @@ mod config_file;
 mod feature_gates;
 mod first_start;
 mod initial_cluster;
+mod kubernetes_flags;
 mod member;
 mod peers;
 mod ports;
@@ -26,6 +27,7 @@ use std::{
 use auth::AuthFlags;
 use feature_gates::FeatureGateFlags;
 use initial_cluster::InitialClusterFlags;
+use kubernetes_flags::KubernetesFlags;
 pub(crate) use member::MemberFlags;
 use unsupported_flags::UnsupportedFlags;
 
@@ -80,6 +82,8 @@ pub(crate) struct Args {
     ports: PortFlags,
     #[command(flatten)]
     client_tls: ClientTlsFlags,
+    #[command(flatten)]
+    kubernetes: KubernetesFlags,
     #[command(flatten)]
     traces: TraceFlags,
     #[command(flatten)]
@@ -141,7 +145,9 @@ impl Args {
         for variable in &unknown {
             warn!(variable, "ignoring an unknown environment variable");
         }
-        let is_default = args.config_file.is_none() && args.ports.is_default() && !args.peers.is_requested();
+        let is_default = args.config_file.is_none()
+            && (args.ports.is_default() || args.kubernetes.is_enabled())
+            && !args.peers.is_requested();
         let mtls = args.mtls;
         let settings = args.resolve()?;
         let is_created = is_default && first_start::create_mesh(&settings, mtls).await?;
@@ -165,6 +171,7 @@ impl Args {
             ports,
             client_tls,
             auth,
+            kubernetes,
             traces,
             limits: changes,
             unsupported: UnsupportedFlags,
@@ -209,6 +216,7 @@ impl Args {
             listen_mesh: ports.mesh(),
             advertise_mesh,
             open_dashboard: ports.open_dashboard(),
+            kubernetes: kubernetes.resolve()?,
             limits,
         })
     }

@@ -26,6 +26,7 @@ use super::{
     ServerLimits, Settings, bind, certificate_ledger,
     dashboard::DashboardSite,
     dispatch::Services,
+    kubernetes_cluster::KubernetesCluster,
     lagging_proxies::{all_proxies, lagging_proxies},
 };
 
@@ -77,7 +78,8 @@ impl MeshPort {
         let issuer =
             Issuer::new(member.ledger_log(), member.ledger(), Arc::clone(&signer), settings.limits.issuing.clone());
         let server = ServerEntry { name: settings.member.name.clone(), address: settings.advertise_mesh.clone() };
-        let identity = ServerIdentity { issuer: Arc::new(issuer), address: settings.listen_mesh.ip() };
+        let name = settings.kubernetes.is_some().then(kubernetes::server_host);
+        let identity = ServerIdentity { issuer: Arc::new(issuer), address: settings.listen_mesh.ip(), name };
         let tasks = member.supervisor().group(CancellationToken::new());
         // After a long stop of the cluster, nothing is issued until the ledger's time has caught up.
         member.keep_ledger_time(&tasks);
@@ -122,7 +124,13 @@ impl MeshPort {
     }
 
     /// Serves until `stop`, then drains the open connections. `site` opens with the port.
-    pub(super) async fn serve(self, site: DashboardSite, stop: CancellationToken) -> anyhow::Result<()> {
+    #[expect(clippy::too_many_lines, reason = "it wires each part of the control plane, in the order of their start")]
+    pub(super) async fn serve(
+        self,
+        site: DashboardSite,
+        kubernetes: Option<KubernetesCluster>,
+        stop: CancellationToken,
+    ) -> anyhow::Result<()> {
         let Self { identity, own_server, listener, client, cipher, membership, supervisor, tasks, .. } = self;
         let Self { key_store, dashboard, metrics, authz_cache, telemetry, limits, .. } = self;
         let _stop_on_return = tasks.stop_token().clone().drop_guard();
@@ -174,6 +182,10 @@ impl MeshPort {
         let proxies = all_proxies(observe.clone());
         let acme = acme::Config { store: client.clone(), config_store: control.config_store(), cipher, proxies };
         acme::start(acme, &tasks);
+        let pods = kubernetes.as_ref().map(KubernetesCluster::pod_attestor);
+        if let Some(cluster) = kubernetes {
+            cluster.start(client.clone(), &control, all_proxies(observe.clone()), credentials.clone(), &tasks);
+        }
         let federation = Federation::new(federation::Config {
             store: client.clone(),
             config_store: control.config_store(),
@@ -188,7 +200,7 @@ impl MeshPort {
         });
         let lagging_proxies = federation.with_lagging_peers(lagging_proxies(observe.clone()));
         // `control::authorize` decides which clients may call which method.
-        let routes = with_control_plane(membership, &control, &identity.issuer, &lagging_proxies)
+        let routes = with_control_plane(membership, &control, &identity.issuer, pods, &lagging_proxies)
             .add_service(federation.handshake())
             .add_service(federation.admin_service())
             .add_service(rate_limits.server())
@@ -234,10 +246,16 @@ async fn resign(client: &Client) {
 }
 
 /// Adds the services of the CA and the control plane.
-fn with_control_plane(routes: Routes, control: &Control, issuer: &Arc<Issuer>, lagging: &ca::LaggingProxies) -> Routes {
+fn with_control_plane(
+    routes: Routes,
+    control: &Control,
+    issuer: &Arc<Issuer>,
+    pods: Option<Arc<dyn ca::PodAttestor>>,
+    lagging: &ca::LaggingProxies,
+) -> Routes {
     let policy = registration_policy(control.registrations.clone());
     routes
-        .add_service(ca::certificate_service(Arc::clone(issuer), policy.clone()))
+        .add_service(ca::certificate_service(Arc::clone(issuer), policy.clone(), pods))
         .add_service(ca::jwt_svid_service(Arc::clone(issuer), policy))
         .add_service(ca::ca_admin_service(Arc::clone(issuer), Arc::clone(lagging)))
         .add_service(control.ads())

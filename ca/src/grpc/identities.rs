@@ -76,6 +76,7 @@ fn attestation(caller: &Caller, id: &SpiffeId) -> Kind {
         Caller::Certificate(_, serial) => Kind::Certificate(const_hex::encode(serial)),
         Caller::Administrator(by) => Kind::Administrator(by.to_string()),
         Caller::AttestedWorkload(workload) => Kind::RegistrationEntry(workload.entry.clone()),
+        Caller::Pod(pod) => Kind::Pod(pod.name.clone()),
         Caller::Admin if is_server(id) => Kind::Server(true),
         Caller::Admin => Kind::Administrator(String::new()),
     }

@@ -51,7 +51,7 @@ impl TestServer {
         let incoming = Incoming::bind("127.0.0.1:0".parse().unwrap(), security, Limits::default()).await.unwrap();
         let addr = incoming.local_addr().unwrap();
         let services = Server::builder()
-            .add_service(certificate_service(setup.issuer.clone(), policy()))
+            .add_service(certificate_service(setup.issuer.clone(), policy(), Some(Arc::new(Pods))))
             .add_service(jwt_svid_service(setup.issuer.clone(), policy()))
             .add_service(ca_admin_service(setup.issuer.clone(), Arc::new(|_| Box::pin(async { Ok(Vec::new()) }))));
         let task = tokio::spawn(services.serve_with_incoming(incoming));
@@ -95,6 +95,20 @@ fn policy() -> RegistrationPolicy {
     })
 }
 
+/// Takes a token for `NAMESPACE.ACCOUNT.POD`.
+struct Pods;
+
+#[tonic::async_trait]
+impl PodAttestor for Pods {
+    async fn attest(&self, token: &str) -> Result<(Namespace, ServiceAccount, AttestedPod), Status> {
+        let [namespace, account, name] = token.split('.').collect::<Vec<_>>()[..] else {
+            return Err(Status::unauthenticated("no pod"));
+        };
+        let pod = AttestedPod { name: name.to_owned(), uid: "7".to_owned(), node: "node1".to_owned() };
+        Ok((Namespace::parse(namespace).unwrap(), ServiceAccount::parse(account).unwrap(), pod))
+    }
+}
+
 fn for_reviews() -> CreateJoinTokenRequest {
     let namespace = "default".into();
     let service_account = "reviews".into();
@@ -112,6 +126,21 @@ fn certificate_request(csr: String, token: Option<&str>) -> Request<IstioCertifi
 fn svid(chain: &[String], key: &KeyPair) -> Svid {
     let presented = chain[..chain.len() - 1].concat();
     Svid::from_pem(presented.as_bytes(), key.serialize_pem().as_bytes()).unwrap()
+}
+
+#[tokio::test]
+async fn a_pod_needs_its_token_for_each_certificate_and_is_named_in_the_ledger() {
+    let server = TestServer::start().await;
+    let key = KeyPair::generate().unwrap();
+    let request = |token| certificate_request(csr_of(&key, &CertificateParams::default()), token);
+    let first = svid(&server.create_certificate(request(Some("shop.web.web-0")), None).await.unwrap(), &key);
+    assert_eq!(*first.id(), id("shop", "web"));
+    let record = server.setup.issuer.record(&first.serial().unwrap()).await.unwrap().unwrap();
+    assert_eq!(record.labels[types::pod::NAME_LABEL], "web-0");
+    let renewal = server.create_certificate(request(None), Some(first)).await;
+    assert_eq!(renewal.unwrap_err().code(), Code::PermissionDenied);
+    let as_server = server.create_certificate(request(Some("meshstore-system.server.a")), None).await;
+    assert_eq!(as_server.unwrap_err().code(), Code::PermissionDenied);
 }
 
 #[tokio::test]

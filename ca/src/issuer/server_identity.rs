@@ -40,6 +40,8 @@ pub struct ServerIdentity {
     pub issuer: Arc<Issuer>,
     /// The address of the mesh port. The certificate names it, unless it is unspecified.
     pub address: IpAddr,
+    /// A DNS name that the certificate has besides `localhost`.
+    pub name: Option<String>,
 }
 
 impl ServerIdentity {
@@ -102,7 +104,7 @@ impl ServerIdentity {
     async fn issue(&self) -> Result<(TrustBundle, Svid), ServerIdentityError> {
         let id = SpiffeId::server(self.issuer.trust_domain()?);
         let addresses = Some(self.address).filter(|ip| !ip.is_unspecified());
-        let names = vec!["localhost".to_owned()];
+        let names = ["localhost".to_owned()].into_iter().chain(self.name.clone()).collect();
         Ok(self.issuer.issue_own(id, names, addresses.into_iter().collect(), TTL).await?.for_tls()?)
     }
 

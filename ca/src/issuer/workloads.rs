@@ -1,11 +1,11 @@
-//! Certificates for workloads that a proxy has attested.
+//! Certificates for workloads that a proxy or Kubernetes has attested.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use types::SpiffeId;
 
 use super::{Certificate, IssueError, Issuer};
-use crate::ledger::{AttestedWorkload, Caller};
+use crate::ledger::{AttestedPod, AttestedWorkload, Caller};
 
 impl Issuer {
     /// Issues a certificate to a workload on the host of a proxy. The caller has checked that the registration entry in
@@ -22,5 +22,23 @@ impl Issuer {
         self.rate_limits.admit_renewal(&quota_identity, self.ttl_for(&identity, ttl))?;
         let _permit = self.acquire_permit()?;
         self.sign_csr(Caller::AttestedWorkload(attestation), identity, csr, ttl).await
+    }
+
+    /// Admits a token from this address, before it costs the API server a review.
+    pub(crate) fn admit_pod_token(&self, from: IpAddr) -> Result<(), IssueError> {
+        self.rate_limits.admit_token(from)
+    }
+
+    /// Issues a certificate to a pod whose token the caller has had reviewed. `csr`: PEM; `ttl`: the longest allowed if `None`.
+    pub(crate) async fn issue_to_pod(
+        &self,
+        identity: SpiffeId,
+        pod: AttestedPod,
+        csr: String,
+        ttl: Option<Duration>,
+    ) -> Result<Certificate, IssueError> {
+        self.rate_limits.admit_renewal(&identity, self.ttl_for(&identity, ttl))?;
+        let _permit = self.acquire_permit()?;
+        self.sign_csr(Caller::Pod(pod), identity, csr, ttl).await
     }
 }

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, net::IpAddr};
 
 use bytes::Bytes;
-use types::{Release, SpiffeId, TrustDomain};
+use types::{Release, SpiffeId, TrustDomain, pod};
 
 use super::Revoke;
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
 
 const VERSION: u8 = 1;
 /// The first release that decodes [`CreateToken::labels`], [`Caller::Certificate`], [`Caller::Administrator`],
-/// [`Caller::AttestedWorkload`], [`Caller::TracedToken`], [`ClaimApp`], [`DeleteToken`], [`PrepareCa`], [`AdvanceRotation`],
+/// [`Caller::AttestedWorkload`], [`Caller::Pod`], [`Caller::TracedToken`], [`ClaimApp`], [`DeleteToken`], [`PrepareCa`], [`AdvanceRotation`],
 /// [`Revoke`], [`Profile::SvidV2`] and [`LedgerCommand::RevokeTokens`].
 pub(crate) const WITH_LABELS: Release = Release::WITH_CLUSTER_VERSION;
 
@@ -232,6 +232,27 @@ pub enum Caller {
     Administrator(SpiffeId),
     /// A workload on the host of a proxy, which may obtain this identity for it.
     AttestedWorkload(AttestedWorkload),
+    /// A Kubernetes pod, whose service account token the proposing member has had reviewed by the API server.
+    Pod(AttestedPod),
+}
+
+/// The pod that a service account token is bound to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AttestedPod {
+    /// Its name, in the namespace of the identity.
+    pub name: String,
+    /// Its `metadata.uid`.
+    pub uid: String,
+    /// Its node; empty if the token names none.
+    pub node: String,
+}
+
+impl AttestedPod {
+    /// The labels of its certificates.
+    pub(super) fn labels(&self) -> Labels {
+        let labels = [(pod::NAME_LABEL, &self.name), (pod::UID_LABEL, &self.uid), (pod::NODE_LABEL, &self.node)];
+        labels.map(|(key, value)| (key.to_owned(), value.clone())).into()
+    }
 }
 
 /// The attestation for the identity of a workload.
@@ -259,6 +280,7 @@ impl LedgerCommand {
                         Caller::Certificate(..)
                         | Caller::Administrator(_)
                         | Caller::AttestedWorkload(_)
+                        | Caller::Pod(_)
                         | Caller::TracedToken(_),
                     ..
                 },
@@ -489,6 +511,7 @@ impl Caller {
                 out.byte(5).text(proxy).array(serial).text(entry).list(selectors, Writer::text)
             }
             Self::TracedToken(hash) => out.byte(6).array(hash),
+            Self::Pod(AttestedPod { name, uid, node }) => out.byte(7).text(name).text(uid).text(node),
         };
     }
 
@@ -506,6 +529,7 @@ impl Caller {
                 selectors: input.list(Reader::text)?,
             })),
             6 => Ok(Self::TracedToken(input.array()?)),
+            7 => Ok(Self::Pod(AttestedPod { name: input.text()?, uid: input.text()?, node: input.text()? })),
             _ => Err(input.error()),
         }
     }

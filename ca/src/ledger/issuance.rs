@@ -87,8 +87,8 @@ impl Ledger {
             Caller::Administrator(by) if may_issue_for(by, &issue.spiffe_id) => Ok(()),
             Caller::Svid(_) | Caller::Certificate(..) | Caller::Administrator(_) => Err(not_allowed()),
             // No configuration can make a workload one of the cluster's own members or administrators.
-            Caller::AttestedWorkload(_) if is_system(&issue.spiffe_id) => Err(not_allowed()),
-            Caller::AttestedWorkload(_) => Ok(()),
+            Caller::AttestedWorkload(_) | Caller::Pod(_) if is_system(&issue.spiffe_id) => Err(not_allowed()),
+            Caller::AttestedWorkload(_) | Caller::Pod(_) => Ok(()),
             Caller::Token(hash) | Caller::TracedToken(hash) => match self.token(hash)? {
                 None => Err(Rejection::TokenUnknown),
                 Some(token) if token.used => Err(Rejection::TokenUsed),
@@ -124,6 +124,7 @@ impl Ledger {
                     record.token = parent.token;
                 }
             }
+            Caller::Pod(pod) => record.labels = pod.labels(),
             Caller::AttestedWorkload(_) | Caller::Svid(_) | Caller::Admin | Caller::Administrator(_) => {}
         }
         match (issue.profile, &issue.caller) {

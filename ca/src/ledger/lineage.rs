@@ -141,7 +141,12 @@ impl Caller {
         match self {
             Self::Certificate(_, serial) => Some(serial),
             Self::AttestedWorkload(workload) => Some(&workload.serial),
-            Self::Token(_) | Self::TracedToken(_) | Self::Svid(_) | Self::Admin | Self::Administrator(_) => None,
+            Self::Token(_)
+            | Self::TracedToken(_)
+            | Self::Svid(_)
+            | Self::Admin
+            | Self::Administrator(_)
+            | Self::Pod(_) => None,
         }
     }
 }
@@ -194,6 +199,8 @@ impl Ledger {
                 // A proxy attests its workload again for each certificate.
                 workload.proxy.host().is_some()
             }
+            // Each certificate needs a fresh token, so a deleted pod gets no more.
+            Caller::Pod(_) => false,
             Caller::Administrator(_) => is_system(&record.spiffe_id),
             Caller::Token(_) | Caller::TracedToken(_) | Caller::Svid(_) | Caller::Certificate(..) | Caller::Admin => {
                 true

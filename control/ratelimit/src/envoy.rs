@@ -36,7 +36,8 @@ use types::{
     SpiffeId,
     names::{
         API_CLIENT_METADATA, API_KEYS_METADATA, API_STEP_IDENTIFY, API_STEP_METADATA, API_STEP_TAKE_KEY,
-        DEFERRED_METADATA, DESCRIPTOR_KEYS, DESCRIPTORS_METADATA, EXT_AUTHZ_METADATA, JWT_METADATA, RATE_LIMIT_METADATA,
+        DEFERRED_METADATA, DESCRIPTOR_KEYS, DESCRIPTORS_METADATA, EXT_AUTHZ_METADATA, JWT_METADATA,
+        RATE_LIMIT_METADATA,
     },
     rate::{ApiCall, Charge},
 };
@@ -247,7 +248,8 @@ fn dynamic_metadata<'a>(attributes: &'a AttributeContext, [filter, key]: [&str; 
 }
 
 fn deferred_descriptors(attributes: &AttributeContext) -> impl Iterator<Item = &Struct> {
-    let all = attributes.metadata_context.iter().filter_map(|context| context.filter_metadata.get(DESCRIPTORS_METADATA));
+    let all =
+        attributes.metadata_context.iter().filter_map(|context| context.filter_metadata.get(DESCRIPTORS_METADATA));
     all.flat_map(|all| all.fields.values()).filter_map(|value| match &value.kind {
         Some(Kind::StructValue(descriptor)) => Some(descriptor),
         _ => None,

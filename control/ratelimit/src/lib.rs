@@ -235,7 +235,8 @@ impl rate_limits_server::RateLimits for RateLimitService {
             is_allowed.push(may_take);
             allowed.buckets.extend(may_take.then_some(bucket));
         }
-        let keys: Vec<_> = allowed.buckets.iter_mut().map(|bucket| self.0.granted.cap_return(&caller, bucket)).collect();
+        let keys: Vec<_> =
+            allowed.buckets.iter_mut().map(|bucket| self.0.granted.cap_return(&caller, bucket)).collect();
         let granted =
             if allowed.buckets.is_empty() { Vec::new() } else { self.0.coordinator.lease(allowed, true).await?.leases };
         keys.into_iter().zip(&granted).for_each(|(key, lease)| self.0.granted.add(key, lease));

@@ -149,7 +149,13 @@ impl Reservations {
             self.unsaved.insert(format!("{PREFIX}{id}/{ANY}"), Some(json(&limit.record)));
         }
         let ttl_micros = bucket.refill_at.saturating_sub(now);
-        TokenLease { tokens, remaining: bucket.available(rate), ttl_micros, error: String::new(), refill_at: bucket.refill_at }
+        TokenLease {
+            tokens,
+            remaining: bucket.available(rate),
+            ttl_micros,
+            error: String::new(),
+            refill_at: bucket.refill_at,
+        }
     }
 
     /// Removes the buckets that are full again, and the limits that no longer exist.
@@ -452,9 +458,8 @@ mod tests {
         let [shared, own] = [(1, 100), (2, 1_000)].map(|(key, requests)| bucket(key, requests, Period::Month, false));
         let cluster = Mutex::new(Cluster::new());
         let members = |request: LeaseTokensRequest| {
-            let grant = |one: &TokenRequest| {
-                cluster.lock().lease(if one.key[..] == shared.key { shared } else { own }, one, 1)
-            };
+            let grant =
+                |one: &TokenRequest| cluster.lock().lease(if one.key[..] == shared.key { shared } else { own }, one, 1);
             ready(Ok(LeaseTokensResponse { leases: request.buckets.iter().map(grant).collect() }))
         };
         let used = |bucket: GlobalBucket| {

@@ -8,7 +8,7 @@ use prost::Message;
 use proto::envoy::config::core::v3::Node;
 use tokio::{
     sync::watch,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep_until, timeout},
 };
 use tonic::{Status, Streaming};
 use tracing::{debug, info, warn};
@@ -20,7 +20,7 @@ use super::{
     wire::XdsVariant,
 };
 use crate::{
-    bindings::{certificate_of, check_claims},
+    bindings::{certificate_of, check_claims, pod_of},
     certificates::IssuedCertificate,
     directory::NO_LEADER,
     registry::Entry,
@@ -43,6 +43,9 @@ const REQUESTS_MAX: u64 = 200;
 const BYTES_PER_UNKNOWN_NAME: usize = 4096;
 /// Unmatched subscriptions per stream that do not count against its account's limit. The built-in sidecar keeps no more.
 const UNKNOWN_NAMES_FREE: usize = 32;
+
+/// How long the stream of a pod waits until the kubelet has reported its address, and the pod is mirrored.
+const POD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The estimated memory of the listener and the cluster of one port of a proxy.
 const BYTES_PER_PORT: usize = 8192;
@@ -225,7 +228,7 @@ impl<F: XdsVariant> Connection<F> {
                 return Err(Status::invalid_argument(text));
             }
         }
-        let proxy = Proxy::of_node(node).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let mut proxy = Proxy::of_node(node).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if !self.peer().has_account(&proxy.namespace, &proxy.service_account) {
             let account = format!("{}/{}", proxy.namespace, proxy.service_account);
             let text = format!("the node claims {account}, but the certificate belongs to {}", self.peer());
@@ -234,10 +237,9 @@ impl<F: XdsVariant> Connection<F> {
         check_name(&proxy)?;
         self.open.keep(port_bytes(&proxy))?;
         self.certificate = certificate_of(self.config.ledger.as_ref(), &self.open).await?;
-        let compiled = self.compiled.wait_for(Option::is_some).await;
-        let compiled = compiled.ok().and_then(|compiled| compiled.clone());
-        let compiled = compiled.ok_or_else(stopping)?;
+        let compiled = self.first_configuration().await?;
         self.compiled.mark_unchanged();
+        follow_pod(self.certificate.as_ref(), &compiled, &mut proxy);
         check_node(self.certificate.as_ref(), &compiled, &proxy)?;
         if self.config.log.allows(self.open.quota_identity()) {
             info!(peer = %self.peer(), node = %proxy.id, protocol = ?F::PROTOCOL, revision = %compiled.revision(), "proxy connected");
@@ -254,11 +256,27 @@ impl<F: XdsVariant> Connection<F> {
         Ok(())
     }
 
+    /// Waits for a configuration. For the proxy of a pod, it has to have that pod.
+    async fn first_configuration(&mut self) -> Result<Arc<Compiled>, Status> {
+        let pod = self.certificate.as_ref().filter(|certificate| certificate.is_of_pod());
+        let is_usable = |compiled: &Option<Arc<Compiled>>| {
+            compiled.as_ref().is_some_and(|now| pod.is_none_or(|pod| pod_of(pod, &now.snapshot).is_some()))
+        };
+        let usable = async { self.compiled.wait_for(is_usable).await.ok()?.clone() };
+        let missing = |_| Status::failed_precondition("the API server has not reported this pod with an address");
+        let usable = if pod.is_some() { timeout(POD_TIMEOUT, usable).await.map_err(missing)? } else { usable.await };
+        usable.ok_or_else(stopping)
+    }
+
     fn recompile(&mut self) -> Result<(), Status> {
         let Some(compiled) = self.compiled.borrow_and_update().clone() else { return Ok(()) };
         if let Some((proxy, session)) = &mut self.state {
+            let is_relabelled = follow_pod(self.certificate.as_ref(), &compiled, proxy);
             // What a grant binds can change, unlike what a token binds.
-            check_node(self.certificate.as_ref().filter(|certificate| certificate.is_granted), &compiled, proxy)?;
+            check_node(self.certificate.as_ref().filter(|one| one.is_granted || is_relabelled), &compiled, proxy)?;
+            if is_relabelled {
+                self.entry.set_verified(self.open.spiffe_id(), proxy);
+            }
             let started = Instant::now();
             let config = compiled.for_proxy(proxy, Some(session.config()));
             self.config.metrics.compiled(started.elapsed());
@@ -279,6 +297,15 @@ impl<F: XdsVariant> Connection<F> {
 /// What the ports of a proxy count against its account's limit.
 fn port_bytes(proxy: &Proxy) -> usize {
     proxy.port_count().saturating_sub(PORTS_FREE) * BYTES_PER_PORT
+}
+
+/// Gives the proxy of a pod the pod's labels and ports. Returns whether they have changed. A deleted pod keeps its last ones.
+fn follow_pod(certificate: Option<&IssuedCertificate>, compiled: &Compiled, proxy: &mut Proxy) -> bool {
+    let Some((labels, pod)) = certificate.and_then(|one| pod_of(one, &compiled.snapshot)) else { return false };
+    let has_changed = proxy.labels != labels || proxy.pod.as_ref() != Some(&pod);
+    proxy.labels = labels;
+    proxy.pod = Some(pod);
+    has_changed
 }
 
 /// Checks the labels and the role of a node.

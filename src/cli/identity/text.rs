@@ -86,6 +86,7 @@ pub(super) fn attestation(attestation: Option<&Attestation>) -> String {
         Some(Kind::Administrator(by)) => format!("administrator {}", name(by)),
         Some(Kind::Server(_)) => "server itself".to_owned(),
         Some(Kind::RegistrationEntry(entry)) => format!("registration entry {entry}"),
+        Some(Kind::Pod(pod)) => format!("pod {pod}"),
     }
 }
 
@@ -103,6 +104,7 @@ pub(super) fn document(one: &IssuedCertificate, proxies: &ProxiesByCertificate) 
             Kind::Administrator(by) => json!({"administrator": by}),
             Kind::Server(_) => json!({"server": true}),
             Kind::RegistrationEntry(entry) => json!({"registrationEntry": entry}),
+            Kind::Pod(pod) => json!({"pod": pod}),
         });
     json!({
         "spiffeId": one.spiffe_id,

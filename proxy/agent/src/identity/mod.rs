@@ -8,6 +8,7 @@
 //! - Renewal starts at half of the certificate's lifetime: see [`schedule`].
 //! - Each attempt chooses its credential: the certificate; once that has expired or its CA is removed, the host's credentials, else a new token of
 //!   the [`TokenSource`](crate::TokenSource), else an unused token. With none left, the proxy exits.
+//! - In a pod, each attempt sends the service account token instead, which the kubelet keeps fresh.
 //! - A revoked certificate is reissued only with a token that an administrator gives to the proxy.
 //! - With a valid certificate on disk, the proxy starts without a token and without the control plane.
 //! - The state directory of another workload or of another mesh is rejected, and not changed.
@@ -150,6 +151,9 @@ pub enum IdentityError {
     /// The host's certificate was not renewed in time.
     #[error("the certificate of this host has expired, because no workload has run here for weeks")]
     HostExpired,
+    /// The projected volume has no token.
+    #[error("cannot read the pod's service account token: {0}")]
+    PodToken(#[source] io::Error),
     /// The token has characters that no token has.
     #[error("the join token is malformed")]
     Token,
@@ -330,8 +334,8 @@ impl Identity {
         // The control plane rejects a connection that presents it.
         self.credentials.clear_svid();
         self.dir.remove(IDENTITY_FILE)?;
-        if self.config.host.is_some() || self.config.token_source.is_some() {
-            // Either would get another certificate at once, and the revocation would have no effect.
+        if self.config.host.is_some() || self.config.token_source.is_some() || self.config.pod_token.is_some() {
+            // Each would get another certificate at once, and the revocation would have no effect.
             return Err(IdentityError::Revoked);
         }
         self.ensure(servers, counters).await
@@ -353,7 +357,7 @@ impl Identity {
         loop {
             let can_renew =
                 self.credentials.svid().is_some_and(|svid| !has_expired(&svid)) && !self.credentials.is_ca_removed();
-            let issued = if can_renew {
+            let issued = if can_renew && self.config.pod_token.is_none() {
                 request(servers, &self.id(), key, Attestation::Certificate).await
             } else {
                 self.reattest(servers, key).await
@@ -395,6 +399,10 @@ impl Identity {
             };
         }
         let (servers, _) = presenting(None)?;
+        if let Some(file) = &self.config.pod_token {
+            let token = JoinToken::from_file(file).map_err(IdentityError::PodToken)?;
+            return request(&servers, &id, key, Attestation::Token(&token)).await;
+        }
         if let (Some(source), Some(_)) = (&self.config.token_source, &expired) {
             return request_reissue(expired.as_ref(), &servers, &id, key, Attestation::Token(&source.create().await?))
                 .await;

@@ -1,0 +1,178 @@
+//! Deploys the proxies of Gateways: a `Deployment`, a `Service` and a `ServiceAccount` for each.
+//!
+//! - Kubernetes' garbage collector deletes them with their Gateway. While that is not accepted they stay as they are, so a typo
+//!   does not release a load balancer's address.
+//! - An object of the same name that does not belong to the Gateway is never overwritten.
+//! - Each object is applied again when its manifest or its `generation` changes. Fields that the manifest leaves out, such as
+//!   `replicas`, belong to others.
+
+mod manifests;
+
+use std::{collections::HashMap, convert::Infallible, fmt::Debug, sync::Arc, time::Duration};
+
+use config::deployed_gateways;
+use k8s_openapi::{
+    NamespaceResourceScope,
+    api::{
+        apps::v1::Deployment,
+        core::v1::{Service, ServiceAccount},
+    },
+};
+use kube::{
+    Api, Resource, ResourceExt,
+    api::DeleteParams,
+    runtime::{
+        reflector::{ObjectRef, Store},
+        watcher,
+    },
+};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::{sync::Notify, time::sleep};
+use tracing::warn;
+
+use self::manifests::{MANAGED_LABEL, Manifests};
+use crate::{
+    context::Context,
+    watched::{RETRY_DELAY, WriteError, apply, call, watch},
+};
+
+/// The least time between two passes. Each change of a pod starts one.
+const PASS_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Why the objects of a Gateway are not as they should be.
+#[derive(Debug, thiserror::Error)]
+enum DeployError {
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    #[error("the {0} exists, and does not belong to this Gateway: delete it, or rename the Gateway")]
+    NameTaken(String),
+    #[error(transparent)]
+    Parameters(#[from] manifests::InvalidParameters),
+}
+
+pub(crate) async fn run(context: &Context) -> Infallible {
+    let changed = Notify::new();
+    let ours = || watcher::Config::default().labels(MANAGED_LABEL);
+    let (accounts, watch_accounts) = watch::<ServiceAccount>(&context.api, ours(), &changed);
+    let (deployments, watch_deployments) = watch::<Deployment>(&context.api, ours(), &changed);
+    let (services, watch_services) = watch::<Service>(&context.api, ours(), &changed);
+    let deploy = async {
+        let mut accounts = Owned::synced(context, accounts).await;
+        let mut deployments = Owned::synced(context, deployments).await;
+        let mut services = Owned::synced(context, services).await;
+        let mut configuration = context.configuration.clone();
+        let mut failures = HashMap::new();
+        loop {
+            let compiled = configuration.borrow_and_update().clone();
+            let gateways = compiled.map(|compiled| deployed_gateways(&compiled)).unwrap_or_default();
+            let earlier_failures = std::mem::take(&mut failures);
+            for gateway in gateways {
+                let deployed = async {
+                    let Manifests { account, deployment, service } = Manifests::of(&gateway, &context.settings)?;
+                    accounts.apply(account).await?;
+                    deployments.apply(deployment).await?;
+                    match service {
+                        Some(service) => services.apply(service).await,
+                        None => Ok(()),
+                    }
+                };
+                let id = gateway.gateway.id();
+                // A failing Gateway must not cost the API server a call for each change of a pod.
+                match earlier_failures.get(id) {
+                    Some((revision, at)) if *revision == gateway.gateway.modified && std::time::Instant::now() < *at => {
+                        failures.insert(id.clone(), (*revision, *at));
+                    }
+                    earlier => {
+                        let Err(error) = deployed.await else { continue };
+                        if earlier.is_none() {
+                            warn!(gateway = %id, %error, "cannot deploy a Gateway, will try again");
+                        }
+                        failures.insert(id.clone(), (gateway.gateway.modified, std::time::Instant::now() + RETRY_DELAY));
+                    }
+                }
+            }
+            accounts.forget_deleted();
+            deployments.forget_deleted();
+            services.forget_deleted();
+            sleep(PASS_INTERVAL).await;
+            tokio::select! {
+                () = changed.notified() => {}
+                Ok(()) = configuration.changed() => {}
+                () = sleep(RETRY_DELAY), if !failures.is_empty() => {}
+            }
+        }
+    };
+    tokio::join!(deploy, watch_accounts, watch_deployments, watch_services).0
+}
+
+/// The objects of one kind that belong to Gateways.
+struct Owned<'a, K: Resource<DynamicType = ()> + 'static> {
+    api: &'a kube::Client,
+    cache: Store<K>,
+    /// The last manifest of each, and the object that it has led to.
+    applied: HashMap<ObjectRef<K>, (K, Version)>,
+}
+
+/// Changes with each change of an object that a manifest could undo.
+#[derive(PartialEq)]
+struct Version(Option<String>, Option<i64>);
+
+impl Version {
+    fn of(object: &impl Resource) -> Self {
+        let meta = object.meta();
+        // The status of a Deployment changes its `resourceVersion`, but not its `generation`.
+        let unique = if meta.generation.is_some() { &meta.uid } else { &meta.resource_version };
+        Self(unique.clone(), meta.generation)
+    }
+}
+
+/// The UID of the Gateway that an object belongs to.
+fn owner(object: &impl Resource) -> Option<&str> {
+    object.owner_references().iter().find(|owner| owner.controller == Some(true)).map(|owner| owner.uid.as_str())
+}
+
+impl<'a, K> Owned<'a, K>
+where
+    K: Resource<DynamicType = (), Scope = NamespaceResourceScope>
+        + Clone
+        + Debug
+        + DeserializeOwned
+        + PartialEq
+        + Serialize
+        + 'static,
+{
+    async fn synced(context: &'a Context, cache: Store<K>) -> Self {
+        let _synced = cache.wait_until_ready().await;
+        Self { api: &context.api, cache, applied: HashMap::new() }
+    }
+
+    async fn apply(&mut self, manifest: K) -> Result<(), DeployError> {
+        let key = ObjectRef::from_obj(&manifest);
+        let cached = self.cache.get(&key);
+        let is_current = |(applied, version): &(K, Version)| {
+            *applied == manifest && cached.as_deref().is_some_and(|cached| Version::of(cached) == *version)
+        };
+        if self.applied.get(&key).is_some_and(is_current) {
+            return Ok(());
+        }
+        let api = Api::namespaced(self.api.clone(), &manifest.namespace().unwrap_or_default());
+        let existing = match cached {
+            Some(cached) => Some(cached),
+            None => call(api.get_opt(&key.name)).await?.map(Arc::new),
+        };
+        if existing.is_some_and(|existing| owner(&*existing) != owner(&manifest)) {
+            return Err(DeployError::NameTaken(format!("{} {}", K::kind(&()), key.name)));
+        }
+        let version = Version::of(&apply(&api, &manifest).await?);
+        // The name has that of the class, which can change.
+        for renamed in self.cache.state_filter(|one| owner(one) == owner(&manifest) && ObjectRef::from_obj(one) != key) {
+            call(api.delete_opt(&renamed.name_any(), &DeleteParams::default())).await?;
+        }
+        self.applied.insert(key, (manifest, version));
+        Ok(())
+    }
+
+    fn forget_deleted(&mut self) {
+        self.applied.retain(|key, _| self.cache.get(key).is_some());
+    }
+}

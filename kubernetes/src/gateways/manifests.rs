@@ -1,0 +1,174 @@
+//! The objects that run a Gateway.
+
+use std::collections::BTreeMap;
+
+use config::DeployedGateway;
+use k8s_openapi::{
+    DeepMerge,
+    api::{
+        apps::v1::Deployment,
+        core::v1::{Service, ServiceAccount},
+    },
+};
+use kube::Resource;
+use resources::{
+    UID_ANNOTATION, is_dns_label,
+    kinds::{
+        config_map::ConfigMap,
+        gateway_api::{GATEWAY_LABEL, GatewayAddress, KubernetesGateway, gateway_label_value},
+    },
+};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use crate::{context::Settings, names::INJECT_LABEL, proxy_container};
+
+/// The label of the objects that belong to our Gateways.
+pub(super) const MANAGED_LABEL: &str = "meshstore.io/managed-gateway";
+/// How long a terminating pod still accepts connections, while kube-proxy and the load balancer remove it.
+const PRE_STOP_SECONDS: u32 = 5;
+
+/// A patch in the `ConfigMap` of `infrastructure.parametersRef` is invalid.
+#[derive(Debug, thiserror::Error)]
+#[error("the key {key} of the Gateway's parameters is no patch of that kind: {reason}")]
+pub(super) struct InvalidParameters {
+    key: &'static str,
+    reason: String,
+}
+
+pub(super) struct Manifests {
+    pub(super) account: ServiceAccount,
+    pub(super) deployment: Deployment,
+    /// `None` while no listener is accepted, since a Service needs a port.
+    pub(super) service: Option<Service>,
+}
+
+impl Manifests {
+    pub(super) fn of(deployed: &DeployedGateway, settings: &Settings) -> Result<Self, InvalidParameters> {
+        let id = deployed.gateway.id();
+        let spec = deployed.gateway.spec::<KubernetesGateway>().cloned().unwrap_or_default();
+        let infrastructure = spec.infrastructure.unwrap_or_default();
+        let name = object_name(&id.name, &spec.gateway_class_name);
+        let selector = BTreeMap::from([
+            (GATEWAY_LABEL.to_owned(), gateway_label_value(&id.name)),
+            (MANAGED_LABEL.to_owned(), "true".to_owned()),
+        ]);
+        let mut labels = infrastructure.labels;
+        labels.extend(selector.clone());
+        let uid = deployed.gateway.resource.annotations.get(UID_ANNOTATION);
+        let owner = json!({"apiVersion": id.kind.api_version(), "kind": "Gateway", "name": id.name, "uid": uid, "controller": true});
+        let annotations = infrastructure.annotations;
+        let metadata = json!({
+            "name": name, "namespace": id.namespace, "labels": labels, "annotations": annotations, "ownerReferences": [owner],
+        });
+
+        let mut container = proxy_container::container(settings, "gateway", &[]);
+        container["lifecycle"] = json!({"preStop": {"sleep": {"seconds": PRE_STOP_SECONDS}}});
+        labels.insert(INJECT_LABEL.to_owned(), "disabled".to_owned());
+        let pod = json!({
+            "serviceAccountName": name,
+            "automountServiceAccountToken": false,
+            "enableServiceLinks": false,
+            "securityContext": {"sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]},
+            "containers": [container],
+            "volumes": proxy_container::volumes(),
+        });
+        let template = json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": pod});
+        let deployment = json!({"metadata": metadata, "spec": {"selector": {"matchLabels": selector}, "template": template}});
+
+        let port = |port: &u16| json!({"name": format!("port-{port}"), "port": port, "targetPort": port, "protocol": "TCP"});
+        let service = json!({"metadata": metadata, "spec": {
+            "type": "LoadBalancer",
+            "selector": selector,
+            "ports": deployed.ports.iter().map(port).collect::<Vec<_>>(),
+            "loadBalancerIP": spec.addresses.iter().find_map(GatewayAddress::ip),
+        }});
+
+        let patches = deployed.parameters.as_ref().and_then(|stored| stored.spec::<ConfigMap>());
+        let patch = |key| (key, patches.and_then(|patches| patches.data.get(key)));
+        Ok(Self {
+            account: patched(json!({"metadata": metadata}), patch("serviceAccount"))?,
+            deployment: patched(deployment, patch("deployment"))?,
+            service: (!deployed.ports.is_empty()).then(|| patched(service, patch("service"))).transpose()?,
+        })
+    }
+}
+
+/// Merges a patch in YAML into an object, as Istio does with the same keys. It cannot change which object that is, or whose.
+fn patched<K>(object: Value, (key, patch): (&'static str, Option<&String>)) -> Result<K, InvalidParameters>
+where
+    K: Resource + DeepMerge + DeserializeOwned,
+{
+    let invalid = |reason: String| InvalidParameters { key, reason };
+    let decode = |json| serde_json::from_value::<K>(json).map_err(|error| invalid(error.to_string()));
+    let mut object = decode(object)?;
+    let Some(patch) = patch else { return Ok(object) };
+    let own = object.meta().clone();
+    object.merge_from(decode(serde_saphyr::from_str(patch).map_err(|error| invalid(error.to_string()))?)?);
+    let meta = object.meta_mut();
+    meta.name = own.name;
+    meta.namespace = own.namespace;
+    meta.owner_references = own.owner_references;
+    meta.labels.merge_from(own.labels);
+    Ok(object)
+}
+
+/// `GATEWAY-CLASS`, as the Gateway API suggests. If no Service can have that name, a part of it and a hash.
+fn object_name(gateway: &str, class: &str) -> String {
+    let name = format!("{gateway}-{class}");
+    if is_dns_label(&name) && name.starts_with(|first: char| first.is_ascii_lowercase()) {
+        return name;
+    }
+    let part: String = name.replace('.', "-").chars().take(44).collect();
+    format!("gateway-{part}-{}", const_hex::encode(&Sha256::digest(&name)[..5]))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use resources::{SourceText, Stored};
+    use types::Revision;
+
+    use super::*;
+
+    fn manifests(patch: &str) -> Result<Manifests, InvalidParameters> {
+        let stored = |text: String| {
+            let (mut parsed, errors) = resources::parse(&[SourceText { name: String::new(), text }], "shop");
+            assert!(errors.is_empty(), "{errors:?}");
+            Arc::new(Stored::new(parsed.remove(0).resource, Revision::FIRST, Revision::FIRST))
+        };
+        let gateway = format!(
+            "{{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {{name: edge, annotations: {{{UID_ANNOTATION}: a}}}},
+              spec: {{gatewayClassName: meshstore, addresses: [{{value: 10.0.0.1}}], listeners: [{{name: a, port: 80, protocol: HTTP}}]}}}}"
+        );
+        let parameters = format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: a}}, data: {{deployment: '{patch}'}}}}");
+        let deployed = DeployedGateway { gateway: stored(gateway), ports: [80].into(), parameters: Some(stored(parameters)) };
+        Manifests::of(&deployed, &Settings { image: "meshstore:1".to_owned(), server: "server:15012".to_owned() })
+    }
+
+    #[test]
+    fn a_patch_merges_by_name_and_cannot_move_the_object() {
+        let patch = "{metadata: {name: other, namespace: kube-system}, spec: {template: {spec: {containers: \
+                     [{name: meshstore-proxy, resources: {limits: {memory: 1Gi}}}]}}}}";
+        let Manifests { deployment, service, .. } = manifests(patch).expect("valid");
+        let deployment = json!(deployment);
+        assert_eq!(deployment["metadata"]["name"], "edge-meshstore");
+        assert_eq!(deployment["metadata"]["namespace"], "shop");
+        let container = &deployment["spec"]["template"]["spec"]["containers"][0];
+        assert_eq!(container["image"], "meshstore:1");
+        assert_eq!(container["resources"]["limits"]["memory"], "1Gi");
+        assert!(deployment["spec"].get("replicas").is_none());
+        assert_eq!(json!(service)["spec"]["loadBalancerIP"], "10.0.0.1");
+        assert!(manifests("{spec: {replicas: many}}").is_err());
+    }
+
+    #[test]
+    fn each_gateway_has_a_valid_name_of_its_own() {
+        let long = "a".repeat(252);
+        let names = ["a.b", "a-b", "1", &format!("{long}b"), &format!("{long}c")].map(|name| object_name(name, "c"));
+        assert!(names.iter().all(|name| is_dns_label(name) && !name.starts_with('1')), "{names:?}");
+        assert_eq!(std::collections::BTreeSet::from(names).len(), 5);
+    }
+}

@@ -1,0 +1,95 @@
+//! Authenticates pods by their service account tokens. The API server decides, so the token of a deleted pod fails.
+
+use std::time::Duration;
+
+use ca::{AttestedPod, PodAttestor};
+use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, TokenReviewStatus};
+use kube::{Api, api::PostParams};
+use tokio::{sync::Semaphore, time::timeout};
+use tonic::Status;
+use tracing::warn;
+use types::{Namespace, ServiceAccount, pod::TOKEN_AUDIENCE};
+
+/// The reviews that run at once, so that unauthenticated callers cannot flood the API server. More wait.
+const REVIEWS_MAX: usize = 16;
+const TIMEOUT: Duration = Duration::from_secs(10);
+const TOKEN_BYTES_MAX: usize = 16 << 10;
+
+/// Calls the API server's `TokenReview`.
+pub struct TokenReviewer {
+    api: Api<TokenReview>,
+    reviews: Semaphore,
+}
+
+impl TokenReviewer {
+    /// The client needs the permission to create `tokenreviews`.
+    pub fn new(api: kube::Client) -> Self {
+        Self { api: Api::all(api), reviews: Semaphore::new(REVIEWS_MAX) }
+    }
+}
+
+#[tonic::async_trait]
+impl PodAttestor for TokenReviewer {
+    async fn attest(&self, token: &str) -> Result<(Namespace, ServiceAccount, AttestedPod), Status> {
+        if token.len() > TOKEN_BYTES_MAX || token.split('.').count() != 3 {
+            return Err(Status::unauthenticated("the token is neither a join token nor a service account token"));
+        }
+        let spec = TokenReviewSpec { token: Some(token.to_owned()), audiences: Some(vec![TOKEN_AUDIENCE.to_owned()]) };
+        let review = async {
+            let _permit = self.reviews.acquire().await;
+            self.api.create(&PostParams::default(), &TokenReview { spec, ..TokenReview::default() }).await
+        };
+        let unavailable = || Status::unavailable("the Kubernetes API server has not reviewed the token");
+        let reviewed = timeout(TIMEOUT, review).await.map_err(|_| unavailable())?.map_err(|error| {
+            warn!(%error, "cannot create a TokenReview");
+            unavailable()
+        })?;
+        pod(reviewed.status.unwrap_or_default())
+    }
+}
+
+/// Source: Kubernetes' "Service account token claims", and `TokenReviewStatus.audiences`, which a client has to check.
+fn pod(status: TokenReviewStatus) -> Result<(Namespace, ServiceAccount, AttestedPod), Status> {
+    let denied = |reason: &str| Status::unauthenticated(format!("the service account token is rejected: {reason}"));
+    if status.authenticated != Some(true) {
+        return Err(denied(status.error.as_deref().unwrap_or("it is not valid in this cluster")));
+    }
+    if !status.audiences.iter().flatten().any(|audience| audience == TOKEN_AUDIENCE) {
+        return Err(denied(&format!("its audience is not {TOKEN_AUDIENCE}")));
+    }
+    let user = status.user.unwrap_or_default();
+    let account = user.username.as_deref().and_then(|name| name.strip_prefix("system:serviceaccount:")?.split_once(':'));
+    let (namespace, account) = account.ok_or_else(|| denied("it is not that of a service account"))?;
+    let extra = |key: &str| user.extra.as_ref()?.get(&format!("authentication.kubernetes.io/{key}"))?.first().cloned();
+    let (name, uid) = extra("pod-name").zip(extra("pod-uid")).ok_or_else(|| denied("it is not bound to a pod"))?;
+    let invalid = |error: types::IdentityError| denied(&error.to_string());
+    let pod = AttestedPod { name, uid, node: extra("node-name").unwrap_or_default() };
+    Ok((Namespace::parse(namespace).map_err(invalid)?, ServiceAccount::parse(account).map_err(invalid)?, pod))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_the_token_of_a_pod_for_our_audience_is_accepted() {
+        let extra = json!({"authentication.kubernetes.io/pod-name": ["web-0"], "authentication.kubernetes.io/pod-uid": ["1"]});
+        let user = json!({"username": "system:serviceaccount:shop:web", "extra": extra});
+        let valid = json!({"authenticated": true, "audiences": [TOKEN_AUDIENCE], "user": user});
+        let review = |status: Value| pod(serde_json::from_value(status).expect("a status"));
+        let (namespace, account, attested) = review(valid.clone()).expect("valid");
+        assert_eq!((namespace.as_str(), account.as_str(), &*attested.name), ("shop", "web", "web-0"));
+        for (field, value, reason) in [
+            ("/authenticated", json!(false), "not valid"),
+            ("/audiences", json!(["api"]), "audience"),
+            ("/user/username", json!("shop:web"), "not that of a service account"),
+            ("/user/extra", json!({}), "not bound to a pod"),
+        ] {
+            let mut status = valid.clone();
+            *status.pointer_mut(field).expect("a field") = value;
+            assert!(review(status).is_err_and(|denial| denial.message().contains(reason)), "{field}");
+        }
+    }
+}

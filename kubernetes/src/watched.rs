@@ -1,0 +1,67 @@
+//! Caches of the objects that the controllers write, and the writing.
+
+use std::{convert::Infallible, fmt::Debug, hash::Hash, time::Duration};
+
+use futures_util::StreamExt;
+use kube::{
+    Api, Resource,
+    api::{Patch, PatchParams},
+    runtime::{WatchStreamExt, reflector, reflector::Store, watcher},
+};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::{sync::Notify, time::timeout};
+use tracing::warn;
+
+use crate::names::FIELD_MANAGER;
+
+/// How long a controller waits after a failed write.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Why a write has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WriteError {
+    #[error(transparent)]
+    Api(#[from] kube::Error),
+    #[error("the API server does not respond")]
+    Timeout,
+}
+
+/// A cache of the selected objects of all namespaces, and the future that keeps it fresh. That notifies `changed`.
+pub(crate) fn watch<K>(
+    api: &kube::Client,
+    selection: watcher::Config,
+    changed: &Notify,
+) -> (Store<K>, impl Future<Output = Infallible>)
+where
+    K: Resource<DynamicType: Default + Eq + Hash + Clone> + Clone + DeserializeOwned + Debug + Send + 'static,
+{
+    let (cache, writer) = reflector::store();
+    let events = watcher(Api::<K>::all(api.clone()), selection).default_backoff();
+    let events = events.modify(|object| object.meta_mut().managed_fields = None).reflect(writer);
+    let run = async move {
+        let mut events = std::pin::pin!(events);
+        while let Some(event) = events.next().await {
+            match event {
+                Ok(_) => changed.notify_one(),
+                Err(error) => warn!(kind = %K::kind(&K::DynamicType::default()), %error, "cannot watch Kubernetes"),
+            }
+        }
+        std::future::pending().await
+    };
+    (cache, run)
+}
+
+/// Gives a call to the API server a deadline.
+pub(crate) async fn call<T>(call: impl Future<Output = kube::Result<T>>) -> Result<T, WriteError> {
+    Ok(timeout(WRITE_TIMEOUT, call).await.map_err(|_| WriteError::Timeout)??)
+}
+
+/// Server-side apply. It takes over the fields that `object` sets, and leaves all others alone.
+pub(crate) async fn apply<K>(api: &Api<K>, object: &K) -> Result<K, WriteError>
+where
+    K: Resource + Clone + DeserializeOwned + Serialize + Debug,
+{
+    let name = object.meta().name.as_deref().unwrap_or_default();
+    call(api.patch(name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(object))).await
+}
