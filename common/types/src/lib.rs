@@ -17,6 +17,7 @@ mod key_range;
 mod limits;
 pub mod names;
 mod network;
+pub mod pod;
 mod printable;
 pub mod prometheus;
 pub mod rate;
