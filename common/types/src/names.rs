@@ -69,6 +69,11 @@ pub const GRPC_CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
+/// In the name of an xDS cluster, stands for the port of each connection's original destination.
+pub const ANY_PORT: u16 = 0;
+/// The field of a cluster's [`DISCOVERY_METADATA`] that says that the DNS server of Kubernetes has the records of its Service.
+pub const CLUSTER_DNS_KEY: &str = "cluster_dns";
+
 /// The longest SNI that Envoy accepts in a cluster, in bytes.
 pub const SNI_BYTES_MAX: usize = 255;
 

@@ -26,7 +26,9 @@ use proto::{
     },
     google::protobuf::{UInt32Value, Value, value::Kind},
 };
-use types::names::{ClusterName, DISCOVERY_METADATA, INBOUND_SOURCE, PEER_KEY, SNI_KEY, TLS_MODE_KEY};
+use types::names::{
+    ANY_PORT, CLUSTER_DNS_KEY, ClusterName, DISCOVERY_METADATA, INBOUND_SOURCE, PEER_KEY, SNI_KEY, TLS_MODE_KEY,
+};
 
 use self::{
     limits::{outlier, thresholds},
@@ -93,6 +95,8 @@ pub struct ClusterConfig {
     pub port_name: String,
     /// Whether the Service is headless: its name resolves to the addresses of its instances.
     pub is_headless: bool,
+    /// Whether the DNS server of Kubernetes has the records of the Service.
+    pub is_in_cluster_dns: bool,
 }
 
 /// A transport socket match: its criteria, and its transport socket.
@@ -215,6 +219,7 @@ impl ClusterConfig {
             hosts: services.iter().map(|service| service.host.clone()).collect(),
             port_name: records.remove("port_name").unwrap_or_default(),
             is_headless: records.contains_key("headless"),
+            is_in_cluster_dns: records.contains_key(CLUSTER_DNS_KEY),
             balancing: LoadBalancerConfig::compile(&mut wire)?,
             connect_timeout: optional_duration("connect_timeout", wire.connect_timeout.take())?
                 .unwrap_or(CONNECT_TIMEOUT),
@@ -247,6 +252,14 @@ impl ClusterConfig {
     /// Whether it is an inbound cluster.
     pub fn is_inbound(&self) -> bool {
         matches!(ClusterName::parse(&self.name), Some(ClusterName::Inbound(_)))
+    }
+
+    /// Whether it stands for all ports of one pod, the proxy's own or another. It has no endpoints.
+    pub fn is_for_any_port(&self) -> bool {
+        matches!(
+            ClusterName::parse(&self.name),
+            Some(ClusterName::Inbound(ANY_PORT) | ClusterName::Outbound { port: ANY_PORT, .. })
+        )
     }
 
     /// The port of the proxy's own workload, if this is its cluster and no service uses it.

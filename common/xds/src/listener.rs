@@ -1,6 +1,13 @@
 //! Listeners: where the proxy accepts connections, and what happens to each connection.
 
-use std::{cmp::Reverse, collections::BTreeSet, collections::HashSet, mem, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, HashSet},
+    mem,
+    net::SocketAddr,
+    sync::Arc,
+    time::Duration,
+};
 
 use prost::Name;
 use proto::{
@@ -45,7 +52,7 @@ use super::{
 use crate::wire::take_all;
 
 /// One listener.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ListenerConfig {
     /// The name of the resource.
     pub name: Arc<str>,
@@ -60,16 +67,21 @@ pub struct ListenerConfig {
     pub continue_on_timeout: bool,
     /// Connections begin with a header of the PROXY protocol.
     pub proxy_protocol: bool,
+    /// The kernel redirects connections here. Their original destination counts as their local address.
+    pub use_original_dst: bool,
     /// The SPIFFE IDs of the mesh's gateways.
     gateways: BTreeSet<String>,
     chains: Vec<Arc<FilterChain>>,
     default_chain: Option<Arc<FilterChain>>,
+    /// See [`Self::for_port`]. `None` stands for the ports that no chain names. Empty if no chain names a port.
+    by_port: BTreeMap<Option<u32>, Self>,
 }
 
 /// A filter chain: what happens to the connections that it matches.
 #[derive(Debug)]
 pub struct FilterChain {
     matches: ChainMatch,
+    destination_port: Option<u32>,
     /// `None` if the proxy does not terminate TLS.
     pub tls: Option<DownstreamTls>,
     /// In order; each connection passes them before `terminal`.
@@ -211,11 +223,13 @@ impl ListenerConfig {
                 .map(Arc::new)
                 .within(|| format!("filter chain {name:?}"))
         };
-        let listener = Self {
+        let mut listener = Self {
             name: mem::take(&mut wire.name).into(),
             address: socket_address(wire.address.take())?,
             direction,
             proxy_protocol,
+            use_original_dst: wire.use_original_dst.take().is_some_and(|flag| flag.value),
+            by_port: BTreeMap::new(),
             gateways: gateways.iter().flat_map(|all| all.split(',')).map(str::to_owned).collect(),
             continue_on_timeout: mem::take(&mut wire.continue_on_listener_filters_timeout),
             protocol_detection_timeout: optional_duration(
@@ -233,7 +247,22 @@ impl ListenerConfig {
         if listener.chains.is_empty() && listener.default_chain.is_none() {
             return Err(XdsError::Missing("filter_chains"));
         }
+        let mut ports: BTreeSet<_> = listener.chains.iter().map(|chain| chain.destination_port).collect();
+        if ports.iter().any(Option::is_some) {
+            ports.insert(None);
+            let only = |port: Option<u32>| {
+                let mut only = listener.clone();
+                only.chains.retain(|chain| chain.destination_port == port);
+                (port, only)
+            };
+            listener.by_port = ports.into_iter().map(only).collect();
+        }
         Ok(listener)
+    }
+
+    /// The listener with only the chains for a destination port. As in Envoy, these are the chains that name it, if there are any.
+    pub fn for_port(&self, port: u16) -> &Self {
+        self.by_port.get(&Some(u32::from(port))).or_else(|| self.by_port.get(&None)).unwrap_or(self)
     }
 
     /// Whether the client is a gateway of the mesh.
@@ -346,6 +375,7 @@ impl FilterChain {
         metrics: Option<&Arc<MetricOverrides>>,
         gateway_headers: GatewayHeaders,
     ) -> Result<Self, XdsError> {
+        let port = wire.filter_chain_match.as_mut().and_then(|matches| matches.destination_port.take());
         let matches = chain_match(wire.filter_chain_match.take())?;
         let tls = tls_context::downstream(wire.transport_socket.take())?;
         let mut filters = mem::take(&mut wire.filters);
@@ -359,7 +389,7 @@ impl FilterChain {
         wire.name.clear();
         (wire.metadata, wire.transport_socket_connect_timeout) = (None, None);
         reject_unread_fields(&wire)?;
-        Ok(Self { matches, tls, filters, terminal })
+        Ok(Self { matches, destination_port: number(port), tls, filters, terminal })
     }
 }
 
