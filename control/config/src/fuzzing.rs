@@ -104,6 +104,7 @@ pub fn proxy(role: Role) -> Proxy {
         namespace: "default".to_owned(),
         service_account: "default".to_owned(),
         labels: BTreeMap::from([("app".to_owned(), "a".to_owned()), ("istio".to_owned(), "ingressgateway".to_owned())]),
+        pod: None,
         http_proxy_port: is_sidecar.then_some(15001),
         inbound: if is_sidecar {
             vec![inbound("http", "http", 19_080), inbound("db", "tcp", 19_081)]

@@ -99,6 +99,11 @@ impl Proxy {
         self.inbound.len() + self.tcp_outbound.len()
     }
 
+    /// Its pod, if it is the sidecar of one.
+    pub(crate) fn sidecar_pod(&self) -> Option<&Pod> {
+        self.pod.as_ref().filter(|_| self.role == Role::Sidecar)
+    }
+
     /// Whether its command line names this port, for a listener or for the workload.
     pub(super) fn uses_port(&self, port: u16) -> bool {
         self.http_proxy_port == Some(port)

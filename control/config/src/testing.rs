@@ -106,6 +106,7 @@ pub fn sidecar(app: &str) -> Proxy {
         namespace: "default".to_owned(),
         service_account: "default".to_owned(),
         labels: labels(&[("app", app)]),
+        pod: None,
         http_proxy_port: Some(15001),
         inbound: Vec::new(),
         tcp_outbound: Vec::new(),

@@ -244,6 +244,7 @@ fn permission(condition: Condition<PermissionTest>) -> Permission {
             Rule::UrlPath(PathMatcher { rule: Some(path_matcher::Rule::Path(path)) })
         }
         Condition::Test(PermissionTest::DestinationIp(range)) => Rule::DestinationIp(range),
+        Condition::Test(PermissionTest::DestinationPort(port)) => Rule::DestinationPort(port.into()),
         Condition::Test(PermissionTest::ServerName(matcher)) => Rule::RequestedServerName(matcher),
     };
     Permission { rule: Some(rule) }

@@ -29,7 +29,7 @@ use proto::{
     google::protobuf::Value,
 };
 use resources::{
-    Protocol, Resolution,
+    Protocol, Resolution, UID_ANNOTATION,
     kinds::{
         config_map::MeshConfig,
         destination_rule::{ConnectionPool, SimpleLb, Subset},
@@ -38,7 +38,7 @@ use resources::{
 };
 use types::{
     TrustDomain,
-    names::{DISCOVERY_METADATA, PASSTHROUGH_CLUSTER},
+    names::{CLUSTER_DNS_KEY, DISCOVERY_METADATA, PASSTHROUGH_CLUSTER},
 };
 
 use super::{
@@ -130,7 +130,10 @@ fn set_dns_records(cluster: &mut Cluster, destination: &Destination<'_>) {
         return;
     };
     let headless = service.is_headless().then(|| ("headless", text("true")));
-    let records = fields([("port_name", text(&destination.port.name))].into_iter().chain(headless));
+    // The cluster's DNS cannot follow an alias to a host that only the mesh has.
+    let is_mirrored = destination.host.stored.resource.annotations.contains_key(UID_ANNOTATION);
+    let cluster_dns = (is_mirrored && service.external_name().is_none()).then(|| (CLUSTER_DNS_KEY, text("true")));
+    let records = fields([("port_name", text(&destination.port.name))].into_iter().chain(headless).chain(cluster_dns));
     cluster.metadata.get_or_insert_default().filter_metadata.insert(DISCOVERY_METADATA.to_owned(), records);
 }
 

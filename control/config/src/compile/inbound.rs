@@ -20,6 +20,7 @@ use resources::{
         sidecar::{IngressListener, Sidecar},
     },
 };
+use types::names::ANY_PORT;
 
 use super::{
     Authorization, Compiled, cluster,
@@ -27,6 +28,7 @@ use super::{
     listener::{self, ListenerClass, Routes},
     names::inbound_cluster,
     outbound::forwarded_connect,
+    pod::target_port,
     protocol_detection::{self, AcceptedTransports},
     routes::{default_route, inbound_retry_policy},
     tls,
@@ -75,7 +77,7 @@ pub(super) fn listeners(compiled: &Compiled, proxy: &Proxy, authorization: &Auth
     let one = |inbound: &Inbound| {
         let protocol = protocol(registry, proxy, inbound);
         let name = inbound_cluster(inbound.app_port);
-        let ports = [inbound.app_port, inbound.port];
+        let ports = if inbound.app_port == ANY_PORT { [ANY_PORT; 2] } else { [inbound.app_port, inbound.port] };
         let serve = |served: Protocol| {
             let stats = listener::stat_prefix("inbound", inbound.bind, inbound.port, served);
             let filters = if served.is_http() {
@@ -133,6 +135,9 @@ pub(super) fn clusters(registry: &ServiceRegistry, proxy: &Proxy, sidecar: Optio
             .or_else(|| sidecar?.inbound_connection_pool.clone());
         let protocol = protocol(registry, proxy, inbound);
         let mut cluster = cluster::inbound(name, app, protocol, &hosts, &pool.unwrap_or_default());
+        if inbound.app_port == ANY_PORT {
+            cluster.load_assignment = None;
+        }
         if proxy.is_envoy && protocol.is_http2() {
             cluster::isolate_clients(&mut cluster);
         }
@@ -175,9 +180,10 @@ fn serving<'a>(
     proxy: &'a Proxy,
     inbound: &'a Inbound,
 ) -> impl Iterator<Item = (&'a Host, &'a Port)> {
-    let serves = |port: &&Port| match &port.target {
-        ResolvedTargetPort::Name(name) => *name == inbound.name,
-        ResolvedTargetPort::Number(number) => {
+    let serves = |port: &&Port| match (&proxy.pod, &port.target) {
+        (Some(pod), _) => target_port(pod, port) == Some(inbound.app_port),
+        (None, ResolvedTargetPort::Name(name)) => *name == inbound.name,
+        (None, ResolvedTargetPort::Number(number)) => {
             port.name == inbound.name && !port.name.is_empty() || *number == inbound.port || *number == inbound.app_port
         }
     };

@@ -63,6 +63,7 @@ const RESOURCES: &[(&str, &str, &[&str])] = &[
         &[
             "address: 10.0.0.1, labels: {app: a, version: v1}, serviceAccount: one",
             "address: 10.0.0.1, labels: {app: b}, ports: {http: 8000}",
+            "address: 10.0.0.1, labels: {app: b, meshstore.io/pod-uid: a, security.istio.io/tlsMode: istio}, serviceAccount: one",
         ],
     ),
     (
@@ -217,6 +218,7 @@ fn proxies() -> Vec<Proxy> {
     vec![
         Proxy { inbound: vec![inbound.clone()], labels: versioned, tcp_outbound: vec![outbound], ..sidecar("a") },
         sidecar("b"),
+        Proxy { pod: Some(Pod { ports: [("http".to_owned(), 8000)].into() }), ..sidecar("a") },
         Proxy { namespace: "other".to_owned(), inbound: vec![inbound], ..sidecar("a") },
         gateway(),
         Proxy { labels: labels(&[("gateway.networking.k8s.io/gateway-name", "edge")]), ..gateway() },

@@ -31,6 +31,7 @@ mod listener;
 pub(crate) mod names;
 mod on_demand;
 mod outbound;
+mod pod;
 mod protocol_detection;
 mod proxy_headers;
 mod proxy_protocol;
@@ -70,7 +71,7 @@ use crate::{
         recording,
         sidecars::{selector_labels, sidecar_of},
     },
-    proxy::{Proxy, Role},
+    proxy::{OnDemandState, Pod, Proxy, Role},
 };
 use gateway::Gateways;
 use on_demand::{OnDemandResources, PartResources};
@@ -103,6 +104,7 @@ pub struct ProxyConfig {
     coverage: Coverage,
     /// The labels of the proxy, with those that its `WorkloadGroup` adds.
     labels: Arc<BTreeMap<String, String>>,
+    pod: Option<Pod>,
 }
 
 /// How much of the mesh a proxy has. The value also keeps the shared results alive for other proxies.
@@ -259,7 +261,7 @@ impl Compiled {
         let proxy = &*complete_proxy(&self.snapshot, proxy);
         // Labels are an input that dependency tracking does not see, and a `WorkloadGroup` can change them while the
         // stream stays open. With other labels, no earlier result is known to be current.
-        let same_proxy = last.filter(|last| *last.labels == proxy.labels);
+        let same_proxy = last.filter(|last| *last.labels == proxy.labels && last.pod == proxy.pod);
         let labels = same_proxy.map_or_else(|| Arc::new(proxy.labels.clone()), |last| last.labels.clone());
         let (own, provenance) = match same_proxy.filter(|last| last.own.is_current(&self.changes)) {
             Some(last) => {
@@ -282,7 +284,7 @@ impl Compiled {
             other => last.map_or_else(Arc::default, |last| last.resources(other).shared.clone()),
         };
         let resources = own.into_iter().map(|(kind, own)| (kind, Resources { shared: shared(kind), own })).collect();
-        ProxyConfig { revision: self.revision(), resources, own: provenance, coverage, labels }
+        ProxyConfig { revision: self.revision(), resources, own: provenance, coverage, labels, pod: proxy.pod.clone() }
     }
 
     /// The clusters, endpoints and route tables that a proxy shares with others.
@@ -291,8 +293,9 @@ impl Compiled {
         let full =
             |last| Coverage::Full(self.tables(proxy, &RoutePart::Full, last), self.view(&self.caller(proxy), None));
         // A small mesh is sent whole even to a proxy that supports on-demand xDS, which saves its first requests a
-        // round trip.
-        match (proxy.on_demand.as_ref().filter(|on_demand| self.host_count > on_demand.preloaded_max), last) {
+        // round trip. A pod still loads the addresses of other pods on demand.
+        let is_partial = |on_demand: &&OnDemandState| self.is_large(on_demand) || proxy.sidecar_pod().is_some();
+        match (proxy.on_demand.as_ref().filter(is_partial), last) {
             (None, Some(Coverage::Full(last, _))) => full(Some(last)),
             (None, _) => full(None),
             (Some(on_demand), Some(Coverage::OnDemand(last))) => {
@@ -302,6 +305,11 @@ impl Compiled {
                 Coverage::OnDemand(self.used(proxy, on_demand, own, &OnDemandResources::default()).into())
             }
         }
+    }
+
+    /// Whether the mesh has more hosts than a proxy preloads.
+    fn is_large(&self, on_demand: &OnDemandState) -> bool {
+        self.host_count > on_demand.preloaded_max
     }
 
     /// Compiles something, and records what it was compiled from.
@@ -317,7 +325,7 @@ impl Compiled {
         let sidecar = sidecar_of(&self.snapshot, namespace, labels)
             .filter(|_| *role == Role::Sidecar)
             .map(|(_, sidecar)| sidecar);
-        let proxy = &inbound::with_ingress(proxy, sidecar);
+        let proxy = &inbound::with_ingress(&pod::with_ports(self, proxy), sidecar);
         let authorization = Authorization::of(self, namespace, labels, *role, proxy.is_envoy);
         let settings = AppliedSettings::of(&self.snapshot, namespace, labels);
         let (clusters, mut listeners, mut secrets) = match proxy.role {
@@ -350,6 +358,7 @@ impl Compiled {
         cluster::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
         let (api_secrets, filters) = rate_limits::add(&mut listeners, proxy, self, &authorization);
         telemetry::add(&mut listeners, proxy, self);
+        pod::merge_inbound(&mut listeners, proxy);
         let clusters = self.encode(&clusters, |cluster| &cluster.name, own(ResourceType::Cluster));
         let listeners = self.encode(&listeners, |listener| &listener.name, own(ResourceType::Listener));
         let secrets = secrets.iter().map(|secret| EncodedResource::new(&secret.name, secret, self.revision()));

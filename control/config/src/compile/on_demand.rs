@@ -15,8 +15,9 @@ use resources::MESH;
 use types::names::HTTP_PROXY_ROUTES;
 
 use super::{
-    Compiled, Provenance, ResourceMap, named,
+    Compiled, EncodedResource, Provenance, ResourceMap, named,
     outbound::http_proxy_routes,
+    pod::CalledPod,
     selection::Selection,
     tables::{RoutePart, Tables},
     view::{self, CompiledHost},
@@ -33,9 +34,19 @@ const METADATA: &str = "meshstore.on_demand";
 /// The table `http_proxy`.
 pub(super) fn base_table(mesh: &Mesh, proxy: &Proxy) -> RouteConfiguration {
     let wildcards = Selection::Only(mesh.host_names.wildcards().cloned().collect());
-    let domains = wire::list(mesh.host_names.domains().map(|domain| wire::text(domain)).collect());
-    let metadata = wire::metadata([(METADATA, wire::fields([("domains", domains)]))]);
-    RouteConfiguration { metadata: Some(metadata), ..http_proxy_routes(mesh, proxy, &wildcards) }
+    let pods = proxy.pod.iter().flat_map(|_| mesh.pod_addresses.ranges());
+    with_domains(http_proxy_routes(mesh, proxy, &wildcards), mesh.host_names.domains().chain(pods))
+}
+
+/// The table `http_proxy` with all hosts. The addresses of pods are no hosts.
+pub(super) fn full_table(mesh: &Mesh, proxy: &Proxy) -> RouteConfiguration {
+    let table = http_proxy_routes(mesh, proxy, &Selection::All);
+    if proxy.pod.is_some() { with_domains(table, mesh.pod_addresses.ranges()) } else { table }
+}
+
+fn with_domains<'a>(table: RouteConfiguration, domains: impl Iterator<Item = &'a String>) -> RouteConfiguration {
+    let domains = wire::list(domains.map(|domain| wire::text(domain)).collect());
+    RouteConfiguration { metadata: Some(wire::metadata([(METADATA, wire::fields([("domains", domains)]))])), ..table }
 }
 
 /// The table `http_proxy/NAME`. It is empty if the mesh has no such host, or only a wildcard for it.
@@ -96,7 +107,9 @@ impl Compiled {
         let called = on_demand.hosts.iter().cloned().map(RoutePart::Host);
         let referenced = own.reads.hosts().map(|name| RoutePart::Clusters(name.into()));
         let mut earlier = last.parts.iter().peekable();
-        let parts = [RoutePart::Base].into_iter().chain(called).chain(referenced).map(|part| {
+        let base =
+            if proxy.sidecar_pod().is_some() && !self.is_large(on_demand) { RoutePart::Full } else { RoutePart::Base };
+        let parts = [base].into_iter().chain(called).chain(referenced).map(|part| {
             // Both lists are sorted by part, so one pass pairs each part with its previous resources.
             while earlier.next_if(|compiled| compiled.part < part).is_some() {}
             self.part_resources(proxy, &part, earlier.next_if(|compiled| compiled.part == part))
@@ -128,12 +141,15 @@ impl Compiled {
                 let tables = self.tables(proxy, part, last.map(|last| &last.tables));
                 let caller = self.caller(proxy);
                 let host = |name| view::host(&caller, name, self).0;
-                let (hosts, provenance) =
-                    self.compile(|| tables.provenance.reads.hosts().filter_map(host).collect::<Vec<_>>());
+                let ((hosts, pod), provenance) = self.compile(|| {
+                    let pod = if let RoutePart::Host(name) = part { CalledPod::find(self, proxy, name) } else { None };
+                    (tables.provenance.reads.hosts().filter_map(host).collect::<Vec<_>>(), pod.map(|pod| pod.cluster()))
+                });
+                let pod = pod.map(|cluster| EncodedResource::new(&cluster.name, &cluster, self.revision()));
                 let earlier = last.map(|last| &last.resources);
                 let resources = [
                     named(
-                        hosts.iter().flat_map(|host| host.clusters.iter().cloned()),
+                        hosts.iter().flat_map(|host| host.clusters.iter().cloned()).chain(pod),
                         earlier.map(|[clusters, ..]| clusters),
                     ),
                     named(

@@ -9,7 +9,7 @@
 mod listeners;
 mod routes;
 
-pub(super) use routes::forwarded_connect;
+pub(super) use routes::{forwarded_connect, tunnel};
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
@@ -35,7 +35,7 @@ use crate::{
     proxy::Proxy,
 };
 pub(super) use listeners::listeners;
-use routes::{block, host_regex, only_for, tunnel, tunnels, with_any_port};
+use routes::{block, host_regex, only_for, tunnels, with_any_port};
 use types::names::{ALLOW_ANY_ROUTE, HTTP_PROXY_ROUTES, OTHER_PORTS_HOST, PASSTHROUGH_CLUSTER};
 
 /// The port of HTTP requests whose host has none.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use proto::envoy::config::route::v3::RouteConfiguration;
 
-use super::{Compiled, Provenance, ResourceMap, gateway::Gateways, on_demand, outbound, selection::Selection};
+use super::{Compiled, Provenance, ResourceMap, gateway::Gateways, on_demand, pod::CalledPod};
 use crate::{
     mesh::{Read, record_read},
     proxy::{Proxy, Role},
@@ -36,6 +36,7 @@ pub(super) struct Tables {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct RouteKey {
     role: Role,
+    is_pod: bool,
     namespace: String,
     /// For a sidecar, only the labels that some rule matches on.
     labels: BTreeMap<String, String>,
@@ -67,9 +68,13 @@ impl Compiled {
                 Vec::new()
             }
             (Role::Gateway, _) => Gateways { compiled: self, proxy }.route_tables(),
-            (Role::Sidecar, RoutePart::Full) => vec![outbound::http_proxy_routes(self, proxy, &Selection::All)],
+            (Role::Sidecar, RoutePart::Full) => vec![on_demand::full_table(self, proxy)],
             (Role::Sidecar, RoutePart::Base) => vec![on_demand::base_table(self, proxy)],
-            (Role::Sidecar, RoutePart::Host(name)) => vec![on_demand::host_table(self, proxy, name)],
+            (Role::Sidecar, RoutePart::Host(name)) => {
+                let table = on_demand::host_table(self, proxy, name);
+                let pod = table.virtual_hosts.is_empty().then(|| CalledPod::find(self, proxy, name)).flatten();
+                vec![pod.map_or(table, |pod| pod.table())]
+            }
         }
     }
 
@@ -79,6 +84,6 @@ impl Compiled {
         if proxy.role == Role::Sidecar {
             labels.retain(|label, _| self.source_labels.contains(label));
         }
-        RouteKey { role: proxy.role, namespace: proxy.namespace.clone(), labels }
+        RouteKey { role: proxy.role, is_pod: proxy.pod.is_some(), namespace: proxy.namespace.clone(), labels }
     }
 }

@@ -9,6 +9,7 @@ use super::{
     destination_rules::{Caller, DestinationRules},
     gateway_accounts::GatewayAccounts,
     host_names::HostNames,
+    pod_addresses::PodAddresses,
     virtual_services::VirtualServices,
 };
 use crate::proxy::Proxy;
@@ -22,6 +23,7 @@ pub struct Mesh {
     pub(crate) destination_rules: Arc<DestinationRules>,
     pub(crate) virtual_services: Arc<VirtualServices>,
     pub(crate) host_names: Arc<HostNames>,
+    pub(crate) pod_addresses: Arc<PodAddresses>,
     pub(crate) gateway_accounts: Arc<GatewayAccounts>,
     /// The generation in which each part last changed.
     pub(crate) changes: Arc<Changes>,
@@ -36,6 +38,7 @@ impl Mesh {
             destination_rules: Arc::default(),
             virtual_services: Arc::default(),
             host_names: Arc::default(),
+            pod_addresses: Arc::default(),
             gateway_accounts: Arc::default(),
             changes: earlier.map(|earlier| earlier.changes.clone()).unwrap_or_default(),
         };
@@ -69,6 +72,7 @@ impl Mesh {
         Arc::make_mut(&mut mesh.registry).update(&mesh.snapshot, &changed);
         mesh.registry.record_changes(&before.registry, history);
         Arc::make_mut(&mut mesh.host_names).update(&changed, history);
+        Arc::make_mut(&mut mesh.pod_addresses).update(&changed, history);
         Arc::make_mut(&mut mesh.gateway_accounts).update(&changed, history);
         Arc::make_mut(&mut mesh.destination_rules).update(&changed, history);
         Arc::make_mut(&mut mesh.virtual_services).update(&changed, history);

@@ -16,6 +16,7 @@ mod indexed;
 pub(crate) mod mutual_tls;
 mod ordered_map;
 mod peer;
+mod pod_addresses;
 pub(crate) mod policies;
 mod providers;
 pub(crate) mod proxy_settings;

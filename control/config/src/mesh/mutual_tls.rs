@@ -1,6 +1,9 @@
 //! The mutual TLS mode of each workload and port.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use resources::{
     Kind, ROOT_NAMESPACE, Stored,
@@ -59,6 +62,14 @@ pub(crate) fn mode(policies: &Policies, labels: &BTreeMap<String, String>, ports
         [Disable, Strict] | [Strict, Disable] => Permissive,
         [now, _] => now,
     }
+}
+
+/// The ports of a workload whose mode differs from that of its other ports.
+pub(crate) fn exceptions(policies: &Policies, labels: &BTreeMap<String, String>) -> BTreeSet<u16> {
+    let usual = mode(policies, labels, &[]);
+    let all = policies.iter().flatten().filter_map(|stored| stored.spec::<PeerAuthentication>());
+    let named = all.flat_map(|policy| policy.port_level_mtls.keys()).filter_map(|port| u16::try_from(*port).ok());
+    named.filter(|port| mode(policies, labels, &[*port]) != usual).collect()
 }
 
 /// The first policy that sets a mode wins: that of the port, the workload, the namespace, the mesh. Among policies of

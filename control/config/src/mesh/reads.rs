@@ -47,6 +47,10 @@ pub(crate) enum Read {
     Domains,
     /// Which wildcards are hosts.
     Wildcards,
+    /// Which pods with a sidecar have an address.
+    Pod(String),
+    /// Which address ranges have pods with a sidecar.
+    PodRanges,
     /// The services that select workloads of a namespace by a label.
     Selector { namespace: String, label: String, value: String },
 }

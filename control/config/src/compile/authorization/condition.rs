@@ -37,6 +37,8 @@ pub(crate) enum PermissionTest {
     Path(StringMatcher),
     /// The address to which the caller connected.
     DestinationIp(CidrRange),
+    /// The port to which the caller connected.
+    DestinationPort(u16),
     /// The SNI.
     ServerName(StringMatcher),
 }

@@ -9,6 +9,7 @@ use resources::kinds::{
     authorization_policy::{Operation, Rule, Source, When, cidr, claim_path, header_name},
     config_map::DEFAULT_TRUST_DOMAIN,
 };
+use types::names::ANY_PORT;
 
 use super::condition::{Condition, IsHttp, PermissionTest, PrincipalTest, RuleConditions};
 use crate::compile::wire::{exact_matcher, match_header, safe_regex_matcher};
@@ -16,7 +17,7 @@ use crate::compile::wire::{exact_matcher, match_header, safe_regex_matcher};
 /// The port for which a rule is compiled.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Port<'a> {
-    /// The numbers by which a policy may name it.
+    /// The numbers by which a policy may name it. With [`ANY_PORT`], each connection has its own.
     pub(crate) numbers: &'a [u16],
     /// It carries HTTP requests.
     pub(crate) is_http: bool,
@@ -191,7 +192,10 @@ impl RuleContext<'_> {
     }
 
     fn port(self, port: &str) -> Condition<PermissionTest> {
-        Condition::Always(port.parse().is_ok_and(|port| self.port.numbers.contains(&port)))
+        match port.parse() {
+            Ok(port) if self.port.numbers.contains(&ANY_PORT) => Condition::Test(PermissionTest::DestinationPort(port)),
+            port => Condition::Always(port.is_ok_and(|port| self.port.numbers.contains(&port))),
+        }
     }
 
     fn principal(self, id: &str) -> Condition<PrincipalTest> {

@@ -60,7 +60,7 @@ pub(super) fn block() -> Vec<Route> {
 
 /// The route of CONNECT requests. The proxy opens a connection to one of the clusters, and tunnels the client's bytes
 /// through it.
-pub(super) fn tunnel(clusters: WeightedClusters) -> Route {
+pub(crate) fn tunnel(clusters: WeightedClusters) -> Route {
     let specifier = match <[_; 1]>::try_from(clusters) {
         Ok([(cluster, _)]) => ClusterSpecifier::Cluster(cluster),
         Err(clusters) => {

@@ -1,0 +1,83 @@
+use std::net::SocketAddr;
+
+use prost::{Message, Name};
+use xds::{ConnectionInfo, InspectedConnection, ListenerConfig, TransportProtocol};
+
+use super::*;
+use crate::{
+    compile::{ProxyConfig, ResourceType},
+    proxy::OnDemandState,
+    testing::{istio, mesh, sidecar, trust_domain, with},
+};
+
+const SERVICE: &str = "{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {selector: {app: db}, \
+                       ports: [{name: tcp, port: 1, targetPort: sql}, {name: http, port: 80, targetPort: 8080}]}}\n";
+
+fn pod() -> Proxy {
+    let on_demand = OnDemandState { preloaded_max: 50, hosts: ["10.244.0.7".into()].into() };
+    Proxy { pod: Some(Pod { ports: [("sql".to_owned(), 3306)].into() }), on_demand: Some(on_demand), ..sidecar("db") }
+}
+
+fn security(kind: &str, spec: &str) -> String {
+    format!("---\n{{apiVersion: security.istio.io/v1, kind: {kind}, metadata: {{name: a}}, spec: {{{spec}}}}}\n")
+}
+
+fn get<M: Message + Name + Default>(config: &ProxyConfig, resource_type: ResourceType, name: &str) -> Option<M> {
+    config.resources(resource_type).get(name).map(|one| M::decode(&*one.body.value).expect("what was encoded"))
+}
+
+fn inbound(config: &ProxyConfig) -> Listener {
+    get(config, ResourceType::Listener, "0.0.0.0_15006").expect("an inbound listener")
+}
+
+#[test]
+fn each_port_has_its_protocol_and_mode() {
+    let strict = "selector: {matchLabels: {app: db}}, mtls: {mode: STRICT}, portLevelMtls: {9000: {mode: PERMISSIVE}}";
+    let before = Compiled::new(mesh(&security("PeerAuthentication", strict)), &trust_domain(), None);
+    let last = before.for_proxy(&pod(), None);
+    let config =
+        Compiled::new(with(&before.snapshot, SERVICE), &trust_domain(), Some(&before)).for_proxy(&pod(), Some(&last));
+    let listener = ListenerConfig::compile(inbound(&config)).expect("valid");
+    assert!(listener.use_original_dst);
+    let is_http = |port| listener.for_port(port).only_chain().map(|chain| chain.http().is_some());
+    assert_eq!([3306, 8080, 7000].map(is_http), [Some(false), Some(true), None]);
+    let plain = InspectedConnection { protocol: TransportProtocol::Raw, ..InspectedConnection::default() };
+    let accepts_plain = |port| listener.for_port(port).chain(&plain).is_some_and(|chain| chain.tls.is_none());
+    assert_eq!([3306, 8080, 7000, 9000].map(accepts_plain), [false, false, false, true]);
+    let other_ports = get(&config, ResourceType::Cluster, "inbound|0||").expect("a cluster");
+    assert!(xds::ClusterConfig::compile(other_ports).expect("valid").is_for_any_port());
+}
+
+#[test]
+fn a_policy_may_name_a_port_without_a_service() {
+    let policy = security("AuthorizationPolicy", "action: DENY, rules: [{to: [{operation: {ports: ['7000']}}]}]");
+    let listener = inbound(&Compiled::new(mesh(&policy), &trust_domain(), None).for_proxy(&pod(), None));
+    let chain = listener.filter_chains.iter().find(|chain| chain.name == "plain").expect("a chain for TCP");
+    let verdict = |port| {
+        let address = SocketAddr::from(([10, 244, 0, 7], port));
+        let filters = &chain.filters[..chain.filters.len() - 1];
+        xds::connection_verdict(filters, &ConnectionInfo::plaintext(address, address)).expect("valid")
+    };
+    assert_ne!(verdict(7000), verdict(7001));
+}
+
+#[test]
+fn an_address_has_the_identity_of_its_newest_pod() {
+    let entry = |account: &str| {
+        let labels = "{meshstore.io/pod-uid: a, security.istio.io/tlsMode: istio}";
+        istio("WorkloadEntry", account, &format!("address: 10.244.0.7, serviceAccount: {account}, labels: {labels}"))
+    };
+    let mut compiled = Compiled::new(mesh(SERVICE), &trust_domain(), None);
+    let mut last = compiled.for_proxy(&pod(), None);
+    for account in ["old", "new"] {
+        compiled = Compiled::new(with(&compiled.snapshot, &entry(account)), &trust_domain(), Some(&compiled));
+        last = compiled.for_proxy(&pod(), Some(&last));
+        let cluster: Cluster = get(&last, ResourceType::Cluster, "outbound|0||10.244.0.7").expect("a cluster");
+        assert!(String::from_utf8_lossy(&cluster.encode_to_vec()).contains(&format!("/ns/default/sa/{account}")));
+        xds::ClusterConfig::compile(cluster).expect("valid");
+    }
+    let table = |name| xds::RouteTable::compile(get(&last, ResourceType::Route, name).expect("a table"), None);
+    assert!(table("http_proxy").expect("valid").on_demand.as_ref().expect("ranges").contains("10.244.0.7"));
+    assert!(table("http_proxy/10.244.0.7").expect("valid").has_virtual_host("10.244.0.7:7000"));
+    assert!(last.resources(ResourceType::Cluster).get("outbound|80||db.default.svc.cluster.local").is_some());
+}
