@@ -41,7 +41,11 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
     ("opentelemetry.proto.collector.trace.v1.TraceService", &["Export"], Workloads),
     ("meshstore.ca.v1.JwtSvids", &["CreateJwtSvid", "GetBundle"], Workloads),
     ("meshstore.mesh.v1.Observe", &["Report", "LogRequests"], Workloads),
-    ("meshstore.mesh.v1.Workloads", &["Register", "RegistrationEntries", "Probes", "AwaitProxies"], Workloads),
+    (
+        "meshstore.mesh.v1.Workloads",
+        &["Register", "RegistrationEntries", "Probes", "AwaitProxies", "AwaitTermination"],
+        Workloads,
+    ),
     ("envoy.service.auth.v3.Authorization", &["Check"], Workloads),
     ("envoy.service.ratelimit.v3.RateLimitService", &["ShouldRateLimit"], Workloads),
     ("meshstore.authz.v1.AuthzCache", &["Lookup", "Update"], Workloads),

@@ -18,6 +18,7 @@ mod address;
 mod own_service;
 mod owner;
 mod registration_entries;
+mod termination;
 mod watch_stream;
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
@@ -27,9 +28,9 @@ use config::{Compiled, TLS_MODE_LABEL, complete_entry, grant_of};
 use futures_util::{Stream, stream};
 use parking_lot::Mutex;
 use proto::mesh::{
-    AwaitProxiesRequest, AwaitProxiesResponse, ProbesRequest, ProbesResponse, RegisterRequest, RegisterResponse,
-    RegistrationEntriesRequest, RegistrationEntriesResponse, Server, ServersRequest, ServersResponse, Workload,
-    register_request, workloads_server,
+    AwaitProxiesRequest, AwaitProxiesResponse, AwaitTerminationRequest, ProbesRequest, ProbesResponse, RegisterRequest,
+    RegisterResponse, RegistrationEntriesRequest, RegistrationEntriesResponse, Server, ServersRequest, ServersResponse,
+    Workload, register_request, workloads_server,
 };
 use resources::kinds::workload_entry::GATEWAY_TLS_MODE;
 use resources::{Author, Id, Kind, Record, Resource, Spec, kinds::workload_entry::WorkloadEntry};
@@ -238,15 +239,37 @@ impl workloads_server::Workloads for Workloads {
         let open = self.0.proxy_waits.open(&request)?;
         let revision = Revision::new(request.get_ref().revision);
         let revision = revision.ok_or_else(|| Status::invalid_argument("the revision must be positive"))?;
+        self.acknowledged(&open, std::future::ready(Ok(revision))).await
+    }
+
+    async fn await_termination(
+        &self,
+        request: Request<AwaitTerminationRequest>,
+    ) -> Result<Response<AwaitProxiesResponse>, Status> {
+        let open = self.0.proxy_waits.open(&request)?;
+        let certificate = certificate_of(self.0.config.ledger.as_ref(), &open).await?;
+        self.acknowledged(&open, termination::revision(self.0.config.compiled.clone(), certificate)).await
+    }
+}
+
+impl Workloads {
+    /// Waits for a revision, and until all proxies of this member have its endpoints.
+    async fn acknowledged(
+        &self,
+        open: &OpenStream,
+        revision: impl Future<Output = Result<Revision, Status>>,
+    ) -> Result<Response<AwaitProxiesResponse>, Status> {
         let acked = async {
+            let revision = revision.await?;
             while !self.0.config.registry.have_endpoints(revision) {
                 sleep(PROXIES_INTERVAL).await;
             }
+            Ok::<_, Status>(Response::new(AwaitProxiesResponse {}))
         };
         tokio::select! {
             closed = open.closed() => Err(closed),
             acked = timeout(PROXIES_TIMEOUT, acked) => match acked {
-                Ok(()) => Ok(Response::new(AwaitProxiesResponse {})),
+                Ok(response) => response,
                 Err(_) => Err(Status::deadline_exceeded("some proxies have not acknowledged the change")),
             },
         }

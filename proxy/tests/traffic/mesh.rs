@@ -24,9 +24,9 @@ use proto::{
         istio_certificate_service_server::{IstioCertificateService, IstioCertificateServiceServer},
     },
     mesh::{
-        AwaitProxiesRequest, AwaitProxiesResponse, Probe, ProbesRequest, ProbesResponse, RegisterRequest,
-        RegisterResponse, RegistrationEntriesRequest, RegistrationEntriesResponse, Server, ServersRequest,
-        ServersResponse, Workload,
+        AwaitProxiesRequest, AwaitProxiesResponse, AwaitTerminationRequest, Probe, ProbesRequest, ProbesResponse,
+        RegisterRequest, RegisterResponse, RegistrationEntriesRequest, RegistrationEntriesResponse, Server,
+        ServersRequest, ServersResponse, Workload,
         observe_server::ObserveServer,
         register_request,
         workloads_server::{Workloads, WorkloadsServer},
@@ -497,6 +497,13 @@ impl Workloads for FakeControlPlane {
     }
 
     async fn await_proxies(&self, _: Request<AwaitProxiesRequest>) -> Result<Response<AwaitProxiesResponse>, Status> {
+        Ok(Response::new(AwaitProxiesResponse {}))
+    }
+
+    async fn await_termination(
+        &self,
+        _: Request<AwaitTerminationRequest>,
+    ) -> Result<Response<AwaitProxiesResponse>, Status> {
         Ok(Response::new(AwaitProxiesResponse {}))
     }
 

@@ -52,7 +52,7 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.mesh.v1.Mesh", "Get Check", "vea"),
     ("meshstore.mesh.v1.Observe", "Report LogRequests", "wa"),
     ("meshstore.mesh.v1.Observe", "Proxies Traffic Services Tap SignIn Objectives", "vea"),
-    ("meshstore.mesh.v1.Workloads", "Register RegistrationEntries Probes AwaitProxies", "wa"),
+    ("meshstore.mesh.v1.Workloads", "Register RegistrationEntries Probes AwaitProxies AwaitTermination", "wa"),
     ("meshstore.mesh.v1.Workloads", "Servers", "wha"),
     ("meshstore.ratelimit.v1.RateLimits", "LeaseTokens ReportUsage", "wa"),
     ("meshstore.ratelimit.v1.RateLimits", "GetUsage", "vea"),
