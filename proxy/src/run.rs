@@ -21,7 +21,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use xds::Workload;
 
 use crate::{
-    admin::{Admin, AdminState},
+    admin::{Admin, AdminState, StatusPort},
     ads::{self, Client},
     authz_cache::AuthzCache,
     body::MirrorBudget,
@@ -92,6 +92,8 @@ pub async fn run_captured(
     let mut agent =
         Agent::start(&config, &dir, identity, telemetry.gauges.issuance.clone(), &tasks, &exclusive, &stop).await?;
     agent.register(client.open_listeners(), telemetry.problems.clone(), telemetry.refused_locally.clone())?;
+    let status =
+        StatusPort::start(&config, &ready, &agent.servers, &tasks).await.map_err(cannot("open the status port"))?;
     rate_limits::spawn(shared.clone(), agent.connections.clone(), &tasks);
     if config.role != Role::Sidecar {
         rate_limits::spawn_saved_usage(usage_dir.clone(), agent.connections.clone(), &exclusive);
@@ -123,6 +125,10 @@ pub async fn run_captured(
         ready.set(false);
         // Without members, stopping takes longer than a container's grace period. The last save replaces this one.
         saved_usage::save(&usage_dir, shared.usage.unreported()).await;
+        // A sidecar stops after its application, which has run the hook.
+        if let Some(status) = status.filter(|_| config.role == Role::Gateway && failure.is_none()) {
+            status.pre_stop().await;
+        }
         deregister_and_wait(failure.as_ref(), &mut agent, &config).await;
     }
     draining.cancel();
@@ -172,7 +178,8 @@ impl DataPlane {
         let own = LocalWorkload { workload: own_workload(config), principal: own_id.clone() };
         let telemetry = Arc::new(Telemetry::new(own, config).map_err(cannot("open the access log"))?);
         let resolver = Resolver::new(config.dns_resolver).map_err(io::Error::other).map_err(cannot("set up DNS"))?;
-        let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), limits.clone());
+        let clusters = ClusterBuilder::new(credentials.clone(), telemetry.clone(), limits.clone())
+            .with_app(AppNetwork::new(config));
         let names = DnsClusters::new(
             resolver.clone(),
             telemetry.clone(),
@@ -211,8 +218,7 @@ impl DataPlane {
         let swept = shared.clone();
         let swept_capture = captured.clone();
         tasks.spawn_restarting("idle-connections", move || sweep(swept.clone(), swept_capture.clone()));
-        let app = AppNetwork::new(config);
-        let builder = SnapshotBuilder::new(clusters.with_app(app), names, limits.warming_timeout);
+        let builder = SnapshotBuilder::new(clusters, names, limits.warming_timeout);
         let listeners = Listeners::new(shared.clone(), captured, config);
         let ready = Arc::<SharedFlag>::default();
         let client = Client::new(
@@ -279,6 +285,9 @@ async fn drain(workers: &Workers, upload_backlogs: &TaskTracker, config: &Config
             tracing::error!("a server has not read all that the program has sent, and gets a reset");
         }
         aborted
+    } else if config.is_in_pod() && config.role == Role::Sidecar {
+        // The kubelet stops a native sidecar after the application has exited.
+        workers.drain(LAST_BYTES_TIMEOUT).await
     } else {
         workers.drain(limits.drain_timeout).await
     }

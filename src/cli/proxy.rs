@@ -11,10 +11,10 @@ use super::{
     token::label,
 };
 use crate::{allocator, host_address};
-use capture::{FailClosedRules, HotRestarter, Rules};
+use capture::{FailClosedRules, HotRestarter, Rules, pod::Redirect};
 use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME};
 use futures_util::future::OptionFuture;
-use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, OutboundUser, Role, TcpOutbound};
+use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, OutboundUser, PodProbe, Role, TcpOutbound};
 use std::{
     collections::BTreeMap,
     fs,
@@ -48,6 +48,10 @@ pub(crate) enum Proxy {
     #[command(after_help = "Example: the service is then open to plaintext, without any policy
   meshstore proxy cleanup reviews-vm-1")]
     Cleanup(CleanupArgs),
+    /// Redirects the connections of a Kubernetes pod to its sidecar, by nftables rules that last as long as the pod
+    #[command(after_help = "Example: in an init container with CAP_NET_ADMIN
+  meshstore proxy redirect --exclude-outbound-ports 5432")]
+    Redirect(Redirect),
 }
 
 #[derive(Debug, clap::Args)]
@@ -65,23 +69,23 @@ pub(crate) struct SidecarArgs {
     proxy: ProxyArgs,
     /// Ports of a running service whose inbound connections are redirected to the sidecar, which listens 10000 ports higher;
     /// needs root or `CAP_NET_ADMIN`
-    #[arg(long, value_name = "PORT", num_args = 1.., value_delimiter = ',', conflicts_with = "envoy")]
+    #[arg(long, value_name = "PORT", num_args = 1.., value_delimiter = ',', conflicts_with_all = ["envoy", "pod"])]
     capture: Vec<u16>,
     /// User of that service, whose outbound connections and DNS queries are redirected to the sidecar
-    #[arg(long, value_name = "USER", conflicts_with = "envoy")]
+    #[arg(long, value_name = "USER", conflicts_with_all = ["envoy", "pod"])]
     capture_user: Option<String>,
     /// Let callers also reach a captured port that the service binds to 127.0.0.1 only
     #[arg(long, requires = "capture")]
     publish_loopback: bool,
     /// Inbound port of the workload, repeatable; PROTOCOL is http (default), http2, grpc, grpc-web, tcp or auto
-    #[arg(long, value_name = "NAME=BIND:PORT:APP_PORT[:PROTOCOL]", value_parser = inbound)]
+    #[arg(long, value_name = "NAME=BIND:PORT:APP_PORT[:PROTOCOL]", value_parser = inbound, conflicts_with = "pod")]
     inbound: Vec<InboundPort>,
     /// Readiness probe of the app, which gets requests only while it is ready: none, tcp, tcp:PORT, `http:/PATH`,
     /// `http:PORT/PATH`, grpc or grpc:PORT/SERVICE [default: tcp]
-    #[arg(long, value_name = "CHECK")]
+    #[arg(long, value_name = "CHECK", conflicts_with = "pod")]
     health: Option<HealthCheck>,
     /// Port on 127.0.0.1 for the workload's outgoing HTTP requests, as its `http_proxy`
-    #[arg(long, value_name = "PORT")]
+    #[arg(long, value_name = "PORT", conflicts_with = "pod")]
     http_outbound: Option<u16>,
     /// Port for outgoing TCP connections to one service, repeatable
     #[arg(long, value_name = "BIND:PORT=HOST:SERVICE_PORT", value_parser = tcp_outbound)]
@@ -89,6 +93,9 @@ pub(crate) struct SidecarArgs {
     /// Users who may connect to the outbound ports on loopback, besides root and the sidecar's own; '*' for all
     #[arg(long, value_name = "USER,…", value_delimiter = ',', value_parser = outbound_user)]
     outbound_user: Vec<OutboundUser>,
+    /// Probe of a container that the sidecar runs for the kubelet, repeatable; JSON is a Probe of Kubernetes
+    #[arg(long, value_name = "NAME=JSON", requires = "pod")]
+    probe: Vec<PodProbe>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -102,7 +109,7 @@ pub(crate) struct GatewayArgs {
     /// Let federated clusters reach the exported services at this address, 0.0.0.0:15443 if none is given; needs a token for
     /// istio-system/east-west-gateway
     #[arg(long, value_name = "IP:PORT", num_args = 0..=1, default_missing_value = "0.0.0.0:15443",
-        conflicts_with_all = ["namespace", "service_account"])]
+        conflicts_with_all = ["namespace", "service_account", "pod"])]
     east_west: Option<SocketAddr>,
 }
 
@@ -141,6 +148,9 @@ pub(crate) struct ProxyArgs {
     /// File with the join token; only needed for the first start
     #[arg(long, value_name = "FILE", requires = "trust_bundle")]
     token_file: Option<PathBuf>,
+    /// Run in a Kubernetes pod: --token-file has its service account token, and its labels and ports come from the API server
+    #[arg(long, requires = "token_file", requires = "address", conflicts_with_all = ["envoy", "labels"])]
+    pod: bool,
     #[command(flatten)]
     host: HostDir,
     /// Name of the workload, unique in its service account [default: ACCOUNT-HOST, of service account and host name]
@@ -199,6 +209,7 @@ impl Proxy {
                 Box::pin(serve_until_stopped(gateway.resolve(join_config)?, None, host, restarter)).await
             }
             Self::Cleanup(CleanupArgs { name, namespace }) => Ok(FailClosedRules::of(&namespace, &name)?.release()?),
+            Self::Redirect(redirect) => Ok(redirect.install()?),
         }
     }
 }
@@ -221,10 +232,14 @@ async fn serve(
     stop: CancellationToken,
 ) -> Result<(), Failure> {
     let ready = config.ready.clone();
-    let is_envoy = config.envoy.is_some();
+    let refusal = match (&config.envoy, config.is_in_pod()) {
+        (Some(_), _) => Some("an Envoy cannot hand over its sockets"),
+        (None, true) => Some("a container exits with its first process"),
+        (None, false) => None,
+    };
     let when_ready = stop.run_until_cancelled(async {
-        if is_envoy {
-            restarter.refuse("an Envoy cannot hand over its sockets").await;
+        if let Some(reason) = refusal {
+            restarter.refuse(reason).await;
             return Ok(());
         }
         ready.cancelled().await;
@@ -251,8 +266,12 @@ impl SidecarArgs {
             http_outbound: self.http_outbound,
             tcp_outbound: self.tcp_outbound,
             outbound_users: self.outbound_user,
+            pod_probes: self.probe,
             ..config
         };
+        if config.is_in_pod() {
+            capture::pod::prepare(&mut config)?;
+        }
         if self.capture.is_empty() && self.capture_user.is_none() {
             return serve_until_stopped(config, None, host, restarter).await;
         }
@@ -325,6 +344,7 @@ impl ProxyArgs {
     /// The trust bundle and the credentials with which the proxy joins the mesh.
     fn join_config(&self, host: Option<&JoinedHost>) -> Result<Config, Failure> {
         match (&self.trust_bundle, host) {
+            (Some(roots), _) if self.pod => Ok(Config { pod_token: self.token_file.clone(), ..token_config(roots, None)? }),
             (Some(roots), _) => token_config(roots, self.token_file.as_deref()),
             (None, Some(host)) => Ok(host.join_config()),
             (None, None) => Err(Failure::bad_args("this host has joined no mesh").hint(

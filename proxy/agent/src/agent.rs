@@ -81,14 +81,15 @@ impl Agent {
             });
         }
         let (publish, probes) = watch::channel(None);
-        let denied = watch_probes(config.clone(), connections.clone(), publish);
-        tasks.spawn("admission", {
+        // A pod claims no labels, and the kubelet decides its readiness.
+        if !config.is_in_pod() {
+            let denied = watch_probes(config.clone(), connections.clone(), publish);
             let cause = cause.clone();
-            async move {
+            tasks.spawn("admission", async move {
                 let status = denied.await;
                 cause.lock().get_or_insert(ProxyError::NotAuthorized(Box::new(status)));
-            }
-        });
+            });
+        }
         let serving = config.supervisor.group(stop.child_token());
         Ok(Self {
             config: config.clone(),
@@ -111,7 +112,7 @@ impl Agent {
         refused: Arc<Notify>,
     ) -> Result<(), ProxyError> {
         let instance = self.dir.instance().map_err(cannot("write the state directory"))?;
-        if !self.config.has_inbound() {
+        if !self.config.has_inbound() || self.config.is_in_pod() {
             return Ok(());
         }
         let checker = HealthChecker::new(&self.config, problems.clone());

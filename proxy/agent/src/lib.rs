@@ -36,7 +36,7 @@ pub use problems::{ProblemSource, Problems};
 pub use servers::{ServerConnection, ServerConnections, Servers, ServersUnreachable, saved_servers};
 pub use settings::{
     AccessLogTarget, AppRoute, AppRouteV6, Capture, Config, HealthCheck, InboundPort, InvalidHealthCheck,
-    InvalidServerAddress, JoinToken, Limits, OutboundUser, Program, Role, ServerAddress, SocketRequest, TcpOutbound,
-    TokenSource,
+    InvalidPodProbe, InvalidServerAddress, JoinToken, Limits, OutboundUser, PodProbe, Program, Role, ServerAddress,
+    SocketRequest, TcpOutbound, TokenSource,
 };
 pub use state_dir::StateDir;

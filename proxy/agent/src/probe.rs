@@ -10,7 +10,12 @@ use hyper::{
     client::conn::{http1, http2},
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tls::web::ServerVerification;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::TcpStream,
+};
+use tokio_rustls::TlsConnector;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
 use xds::{CheckMethod, HttpCheck, grpc};
 
@@ -81,6 +86,16 @@ pub async fn run(
             if exchange(io, request, is_serving).await? { Ok(()) } else { Err(Failure::NotServing) }
         }
     }
+}
+
+/// Makes one check of the proxy's own workload. As the kubelet, it does not verify the certificate of an HTTPS server.
+pub async fn run_on_workload(method: &CheckMethod, tcp: TcpStream, is_https: bool) -> Result<(), Failure> {
+    if !is_https {
+        return run(method, tcp, Scheme::HTTP).await;
+    }
+    let config = tls::web::client_config(&ServerVerification::Insecure, None, &[]).map_err(io::Error::other)?;
+    let name = tcp.peer_addr()?.ip().into();
+    run(method, TlsConnector::from(config).connect(name, tcp).await?, Scheme::HTTPS).await
 }
 
 async fn send_and_expect(

@@ -8,14 +8,11 @@
 
 use std::{convert::Infallible, io, net::SocketAddr, time::Duration};
 
-use http::uri::Scheme;
 use proto::mesh::{Probe, probe::Request};
-use tls::web::ServerVerification;
 use tokio::{
     sync::watch,
     time::{Instant, sleep_until, timeout},
 };
-use tokio_rustls::TlsConnector;
 use xds::{CheckMethod, HttpCheck};
 
 use crate::{
@@ -79,11 +76,7 @@ impl Readiness {
         let address: SocketAddr = probe.address.parse().map_err(io::Error::other)?;
         let method = method(probe, address)?;
         let tcp = self.app.connect_probe(address).await?;
-        if !matches!(&probe.request, Some(Request::Http(http)) if http.tls) {
-            return probe::run(&method, tcp, Scheme::HTTP).await;
-        }
-        let config = tls::web::client_config(&ServerVerification::Insecure, None, &[]).map_err(io::Error::other)?;
-        probe::run(&method, TlsConnector::from(config).connect(address.ip().into(), tcp).await?, Scheme::HTTPS).await
+        probe::run_on_workload(&method, tcp, matches!(&probe.request, Some(Request::Http(http)) if http.tls)).await
     }
 }
 

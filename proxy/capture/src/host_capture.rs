@@ -145,6 +145,13 @@ fn captured_uid(user: &str) -> anyhow::Result<u32> {
 /// Opens the sockets for the connections and DNS queries of a user.
 fn open_outbound(config: &mut Config, uid: u32) -> anyhow::Result<Outbound> {
     config.outbound_users.push(OutboundUser::Uid(uid));
+    let (port, capture) = open_sockets(config, 0)?;
+    let dns_udp = capture.dns_udp.as_ref().map(UdpSocket::local_addr).transpose()?.map_or(0, |address| address.port());
+    Ok(Outbound { uid, port, dns_udp, dns_tcp: capture.dns_tcp.local_addr()?.port() })
+}
+
+/// Opens the sockets to which outbound connections and DNS queries are redirected. Returns them with the port of the former.
+pub(crate) fn open_sockets(config: &mut Config, dns_port: u16) -> anyhow::Result<(u16, Arc<Capture>)> {
     let port = *config.http_outbound.get_or_insert(OUTBOUND_PORT);
     let listen = || {
         let mut all = proxy::listen((Ipv4Addr::LOCALHOST, port).into(), config.limits.worker_count())?;
@@ -155,20 +162,20 @@ fn open_outbound(config: &mut Config, uid: u32) -> anyhow::Result<Outbound> {
     let connections = config.hot_restart.open_all("captured connections", listen);
     let connections =
         connections.with_context(|| format!("cannot listen on port {port}, give another --http-outbound"))?;
-    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let udp = config.hot_restart.open("captured DNS by UDP", || UdpSocket::bind(any))?;
-    let tcp = config.hot_restart.open("captured DNS by TCP", || TcpListener::bind(any))?;
+    let dns = SocketAddr::from((Ipv4Addr::LOCALHOST, dns_port));
+    let udp = config.hot_restart.open("captured DNS by UDP", || UdpSocket::bind(dns))?;
+    let tcp = config.hot_restart.open("captured DNS by TCP", || TcpListener::bind(dns))?;
     udp.set_nonblocking(true)?;
     tcp.set_nonblocking(true)?;
-    let outbound = Outbound { uid, port, dns_udp: udp.local_addr()?.port(), dns_tcp: tcp.local_addr()?.port() };
-    config.capture = Some(Arc::new(Capture {
+    let capture = Arc::new(Capture {
         connections,
         dns_udp: Some(udp),
         dns_tcp: tcp,
         sockets: None,
         host_loopback_ports: Vec::new(),
-    }));
-    Ok(outbound)
+    });
+    config.capture = Some(capture.clone());
+    Ok((port, capture))
 }
 
 /// The chains of the table. `inbound`: each port of the service with that of the proxy.

@@ -5,6 +5,7 @@
 //! Out:  listening sockets for the proxy.
 //!
 //! - [`run()`] starts an application in a network namespace. [`Rules`] captures a service in the host's network namespace.
+//! - [`pod`] captures a Kubernetes pod, whose rules do not depend on a process.
 //! - [`HotRestarter`] hands the sockets of a running proxy over to its child process.
 //! - Namespaces and redirects are removed by the kernel when their processes exit, even after SIGKILL. The [`FailClosedRules`] stay,
 //!   so that no traffic bypasses the sidecar.
@@ -15,6 +16,7 @@ mod host_capture;
 mod host_network;
 mod hot_restart;
 pub mod open_files;
+pub mod pod;
 mod reserved_port;
 mod run;
 

@@ -5,6 +5,7 @@
 //! - Idle connections do not block others.
 
 mod cross_origin;
+mod status;
 
 use std::{
     io,
@@ -23,14 +24,17 @@ use http_body_util::Full;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::{Value, json};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use types::prometheus::Exposition;
 
 use self::cross_origin::is_from_web_page;
 use crate::{ads::Resources, telemetry::SharedFlag, worker::ProxyShared};
 
+pub(crate) use self::status::StatusPort;
+
 const CONNECTIONS_MAX: usize = 64;
+const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Timeout for a request's head to arrive, also for the next one on a connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Backoff after an accept that failed, for example for lack of file descriptors.
@@ -60,45 +64,57 @@ impl Admin {
     /// Serves until `stop`.
     pub(crate) async fn run(self, state: AdminState, stop: CancellationToken) {
         let state = Arc::new(state);
-        let open = net::ConnectionTable::new("admin port", CONNECTIONS_MAX);
-        let tasks = TaskTracker::new();
-        while let Some(accepted) = stop.run_until_cancelled(self.0.accept()).await {
-            let (stream, peer) = match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    tracing::warn!(%error, "admin server cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_BACK_OFF).await;
-                    continue;
-                }
-            };
-            let Some((slot, evicted)) = open.admit(peer.ip()) else { continue };
-            let state = state.clone();
-            let stop = stop.clone();
-            tasks.spawn(async move {
-                tokio::select! {
-                    () = serve(&state, stream) => {}
-                    _ = evicted => {}
-                    () = stop.cancelled() => {}
-                }
-                drop(slot);
-            });
-        }
-        tasks.close();
-        tasks.wait().await;
+        let reply = move |request: Request<Incoming>, local| std::future::ready(state.reply(&request, local));
+        serve(self.0, "admin port", reply, stop).await;
     }
 }
 
-async fn serve(state: &AdminState, stream: TcpStream) {
-    let Ok(local_address) = stream.local_addr() else { return };
-    let service = service_fn(|request| {
-        let response = state.reply(&request, local_address);
-        async move { Ok::<_, std::convert::Infallible>(response) }
-    });
-    let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
-    if let Err(error) = builder.serve_connection(TokioIo::new(stream), service).await {
-        tracing::debug!(%error, "admin connection closed");
+/// Serves HTTP/1.1 until `stop`. `reply` gets each request, and the address to which it was sent.
+async fn serve<R, F>(listener: TcpListener, name: &'static str, reply: R, stop: CancellationToken)
+where
+    R: Fn(Request<Incoming>, SocketAddr) -> F + Clone + Send + Sync + 'static,
+    F: Future<Output = Reply> + Send + 'static,
+{
+    let open = net::ConnectionTable::new(name, CONNECTIONS_MAX);
+    let tasks = TaskTracker::new();
+    while let Some(accepted) = stop.run_until_cancelled(listener.accept()).await {
+        let (stream, peer) = match accepted {
+            Ok(accepted) => accepted,
+            Err(error) => {
+                tracing::warn!(%error, port = name, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_BACK_OFF).await;
+                continue;
+            }
+        };
+        let Ok(local_address) = stream.local_addr() else { continue };
+        let Some((slot, evicted)) = open.admit(peer.ip()) else { continue };
+        let reply = reply.clone();
+        let activity = slot.activity().clone();
+        let service = service_fn(move |request| {
+            let active = activity.begin();
+            let response = reply(request, local_address);
+            async move {
+                let _active = active;
+                Ok::<_, std::convert::Infallible>(response.await)
+            }
+        });
+        let mut builder = http1::Builder::new();
+        builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).max_buf_size(HEAD_BYTES_MAX);
+        let connection = builder.serve_connection(TokioIo::new(stream), service);
+        let stop = stop.clone();
+        tasks.spawn(async move {
+            tokio::select! {
+                served = connection => if let Err(error) = served {
+                    tracing::debug!(%error, port = name, "connection closed");
+                },
+                _ = evicted => {}
+                () = stop.cancelled() => {}
+            }
+            drop(slot);
+        });
     }
+    tasks.close();
+    tasks.wait().await;
 }
 
 type Reply = Response<Full<Bytes>>;

@@ -15,7 +15,7 @@ mod session;
 
 use std::{collections::BTreeSet, net::SocketAddr, pin::pin, sync::Arc, time::Instant};
 
-use agent::{Config, ProblemSource, ServerConnections, StateDir, TrustStore};
+use agent::{Config, ProblemSource, Role, ServerConnections, StateDir, TrustStore};
 use futures_util::future::OptionFuture;
 use proto::google::protobuf::Any;
 use tokio::{sync::watch, time::sleep_until};
@@ -179,7 +179,8 @@ impl Client {
         self.shared.snapshot.store(built.snapshot);
         self.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         let unused = |port| format!("no Service uses inbound port {port}: check its selector, --labels and --inbound");
-        let unselected: Vec<_> = self.builder.unselected_ports().map(|port| port.to_string()).collect();
+        let unselected = self.builder.unselected_ports().filter(|_| !self.config.is_in_pod());
+        let unselected: Vec<_> = unselected.map(|port| port.to_string()).collect();
         // A Service that the control plane creates comes with the registration.
         if !unselected.is_empty()
             && !self.config.requests_service()
@@ -194,7 +195,12 @@ impl Client {
         self.shared.telemetry.problems.set(ProblemSource::Service, unselected.into_iter().map(unused));
         let rebind_at = self.listeners.apply(&self.workers, &built.listeners);
         self.reapply_at = built.rebuild_at.into_iter().chain(rebind_at).min();
-        let has_listeners = !built.listeners.is_empty() || !self.config.has_ports();
+        // A Gateway without a valid listener must not block the rollout of its pods.
+        let needs_none = self.config.is_in_pod()
+            && self.config.role == Role::Gateway
+            && self.shared.telemetry.gauges.xds_connected.get()
+            && self.builder.awaited_types.is_empty();
+        let has_listeners = !built.listeners.is_empty() || !self.config.has_ports() || needs_none;
         let complete = self.reapply_at.is_none() && has_listeners && !self.draining.is_cancelled();
         if complete && !std::mem::replace(&mut self.was_ready, true) {
             self.ready.set(true);

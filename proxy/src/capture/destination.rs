@@ -95,9 +95,12 @@ impl CapturedRoutes<'_> {
         destination.address.is_some_and(|address| address.ip() == Ipv4Addr::LOCALHOST && is_allowed(address.port()))
     }
 
-    /// A Service has only its virtual IP, whatever the upstream DNS returns for its short name.
+    /// A Service has only its virtual IP, whatever the upstream DNS returns for its short name. In a pod, the cluster's DNS
+    /// gives an `ExternalName` Service the addresses of its target.
     fn is_service(self, name: &str) -> bool {
-        self.state.names.find(&self.shared.snapshot.load(), name).is_some_and(|name| name.is_service)
+        let snapshot = self.shared.snapshot.load();
+        let found = self.state.names.find(&snapshot, name).filter(|name| name.is_service);
+        found.is_some_and(|name| !self.state.is_in_pod || snapshot.services().is_in_cluster_dns(&name.host))
     }
 
     /// Whether the destination is a Service, with a port that neither it nor a route has.
@@ -153,7 +156,7 @@ impl CapturedRoutes<'_> {
     }
 
     /// Whether the mesh has routes of its own for requests or connections to this host and port.
-    async fn is_known(self, authority: &str) -> bool {
+    pub(super) async fn is_known(self, authority: &str) -> bool {
         for method in [Method::GET, Method::CONNECT] {
             let route = self.route(method, authority).await;
             if !route.is_ok_and(|route| route.is_some_and(|route| UNKNOWN_HOSTS.contains(&&*route.name))) {

@@ -3,18 +3,20 @@
 //! - It has the addresses of the mesh's names, for all queries by UDP, and for those by TCP to the system's servers.
 //! - All other queries are forwarded unchanged to the server that the application queried, and so are their responses. The application's
 //!   own resolver fails over to the next server.
+//! - In a Kubernetes pod, the cluster's DNS responds first. The mesh only adds the names that it lacks.
 //! - A server other than the system's has to be allowed by the egress policy.
 
 use std::{
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
 
-use futures_util::future::{OptionFuture, select_ok};
+use futures_util::future::{OptionFuture, join_all, select_ok};
 use hickory_resolver::proto::{
-    op::{Message, ResponseCode},
+    op::{Message, Query, ResponseCode},
     rr::Record,
 };
 use tokio::{
@@ -104,12 +106,12 @@ pub(super) async fn respond(
     let Egress { shared, state } = egress;
     let message = Message::from_vec(bytes).ok()?;
     let query = message.queries.first()?;
+    if state.is_in_pod {
+        return respond_in_pod(egress, &message, forward(egress, bytes, server, transport), transport).await;
+    }
     let name = name_of(query);
     let own = |code, records| local_response(&message, code, records, transport);
-    // An instance's name has one label more than its host, and an SRV record's has two.
-    let host = port_and_host(&name).map_or(&*name, |(_, host)| host);
-    let parent = host.split_once('.').map(|(_, parent)| parent).filter(|parent| parent.contains('.'));
-    for host in [host].into_iter().chain(parent) {
+    for host in possible_hosts(&name) {
         if shared.load_host(host).await.is_err() {
             return own(ResponseCode::ServFail, Vec::new());
         }
@@ -122,10 +124,9 @@ pub(super) async fn respond(
     };
     let limit = if without_server == Some(ResponseCode::NXDomain) { CLUSTER_DOMAIN_TIMEOUT } else { SERVER_TIMEOUT };
     let forwarded = timeout(limit, forward(egress, bytes, server, transport)).await;
-    let code = |response: &[u8]| response.get(3).map(|flags| ResponseCode::from_low(flags & 0xf));
     match (forwarded, without_server) {
         (Ok(Ok(response)), None) => Some(response),
-        (Ok(Ok(response)), Some(_)) if code(&response) == Some(ResponseCode::NoError) => Some(response),
+        (Ok(Ok(response)), Some(_)) if is_success(&response) => Some(response),
         // glibc reports the result of the last search domain. NXDOMAIN would turn an outage into a name that does not exist.
         (Ok(Err(_)), Some(ResponseCode::NXDomain)) if is_external_with_suffix(&name, state.names.domain.as_str()) => {
             own(ResponseCode::ServFail, Vec::new())
@@ -136,6 +137,60 @@ pub(super) async fn respond(
             own(ResponseCode::ServFail, Vec::new())
         }
         (Err(_), None) => None,
+    }
+}
+
+/// The hosts that a name may belong to. An instance's name has one label more than its host, and an SRV record's has two.
+fn possible_hosts(name: &str) -> Vec<&str> {
+    let host = port_and_host(name).map_or(name, |(_, host)| host);
+    let parent = host.split_once('.').map(|(_, parent)| parent).filter(|parent| parent.contains('.'));
+    [host].into_iter().chain(parent).collect()
+}
+
+fn is_success(response: &[u8]) -> bool {
+    response.get(3).map(|flags| ResponseCode::from_low(flags & 0xf)) == Some(ResponseCode::NoError)
+}
+
+/// The response of the cluster's DNS, unless that fails or is slow for a name that only the mesh has.
+async fn respond_in_pod(
+    egress: &Egress,
+    message: &Message,
+    forwarded: impl Future<Output = io::Result<Vec<u8>>>,
+    transport: DnsTransport,
+) -> Option<Vec<u8>> {
+    let mut forwarded = pin!(timeout(SERVER_TIMEOUT, forwarded));
+    let early = timeout(CLUSTER_DOMAIN_TIMEOUT, &mut forwarded).await.ok();
+    if !matches!(&early, Some(Ok(Ok(response))) if is_success(response))
+        && let Some(records) = records_beyond_cluster(egress, message.queries.first()?).await
+    {
+        return local_response(message, ResponseCode::NoError, records, transport);
+    }
+    let response = match early {
+        Some(response) => response,
+        None => forwarded.await,
+    };
+    response.ok()?.ok().or_else(|| local_response(message, ResponseCode::ServFail, Vec::new(), transport))
+}
+
+/// The records of a name that is not Kubernetes' own. With `ndots:5` most queries are for names that do not exist. So a
+/// control plane that is down delays each only briefly, and fails none: the resolver has to continue with its search list.
+async fn records_beyond_cluster(egress: &Egress, query: &Query) -> Option<Vec<Record>> {
+    let Egress { shared, state } = egress;
+    let name = name_of(query);
+    let hosts = possible_hosts(&name);
+    if shared.telemetry.gauges.xds_connected.get() {
+        let loaded = join_all(hosts.iter().map(|host| shared.load_host(host)));
+        let _loaded = timeout(CLUSTER_DOMAIN_TIMEOUT, loaded).await;
+    }
+    let snapshot = shared.snapshot.load();
+    let found = state.names.find(&snapshot, hosts.first()?);
+    if found.is_some_and(|found| snapshot.services().is_in_cluster_dns(&found.host)) {
+        return None;
+    }
+    match records::find(&state.names, &snapshot, query) {
+        MeshRecords::Complete(records) => Some(records),
+        MeshRecords::NameOnly => Some(Vec::new()),
+        MeshRecords::Unknown => None,
     }
 }
 

@@ -9,6 +9,7 @@
 //! - The address that the application has connected to chooses the service. `Host` and SNI only choose among the names that DNS
 //!   gives that address.
 //! - A name of the mesh gets an address of 240.0.0.0/4, which no host has. All other names keep theirs.
+//! - In a Kubernetes pod, the names and addresses of the cluster come first: see [`pod`].
 //! - A connection to an address outside the mesh is passed through as it is, unless the mesh forbids it.
 
 mod addresses;
@@ -16,6 +17,7 @@ mod destination;
 mod dns;
 mod egress;
 mod names;
+mod pod;
 mod reachability;
 mod records;
 
@@ -57,9 +59,18 @@ const HTTP_DESTINATIONS_MAX: usize = 1_024;
 /// A connection that was opened for a handshake is closed if the application's does not arrive in this time.
 const PRECONNECTED_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The destination that a connection had before the kernel's NAT redirected it. `None` if it was not redirected.
+pub(crate) fn redirected_from(stream: &TcpStream) -> Option<SocketAddr> {
+    let local = stream.local_addr().ok()?;
+    let socket = SockRef::from(stream);
+    let original = if local.is_ipv4() { socket.original_dst_v4() } else { socket.original_dst_v6() };
+    original.ok()?.as_socket().filter(|original| *original != local)
+}
+
 /// What the proxy knows of a captured application.
 pub(crate) struct CaptureState {
     sockets: Arc<Capture>,
+    is_in_pod: bool,
     names: MeshNames,
     resolver: Resolver,
     /// The application's own addresses, each with the ports that it serves.
@@ -85,6 +96,7 @@ impl CaptureState {
         let own_ports = config.inbound.iter().filter_map(|port| Some(SocketAddr::new(host_address?, port.app_port)));
         Some(Arc::new(Self {
             sockets: config.capture.clone()?,
+            is_in_pod: config.is_in_pod(),
             names: MeshNames::new(config),
             resolver: resolver.clone(),
             own_ports: own_ports.collect(),
@@ -114,14 +126,8 @@ impl CaptureState {
 
     /// The address that the application has connected to. `None` if that is the proxy's own port on the host.
     pub(crate) fn original_dst(&self, stream: &TcpStream) -> Option<SocketAddr> {
-        let local = stream.local_addr().ok()?;
         // There the kernel redirects connections by TPROXY, which keeps their address.
-        if self.has_network_namespace() {
-            return Some(local);
-        }
-        let socket = SockRef::from(stream);
-        let original = if local.is_ipv4() { socket.original_dst_v4() } else { socket.original_dst_v6() };
-        original.ok()?.as_socket().filter(|original| *original != local)
+        if self.has_network_namespace() { stream.local_addr().ok() } else { redirected_from(stream) }
     }
 
     /// What an address maps to: a name of the mesh, an instance, or itself.
@@ -132,6 +138,9 @@ impl CaptureState {
             && let Some(name) = self.names.at(services, ip)
         {
             return name.destination(address.port());
+        }
+        if self.is_in_pod {
+            return self.headless_instance(services, address).unwrap_or_else(|| Destination::of_address(address));
         }
         // In a mesh of one host, the sidecars listen on loopback.
         let on_loopback =

@@ -474,7 +474,10 @@ async fn dynamic_forward_proxy_cluster(
     cluster: Arc<Cluster>,
     request: &Request<RequestBody>,
 ) -> Result<Arc<Cluster>, Failure> {
-    let Some(family) = cluster.config.dynamic_forward_proxy_family() else { return Ok(cluster) };
+    let Some(family) = cluster.config.dynamic_forward_proxy_family() else {
+        let port = connection.downstream.info.local_address.port();
+        return Ok(connection.shared.dynamic_forward_proxy.inbound(cluster, port));
+    };
     if let Some(destination) = &connection.downstream.destination {
         return capture::original_dst_cluster(&connection.shared, cluster, destination).await.map_err(Failure::Host);
     }

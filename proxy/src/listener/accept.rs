@@ -31,7 +31,7 @@ use super::{
     serve::ActiveConnection,
 };
 use crate::{
-    capture::CaptureState,
+    capture::{CaptureState, redirected_from},
     downstream::Downstream,
     reauthentication::{self, BindingGuard, ChannelBinding, PeerCertificate},
     worker::ProxyShared,
@@ -66,6 +66,8 @@ pub(crate) struct AcceptLoop {
 pub(super) enum CloseReason {
     #[error("no filter chain matches the connection")]
     NoChain,
+    #[error("the connection was not redirected to this listener")]
+    NotRedirected,
     #[error("a network filter denies the connection")]
     Denied,
     #[error("the client's certificate was revoked")]
@@ -136,9 +138,14 @@ impl AcceptLoop {
 
     async fn serve(&self, mut stream: TcpStream, mut address: SocketAddr, slot: &Slot) -> Result<(), CloseReason> {
         stream.set_nodelay(true)?;
-        let local = stream.local_addr()?;
+        let mut local = stream.local_addr()?;
         let generation = self.current.load_full();
-        let config = &generation.config;
+        if generation.config.use_original_dst {
+            // The listener's own port is no port of the workload, and would be a loop.
+            let original = redirected_from(&stream).filter(|original| original.port() != local.port());
+            local = original.ok_or(CloseReason::NotRedirected)?;
+        }
+        let config = generation.config.for_port(local.port());
         let limit = self.shared.limits.protocol_detection_timeout;
         if config.proxy_protocol {
             let client = timeout(limit, proxy_protocol::read_client(&mut stream)).await.map_err(io::Error::from)??;

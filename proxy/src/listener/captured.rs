@@ -40,6 +40,7 @@ pub(super) async fn detect(
     stream: &TcpStream,
 ) -> io::Result<(Destination, DetectedProtocol)> {
     let mut early = routes.state.take_preconnected(routes.client.peer_address, routes.client.local_address);
+    let original_destination = &routes.loaded(original_destination).await;
     let assumed = routes.named(original_destination, None).await;
     if early.is_none() {
         routes.await_endpoint(&assumed).await;
@@ -90,7 +91,7 @@ async fn client_speaks_first(
         };
         // A service may refuse raw TCP connections and still accept requests, so its client gets more time.
         if !attempt.server_speaks_first().await && destination.address.is_none() {
-            sleep(limits.protocol_detection_timeout).await;
+            sleep(routes.request_grace()).await;
         }
     };
     tokio::select! {

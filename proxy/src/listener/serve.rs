@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use types::SpiffeId;
 use xds::{
     Admission, ConnectionAuthorizer, Direction, DownstreamTls, FilterChain, FilterState, HttpConfig,
-    InspectedConnection, TcpConfig, TerminalFilter,
+    InspectedConnection, ListenerConfig, TcpConfig, TerminalFilter,
 };
 
 use super::{
@@ -111,9 +111,14 @@ impl ActiveConnection<'_> {
         self.serve_http(socket).await
     }
 
+    /// The listener's configuration for the port of this connection.
+    fn config(&self) -> &ListenerConfig {
+        self.generation.config.for_port(self.downstream.info.local_address.port())
+    }
+
     /// Whether an inbound port has another chain for HTTP. Neither silence nor ALPN proves that a client will send none.
     fn is_undeclared(&self) -> bool {
-        let config = &self.generation.config;
+        let config = self.config();
         config.direction == Direction::Inbound
             && config.chain(&as_http(&self.start)).is_some_and(|chain| chain.http().is_some())
     }
@@ -129,6 +134,7 @@ impl ActiveConnection<'_> {
         let shared = &self.listener.shared;
         let info = self.downstream.info.clone();
         let cluster = tcp::cluster(shared, config.pick_cluster()).and_then(|cluster| tcp::without_loop(cluster, &info));
+        let cluster = cluster.map(|cluster| shared.dynamic_forward_proxy.inbound(cluster, info.local_address.port()));
         let connected = async {
             let mut attempt = Attempt::connect(cluster, None, &info).await;
             let limit = shared.limits.downstream_idle_timeout;
@@ -213,7 +219,7 @@ impl ActiveConnection<'_> {
         self.is_charged = true;
         let chain = if self.generation.policy_version == policy_version {
             // Only routes have changed, so no certificate is verified again.
-            self.generation.config.chain(&self.start).ok_or(CloseReason::NoChain)?.clone()
+            self.config().chain(&self.start).ok_or(CloseReason::NoChain)?.clone()
         } else {
             let chain = self.matching_chain()?;
             self.admit(&chain).await?;
@@ -239,7 +245,7 @@ impl ActiveConnection<'_> {
     async fn check_route(&mut self) -> Result<(), CloseReason> {
         let Some(cluster) = &self.tcp_cluster else { return Ok(()) };
         let AcceptLoop { shared, captured, .. } = self.listener;
-        let chain = self.generation.config.chain(&self.start).ok_or(CloseReason::NoChain)?;
+        let chain = self.config().chain(&self.start).ok_or(CloseReason::NoChain)?.clone();
         let is_allowed = match (&chain.terminal, captured.as_ref().zip(self.downstream.destination.as_mut())) {
             (TerminalFilter::Tcp(config), _) => !shared.snapshot.load().revokes_connection(config, cluster),
             (TerminalFilter::Http(config), Some((state, destination))) => {
@@ -255,7 +261,7 @@ impl ActiveConnection<'_> {
 
     /// The connection's chain in the current generation, if that would accept its handshake.
     fn matching_chain(&self) -> Result<Arc<FilterChain>, CloseReason> {
-        let chain = self.generation.config.chain(&self.start).ok_or(CloseReason::NoChain)?;
+        let chain = self.config().chain(&self.start).ok_or(CloseReason::NoChain)?;
         let is_accepted = match (&self.chain.tls, &chain.tls) {
             (None, None) => true,
             (Some(_), None) => {
@@ -314,7 +320,7 @@ impl ActiveConnection<'_> {
             if !is_admitted {
                 let reason = limited.map(|denial| denial.details()).or_else(|| filter_state.denial());
                 let reason = reason.unwrap_or_else(|| "ext_authz_denied".to_owned());
-                rejections.report(shared, &self.generation.config, &self.downstream, reason);
+                rejections.report(shared, self.config(), &self.downstream, reason);
                 return Err(CloseReason::Denied);
             }
         }

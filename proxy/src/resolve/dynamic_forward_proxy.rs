@@ -5,6 +5,7 @@
 //!   host up again, and the others use the known addresses meanwhile.
 //! - Neither a captured application nor another host reaches this host's loopback that way.
 //!   The addresses are checked, not the name.
+//! - The ports of a pod that have no cluster of their own get one here, too.
 //! - The number of hosts is bounded. A new one evicts one that is rarely used.
 
 use std::{
@@ -17,6 +18,7 @@ use std::{
 use agent::Config;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
+use types::names::TLS_MODE_KEY;
 use xds::{ClusterConfig, EndpointConfig, Family, Locality, Service, Transport, Workload};
 
 use super::{Resolver, is_on_loopback, resolver::DnsResponse};
@@ -107,7 +109,11 @@ impl DynamicForwardProxy {
             (Err(_), Some(old)) => return Ok(old.clone()),
             (Err(failure), None) => return Err(failure),
         };
-        let endpoints: Vec<_> = addresses.into_iter().map(|ip| endpoint(SocketAddr::new(ip, port))).collect();
+        let mut endpoints: Vec<_> = addresses.into_iter().map(|ip| endpoint(SocketAddr::new(ip, port))).collect();
+        for of_pod in endpoints.iter_mut().filter(|_| config.is_for_any_port()) {
+            // Its connections are reauthenticated, and so outlive a certificate.
+            of_pod.transport_labels.insert(TLS_MODE_KEY.to_owned(), "istio".to_owned());
+        }
         if endpoints.iter().any(|endpoint| is_own(endpoint.address, own)) {
             return Err(HostFailure::Loop(own));
         }
@@ -127,8 +133,30 @@ impl DynamicForwardProxy {
         Ok(cluster)
     }
 
-    /// The service as telemetry names it: by the host, as long as there are few.
+    /// The cluster itself, unless it stands for all other ports of the proxy's own pod. Then one for `port`.
+    pub(crate) fn inbound(&self, cluster: Arc<Cluster>, port: u16) -> Arc<Cluster> {
+        let config = &cluster.config;
+        // Ordinary requests only pay for the first test.
+        if !(cluster.endpoints.is_empty() && config.is_inbound() && config.is_for_any_port()) {
+            return cluster;
+        }
+        let key = (config.name.clone(), port.to_string(), false);
+        let old = self.known.get(&key).map(|known| known.cluster);
+        if let Some(current) = old.as_ref().filter(|old| Arc::ptr_eq(&old.config, config)) {
+            return current.clone();
+        }
+        let endpoints = Arc::new(vec![endpoint((Ipv4Addr::LOCALHOST, port).into())]);
+        let of_port = self.builder.cluster(config, &endpoints, old.as_ref());
+        self.known
+            .insert(key, CachedHost { cluster: of_port.clone(), config: config.clone(), expires_at: Instant::now() });
+        of_port
+    }
+
+    /// The service as telemetry names it: that of a pod, or else the host, as long as there are few.
     fn service(&self, config: &ClusterConfig, host: &str) -> Service {
+        if config.is_for_any_port() && !config.service.host.is_empty() {
+            return config.service.clone();
+        }
         let mut named = self.named.lock();
         let is_named = named.contains(host) || (named.len() < HOST_LABELS_MAX && named.insert(host.to_owned()));
         let host = if is_named { host } else { &config.name };

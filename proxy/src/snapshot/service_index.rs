@@ -78,6 +78,11 @@ impl ServiceIndex {
         self.hosts.get(host).map_or(&[], Vec::as_slice)
     }
 
+    /// Whether the DNS server of Kubernetes has the records of a host.
+    pub(crate) fn is_in_cluster_dns(&self, host: &str) -> bool {
+        self.ports(host).iter().any(|port| port.cluster.config.is_in_cluster_dns)
+    }
+
     pub(crate) fn port(&self, host: &str, number: u16) -> Option<&HostPort> {
         self.ports(host).iter().find(|port| port.number == number)
     }

@@ -18,14 +18,17 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use net::Connector;
 use parking_lot::Mutex;
-use proto::mesh::{AwaitProxiesRequest, workloads_client::WorkloadsClient};
+use proto::mesh::{AwaitProxiesRequest, AwaitTerminationRequest, workloads_client::WorkloadsClient};
 use rand::seq::SliceRandom;
 use tls::{Credentials, ExpectedPeer};
 use tokio::time::timeout;
-use tonic::transport::{Channel, Endpoint};
+use tonic::{
+    Code,
+    transport::{Channel, Endpoint},
+};
 use types::SpiffeId;
 
 use crate::{settings::ServerAddress, state_dir::StateDir};
@@ -173,6 +176,18 @@ impl Servers {
                 tracing::debug!(error, "a member did not confirm that its proxies acknowledged the change");
             }
         }
+    }
+
+    /// Waits until the proxies of all members know that this proxy's pod is terminating. Returns whether a member has confirmed
+    /// that, and none has timed out. Members that cannot be reached are skipped.
+    pub async fn await_termination(&self) -> bool {
+        let await_member = |server| async move {
+            let Ok(connection) = self.try_server(server).await else { return Code::Unavailable };
+            let response = WorkloadsClient::new(connection.channel).await_termination(AwaitTerminationRequest {}).await;
+            response.map_or_else(|status| status.code(), |_| Code::Ok)
+        };
+        let codes = join_all(self.all().into_iter().map(await_member)).await;
+        codes.contains(&Code::Ok) && !codes.contains(&Code::DeadlineExceeded)
     }
 
     /// Other servers are tried before this one from now on.

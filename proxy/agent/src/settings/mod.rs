@@ -1,6 +1,7 @@
 //! The settings of a proxy. `Default` is the only place that holds default values.
 
 mod health_check;
+mod pod_probe;
 mod server_address;
 
 use std::{
@@ -25,6 +26,7 @@ use crate::hot_restart::HotRestart;
 
 pub use self::{
     health_check::{HealthCheck, InvalidHealthCheck},
+    pod_probe::{InvalidPodProbe, PodProbe},
     server_address::{InvalidServerAddress, ServerAddress},
 };
 
@@ -238,6 +240,8 @@ pub struct Config {
     /// How the proxy probes the workload's health. Other proxies send it no requests while it is unhealthy. Default
     /// TCP.
     pub health: HealthCheck,
+    /// In a Kubernetes pod: the probes that the proxy runs for the kubelet. Default none.
+    pub pod_probes: Vec<PodProbe>,
     /// Port on 127.0.0.1 for the workload's outgoing HTTP requests, sent in absolute-form or with the service's
     /// `Host`. Default none.
     pub http_outbound: Option<u16>,
@@ -299,6 +303,7 @@ impl Default for Config {
             inbound: Vec::new(),
             dynamic_ports: Vec::new(),
             health: HealthCheck::Tcp { port: None },
+            pod_probes: Vec::new(),
             http_outbound: None,
             tcp_outbound: Vec::new(),
             outbound_users: Vec::new(),
@@ -325,6 +330,11 @@ impl Config {
     pub fn requests_service(&self) -> bool {
         self.labels.contains_key(types::names::CREATE_SERVICE_LABEL)
             && self.labels.get("app").is_some_and(|app| app == self.service_account.as_str())
+    }
+
+    /// Whether the proxy runs in a Kubernetes pod.
+    pub fn is_in_pod(&self) -> bool {
+        self.pod_token.is_some()
     }
 
     /// Whether the proxy accepts inbound connections.

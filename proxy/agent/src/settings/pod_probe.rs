@@ -1,0 +1,119 @@
+//! A probe of a container, which the sidecar of its pod runs for the kubelet.
+
+use std::{str::FromStr, time::Duration};
+
+use http::{
+    HeaderMap, HeaderName, HeaderValue,
+    header::ACCEPT,
+    uri::{Authority, PathAndQuery},
+};
+use serde_json::Value;
+use xds::{CheckMethod, HttpCheck};
+
+/// `NAME=JSON`, with a `Probe` of Kubernetes whose port is a number.
+#[derive(Clone, Debug)]
+pub struct PodProbe {
+    /// The name by which the kubelet calls it.
+    pub name: String,
+    /// `None` for the pod's address.
+    pub host: Option<String>,
+    /// The port of the application.
+    pub port: u16,
+    /// Whether it uses TLS, without verifying the server.
+    pub is_https: bool,
+    /// It fails after this time.
+    pub timeout: Duration,
+    action: Action,
+}
+
+#[derive(Clone, Debug)]
+enum Action {
+    Http(PathAndQuery, HeaderMap),
+    Grpc(String),
+    Tcp,
+}
+
+/// Why a text is no [`PodProbe`].
+#[derive(Debug, thiserror::Error)]
+#[error("{0}: use NAME=JSON, such as app/readiness={{\"httpGet\":{{\"path\":\"/\",\"port\":8080}}}}")]
+pub struct InvalidPodProbe(&'static str);
+
+impl PodProbe {
+    /// What it does with its connection to `authority`. `defaults`: headers that it sends unless it has its own.
+    pub fn method(&self, authority: Authority, mut defaults: HeaderMap) -> CheckMethod {
+        match self.action.clone() {
+            Action::Http(path, headers) => {
+                defaults.insert(ACCEPT, HeaderValue::from_static("*/*"));
+                defaults.extend(headers);
+                CheckMethod::Http(HttpCheck::readiness(authority, path, defaults))
+            }
+            Action::Grpc(service) => CheckMethod::Grpc { authority, service },
+            Action::Tcp => CheckMethod::CONNECT,
+        }
+    }
+}
+
+impl FromStr for PodProbe {
+    type Err = InvalidPodProbe;
+
+    fn from_str(text: &str) -> Result<Self, InvalidPodProbe> {
+        let (name, json) = text.split_once('=').ok_or(InvalidPodProbe("the name is missing"))?;
+        let probe: Value = serde_json::from_str(json).map_err(|_| InvalidPodProbe("the probe is not JSON"))?;
+        let (handler, action) = match (&probe["httpGet"], &probe["grpc"], &probe["tcpSocket"]) {
+            (get, Value::Null, Value::Null) if get.is_object() => (get, http_get(get)?),
+            (Value::Null, grpc, Value::Null) if grpc.is_object() => {
+                (grpc, Action::Grpc(field(grpc, "service").to_owned()))
+            }
+            (Value::Null, Value::Null, tcp) if tcp.is_object() => (tcp, Action::Tcp),
+            _ => return Err(InvalidPodProbe("the probe needs exactly one of httpGet, tcpSocket and grpc")),
+        };
+        let port = handler["port"].as_u64().and_then(|port| u16::try_from(port).ok());
+        Ok(Self {
+            name: name.to_owned(),
+            host: Some(field(handler, "host").to_owned()).filter(|host| !host.is_empty()),
+            port: port.ok_or(InvalidPodProbe("the port is not a number"))?,
+            is_https: field(handler, "scheme") == "HTTPS",
+            timeout: Duration::from_secs(probe["timeoutSeconds"].as_u64().unwrap_or_default().max(1)),
+            action,
+        })
+    }
+}
+
+fn http_get(get: &Value) -> Result<Action, InvalidPodProbe> {
+    let path = field(get, "path");
+    let path = format!("/{}", path.strip_prefix('/').unwrap_or(path)).replace(' ', "%20");
+    let header = |header: &Value| {
+        Some((field(header, "name").parse::<HeaderName>().ok()?, field(header, "value").parse::<HeaderValue>().ok()?))
+    };
+    let headers: Option<HeaderMap> = get["httpHeaders"].as_array().into_iter().flatten().map(header).collect();
+    Ok(Action::Http(
+        path.parse().map_err(|_| InvalidPodProbe("the path is invalid"))?,
+        headers.ok_or(InvalidPodProbe("a header is invalid"))?,
+    ))
+}
+
+fn field<'a>(object: &'a Value, name: &str) -> &'a str {
+    object[name].as_str().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn probes_have_the_defaults_of_kubernetes() {
+        let text =
+            r#"a/liveness={"httpGet":{"path":"up?a=b","port":80,"httpHeaders":[{"name":"Accept","value":"x"}]}}"#;
+        let probe: PodProbe = text.parse().expect("valid");
+        assert_eq!((&*probe.name, probe.port, probe.timeout.as_secs()), ("a/liveness", 80, 1));
+        let CheckMethod::Http(check) = probe.method(Authority::from_static("a"), HeaderMap::new()) else {
+            panic!("not HTTP")
+        };
+        assert_eq!((check.path.as_str(), check.headers[ACCEPT].as_bytes()), ("/up?a=b", &b"x"[..]));
+        for invalid in
+            ["{}", "a={}", r#"a={"tcpSocket":{"port":"http"}}"#, r#"a={"tcpSocket":{"port":1},"grpc":{"port":1}}"#]
+        {
+            assert!(invalid.parse::<PodProbe>().is_err(), "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! The status port of a proxy in a Kubernetes pod: its readiness, the application's probes, and the `preStop` hook.
+//!
+//! The kubelet has no certificate, so the port is open to all clients.
+//!
+//! - It returns only results, and changes nothing.
+//! - Concurrent requests share one run of a probe, and one call to the control plane.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    sync::{Arc, OnceLock},
+    time::{Duration, Instant},
+};
+
+use agent::{
+    AppNetwork, Config, PodProbe, Role, Servers,
+    probe::{self, Failure},
+};
+use http::{HeaderMap, Request, StatusCode, header::USER_AGENT, uri::Authority};
+use hyper::body::Incoming;
+use tasks::TaskGroup;
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::{Mutex, Notify},
+    time::{sleep, timeout},
+};
+use types::pod::{CANARY, PRE_STOP_PATH, PROBE_PATH, READY_PATH, STATUS_PORT};
+
+use super::{Reply, serve, text};
+use crate::telemetry::SharedFlag;
+
+/// The least time of the `preStop` hook, in which kube-proxy and load balancers remove the pod for callers without a proxy.
+const PRE_STOP_MIN: Duration = Duration::from_secs(2);
+/// Its longest time. A container that fails its liveness probe runs it, too, and its pod does not terminate.
+const PRE_STOP_MAX: Duration = Duration::from_secs(10);
+/// The pause between two calls to the control plane.
+const CALL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the result of a probe is reused. The kubelet's shortest period is a second.
+const RESULT_TTL: Duration = Duration::from_millis(250);
+const CANARY_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// When a probe has last finished, and whether it has passed.
+type LastResult = Mutex<Option<(Instant, bool)>>;
+
+/// The server of the status port.
+pub(crate) struct StatusPort {
+    /// The pod's.
+    address: IpAddr,
+    ready: Arc<SharedFlag>,
+    needs_rules: bool,
+    /// Set once the pod's rules have redirected a connection. They last as long as its network namespace.
+    has_rules: OnceLock<()>,
+    app: AppNetwork,
+    probes: Vec<(PodProbe, LastResult)>,
+    hook_called: Notify,
+    /// Signals that no proxy sends new requests to the pod.
+    terminated: Notify,
+}
+
+impl StatusPort {
+    /// Serves until `tasks` stop. `None` unless the proxy is in a pod.
+    pub(crate) async fn start(
+        config: &Config,
+        ready: &Arc<SharedFlag>,
+        servers: &Servers,
+        tasks: &TaskGroup,
+    ) -> io::Result<Option<Arc<Self>>> {
+        let Some(address) = config.address.filter(|_| config.is_in_pod()) else { return Ok(None) };
+        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, STATUS_PORT)).await?;
+        let port = Arc::new(Self::new(config, address, ready.clone()));
+        let served = port.clone();
+        let reply = move |request: Request<Incoming>, _: SocketAddr| served.clone().reply(request.map(drop));
+        tasks.spawn_graceful("status-port", serve(listener, "status port", reply, tasks.stop_token().clone()));
+        tasks.spawn("pod-termination", port.clone().watch_termination(servers.clone()));
+        Ok(Some(port))
+    }
+
+    fn new(config: &Config, address: IpAddr, ready: Arc<SharedFlag>) -> Self {
+        Self {
+            address,
+            ready,
+            needs_rules: config.role == Role::Sidecar,
+            has_rules: OnceLock::new(),
+            app: AppNetwork::new(config),
+            probes: config.pod_probes.iter().map(|probe| (probe.clone(), Mutex::default())).collect(),
+            hook_called: Notify::new(),
+            terminated: Notify::new(),
+        }
+    }
+
+    async fn reply(self: Arc<Self>, request: Request<()>) -> Reply {
+        let path = request.uri().path();
+        let probe = self.probes.iter().find(|(probe, _)| path.strip_prefix(PROBE_PATH) == Some(probe.name.as_str()));
+        let failure = match (path, probe) {
+            (READY_PATH, _) => self.unready().await,
+            (PRE_STOP_PATH, _) => {
+                self.pre_stop().await;
+                None
+            }
+            (_, Some((probe, last))) => {
+                (!self.passes(probe, last, request.headers()).await).then_some("the probe has failed\n")
+            }
+            (_, None) => return text(StatusCode::NOT_FOUND, "text/plain", "not found\n"),
+        };
+        let status = if failure.is_some() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+        text(status, "text/plain", failure.unwrap_or("ok\n"))
+    }
+
+    /// Why the proxy is not ready.
+    async fn unready(&self) -> Option<&'static str> {
+        if self.needs_rules && self.has_rules.get().is_none() {
+            if !matches!(timeout(CANARY_TIMEOUT, TcpStream::connect(CANARY)).await, Ok(Ok(_))) {
+                return Some("the pod's connections are not redirected: 'meshstore proxy redirect' has not run\n");
+            }
+            self.has_rules.get_or_init(|| ());
+        }
+        (!self.ready.get()).then_some("the proxy has no configuration yet, or is stopping\n")
+    }
+
+    async fn passes(&self, probe: &PodProbe, last: &LastResult, headers: &HeaderMap) -> bool {
+        let mut last = last.lock().await;
+        if let Some((_, has_passed)) = last.filter(|(at, _)| at.elapsed() < RESULT_TTL) {
+            return has_passed;
+        }
+        let outcome = timeout(probe.timeout, self.run(probe, headers)).await;
+        let outcome = outcome.unwrap_or(Err(Failure::Timeout(probe.timeout)));
+        if let Err(failure) = &outcome
+            && last.is_none_or(|(_, has_passed)| has_passed)
+        {
+            tracing::info!(probe = probe.name, "a probe fails: port {} {failure}", probe.port);
+        }
+        *last = Some((Instant::now(), outcome.is_ok()));
+        outcome.is_ok()
+    }
+
+    async fn run(&self, probe: &PodProbe, headers: &HeaderMap) -> Result<(), Failure> {
+        let (tcp, authority) = match &probe.host {
+            Some(host) => (TcpStream::connect((host.as_str(), probe.port)).await?, format!("{host}:{}", probe.port)),
+            None => (
+                self.app.connect((Ipv4Addr::LOCALHOST, probe.port).into(), None).await?,
+                SocketAddr::new(self.address, probe.port).to_string(),
+            ),
+        };
+        let authority = authority.parse::<Authority>().map_err(http::Error::from)?;
+        // Applications recognize probes by it, and omit them from their logs.
+        let agent = headers.get(USER_AGENT).filter(|agent| is_kubelet(agent.as_bytes()));
+        let defaults: HeaderMap = agent.map(|agent| (USER_AGENT, agent.clone())).into_iter().collect();
+        probe::run_on_workload(&probe.method(authority, defaults), tcp, probe.is_https).await
+    }
+
+    /// Waits until no caller sends new requests to the pod, or for [`PRE_STOP_MAX`].
+    pub(crate) async fn pre_stop(&self) {
+        let terminated = self.terminated.notified();
+        self.hook_called.notify_one();
+        let (_terminated, ()) = tokio::join!(timeout(PRE_STOP_MAX, terminated), sleep(PRE_STOP_MIN));
+    }
+
+    /// Calls the control plane after each hook. A hook that comes during a call causes one more, so it does not depend on that call's timeout.
+    async fn watch_termination(self: Arc<Self>, servers: Servers) {
+        loop {
+            self.hook_called.notified().await;
+            let confirmed = async {
+                while !servers.await_termination().await {
+                    sleep(CALL_INTERVAL).await;
+                }
+            };
+            if timeout(PRE_STOP_MAX, confirmed).await.is_ok() {
+                self.terminated.notify_waiters();
+                sleep(CALL_INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// Whether a `User-Agent` is `kube-probe/1.34`, of any version. No other text of a client reaches the application.
+fn is_kubelet(agent: &[u8]) -> bool {
+    let version = agent.strip_prefix(b"kube-probe/");
+    version.is_some_and(|version| version.iter().all(|byte| byte.is_ascii_digit() || b".+".contains(byte)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_given_probes_run_and_a_sidecar_needs_its_rules() {
+        let app = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let probe = |name: &str, port: u16| -> PodProbe {
+            format!(r#"{name}={{"tcpSocket":{{"port":{port}}},"timeoutSeconds":60}}"#).parse().expect("valid")
+        };
+        let pod_probes = vec![probe("a/liveness", app.local_addr().expect("bound").port()), probe("b/liveness", 1)];
+        let ready = Arc::<SharedFlag>::default();
+        ready.set(true);
+        let config = Config { pod_probes, ..Config::default() };
+        let port = Arc::new(StatusPort::new(&config, Ipv4Addr::LOCALHOST.into(), ready));
+        for (path, expected) in
+            [("/probes/a/liveness", 200), ("/probes/b/liveness", 503), ("/probes/c/liveness", 404), (READY_PATH, 503)]
+        {
+            let response = port.clone().reply(Request::get(path).body(()).expect("valid")).await;
+            assert_eq!(response.status().as_u16(), expected, "{path}");
+        }
+    }
+}
