@@ -26,8 +26,6 @@ use crate::{context::Settings, names::INJECT_LABEL, proxy_container};
 
 /// The label of the objects that belong to our Gateways.
 pub(super) const MANAGED_LABEL: &str = "meshstore.io/managed-gateway";
-/// How long a terminating pod still accepts connections, while kube-proxy and the load balancer remove it.
-const PRE_STOP_SECONDS: u32 = 5;
 
 /// A patch in the `ConfigMap` of `infrastructure.parametersRef` is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -63,15 +61,13 @@ impl Manifests {
             "name": name, "namespace": id.namespace, "labels": labels, "annotations": annotations, "ownerReferences": [owner],
         });
 
-        let mut container = proxy_container::container(settings, "gateway", &[]);
-        container["lifecycle"] = json!({"preStop": {"sleep": {"seconds": PRE_STOP_SECONDS}}});
         labels.insert(INJECT_LABEL.to_owned(), "disabled".to_owned());
         let pod = json!({
             "serviceAccountName": name,
             "automountServiceAccountToken": false,
             "enableServiceLinks": false,
             "securityContext": {"sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}]},
-            "containers": [container],
+            "containers": [proxy_container::container(settings, "gateway", &[])],
             "volumes": proxy_container::volumes(),
         });
         let template = json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": pod});

@@ -198,7 +198,7 @@ pub struct ListIssuedRequest {
 /// How the caller was attested.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Attestation {
-    #[prost(oneof = "attestation::Kind", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "attestation::Kind", tags = "1, 2, 3, 4, 5, 6")]
     pub kind: ::core::option::Option<attestation::Kind>,
 }
 /// Nested message and enum types in `Attestation`.
@@ -220,6 +220,9 @@ pub mod attestation {
         /// A proxy has attested the workload, and this registration entry allows it: `NAMESPACE/NAME`.
         #[prost(string, tag = "5")]
         RegistrationEntry(::prost::alloc::string::String),
+        /// By the service account token of the Kubernetes pod with this name. The labels have its UID and node.
+        #[prost(string, tag = "6")]
+        Pod(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

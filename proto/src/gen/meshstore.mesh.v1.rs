@@ -442,6 +442,8 @@ pub struct AwaitProxiesRequest {
     pub revision: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitTerminationRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AwaitProxiesResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListHostsRequest {}
@@ -1204,6 +1206,33 @@ pub mod workloads_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Workloads", "AwaitProxies"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns when the caller's pod is terminating or gone, and all proxies that are connected to this member know that.
+        pub async fn await_termination(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AwaitTerminationRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AwaitProxiesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Workloads/AwaitTermination",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("meshstore.mesh.v1.Workloads", "AwaitTermination"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -1274,6 +1303,14 @@ pub mod workloads_server {
         async fn await_proxies(
             &self,
             request: tonic::Request<super::AwaitProxiesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AwaitProxiesResponse>,
+            tonic::Status,
+        >;
+        /// Returns when the caller's pod is terminating or gone, and all proxies that are connected to this member know that.
+        async fn await_termination(
+            &self,
+            request: tonic::Request<super::AwaitTerminationRequest>,
         ) -> std::result::Result<
             tonic::Response<super::AwaitProxiesResponse>,
             tonic::Status,
@@ -1574,6 +1611,51 @@ pub mod workloads_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AwaitProxiesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Workloads/AwaitTermination" => {
+                    #[allow(non_camel_case_types)]
+                    struct AwaitTerminationSvc<T: Workloads>(pub Arc<T>);
+                    impl<
+                        T: Workloads,
+                    > tonic::server::UnaryService<super::AwaitTerminationRequest>
+                    for AwaitTerminationSvc<T> {
+                        type Response = super::AwaitProxiesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AwaitTerminationRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Workloads>::await_termination(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AwaitTerminationSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
