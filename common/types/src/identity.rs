@@ -303,7 +303,8 @@ pub fn is_dns_name(text: &str) -> bool {
     is_dns_subdomain(text) && text.split('.').all(|label| label.len() <= DNS_LABEL_BYTES_MAX)
 }
 
-fn is_dns_subdomain(text: &str) -> bool {
+/// Whether Kubernetes accepts `text` as the name of an object. Unlike DNS, it does not limit the length of a label.
+pub fn is_dns_subdomain(text: &str) -> bool {
     text.len() <= SERVICE_ACCOUNT_BYTES_MAX && text.split('.').all(is_dns_label)
 }
 

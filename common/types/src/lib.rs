@@ -16,8 +16,8 @@ pub mod istio_labels;
 mod key_range;
 mod limits;
 pub mod names;
-pub mod pod;
 mod network;
+pub mod pod;
 mod printable;
 pub mod prometheus;
 pub mod rate;
@@ -33,7 +33,7 @@ pub use error_chain::error_chain;
 pub use histogram::{DurationHistogram, HistogramSnapshot};
 pub use identity::{
     ClusterDomain, HOSTS_NAMESPACE, IdentityError, Namespace, RESERVED_NAMESPACES, SYSTEM_NAMESPACE, ServiceAccount,
-    SpiffeId, TrustDomain, UserRole, is_dns_name,
+    SpiffeId, TrustDomain, UserRole, is_dns_name, is_dns_subdomain,
 };
 pub use key_range::KeyRange;
 pub use limits::{Limit, LimitError, LimitValue, Limits, limit_name};

@@ -25,8 +25,8 @@ pub use host::{
     MESH, Protocol, ROOT_NAMESPACE, Resolution, Subnet, covers, intersection, more_specific, selects, visible,
 };
 pub use kinds::{
-    Check, CipherError, FieldError, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, UID_ANNOTATION, Kind, KindFilter, Metadata, Resource, Spec, Stored, Typed,
-    UnreadableResource, is_dns_label,
+    CREATED_ANNOTATION, Check, CipherError, Creation, FieldError, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, Kind,
+    KindFilter, Metadata, Resource, Spec, Stored, Typed, UID_ANNOTATION, UnreadableResource, is_dns_label,
 };
 pub use parse::{Documents, Origin, Parsed, SourceText, parse};
 pub use record::{Author, Key, Owner, Record, Status, Version};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Display, net::IpAddr};
 
-use types::{Namespace, Substitution, SubstitutionError, is_dns_name, names::API_HEADERS};
+use types::{Namespace, Substitution, SubstitutionError, is_dns_name, is_dns_subdomain, names::API_HEADERS};
 
 use super::{
     Kind, authorization_policy,
@@ -65,7 +65,7 @@ impl Check {
         let Id { namespace, name, .. } = &resource.id;
         if name.is_empty() {
             self.error("metadata.name", "a resource needs a name", "");
-        } else if !is_dns_name(name) {
+        } else if !is_dns_subdomain(name) {
             let message = format!("{name:?} is not a valid name: use a-z, 0-9, '-' and '.', at most {NAME_BYTES_MAX}");
             self.error("metadata.name", message, valid_name(&name.replace('_', "-")));
         }

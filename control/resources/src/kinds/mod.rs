@@ -72,7 +72,10 @@ pub use names::KindFilter;
 pub(crate) use names::Names;
 pub(crate) use other_kinds::other_kind;
 pub(crate) use redaction::redact_document;
-pub use resource::{CipherError, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, Metadata, Resource, Stored, UID_ANNOTATION, UnreadableResource};
+pub use resource::{
+    CREATED_ANNOTATION, CipherError, Creation, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, Metadata, Resource, Stored,
+    UID_ANNOTATION, UnreadableResource,
+};
 
 /// Everything that the rest of the crate has to know about a kind. The struct of the kind's `spec` implements it.
 pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {

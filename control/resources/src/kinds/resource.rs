@@ -16,6 +16,8 @@ pub const KEY_PREFIX: &str = "/mesh/config/";
 pub const KUBERNETES_CONTROLLER: &str = "kubernetes";
 /// The annotation of a mirrored resource that has its `metadata.uid`.
 pub const UID_ANNOTATION: &str = "meshstore.io/uid";
+/// The annotation of a mirrored resource that has its `metadata.creationTimestamp`: RFC 3339, in UTC and whole seconds.
+pub const CREATED_ANNOTATION: &str = "meshstore.io/creation-timestamp";
 
 /// The name of a resource. Its order is the order of lists.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -234,6 +236,11 @@ impl Resource {
         Self { id, labels: BTreeMap::new(), annotations: BTreeMap::new(), spec }
     }
 
+    /// Whether it is mirrored from Kubernetes. No other author can store the annotation that says so.
+    pub fn is_mirrored(&self) -> bool {
+        self.annotations.contains_key(UID_ANNOTATION)
+    }
+
     /// Decodes a document of `kind`. Errors are added to `findings`.
     pub(crate) fn decode(
         kind: Kind,
@@ -345,9 +352,24 @@ impl Stored {
     }
 
     /// Orders resources by age, and resources of the same age by name and namespace.
-    pub fn age(&self) -> (Revision, &str, &str) {
-        (self.created, &self.resource.id.name, &self.resource.id.namespace)
+    pub fn age(&self) -> (Creation<'_>, &str, &str) {
+        (self.creation(), &self.resource.id.name, &self.resource.id.namespace)
     }
+
+    /// When it was created.
+    pub fn creation(&self) -> Creation<'_> {
+        let timestamp = self.resource.annotations.get(CREATED_ANNOTATION).filter(|_| self.resource.is_mirrored());
+        timestamp.map_or(Creation::Revision(self.created), |timestamp| Creation::Timestamp(timestamp))
+    }
+}
+
+/// When a resource was created. A revision has no time, so the mesh's own resources count as older than mirrored ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Creation<'a> {
+    /// The revision of the store.
+    Revision(Revision),
+    /// Kubernetes' `creationTimestamp`. The order in which objects are mirrored means nothing.
+    Timestamp(&'a str),
 }
 
 /// Why a value cannot be encrypted or decrypted. The text never contains the value.

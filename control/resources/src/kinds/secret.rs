@@ -71,6 +71,8 @@ const CERTIFICATES: [(&str, &str); 2] = [("cert", "key"), ("tls.crt", "tls.key")
 const CA_CERTIFICATES: [&str; 2] = ["cacert", "ca.crt"];
 /// The keys of the CRLs of those CAs.
 const CRLS: [&str; 2] = ["crl", "ca.crl"];
+/// The key of an ACME external account binding.
+const MAC_KEY: &str = "hmac";
 /// The keys of an OCSP staple.
 const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
 /// What the mesh API shows instead of a confidential value. It is not valid base64.
@@ -79,6 +81,18 @@ pub(super) const REDACTED: &str = "(redacted)";
 /// Some tools keep a certificate and its key in one file.
 pub(super) fn has_key(pem: &[u8]) -> bool {
     String::from_utf8_lossy(pem).contains("PRIVATE KEY")
+}
+
+fn is_pem(text: &[u8]) -> bool {
+    String::from_utf8_lossy(text).contains("-----BEGIN ")
+}
+
+/// Whether the mesh reads this key of a Secret's `data`.
+pub fn is_used_key(name: &str) -> bool {
+    CERTIFICATES.iter().any(|(cert, key)| [*cert, *key].contains(&name))
+        || CA_CERTIFICATES.contains(&name)
+        || CRLS.contains(&name)
+        || name == MAC_KEY
 }
 
 impl ConfigKind for Secret {
@@ -125,7 +139,11 @@ impl ConfigKind for Secret {
         }
         let certificate = self.certificate();
         let ca_certificates = self.ca_certificates();
-        if certificate.is_none() && ca_certificates.is_none() && self.mac_key().is_none() {
+        let not_pem = CERTIFICATES.into_iter().find(|(cert, _)| self.get(cert).is_some_and(|chain| !is_pem(&chain)));
+        if let Some((name, _)) = not_pem {
+            // The Gateway API wants such a Secret stored, and reported in the status of its listeners.
+            check.warn(self.field(name), "this is not a certificate in PEM, so no proxy gets it", "");
+        } else if certificate.is_none() && ca_certificates.is_none() && self.mac_key().is_none() {
             let suggestion = "proxies read tls.crt with tls.key, and ca.crt";
             check.warn("data", "the mesh does not use this Secret", suggestion);
         }
@@ -167,7 +185,7 @@ impl Secret {
 
     /// The MAC key for the external account binding of an `AcmeIssuer`, in base64url.
     pub fn mac_key(&self) -> Option<Vec<u8>> {
-        self.get("hmac")
+        self.get(MAC_KEY)
     }
 
     /// The value of this key. An empty one counts as missing, since some tools write an empty `ca.crt`.
@@ -180,7 +198,7 @@ impl Secret {
     /// The certificate that a gateway presents.
     pub fn certificate(&self) -> Option<Certificate> {
         let found = |(name, key)| Some(Certificate { chain: self.get(name)?, key: self.get(key)?, name });
-        CERTIFICATES.into_iter().find_map(found)
+        CERTIFICATES.into_iter().filter_map(found).find(|certificate| is_pem(&certificate.chain))
     }
 
     /// The CA certificates, PEM.
@@ -253,7 +271,8 @@ mod tests {
             (json!({ "cert": chain, "key": key, "cacert": other }), vec![]),
             (json!({ "cacert": other }), vec![]),
             (json!({ "tls.crt": chain, "tls.key": other_key }), vec!["stringData.tls.crt"]),
-            (json!({ "tls.crt": "x", "tls.key": key }), vec!["stringData.tls.crt"]),
+            (json!({ "tls.crt": "-----BEGIN x", "tls.key": key }), vec!["stringData.tls.crt"]),
+            (json!({ "tls.crt": "garbled", "tls.key": "garbled" }), vec![]),
             (json!({ "tls.crt": chain, "tls.key": "x" }), vec!["stringData.tls.crt"]),
             (json!({ "tls.crt": chain, "ca.crt": chain }), vec!["stringData.tls.crt"]),
             (json!({ "ca.crt": chain, "ca.crl": "x" }), vec!["stringData.ca.crl"]),

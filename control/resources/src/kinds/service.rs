@@ -6,7 +6,7 @@ use serde::{
     Deserialize, Deserializer, Serialize,
     de::{self, Visitor},
 };
-use types::is_dns_name;
+use types::{is_dns_name, is_dns_subdomain};
 
 use super::{
     ConfigKind, Names,
@@ -41,6 +41,9 @@ message! {
         cluster_ips: Vec<String>,
         /// The DNS name that the Service is an alias of. Required for the type `ExternalName`.
         external_name: String,
+        /// Whether Kubernetes pods get traffic while they are unready or terminating. Other workloads are registered
+        /// only while they are ready.
+        publish_not_ready_addresses: bool,
     }
 }
 
@@ -113,11 +116,6 @@ impl ConfigKind for Service {
             &["internalTrafficPolicy", "trafficDistribution"],
             "the mesh has no nodes: use localityLbSetting in a DestinationRule",
         ),
-        Unsupported::ignored(
-            "Service",
-            &["publishNotReadyAddresses"],
-            "a workload is registered only while it is ready",
-        ),
     ];
 
     const SERVER_POPULATED: &'static [Ignored] = &[
@@ -131,7 +129,9 @@ impl ConfigKind for Service {
     fn validate(&self, check: &mut Check) {
         // The name alone is a host of the Service, so `pay.bank` would hijack the traffic of another namespace.
         let name = check.id().name.clone();
-        if is_dns_name(&name) && !is_dns_label(&name) {
+        if is_dns_subdomain(&name) && !is_dns_name(&name) {
+            check.error("metadata.name", "the name of a Service is one DNS label, of at most 63 characters", "");
+        } else if is_dns_name(&name) && !is_dns_label(&name) {
             let suggestion = format!("use {:?}, or a ServiceEntry for a host with a domain", name.replace('.', "-"));
             check.error(
                 "metadata.name",

@@ -5,10 +5,11 @@ use std::{collections::BTreeMap, net::IpAddr};
 use types::{
     is_dns_name,
     names::{CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL},
+    pod,
 };
 
 use super::{
-    ConfigKind, Names,
+    ConfigKind, Names, Resource, Typed,
     check::Check,
     destination_rule::{ISTIO_LOCALITY_LABEL, LOCALITY_LABELS, Locality},
 };
@@ -59,9 +60,20 @@ pub fn is_self_assignable_label(key: &str) -> bool {
         || key.starts_with(APP_PORT_PREFIX)
 }
 
-/// Whether a label is only how a proxy passes its own settings to the control plane.
+/// Whether a label is only how a proxy passes its own settings to the control plane, or the mirror those of a pod.
 pub fn is_internal_label(key: &str) -> bool {
-    [TLS_MODE_LABEL, CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL].contains(&key) || key.starts_with(APP_PORT_PREFIX)
+    [TLS_MODE_LABEL, CREATE_SERVICE_LABEL, UNVERIFIED_ADDRESS_LABEL].contains(&key)
+        || POD_LABELS.contains(&key)
+        || key.starts_with(APP_PORT_PREFIX)
+}
+
+/// The labels that only the control plane gives to a pod.
+const POD_LABELS: [&str; 4] = [pod::UID_LABEL, pod::STATE_LABEL, pod::NAME_LABEL, pod::NODE_LABEL];
+
+/// A label by which a `WorkloadEntry` claims to be that of a pod.
+pub fn pod_label(resource: &Resource) -> Option<&'static str> {
+    let entry = WorkloadEntry::of(&resource.spec)?;
+    POD_LABELS.into_iter().find(|label| resource.labels.contains_key(*label) || entry.labels.contains_key(*label))
 }
 
 /// Checks a selector that decides which workloads get traffic or Secrets.
@@ -91,6 +103,11 @@ impl WorkloadEntry {
     /// Whether its address is an IP address.
     pub fn has_ip(&self) -> bool {
         self.address.parse::<IpAddr>().is_ok()
+    }
+
+    /// Whether it is the entry of a Kubernetes pod.
+    pub fn is_pod(&self) -> bool {
+        self.labels.contains_key(pod::UID_LABEL)
     }
 
     /// The port of its proxy in front of the application's port `number`.

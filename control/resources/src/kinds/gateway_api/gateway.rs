@@ -16,19 +16,27 @@ use crate::{
 /// By this label a proxy names the Gateway of its namespace that it serves.
 pub const GATEWAY_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
 
+/// The value of [`GATEWAY_LABEL`] for a Gateway: its name, shortened with a hash if a label cannot hold it.
+pub fn gateway_label(name: &str) -> String {
+    if name.len() <= 63 {
+        return name.to_owned();
+    }
+    format!("{name:.46}-{:016x}", xds::xxhash(0, name.as_bytes()))
+}
+
 message! {
     /// The Gateway API's gateway: declares the listeners that routes attach to.
     ///
-    /// It does not start a proxy. Start one in the same namespace, with the label
-    /// `gateway.networking.k8s.io/gateway-name` set to the Gateway's name.
+    /// In Kubernetes it becomes a Deployment and a Service. Elsewhere, start a proxy in the same namespace, with the
+    /// label `gateway.networking.k8s.io/gateway-name` set to the Gateway's name.
     KubernetesGateway {
         /// Required. `meshstore`, `istio`, or a `GatewayClass` that this mesh serves.
         gateway_class_name: String,
         /// Required. Up to 64 listeners.
         listeners: Vec<ListenerSpec>,
-        /// The IP addresses to listen on. Default: `0.0.0.0`.
+        /// The IP addresses to listen on; in Kubernetes, those of its load balancer. Default: `0.0.0.0`.
         addresses: Vec<GatewayAddress>,
-        /// Has no effect: the mesh does not deploy gateway proxies.
+        /// Settings for its Deployment and Service in Kubernetes.
         infrastructure: Option<Box<Infrastructure>>,
         /// Which `ListenerSet` resources may attach. Default: none.
         allowed_listeners: AllowedListeners,
@@ -112,13 +120,13 @@ message! {
 }
 
 message! {
-    /// Settings for the pods that a Kubernetes controller would deploy. They have no effect here.
+    /// Settings for what a Gateway in Kubernetes generates.
     Infrastructure {
-        /// Labels for generated resources. No effect.
+        /// Labels for generated resources.
         labels: BTreeMap<String, String>,
-        /// Annotations for generated resources. No effect.
+        /// Annotations for generated resources.
         annotations: BTreeMap<String, String>,
-        /// Implementation-specific parameters. No effect.
+        /// A `ConfigMap` in the Gateway's namespace. With another kind, or while it is missing, the Gateway is not accepted.
         parameters_ref: Option<ObjectRef>,
     }
 }

@@ -26,7 +26,9 @@ use super::{Names, check::Check};
 pub use backend_tls::{BackendTlsPolicy, BackendValidation, PolicyTarget};
 pub use class::GatewayClass;
 pub use filter::{Cors, Filter, Header, HeaderModifier, Mirror, PathModifier, Redirect, Rewrite, Scheme};
-pub use gateway::{GATEWAY_LABEL, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSet, ListenerSpec};
+pub use gateway::{
+    GATEWAY_LABEL, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSet, ListenerSpec, gateway_label,
+};
 pub use matches::{MatchType, Path, Precedence};
 pub use reference::{ObjectRef, ReferenceGrant};
 pub use route::{AttachmentPoint, Backend, Route, Rule, SERVICES};
