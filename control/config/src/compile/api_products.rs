@@ -92,16 +92,16 @@ fn product(snapshot: &Snapshot, stored: &Stored, spec: &ApiProduct) -> Product {
 }
 
 /// All shards of a namespace, by their names.
-fn shards(snapshot: &Snapshot, namespace: &str) -> impl Iterator<Item = (String, ApiClientShard)> {
+fn shards<'a>(snapshot: &'a Snapshot, namespace: &str) -> impl Iterator<Item = (String, ApiClientShard)> {
     let mut shards = vec![ApiClientShard::default(); API_SHARDS.into()];
     let index = |digest: &[u8]| usize::from(digest[0] % API_SHARDS);
     // Of two resources with the same credential, the older keeps it.
     let mut credentials = BTreeMap::new();
-    let mut claim = |stored: &Stored, credential: Credential| {
+    let mut claim = |stored: &'a Stored, credential: Credential| {
         let entry = credentials.entry((credential.digest.clone(), credential.is_jwt));
-        let oldest = entry.or_insert_with(|| (stored.created, credential.clone()));
-        if stored.created < oldest.0 {
-            *oldest = (stored.created, credential);
+        let oldest = entry.or_insert_with(|| (stored.creation(), credential.clone()));
+        if stored.creation() < oldest.0 {
+            *oldest = (stored.creation(), credential);
         }
     };
     for stored in snapshot.all_in::<ApiClient>(namespace) {

@@ -123,7 +123,8 @@ fn exported_hosts(compiled: &Compiled) -> impl Iterator<Item = (&Host, &ServiceE
 /// The workloads whose proxies terminate mutual TLS for a port, each with the port of its proxy.
 fn with_mtls<'a>(compiled: &Compiled, host: &'a Host, port: &Port) -> Vec<(&'a WorkloadEntry, u16)> {
     let policies = compiled.peer_authentications.of(host.namespace());
-    let serving = host.endpoints().into_iter().filter_map(|(_, workload)| Some((workload, port.at(workload)?)));
+    let ready = host.endpoints().into_iter().filter(|(_, workload)| host.is_ready(workload));
+    let serving = ready.filter_map(|(_, workload)| Some((workload, port.at(workload)?)));
     serving
         .filter(|(workload, number)| workload.has_ip() && endpoint::terminates_mtls(&policies, port, workload, *number))
         .collect()

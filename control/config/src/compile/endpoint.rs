@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use proto::envoy::config::{
-    core::v3::{Address, Locality as WireLocality},
+    core::v3::{Address, HealthStatus, Locality as WireLocality},
     endpoint::v3::{ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints, lb_endpoint},
 };
 use resources::{
@@ -85,17 +85,23 @@ pub(super) fn add_priorities<'a>(
     }
 }
 
-/// The workloads that serve a destination. Of several with the same address, the first wins.
+/// The workloads that serve a destination. Of several with the same address, the first ready one wins.
 fn by_address<'a>(destination: &Destination<'a>) -> BTreeMap<String, (&'a WorkloadEntry, LbEndpoint)> {
     let Destination { host, port, subset, peer_authentications: policies, .. } = *destination;
     let mut found = BTreeMap::new();
-    for (id, workload) in host.endpoints() {
+    let mut workloads = host.endpoints();
+    workloads.sort_by_key(|(_, workload)| !host.is_ready(workload));
+    for (id, workload) in workloads {
         let serves = subset.is_none_or(|subset| selects(&subset.labels, &workload.labels))
             && (host.resolution != Resolution::Static || workload.has_ip());
         let Some(number) = port.at(workload).filter(|_| serves) else { continue };
         let accepts_tls = terminates_mtls(policies, port, workload, number);
         let app_port = app_port(workload, number).filter(|app_port| *app_port != number);
-        let endpoint = endpoint(id, workload, socket(&*workload.address, number), accepts_tls, app_port);
+        let mut endpoint = endpoint(id, workload, socket(&*workload.address, number), accepts_tls, app_port);
+        // It stays an endpoint, so that callers of its address know its identity.
+        if !host.is_ready(workload) {
+            endpoint.health_status = HealthStatus::Unhealthy.into();
+        }
         found.entry(format!("{}:{number}", workload.address)).or_insert((workload, endpoint));
     }
     found

@@ -31,7 +31,7 @@ impl Attachments {
     pub(super) fn of(&self, parent: &Id) -> Vec<&Stored> {
         let own = self.0.from(&(parent.clone(), None)).take_while(|((other, _), _)| other == parent);
         let mut found: Vec<_> = own.map(|(_, stored)| &**stored).collect();
-        found.sort_by_key(|stored| (stored.created, &stored.id().namespace, &stored.id().name));
+        found.sort_by_key(|stored| (stored.creation(), &stored.id().namespace, &stored.id().name));
         found
     }
 }

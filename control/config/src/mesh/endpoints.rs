@@ -90,6 +90,23 @@ mod tests {
     };
 
     #[test]
+    fn a_pod_is_an_endpoint_as_in_kubernetes() {
+        let pod = "{apiVersion: networking.istio.io/v1, kind: WorkloadEntry, metadata: {name: a}, spec: {address: 10.0.0.1, \
+                   ports: {http: 9}, labels: {app: db, meshstore.io/pod-uid: u, meshstore.io/pod-state: unready}}}";
+        for publishes in [false, true] {
+            let service = format!(
+                "{{apiVersion: v1, kind: Service, metadata: {{name: db}}, spec: {{selector: {{app: db}}, \
+                 publishNotReadyAddresses: {publishes}, ports: [{{name: http, port: 1}}, {{name: b, port: 2, targetPort: http}}]}}}}"
+            );
+            let now = Mesh::new(with(&mesh(pod), &service), None);
+            let host = now.registry.first("db.default.svc.cluster.local").expect("declared");
+            let (_, workload) = host.endpoints()[0];
+            assert_eq!([0, 1].map(|at| host.ports[at].at(workload)), [Some(1), Some(9)]);
+            assert_eq!(host.is_ready(workload), publishes);
+        }
+    }
+
+    #[test]
     fn a_service_uses_its_endpoint_slices_until_it_has_a_selector() {
         let service = |rest| {
             format!("{{apiVersion: v1, kind: Service, metadata: {{name: db}}, spec: {{ports: [{{port: 1}}], {rest}}}}}")

@@ -37,6 +37,11 @@ impl GatewayAccounts {
         }
     }
 
+    /// The namespace of each account, in order.
+    pub(super) fn namespaces(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(|(namespace, _)| namespace.as_str())
+    }
+
     /// Their SPIFFE IDs, in order.
     pub(crate) fn identities(&self, trust_domain: &TrustDomain) -> Vec<String> {
         record_read(|| Read::GatewayAccounts);

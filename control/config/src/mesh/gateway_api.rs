@@ -3,6 +3,7 @@
 mod attachment;
 mod backend_tls;
 mod ca_certificates;
+mod deployment;
 mod listeners;
 mod status;
 mod termination;
@@ -14,7 +15,7 @@ use resources::{
     Id, Kind, Stored,
     kinds::gateway_api::{
         BackendTlsPolicy, ConditionError, FromNamespaces, GATEWAY_LABEL, KubernetesGateway, ListenerSet, Namespaces,
-        ReferenceGrant, Route,
+        ReferenceGrant, Route, gateway_label,
     },
 };
 
@@ -22,6 +23,8 @@ use super::{Mesh, ServiceRegistry, Snapshot, visibility};
 
 pub(crate) use attachment::NO_BACKEND;
 pub(crate) use backend_tls::{BackendTls, backend_tls, client_certificate};
+pub use deployment::{DeployedGateway, deployed_gateways, is_served};
+pub use listeners::CONTROLLER;
 pub(crate) use listeners::{BUILT_IN as BUILT_IN_CLASSES, Listener};
 pub(crate) use status::StatusBuilder;
 
@@ -61,12 +64,15 @@ pub(crate) fn gateway_of<'a>(
     namespace: &str,
     labels: &BTreeMap<String, String>,
 ) -> Option<(&'a Stored, &'a KubernetesGateway)> {
-    let stored = snapshot.get(&Id::new(Kind::KubernetesGateway, namespace, labels.get(GATEWAY_LABEL)?))?;
+    let label = labels.get(GATEWAY_LABEL)?;
+    let by_label =
+        || snapshot.all_in::<KubernetesGateway>(namespace).find(|stored| gateway_label(&stored.id().name) == *label);
+    let stored = snapshot.get(&Id::new(Kind::KubernetesGateway, namespace, label)).or_else(by_label)?;
     Some((stored, stored.spec()?))
 }
 
 /// Checks that `referrer` may refer to `target`.
-fn permit(snapshot: &Snapshot, referrer: &Id, target: &Id) -> Result<(), ConditionError> {
+pub(super) fn permit(snapshot: &Snapshot, referrer: &Id, target: &Id) -> Result<(), ConditionError> {
     let grants = || snapshot.all::<ReferenceGrant>().filter(|(stored, _)| stored.id().namespace == target.namespace);
     if referrer.namespace == target.namespace || grants().any(|(_, grant)| grant.allows(referrer, target)) {
         return Ok(());
@@ -77,7 +83,10 @@ fn permit(snapshot: &Snapshot, referrer: &Id, target: &Id) -> Result<(), Conditi
 
 /// The resource `id`. If it is missing, the error has `reason`.
 fn existing<'a>(snapshot: &'a Snapshot, id: &Id, reason: &'static str) -> Result<&'a Arc<Stored>, ConditionError> {
-    snapshot.get(id).ok_or_else(|| ConditionError::new(reason, format!("there is no {id}")))
+    snapshot.get(id).ok_or_else(|| match snapshot.why_unreadable(id) {
+        Some(why) => ConditionError::new(reason, format!("{id} cannot be used: {why}")),
+        None => ConditionError::new(reason, format!("there is no {id}")),
+    })
 }
 
 /// Whether a resource of the namespace `own` allows the namespace `other`. `default` applies if `from` is unset.

@@ -9,7 +9,7 @@ use resources::{
     Id, Kind, ROOT_NAMESPACE, Stored,
     kinds::{
         authorization_policy::{AuthorizationPolicy, is_dry_run},
-        gateway_api::GATEWAY_LABEL,
+        gateway_api::{GATEWAY_LABEL, gateway_label},
         peer_authentication::MatchLabels,
         policy_scope::Scope,
         request_authentication::{JwtRule, RequestAuthentication},
@@ -35,7 +35,7 @@ pub(crate) fn applies_to(
         Kind::GatewayClass => gateway_of(snapshot, namespace, labels)
             .is_some_and(|(_, gateway)| gateway.gateway_class_name == target.name),
         _ if target.namespace != namespace => false,
-        Kind::KubernetesGateway => labels.get(GATEWAY_LABEL) == Some(&target.name),
+        Kind::KubernetesGateway => labels.get(GATEWAY_LABEL) == Some(&gateway_label(&target.name)),
         _ => service_selector(snapshot, &target).is_some_and(|selector| selects(selector, labels)),
     })
 }

@@ -47,6 +47,8 @@ impl Port {
         let named = |name: &str| workload.ports.get(name).and_then(|port| u16::try_from(*port).ok());
         match &self.target {
             ResolvedTargetPort::Name(name) => named(name),
+            // As in Kubernetes, the name of a Service's port means nothing to a pod.
+            ResolvedTargetPort::Number(number) if workload.is_pod() => Some(*number),
             ResolvedTargetPort::Number(number) => {
                 let sidecar_port = || named(app_ports(&workload.labels).find(|(_, port)| port == number)?.0);
                 named(&self.name).or_else(sidecar_port).or(Some(*number))
@@ -119,7 +121,13 @@ impl Host {
         visible(&self.export_to, self.namespace(), client_namespace)
     }
 
-    /// Its endpoints. Those that are resources of their own have a name.
+    /// Whether load balancers may choose this one of its endpoints.
+    pub(crate) fn is_ready(&self, workload: &WorkloadEntry) -> bool {
+        !workload.labels.contains_key(types::pod::STATE_LABEL)
+            || self.stored.spec::<Service>().is_some_and(|service| service.publish_not_ready_addresses)
+    }
+
+    /// Its endpoints, also unready ones. Those that are resources of their own have a name.
     pub(crate) fn endpoints(&self) -> Vec<(Option<&Id>, &WorkloadEntry)> {
         record_read(|| Read::Workloads(self.name.clone()));
         let listed = self.stored.spec::<ServiceEntry>().map(|entry| &entry.endpoints[..]).unwrap_or_default();

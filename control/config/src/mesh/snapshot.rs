@@ -141,6 +141,17 @@ impl Snapshot {
         })
     }
 
+    /// Why the stored resource with this name cannot be decoded.
+    pub(crate) fn why_unreadable(&self, id: &Id) -> Option<&str> {
+        self.unreadable.get(&Key::from(id)).map(|unreadable| unreadable.reason.as_str())
+    }
+
+    /// Whether nothing but `WorkloadEntry` resources can differ from `other`. It compares pointers only.
+    pub fn differs_in_workloads_only(&self, other: &Self) -> bool {
+        let kinds = Kind::ALL.iter().copied().filter(|kind| *kind != Kind::WorkloadEntry);
+        self.shares(other, kinds) && Arc::ptr_eq(&self.unreadable, &other.unreadable)
+    }
+
     /// Adds or replaces a resource.
     pub(crate) fn put(&mut self, mut stored: Arc<Stored>) {
         if let Some(mesh_config) = config_map::mesh_config(&stored.resource) {

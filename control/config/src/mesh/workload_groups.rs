@@ -56,7 +56,10 @@ pub fn complete_entry(snapshot: &Snapshot, mut resource: Resource) -> Resource {
 /// A proxy with the labels that its group adds.
 pub(crate) fn complete_proxy<'a>(snapshot: &Snapshot, proxy: &'a Proxy) -> Cow<'a, Proxy> {
     let mut complete = Cow::Borrowed(proxy);
-    if let Some(group) = group_of(snapshot, &proxy.namespace, &proxy.service_account, &proxy.labels) {
+    // The labels of a pod come from the API server alone.
+    if proxy.pod.is_none()
+        && let Some(group) = group_of(snapshot, &proxy.namespace, &proxy.service_account, &proxy.labels)
+    {
         group.apply_default_labels(&mut complete.to_mut().labels);
     }
     complete

@@ -21,7 +21,12 @@ pub struct Conditions<'a> {
 impl<'a> Conditions<'a> {
     /// Checks the references of `records`. The cost depends on their number, not on the size of the mesh.
     pub fn new(compiled: &'a Compiled, records: &[Record]) -> Self {
-        let ids = records.iter().filter_map(|record| record.key.id()).filter(|id| id.kind.group() != GROUP);
+        Self::of(compiled, records.iter().filter_map(|record| record.key.id()))
+    }
+
+    /// The same for resources by their names.
+    pub fn of(compiled: &'a Compiled, ids: impl Iterator<Item = Id>) -> Self {
+        let ids = ids.filter(|id| id.kind.group() != GROUP);
         let targets: BTreeSet<_> = ids.flat_map(|id| [CheckTarget::Kind(id.kind), CheckTarget::Resource(id)]).collect();
         let found = References::default().check(compiled, compiled.trust_domain(), &targets);
         let conflicts = by_resource([found.conflicts, found.shadowed].concat());
@@ -30,18 +35,14 @@ impl<'a> Conditions<'a> {
 
     /// The `status` of one of the records, without its owner.
     pub fn status(&self, record: &Record) -> Value {
-        let condition = |kind: &str, reason: &str, messages: &[String]| {
-            let (status, reason) = if messages.is_empty() { ("True", kind) } else { ("False", reason) };
-            let message = messages.join("; ");
-            json!({"type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": record.version.generation})
-        };
+        let generation = record.version.generation;
         if !record.status.rejected.is_empty() {
-            return json!({"conditions": [condition("Accepted", "Invalid", &record.status.rejected)]});
+            return json!({"conditions": [condition(generation, "Accepted", "Invalid", &record.status.rejected)]});
         }
         let id = match &record.content {
             Ok(resource) => &resource.id,
             Err(unreadable) => {
-                return json!({"conditions": [condition("Accepted", "Unreadable", &[unreadable.to_string()])]});
+                return json!({"conditions": [condition(generation, "Accepted", "Unreadable", &[unreadable.to_string()])]});
             }
         };
         if let Ok(Spec::AcmeCertificate(certificate)) = record.content.as_ref().map(|resource| &resource.spec) {
@@ -50,20 +51,31 @@ impl<'a> Conditions<'a> {
                 ("", _) => ("", Vec::new()),
                 (error, _) => ("OrderFailed", vec![error.to_owned()]),
             };
-            return json!({"conditions": [condition("Ready", reason, &messages)]});
+            return json!({"conditions": [condition(generation, "Ready", reason, &messages)]});
         }
+        self.status_of(id, generation)
+    }
+
+    /// The `status` of a resource as the configuration has it. `generation` becomes the `observedGeneration`.
+    pub fn status_of(&self, id: &Id, generation: i64) -> Value {
         if id.kind.group() == GROUP {
             let stored = self.compiled.snapshot.get(id);
-            let status =
-                stored.and_then(|stored| Resolver::of(self.compiled).status(stored, record.version.generation));
+            let status = stored.and_then(|stored| Resolver::of(self.compiled).status(stored, generation));
             return status.unwrap_or_else(|| json!({}));
         }
         let of = |errors: &HashMap<Id, Vec<String>>| errors.get(id).cloned().unwrap_or_default();
         json!({"conditions": [
-            condition("Accepted", "Conflicted", &of(&self.conflicts)),
-            condition("ResolvedRefs", "RefNotFound", &of(&self.unresolved)),
+            condition(generation, "Accepted", "Conflicted", &of(&self.conflicts)),
+            condition(generation, "ResolvedRefs", "RefNotFound", &of(&self.unresolved)),
         ]})
     }
+}
+
+/// A condition that is true unless there are `messages`.
+fn condition(generation: i64, kind: &str, reason: &str, messages: &[String]) -> Value {
+    let (status, reason) = if messages.is_empty() { ("True", kind) } else { ("False", reason) };
+    let message = messages.join("; ");
+    json!({"type": kind, "status": status, "reason": reason, "message": message, "observedGeneration": generation})
 }
 
 fn by_resource(errors: Vec<FieldError>) -> HashMap<Id, Vec<String>> {

@@ -37,7 +37,9 @@ pub(super) fn of(gateways: Gateways<'_>) -> Vec<(&str, Listener<'_>)> {
         return Vec::new();
     };
     let at = |bind| gateways.resolver().listeners(stored).into_iter().map(move |listener| (bind, listener));
-    gateway.binds().into_iter().flat_map(at).collect()
+    // In Kubernetes the addresses are those of the load balancer, which no pod has.
+    let binds = if stored.resource.is_mirrored() { [""].into() } else { gateway.binds() };
+    binds.into_iter().flat_map(at).collect()
 }
 
 /// Whether a listener can share a port with these servers.

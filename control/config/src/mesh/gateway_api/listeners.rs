@@ -1,8 +1,9 @@
 //! The listeners of a Gateway and of its listener sets, and which of them are programmed.
 //!
 //! - Two listeners of one resource in conflict are both omitted. Otherwise the Gateway wins, then the oldest set.
+//! - A listener that loses to another resource does not affect the others of its own.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use resources::{
     Id, Kind, Stored,
@@ -55,7 +56,8 @@ impl<'a> Resolver<'a> {
         }
         let gateway = stored.spec::<KubernetesGateway>();
         let gateway = gateway.ok_or_else(|| ConditionError::new("Invalid", format!("{id} has no listeners")))?;
-        self.check_class(&gateway.gateway_class_name)?;
+        self.check_class(&gateway.gateway_class_name, stored.resource.is_mirrored())?;
+        self.parameters(id, gateway)?;
         let mut kinds = gateway.addresses.iter().map(GatewayAddress::kind);
         if let Some(kind) = kinds.find(|kind| ![GatewayAddress::IP, GatewayAddress::HOSTNAME].contains(kind)) {
             return Err(ConditionError::new(
@@ -64,6 +66,23 @@ impl<'a> Resolver<'a> {
             ));
         }
         Ok(Parent { id, listeners: &gateway.listeners, gateway_id: id, gateway })
+    }
+
+    /// The `ConfigMap` of a Gateway's `infrastructure.parametersRef`.
+    pub(super) fn parameters(
+        self,
+        id: &Id,
+        gateway: &KubernetesGateway,
+    ) -> Result<Option<&'a Arc<Stored>>, ConditionError> {
+        let reason = INVALID_PARAMETERS;
+        let Some(reference) = gateway.infrastructure.as_ref().and_then(|own| own.parameters_ref.as_ref()) else {
+            return Ok(None);
+        };
+        let map = reference.target(&id.namespace).of_kinds(&[Kind::ConfigMap], reason)?;
+        if map.namespace != id.namespace {
+            return Err(ConditionError::new(reason, format!("{map} is not in the namespace of {id}")));
+        }
+        existing(self.snapshot, &map, reason).map(Some)
     }
 
     fn listener_set(self, id: &'a Id, set: &'a ListenerSet) -> Result<Parent<'a>, ConditionError> {
@@ -86,15 +105,18 @@ impl<'a> Resolver<'a> {
         let attached = self.snapshot.attached(gateway.id).into_iter();
         let sets = attached.filter_map(|stored| self.listener_set(stored.id(), stored.spec()?).ok());
         let mut all = Vec::new();
-        let mut taken = BTreeMap::new();
+        let mut taken = BTreeMap::<(u32, &str), (&Id, &ListenerSpec)>::new();
         for parent in std::iter::once(gateway).chain(sets) {
-            for spec in parent.listeners {
+            let lost = parent.listeners.iter().map(|spec| {
                 // The listeners that have a port agree on its protocol, so checking the first is enough.
                 let first_of_port = taken.range((spec.port, "")..).next().map(|(_, other)| other);
-                let earlier = first_of_port.into_iter().chain(taken.get(&(spec.port, spec.hostname()))).copied();
-                let own =
-                    parent.listeners.iter().filter(|other| other.name != spec.name).map(|other| (parent.id, other));
-                let conflict = earlier.chain(own).find_map(|(owner, other)| conflict(spec, owner, other));
+                let mut earlier = first_of_port.into_iter().chain(taken.get(&(spec.port, spec.hostname()))).copied();
+                (spec, earlier.find_map(|(owner, other)| conflict(spec, owner, other)))
+            });
+            let lost: Vec<_> = lost.collect();
+            for &(spec, ref lost_to) in &lost {
+                let mut own = lost.iter().filter(|(other, lost_to)| lost_to.is_none() && other.name != spec.name);
+                let conflict = lost_to.clone().or_else(|| own.find_map(|(other, _)| conflict(spec, parent.id, other)));
                 if conflict.is_none() && spec.protocol().is_some() {
                     taken.insert((spec.port, spec.hostname()), (parent.id, spec));
                 }
@@ -147,13 +169,16 @@ fn conflict(listener: &ListenerSpec, owner: &Id, other: &ListenerSpec) -> Option
 }
 
 impl Resolver<'_> {
-    /// Checks that this mesh serves the Gateways of the class `name`.
-    pub(super) fn check_class(self, name: &str) -> Result<(), ConditionError> {
+    /// Checks that this mesh serves the Gateways of the class `name`. `is_mirrored`: those in Kubernetes, where Istio may
+    /// run, too.
+    pub(super) fn check_class(self, name: &str, is_mirrored: bool) -> Result<(), ConditionError> {
         let id = Id::new(Kind::GatewayClass, "", name);
-        let class = self.snapshot.get(&id).and_then(|stored| stored.spec::<GatewayClass>());
+        let stored = self.snapshot.get(&id);
+        let class = stored.and_then(|stored| stored.spec::<GatewayClass>());
         let message = match class.map(|class| class.controller_name.as_str()) {
-            Some(CONTROLLER | ISTIO_CONTROLLER) => return Ok(()),
-            None if BUILT_IN.contains(&name) => return Ok(()),
+            Some(CONTROLLER) => return Ok(()),
+            Some(ISTIO_CONTROLLER) if stored.is_some_and(|stored| !stored.resource.is_mirrored()) => return Ok(()),
+            None if name == OWN_CLASS || (BUILT_IN.contains(&name) && !is_mirrored) => return Ok(()),
             Some(other) => {
                 format!("{id} belongs to the controller {other}, and this mesh is {CONTROLLER}")
             }
@@ -165,13 +190,16 @@ impl Resolver<'_> {
     }
 }
 
-/// Classes of Istio count as ours.
+/// Outside Kubernetes, classes of Istio count as ours.
 const ISTIO_CONTROLLER: &str = "istio.io/gateway-controller";
 /// The classes that exist without a resource.
-pub(crate) const BUILT_IN: [&str; 2] = ["meshstore", "istio"];
+pub(crate) const BUILT_IN: [&str; 2] = [OWN_CLASS, "istio"];
+const OWN_CLASS: &str = "meshstore";
 
 /// The name of this implementation in classes and statuses.
-pub(super) const CONTROLLER: &str = "meshstore.io/gateway-controller";
+pub const CONTROLLER: &str = "meshstore.io/gateway-controller";
 
 /// The reason of a resource that waits for another controller.
 pub(super) const PENDING: &str = "Pending";
+/// The reason of a Gateway whose `parametersRef` cannot be resolved.
+pub(super) const INVALID_PARAMETERS: &str = "InvalidParameters";

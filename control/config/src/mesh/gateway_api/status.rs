@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use resources::{
-    Spec, Stored, intersection,
+    Id, Kind, Spec, Stored, intersection,
     kinds::gateway_api::{
         BackendTlsPolicy, ConditionError, GROUP, GatewayAddress, KubernetesGateway, ListenerProtocol, ListenerSpec,
         Route,
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::{
     Resolver,
     backend_tls::{gateway_certificate, policy_ca_certificates},
-    listeners::{CONTROLLER, DeclaredListener, PENDING},
+    listeners::{CONTROLLER, DeclaredListener, INVALID_PARAMETERS, PENDING},
 };
 
 const ACCEPTED: &str = "Accepted";
@@ -42,7 +42,7 @@ impl<'a> StatusBuilder<'a> {
     pub(crate) fn status(&mut self) -> Option<Value> {
         match &self.stored.resource.spec {
             Spec::GatewayClass(_) => {
-                let error = self.resolver.check_class(&self.stored.id().name).err();
+                let error = self.resolver.check_class(&self.stored.id().name, self.stored.resource.is_mirrored()).err();
                 Some(json!({ "conditions": [self.check(ACCEPTED, "spec.controllerName", error)] }))
             }
             Spec::KubernetesGateway(_) => Some(self.parent("spec.gatewayClassName")),
@@ -66,18 +66,54 @@ impl<'a> StatusBuilder<'a> {
         json!({ "parents": parents.collect::<Vec<_>>() })
     }
 
-    /// A policy applies to all callers of a Service, so the Service is its ancestor.
+    /// The ancestors of a policy are the Gateways with a route to its Service. Without one only sidecars apply it, and the
+    /// Service is the ancestor.
     fn policy(&mut self, policy: &BackendTlsPolicy) -> Value {
-        let ca_certificates = policy_ca_certificates(policy, self.stored.id(), self.resolver.snapshot);
+        let id = self.stored.id();
+        let ca_certificates = policy_ca_certificates(policy, id, self.resolver.snapshot);
         let resolved = self.check(RESOLVED_REFS, "spec.validation.caCertificateRefs", ca_certificates.error.clone());
-        let ancestors = policy.target_refs.iter().enumerate().map(|(index, target)| {
-            let accepted = match self.resolver.attach_policy(self.stored.id(), target) {
+        let mut ancestors: Vec<Value> = Vec::new();
+        for (index, target) in policy.target_refs.iter().enumerate() {
+            let accepted = match self.resolver.attach_policy(id, target) {
                 Ok(()) => self.condition_from(ACCEPTED, ca_certificates.none_valid().as_ref()),
                 Err(error) => self.check(ACCEPTED, &format!("spec.targetRefs[{index}]"), Some(error)),
             };
-            json!({ "ancestorRef": target, "controllerName": CONTROLLER, "conditions": [accepted, resolved] })
-        });
-        json!({ "ancestors": ancestors.collect::<Vec<_>>() })
+            let gateways = target.target(&id.namespace).id().map(|service| self.gateways_to(&service));
+            let references = gateways.filter(|gateways| !gateways.is_empty()).unwrap_or_else(|| vec![json!(target)]);
+            for reference in references {
+                match ancestors.iter().position(|known| known["ancestorRef"] == reference) {
+                    // A Gateway with several of the targets shows the one that fails.
+                    Some(at) if accepted["status"] != "True" => ancestors[at]["conditions"][0] = accepted.clone(),
+                    Some(_) => {}
+                    None => ancestors.push(
+                        json!({ "ancestorRef": reference, "controllerName": CONTROLLER, "conditions": [accepted, resolved] }),
+                    ),
+                }
+            }
+        }
+        json!({ "ancestors": ancestors })
+    }
+
+    /// References to the Gateways of this mesh that have a route to a Service.
+    fn gateways_to(&self, service: &Id) -> Vec<Value> {
+        let snapshot = self.resolver.snapshot;
+        let reaches = |route: Route<'_>| {
+            let rules = route.rules();
+            rules.iter().flat_map(|rule| &rule.backends).any(|backend| backend.target.id().as_ref() == Some(service))
+        };
+        let has_route = |parent: &'a Stored| {
+            self.resolver.parent(parent).is_ok()
+                && snapshot.attached(parent.id()).into_iter().filter_map(Route::of).any(reaches)
+        };
+        let mut references = Vec::new();
+        for (gateway, _) in snapshot.all::<KubernetesGateway>() {
+            let Id { kind, namespace, name } = gateway.id();
+            let mut sets = snapshot.attached(gateway.id()).into_iter().filter(|one| one.id().kind == Kind::ListenerSet);
+            if has_route(gateway) || sets.any(has_route) {
+                references.push(json!({ "group": GROUP, "kind": kind.name(), "namespace": namespace, "name": name }));
+            }
+        }
+        references
     }
 
     /// The status of a Gateway or `ListenerSet`. `field` names what it belongs to.
@@ -85,6 +121,8 @@ impl<'a> StatusBuilder<'a> {
         let all = match self.resolver.parent(self.stored) {
             Ok(parent) => self.resolver.declared(parent),
             Err(error) => {
+                let field =
+                    if error.reason == INVALID_PARAMETERS { "spec.infrastructure.parametersRef" } else { field };
                 let conditions = [ACCEPTED, PROGRAMMED].map(|kind| self.check(kind, field, Some(error.clone())));
                 return json!({ "conditions": conditions });
             }

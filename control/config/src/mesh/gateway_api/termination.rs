@@ -83,6 +83,6 @@ pub(super) fn certificate<'a>(
     permit(snapshot, referrer, &id)?;
     match existing(snapshot, &id, reason)?.spec::<Secret>() {
         Some(secret) if secret.certificate().is_some() => Ok((id, secret)),
-        _ => Err(ConditionError::new(reason, format!("{id} lacks tls.crt or tls.key"))),
+        _ => Err(ConditionError::new(reason, format!("{id} lacks tls.crt or tls.key in PEM"))),
     }
 }

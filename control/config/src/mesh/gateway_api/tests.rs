@@ -1,11 +1,14 @@
 //! Validation and status conditions. The tables in `tests/end_to_end/envoy_parity/` test the traffic.
 
-use resources::kinds::gateway_api::GROUP;
+use resources::{
+    CREATED_ANNOTATION, UID_ANNOTATION,
+    kinds::gateway_api::{GATEWAY_LABEL, GROUP, gateway_label},
+};
 use serde_json::{Value, json};
 
-use super::{Resolver, backend_tls::backend_tls, listeners::CONTROLLER};
+use super::{Resolver, backend_tls::backend_tls, deployed_gateways, gateway_of, listeners::CONTROLLER};
 use crate::{
-    mesh::{ServiceRegistry, Snapshot},
+    mesh::{Mesh, ServiceRegistry, Snapshot, named_objects},
     testing::{certificate, errors, mesh, read, secret, warnings, with},
 };
 
@@ -241,4 +244,79 @@ fn only_a_backend_without_its_grant_or_service_entry_is_revoked() {
         let revoked = metadata.map(|mut metadata| metadata.fields.remove(types::names::REVOKED_BACKENDS_KEY));
         assert_eq!(revoked.flatten(), expected.map(crate::compile::wire::text), "{spec}");
     }
+}
+
+/// The same document as the mirror stores it, created in this second.
+fn mirrored(text: &str, second: u8) -> String {
+    let annotations = format!("{UID_ANNOTATION}: u, {CREATED_ANNOTATION}: '2026-01-01T00:00:{second:02}Z'");
+    text.replacen("metadata: {", &format!("metadata: {{annotations: {{{annotations}}}, "), 1)
+}
+
+#[test]
+fn a_listener_that_loses_does_not_affect_the_others_of_its_set() {
+    let listeners = "[{name: a, port: 80, protocol: HTTP, hostname: a.test}, {name: b, port: 80, protocol: TCP}]";
+    let set = resource("ListenerSet", "s", &format!("parentRef: {{name: edge}}, listeners: {listeners}"));
+    let status = status(&base(), &set);
+    assert_eq!(abnormal(&status["listeners"][0]), "");
+    assert!(abnormal(&status["listeners"][1]).contains("Conflicted:ProtocolConflict"));
+}
+
+#[test]
+fn of_mirrored_resources_the_one_that_kubernetes_created_first_wins() {
+    let spec = "parentRef: {name: edge}, listeners: [{name: a, port: 81, protocol: TCP}]";
+    let snapshot = with(&base(), &mirrored(&resource("ListenerSet", "a", spec), 2));
+    assert_eq!(abnormal(&status(&snapshot, &mirrored(&resource("ListenerSet", "b", spec), 1))), "");
+}
+
+#[test]
+fn the_ancestors_of_a_policy_are_the_gateways_with_a_route_to_its_service() {
+    let route =
+        resource("HTTPRoute", "r", "parentRefs: [{name: edge}], rules: [{backendRefs: [{name: web, port: 80}]}]");
+    let spec = "targetRefs: [{name: web}], validation: {hostname: a.test, wellKnownCACertificates: System}";
+    let status = status(&with(&base(), &route), &resource("BackendTLSPolicy", "p", spec));
+    let gateway = json!({"group": GROUP, "kind": "Gateway", "namespace": "default", "name": "edge"});
+    assert_eq!((&status["ancestors"][0]["ancestorRef"], &status["ancestors"][1]), (&gateway, &Value::Null));
+}
+
+#[test]
+fn a_garbled_certificate_and_unknown_parameters_show_in_the_status() {
+    let garbled = "{apiVersion: v1, kind: Secret, metadata: {name: x}, stringData: {tls.crt: x, tls.key: x}}";
+    let listeners = "listeners: [{name: a, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: x}]}}]";
+    let gateway = |rest: &str| resource("Gateway", "g", &format!("gatewayClassName: istio, {listeners}, {rest}"));
+    let snapshot = with(&base(), garbled);
+    let listener = abnormal(&status(&snapshot, &gateway(""))["listeners"][0]);
+    assert_eq!(listener, "ResolvedRefs:InvalidCertificateRef Programmed:Invalid");
+    for (reference, is_valid) in
+        [("kind: ConfigMap, name: ca", true), ("kind: ConfigMap, name: x", false), ("kind: Secret, name: x", false)]
+    {
+        let tuned = gateway(&format!("infrastructure: {{parametersRef: {{{reference}}}}}"));
+        assert_eq!(
+            abnormal(&status(&snapshot, &tuned)).contains("Accepted:InvalidParameters"),
+            !is_valid,
+            "{reference}"
+        );
+    }
+}
+
+#[test]
+fn only_mirrored_gateways_of_our_class_are_deployed_and_name_secrets() {
+    let long = "g".repeat(70);
+    let gateway = |name: &str, class: &str| {
+        let references = format!("[{{name: {class}}}, {{name: ungranted, namespace: blue}}]");
+        let listeners = format!("[{{name: a, port: 443, protocol: HTTPS, tls: {{certificateRefs: {references}}}}}]");
+        mirrored(&resource("Gateway", name, &format!("gatewayClassName: {class}, listeners: {listeners}")), 0)
+    };
+    let snapshot = with(&base(), &[gateway(&long, "meshstore"), gateway("other", "istio")].join("---\n"));
+    assert_eq!(errors(&base(), &gateway(&long, "meshstore")), []);
+    let mesh = Mesh::new(snapshot, None);
+    let deployed = deployed_gateways(&mesh);
+    assert_eq!((deployed.len(), &deployed[0].gateway.id().name, &deployed[0].ports), (1, &long, &[443].into()));
+    let named: Vec<_> = named_objects(&mesh, None).expect("computed").iter().map(ToString::to_string).collect();
+    assert_eq!(named, ["Secret default/meshstore", "ConfigMap istio-system/istio"]);
+    assert_eq!(named_objects(&mesh, Some(&mesh)), None);
+
+    let label = gateway_label(&long);
+    assert_eq!(label.len(), 63);
+    let selected = gateway_of(&mesh.snapshot, "default", &[(GATEWAY_LABEL.to_owned(), label)].into());
+    assert_eq!(selected.expect("selected").0.id().name, long);
 }

@@ -1,0 +1,58 @@
+//! Which Gateways in Kubernetes belong to this mesh, and what their Deployments and Services need.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use resources::{
+    Id, Kind, Stored,
+    kinds::gateway_api::{KubernetesGateway, ListenerSet},
+};
+
+use super::Resolver;
+use crate::mesh::Mesh;
+
+/// A Gateway in Kubernetes that needs proxies.
+#[derive(Clone, Debug)]
+pub struct DeployedGateway {
+    /// The mirrored Gateway.
+    pub gateway: Arc<Stored>,
+    /// The ports of its listeners, and of those of its listener sets. There is at least one.
+    pub ports: BTreeSet<u16>,
+    /// The `ConfigMap` of its `infrastructure.parametersRef`.
+    pub parameters: Option<Arc<Stored>>,
+}
+
+/// The mirrored, accepted Gateways of this mesh's classes.
+///
+/// A listener keeps its port while a certificate is missing. Otherwise the Gateway could lose its load balancer's address.
+pub fn deployed_gateways(mesh: &Mesh) -> Vec<DeployedGateway> {
+    let resolver = Resolver::of(mesh);
+    let mirrored = mesh.snapshot.all::<KubernetesGateway>().filter(|(stored, _)| stored.resource.is_mirrored());
+    let deployed = mirrored.filter_map(|(stored, gateway)| {
+        let listeners = resolver.declared(resolver.parent(stored).ok()?);
+        let valid = listeners.iter().filter(|one| one.conflict.is_none() && one.spec.protocol().is_some());
+        let ports = valid.filter_map(|one| u16::try_from(one.spec.port).ok()).collect();
+        let parameters = resolver.parameters(stored.id(), gateway).ok()?.cloned();
+        Some(DeployedGateway { gateway: stored.clone(), ports, parameters })
+    });
+    deployed.filter(|gateway| !gateway.ports.is_empty()).collect()
+}
+
+/// Whether this mesh is the controller of a class, or of a parent of routes, in Kubernetes.
+pub fn is_served(mesh: &Mesh, id: &Id) -> bool {
+    let resolver = Resolver::of(mesh);
+    let stored = mesh.snapshot.get(id);
+    match id.kind {
+        Kind::Service | Kind::ServiceEntry => true,
+        Kind::GatewayClass => resolver.check_class(&id.name, true).is_ok(),
+        Kind::KubernetesGateway => stored.is_some_and(|stored| {
+            let class = stored.spec::<KubernetesGateway>().map(|gateway| &gateway.gateway_class_name);
+            class.is_some_and(|class| resolver.check_class(class, stored.resource.is_mirrored()).is_ok())
+        }),
+        Kind::ListenerSet => {
+            let set = stored.and_then(|stored| stored.spec::<ListenerSet>());
+            let parent = set.and_then(|set| set.parent_ref.target(&id.namespace).id());
+            parent.is_some_and(|parent| parent.kind == Kind::KubernetesGateway && is_served(mesh, &parent))
+        }
+        _ => false,
+    }
+}

@@ -1,0 +1,103 @@
+//! The Secrets and `ConfigMap` resources that the mesh needs from Kubernetes.
+//!
+//! - Only mirrored resources count. An author without access to Kubernetes cannot get its Secrets by naming them.
+//! - A reference that lacks its `ReferenceGrant`, or is in another controller's Gateway, names nothing.
+
+use std::collections::BTreeSet;
+
+use resources::{
+    Id, Kind, ROOT_NAMESPACE, Spec, Stored,
+    kinds::{
+        config_map,
+        gateway_api::{ListenerSpec, ObjectRef},
+    },
+};
+
+use super::{
+    Mesh,
+    gateway_api::{is_served, permit},
+};
+
+/// The kinds that the result depends on.
+const KINDS: [Kind; 8] = [
+    Kind::AcmeIssuer,
+    Kind::BackendTlsPolicy,
+    Kind::DestinationRule,
+    Kind::Gateway,
+    Kind::GatewayClass,
+    Kind::KubernetesGateway,
+    Kind::ListenerSet,
+    Kind::ReferenceGrant,
+];
+
+/// The objects that mirrored resources name, and the one with the `MeshConfig`. They need not exist. `None` if they are
+/// those of `earlier`.
+pub fn named_objects(mesh: &Mesh, earlier: Option<&Mesh>) -> Option<BTreeSet<Id>> {
+    let is_same = |earlier: &Mesh| {
+        mesh.snapshot.shares(&earlier.snapshot, KINDS)
+            && mesh.gateway_accounts.namespaces().eq(earlier.gateway_accounts.namespaces())
+    };
+    if earlier.is_some_and(is_same) {
+        return None;
+    }
+    let mut named = BTreeSet::from([Id::new(Kind::ConfigMap, ROOT_NAMESPACE, config_map::NAME)]);
+    for stored in mesh.snapshot.iter().filter(|one| KINDS.contains(&one.id().kind) && one.resource.is_mirrored()) {
+        let id = stored.id();
+        let targets = references(mesh, stored).into_iter().filter_map(|one| one.target(&id.namespace).id());
+        named.extend(targets.filter(|target| {
+            [Kind::Secret, Kind::ConfigMap].contains(&target.kind) && permit(&mesh.snapshot, id, target).is_ok()
+        }));
+        for name in credential_names(stored) {
+            // Istio looks for them in the namespace of each proxy.
+            for namespace in mesh.gateway_accounts.namespaces().chain([id.namespace.as_str()]) {
+                named.insert(Id::new(Kind::Secret, namespace, name));
+                named.insert(Id::new(Kind::Secret, namespace, &format!("{name}-cacert")));
+            }
+        }
+        if let Spec::AcmeIssuer(issuer) = &stored.resource.spec
+            && let Some(binding) = &issuer.external_account_binding
+        {
+            named.insert(Id::new(Kind::Secret, &id.namespace, &binding.secret_name));
+        }
+    }
+    Some(named)
+}
+
+/// Those of the Gateway API.
+fn references<'a>(mesh: &Mesh, stored: &'a Stored) -> Vec<&'a ObjectRef> {
+    match &stored.resource.spec {
+        Spec::KubernetesGateway(gateway) if is_served(mesh, stored.id()) => {
+            let frontend = &gateway.tls.frontend;
+            let frontends = frontend.per_port.iter().map(|port| &port.tls).chain([&frontend.default]);
+            let validations = frontends.filter_map(|tls| tls.validation.as_ref());
+            certificates(&gateway.listeners)
+                .chain(validations.flat_map(|validation| &validation.ca_certificate_refs))
+                .chain(&gateway.tls.backend.client_certificate_ref)
+                .chain(gateway.infrastructure.as_ref().and_then(|own| own.parameters_ref.as_ref()))
+                .collect()
+        }
+        Spec::ListenerSet(set) if is_served(mesh, stored.id()) => certificates(&set.listeners).collect(),
+        Spec::BackendTlsPolicy(policy) => policy.validation.ca_certificate_refs.iter().collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn certificates(listeners: &[ListenerSpec]) -> impl Iterator<Item = &ObjectRef> {
+    listeners.iter().filter_map(|listener| listener.tls.as_ref()).flat_map(|tls| &tls.certificate_refs)
+}
+
+/// Those of Istio's kinds.
+fn credential_names(stored: &Stored) -> Vec<&str> {
+    let mut names = Vec::new();
+    match &stored.resource.spec {
+        Spec::Gateway(gateway) => {
+            for server in &gateway.servers {
+                let Some(tls) = server.tls() else { continue };
+                names.extend(tls.certificate_secrets().into_iter().chain(tls.ca_secret()));
+            }
+        }
+        Spec::DestinationRule(rule) => names.extend(rule.credentials().map(|tls| tls.credential_name.as_str())),
+        _ => {}
+    }
+    names
+}
