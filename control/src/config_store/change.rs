@@ -1,8 +1,9 @@
 //! A change of one resource, and whether its author may make it.
 
 use resources::{
-    Author, Diagnostic, Id, Key, Kind, Origin, Owner, Parsed, Record, Resource,
-    kinds::{acme_certificate, editor_grant::EditorScope},
+    Author, Diagnostic, Id, KUBERNETES_CONTROLLER, Key, Kind, Origin, Owner, Parsed, Record, Resource, Spec,
+    UID_ANNOTATION,
+    kinds::{acme_certificate, editor_grant::EditorScope, workload_entry::pod_label},
 };
 use types::{LeaseId, Revision};
 
@@ -12,6 +13,8 @@ pub struct Change {
     pub(super) key: Key,
     /// `None` deletes the resource.
     pub(super) put: Option<Parsed>,
+    /// Why `put` is invalid, if its author knows more than validation can tell.
+    pub(super) errors: Vec<Diagnostic>,
     origin: Origin,
     /// The expected `mod_revision` of the resource; 0 if it must not exist.
     expected: Option<i64>,
@@ -29,9 +32,24 @@ impl Change {
         Self { put: Some(parsed), ..change }
     }
 
+    /// Marks the resource of a per-object commit as invalid, if there are `errors`. It may then be incomplete: all that a
+    /// document with errors has yielded.
+    #[must_use]
+    pub fn with_errors(self, errors: Vec<Diagnostic>) -> Self {
+        Self { errors, ..self }
+    }
+
     /// Deletes a resource. In a strict commit it has to exist.
     pub fn delete(key: impl Into<Key>) -> Self {
-        Self { key: key.into(), put: None, origin: Origin::default(), expected: None, lease: None, is_optional: false }
+        Self {
+            key: key.into(),
+            put: None,
+            errors: Vec::new(),
+            origin: Origin::default(),
+            expected: None,
+            lease: None,
+            is_optional: false,
+        }
     }
 
     /// Deletes the resource that a document names, if it still has the document's `resourceVersion`.
@@ -87,6 +105,7 @@ impl Change {
     }
 
     /// Checks the owner. Administrators may take over what a workload has registered, or a Secret from ACME, and may delete what cannot be decoded.
+    /// Kubernetes takes over what administrators and workloads have written, and no author takes anything from it.
     pub(super) fn check_owner(&self, current: Option<&Record>, author: &Author) -> Result<(), Box<Diagnostic>> {
         let kind = self.key.id().map(|id| id.kind);
         let acme = || Owner::Controller(acme_certificate::CONTROLLER.to_owned());
@@ -98,15 +117,47 @@ impl Change {
         };
         let may_take_over = owner == Owner::Registration || (kind == Some(Kind::Secret) && owner == acme());
         let is_repair = self.put.is_none() && current.is_some_and(|record| record.content.is_err());
-        if owner == author.owner() || (author.owner() == Owner::User && (may_take_over || is_repair)) {
-            return Ok(());
+        let is_allowed = match author.owner() {
+            own if own == owner => true,
+            Owner::User => may_take_over || (is_repair && !is_kubernetes(&owner)),
+            own => is_kubernetes(&own) && self.put.is_some() && matches!(owner, Owner::User | Owner::Registration),
+        };
+        if is_allowed {
+            return if is_kubernetes(&author.owner()) { Ok(()) } else { self.check_not_mirrored() };
         }
-        let suggestion = match &owner {
+        let kubectl = current.filter(|_| is_kubernetes(&owner)).map(|record| self.kubectl(record));
+        let suggestion = kubectl.as_deref().unwrap_or(match &owner {
             Owner::Federation => "change the ServiceExport in the other cluster, or the ClusterPeer here",
             Owner::Controller(_) => "change it where that controller reads it",
             Owner::User | Owner::Registration => "use another name",
-        };
+        });
         Err(self.diagnostic("metadata.name", format!("{} belongs to the owner {owner}", self.key), suggestion).into())
+    }
+
+    /// Checks that the resource does not pose as a mirrored one, or as a pod.
+    fn check_not_mirrored(&self) -> Result<(), Box<Diagnostic>> {
+        let Some(resource) = self.resource() else { return Ok(()) };
+        let Some(mark) = pod_label(resource).or(resource.is_mirrored().then_some(UID_ANNOTATION)) else {
+            return Ok(());
+        };
+        let message = format!("only what is mirrored from Kubernetes has {mark}");
+        Err(self.diagnostic("metadata", message, "remove it").into())
+    }
+
+    /// How to make this change to a mirrored resource.
+    fn kubectl(&self, current: &Record) -> String {
+        let Key { group, kind, namespace, name } = &self.key;
+        let verb = if self.put.is_some() { "edit" } else { "delete" };
+        let kind = kind.to_ascii_lowercase();
+        let object = match current.content.as_ref().map(|resource| &resource.spec) {
+            Ok(Spec::WorkloadEntry(entry)) if entry.is_pod() => {
+                format!("pod {}", name.strip_suffix(&format!(".{}", entry.service_account)).unwrap_or(name))
+            }
+            _ if group == "core" => format!("{kind} {name}"),
+            _ => format!("{kind}.{group} {name}"),
+        };
+        let flag = if namespace.is_empty() { "" } else { " -n " };
+        format!("it is mirrored from Kubernetes: use `kubectl {verb} {object}{flag}{namespace}`")
     }
 
     /// Why an editor with this scope may not make the change; empty if it may.
@@ -136,4 +187,8 @@ impl Change {
         let suggestion = "get it again and repeat the edit, or remove resourceVersion to overwrite it";
         Err(self.diagnostic("metadata.resourceVersion", message, suggestion).into())
     }
+}
+
+fn is_kubernetes(owner: &Owner) -> bool {
+    matches!(owner, Owner::Controller(name) if name == KUBERNETES_CONTROLLER)
 }

@@ -20,7 +20,7 @@ use std::{sync::Arc, time::Duration};
 use client::{Client, ClientError, Code, Comparison, Get, KeyValue, Txn};
 use config::{Compiled, Dependents, Mesh, Snapshot};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use resources::{Author, Diagnostic, Id, Record};
+use resources::{Author, Diagnostic, Id, KEY_PREFIX, Key, Owner, Record};
 use tokio::{
     sync::{Mutex, watch},
     time::timeout,
@@ -82,6 +82,8 @@ pub struct Outcome {
     pub errors: Vec<Diagnostic>,
     /// What is stored, but has no effect, or an unexpected one.
     pub warnings: Vec<Diagnostic>,
+    /// The resources that a per-object commit has taken from another owner.
+    pub taken_over: Vec<Key>,
 }
 
 /// Validates and stores changes of the configuration. Clones share one queue of strict commits.
@@ -133,6 +135,16 @@ impl ConfigStore {
     /// The store has failed, or has compacted the revision.
     pub async fn get(&self, id: &Id, revision: Option<Revision>) -> Result<Option<Record>, ClientError> {
         Ok(self.read(Get { revision, ..Get::key(id.key()) }).await?.pop())
+    }
+
+    /// Reads all resources of one owner from the store.
+    ///
+    /// # Errors
+    /// The store has failed.
+    pub async fn owned_by(&self, owner: &Owner) -> Result<Vec<Record>, ClientError> {
+        let mut records = self.read(Get::prefix(KEY_PREFIX)).await?;
+        records.retain(|record| record.owner() == *owner);
+        Ok(records)
     }
 
     /// The configuration that this member has compiled last, which may lag behind the store. `None` before the first.

@@ -35,6 +35,7 @@ pub(super) struct Plan {
     actions: Vec<(Key, Action, Option<Version>)>,
     errors: Vec<Diagnostic>,
     warnings: Vec<Diagnostic>,
+    taken_over: Vec<Key>,
 }
 
 impl Planner {
@@ -69,6 +70,9 @@ impl Planner {
         let mut plan = Plan::default();
         for (change, current) in self.changes.iter().zip(current) {
             let [mut errors, warnings] = change.put.as_ref().map(Parsed::validate).unwrap_or_default();
+            if !change.errors.is_empty() {
+                errors.clone_from(&change.errors);
+            }
             errors.extend(self.older_members.diagnostic(change.put.as_ref()));
             let planned = match &change.put {
                 Some(parsed) if !errors.is_empty() => {
@@ -76,6 +80,10 @@ impl Planner {
                 }
                 _ => self.add(change, current.as_ref(), &mut plan),
             };
+            let is_written = plan.writes.last().is_some_and(|write| write.key == change.key);
+            if is_written && current.as_ref().is_some_and(|record| record.owner() != self.author.owner()) {
+                plan.taken_over.push(change.key.clone());
+            }
             plan.errors.extend(errors.into_iter().chain(planned.err().map(|diagnostic| *diagnostic)));
             plan.warnings.extend(warnings);
         }
@@ -200,7 +208,14 @@ impl Plan {
         };
         let changes = self.actions.iter().map(report).collect();
         let written_bytes = batches.iter().take(revisions.len()).copied().flatten().map(Write::bytes).sum();
-        Outcome { revision: revisions.last().copied(), written_bytes, changes, errors: self.errors.clone(), warnings }
+        Outcome {
+            revision: revisions.last().copied(),
+            written_bytes,
+            changes,
+            errors: self.errors.clone(),
+            warnings,
+            taken_over: self.taken_over.clone(),
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use client::{Compare, Put};
 use config::testing::{istio, read};
-use resources::{Owner, Resource};
+use resources::Resource;
 
 use super::*;
 use crate::testing::Store;
@@ -79,7 +79,8 @@ async fn no_author_overwrites_what_another_owns() {
     let workload = Author::Workload("spiffe://cluster.local/ns/default/sa/a".to_owned());
     for (name, first, second, is_allowed) in [
         ("a", controller(), administrator(), false),
-        ("b", administrator(), controller(), false),
+        ("b", administrator(), Author::Controller("other".to_owned()), false),
+        ("f", administrator(), controller(), true),
         ("c", administrator(), workload.clone(), false),
         ("d", workload, administrator(), true),
         ("e", administrator(), Author::Rollback("default/slo".to_owned()), true),
@@ -120,4 +121,39 @@ async fn a_deposed_leader_changes_nothing() {
     let rejected = config_store.commit(vec![Change::put(route("a", 201))], controller(), mode).await;
     assert!(matches!(rejected, Err(ClientError::Rejected { code: Code::FailedPrecondition, .. })), "{rejected:?}");
     assert_eq!(stored(&config_store, &route("a", 200)).await.content.unwrap(), route("a", 200));
+}
+
+#[tokio::test]
+async fn kubernetes_takes_over_but_deletes_only_its_own() {
+    let (_, config_store) = start();
+    let route = route("a", 200);
+    put(&config_store, &route, administrator(), Mode::STRICT).await;
+    let deletion = || vec![Change::delete(&route.id)];
+    assert_eq!(config_store.commit(deletion(), controller(), Mode::PER_OBJECT).await.unwrap().revision, None);
+    assert_eq!(put(&config_store, &route, controller(), Mode::PER_OBJECT).await.taken_over, [Key::from(&route.id)]);
+    assert_eq!(config_store.owned_by(&controller().owner()).await.unwrap().len(), 1);
+    let refused = config_store.commit(deletion(), administrator(), Mode::STRICT).await.unwrap();
+    assert!(refused.errors[0].suggestion.contains("`kubectl delete virtualservice.networking.istio.io a -n "));
+}
+
+#[tokio::test]
+async fn no_other_author_poses_as_kubernetes() {
+    let (_, config_store) = start();
+    let mut route = route("a", 200);
+    route.annotations.insert(resources::UID_ANNOTATION.to_owned(), "u".to_owned());
+    let pod = read(&istio("WorkloadEntry", "a", "address: 10.0.0.1, labels: {meshstore.io/pod-uid: u}")).remove(0);
+    for resource in [route, pod.resource] {
+        assert_eq!(put(&config_store, &resource, administrator(), Mode::STRICT).await.errors[0].field, "metadata");
+    }
+}
+
+#[tokio::test]
+async fn an_administrator_cannot_delete_the_substitute_of_a_mirrored_policy() {
+    let (_, config_store) = start();
+    let policy = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: p}}";
+    let policy = read(policy).remove(0).resource;
+    let change = Change::put(policy.clone()).with_errors(vec![Diagnostic::default()]);
+    config_store.commit(vec![change], controller(), Mode::PER_OBJECT).await.unwrap();
+    config_store.commit(vec![Change::delete(&policy.id)], administrator(), Mode::STRICT).await.unwrap();
+    assert!(stored(&config_store, &policy).await.status.never_valid);
 }
