@@ -1,0 +1,157 @@
+//! Converts Kubernetes' own kinds. Only known fields are taken, so that those of a newer Kubernetes refuse nothing.
+
+use std::collections::BTreeMap;
+
+use resources::{
+    Id, Kind, Resource, Spec,
+    kinds::{
+        gateway_api::{GATEWAY_LABEL, GROUP, GatewayAddress},
+        secret::is_used_key,
+        service::EXPORT_TO,
+        workload_entry::{GATEWAY_TLS_MODE, GROUP_LABEL, TLS_MODE_LABEL, WorkloadEntry, is_internal_label},
+    },
+};
+use serde_json::{Value, json};
+use types::pod::{CONTAINER, STATE_LABEL, TERMINATING, UID_LABEL, UNREADY, entry_name};
+
+use super::object::{Details, id, items, pick, text};
+
+/// The labels of a node that have its region, zone and subzone. Source: Istio.
+const LOCALITY_LABELS: [&str; 3] =
+    ["topology.kubernetes.io/region", "topology.kubernetes.io/zone", "topology.istio.io/subzone"];
+
+/// A Service, `EndpointSlice`, Namespace, Secret or `ConfigMap`. `None` for a slice of DNS names.
+pub(super) fn resource(kind: Kind, object: &Value) -> Option<Resource> {
+    let id = id(kind, object);
+    let mut metadata = pick(&object["metadata"], &["name", "namespace", "labels"]);
+    let mut document = match kind {
+        Kind::Service => {
+            metadata["annotations"] = pick(&object["metadata"]["annotations"], &[EXPORT_TO]);
+            json!({"spec": service(&object["spec"])})
+        }
+        Kind::EndpointSlice => slice(object),
+        Kind::Secret => {
+            let used = object["data"].as_object().into_iter().flatten().filter(|(key, _)| is_used_key(key));
+            json!({"data": used.map(|(key, value)| (key.clone(), value.clone())).collect::<Value>()})
+        }
+        Kind::ConfigMap => pick(object, &["data"]),
+        _ => json!({}),
+    };
+    document["metadata"] = metadata;
+    Resource::from_json(&id, document.to_string().as_bytes()).ok()
+}
+
+fn service(spec: &Value) -> Value {
+    let mut known = pick(spec, &["selector", "clusterIP", "clusterIPs", "publishNotReadyAddresses"]);
+    if spec["type"] == "ExternalName" {
+        known = pick(spec, &["type", "externalName"]);
+    }
+    let port = |port: &Value| pick(port, &["name", "port", "targetPort", "protocol", "appProtocol"]);
+    known["ports"] = items(&spec["ports"]).iter().map(port).collect();
+    known
+}
+
+fn slice(slice: &Value) -> Value {
+    let endpoint =
+        |one: &Value| json!({"addresses": one["addresses"], "conditions": pick(&one["conditions"], &["ready"])});
+    let endpoints: Vec<_> = items(&slice["endpoints"]).iter().map(endpoint).collect();
+    let numbered = items(&slice["ports"]).iter().filter(|port| port["port"].as_u64().is_some_and(|port| port > 0));
+    let ports: Vec<_> = numbered.map(|port| pick(port, &["name", "port", "protocol"])).collect();
+    json!({"addressType": slice["addressType"], "endpoints": endpoints, "ports": ports})
+}
+
+/// The addresses of a Service that a Gateway owns.
+pub(super) fn load_balancer(service: &Value) -> Option<Details> {
+    let is_gateway = |owner: &&Value| {
+        owner["controller"] == true && owner["kind"] == "Gateway" && text(&owner["apiVersion"]).starts_with(GROUP)
+    };
+    let owner = items(&service["metadata"]["ownerReferences"]).iter().find(is_gateway)?;
+    let address = |kind: &str, value: &Value| {
+        (!matches!(text(value), "" | "None")).then(|| json!({"type": kind, "value": value}))
+    };
+    let addresses = if service["spec"]["type"] == "LoadBalancer" {
+        let ingress = items(&service["status"]["loadBalancer"]["ingress"]).iter();
+        let either = |one: &Value| {
+            address(GatewayAddress::IP, &one["ip"]).or_else(|| address(GatewayAddress::HOSTNAME, &one["hostname"]))
+        };
+        ingress.filter_map(either).collect()
+    } else {
+        items(&service["spec"]["clusterIPs"]).iter().filter_map(|ip| address(GatewayAddress::IP, ip)).collect()
+    };
+    Some(Details::LoadBalancer { gateway_uid: text(&owner["uid"]).to_owned(), addresses })
+}
+
+/// The locality of a node, as `REGION/ZONE/SUBZONE`.
+pub(super) fn locality(node: &Value) -> String {
+    let parts = LOCALITY_LABELS.map(|label| text(&node["metadata"]["labels"][label]));
+    parts.join("/").trim_end_matches('/').to_owned()
+}
+
+/// The `WorkloadEntry` of a pod, without its locality. `None` if it has no address, or has finished: then another pod may
+/// have its address.
+pub(super) fn pod(pod: &Value) -> Option<(Resource, Details)> {
+    let metadata = &pod["metadata"];
+    let spec = &pod["spec"];
+    let address = text(&pod["status"]["podIP"]);
+    if address.is_empty() || matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed") {
+        return None;
+    }
+    let own = metadata["labels"].as_object().into_iter().flatten();
+    let own = own.filter(|(key, _)| !is_internal_label(key) && *key != GROUP_LABEL);
+    let mut labels: BTreeMap<_, _> = own.map(|(key, value)| (key.clone(), text(value).to_owned())).collect();
+    let tls_mode = tls_mode(spec);
+    let state = state(pod);
+    let added = [(UID_LABEL, Some(text(&metadata["uid"]))), (TLS_MODE_LABEL, tls_mode), (STATE_LABEL, state)];
+    labels.extend(added.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?.to_owned()))));
+
+    let is_gateway = tls_mode == Some(GATEWAY_TLS_MODE);
+    let ready_gateway = labels.get(GATEWAY_LABEL).filter(|_| is_gateway && state.is_none()).cloned();
+    let account = spec["serviceAccountName"].as_str().unwrap_or("default");
+    let entry = WorkloadEntry {
+        address: address.to_owned(),
+        // Sidecars know the entry of a gateway by its lack of ports.
+        ports: if is_gateway { BTreeMap::new() } else { named_ports(spec) },
+        labels,
+        service_account: account.to_owned(),
+        ..WorkloadEntry::default()
+    };
+    let id = Id::new(Kind::WorkloadEntry, text(&metadata["namespace"]), &entry_name(text(&metadata["name"]), account));
+    let details = Details::Pod { node: text(&spec["nodeName"]).to_owned(), ready_gateway };
+    Some((Resource::new(id, Spec::WorkloadEntry(entry)), details))
+}
+
+/// `None` without a proxy. Callers map only the addresses of proxies to identities, so a pod with its node's address has none.
+fn tls_mode(spec: &Value) -> Option<&'static str> {
+    let has_proxy = |containers: &str| items(&spec[containers]).iter().any(|container| container["name"] == CONTAINER);
+    if spec["hostNetwork"] == true {
+        None
+    } else if has_proxy("initContainers") {
+        Some("istio")
+    } else {
+        has_proxy("containers").then_some(GATEWAY_TLS_MODE)
+    }
+}
+
+/// `None` if the pod is ready.
+fn state(pod: &Value) -> Option<&'static str> {
+    if !pod["metadata"]["deletionTimestamp"].is_null() {
+        return Some(TERMINATING);
+    }
+    let is_ready =
+        items(&pod["status"]["conditions"]).iter().any(|one| one["type"] == "Ready" && one["status"] == "True");
+    (!is_ready).then_some(UNREADY)
+}
+
+/// The named TCP ports of the containers, then of the native sidecars. The first with a name wins, as in Kubernetes.
+fn named_ports(spec: &Value) -> BTreeMap<String, u32> {
+    let sidecars = items(&spec["initContainers"]).iter().filter(|container| container["restartPolicy"] == "Always");
+    let ports = items(&spec["containers"]).iter().chain(sidecars).flat_map(|container| items(&container["ports"]));
+    let mut named = BTreeMap::new();
+    for port in ports.filter(|port| matches!(text(&port["protocol"]), "" | "TCP")) {
+        let number = port["containerPort"].as_u64().and_then(|number| u32::try_from(number).ok());
+        if let (Some(name), Some(number)) = (port["name"].as_str(), number) {
+            named.entry(name.to_owned()).or_insert(number);
+        }
+    }
+    named
+}

@@ -1,0 +1,128 @@
+//! Mirrors the objects of the API server into the store, and writes their status and Events back.
+//!
+//! Owns: the resources of the owner `controller/kubernetes`, and our entries in the status of custom resources.
+//! In:   a watch of each kind; the compiled configuration; the acknowledgements of proxies.
+//! Out:  fenced per-object commits; patches of `/status`; Events.
+//!
+//! - A change is committed at once. What arrives during a commit goes into the next one.
+//! - Nothing is committed before the policies, pods and nodes are listed. Policies are committed before Services.
+//! - A resource is deleted only if a watch says so, or a complete list lacks it.
+//! - No commit waits for a write to the API server.
+
+mod builtin;
+mod events;
+mod kinds;
+mod named;
+mod object;
+mod state;
+mod status;
+mod watch;
+
+use std::{convert::Infallible, time::Duration};
+
+use client::{ClientError, Comparison};
+use control::Mode;
+use futures_util::future::{join, join_all};
+use parking_lot::Mutex;
+use resources::{Author, Diagnostic, KUBERNETES_CONTROLLER, Kind, kinds::config_map::is_mesh_config};
+use serde_json::Value;
+use tokio::{
+    sync::{Notify, mpsc},
+    time::interval,
+};
+
+pub(crate) use self::kinds::custom_kinds;
+use self::{
+    object::{Parsing, describe},
+    state::{State, Update},
+};
+use crate::context::Context;
+
+/// Updates that wait for the next commit. When it is full, the watches wait.
+const UPDATES_MAX: usize = 1024;
+/// The changes of one commit. They fit one transaction, and their reads do not delay other clients.
+const COMMIT_CHANGES_MAX: usize = 100;
+/// How often a valid object that the store has refused is tried again. The other owner or the older member may be gone.
+const REFUSAL_RETRY: Duration = Duration::from_secs(30);
+
+/// What is wrong with one object by itself.
+#[derive(Debug, Default)]
+pub(crate) struct Review {
+    /// Why the mirror would refuse it.
+    pub(crate) errors: Vec<String>,
+    /// What has no effect, or an unexpected one.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Validates a custom resource, or the `ConfigMap` with the `MeshConfig`. Other objects have no errors.
+pub(crate) fn review(object: &Value) -> Review {
+    let api_version = object["apiVersion"].as_str().unwrap_or_default();
+    let group = api_version.rsplit_once('/').map_or("", |(group, _)| group);
+    let kind = Kind::of_name(group, object["kind"].as_str().unwrap_or_default());
+    let kind = kind.filter(|kind| kinds::is_custom(*kind) || is_mesh_config(&object::id(*kind, object)));
+    let Some(kind) = kind else { return Review::default() };
+    let Parsing { errors, warnings, .. } = object::parse(kind, object);
+    // In Kubernetes a Gateway's infrastructure has an effect.
+    let is_true = |warning: &&Diagnostic| warning.field != "spec.infrastructure";
+    Review {
+        errors: errors.iter().map(describe).collect(),
+        warnings: warnings.iter().filter(is_true).map(describe).collect(),
+    }
+}
+
+/// Mirrors while `fence` holds.
+///
+/// # Errors
+/// The store has failed, or another member has taken over.
+pub(crate) async fn run(context: &Context, fence: Comparison) -> Result<(), ClientError> {
+    let state = Mutex::new(State::new(context.config_store.owned_by(&author().owner()).await?));
+    let changed = Notify::new();
+    let (sender, updates) = mpsc::channel(UPDATES_MAX);
+    let named = [Kind::Secret, Kind::ConfigMap].map(|kind| named::run(context, kind, &sender));
+    tokio::select! {
+        failed = Box::pin(commit(context, fence, &state, updates, &changed)) => failed.map(|never| match never {}),
+        _ = join(Box::pin(watch::run(&context.api, &sender)), join_all(named)) => Ok(()),
+        never = Box::pin(status::run(context, &state, &changed)) => match never {},
+    }
+}
+
+/// Applies updates, and commits what they change. Notifies `changed` if a status may differ now.
+async fn commit(
+    context: &Context,
+    fence: Comparison,
+    state: &Mutex<State>,
+    mut updates: mpsc::Receiver<Update>,
+    changed: &Notify,
+) -> Result<Infallible, ClientError> {
+    let mode = Mode::PerObject { fence: vec![fence] };
+    let mut retry = interval(REFUSAL_RETRY);
+    let mut received = Vec::new();
+    loop {
+        tokio::select! {
+            _ = updates.recv_many(&mut received, UPDATES_MAX) => {}
+            _ = retry.tick() => state.lock().retry_refused(),
+        }
+        for update in received.drain(..) {
+            state.lock().apply(update);
+        }
+        let ids = state.lock().take_dirty();
+        // A diagnostic does not name the API group, and two kinds are called Gateway.
+        let of_kinds = ids.chunk_by(|left, right| left.kind == right.kind);
+        let batches: Vec<_> = of_kinds.flat_map(|ids| ids.chunks(COMMIT_CHANGES_MAX)).collect();
+        for batch in batches {
+            let changes = state.lock().changes(batch);
+            let outcome = context.config_store.commit(changes, author(), mode.clone()).await?;
+            state.lock().record(batch, &outcome);
+        }
+        if state.lock().take_status_change() {
+            changed.notify_one();
+        }
+    }
+}
+
+fn author() -> Author {
+    Author::Controller(KUBERNETES_CONTROLLER.to_owned())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,171 @@
+//! From objects to changes of the store. The watches are tested on a real cluster.
+
+use std::sync::Arc;
+
+use control::Outcome;
+use resources::{Id, Key, Record, Resource, Spec, Status, Version, kinds::workload_entry::WorkloadEntry};
+use serde_json::json;
+use types::Revision;
+
+use super::{
+    kinds::{LISTED_FIRST, Source},
+    object::{Name, Object},
+    *,
+};
+
+/// An object of the namespace `shop`, in its first generation.
+pub(super) fn object(name: &str, spec: &Value) -> Value {
+    let metadata = json!({"name": name, "namespace": "shop", "uid": name, "generation": 1, "resourceVersion": "1"});
+    json!({"metadata": metadata, "spec": spec})
+}
+
+pub(super) fn pod(name: &str, spec: &Value) -> Value {
+    let mut pod = object(name, spec);
+    pod["status"] = json!({"podIP": "10.0.0.1", "conditions": [{"type": "Ready", "status": "True"}]});
+    pod
+}
+
+pub(super) fn update(source: Source, object: &Value) -> Update {
+    Update::Object(Name::of(source, object), Object::new(source, "v1", object).map(Arc::new))
+}
+
+pub(super) fn resource(source: Source, object: &Value) -> Resource {
+    Object::new(source, "v1", object).unwrap().resource.unwrap()
+}
+
+/// A state that commits, and has a view.
+pub(super) fn listed() -> State {
+    let mut state = State::default();
+    for source in LISTED_FIRST.into_iter().chain([Source::Kind(Kind::Service)]) {
+        state.apply(Update::Listed(source));
+    }
+    state
+}
+
+fn entry(pod: &Value) -> WorkloadEntry {
+    let Spec::WorkloadEntry(entry) = resource(Source::Pod, pod).spec else { panic!("{pod}") };
+    entry
+}
+
+fn record(resource: &Resource, status: &Status) -> Record {
+    let version = Version { created: Revision::FIRST, modified: Revision::FIRST, generation: 1, lease: None };
+    Record::decode(Key::from(&resource.id), version, Ok(Record::encode(resource, status).as_bytes()))
+}
+
+fn dirty(state: &mut State) -> Vec<String> {
+    state.take_dirty().iter().map(Id::to_string).collect()
+}
+
+#[test]
+fn only_its_containers_give_a_pod_a_tls_mode() {
+    let proxy = json!([{"name": types::pod::CONTAINER, "ports": [{"name": "status", "containerPort": 1}]}]);
+    let app =
+        json!([{"ports": [{"name": "a", "containerPort": 2}, {"name": "b", "containerPort": 3, "protocol": "UDP"}]}]);
+    for (spec, mode, ports) in [
+        (json!({"containers": app}), "", 1),
+        (json!({"containers": app, "initContainers": proxy}), "istio", 1),
+        (json!({"containers": app, "initContainers": proxy, "hostNetwork": true}), "", 1),
+        (json!({"containers": proxy}), "disabled", 0),
+    ] {
+        let mut pod = pod("a", &spec);
+        pod["metadata"]["labels"] = json!({"security.istio.io/tlsMode": "istio", "app-port.meshstore.io/a": "9"});
+        let entry = entry(&pod);
+        assert_eq!((entry.label("security.istio.io/tlsMode"), entry.ports.len()), (mode, ports), "{spec}");
+        assert_eq!(entry.label("app-port.meshstore.io/a"), "");
+    }
+}
+
+#[test]
+fn a_pod_has_an_entry_until_it_finishes() {
+    let mut pod = pod("a", &json!({}));
+    assert_eq!(entry(&pod).label(types::pod::STATE_LABEL), "");
+    pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    assert_eq!(entry(&pod).label(types::pod::STATE_LABEL), types::pod::TERMINATING);
+    pod["status"]["phase"] = "Succeeded".into();
+    assert!(Object::new(Source::Pod, "v1", &pod).is_none());
+}
+
+#[test]
+fn unknown_fields_of_kubernetes_own_kinds_are_dropped() {
+    let port = json!({"port": 80, "targetPort": "http", "protocol": "TCP", "nodePort": 30_000, "later": 1});
+    let service = object("a", &json!({"type": "LoadBalancer", "ports": [port], "later": 1}));
+    assert_eq!(resource(Source::Kind(Kind::Service), &service).validate()[0], []);
+    let mut secret = object("a", &Value::Null);
+    secret["data"] = json!({"password": "eA=="});
+    assert!(!resource(Source::Kind(Kind::Secret), &secret).to_json().contains("password"));
+}
+
+#[test]
+fn a_policy_that_does_not_parse_fails_closed() {
+    let kind = Kind::AuthorizationPolicy;
+    for spec in [json!({"rulez": []}), json!({"selector": {"matchLabel": {}}}), json!(7)] {
+        let mut policy = object("a", &spec);
+        policy["apiVersion"] = kind.api_version().into();
+        policy["kind"] = kind.name().into();
+        assert!(!review(&policy).errors.is_empty(), "{spec}");
+        let status = Status { never_valid: true, ..Status::default() };
+        let substitute = record(&resource(Source::Kind(kind), &policy), &status).substitute().unwrap();
+        assert!(substitute.to_json().contains("DENY"), "{spec}");
+    }
+}
+
+#[test]
+fn what_a_namespace_may_not_write_never_reaches_the_store() {
+    let posing = object("a", &json!({"address": "10.0.0.1", "labels": {"meshstore.io/pod-uid": "a"}}));
+    for (kind, object) in [(Kind::WorkloadEntry, posing), (Kind::TelemetryBackend, object("a", &json!({})))] {
+        let Parsing { resource, errors, .. } = object::parse(kind, &object);
+        assert_eq!((resource, errors.len()), (None, 1), "{kind:?}");
+    }
+}
+
+#[test]
+fn nothing_is_committed_before_the_policies_are_listed() {
+    let mut state = State::default();
+    state.apply(update(Source::Kind(Kind::Service), &object("a", &json!({}))));
+    state.apply(update(Source::Kind(Kind::AuthorizationPolicy), &object("a", &json!({}))));
+    for source in LISTED_FIRST {
+        assert!(dirty(&mut state).is_empty());
+        state.apply(Update::Listed(source));
+    }
+    assert_eq!(dirty(&mut state), ["AuthorizationPolicy shop/a", "Service shop/a"]);
+}
+
+#[test]
+fn only_a_complete_list_deletes() {
+    let source = Source::Kind(Kind::Service);
+    let [a, b] = ["a", "b"].map(|name| object(name, &json!({})));
+    let mut state = State::new(vec![record(&resource(source, &a), &Status::default())]);
+    for first in LISTED_FIRST {
+        state.apply(Update::Listed(first));
+    }
+    state.apply(Update::Listing(source));
+    state.apply(update(source, &b));
+    assert_eq!(dirty(&mut state), ["Service shop/b"]);
+    state.apply(Update::Listed(source));
+    assert_eq!(dirty(&mut state), ["Service shop/a"], "it was deleted while no leader ran");
+
+    state.apply(Update::Listing(source));
+    state.apply(update(source, &b));
+    state.apply(Update::Listing(source));
+    assert!(dirty(&mut state).is_empty(), "the object is unchanged, and the list has failed");
+    state.apply(Update::Listed(source));
+    assert_eq!(dirty(&mut state), ["Service shop/b"]);
+}
+
+#[test]
+fn a_pod_wins_the_name_of_its_entry_and_follows_its_node() {
+    let mut state = listed();
+    state.apply(update(Source::Kind(Kind::WorkloadEntry), &object("a.default", &json!({"address": "10.0.0.9"}))));
+    state.apply(update(Source::Pod, &pod("a", &json!({"nodeName": "n"}))));
+    let ids = state.take_dirty();
+    state.record(&ids, &Outcome::default());
+    assert!(state.view().unwrap().entries[0].1.refusal().unwrap().contains("belongs to the Pod a"));
+
+    state.apply(update(
+        Source::Node,
+        &json!({"metadata": {"name": "n", "labels": {"topology.kubernetes.io/zone": "z"}}}),
+    ));
+    assert_eq!(state.take_dirty(), ids);
+    let changes = format!("{:?}", state.changes(&ids));
+    assert!(changes.contains("10.0.0.1") && changes.contains("\"/z\""), "{changes}");
+}

@@ -1,0 +1,215 @@
+//! The watches of the API server.
+//!
+//! - A custom kind is watched while its CRD exists, at the first version that both sides know.
+//! - A watch or a list that stays silent is restarted.
+
+use std::{collections::BTreeMap, fmt::Debug, future::pending, sync::Arc, time::Duration};
+
+use futures_util::{
+    StreamExt,
+    future::{join_all, join4},
+    stream::BoxStream,
+};
+use kube::{
+    Api, Client, Resource,
+    api::{ApiResource, DynamicObject, ListParams, PartialObjectMeta},
+    runtime::watcher::{Config, Error, Event, watcher},
+};
+use resources::Kind;
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::json;
+use tasks::Backoff;
+use tokio::{
+    sync::{mpsc, watch},
+    time::timeout,
+};
+use tracing::warn;
+
+use super::{
+    kinds::{Source, api_resource, custom_kinds},
+    object::{Name, Object},
+    state::Update,
+};
+
+/// The longest wait for a response of the API server. For a list, that is one page.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The backoff after a failed request.
+pub(super) const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+/// The API server ends a watch after this long. One that is silent for longer is broken.
+const WATCH_SECONDS: u32 = 60;
+/// A page is in memory in full, with the `managedFields` of its objects.
+const PAGE_SIZE: u32 = 100;
+/// Kubernetes writes these slices for Services with a selector. The mesh has their pods.
+const OTHER_SLICES: &str = "endpointslice.kubernetes.io/managed-by!=endpointslice-controller.k8s.io";
+
+/// The `resourceVersion` of each object, by namespace and name. `None` before the first list.
+pub(super) type Versions = Option<BTreeMap<(String, String), String>>;
+
+/// Watches all sources but Secrets and `ConfigMap` resources. It never returns.
+pub(super) async fn run(client: &Client, updates: &mpsc::Sender<Update>) {
+    let (crds, _) = watch::channel::<Versions>(None);
+    let definitions =
+        api_resource("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "customresourcedefinitions");
+    let builtin =
+        [Source::Pod, Source::Kind(Kind::Service), Source::Kind(Kind::EndpointSlice), Source::Kind(Kind::Namespace)];
+    let builtin = builtin.map(|source| objects::<DynamicObject>(client, source, "v1", updates));
+    let nodes = objects::<PartialObjectMeta<DynamicObject>>(client, Source::Node, "v1", updates);
+    let custom = join_all(custom_kinds().map(|kind| custom(client, kind, crds.subscribe(), updates)));
+    join4(versions(client, &definitions, &crds), join_all(builtin), nodes, custom).await;
+}
+
+/// Publishes the versions of all objects of a resource. It never returns.
+pub(super) async fn versions(client: &Client, resource: &ApiResource, all: &watch::Sender<Versions>) {
+    let mut watch = Watch::<PartialObjectMeta<DynamicObject>>::new(client, resource, Config::default());
+    let entry = |object: PartialObjectMeta<DynamicObject>| {
+        let metadata = object.metadata;
+        let key = (metadata.namespace.unwrap_or_default(), metadata.name.unwrap_or_default());
+        (key, metadata.resource_version.unwrap_or_default())
+    };
+    let mut listed = BTreeMap::new();
+    loop {
+        match watch.next().await {
+            Event::Init => listed.clear(),
+            Event::InitApply(object) => listed.extend([entry(object)]),
+            Event::InitDone => all.send_modify(|all| *all = Some(std::mem::take(&mut listed))),
+            Event::Apply(object) => all.send_modify(|all| all.get_or_insert_default().extend([entry(object)])),
+            Event::Delete(object) => all.send_modify(|all| {
+                all.get_or_insert_default().remove(&entry(object).0);
+            }),
+        }
+    }
+}
+
+/// Watches a custom kind, and starts again with each change of its CRD.
+async fn custom(client: &Client, kind: Kind, mut crds: watch::Receiver<Versions>, updates: &mpsc::Sender<Update>) {
+    let source = Source::Kind(kind);
+    let key = (String::new(), format!("{}.{}", kind.names().plural, kind.group()));
+    let version_in = |all: &Versions| all.as_ref().map(|all| all.get(&key).cloned());
+    loop {
+        let known = version_in(&crds.borrow_and_update());
+        let follow = async {
+            match &known {
+                None => {}
+                Some(None) => {
+                    send(updates, Update::Listing(source)).await;
+                    send(updates, Update::Listed(source)).await;
+                }
+                Some(Some(_)) => {
+                    let version = served_version(client, kind, updates).await;
+                    objects::<DynamicObject>(client, source, version, updates).await;
+                }
+            }
+            pending::<()>().await;
+        };
+        let changed = async { crds.wait_for(|all| version_in(all) != known).await.is_ok() };
+        tokio::select! {
+            () = follow => {}
+            is_open = changed => if !is_open { return },
+        }
+    }
+}
+
+/// Waits until the CRD of a kind is established with a version that we read.
+async fn served_version(client: &Client, kind: Kind, updates: &mpsc::Sender<Update>) -> &'static str {
+    let source = Source::Kind(kind);
+    let versions = kind.names().versions;
+    let one = ListParams::default().limit(1);
+    let mut backoff = RETRY;
+    let mut is_reported = false;
+    'retry: loop {
+        for &version in versions {
+            let api = Api::<DynamicObject>::all_with(client.clone(), &source.api_resource(version));
+            let error = match timeout(REQUEST_TIMEOUT, api.list_metadata(&one)).await {
+                Ok(Ok(_)) => return version,
+                Ok(Err(kube::Error::Api(status))) if status.code == 404 => continue,
+                Ok(Err(error)) => error.to_string(),
+                Err(elapsed) => elapsed.to_string(),
+            };
+            warn!(kind = kind.name(), %error, "cannot list a kind in Kubernetes, will try again");
+            backoff.sleep().await;
+            continue 'retry;
+        }
+        if !std::mem::replace(&mut is_reported, true) {
+            warn!(kind = kind.name(), ?versions, "the CRD is not established, or serves none of these versions");
+            send(updates, Update::Unserved(source)).await;
+        }
+        backoff.sleep().await;
+    }
+}
+
+/// Sends the objects of a source, as far as `K` has them. It never returns.
+async fn objects<K>(client: &Client, source: Source, version: &'static str, updates: &mpsc::Sender<Update>)
+where
+    K: Resource<DynamicType = ApiResource> + Clone + Debug + DeserializeOwned + Serialize + Send + 'static,
+{
+    let is_slice = source == Source::Kind(Kind::EndpointSlice);
+    let config = if is_slice { Config::default().labels(OTHER_SLICES) } else { Config::default() };
+    let mut watch = Watch::<K>::new(client, &source.api_resource(version), config);
+    loop {
+        let update = match watch.next().await {
+            Event::Init => Update::Listing(source),
+            Event::InitApply(mut object) | Event::Apply(mut object) => {
+                object.meta_mut().managed_fields = None;
+                let object = json!(object);
+                Update::Object(Name::of(source, &object), Object::new(source, version, &object).map(Arc::new))
+            }
+            Event::Delete(object) => Update::Object(Name::of(source, &json!({"metadata": object.meta()})), None),
+            Event::InitDone => Update::Listed(source),
+        };
+        send(updates, update).await;
+    }
+}
+
+pub(super) async fn send(updates: &mpsc::Sender<Update>, update: Update) {
+    // The receiver is dropped only together with the watches.
+    let _closed = updates.send(update).await.is_err();
+}
+
+/// The watcher of `kube`, which restarts a silent watch, with a backoff and a timeout for lists.
+struct Watch<K> {
+    api: Api<K>,
+    config: Config,
+    plural: String,
+    events: BoxStream<'static, Result<Event<K>, Error>>,
+    is_listing: bool,
+    backoff: Backoff,
+}
+
+impl<K> Watch<K>
+where
+    K: Resource<DynamicType = ApiResource> + Clone + Debug + DeserializeOwned + Send + 'static,
+{
+    fn new(client: &Client, resource: &ApiResource, config: Config) -> Self {
+        let api = Api::<K>::all_with(client.clone(), resource);
+        let config = config.timeout(WATCH_SECONDS).page_size(PAGE_SIZE);
+        let events = watcher(api.clone(), config.clone()).boxed();
+        Self { api, config, plural: resource.plural.clone(), events, is_listing: true, backoff: RETRY }
+    }
+
+    async fn next(&mut self) -> Event<K> {
+        loop {
+            let next = if self.is_listing {
+                timeout(REQUEST_TIMEOUT, self.events.next()).await.ok().flatten()
+            } else {
+                self.events.next().await
+            };
+            match next {
+                Some(Ok(event)) => {
+                    self.is_listing = matches!(event, Event::Init | Event::InitApply(_));
+                    if !self.is_listing {
+                        self.backoff.reset();
+                    }
+                    return event;
+                }
+                Some(Err(error)) => {
+                    warn!(resource = %self.plural, %error, "a watch of Kubernetes failed, will try again")
+                }
+                None => {
+                    warn!(resource = %self.plural, "Kubernetes does not respond to a list, will try again");
+                    self.events = watcher(self.api.clone(), self.config.clone()).boxed();
+                }
+            }
+            self.backoff.sleep().await;
+        }
+    }
+}
