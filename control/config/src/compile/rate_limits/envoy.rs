@@ -211,9 +211,7 @@ fn check(step: &str) -> [HttpFilter; 2] {
             transport_api_version: ApiVersion::V3.into(),
             filter_enabled_metadata: Some(has_matched(authorization::HTTP, API_PREFIX, rule)),
             failure_mode_allow: rule == FAIL_OPEN,
-            metadata_context_namespaces: [JWT_METADATA[0], EXT_AUTHZ_METADATA, DESCRIPTORS_METADATA]
-                .map(str::to_owned)
-                .into(),
+            metadata_context_namespaces: [JWT_METADATA[0], EXT_AUTHZ_METADATA, DESCRIPTORS_METADATA].map(str::to_owned).into(),
             status_on_error: Some(unavailable()),
             // Otherwise Envoy joins several `cookie` headers by commas.
             encode_raw_headers: true,
@@ -310,10 +308,8 @@ fn descriptor(limit: &PortLimit<'_>) -> Descriptor {
     let route = (!limit.spec.routes.is_empty()).then_some("route.name");
     let attributes = limit.spec.by.iter().map(String::as_str).chain(route).filter_map(attribute);
     let guards = limit.spec.by.iter().filter(|_| !fails_closed(limit)).filter_map(|name| require_utf8(name));
-    let actions = [ActionSpecifier::GenericKey(id), ActionSpecifier::Metadata(rule), deferred]
-        .into_iter()
-        .chain(guards)
-        .chain(attributes);
+    let actions =
+        [ActionSpecifier::GenericKey(id), ActionSpecifier::Metadata(rule), deferred].into_iter().chain(guards).chain(attributes);
     Descriptor { actions: actions.map(|one| Action { action_specifier: Some(one) }).collect(), ..Descriptor::default() }
 }
 

@@ -27,8 +27,7 @@ pub(super) fn check(limit: &RateLimit, id: &Id, snapshot: &Snapshot, references:
     }
     if !may_select_gateway(limit, id, snapshot) {
         for (field, instead) in of_gateways.into_iter().filter_map(|(field, instead)| Some((field?, instead))) {
-            let message =
-                "only a gateway knows routes and API clients, and no Gateway has the labels that this limit selects";
+            let message = "only a gateway knows routes and API clients, and no Gateway has the labels that this limit selects";
             references.warn(id, field, message, format!("select a gateway, or {instead}"));
         }
     } else if !limit.routes.is_empty() {
