@@ -73,7 +73,8 @@ pub(crate) use names::Names;
 pub(crate) use other_kinds::other_kind;
 pub(crate) use redaction::redact_document;
 pub use resource::{
-    CipherError, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, Metadata, Resource, Stored, UID_ANNOTATION, UnreadableResource,
+    CREATED_ANNOTATION, CipherError, Creation, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, Metadata, Resource, Stored,
+    UID_ANNOTATION, UnreadableResource,
 };
 
 /// Everything that the rest of the crate has to know about a kind. The struct of the kind's `spec` implements it.
