@@ -23,6 +23,7 @@ mod file_flags;
 mod help;
 mod host;
 mod identity;
+mod install;
 mod kubectl;
 mod limits;
 mod logging;
@@ -70,6 +71,8 @@ enum Command {
     Demo(demo::Args),
     Server(Box<server::Args>),
     Run(Box<run::Args>),
+    Install(install::InstallArgs),
+    Uninstall(install::UninstallArgs),
     #[command(subcommand)]
     Host(host::Host),
     /// Deprecated alias of 'host add' and 'host join'
@@ -221,6 +224,8 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Demo(arguments) => Ok(demo::run(arguments, browser::open).await?),
         Command::Server(arguments) => Box::pin(arguments.run()).await,
         Command::Run(arguments) => Box::pin(arguments.run()).await,
+        Command::Install(arguments) => Box::pin(arguments.run()).await,
+        Command::Uninstall(arguments) => Box::pin(arguments.run()).await,
         Command::Host(host) => host.run().await,
         Command::DeprecatedHost(deprecated) => host::Host::from(deprecated).run().await,
         Command::Internal(helper) => helper.run().map_err(run::helper_failed),

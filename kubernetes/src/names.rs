@@ -13,6 +13,14 @@ pub(crate) const TRUST_BUNDLE_CONFIG_MAP: &str = "meshstore-trust-bundle";
 pub(crate) const TRUST_BUNDLE_KEY: &str = "ca.crt";
 /// The label of a namespace or a pod that turns injection on or off: `enabled` or `disabled`.
 pub(crate) const INJECT_LABEL: &str = "meshstore.io/inject";
+/// Istio's label and annotation of a pod for the same: `true` or `false`.
+pub(crate) const ISTIO_INJECT_LABEL: &str = "sidecar.istio.io/inject";
+/// The path of the webhook that validates resources.
+pub(crate) const VALIDATE_PATH: &str = "/validate";
+/// The path of the webhook that injects sidecars.
+pub(crate) const INJECT_PATH: &str = "/inject";
+/// The path of the webhook that warns of the pod templates of workloads.
+pub(crate) const WARN_PATH: &str = "/warn";
 
 /// The DNS name of the servers' Service.
 pub fn server_host() -> String {

@@ -14,12 +14,12 @@ Get started:
   demo                 Runs a demo mesh on this machine
   server               Runs the control plane and its store
   run                  Runs a program in the mesh, unchanged
+  install, uninstall   Install the mesh in a Kubernetes cluster; remove it
   dashboard            Opens the dashboard
 Mesh:
   mesh                 Applies configuration; shows traffic, proxies and SLOs
   proxy                Runs a sidecar or a gateway
   api                  Manages API keys and products; reports their usage
-Identity:
   identity             Lists and revokes certificates; rotates the CA
 Clusters and hosts:
   cluster              Creates a cluster of servers, and manages its members

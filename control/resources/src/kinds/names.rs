@@ -11,10 +11,10 @@ pub struct Names {
     /// The API group; empty for the core group of Kubernetes.
     pub(crate) group: &'static str,
     /// All served versions. The first is the storage version.
-    pub(crate) versions: &'static [&'static str],
+    pub versions: &'static [&'static str],
     pub plural: &'static str,
     /// Short names for the command line.
-    pub(crate) short: &'static [&'static str],
+    pub short: &'static [&'static str],
 }
 
 impl Names {

@@ -1,0 +1,165 @@
+//! The calls of the installer to the API server. Objects are JSON, and a manifest also names its object.
+
+use std::path::Path;
+
+use kube::{
+    Api, Config,
+    api::{ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams},
+    config::{KubeConfigOptions, Kubeconfig},
+};
+use resources::Kind;
+use serde_json::{Value, json};
+
+use crate::{
+    names::FIELD_MANAGER,
+    watched::{WriteError, call},
+};
+
+const PAGE_SIZE: u32 = 500;
+
+/// Why an installation or its removal has failed. Running the command again continues it.
+#[derive(Debug, thiserror::Error)]
+pub enum InstallError {
+    /// There is no usable kubeconfig.
+    #[error("cannot use the kubeconfig: {0}")]
+    Kubeconfig(String),
+    /// A call to the API server has failed.
+    #[error("cannot {action}: {reason}")]
+    Api {
+        /// What the call was for.
+        action: String,
+        /// The message of the API server.
+        reason: String,
+    },
+    /// The cluster has resources that the mesh refuses.
+    #[error("nothing was changed, since the mesh would refuse these resources. Fix or delete them:\n{}", .0.join("\n"))]
+    Refused(Vec<String>),
+    /// The flag of mTLS differs from that of the first installation.
+    #[error(
+        "--mtls applies only to a new mesh. Leave it out, and apply a PeerAuthentication in the namespace istio-system"
+    )]
+    MtlsChanged,
+    /// The time to wait is over.
+    #[error("timed out: {0}")]
+    Timeout(String),
+}
+
+/// A Kubernetes cluster, with the permissions of the user.
+pub struct Cluster {
+    client: kube::Client,
+    /// The URL of the API server.
+    pub url: String,
+}
+
+impl Cluster {
+    /// Reads the kubeconfig as kubectl does.
+    pub async fn open(kubeconfig: Option<&Path>, context: Option<String>) -> Result<Self, InstallError> {
+        fn unusable(error: &(dyn std::error::Error + 'static)) -> InstallError {
+            InstallError::Kubeconfig(types::error_chain(error))
+        }
+        let file = kubeconfig.map_or_else(Kubeconfig::read, Kubeconfig::read_from).map_err(|error| unusable(&error))?;
+        let options = KubeConfigOptions { context, ..KubeConfigOptions::default() };
+        let config = Config::from_custom_kubeconfig(file, &options).await.map_err(|error| unusable(&error))?;
+        let url = config.cluster_url.to_string();
+        Ok(Self { client: kube::Client::try_from(config).map_err(|error| unusable(&error))?, url })
+    }
+
+    /// The object that a manifest names. Null if there is none.
+    pub(super) async fn get(&self, manifest: &Value) -> Result<Value, InstallError> {
+        let found = unless_missing(call(self.api(manifest).get(name(manifest))).await);
+        Ok(json!(found.map_err(|error| failed("get", &title(manifest), error))?))
+    }
+
+    /// Server-side apply. Returns the object.
+    pub(super) async fn apply(&self, manifest: &Value, dry_run: bool) -> Result<Value, InstallError> {
+        let mut parameters = PatchParams::apply(FIELD_MANAGER).force();
+        parameters.dry_run = dry_run;
+        let applied = call(self.api(manifest).patch(name(manifest), &parameters, &Patch::Apply(manifest))).await;
+        Ok(json!(applied.map_err(|error| failed("apply", &title(manifest), error))?))
+    }
+
+    /// Returns whether the object existed.
+    pub(super) async fn delete(&self, manifest: &Value) -> Result<bool, InstallError> {
+        let deleted =
+            unless_missing(call(self.api(manifest).delete(name(manifest), &DeleteParams::background())).await);
+        Ok(deleted.map_err(|error| failed("delete", &title(manifest), error))?.is_some())
+    }
+
+    /// What `select` makes of the objects of all namespaces. `None` if the cluster does not serve the resource.
+    pub(super) async fn list<T>(
+        &self,
+        resource: &ApiResource,
+        select: impl Fn(&Value) -> Option<T>,
+    ) -> Result<Option<Vec<T>>, InstallError> {
+        let api = Api::<DynamicObject>::all_with(self.client.clone(), resource);
+        let mut parameters = ListParams::default().limit(PAGE_SIZE);
+        let mut selected = Vec::new();
+        loop {
+            let page = unless_missing(call(api.list(&parameters)).await);
+            let Some(page) = page.map_err(|error| failed("list", &resource.plural, error))? else { return Ok(None) };
+            selected.extend(page.items.iter().filter_map(|object| select(&json!(object))));
+            parameters.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if parameters.continue_token.is_none() {
+                return Ok(Some(selected));
+            }
+        }
+    }
+
+    fn api(&self, manifest: &Value) -> Api<DynamicObject> {
+        let api_version = text(&manifest["apiVersion"]);
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, text(&manifest["kind"])));
+        match manifest["metadata"]["namespace"].as_str() {
+            Some(namespace) => Api::namespaced_with(self.client.clone(), namespace, &resource),
+            None => Api::all_with(self.client.clone(), &resource),
+        }
+    }
+}
+
+/// The resource of each version of a kind that we read.
+pub(super) fn versions(kind: Kind) -> impl Iterator<Item = ApiResource> {
+    kind.names().versions.iter().map(move |version| {
+        ApiResource::from_gvk_with_plural(
+            &GroupVersionKind::gvk(kind.group(), version, kind.name()),
+            kind.names().plural,
+        )
+    })
+}
+
+/// A string of JSON; empty for any other value.
+pub(super) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn name(object: &Value) -> &str {
+    text(&object["metadata"]["name"])
+}
+
+/// `NAMESPACE/NAME`, or the name alone.
+pub(super) fn full_name(object: &Value) -> String {
+    match object["metadata"]["namespace"].as_str() {
+        Some(namespace) => format!("{namespace}/{}", name(object)),
+        None => name(object).to_owned(),
+    }
+}
+
+/// The kind and the name.
+pub(super) fn title(object: &Value) -> String {
+    format!("{} {}", text(&object["kind"]), full_name(object))
+}
+
+/// The code counts, not the reason: the 404 for an unknown resource has no `Status`.
+fn unless_missing<T>(result: Result<T, WriteError>) -> Result<Option<T>, WriteError> {
+    match result {
+        Err(WriteError::Api(kube::Error::Api(status))) if status.code == 404 => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn failed(verb: &str, what: &str, error: WriteError) -> InstallError {
+    let reason = match error {
+        WriteError::Api(kube::Error::Api(status)) => status.message,
+        other => types::error_chain(&other),
+    };
+    InstallError::Api { action: format!("{verb} {what}"), reason }
+}

@@ -1,0 +1,124 @@
+//! Waits until an installation works, and says why it does not yet.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+use types::SYSTEM_NAMESPACE;
+
+use super::{
+    cluster::{Cluster, InstallError, text},
+    manifests::{VALIDATING_WEBHOOK, VOLUME_SIZE},
+};
+use crate::names::{SERVER, WEBHOOK_PORT};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Polls until `obstacle` finds none. Reports each new one.
+pub(super) async fn wait<F: Future<Output = Result<Option<String>, InstallError>>>(
+    deadline: Instant,
+    report: &dyn Fn(&str),
+    obstacle: impl Fn() -> F,
+) -> Result<(), InstallError> {
+    let mut reported = String::new();
+    while let Some(reason) = obstacle().await? {
+        if Instant::now() >= deadline {
+            return Err(InstallError::Timeout(reason));
+        }
+        if reason != reported {
+            report(&format!("Waiting: {reason}"));
+            reported = reason;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Why the server of the current template is not ready.
+pub(super) async fn of_server(cluster: &Cluster) -> Result<Option<String>, InstallError> {
+    let set = cluster.get(&own("apps/v1", "StatefulSet", SERVER)).await?;
+    let pod = cluster.get(&own("v1", "Pod", &format!("{SERVER}-0"))).await?;
+    let claim = cluster.get(&own("v1", "PersistentVolumeClaim", &format!("data-{SERVER}-0"))).await?;
+    Ok(server_obstacle(&set, &pod, &claim))
+}
+
+fn server_obstacle(set: &Value, pod: &Value, claim: &Value) -> Option<String> {
+    let is_current = set["status"]["observedGeneration"] == set["metadata"]["generation"]
+        && set["status"]["updateRevision"] == pod["metadata"]["labels"]["controller-revision-hash"]
+        && pod["metadata"]["deletionTimestamp"].is_null();
+    if pod.is_null() || !is_current {
+        return Some(format!("the StatefulSet has not created the pod {SERVER}-0"));
+    }
+    let container = &pod["status"]["containerStatuses"][0];
+    if container["ready"] == true {
+        return None;
+    }
+    if claim["status"]["phase"] == "Pending" {
+        return Some(match claim["spec"]["storageClassName"].as_str() {
+            Some(class) => format!("the StorageClass {class} has not provided a volume"),
+            None => format!(
+                "the server needs a volume, and the cluster has no default StorageClass. Create one, or a PersistentVolume of \
+                 {VOLUME_SIZE}; or run 'meshstore uninstall --purge', and install with --storage-class"
+            ),
+        });
+    }
+    let messages =
+        [&container["lastState"]["terminated"], &container["state"]["waiting"], &pod["status"]["conditions"][0]];
+    // The message of a crash is the end of the log.
+    Some(match messages.into_iter().find_map(|state| text(&state["message"]).lines().next_back()) {
+        Some(message) => format!("the server is not ready: {message}"),
+        None => "the server is starting".to_owned(),
+    })
+}
+
+/// Why the API server cannot call the webhooks.
+pub(super) async fn of_webhooks(cluster: &Cluster, configurations: &[Value]) -> Result<Option<String>, InstallError> {
+    for manifest in configurations {
+        let configuration = cluster.get(manifest).await?;
+        let mut webhooks = configuration["webhooks"].as_array().into_iter().flatten();
+        if webhooks.any(|webhook| text(&webhook["clientConfig"]["caBundle"]).is_empty()) {
+            return Ok(Some("the server has not set the caBundle of its webhooks".to_owned()));
+        }
+    }
+    // Validation fails open, so only a denial shows that the Service, the network and the certificate work.
+    let mut invalid = own("meshstore.io/v1", "RateLimit", "install-check");
+    invalid["spec"] = json!({"unknownField": true});
+    match cluster.apply(&invalid, true).await {
+        Err(error) if error.to_string().contains(VALIDATING_WEBHOOK) => Ok(None),
+        Err(error) => Ok(Some(error.to_string())),
+        Ok(_) => {
+            Ok(Some(format!("the API server has not reached the webhooks, on port {WEBHOOK_PORT} of the server's pod")))
+        }
+    }
+}
+
+fn own(api_version: &str, kind: &str, name: &str) -> Value {
+    json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name, "namespace": SYSTEM_NAMESPACE}})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_obstacle_is_named() {
+        let set = json!({"metadata": {"generation": 2}, "status": {"observedGeneration": 2, "updateRevision": "new"}});
+        let pod = |revision: &str, container: Value| json!({"metadata": {"labels": {"controller-revision-hash": revision}}, "status": {"containerStatuses": [container]}});
+        let claim = |phase: &str| json!({"status": {"phase": phase}});
+        assert_eq!(server_obstacle(&set, &pod("new", json!({"ready": true})), &claim("Bound")), None);
+        for (pod, phase, expected) in [
+            (Value::Null, "Bound", "has not created"),
+            (pod("old", json!({"ready": true})), "Bound", "has not created"),
+            (pod("new", Value::Null), "Pending", "no default StorageClass"),
+            (pod("new", json!({"state": {"waiting": {"message": "no such image"}}})), "Bound", "no such image"),
+            (
+                pod("new", json!({"lastState": {"terminated": {"message": "started\ndisk full\n"}}})),
+                "Bound",
+                ": disk full",
+            ),
+        ] {
+            let obstacle = server_obstacle(&set, &pod, &claim(phase)).unwrap();
+            assert!(obstacle.contains(expected), "{obstacle}");
+        }
+    }
+}

@@ -1,0 +1,149 @@
+use super::*;
+
+fn inject_under(standard: Option<&str>, pod: &Value) -> Result<Injected, Refusal> {
+    let settings = Settings { image: "meshstore:1".to_owned(), server: "mesh:15012".to_owned() };
+    Injector { settings: &settings, standard }.inject(pod)
+}
+
+fn injected(pod: &Value) -> Value {
+    inject_under(None, pod).unwrap().pod
+}
+
+fn with_metadata(metadata: &Value) -> Value {
+    json!({"metadata": metadata, "spec": {"containers": [{"name": "web", "livenessProbe": {"tcpSocket": {"port": 80}}}]}})
+}
+
+fn names(list: &Value) -> Vec<&str> {
+    items(list).iter().map(name).collect()
+}
+
+/// The probes that the sidecar runs, by name.
+fn probes(pod: &Value) -> Value {
+    let flags = items(&pod["spec"]["initContainers"][1]["args"]).iter();
+    let probes = flags.filter_map(|flag| flag.as_str()?.strip_prefix("--probe=")?.split_once('='));
+    Value::Object(probes.map(|(name, probe)| (name.to_owned(), serde_json::from_str(probe).unwrap())).collect())
+}
+
+#[test]
+fn the_rules_and_the_sidecar_start_before_all_other_containers() {
+    let own_hook = json!({"preStop": {"sleep": {"seconds": 9}}});
+    let pod = injected(&json!({"spec": {
+        "initContainers": [{"name": "migrate"}],
+        "containers": [{"name": "web"}, {"name": "worker", "lifecycle": own_hook}],
+        "volumes": [{"name": "data"}],
+    }}));
+    let spec = &pod["spec"];
+    assert_eq!(names(&spec["initContainers"]), [REDIRECT, CONTAINER, "migrate"]);
+    assert_eq!(names(&spec["volumes"]), ["data", "meshstore-identity", "meshstore-state"]);
+    assert_eq!(spec["initContainers"][0]["args"], json!(["proxy", "redirect"]));
+    assert_eq!(spec["initContainers"][1]["restartPolicy"], "Always");
+    assert_eq!(spec["initContainers"][2], json!({"name": "migrate"}));
+    assert_eq!(spec["containers"][0]["lifecycle"]["preStop"]["httpGet"]["path"], PRE_STOP_PATH);
+    assert_eq!(spec["containers"][1]["lifecycle"], own_hook);
+    Pod::deserialize(&pod).unwrap();
+}
+
+#[test]
+fn the_sidecar_runs_the_probes_of_all_containers() {
+    let left_alone = json!({
+        "name": "other",
+        "lifecycle": {"preStop": {"sleep": {"seconds": 1}}},
+        "startupProbe": {"exec": {"command": ["true"]}},
+        "readinessProbe": {"tcpSocket": {"host": "db", "port": 5432}},
+        "livenessProbe": {"httpGet": {"port": "unknown"}},
+    });
+    let web = json!({
+        "name": "web",
+        "ports": [{"containerPort": 1}, {"name": "http", "containerPort": 8080}],
+        "readinessProbe": {"httpGet": {"path": "/$(A)", "port": "http", "scheme": "HTTPS"}, "timeoutSeconds": 3},
+        "livenessProbe": {"tcpSocket": {"port": 81}, "periodSeconds": 7},
+    });
+    let logs = json!({"name": "logs", "restartPolicy": "Always", "startupProbe": {"grpc": {"port": 9000}}});
+    let pod = injected(&json!({"spec": {"initContainers": [logs], "containers": [web, left_alone]}}));
+    let expected = json!({
+        "logs/startup": {"grpc": {"port": 9000}, "timeoutSeconds": 1},
+        "web/readiness": {"httpGet": {"path": "/$$(A)", "port": 8080, "scheme": "HTTPS"}, "timeoutSeconds": 3},
+        "web/liveness": {"tcpSocket": {"port": 81}, "timeoutSeconds": 1},
+    });
+    assert_eq!(probes(&pod), expected);
+    let rewritten = json!({"httpGet": {"path": "/probes/web/liveness", "port": STATUS_PORT}, "periodSeconds": 7});
+    assert_eq!(pod["spec"]["containers"][0]["livenessProbe"], rewritten);
+    assert_eq!(pod["spec"]["containers"][1], left_alone);
+}
+
+#[test]
+fn a_reinvocation_covers_what_other_webhooks_have_added() {
+    let mut pod = injected(&with_metadata(&json!({})));
+    assert_eq!(injected(&pod), pod);
+
+    pod["spec"]["initContainers"][1]["image"] = json!("mirror/meshstore:1");
+    let agent = json!({"name": "agent", "restartPolicy": "Always", "readinessProbe": {"httpGet": {"port": 8200}}});
+    pod["spec"]["initContainers"].as_array_mut().unwrap().insert(0, agent);
+    let again = inject_under(None, &pod).unwrap();
+    assert_eq!(names(&again.pod["spec"]["initContainers"]), [REDIRECT, CONTAINER, "agent"]);
+    assert_eq!(again.pod["spec"]["initContainers"][1]["image"], "mirror/meshstore:1");
+    assert_eq!(probes(&again.pod).as_object().unwrap().len(), 2);
+    assert!(again.warnings.is_empty(), "{:?}", again.warnings);
+}
+
+#[test]
+fn some_pods_get_no_sidecar_in_any_namespace() {
+    for pod in [
+        json!({"spec": {"hostNetwork": true, "containers": [{"name": "web"}]}}),
+        json!({"spec": {"containers": [{"name": CONTAINER}]}}),
+        with_metadata(&json!({"labels": {INJECT_LABEL: "disabled", ISTIO_INJECT_LABEL: "true"}})),
+        with_metadata(&json!({"labels": {ISTIO_INJECT_LABEL: "false"}, "annotations": {ISTIO_INJECT_LABEL: "true"}})),
+        with_metadata(&json!({"annotations": {ISTIO_INJECT_LABEL: "false"}})),
+    ] {
+        assert_eq!(inject_under(Some("restricted"), &pod).unwrap().pod, pod);
+    }
+    let migrated = with_metadata(&json!({"labels": {INJECT_LABEL: "enabled", ISTIO_INJECT_LABEL: "false"}}));
+    assert_ne!(injected(&migrated), migrated);
+}
+
+#[test]
+fn annotations_change_the_sidecar() {
+    let pod = injected(&with_metadata(&json!({"annotations": {
+        "sidecar.istio.io/proxyCPU": "0.5",
+        "sidecar.istio.io/proxyCPULimit": "2",
+        "sidecar.istio.io/proxyMemoryLimit": "30Mi",
+        "sidecar.istio.io/logLevel": "warning",
+        "sidecar.istio.io/rewriteAppHTTPProbers": "false",
+        "traffic.sidecar.istio.io/excludeInboundPorts": "80",
+    }})));
+    let init = &pod["spec"]["initContainers"];
+    assert_eq!(init[0]["args"], json!(["proxy", "redirect", "--exclude-inbound-ports=80"]));
+    assert_eq!(items(&init[1]["args"]).last().unwrap(), "--log-level=warn");
+    let resources = json!({"requests": {"cpu": "0.5", "memory": "30Mi"}, "limits": {"cpu": "2", "memory": "30Mi"}});
+    assert_eq!(init[1]["resources"], resources);
+    assert_eq!(pod["spec"]["containers"][0]["livenessProbe"], json!({"tcpSocket": {"port": 80}}));
+}
+
+#[test]
+fn what_will_not_work_gets_a_warning() {
+    let proxy = json!({"name": "istio-proxy", "image": "auto", "lifecycle": {"preStop": {"httpGet": {"port": 80}}}});
+    let pod = json!({"metadata": {"annotations": {"proxy.istio.io/config": "{}"}}, "spec": {"containers": [proxy]}});
+    assert_eq!(inject_under(None, &pod).unwrap().warnings.len(), 3);
+}
+
+#[test]
+fn a_refusal_says_why() {
+    let as_proxy = json!({"runAsUser": PROXY_UID});
+    let in_group = json!({"name": "migrate", "securityContext": {"runAsGroup": PROXY_UID}});
+    for (pod, reason) in [
+        (json!({"spec": {"securityContext": as_proxy, "containers": [{"name": "web"}]}}), "web has runAsUser 1337"),
+        (json!({"spec": {"initContainers": [in_group], "containers": []}}), "migrate has runAsGroup 1337"),
+        (with_metadata(&json!({"labels": {INJECT_LABEL: "true"}})), "enabled or disabled"),
+        (with_metadata(&json!({"annotations": {ISTIO_INJECT_LABEL: "never"}})), ISTIO_INJECT_LABEL),
+        (json!({"spec": {"containers": [{"name": "web", "lifecycle": 1}]}}), "no pod"),
+        (json!({"spec": []}), "no pod"),
+        (Value::Null, "no pod"),
+    ] {
+        let refusal = inject_under(None, &pod).unwrap_err().to_string();
+        assert!(refusal.contains(reason), "{refusal}");
+    }
+    let refusal = inject_under(Some("baseline"), &with_metadata(&json!({}))).unwrap_err().to_string();
+    assert!(refusal.contains("baseline") && refusal.contains("NET_ADMIN"), "{refusal}");
+    let own_user = json!({"name": "web", "securityContext": {"runAsUser": 1000}});
+    injected(&json!({"spec": {"securityContext": as_proxy, "containers": [own_user]}}));
+}

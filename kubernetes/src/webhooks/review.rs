@@ -1,0 +1,132 @@
+//! The response of each webhook to the `request` of an `AdmissionReview`.
+
+use k8s_openapi::ByteString;
+use serde_json::{Value, json};
+
+use super::inject::Injector;
+use crate::mirror;
+
+/// The outcome of a review.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Verdict {
+    /// Why the request is denied. `None` if it is allowed.
+    denial: Option<String>,
+    warnings: Vec<String>,
+    /// A JSON patch of the object.
+    patch: Option<Value>,
+}
+
+impl Verdict {
+    /// The `AdmissionReview` that responds to the request `uid`.
+    pub(super) fn into_review(self, uid: &str) -> Value {
+        // The API server drops a warning that has a control character.
+        let warnings: Vec<_> = self.warnings.iter().map(|warning| warning.replace(char::is_control, " ")).collect();
+        let mut response = json!({"uid": uid, "allowed": self.denial.is_none(), "warnings": warnings});
+        if let Some(message) = self.denial {
+            response["status"] = json!({"code": 400, "message": message});
+        }
+        if let Some(patch) = self.patch {
+            response["patchType"] = json!("JSONPatch");
+            response["patch"] = json!(ByteString(patch.to_string().into_bytes()));
+        }
+        json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response})
+    }
+}
+
+/// Denies a resource that the mirror would refuse. One that exists already can still get a status, lose its finalizers and be deleted.
+pub(super) fn validate(request: &Value) -> Verdict {
+    let object = &request["object"];
+    let is_new_spec = match request["operation"].as_str() {
+        Some("CREATE") => true,
+        Some("UPDATE") => object["spec"] != request["oldObject"]["spec"],
+        _ => false,
+    };
+    if !is_new_spec || request["subResource"].as_str().is_some_and(|name| !name.is_empty()) {
+        return Verdict::default();
+    }
+    let review = mirror::review(object);
+    let denial = (!review.errors.is_empty()).then(|| review.errors.join("\n"));
+    Verdict { denial, warnings: review.warnings, patch: None }
+}
+
+/// Adds the sidecar to a new pod.
+pub(super) fn inject(request: &Value, injector: &Injector<'_>) -> Verdict {
+    let pod = &request["object"];
+    match injector.inject(pod) {
+        Ok(injected) => {
+            let patch = (injected.pod != *pod).then(|| json!(json_patch::diff(pod, &injected.pod)));
+            Verdict { denial: None, warnings: injected.warnings, patch }
+        }
+        Err(refusal) => Verdict { denial: Some(refusal.to_string()), ..Verdict::default() },
+    }
+}
+
+/// Warns of what injection will say about the pods of a workload. Only a controller sees the responses for those.
+pub(super) fn warn_of_template(request: &Value, injector: &Injector<'_>) -> Verdict {
+    let spec = &request["object"]["spec"];
+    let template = spec.pointer("/jobTemplate/spec/template").unwrap_or(&spec["template"]);
+    let warnings = match injector.inject(template) {
+        Ok(injected) => injected.warnings,
+        Err(refusal) => vec![format!("meshstore will refuse the pods of this workload: {refusal}")],
+    };
+    Verdict { warnings, ..Verdict::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::context::Settings;
+
+    fn route(spec: &Value) -> Value {
+        let metadata = json!({"name": "web", "namespace": "shop"});
+        json!({"apiVersion": "networking.istio.io/v1", "kind": "VirtualService", "metadata": metadata, "spec": spec})
+    }
+
+    fn settings() -> Settings {
+        Settings { image: "meshstore:1".to_owned(), server: "mesh:15012".to_owned() }
+    }
+
+    #[test]
+    fn only_a_new_invalid_spec_is_denied() {
+        let valid = route(&json!({"hosts": ["web"], "http": [{"route": [{"destination": {"host": "web"}}]}]}));
+        let invalid = route(&json!({"hostz": ["web"]}));
+        let mut finalized = invalid.clone();
+        finalized["metadata"]["finalizers"] = json!(["example.com/cleanup"]);
+        let cases = [
+            (json!({"operation": "CREATE", "object": valid}), true),
+            (json!({"operation": "CREATE", "object": invalid}), false),
+            (json!({"operation": "UPDATE", "object": invalid, "oldObject": valid}), false),
+            (json!({"operation": "UPDATE", "object": invalid, "oldObject": finalized}), true),
+            (json!({"operation": "UPDATE", "object": invalid, "oldObject": valid, "subResource": "status"}), true),
+            (json!({"operation": "DELETE", "oldObject": invalid}), true),
+        ];
+        for (request, is_allowed) in cases {
+            let response = &validate(&request).into_review("1")["response"];
+            assert_eq!(response["allowed"], is_allowed, "{request}");
+            assert_eq!(response["status"].to_string().contains("hostz"), !is_allowed, "{response}");
+        }
+    }
+
+    #[test]
+    fn the_patch_makes_the_injected_pod_and_a_reinvocation_has_none() {
+        let injector = Injector { settings: &settings(), standard: None };
+        let mut pod =
+            json!({"spec": {"initContainers": [{"name": "migrate", "future": 1}], "containers": [{"name": "web"}]}});
+        let expected = injector.inject(&pod).unwrap().pod;
+        let review = inject(&json!({"object": pod}), &injector).into_review("1");
+        let patch: ByteString = serde_json::from_value(review["response"]["patch"].clone()).unwrap();
+        json_patch::patch(&mut pod, &serde_json::from_slice::<json_patch::Patch>(&patch.0).unwrap()).unwrap();
+        assert_eq!(pod, expected);
+        assert_eq!(inject(&json!({"object": pod}), &injector), Verdict::default());
+    }
+
+    #[test]
+    fn a_workload_gets_the_refusal_of_its_pods_as_a_warning() {
+        let injector = Injector { settings: &settings(), standard: Some("baseline") };
+        let spec = json!({"template": {"spec": {"containers": [{"name": "web"}]}}});
+        for spec in [json!({"jobTemplate": {"spec": spec}}), spec] {
+            let verdict = warn_of_template(&json!({"object": {"spec": spec}}), &injector);
+            assert!(verdict.denial.is_none() && verdict.warnings[0].contains("baseline"), "{verdict:?}");
+        }
+    }
+}
