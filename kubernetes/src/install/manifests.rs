@@ -135,7 +135,7 @@ fn permissions() -> Vec<Value> {
         rule("", &["configmaps", "namespaces", "nodes", "pods", "secrets", "services"], &read),
         rule("discovery.k8s.io", &["endpointslices"], &read),
         rule("apiextensions.k8s.io", &["customresourcedefinitions"], &read),
-        rule("events.k8s.io", &["events"], &["create", "patch"]),
+        rule("events.k8s.io", &["events"], &["create"]),
         // The identities of pods.
         rule("authentication.k8s.io", &["tokenreviews"], &["create"]),
         // The trust bundle. Server-side apply names the object that it creates, so `resourceNames` applies.
@@ -148,7 +148,7 @@ fn permissions() -> Vec<Value> {
     for (group, plurals) in plurals_by_group() {
         let statuses: Vec<_> = plurals.iter().map(|plural| format!("{plural}/status")).collect();
         rules.push(rule(group, &plurals, &read));
-        rules.push(json!({"apiGroups": [group], "resources": statuses, "verbs": ["patch", "update"]}));
+        rules.push(json!({"apiGroups": [group], "resources": statuses, "verbs": ["patch"]}));
     }
     rules
 }
