@@ -19,10 +19,10 @@ TOOLS := $(HOME)/.cache/meshstore/bin
 CARGO_DENY := $(or $(wildcard $(TOOLS)/cargo-deny),cargo-deny)
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo build install test test-long bench fuzz fmt lint deny doc docs ci
+.PHONY: help setup demo build install image test test-long test-kubernetes bench fuzz fmt lint deny doc docs ci
 
 help: ## Shows this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-9s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 	@echo "  make demo DEMO_ARGS=--tour drives the tour and ends; other flags: make demo DEMO_ARGS=--help"
 
 # Installs what is missing, for building or for testing.
@@ -53,6 +53,13 @@ install: setup $(dashboard) ## Builds the optimized binary and puts it into PREF
 	$$as_root mkdir -p $$bin && $$as_root install $(BINARY) $$bin && \
 	$$as_root strip -S $$bin/meshstore && echo "Installed $$bin/meshstore"
 
+IMAGE_FILE ?= target/meshstore-image.tar
+
+image: PROFILE := release
+image: $(if $(IMAGE_BINARY),,setup $(dashboard)) ## Builds the container image into IMAGE_FILE; IMAGE=NAME:TAG names it, IMAGE_BINARY skips the build
+	$(if $(IMAGE_BINARY),,cargo build $(CARGO_FLAGS) --release --bin meshstore)
+	scripts/image.sh archive $(or $(IMAGE_BINARY),$(BINARY)) $(IMAGE_FILE) $(IMAGE)
+
 # Tests of real processes have a time limit each (tests/harness). These bound all others; cargo names those that are slow.
 TEST_TIME_LIMIT ?= 90m
 TEST_LONG_TIME_LIMIT ?= 12h
@@ -68,6 +75,9 @@ test-long: export MESHSTORE_TEST_LONG := 1
 test-long: export MESHSTORE_SIM_SEEDS ?= 1000
 test-long: setup $(dashboard) ## The long forms of tests: 1,000 simulated clusters, all injected bugs, long runs under faults
 	$(call within,$(TEST_LONG_TIME_LIMIT)) cargo test $(CARGO_FLAGS) --test chaos --test end_to_end --test seeds --test injected_bugs
+
+test-kubernetes: build ## Tests on a real cluster that it starts, or that of KUBECONFIG; SUITE=conformance runs the Gateway API's suite
+	$(call within,$(TEST_TIME_LIMIT)) tests/kubernetes/run.sh $(BINARY) $(SUITE)
 
 bench: export ETCD := $(or $(ETCD),$(TOOLS)/etcd)
 bench: setup $(dashboard) ## Runs the benchmarks beside etcd and Envoy; one alone by BENCH=store BENCH_ARGS='--cluster put:64'

@@ -1,0 +1,62 @@
+#!/usr/bin/env bash
+# Tests a binary on a real Kubernetes cluster: `run.sh BINARY [smoke|conformance]`. See README.md.
+set -euo pipefail
+HERE=$(dirname "$(realpath "$0")")
+BINARY=$(realpath "${1:?usage: run.sh BINARY [smoke|conformance]}") SUITE=${2:-smoke}
+[[ $SUITE == smoke || $SUITE == conformance ]] || { echo "run.sh: there is no suite $SUITE: use smoke or conformance" >&2; exit 2; }
+export GATEWAY_ADDRESS=${GATEWAY_ADDRESS:-10.97.255.1}
+cluster() { "$HERE/cluster.sh" "$@"; }
+conformance() { "$HERE/conformance.sh" "$@"; }
+
+skip() {
+  echo "skipped: $*" >&2
+  # In CI, only a test that is named may be skipped.
+  [[ -z ${CI:-} || ,${MESHSTORE_MAY_SKIP:-}, == *,kubernetes,* ]] || exit 1
+  exit 0
+}
+
+start_cluster() {
+  [ "$(id -u)" -eq 0 ] || skip "a cluster needs root. Set KUBECONFIG to use another one"
+  [ -d /sys/fs/cgroup/memory ] || skip "a cluster needs cgroup v1. Set KUBECONFIG to use another one"
+  export MESHSTORE_IMAGE=meshstore:test BUSYBOX_IMAGE=busybox:local
+  KUBE_DIR=$(mktemp -d /tmp/meshstore-kubernetes.XXXX); export KUBE_DIR
+  cluster install
+  trap 'status=$?; cluster down "$KUBE_DIR"; if ((status)); then echo "The logs are in $KUBE_DIR/logs" >&2; else rm -rf "$KUBE_DIR"; fi' EXIT
+  cluster up "$KUBE_DIR" --nodes 2
+  "$HERE/../../scripts/image.sh" archive "$BINARY" "$KUBE_DIR/state/image.tar" $MESHSTORE_IMAGE
+  cluster load "$KUBE_DIR/state/image.tar"
+  [ "$SUITE" = smoke ] || conformance images
+  conformance crds
+  # There is no StorageClass. The kubelet does not change the owner of a hostPath.
+  install -d -o 65532 -g 65532 "$KUBE_DIR/state/volume"
+  cluster exec -- kubectl apply -f - <<YAML
+{apiVersion: v1, kind: PersistentVolume, metadata: {name: meshstore},
+ spec: {capacity: {storage: 10Gi}, accessModes: [ReadWriteOnce], hostPath: {path: "$KUBE_DIR/state/volume"}}}
+YAML
+}
+
+[ "$SUITE" = smoke ] || conformance build
+if [ "${KUBECONFIG:-}" ]; then
+  on_cluster() { "$@"; }
+  : "${MESHSTORE_IMAGE:?name an image of the binary that the cluster can pull}"
+  # The tests end with `uninstall --purge`.
+  existing=$(kubectl get namespace meshstore-system --ignore-not-found -o name)
+  [ -z "$existing" ] || { echo "run.sh: the cluster of KUBECONFIG has a mesh already" >&2; exit 1; }
+else
+  on_cluster() { cluster exec -- "$@"; }
+  start_cluster
+fi
+
+if [ "$SUITE" = smoke ]; then
+  on_cluster "$HERE/smoke.sh" "$BINARY"
+else
+  status=0
+  on_cluster "$BINARY" install --image "$MESHSTORE_IMAGE" --mtls permissive
+  conformance run -all-features -exempt-features Mesh,UDPRoute -conformance-profiles GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP \
+    -gateway-class meshstore -usable-address "$GATEWAY_ADDRESS" -unusable-address 10.98.0.1 || status=1
+  on_cluster kubectl delete namespace -l gateway-conformance
+  conformance run -all-features -exempt-features Gateway -conformance-profiles MESH-HTTP,MESH-GRPC \
+    -namespace-labels meshstore.io/inject=enabled || status=1
+  on_cluster "$BINARY" uninstall --purge
+  exit $status
+fi
