@@ -14,7 +14,7 @@ pub struct Names {
     pub versions: &'static [&'static str],
     pub plural: &'static str,
     /// Short names for the command line.
-    pub(crate) short: &'static [&'static str],
+    pub short: &'static [&'static str],
 }
 
 impl Names {
