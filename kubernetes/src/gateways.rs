@@ -71,15 +71,14 @@ pub(crate) async fn run(context: &Context) -> Infallible {
                     let Manifests { account, deployment, service } = Manifests::of(&gateway, &context.settings)?;
                     accounts.apply(account).await?;
                     deployments.apply(deployment).await?;
-                    match service {
-                        Some(service) => services.apply(service).await,
-                        None => Ok(()),
-                    }
+                    services.apply(service).await
                 };
                 let id = gateway.gateway.id();
                 // A failing Gateway must not cost the API server a call for each change of a pod.
                 match earlier_failures.get(id) {
-                    Some((revision, at)) if *revision == gateway.gateway.modified && std::time::Instant::now() < *at => {
+                    Some((revision, at))
+                        if *revision == gateway.gateway.modified && std::time::Instant::now() < *at =>
+                    {
                         failures.insert(id.clone(), (*revision, *at));
                     }
                     earlier => {
@@ -87,7 +86,8 @@ pub(crate) async fn run(context: &Context) -> Infallible {
                         if earlier.is_none() {
                             warn!(gateway = %id, %error, "cannot deploy a Gateway, will try again");
                         }
-                        failures.insert(id.clone(), (gateway.gateway.modified, std::time::Instant::now() + RETRY_DELAY));
+                        failures
+                            .insert(id.clone(), (gateway.gateway.modified, std::time::Instant::now() + RETRY_DELAY));
                     }
                 }
             }
@@ -165,7 +165,8 @@ where
         }
         let version = Version::of(&apply(&api, &manifest).await?);
         // The name has that of the class, which can change.
-        for renamed in self.cache.state_filter(|one| owner(one) == owner(&manifest) && ObjectRef::from_obj(one) != key) {
+        for renamed in self.cache.state_filter(|one| owner(one) == owner(&manifest) && ObjectRef::from_obj(one) != key)
+        {
             call(api.delete_opt(&renamed.name_any(), &DeleteParams::default())).await?;
         }
         self.applied.insert(key, (manifest, version));

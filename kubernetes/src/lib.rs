@@ -1,7 +1,7 @@
 //! Kubernetes as one more author of the store.
 //!
 //! Owns: the resources of the owner `controller/kubernetes`; in the cluster, the status of the mirrored objects, the Deployments of
-//!       Gateways, and the ConfigMaps with the trust bundle.
+//!       Gateways, and the copies of the trust bundle.
 //! In:   watches of the API server, admission reviews, and the service account tokens of pods.
 //! Out:  commits of the configuration, patches of pods, and the manifests of an installation.
 //!

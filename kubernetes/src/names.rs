@@ -2,13 +2,13 @@
 
 /// The field manager of our writes to the API server.
 pub(crate) const FIELD_MANAGER: &str = "meshstore";
-/// The name of the servers' StatefulSet, Service and ServiceAccount in [`types::SYSTEM_NAMESPACE`], and of both webhook configurations.
+/// The name of the servers' `StatefulSet`, `Service` and `ServiceAccount` in [`types::SYSTEM_NAMESPACE`], and of both webhook configurations.
 pub(crate) const SERVER: &str = "meshstore";
 /// The mesh port of that Service.
 pub const MESH_PORT: u16 = 15_012;
 /// The port on which a server serves the admission webhooks.
 pub const WEBHOOK_PORT: u16 = 15_017;
-/// The ConfigMap with the mesh's trust bundle, which every namespace has, and its key.
+/// The `ConfigMap` with the mesh's trust bundle, which every namespace has, and its key.
 pub(crate) const TRUST_BUNDLE_CONFIG_MAP: &str = "meshstore-trust-bundle";
 pub(crate) const TRUST_BUNDLE_KEY: &str = "ca.crt";
 /// The label of a namespace or a pod that turns injection on or off: `enabled` or `disabled`.

@@ -27,6 +27,7 @@ pub(crate) fn container(settings: &Settings, role: &str, arguments: &[String]) -
         "--service-account=$(SERVICE_ACCOUNT)".to_owned(),
         "--address=$(POD_IP)".to_owned(),
     ];
+    let arguments = [&own[..], arguments].concat();
     let env = [
         ("POD_NAME", "metadata.name"),
         ("POD_NAMESPACE", "metadata.namespace"),
@@ -38,7 +39,7 @@ pub(crate) fn container(settings: &Settings, role: &str, arguments: &[String]) -
     json!({
         "name": CONTAINER,
         "image": settings.image,
-        "args": [&own[..], arguments].concat(),
+        "args": arguments,
         "env": env,
         "resources": {"requests": {"cpu": "10m", "memory": "32Mi"}},
         "securityContext": {

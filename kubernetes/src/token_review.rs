@@ -58,7 +58,8 @@ fn pod(status: TokenReviewStatus) -> Result<(Namespace, ServiceAccount, Attested
         return Err(denied(&format!("its audience is not {TOKEN_AUDIENCE}")));
     }
     let user = status.user.unwrap_or_default();
-    let account = user.username.as_deref().and_then(|name| name.strip_prefix("system:serviceaccount:")?.split_once(':'));
+    let account =
+        user.username.as_deref().and_then(|name| name.strip_prefix("system:serviceaccount:")?.split_once(':'));
     let (namespace, account) = account.ok_or_else(|| denied("it is not that of a service account"))?;
     let extra = |key: &str| user.extra.as_ref()?.get(&format!("authentication.kubernetes.io/{key}"))?.first().cloned();
     let (name, uid) = extra("pod-name").zip(extra("pod-uid")).ok_or_else(|| denied("it is not bound to a pod"))?;
@@ -75,7 +76,8 @@ mod tests {
 
     #[test]
     fn only_the_token_of_a_pod_for_our_audience_is_accepted() {
-        let extra = json!({"authentication.kubernetes.io/pod-name": ["web-0"], "authentication.kubernetes.io/pod-uid": ["1"]});
+        let extra =
+            json!({"authentication.kubernetes.io/pod-name": ["web-0"], "authentication.kubernetes.io/pod-uid": ["1"]});
         let user = json!({"username": "system:serviceaccount:shop:web", "extra": extra});
         let valid = json!({"authenticated": true, "audiences": [TOKEN_AUDIENCE], "user": user});
         let review = |status: Value| pod(serde_json::from_value(status).expect("a status"));

@@ -6,7 +6,9 @@ use std::convert::Infallible;
 use k8s_openapi::{
     ByteString,
     api::{
-        admissionregistration::v1::{MutatingWebhookConfiguration, ValidatingWebhookConfiguration, WebhookClientConfig},
+        admissionregistration::v1::{
+            MutatingWebhookConfiguration, ValidatingWebhookConfiguration, WebhookClientConfig,
+        },
         core::v1::{ConfigMap, Namespace},
     },
 };
@@ -72,12 +74,18 @@ fn outdated_config_maps(namespaces: &Store<Namespace>, existing: &Store<ConfigMa
     let data = Some([(TRUST_BUNDLE_KEY.to_owned(), roots.to_owned())].into());
     let is_current = |namespace: &str| {
         let found = existing.get(&ObjectRef::new(TRUST_BUNDLE_CONFIG_MAP).within(namespace));
-        found.is_some_and(|found| found.data.as_ref().and_then(|data| data.get(TRUST_BUNDLE_KEY)).is_some_and(|has| has == roots))
+        found.is_some_and(|found| {
+            found.data.as_ref().and_then(|data| data.get(TRUST_BUNDLE_KEY)).is_some_and(|has| has == roots)
+        })
     };
     // Nothing can be created in a terminating namespace.
     let active = namespaces.state().into_iter().filter(|namespace| namespace.metadata.deletion_timestamp.is_none());
     let config_map = |namespace| ConfigMap {
-        metadata: ObjectMeta { name: Some(TRUST_BUNDLE_CONFIG_MAP.to_owned()), namespace: Some(namespace), ..ObjectMeta::default() },
+        metadata: ObjectMeta {
+            name: Some(TRUST_BUNDLE_CONFIG_MAP.to_owned()),
+            namespace: Some(namespace),
+            ..ObjectMeta::default()
+        },
         data: data.clone(),
         ..ConfigMap::default()
     };
@@ -85,10 +93,14 @@ fn outdated_config_maps(namespaces: &Store<Namespace>, existing: &Store<ConfigMa
 }
 
 /// The strategic merge patch for the webhooks that trust other roots. `None` if there are none.
-fn ca_bundle_patch<'a>(webhooks: impl Iterator<Item = (&'a String, &'a WebhookClientConfig)>, roots: &str) -> Option<Value> {
+fn ca_bundle_patch<'a>(
+    webhooks: impl Iterator<Item = (&'a String, &'a WebhookClientConfig)>,
+    roots: &str,
+) -> Option<Value> {
     let roots = ByteString(roots.into());
     let outdated = webhooks.filter(|(_, config)| config.ca_bundle.as_ref() != Some(&roots));
-    let webhooks: Vec<_> = outdated.map(|(name, _)| json!({"name": name, "clientConfig": {"caBundle": roots}})).collect();
+    let webhooks: Vec<_> =
+        outdated.map(|(name, _)| json!({"name": name, "clientConfig": {"caBundle": roots}})).collect();
     (!webhooks.is_empty()).then(|| json!({"webhooks": webhooks}))
 }
 

@@ -151,7 +151,8 @@ impl Args {
         let mtls = args.mtls;
         let settings = args.resolve()?;
         let is_created = is_default && first_start::create_mesh(&settings, mtls).await?;
-        if mtls.is_some() && !is_created {
+        // The manifest of a pod has the flag at each start.
+        if mtls.is_some() && !is_created && settings.kubernetes.is_none() {
             warn_of_unused_mtls_flag();
         }
         let file_flags = file_flags(&settings);

@@ -198,7 +198,7 @@ async fn an_unauthenticated_caller_is_rejected() {
 #[tokio::test]
 async fn an_expired_certificate_is_not_renewed_on_an_established_connection() {
     let setup = TestCa::new();
-    let service = CertificateService { issuer: setup.issuer.clone(), policy: policy() };
+    let service = CertificateService { issuer: setup.issuer.clone(), policy: policy(), pods: None };
     let renew = async |not_after| {
         let peer = PeerInfo {
             spiffe_id: Some(id("default", "a")),

@@ -40,6 +40,8 @@ const LEASE_TARGET: Duration = Duration::from_millis(200);
 const QUOTA_LEASE_TARGET: Duration = Duration::from_secs(10);
 /// The smallest prefetch that is requested of a quota, so that a client with little traffic outlasts a failover, too.
 const QUOTA_PREFETCH_MIN: u64 = 8;
+/// A lease that has lasted this long returns all but a few tokens.
+const IDLE_AFTER: Duration = Duration::from_secs(30);
 /// How long the denial of an empty bucket is cached. Its limit may be raised at any time.
 const DENIAL_TTL: Duration = Duration::from_millis(500);
 
@@ -83,6 +85,8 @@ struct Lease {
     rate: Rate,
     tokens: u64,
     expires: Instant,
+    /// Tokens from before a change of the rate. They are not used, and the next call returns them.
+    outdated: u64,
     /// [`TokenLease::refill_at`].
     refill_at: u64,
     /// What the bucket had left, and when that was. `None` before the first response.
@@ -109,6 +113,7 @@ impl Lease {
             rate: charge.rate,
             tokens: 0,
             expires: now,
+            outdated: 0,
             refill_at: 0,
             remaining: None,
             size: 0,
@@ -136,14 +141,14 @@ impl Lease {
         if self.waiters.is_empty() { self.held(now).saturating_sub(self.size.saturating_mul(2)) } else { 0 }
     }
 
-    /// A request that leases nothing, and returns these tokens.
+    /// A request that leases nothing, and returns these tokens and the outdated ones.
     fn give_up(&mut self, (limit, key): &LeaseKey, returned: u64) -> TokenRequest {
         self.tokens -= returned;
         TokenRequest {
             limit: limit.to_string(),
             key: key.to_vec().into(),
             client: self.client.as_deref().unwrap_or_default().to_owned(),
-            returned,
+            returned: returned.saturating_add(std::mem::take(&mut self.outdated)),
             refill_at: self.refill_at,
             ..TokenRequest::default()
         }
@@ -205,7 +210,7 @@ impl Lease {
         self.expires = expires;
         self.refill_at = granted.refill_at;
         self.was_refused = granted.tokens < request.needed;
-        if request.returned == 0 {
+        if request.returned == 0 || request.needed > 0 {
             self.size = granted.tokens.saturating_sub(request.needed);
             // The first call requests no prefetch.
             self.may_prefetch = self.remaining.is_none() || self.size > 0;
@@ -265,6 +270,7 @@ impl Leases {
         if lease.rate != charge.rate {
             // The limit may have been lowered.
             lease.rate = charge.rate;
+            lease.outdated = lease.outdated.saturating_add(lease.held(now));
             lease.expires = now;
         }
         lease.cost = charge.cost;
@@ -289,8 +295,12 @@ impl Leases {
         let LeaseTable { leases, queue, .. } = &mut *self.state.lock();
         let Some(lease) = leases.get_mut(&key) else { return };
         lease.tokens = lease.tokens.saturating_add(charge.cost);
-        if lease.surplus(Instant::now()) > 0 && !std::mem::replace(&mut lease.is_requested, true) {
-            queue.push_back(key);
+        self.return_surplus(&key, lease, queue, Instant::now());
+    }
+
+    fn return_surplus(&self, key: &LeaseKey, lease: &mut Lease, queue: &mut VecDeque<LeaseKey>, now: Instant) {
+        if lease.surplus(now) > 0 && !std::mem::replace(&mut lease.is_requested, true) {
+            queue.push_back(key.clone());
             self.has_queued.notify_one();
         }
     }
@@ -312,10 +322,16 @@ impl Leases {
         Ok(())
     }
 
-    /// Evicts the leases that have expired.
+    /// Evicts the leases that have expired, and shrinks those that are idle.
     pub(crate) fn prune(&self) {
         let now = Instant::now();
-        let leases = &mut self.state.lock().leases;
+        let LeaseTable { leases, queue, .. } = &mut *self.state.lock();
+        for (key, lease) in
+            leases.iter_mut().filter(|(_, lease)| lease.remaining.is_some_and(|(_, at)| now > at + IDLE_AFTER))
+        {
+            lease.size = lease.size.min(QUOTA_PREFETCH_MIN / 2);
+            self.return_surplus(key, lease, queue, now);
+        }
         leases.retain(|_, lease| lease.is_requested || now < lease.expires);
         leases.shrink_to(2 * leases.len());
     }

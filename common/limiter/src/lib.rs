@@ -30,8 +30,8 @@ pub use self::{
     usage::{ROWS_PER_CALL_MAX, UsageCounters},
 };
 
-/// How often the buckets that are full again are evicted.
-const PRUNE_INTERVAL: Duration = Duration::from_mins(1);
+/// How often the buckets that are full again are evicted, and idle leases shrink.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The state of a token bucket, for the `ratelimit-*` response headers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

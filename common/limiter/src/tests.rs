@@ -127,6 +127,33 @@ async fn the_lease_of_a_quota_outlasts_a_failover() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_changed_rate_and_an_idle_lease_return_their_tokens() {
+    let limiter = Limiter::new(10);
+    let leased = AtomicU64::new(0);
+    let members = |request: LeaseTokensRequest| {
+        leased.fetch_add(request.buckets[0].needed + request.buckets[0].prefetch, Relaxed);
+        leased.fetch_sub(request.buckets[0].returned, Relaxed);
+        Ok(grant_all(&request))
+    };
+    let burst = async |requests, count| {
+        let quota =
+            [Charge { rate: Rate::new(requests, Period::Month, 0).expect("not zero"), ..charge("quota", 1, true) }];
+        for _ in 0..count {
+            assert_eq!(limiter.charge(&quota).await.denial, None);
+        }
+    };
+    let traffic = async {
+        burst(1_000_000, 200).await;
+        assert!(leased.load(Relaxed) > 220, "there is a prefetch");
+        sleep(Duration::from_mins(2)).await;
+        assert_eq!(leased.load(Relaxed), 208);
+        burst(1, 1).await;
+        assert_eq!(leased.load(Relaxed), 202, "with a prefetch of one");
+    };
+    with_members(&limiter, members, traffic).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_members_a_limit_fails_closed_or_open_and_recovers() {
     let limiter = Limiter::new(10);
     let is_up = AtomicBool::new(false);

@@ -134,7 +134,7 @@ pub const RATE_LIMIT_METADATA: &str = "x-meshstore-rate-limit";
 pub const DESCRIPTOR_KEYS: [&str; 2] = ["limit", "rule"];
 /// The namespace of the dynamic metadata of Envoy's JWT filter, and the key of the claims in it.
 pub const JWT_METADATA: [&str; 2] = ["envoy.filters.http.jwt_authn", "payload"];
-/// The key of the dynamic metadata that has the `ApiClient` of an Envoy's request.
+/// The key of the dynamic metadata that has the `ApiClient` of an Envoy's request, as `NAMESPACE/NAME`.
 pub const API_CLIENT_METADATA: &str = "api_client";
 /// The key of the dynamic metadata that has the digests of the API keys which an earlier check has removed from an Envoy's request.
 pub const API_KEYS_METADATA: &str = "api_keys";

@@ -251,6 +251,13 @@ pub struct ApiCall {
     pub operation: Arc<str>,
 }
 
+impl ApiCall {
+    /// The client as `NAMESPACE/NAME`.
+    pub fn qualified_client(&self) -> String {
+        format!("{}/{}", self.namespace, self.client)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::{collection::vec, prelude::*};

@@ -87,7 +87,7 @@ fn grant(request: &LeaseTokensRequest) -> LeaseTokensResponse {
         tokens: bucket.needed + bucket.prefetch,
         remaining: u32::MAX.into(),
         ttl_micros: 60_000_000,
-        error: String::new(),
+        ..TokenLease::default()
     };
     LeaseTokensResponse { leases: request.buckets.iter().map(lease).collect() }
 }

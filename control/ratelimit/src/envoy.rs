@@ -316,7 +316,7 @@ fn ok_response(
         response_headers_to_add,
         ..OkHttpResponse::default()
     };
-    let client = call.map(|call| (API_CLIENT_METADATA, call.client.to_string()));
+    let client = call.map(|call| (API_CLIENT_METADATA, call.qualified_client()));
     let keys = ApiProducts::export_keys(head).map(|keys| (API_KEYS_METADATA, keys));
     let field = |(name, value): (&str, String)| (name.to_owned(), text(value));
     CheckResponse {

@@ -24,7 +24,7 @@ use std::{
 };
 
 use client::Client;
-use config::{Compiled, Role};
+use config::{Compiled, Role, has_untrusted_gateways};
 use control::{ConnectedProxies, caller};
 use limiter::{LEASES_PER_CALL_MAX, Limiter, UsageCounters};
 use parking_lot::Mutex;
@@ -207,8 +207,12 @@ fn is_trusted(gateway: &SpiffeId, namespace: &str, compiled: &Compiled) -> bool 
     gateway.account().is_some_and(|(own, _)| own.as_str() == namespace) || !has_editors(gateway, compiled)
 }
 
+/// The users of a Kubernetes namespace count as its editors.
 fn has_editors(workload: &SpiffeId, compiled: &Compiled) -> bool {
-    workload.account().is_none_or(|(own, _)| compiled.snapshot.all_in::<EditorGrant>(own.as_str()).next().is_some())
+    let snapshot = &compiled.snapshot;
+    workload.account().is_none_or(|(own, _)| {
+        snapshot.all_in::<EditorGrant>(own.as_str()).next().is_some() || has_untrusted_gateways(snapshot, own.as_str())
+    })
 }
 
 #[tonic::async_trait]
@@ -241,7 +245,8 @@ impl rate_limits_server::RateLimits for RateLimitService {
             if allowed.buckets.is_empty() { Vec::new() } else { self.0.coordinator.lease(allowed, true).await?.leases };
         keys.into_iter().zip(&granted).for_each(|(key, lease)| self.0.granted.add(key, lease));
         let mut granted = granted.into_iter();
-        let error = "this proxy does not enforce the limit, or is an editor's gateway for another namespace's product";
+        let error =
+            "this proxy does not enforce the limit, or is a gateway that the product's namespace does not trust";
         let refused = || TokenLease { error: error.to_owned(), ..TokenLease::default() };
         let lease = |is_allowed: bool| is_allowed.then(|| granted.next()).flatten().unwrap_or_else(refused);
         Ok(Response::new(LeaseTokensResponse { leases: is_allowed.into_iter().map(lease).collect() }))

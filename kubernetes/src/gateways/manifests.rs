@@ -15,7 +15,7 @@ use resources::{
     UID_ANNOTATION, is_dns_label,
     kinds::{
         config_map::ConfigMap,
-        gateway_api::{GATEWAY_LABEL, GatewayAddress, KubernetesGateway, gateway_label_value},
+        gateway_api::{GATEWAY_LABEL, GatewayAddress, KubernetesGateway, gateway_label},
     },
 };
 use serde::de::DeserializeOwned;
@@ -38,8 +38,7 @@ pub(super) struct InvalidParameters {
 pub(super) struct Manifests {
     pub(super) account: ServiceAccount,
     pub(super) deployment: Deployment,
-    /// `None` while no listener is accepted, since a Service needs a port.
-    pub(super) service: Option<Service>,
+    pub(super) service: Service,
 }
 
 impl Manifests {
@@ -49,7 +48,7 @@ impl Manifests {
         let infrastructure = spec.infrastructure.unwrap_or_default();
         let name = object_name(&id.name, &spec.gateway_class_name);
         let selector = BTreeMap::from([
-            (GATEWAY_LABEL.to_owned(), gateway_label_value(&id.name)),
+            (GATEWAY_LABEL.to_owned(), gateway_label(&id.name)),
             (MANAGED_LABEL.to_owned(), "true".to_owned()),
         ]);
         let mut labels = infrastructure.labels;
@@ -71,9 +70,11 @@ impl Manifests {
             "volumes": proxy_container::volumes(),
         });
         let template = json!({"metadata": {"labels": labels, "annotations": annotations}, "spec": pod});
-        let deployment = json!({"metadata": metadata, "spec": {"selector": {"matchLabels": selector}, "template": template}});
+        let deployment =
+            json!({"metadata": metadata, "spec": {"selector": {"matchLabels": selector}, "template": template}});
 
-        let port = |port: &u16| json!({"name": format!("port-{port}"), "port": port, "targetPort": port, "protocol": "TCP"});
+        let port =
+            |port: &u16| json!({"name": format!("port-{port}"), "port": port, "targetPort": port, "protocol": "TCP"});
         let service = json!({"metadata": metadata, "spec": {
             "type": "LoadBalancer",
             "selector": selector,
@@ -86,7 +87,7 @@ impl Manifests {
         Ok(Self {
             account: patched(json!({"metadata": metadata}), patch("serviceAccount"))?,
             deployment: patched(deployment, patch("deployment"))?,
-            service: (!deployed.ports.is_empty()).then(|| patched(service, patch("service"))).transpose()?,
+            service: patched(service, patch("service"))?,
         })
     }
 }
@@ -106,7 +107,7 @@ where
     meta.name = own.name;
     meta.namespace = own.namespace;
     meta.owner_references = own.owner_references;
-    meta.labels.merge_from(own.labels);
+    meta.labels.get_or_insert_default().extend(own.labels.into_iter().flatten());
     Ok(object)
 }
 
@@ -139,8 +140,10 @@ mod tests {
             "{{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {{name: edge, annotations: {{{UID_ANNOTATION}: a}}}},
               spec: {{gatewayClassName: meshstore, addresses: [{{value: 10.0.0.1}}], listeners: [{{name: a, port: 80, protocol: HTTP}}]}}}}"
         );
-        let parameters = format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: a}}, data: {{deployment: '{patch}'}}}}");
-        let deployed = DeployedGateway { gateway: stored(gateway), ports: [80].into(), parameters: Some(stored(parameters)) };
+        let parameters =
+            format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: a}}, data: {{deployment: '{patch}'}}}}");
+        let deployed =
+            DeployedGateway { gateway: stored(gateway), ports: [80].into(), parameters: Some(stored(parameters)) };
         Manifests::of(&deployed, &Settings { image: "meshstore:1".to_owned(), server: "server:15012".to_owned() })
     }
 

@@ -90,7 +90,7 @@ pub(super) fn crd(kind: Kind) -> Option<Value> {
 }
 
 pub(super) fn gateway_class() -> Value {
-    let spec = json!({"controllerName": "meshstore.io/gateway-controller"});
+    let spec = json!({"controllerName": config::GATEWAY_CONTROLLER});
     json!({"apiVersion": format!("{GATEWAY_API}/v1"), "kind": "GatewayClass", "metadata": {"name": SERVER}, "spec": spec})
 }
 

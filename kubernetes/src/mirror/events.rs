@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::{
     kinds::api_resource,
-    object::{Details, Name},
+    object::{Details, ObjectKey},
     state::Entry,
 };
 use crate::names::FIELD_MANAGER;
@@ -33,7 +33,7 @@ pub(super) struct Event {
 
 impl Event {
     /// Those that an object needs.
-    pub(super) fn all_of(name: &Name, entry: &Entry) -> Vec<Self> {
+    pub(super) fn all_of(name: &ObjectKey, entry: &Entry) -> Vec<Self> {
         let generation = if let Details::Custom(custom) = &entry.object.details { custom.generation } else { 0 };
         let refused = entry.refusal().map(|refusal| Self::new(name, entry, generation, "Refused", &refusal));
         refused
@@ -42,7 +42,7 @@ impl Event {
             .collect()
     }
 
-    fn new(name: &Name, entry: &Entry, generation: i64, reason: &str, note: &str) -> Self {
+    fn new(name: &ObjectKey, entry: &Entry, generation: i64, reason: &str, note: &str) -> Self {
         let uid = &entry.object.uid;
         let mut hasher = DefaultHasher::new();
         (generation, note).hash(&mut hasher);

@@ -111,9 +111,10 @@ pub(crate) fn custom_kinds() -> impl Iterator<Item = Kind> {
 }
 
 /// What must be listed before the first commit. Without these a Service would lack its policies or its endpoints.
-pub(super) const LISTED_FIRST: [Source; 11] = [
+pub(super) const LISTED_FIRST: [Source; 12] = [
     Source::Pod,
     Source::Node,
+    Source::Kind(Kind::Namespace),
     Source::Kind(Kind::PeerAuthentication),
     Source::Kind(Kind::RequestAuthentication),
     Source::Kind(Kind::AuthorizationPolicy),

@@ -24,7 +24,10 @@ use client::{ClientError, Comparison};
 use control::Mode;
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
-use resources::{Author, Diagnostic, KUBERNETES_CONTROLLER, Kind, kinds::config_map::is_mesh_config};
+use resources::{
+    Author, Diagnostic, KUBERNETES_CONTROLLER, Kind,
+    kinds::{config_map::is_mesh_config, gateway_api},
+};
 use serde_json::Value;
 use tokio::{
     sync::{Notify, mpsc},
@@ -64,10 +67,14 @@ pub(crate) fn review(object: &Value) -> Review {
     let Parsing { errors, warnings, .. } = object::parse(kind, object);
     // In Kubernetes a Gateway's infrastructure has an effect.
     let is_true = |warning: &&Diagnostic| warning.field != "spec.infrastructure";
-    Review {
-        errors: errors.iter().map(describe).collect(),
-        warnings: warnings.iter().filter(is_true).map(describe).collect(),
+    let warnings = warnings.iter().filter(is_true).map(describe);
+    let errors = errors.iter().map(describe);
+    // The object may be another controller's, and the CRDs of the Gateway API validate it. Ours get a condition.
+    if kind.group() == gateway_api::GROUP {
+        let errors = errors.map(|error| format!("meshstore will not accept this: {error}"));
+        return Review { errors: Vec::new(), warnings: errors.chain(warnings).collect() };
     }
+    Review { errors: errors.collect(), warnings: warnings.collect() }
 }
 
 /// Mirrors while `fence` holds.
@@ -110,8 +117,8 @@ async fn commit(
         let of_kinds = ids.chunk_by(|left, right| left.kind == right.kind);
         let batches: Vec<_> = of_kinds.flat_map(|ids| ids.chunks(COMMIT_CHANGES_MAX)).collect();
         for batch in batches {
-            let changes = state.lock().changes(batch);
-            let outcome = context.config_store.commit(changes, author(), mode.clone()).await?;
+            let writes = state.lock().changes(batch);
+            let outcome = context.config_store.commit(writes, author(), mode.clone()).await?;
             state.lock().record(batch, &outcome);
         }
         if state.lock().take_status_change() {

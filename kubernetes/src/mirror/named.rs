@@ -18,7 +18,7 @@ use tracing::warn;
 
 use super::{
     kinds::Source,
-    object::{Name, Object},
+    object::{Object, ObjectKey},
     state::Update,
     watch::{REQUEST_TIMEOUT, RETRY, Versions, send, versions},
 };
@@ -67,11 +67,14 @@ async fn follow(context: &Context, kind: Kind, mut all: watch::Receiver<Versions
 }
 
 /// The versions of those of `named` that exist. `None` before the first list.
-fn existing(named: &BTreeSet<Id>, all: &Versions) -> Option<BTreeMap<Name, String>> {
+fn existing(named: &BTreeSet<Id>, all: &Versions) -> Option<BTreeMap<ObjectKey, String>> {
     let all = all.as_ref()?;
     let found = named.iter().filter_map(|Id { kind, namespace, name }| {
         let version = all.get(&(namespace.clone(), name.clone()))?;
-        Some((Name { source: Source::Kind(*kind), namespace: namespace.clone(), name: name.clone() }, version.clone()))
+        Some((
+            ObjectKey { source: Source::Kind(*kind), namespace: namespace.clone(), name: name.clone() },
+            version.clone(),
+        ))
     });
     Some(found.collect())
 }
@@ -79,8 +82,8 @@ fn existing(named: &BTreeSet<Id>, all: &Versions) -> Option<BTreeMap<Name, Strin
 /// Gets the objects whose version differs from the `mirrored` one. Returns whether it has got all.
 async fn reconcile(
     context: &Context,
-    wanted: BTreeMap<Name, String>,
-    mirrored: &mut BTreeMap<Name, String>,
+    wanted: BTreeMap<ObjectKey, String>,
+    mirrored: &mut BTreeMap<ObjectKey, String>,
     updates: &mpsc::Sender<Update>,
 ) -> bool {
     let gone: Vec<_> = mirrored.keys().filter(|name| !wanted.contains_key(*name)).cloned().collect();
@@ -107,7 +110,7 @@ async fn reconcile(
     is_complete
 }
 
-async fn get(context: &Context, name: &Name) -> Result<Option<Arc<Object>>, String> {
+async fn get(context: &Context, name: &ObjectKey) -> Result<Option<Arc<Object>>, String> {
     let resource = name.source.api_resource("v1");
     let api = Api::<DynamicObject>::namespaced_with(context.api.clone(), &name.namespace, &resource);
     let response = timeout(REQUEST_TIMEOUT, api.get_opt(&name.name)).await.map_err(|elapsed| elapsed.to_string())?;

@@ -20,14 +20,14 @@ const STATUS_FIELDS: [&str; 6] =
 
 /// The name of an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Name {
+pub(super) struct ObjectKey {
     pub(super) source: Source,
     /// Empty for a cluster-scoped object.
     pub(super) namespace: String,
     pub(super) name: String,
 }
 
-impl Name {
+impl ObjectKey {
     pub(super) fn of(source: Source, object: &Value) -> Self {
         let metadata = &object["metadata"];
         Self { source, namespace: text(&metadata["namespace"]).to_owned(), name: text(&metadata["name"]).to_owned() }

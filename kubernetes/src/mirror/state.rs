@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::{
     kinds::{LISTED_FIRST, Source, stage},
-    object::{Details, Name, Object, describe},
+    object::{Details, Object, ObjectKey, describe},
 };
 
 /// What a watch has seen.
@@ -24,7 +24,7 @@ pub(super) enum Update {
     /// A list begins.
     Listing(Source),
     /// The new version of an object. `None` if it is gone.
-    Object(Name, Option<Arc<Object>>),
+    Object(ObjectKey, Option<Arc<Object>>),
     /// The list is complete.
     Listed(Source),
     /// The CRD exists, but serves no version that we read. Nothing is known of its objects.
@@ -52,7 +52,7 @@ impl Entry {
 #[derive(Debug, Default)]
 pub(super) struct View {
     /// The custom resources, and all objects that need an Event.
-    pub(super) entries: Vec<(Name, Entry)>,
+    pub(super) entries: Vec<(ObjectKey, Entry)>,
     /// The addresses of Gateways, by namespace and UID.
     pub(super) addresses: BTreeMap<(String, String), Vec<Value>>,
     /// The Gateways with a ready pod, by namespace and gateway label.
@@ -61,12 +61,12 @@ pub(super) struct View {
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    entries: BTreeMap<Name, Entry>,
-    claims: BTreeMap<Id, Vec<Name>>,
+    entries: BTreeMap<ObjectKey, Entry>,
+    claims: BTreeMap<Id, Vec<ObjectKey>>,
     /// What earlier leaders have stored, until its source is listed.
     inherited: BTreeMap<Source, Vec<Id>>,
     /// The known objects that a running list has not had yet.
-    unseen: BTreeMap<Source, BTreeSet<Name>>,
+    unseen: BTreeMap<Source, BTreeSet<ObjectKey>>,
     listed: BTreeSet<Source>,
     dirty: BTreeSet<Id>,
     has_status_change: bool,
@@ -104,7 +104,7 @@ impl State {
         }
     }
 
-    fn replace(&mut self, name: Name, object: Option<Arc<Object>>) {
+    fn replace(&mut self, name: ObjectKey, object: Option<Arc<Object>>) {
         if let Some(unseen) = self.unseen.get_mut(&name.source) {
             unseen.remove(&name);
         }
@@ -171,7 +171,7 @@ impl State {
             let mut resource = object.resource.clone()?;
             if let (Details::Pod { node, .. }, Spec::WorkloadEntry(entry)) = (&object.details, &mut resource.spec) {
                 let node =
-                    self.entries.get(&Name { source: Source::Node, namespace: String::new(), name: node.clone() });
+                    self.entries.get(&ObjectKey { source: Source::Node, namespace: String::new(), name: node.clone() });
                 if let Some(Details::Node { locality }) = node.map(|node| &node.object.details) {
                     entry.locality.clone_from(locality);
                 }
@@ -181,7 +181,7 @@ impl State {
         ids.iter().map(|id| put(id).unwrap_or_else(|| Change::delete(id))).collect()
     }
 
-    fn winner(&self, id: &Id) -> Option<(&Name, &Object)> {
+    fn winner(&self, id: &Id) -> Option<(&ObjectKey, &Object)> {
         let objects = self.claims.get(id)?.iter().filter_map(|name| Some((name, &*self.entries.get(name)?.object)));
         objects.min_by_key(|&(name, object)| {
             let created = object.resource.as_ref().and_then(|resource| resource.annotations.get(CREATED_ANNOTATION));

@@ -9,7 +9,7 @@ use types::Revision;
 
 use super::{
     kinds::{LISTED_FIRST, Source},
-    object::{Name, Object},
+    object::{Object, ObjectKey},
     *,
 };
 
@@ -26,7 +26,7 @@ pub(super) fn pod(name: &str, spec: &Value) -> Value {
 }
 
 pub(super) fn update(source: Source, object: &Value) -> Update {
-    Update::Object(Name::of(source, object), Object::new(source, "v1", object).map(Arc::new))
+    Update::Object(ObjectKey::of(source, object), Object::new(source, "v1", object).map(Arc::new))
 }
 
 pub(super) fn resource(source: Source, object: &Value) -> Resource {

@@ -27,7 +27,7 @@ use tracing::warn;
 
 use super::{
     kinds::{Source, api_resource, custom_kinds},
-    object::{Name, Object},
+    object::{Object, ObjectKey},
     state::Update,
 };
 
@@ -151,9 +151,9 @@ where
             Event::InitApply(mut object) | Event::Apply(mut object) => {
                 object.meta_mut().managed_fields = None;
                 let object = json!(object);
-                Update::Object(Name::of(source, &object), Object::new(source, version, &object).map(Arc::new))
+                Update::Object(ObjectKey::of(source, &object), Object::new(source, version, &object).map(Arc::new))
             }
-            Event::Delete(object) => Update::Object(Name::of(source, &json!({"metadata": object.meta()})), None),
+            Event::Delete(object) => Update::Object(ObjectKey::of(source, &json!({"metadata": object.meta()})), None),
             Event::InitDone => Update::Listed(source),
         };
         send(updates, update).await;
@@ -202,7 +202,7 @@ where
                     return event;
                 }
                 Some(Err(error)) => {
-                    warn!(resource = %self.plural, %error, "a watch of Kubernetes failed, will try again")
+                    warn!(resource = %self.plural, %error, "a watch of Kubernetes failed, will try again");
                 }
                 None => {
                     warn!(resource = %self.plural, "Kubernetes does not respond to a list, will try again");

@@ -56,7 +56,7 @@ pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener, stop: Ca
     let webhooks = Webhooks { context: context.clone(), enforcing, budget: None };
     tokio::select! {
         // On threads of their own, so that a costly review does not delay the control plane.
-        served = server.serve(webhooks, listener, stop) => served,
+        result = server.serve(webhooks, listener, stop) => result,
         never = watch_enforcing => match never {},
     }
 }

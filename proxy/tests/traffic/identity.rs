@@ -37,7 +37,7 @@ async fn without_token_or_certificate_the_proxy_does_not_start() {
     let dir = tempdir().unwrap();
     let mut config = mesh.config("client", &dir);
     config.token = None;
-    let error = proxy::run(config, tokio_util::sync::CancellationToken::new()).await.unwrap_err();
+    let error = Box::pin(proxy::run(config, tokio_util::sync::CancellationToken::new())).await.unwrap_err();
     assert!(matches!(error, proxy::ProxyError::Identity(_)), "{error}");
     assert!(error.to_string().contains("a join token is needed"), "{error}");
 }

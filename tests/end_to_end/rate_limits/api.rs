@@ -425,6 +425,26 @@ async fn a_concurrent_burst_takes_only_what_is_admitted_of_a_shared_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn clients_of_the_same_name_in_two_namespaces_have_a_bucket_each() {
+    let mut gateways = Gateways::start().await;
+    let team = |namespace: &str, key: &str| {
+        let resources = product("api", &format!("hosts: [{namespace}.test]")) + &client(key, "products: [api]");
+        resources
+            .replace(&format!(": {key}"), ": web")
+            .replace("metadata: {", &format!("metadata: {{namespace: {namespace}, "))
+    };
+    let by_client = limit("by-client", "scope: Global, by: [api.client], requests: 4, per: hour, rules: [{}]");
+    gateways.apply(&[team("a", "ann"), team("b", "bob")].concat()).await;
+    gateways.apply(&by_client).await;
+    await_coordinator(&gateways.mesh).await;
+    assert_eq!(statuses(gateways.ours, "GET a.test/", &[ANN]).await, [200, 200, 200, 200, 429]);
+    assert_eq!(send(gateways.envoy, "GET a.test/", &[ANN]).await.status, 429);
+    for to in gateways.both() {
+        assert_eq!(send(to, "GET b.test/", &[("x-api-key", "bobbob")]).await.status, 200, "{to}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn without_members_only_keyed_operations_fail_closed() {
     let mut gateways = Gateways::start().await;
     let others = product("dry", "hosts: [dry.test], dryRun: true") + &limit("local", "requests: 100, per: hour");

@@ -53,7 +53,7 @@ pub(super) fn apply(listeners: &mut [Listener], compiled: &Compiled, proxy: &Pro
         return;
     }
     let snapshot = &compiled.snapshot;
-    let gateways = || compiled.gateway_accounts.identities(&compiled.trust_domain);
+    let gateways = || compiled.gateway_accounts.identities(snapshot, &proxy.namespace, &compiled.trust_domain);
     let hops = settings.trusted_proxies_of_sidecar();
     if hops > 0 {
         // Without `use_remote_address`, Envoy always trusts its peer, and counts only the proxies before that.
@@ -79,7 +79,7 @@ pub(super) fn apply(listeners: &mut [Listener], compiled: &Compiled, proxy: &Pro
 }
 
 /// For an Envoy sidecar: removes the headers of API products, unless the caller is a gateway. Empty while the mesh has no product.
-pub(super) fn api_header_mutations(compiled: &Compiled) -> Vec<HeaderMutation> {
+pub(super) fn api_header_mutations(compiled: &Compiled, proxy: &Proxy) -> Vec<HeaderMutation> {
     if compiled.snapshot.all::<ApiProduct>().next().is_none() {
         return Vec::new();
     }
@@ -92,7 +92,10 @@ pub(super) fn api_header_mutations(compiled: &Compiled) -> Vec<HeaderMutation> {
         ]
     };
     let actions = API_HEADERS.into_iter().flat_map(keep_of_gateway).chain([remove(SAVED)]);
-    envoy_mutations(&compiled.gateway_accounts.identities(&compiled.trust_domain), actions)
+    envoy_mutations(
+        &compiled.gateway_accounts.identities(&compiled.snapshot, &proxy.namespace, &compiled.trust_domain),
+        actions,
+    )
 }
 
 fn edit_managers(listeners: &mut [Listener], change: impl Fn(&mut HttpConnectionManager)) {

@@ -104,7 +104,7 @@ pub(super) fn add(
             of_requests.iter().partition(|limit| products.is_some() && limit.spec.precedes_key_check());
         let (mut first, mut last) = if proxy.is_envoy {
             let first = match proxy.role {
-                Role::Sidecar => envoy::mutate_headers(gateway_trust::api_header_mutations(compiled)),
+                Role::Sidecar => envoy::mutate_headers(gateway_trust::api_header_mutations(compiled, proxy)),
                 Role::Gateway => envoy::take_credentials(selector.as_ref(), authorization.has_provider()),
             };
             (first, envoy::http_filters(&before, selector.as_ref(), &after))

@@ -1,16 +1,32 @@
 //! The service accounts of the mesh's gateways. Sidecars trust what these write into `x-forwarded-client-cert`.
 //!
 //! - A workload can register as a gateway only if an administrator has made its service account one.
+//! - In Kubernetes, whoever may create a pod can run a gateway. Such a gateway is trusted only in its own namespace, unless that is trusted.
 
 use std::collections::BTreeMap;
 
 use resources::{
-    Stored,
+    Id, Kind, ROOT_NAMESPACE, Stored,
     kinds::workload_entry::{GATEWAY_TLS_MODE, TLS_MODE_LABEL, WorkloadEntry},
 };
 use types::TrustDomain;
 
-use super::{Changes, Read, record_read, snapshot::ChangedResource};
+use super::{Changes, Read, Snapshot, record_read, snapshot::ChangedResource};
+
+/// The label of a Kubernetes namespace whose gateways the whole mesh trusts, with the value `true`.
+const TRUSTED_GATEWAYS_LABEL: &str = "meshstore.io/trusted-gateways";
+
+/// Whether the users of a Kubernetes namespace can run gateways there that other namespaces must not trust.
+pub fn has_untrusted_gateways(snapshot: &Snapshot, namespace: &str) -> bool {
+    let mirrored =
+        snapshot.get(&Id::new(Kind::Namespace, "", namespace)).filter(|stored| stored.resource.is_mirrored());
+    mirrored.is_some_and(|stored| !is_trusted(stored))
+}
+
+fn is_trusted(namespace: &Stored) -> bool {
+    namespace.id().name == ROOT_NAMESPACE
+        || namespace.resource.labels.get(TRUSTED_GATEWAYS_LABEL).is_some_and(|value| value == "true")
+}
 
 /// The number of registered gateways, by namespace and service account.
 #[derive(Clone, Debug, Default)]
@@ -42,11 +58,12 @@ impl GatewayAccounts {
         self.0.keys().map(|(namespace, _)| namespace.as_str())
     }
 
-    /// Their SPIFFE IDs, in order.
-    pub(crate) fn identities(&self, trust_domain: &TrustDomain) -> Vec<String> {
+    /// The SPIFFE IDs of those that the sidecars of the namespace `own` trust, in order.
+    pub(crate) fn identities(&self, snapshot: &Snapshot, own: &str, trust_domain: &TrustDomain) -> Vec<String> {
         record_read(|| Read::GatewayAccounts);
         self.0
             .keys()
+            .filter(|(namespace, _)| namespace == own || !has_untrusted_gateways(snapshot, namespace))
             .map(|(namespace, account)| format!("spiffe://{trust_domain}/ns/{namespace}/sa/{account}"))
             .collect()
     }
@@ -58,4 +75,28 @@ fn account(stored: &Stored) -> Option<(String, String)> {
     let is_gateway = workload.ports.is_empty() && workload.label(TLS_MODE_LABEL) == GATEWAY_TLS_MODE;
     (is_gateway && !workload.service_account.is_empty())
         .then(|| (stored.id().namespace.clone(), workload.service_account.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        mesh::Mesh,
+        testing::{istio, mesh, trust_domain, with},
+    };
+
+    #[test]
+    fn the_gateway_of_a_kubernetes_namespace_is_trusted_elsewhere_only_by_a_label() {
+        let entry = "address: 10.0.0.1, serviceAccount: edge, labels: {security.istio.io/tlsMode: disabled}";
+        let before = mesh(&istio("WorkloadEntry", "edge", entry));
+        for (metadata, expected) in [
+            ("", [1, 1]),
+            ("annotations: {meshstore.io/uid: u}", [1, 0]),
+            ("annotations: {meshstore.io/uid: u}, labels: {meshstore.io/trusted-gateways: 'true'}", [1, 1]),
+        ] {
+            let namespace = format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: default, {metadata}}}}}");
+            let now = Mesh::new(with(&before, &namespace), None);
+            let trusted = |own| now.gateway_accounts.identities(&now.snapshot, own, &trust_domain()).len();
+            assert_eq!(["default", "other"].map(trusted), expected, "{metadata}");
+        }
+    }
 }

@@ -31,6 +31,7 @@ mod visibility;
 mod workload_groups;
 
 pub(crate) use endpoints::{service_of, without_selector};
+pub use gateway_accounts::has_untrusted_gateways;
 pub use identities::{ResolvedEntry, grant_of, granting, registered};
 pub use indexed::Mesh;
 pub use named_objects::named_objects;

@@ -34,7 +34,7 @@ use tracing::warn;
 use self::desired::Plan;
 use super::{
     events::Event,
-    object::Name,
+    object::ObjectKey,
     state::{State, View},
     watch::REQUEST_TIMEOUT,
 };
@@ -51,7 +51,7 @@ const CONCURRENT_WRITES: usize = 8;
 /// A status that differs from that in the API server.
 #[derive(Debug)]
 struct Write {
-    name: Name,
+    name: ObjectKey,
     version: &'static str,
     resource_version: String,
     ours: Value,
@@ -103,7 +103,7 @@ struct Writer<'a> {
     acknowledged: i64,
     /// Since when some member does not list its proxies.
     incomplete_since: Option<Instant>,
-    written: BTreeMap<Name, Written>,
+    written: BTreeMap<ObjectKey, Written>,
     /// The names of the created Events whose cause remains.
     events: BTreeSet<String>,
 }
@@ -191,7 +191,7 @@ fn acknowledged(all: &ProxiesResponse) -> Option<i64> {
 }
 
 /// `None` if it has to be tried again.
-async fn patch(client: Client, write: Write) -> Option<(Name, Written)> {
+async fn patch(client: Client, write: Write) -> Option<(ObjectKey, Written)> {
     let Write { name, version, resource_version, ours, merged } = write;
     let resource = name.source.api_resource(version);
     let api: Api<DynamicObject> = if name.namespace.is_empty() {
