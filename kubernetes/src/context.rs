@@ -1,6 +1,6 @@
 //! What all parts of the crate need of their member.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use client::Client;
 use config::Compiled;
@@ -12,6 +12,9 @@ use tokio::sync::watch;
 
 /// Lists the proxies of all members.
 pub type AllProxies = Box<dyn Fn() -> BoxFuture<'static, ProxiesResponse> + Send + Sync>;
+
+/// Why the objects of Gateways cannot be applied.
+pub(crate) type DeployFailures = BTreeMap<resources::Id, String>;
 
 /// The settings of `meshstore server --kubernetes`.
 #[derive(Clone, Debug)]

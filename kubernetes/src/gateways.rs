@@ -26,13 +26,18 @@ use kube::{
         watcher,
     },
 };
+use resources::Id;
 use serde::{Serialize, de::DeserializeOwned};
-use tokio::{sync::Notify, time::sleep};
+use tokio::{
+    sync::{Notify, watch::Sender},
+    time::{Instant, sleep},
+};
 use tracing::warn;
+use types::Revision;
 
 use self::manifests::{MANAGED_LABEL, Manifests};
 use crate::{
-    context::Context,
+    context::{Context, DeployFailures},
     watched::{RETRY_DELAY, WriteError, apply, call, watch},
 };
 
@@ -50,7 +55,8 @@ enum DeployError {
     Parameters(#[from] manifests::InvalidParameters),
 }
 
-pub(crate) async fn run(context: &Context) -> Infallible {
+/// `failures` gets why Gateways are not deployed, for their status.
+pub(crate) async fn run(context: &Context, failures: &Sender<DeployFailures>) -> Infallible {
     let changed = Notify::new();
     let ours = || watcher::Config::default().labels(MANAGED_LABEL);
     let (accounts, watch_accounts) = watch::<ServiceAccount>(&context.api, ours(), &changed);
@@ -61,36 +67,36 @@ pub(crate) async fn run(context: &Context) -> Infallible {
         let mut deployments = Owned::synced(context, deployments).await;
         let mut services = Owned::synced(context, services).await;
         let mut configuration = context.configuration.clone();
-        let mut failures = HashMap::new();
+        // A failing Gateway must not cost the API server a call for each change of a pod.
+        let mut retries = HashMap::<Id, (Revision, Instant)>::new();
         loop {
             let compiled = configuration.borrow_and_update().clone();
             let gateways = compiled.map(|compiled| deployed_gateways(&compiled)).unwrap_or_default();
-            let earlier_failures = std::mem::take(&mut failures);
-            for gateway in gateways {
-                let deployed = async {
-                    let Manifests { account, deployment, service } = Manifests::of(&gateway, &context.settings)?;
+            let mut failed = failures.borrow().clone();
+            failed.retain(|id, _| gateways.iter().any(|one| one.gateway.id() == id));
+            retries.retain(|id, (_, at)| failed.contains_key(id) && Instant::now() < *at);
+            for deployed in &gateways {
+                let id = deployed.gateway.id();
+                if retries.get(id).is_some_and(|(revision, _)| *revision == deployed.gateway.modified) {
+                    continue;
+                }
+                let applied = async {
+                    let Manifests { account, deployment, service } = Manifests::of(deployed, &context.settings)?;
                     accounts.apply(account).await?;
                     deployments.apply(deployment).await?;
                     services.apply(service).await
                 };
-                let id = gateway.gateway.id();
-                // A failing Gateway must not cost the API server a call for each change of a pod.
-                match earlier_failures.get(id) {
-                    Some((revision, at))
-                        if *revision == gateway.gateway.modified && std::time::Instant::now() < *at =>
-                    {
-                        failures.insert(id.clone(), (*revision, *at));
-                    }
-                    earlier => {
-                        let Err(error) = deployed.await else { continue };
-                        if earlier.is_none() {
-                            warn!(gateway = %id, %error, "cannot deploy a Gateway, will try again");
-                        }
-                        failures
-                            .insert(id.clone(), (gateway.gateway.modified, std::time::Instant::now() + RETRY_DELAY));
-                    }
+                let Err(error) = applied.await else {
+                    failed.remove(id);
+                    continue;
+                };
+                retries.insert(id.clone(), (deployed.gateway.modified, Instant::now() + RETRY_DELAY));
+                if failed.insert(id.clone(), error.to_string()).is_none() {
+                    warn!(gateway = %id, %error, "cannot deploy a Gateway, will try again");
                 }
             }
+            let has_failed = !failed.is_empty();
+            failures.send_if_modified(|known| std::mem::replace(known, failed) != *known);
             accounts.forget_deleted();
             deployments.forget_deleted();
             services.forget_deleted();
@@ -98,7 +104,7 @@ pub(crate) async fn run(context: &Context) -> Infallible {
             tokio::select! {
                 () = changed.notified() => {}
                 Ok(()) = configuration.changed() => {}
-                () = sleep(RETRY_DELAY), if !failures.is_empty() => {}
+                () = sleep(RETRY_DELAY), if has_failed => {}
             }
         }
     };

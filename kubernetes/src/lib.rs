@@ -46,9 +46,10 @@ pub fn start(context: Context, webhooks: TcpListener, tasks: &TaskGroup) {
 async fn lead(context: Arc<Context>) {
     let context = &*context;
     let work = |fence| async move {
+        let (publish_failures, failures) = tokio::sync::watch::channel(context::DeployFailures::new());
         tokio::select! {
-            failed = mirror::run(context, fence) => failed,
-            never = gateways::run(context) => match never {},
+            failed = mirror::run(context, fence, failures) => failed,
+            never = gateways::run(context, &publish_failures) => match never {},
             never = trust_bundle::run(context) => match never {},
         }
     };

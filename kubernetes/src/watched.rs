@@ -21,10 +21,15 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Why a write has failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WriteError {
-    #[error(transparent)]
+    #[error("{}", describe(.0))]
     Api(#[from] kube::Error),
     #[error("the API server does not respond")]
     Timeout,
+}
+
+/// For a response of the API server, only its message.
+pub(crate) fn describe(error: &kube::Error) -> String {
+    if let kube::Error::Api(status) = error { status.message.clone() } else { types::error_chain(error) }
 }
 
 /// A cache of the selected objects of all namespaces, and the future that keeps it fresh. That notifies `changed`.

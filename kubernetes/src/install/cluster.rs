@@ -67,7 +67,7 @@ impl Cluster {
     /// The object that a manifest names. Null if there is none.
     pub(super) async fn get(&self, manifest: &Value) -> Result<Value, InstallError> {
         let found = unless_missing(call(self.api(manifest).get(name(manifest))).await);
-        Ok(json!(found.map_err(|error| failed("get", &title(manifest), error))?))
+        Ok(json!(found.map_err(|error| failed("get", &title(manifest), &error))?))
     }
 
     /// Server-side apply. Returns the object.
@@ -75,14 +75,14 @@ impl Cluster {
         let mut parameters = PatchParams::apply(FIELD_MANAGER).force();
         parameters.dry_run = dry_run;
         let applied = call(self.api(manifest).patch(name(manifest), &parameters, &Patch::Apply(manifest))).await;
-        Ok(json!(applied.map_err(|error| failed("apply", &title(manifest), error))?))
+        Ok(json!(applied.map_err(|error| failed("apply", &title(manifest), &error))?))
     }
 
     /// Returns whether the object existed.
     pub(super) async fn delete(&self, manifest: &Value) -> Result<bool, InstallError> {
         let deleted =
             unless_missing(call(self.api(manifest).delete(name(manifest), &DeleteParams::background())).await);
-        Ok(deleted.map_err(|error| failed("delete", &title(manifest), error))?.is_some())
+        Ok(deleted.map_err(|error| failed("delete", &title(manifest), &error))?.is_some())
     }
 
     /// What `select` makes of the objects of all namespaces. `None` if the cluster does not serve the resource.
@@ -96,7 +96,7 @@ impl Cluster {
         let mut selected = Vec::new();
         loop {
             let page = unless_missing(call(api.list(&parameters)).await);
-            let Some(page) = page.map_err(|error| failed("list", &resource.plural, error))? else { return Ok(None) };
+            let Some(page) = page.map_err(|error| failed("list", &resource.plural, &error))? else { return Ok(None) };
             selected.extend(page.items.iter().filter_map(|object| select(&json!(object))));
             parameters.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
             if parameters.continue_token.is_none() {
@@ -156,10 +156,6 @@ fn unless_missing<T>(result: Result<T, WriteError>) -> Result<Option<T>, WriteEr
     }
 }
 
-fn failed(verb: &str, what: &str, error: WriteError) -> InstallError {
-    let reason = match error {
-        WriteError::Api(kube::Error::Api(status)) => status.message,
-        other => types::error_chain(&other),
-    };
-    InstallError::Api { action: format!("{verb} {what}"), reason }
+fn failed(verb: &str, what: &str, error: &WriteError) -> InstallError {
+    InstallError::Api { action: format!("{verb} {what}"), reason: error.to_string() }
 }

@@ -128,7 +128,7 @@ fn permissions() -> Vec<Value> {
         rule
     };
     let read = ["get", "list", "watch"];
-    let manage = ["list", "watch", "create", "patch", "delete"];
+    let manage = ["get", "list", "watch", "create", "patch", "delete"];
     let webhooks = ["mutatingwebhookconfigurations", "validatingwebhookconfigurations"];
     let mut rules = vec![
         // The mirror.

@@ -30,7 +30,7 @@ use resources::{
 };
 use serde_json::Value;
 use tokio::{
-    sync::{Notify, mpsc},
+    sync::{Notify, mpsc, watch::Receiver},
     time::interval,
 };
 
@@ -39,7 +39,7 @@ use self::{
     object::{Parsing, describe},
     state::{State, Update},
 };
-use crate::context::Context;
+use crate::context::{Context, DeployFailures};
 
 /// Updates that wait for the next commit. When it is full, the watches wait.
 const UPDATES_MAX: usize = 1024;
@@ -81,7 +81,11 @@ pub(crate) fn review(object: &Value) -> Review {
 ///
 /// # Errors
 /// The store has failed, or another member has taken over.
-pub(crate) async fn run(context: &Context, fence: Comparison) -> Result<(), ClientError> {
+pub(crate) async fn run(
+    context: &Context,
+    fence: Comparison,
+    failures: Receiver<DeployFailures>,
+) -> Result<(), ClientError> {
     let state = Mutex::new(State::new(context.config_store.owned_by(&author().owner()).await?));
     let changed = Notify::new();
     let (sender, updates) = mpsc::channel(UPDATES_MAX);
@@ -89,7 +93,7 @@ pub(crate) async fn run(context: &Context, fence: Comparison) -> Result<(), Clie
     tokio::select! {
         failed = Box::pin(commit(context, fence, &state, updates, &changed)) => failed.map(|never| match never {}),
         _ = join(Box::pin(watch::run(&context.api, &sender)), join_all(named)) => Ok(()),
-        never = Box::pin(status::run(context, &state, &changed)) => match never {},
+        never = Box::pin(status::run(context, &state, &changed, failures)) => match never {},
     }
 }
 

@@ -17,6 +17,7 @@ use super::{
     kinds::{LISTED_FIRST, Source, stage},
     object::{Details, Object, ObjectKey, describe},
 };
+use crate::context::DeployFailures;
 
 /// What a watch has seen.
 #[derive(Debug)]
@@ -57,6 +58,7 @@ pub(super) struct View {
     pub(super) addresses: BTreeMap<(String, String), Vec<Value>>,
     /// The Gateways with a ready pod, by namespace and gateway label.
     pub(super) ready_gateways: BTreeSet<(String, String)>,
+    pub(super) deploy_failures: DeployFailures,
 }
 
 #[derive(Debug, Default)]

@@ -193,8 +193,9 @@ impl Subject<'_> {
         let assigned =
             view.addresses.get(&(namespace.clone(), self.entry.object.uid.clone())).cloned().unwrap_or_default();
         let is_ready = view.ready_gateways.contains(&(namespace.clone(), gateway_label(&self.id.name)));
+        let failure = view.deploy_failures.get(&self.id).map(|failure| ("NoResources", shortened(failure).to_owned()));
         if is_true(ours, PROGRAMMED)
-            && let Some((reason, message)) = why_not_serving(&self.custom.spec, &assigned, is_ready)
+            && let Some((reason, message)) = failure.or_else(|| why_not_serving(&self.custom.spec, &assigned, is_ready))
         {
             set(ours, self.failed(PROGRAMMED, reason, &message));
         }

@@ -25,7 +25,7 @@ use proto::mesh::ProxiesResponse;
 use serde_json::{Value, json};
 use tasks::Backoff;
 use tokio::{
-    sync::Notify,
+    sync::{Notify, watch::Receiver},
     task::spawn_blocking,
     time::{Instant, sleep, sleep_until, timeout},
 };
@@ -38,7 +38,10 @@ use super::{
     state::{State, View},
     watch::REQUEST_TIMEOUT,
 };
-use crate::{context::Context, names::FIELD_MANAGER};
+use crate::{
+    context::{Context, DeployFailures},
+    names::FIELD_MANAGER,
+};
 
 /// A round waits this long for more changes, and for the acknowledgements of proxies.
 const DEBOUNCE: Duration = Duration::from_millis(50);
@@ -66,7 +69,12 @@ struct Written {
 }
 
 /// Writes a round whenever the configuration has changed, or `changed` is notified.
-pub(super) async fn run(context: &Context, state: &Mutex<State>, changed: &Notify) -> Infallible {
+pub(super) async fn run(
+    context: &Context,
+    state: &Mutex<State>,
+    changed: &Notify,
+    mut failures: Receiver<DeployFailures>,
+) -> Infallible {
     let mut configuration = context.configuration.clone();
     let mut writer =
         Writer { context, acknowledged: 0, incomplete_since: None, written: BTreeMap::new(), events: BTreeSet::new() };
@@ -76,6 +84,7 @@ pub(super) async fn run(context: &Context, state: &Mutex<State>, changed: &Notif
     loop {
         tokio::select! {
             () = changed.notified() => backoff.reset(),
+            Ok(()) = failures.changed() => {}
             Ok(()) = configuration.changed() => {
                 let now = configuration.borrow_and_update().clone();
                 if now.zip(snapshot.as_ref()).is_some_and(|(now, last)| now.snapshot.differs_in_workloads_only(last)) {
@@ -88,7 +97,8 @@ pub(super) async fn run(context: &Context, state: &Mutex<State>, changed: &Notif
         retry_at = None;
         sleep(DEBOUNCE).await;
         let compiled = configuration.borrow_and_update().clone();
-        let view = state.lock().view();
+        let view =
+            state.lock().view().map(|view| View { deploy_failures: failures.borrow_and_update().clone(), ..view });
         let Some((compiled, view)) = compiled.zip(view) else { continue };
         snapshot = Some(compiled.snapshot.clone());
         if !writer.round(compiled, Arc::new(view)).await {
