@@ -352,8 +352,13 @@ impl Member {
 
     /// The service by which new members join, for the mesh port. An administrator creates member tokens; a new member
     /// uses one.
-    pub fn membership(&self, issuer: Arc<Issuer>) -> MembershipServer<impl Membership> {
-        MembershipServer::new(JoinService { core: Arc::clone(&self.core), issuer })
+    /// With `pods`, the servers' pods in Kubernetes may join with their service account tokens.
+    pub fn membership(
+        &self,
+        issuer: Arc<Issuer>,
+        pods: Option<Arc<dyn ca::PodAttestor>>,
+    ) -> MembershipServer<impl Membership> {
+        MembershipServer::new(JoinService { core: Arc::clone(&self.core), issuer, pods })
     }
 
     /// The CA's ledger as this member has applied it.

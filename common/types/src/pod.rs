@@ -25,6 +25,8 @@ pub const PRE_STOP_PATH: &str = "/pre-stop";
 
 /// The audience of the service account token with which a pod gets its certificate.
 pub const TOKEN_AUDIENCE: &str = "meshstore.io";
+/// The service account of the servers' pods, in [`SYSTEM_NAMESPACE`](crate::SYSTEM_NAMESPACE). They join the cluster with its tokens.
+pub const SERVER_ACCOUNT: &str = "meshstore";
 
 /// The label of a pod's `WorkloadEntry` and of its certificates that has its UID. Only the entry of a pod has it.
 pub const UID_LABEL: &str = "meshstore.io/pod-uid";

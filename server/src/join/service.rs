@@ -1,17 +1,20 @@
 //! The service with which members join.
 //!
 //! - Only an administrator can create join tokens. Only the holder of one can join.
+//! - In Kubernetes, a server's pod joins with its service account token instead. It replaces the member of its name, whose
+//!   volume it has lost. So each repetition of its request gets another member ID.
 //! - The cluster adds the member before it responds. Joining is idempotent: the same request gets the same
 //!   response again.
 
 use std::{sync::Arc, time::Duration};
 
-use ca::{IssueError, Issuer, JoinToken, Rejection};
+use ca::{AttestedPod, IssueError, Issuer, JoinToken, PodAttestor, Rejection};
 use proto::member::{self as pb, membership_server::Membership};
 use raft::{ChangeError, Member, MemberId, Node};
 use tls::{CaCertHash, PeerInfo};
 use tonic::{Request, Response, Status};
 use tracing::info;
+use types::{Namespace, SYSTEM_NAMESPACE, ServiceAccount, pod::SERVER_ACCOUNT};
 
 use crate::{
     clock::unix_time,
@@ -31,6 +34,8 @@ use crate::{
 pub(crate) struct JoinService {
     pub(crate) core: Arc<Core>,
     pub(crate) issuer: Arc<Issuer>,
+    /// Without it, service account tokens are rejected.
+    pub(crate) pods: Option<Arc<dyn PodAttestor>>,
 }
 
 impl JoinService {
@@ -43,6 +48,36 @@ impl JoinService {
         }
         info!(spiffe_id = %peer, "refused to create a join token: the caller is not the administrator");
         Err(Status::permission_denied("only the cluster's administrator can do this"))
+    }
+
+    /// Checks that a member of this name can be added, and removes the one that it replaces.
+    async fn prepare_for(&self, name: &str, learner: bool, replaces: Option<MemberId>) -> Result<(), Status> {
+        let members = self.core.raft.members();
+        check_name(name, &members, replaces)?;
+        let own = members.iter().find(|member| member.id == self.core.member);
+        let is_reached = own.is_some_and(|own| own.node.peer_urls.iter().any(|url| is_secure(url)));
+        if !is_reached || !self.core.connections.is_open() {
+            return Err(peer_port_disabled());
+        }
+        if learner && learners(&members) >= self.core.config.learners_max {
+            return Err(too_many_learners());
+        }
+        if let Some(replaced) = replaces {
+            self.core.raft.remove(replaced).await.map_err(|error| not_changed(&error))?;
+            info!(member = %replaced, "removed a member that is being replaced");
+        }
+        Ok(())
+    }
+
+    /// Exchanges the service account token of a server's pod for a join token.
+    async fn token_for_pod(&self, token: &str, name: &str) -> Result<JoinToken, Status> {
+        let (namespace, account, pod) = self.pods.as_ref().ok_or_else(unknown_token)?.attest(token).await?;
+        check_server_pod(&namespace, &account, &pod, name)?;
+        self.core.wait_for_read_index().await?;
+        let replaces = self.core.raft.members().iter().find(|member| member.node.name == name).map(|member| member.id);
+        self.prepare_for(name, false, replaces).await?;
+        let created = self.issuer.create_member_token(name.to_owned(), false, None).await;
+        Ok(created.map_err(|error| token_error(&error))?.0)
     }
 
     /// The keys of the cluster's CAs, which all members have.
@@ -88,21 +123,8 @@ impl Membership for JoinService {
             Err(_) => return Err(Status::invalid_argument("ttl_seconds is negative")),
         };
         self.core.wait_for_read_index().await?;
-        let members = self.core.raft.members();
         let replaces = Some(MemberId(replaces)).filter(|replaces| replaces.0 != 0);
-        check_name(&name, &members, replaces)?;
-        let own = members.iter().find(|member| member.id == self.core.member);
-        let is_reached = own.is_some_and(|own| own.node.peer_urls.iter().any(|url| is_secure(url)));
-        if !is_reached || !self.core.connections.is_open() {
-            return Err(peer_port_disabled());
-        }
-        if learner && learners(&members) >= self.core.config.learners_max {
-            return Err(too_many_learners());
-        }
-        if let Some(replaced) = replaces {
-            self.core.raft.remove(replaced).await.map_err(|error| not_changed(&error))?;
-            info!(member = %replaced, "removed a member that is being replaced");
-        }
+        self.prepare_for(&name, learner, replaces).await?;
         let oldest_ca = self.issuer.oldest_ca().map_err(|error| token_error(&error))?;
         let ca_cert_hash = CaCertHash::of(&oldest_ca.issuing).to_string();
         let (token, expires) =
@@ -120,8 +142,11 @@ impl Membership for JoinService {
             nonce.as_ref().try_into().map_err(|_| Status::invalid_argument("the nonce must have 32 bytes"))?;
         let urls = peer_urls(&urls).filter(|urls| urls.iter().all(|url| is_secure(url)));
         let urls = urls.ok_or_else(|| Status::invalid_argument("peer URLs must have the form https://HOST:PORT"))?;
-        let token = JoinToken::parse(&token).ok_or_else(unknown_token)?;
         self.issuer.admit_token_from(from).map_err(|error| token_error(&error))?;
+        let token = match JoinToken::parse(&token) {
+            Some(token) => token,
+            None => self.token_for_pod(&token, &name).await?,
+        };
         self.core.wait_for_read_index().await?;
         let ledger = self.issuer.ledger();
         let record = ledger.member_token(&token.hash()).map_err(|error| Status::unknown(error.to_string()))?;
@@ -178,6 +203,23 @@ fn check_name(name: &str, members: &[Member], replaces: Option<MemberId>) -> Res
     Ok(())
 }
 
+/// A member gets the keys of the CAs. So only a server's pod may become one, and only that of its own name.
+fn check_server_pod(
+    namespace: &Namespace,
+    account: &ServiceAccount,
+    pod: &AttestedPod,
+    name: &str,
+) -> Result<(), Status> {
+    if namespace.as_str() == SYSTEM_NAMESPACE && account.as_str() == SERVER_ACCOUNT && pod.name == name {
+        return Ok(());
+    }
+    Err(Status::permission_denied(format!(
+        "the pod {namespace}/{} cannot join as a member: it must have the member's name and the service account \
+         {SYSTEM_NAMESPACE}/{SERVER_ACCOUNT}",
+        pod.name
+    )))
+}
+
 fn unknown_token() -> Status {
     Status::permission_denied(
         "there is no such join token in this cluster: it has expired, or belongs to another cluster. Create a new one with \
@@ -201,5 +243,29 @@ fn token_error(error: &IssueError) -> Status {
         IssueError::Busy | IssueError::RateLimited { .. } => Status::resource_exhausted(error.to_string()),
         IssueError::Log(_) => Status::unavailable(error.to_string()),
         _ => Status::failed_precondition(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_pod_of_a_server_joins_and_only_by_its_own_name() {
+        let pod = AttestedPod { name: "meshstore-1".to_owned(), uid: "1".to_owned(), node: String::new() };
+        for (namespace, account, name, expected) in [
+            ("meshstore-system", "meshstore", "meshstore-1", true),
+            ("meshstore-system", "meshstore", "meshstore-0", false),
+            ("meshstore-system", "default", "meshstore-1", false),
+            ("default", "meshstore", "meshstore-1", false),
+        ] {
+            let namespace = Namespace::parse(namespace).unwrap();
+            let account = ServiceAccount::parse(account).unwrap();
+            assert_eq!(
+                check_server_pod(&namespace, &account, &pod, name).is_ok(),
+                expected,
+                "{namespace}/{account} {name}"
+            );
+        }
     }
 }
