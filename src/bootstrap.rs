@@ -123,7 +123,7 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
     let limits = ca::Limits::default();
     let admin_ttl = limits.admin_ttl;
     let issuer = Issuer::new(log, member.ledger(), signer, limits);
-    let credentials = write_admin(&issuer, &trust_domain, admin_ttl, settings).await?;
+    let credentials = write_admin(&issuer, admin_ttl, &settings.credentials_dir).await?;
     let tokens = write_tokens(&issuer, settings).await?;
     let ca_init = member.ledger().ca_init()?.context("the CA was created above")?;
     let mut member_tokens = Vec::new();
@@ -179,15 +179,17 @@ fn random_trust_domain() -> TrustDomain {
     TrustDomain::parse(&format!("mesh-{number:012x}")).expect("letters and digits")
 }
 
-async fn write_admin(
-    issuer: &Issuer,
-    trust_domain: &TrustDomain,
-    ttl: Duration,
-    settings: &Settings,
-) -> anyhow::Result<[PathBuf; 3]> {
-    let id = types::SpiffeId::admin(trust_domain.clone());
+/// The administrator's certificate, its key, and the trust bundle.
+pub(crate) fn admin_files(directory: &Path) -> [PathBuf; 3] {
+    ["admin.crt", "admin.key", "ca.crt"].map(|name| directory.join(name))
+}
+
+/// Issues a certificate for the administrator, and writes the [`admin_files`].
+pub(crate) async fn write_admin(issuer: &Issuer, ttl: Duration, directory: &Path) -> anyhow::Result<[PathBuf; 3]> {
+    make_dir(directory, 0o755)?;
+    let id = types::SpiffeId::admin(issuer.trust_domain()?);
     let admin = issuer.issue_own(id, Vec::new(), Vec::new(), ttl).await?;
-    let paths = ["admin.crt", "admin.key", "ca.crt"].map(|name| settings.credentials_dir.join(name));
+    let paths = admin_files(directory);
     write_private(&paths[0], admin.certificate().presented_chain_pem().as_bytes())?;
     write_private(&paths[1], admin.key_pem().as_bytes())?;
     let roots = tls::write_public(&paths[2], admin.certificate().roots_pem().as_bytes());

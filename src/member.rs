@@ -10,6 +10,7 @@
 //! - The member's supervisor is that of the process: every long-running task is spawned in one of its groups.
 //! - All ports are opened before the store starts, so that a port in use is reported at once.
 
+mod admin_credentials;
 mod certificate_ledger;
 mod dashboard;
 mod dispatch;
@@ -37,7 +38,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub(crate) use self::kubernetes_cluster::KubernetesSettings;
+pub(crate) use self::kubernetes_cluster::{KubernetesSettings, ServerPod};
 use self::{kubernetes_cluster::KubernetesCluster, mesh_port::MeshPort, raft_thread::RaftThread};
 
 /// How long requests and streams may take to finish at a shutdown.
@@ -151,7 +152,7 @@ pub(crate) async fn run(settings: Settings, stop: CancellationToken) -> anyhow::
     let listeners = member.supervisor().group(stop.clone());
     serve_peers(&member, peer_ports, &raft_thread)?;
     let services = client_services(&member).await;
-    let mesh = MeshPort::open(&member, &settings)?;
+    let mesh = MeshPort::open(&member, &settings, kubernetes.as_ref().and_then(KubernetesCluster::member_attestor))?;
     let issuer = mesh.as_ref().map(MeshPort::issuer);
     let metrics = mesh.as_ref().map(MeshPort::metrics);
     let dashboard = DashboardSite::default();

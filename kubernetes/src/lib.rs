@@ -28,8 +28,9 @@ pub use kube::Client as ApiClient;
 
 pub use self::{
     context::{AllProxies, Context, Settings},
-    names::{MESH_PORT, WEBHOOK_PORT, server_host},
+    names::{MESH_PORT, WEBHOOK_PORT, server_host, server_name},
     token_review::TokenReviewer,
+    trust_bundle::published_trust_bundle,
 };
 
 /// The leader election lock of the member that mirrors and writes, and its TTL.

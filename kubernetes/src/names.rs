@@ -3,7 +3,7 @@
 /// The field manager of our writes to the API server.
 pub(crate) const FIELD_MANAGER: &str = "meshstore";
 /// The name of the servers' `StatefulSet`, `Service` and `ServiceAccount` in [`types::SYSTEM_NAMESPACE`], and of both webhook configurations.
-pub(crate) const SERVER: &str = "meshstore";
+pub(crate) const SERVER: &str = types::pod::SERVER_ACCOUNT;
 /// The mesh port of that Service.
 pub const MESH_PORT: u16 = 15_012;
 /// The port on which a server serves the admission webhooks.
@@ -21,6 +21,11 @@ pub(crate) const VALIDATE_PATH: &str = "/validate";
 pub(crate) const INJECT_PATH: &str = "/inject";
 /// The path of the webhook that warns of the pod templates of workloads.
 pub(crate) const WARN_PATH: &str = "/warn";
+
+/// The name of a server's pod, and of its member.
+pub fn server_name(ordinal: u8) -> String {
+    format!("{SERVER}-{ordinal}")
+}
 
 /// The DNS name of the servers' Service.
 pub fn server_host() -> String {

@@ -61,10 +61,14 @@ pub(crate) fn container(settings: &Settings, role: &str, arguments: &[String]) -
     })
 }
 
+/// For a projected volume: the file `token`, with the pod's service account token for the mesh.
+pub(crate) fn token_source() -> Value {
+    json!({"serviceAccountToken": {"audience": TOKEN_AUDIENCE, "expirationSeconds": TOKEN_SECONDS, "path": "token"}})
+}
+
 /// The volumes that [`container`] mounts. The private key stays in memory.
 pub(crate) fn volumes() -> [Value; 2] {
-    let token = json!({"audience": TOKEN_AUDIENCE, "expirationSeconds": TOKEN_SECONDS, "path": "token"});
-    let sources = json!([{"serviceAccountToken": token}, {"configMap": {"name": TRUST_BUNDLE_CONFIG_MAP}}]);
+    let sources = json!([token_source(), {"configMap": {"name": TRUST_BUNDLE_CONFIG_MAP}}]);
     [
         json!({"name": "meshstore-identity", "projected": {"sources": sources}}),
         json!({"name": "meshstore-state", "emptyDir": {"medium": "Memory"}}),

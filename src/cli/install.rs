@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use kubernetes::install::{self, Cluster, Flags, InstallError, Plan};
 use serde_json::json;
 
@@ -26,12 +27,15 @@ const PODS_SHOWN: usize = 50;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore install --image registry.example.com/meshstore:1
-  meshstore install --context staging --istio-injection --mtls permissive
+  meshstore install --context staging --servers 3 --istio-injection --mtls permissive
   meshstore install --dry-run > meshstore.yaml")]
 pub(crate) struct InstallArgs {
     /// Image of the server, sidecars and gateways; 'make image' builds it [default: meshstore:VERSION]
     #[arg(long)]
     image: Option<String>,
+    /// Number of servers; three tolerate the loss of one. It cannot be reduced later [default: 1]
+    #[arg(long, value_name = "COUNT", value_parser = PossibleValuesParser::new(["1", "3"]).try_map(|count| count.parse::<u8>()))]
+    servers: Option<u8>,
     /// Whether the workloads of a new mesh accept plaintext [default: permissive if pods run outside kube-*, else strict]
     #[arg(long, value_name = "MODE", value_enum)]
     mtls: Option<MtlsMode>,
@@ -105,6 +109,7 @@ impl InstallArgs {
         let cluster = self.cluster.open().await?;
         let flags = Flags {
             image: self.image,
+            servers: self.servers,
             strict_mtls: self.mtls.map(|mode| mode == MtlsMode::Strict),
             istio_injection: self.istio_injection,
             storage_class: self.storage_class,

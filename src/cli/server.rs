@@ -14,6 +14,7 @@ mod kubernetes_flags;
 mod member;
 mod peers;
 mod ports;
+mod stateful_set;
 mod traces;
 mod unsupported_flags;
 
@@ -150,7 +151,8 @@ impl Args {
             && !args.peers.is_requested();
         let mtls = args.mtls;
         let settings = args.resolve()?;
-        let is_created = is_default && first_start::create_mesh(&settings, mtls).await?;
+        let pod = settings.kubernetes.as_ref().and_then(|kubernetes| kubernetes.pod.clone());
+        let is_created = is_default && pod.is_none() && first_start::create_mesh(&settings, mtls).await?;
         // The manifest of a pod has the flag at each start.
         if mtls.is_some() && !is_created && settings.kubernetes.is_none() {
             warn_of_unused_mtls_flag();
@@ -160,7 +162,16 @@ impl Args {
             let text = file_flags.add_flag(file_of(&error), types::error_chain(error.as_ref()));
             Failure::from_text(text)
         };
-        signals::until_stopped(|stop| async { running::run(settings, stop).await.map_err(failed) }).await
+        signals::until_stopped(|stop| async {
+            if let Some(pod) = &pod {
+                Box::pin(stateful_set::become_member(&settings.member, pod, mtls, &stop)).await?;
+            }
+            if stop.is_cancelled() {
+                return Ok(());
+            }
+            running::run(settings, stop).await.map_err(failed)
+        })
+        .await
     }
 
     /// Resolves flags and defaults.

@@ -67,8 +67,12 @@ pub(super) struct MeshPort {
 }
 
 impl MeshPort {
-    /// `None` if the cluster has no trust domain.
-    pub(super) fn open(member: &Member, settings: &Settings) -> anyhow::Result<Option<Self>> {
+    /// `None` if the cluster has no trust domain. `pods` authenticates the pods that join as members.
+    pub(super) fn open(
+        member: &Member,
+        settings: &Settings,
+        pods: Option<Arc<dyn ca::PodAttestor>>,
+    ) -> anyhow::Result<Option<Self>> {
         let key_store = workload_ca_keys(&settings.member.data_dir);
         if member.ledger().ca_init()?.is_none() && !key_store.exists() {
             return Ok(None);
@@ -92,7 +96,7 @@ impl MeshPort {
             listener: bind(settings.listen_mesh, "--listen-mesh-addr")?,
             client: Client::in_process(member.control_plane_routes()),
             cipher: cipher(signer),
-            membership: Routes::new(member.membership(Arc::clone(&identity.issuer))),
+            membership: Routes::new(member.membership(Arc::clone(&identity.issuer), pods)),
             supervisor: member.supervisor().clone(),
             tasks,
             key_store,
@@ -184,6 +188,7 @@ impl MeshPort {
         acme::start(acme, &tasks);
         let pods = kubernetes.as_ref().map(KubernetesCluster::pod_attestor);
         if let Some(cluster) = kubernetes {
+            cluster.keep_admin_credentials(&identity.issuer, limits.issuing.admin_ttl, &credentials, &tasks);
             cluster.start(client.clone(), &control, all_proxies(observe.clone()), credentials.clone(), &tasks);
         }
         let federation = Federation::new(federation::Config {

@@ -39,6 +39,12 @@ pub enum InstallError {
         "--mtls applies only to a new mesh. Leave it out, and apply a PeerAuthentication in the namespace istio-system"
     )]
     MtlsChanged,
+    /// The flag has fewer servers than the mesh.
+    #[error("the mesh has {0} servers, and cannot have fewer: the rest would lose their quorum. Leave out --servers")]
+    FewerServers(u8),
+    /// The servers belong to a release of Helm.
+    #[error("Helm has installed this mesh: change it with 'helm upgrade'")]
+    ManagedByHelm,
     /// The time to wait is over.
     #[error("timed out: {0}")]
     Timeout(String),

@@ -7,11 +7,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use types::SYSTEM_NAMESPACE;
 
+use super::stateful_set::{self, PEER_PORT, PEERS, labels};
 use crate::{
     mirror::custom_kinds,
     names::{
         INJECT_LABEL, INJECT_PATH, ISTIO_INJECT_LABEL, MESH_PORT, SERVER, TRUST_BUNDLE_CONFIG_MAP, VALIDATE_PATH,
-        WARN_PATH, WEBHOOK_PORT, server_host,
+        WARN_PATH, WEBHOOK_PORT,
     },
 };
 
@@ -19,29 +20,31 @@ use crate::{
 pub(super) const OPTIONS_ANNOTATION: &str = "meshstore.io/install-options";
 /// The name of the webhook that validates resources.
 pub(super) const VALIDATING_WEBHOOK: &str = "validate.meshstore.io";
-/// The size of the server's volume.
-pub(super) const VOLUME_SIZE: &str = "10Gi";
 
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 const RBAC: &str = "rbac.authorization.k8s.io";
-/// The mount point of the volume. It is the working directory, where commands find `credentials/`.
-const DIRECTORY: &str = "/var/lib/meshstore";
-const SERVER_UID: u32 = 65_532;
-/// The port of health checks and metrics. Source: kubeadm's etcd.
-const METRICS_PORT: u16 = 2381;
 
 /// The choices of an installation.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Options {
     /// The image of the server, of sidecars and of gateways.
     pub image: String,
+    /// The number of servers: 1 or 3.
+    pub servers: u8,
     /// Whether the mesh was created with STRICT mTLS.
     pub strict_mtls: bool,
     /// Whether Istio's labels turn injection on, too.
     pub istio_injection: bool,
     /// The class of the server's volume. `None` for the cluster's default.
     pub storage_class: Option<String>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        let image = format!("meshstore:{}", env!("CARGO_PKG_VERSION"));
+        Self { image, servers: 1, strict_mtls: false, istio_injection: false, storage_class: None }
+    }
 }
 
 pub(super) fn namespace(options: &Options) -> Value {
@@ -94,8 +97,8 @@ pub(super) fn gateway_class() -> Value {
     json!({"apiVersion": format!("{GATEWAY_API}/v1"), "kind": "GatewayClass", "metadata": {"name": SERVER}, "spec": spec})
 }
 
-/// The server and its permissions, in the order of their creation.
-pub(super) fn server(options: &Options) -> [Value; 5] {
+/// The servers and their permissions, in the order of their creation.
+pub(super) fn server(options: &Options) -> [Value; 7] {
     let metadata = json!({"name": SERVER, "namespace": SYSTEM_NAMESPACE});
     let rbac = format!("{RBAC}/v1");
     let ports = json!([
@@ -113,12 +116,19 @@ pub(super) fn server(options: &Options) -> [Value; 5] {
             "subjects": [{"kind": "ServiceAccount", "name": SERVER, "namespace": SYSTEM_NAMESPACE}],
         }),
         json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": {"selector": labels(), "ports": ports}}),
-        json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": stateful_set(options)}),
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": PEERS, "namespace": SYSTEM_NAMESPACE}, "spec": {
+            "clusterIP": "None",
+            // A server is ready only once it has reached a quorum, by these names.
+            "publishNotReadyAddresses": true,
+            "selector": labels(),
+            "ports": [{"name": "tls-peer", "port": PEER_PORT, "targetPort": PEER_PORT, "protocol": "TCP"}],
+        }}),
+        json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": metadata, "spec": {
+            "maxUnavailable": 1,
+            "selector": {"matchLabels": labels()},
+        }}),
+        json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": metadata, "spec": stateful_set::spec(options)}),
     ]
-}
-
-fn labels() -> Value {
-    json!({"app.kubernetes.io/name": SERVER, "app.kubernetes.io/component": "server"})
 }
 
 fn permissions() -> Vec<Value> {
@@ -159,65 +169,6 @@ fn plurals_by_group() -> BTreeMap<&'static str, Vec<&'static str>> {
         groups.entry(kind.group()).or_default().push(kind.names().plural);
     }
     groups
-}
-
-fn stateful_set(options: &Options) -> Value {
-    let arguments = [
-        "server".to_owned(),
-        "--data-dir=data".to_owned(),
-        format!("--mtls={}", if options.strict_mtls { "strict" } else { "permissive" }),
-        format!("--listen-mesh-addr=0.0.0.0:{MESH_PORT}"),
-        format!("--advertise-mesh-addr={}:{MESH_PORT}", server_host()),
-        format!("--listen-metrics-urls=http://0.0.0.0:{METRICS_PORT}"),
-        "--kubernetes".to_owned(),
-        format!("--kubernetes-image={}", options.image),
-    ];
-    let probe = |path: &str, period: u32, failures: u32| {
-        let request = json!({"path": path, "port": METRICS_PORT});
-        json!({"httpGet": request, "periodSeconds": period, "timeoutSeconds": 5, "failureThreshold": failures})
-    };
-    let port = |name: &str, port: u16| json!({"name": name, "containerPort": port, "protocol": "TCP"});
-    let container = json!({
-        "name": "server",
-        "image": options.image,
-        "args": arguments,
-        "workingDir": DIRECTORY,
-        "ports": [port("mesh", MESH_PORT), port("webhooks", WEBHOOK_PORT), port("metrics", METRICS_PORT)],
-        "resources": {"requests": {"cpu": "100m", "memory": "256Mi"}},
-        "securityContext": {"allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true, "capabilities": {"drop": ["ALL"]}},
-        "startupProbe": probe("/readyz", 1, 600),
-        "readinessProbe": probe("/readyz", 5, 3),
-        "livenessProbe": probe("/livez", 10, 8),
-        "terminationMessagePolicy": "FallbackToLogsOnError",
-        "volumeMounts": [{"name": "data", "mountPath": DIRECTORY}],
-    });
-    let pod = json!({
-        "serviceAccountName": SERVER,
-        // They would set MESHSTORE_PORT and more.
-        "enableServiceLinks": false,
-        "securityContext": {
-            "runAsUser": SERVER_UID,
-            "runAsGroup": SERVER_UID,
-            "runAsNonRoot": true,
-            "fsGroup": SERVER_UID,
-            // Otherwise each start would open the private keys to the group.
-            "fsGroupChangePolicy": "OnRootMismatch",
-            "seccompProfile": {"type": "RuntimeDefault"},
-        },
-        "containers": [container],
-    });
-    let mut claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": VOLUME_SIZE}}});
-    if let Some(class) = &options.storage_class {
-        claim["storageClassName"] = json!(class);
-    }
-    json!({
-        "replicas": 1,
-        "serviceName": SERVER,
-        "podManagementPolicy": "Parallel",
-        "selector": {"matchLabels": labels()},
-        "template": {"metadata": {"labels": labels()}, "spec": pod},
-        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
-    })
 }
 
 /// Both configurations of webhooks. The server owns their `caBundle`.
@@ -296,7 +247,10 @@ fn webhook(name: &str, path: &str, failure_policy: &str, rules: &[Value]) -> Val
 #[cfg(test)]
 mod tests {
     use k8s_openapi::{
-        api::{admissionregistration::v1::MutatingWebhookConfiguration, apps::v1::StatefulSet, rbac::v1::ClusterRole},
+        api::{
+            admissionregistration::v1::MutatingWebhookConfiguration, apps::v1::StatefulSet, core::v1::Service,
+            policy::v1::PodDisruptionBudget, rbac::v1::ClusterRole,
+        },
         apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
     };
     use serde::de::DeserializeOwned;
@@ -314,7 +268,9 @@ mod tests {
     fn kubernetes_knows_every_field() {
         let options = Options { istio_injection: true, storage_class: Some("fast".to_owned()), ..Options::default() };
         assert_known_fields::<ClusterRole>(&server(&options)[1]);
-        assert_known_fields::<StatefulSet>(&server(&options)[4]);
+        assert_known_fields::<Service>(&server(&options)[4]);
+        assert_known_fields::<PodDisruptionBudget>(&server(&options)[5]);
+        assert_known_fields::<StatefulSet>(&server(&options)[6]);
         assert_known_fields::<MutatingWebhookConfiguration>(&webhooks(&options)[0]);
         assert_known_fields::<CustomResourceDefinition>(&crd(Kind::VirtualService).unwrap());
         assert_eq!(crd(Kind::GatewayClass), None);

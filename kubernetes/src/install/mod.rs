@@ -1,14 +1,17 @@
 //! Installs the mesh in a cluster, and removes it.
 //!
-//! Owns: the namespace `meshstore-system`, the server in it, its permissions, the webhook configurations and the `GatewayClass`.
+//! Owns: the namespace `meshstore-system`, the servers in it, their permissions, the webhook configurations and the `GatewayClass`.
 //!
 //! - Installing again changes nothing. An option that is not given keeps its value.
 //! - A CRD is only created, never changed or deleted.
 //! - The webhooks are registered last and removed first, so that they never block pods while there is no server.
 
+#[cfg(test)]
+mod chart;
 mod cluster;
 mod manifests;
 mod readiness;
+mod stateful_set;
 
 use std::time::Duration;
 
@@ -31,6 +34,8 @@ use crate::{mirror, names::TRUST_BUNDLE_CONFIG_MAP};
 pub struct Flags {
     /// See [`Options::image`].
     pub image: Option<String>,
+    /// See [`Options::servers`].
+    pub servers: Option<u8>,
     /// See [`Options::strict_mtls`].
     pub strict_mtls: Option<bool>,
     /// See [`Options::istio_injection`].
@@ -44,8 +49,12 @@ impl Flags {
         if self.strict_mtls.is_some_and(|strict| strict != installed.strict_mtls) {
             return Err(InstallError::MtlsChanged);
         }
+        if self.servers.is_some_and(|servers| servers < installed.servers) {
+            return Err(InstallError::FewerServers(installed.servers));
+        }
         Ok(Options {
             image: self.image.unwrap_or(installed.image),
+            servers: self.servers.unwrap_or(installed.servers),
             strict_mtls: installed.strict_mtls,
             istio_injection: self.istio_injection.unwrap_or(installed.istio_injection),
             storage_class: self.storage_class.or(installed.storage_class),
@@ -68,6 +77,11 @@ pub struct Plan {
 impl Plan {
     /// Reads the cluster, and changes nothing.
     pub async fn new(cluster: &Cluster, flags: Flags) -> Result<Self, InstallError> {
+        // Helm keeps its options elsewhere, and our defaults would replace them.
+        let [.., servers] = manifests::server(&Options::default());
+        if cluster.get(&servers).await?["metadata"]["annotations"]["meta.helm.sh/release-name"].is_string() {
+            return Err(InstallError::ManagedByHelm);
+        }
         let namespace = cluster.get(&manifests::namespace(&Options::default())).await?;
         let installed = text(&namespace["metadata"]["annotations"][manifests::OPTIONS_ANNOTATION]);
         let installed = serde_json::from_str::<Options>(installed).ok();
@@ -102,11 +116,11 @@ impl Plan {
         objects
     }
 
-    /// Applies the objects, and waits until the server and its webhooks work. `report` gets lines of progress.
+    /// Applies the objects, and waits until the servers and their webhooks work. `report` gets lines of progress.
     pub async fn apply(&self, cluster: &Cluster, timeout: Duration, report: &dyn Fn(&str)) -> Result<(), InstallError> {
         let deadline = Instant::now() + timeout;
         apply_all(cluster, &self.before_webhooks(), report).await?;
-        readiness::wait(deadline, report, || readiness::of_server(cluster)).await?;
+        readiness::wait(deadline, report, || readiness::of_servers(cluster, self.options.servers)).await?;
         let webhooks = manifests::webhooks(&self.options);
         apply_all(cluster, &webhooks, report).await?;
         readiness::wait(deadline, report, || readiness::of_webhooks(cluster, &webhooks)).await
@@ -121,7 +135,7 @@ async fn first_options(cluster: &Cluster, flags: &Flags) -> Result<Options, Inst
         let workload = |pod: &Value| is_workload(pod).then_some(());
         cluster.list(&ApiResource::erase::<Pod>(&()), workload).await?.unwrap_or_default().is_empty()
     };
-    Ok(Options { image: format!("meshstore:{}", env!("CARGO_PKG_VERSION")), strict_mtls, ..Options::default() })
+    Ok(Options { strict_mtls, ..Options::default() })
 }
 
 fn is_workload(pod: &Value) -> bool {
@@ -201,6 +215,7 @@ mod tests {
     fn an_option_keeps_its_value_unless_it_is_given() {
         let installed = Options {
             image: "registry.example/meshstore:1".to_owned(),
+            servers: 3,
             strict_mtls: true,
             istio_injection: true,
             storage_class: Some("fast".to_owned()),
@@ -210,6 +225,16 @@ mod tests {
         assert_eq!(flags.over(installed.clone()).unwrap(), Options { istio_injection: false, ..installed.clone() });
         let flipped = Flags { strict_mtls: Some(false), ..Flags::default() }.over(installed);
         assert!(matches!(flipped, Err(InstallError::MtlsChanged)));
+    }
+
+    #[test]
+    fn servers_are_added_but_never_removed() {
+        let flags = |servers| Flags { servers: Some(servers), ..Flags::default() };
+        let grown = flags(3).over(Options::default()).unwrap();
+        assert_eq!(grown.servers, 3);
+        let template = |options: &Options| stateful_set::spec(options)["template"].clone();
+        assert_eq!(template(&grown), template(&Options::default()), "the only server must not restart");
+        assert!(matches!(flags(1).over(grown), Err(InstallError::FewerServers(3))));
     }
 
     #[test]

@@ -8,9 +8,10 @@ use types::SYSTEM_NAMESPACE;
 
 use super::{
     cluster::{Cluster, InstallError, text},
-    manifests::{VALIDATING_WEBHOOK, VOLUME_SIZE},
+    manifests::VALIDATING_WEBHOOK,
+    stateful_set::VOLUME_SIZE,
 };
-use crate::names::{SERVER, WEBHOOK_PORT};
+use crate::names::{SERVER, WEBHOOK_PORT, server_name};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -34,21 +35,33 @@ pub(super) async fn wait<F: Future<Output = Result<Option<String>, InstallError>
     Ok(())
 }
 
-/// Why the server of the current template is not ready.
-pub(super) async fn of_server(cluster: &Cluster) -> Result<Option<String>, InstallError> {
+/// Why the servers of the current template are not all ready.
+pub(super) async fn of_servers(cluster: &Cluster, servers: u8) -> Result<Option<String>, InstallError> {
     let set = cluster.get(&own("apps/v1", "StatefulSet", SERVER)).await?;
-    let pod = cluster.get(&own("v1", "Pod", &format!("{SERVER}-0"))).await?;
-    let claim = cluster.get(&own("v1", "PersistentVolumeClaim", &format!("data-{SERVER}-0"))).await?;
-    Ok(server_obstacle(&set, &pod, &claim))
+    let mut missing = None;
+    // An update waits for the pod that it has replaced last, so the obstacle of a current pod comes first.
+    for name in (0..servers).map(server_name) {
+        let pod = cluster.get(&own("v1", "Pod", &name)).await?;
+        if !is_current(&set, &pod) {
+            missing = Some(format!("the StatefulSet has not created the pod {name}"));
+            continue;
+        }
+        let claim = cluster.get(&own("v1", "PersistentVolumeClaim", &format!("data-{name}"))).await?;
+        if let Some(obstacle) = server_obstacle(&pod, &claim) {
+            return Ok(Some(format!("{name}: {obstacle}")));
+        }
+    }
+    Ok(missing)
 }
 
-fn server_obstacle(set: &Value, pod: &Value, claim: &Value) -> Option<String> {
-    let is_current = set["status"]["observedGeneration"] == set["metadata"]["generation"]
+fn is_current(set: &Value, pod: &Value) -> bool {
+    !pod.is_null()
+        && set["status"]["observedGeneration"] == set["metadata"]["generation"]
         && set["status"]["updateRevision"] == pod["metadata"]["labels"]["controller-revision-hash"]
-        && pod["metadata"]["deletionTimestamp"].is_null();
-    if pod.is_null() || !is_current {
-        return Some(format!("the StatefulSet has not created the pod {SERVER}-0"));
-    }
+        && pod["metadata"]["deletionTimestamp"].is_null()
+}
+
+fn server_obstacle(pod: &Value, claim: &Value) -> Option<String> {
     let container = &pod["status"]["containerStatuses"][0];
     if container["ready"] == true {
         return None;
@@ -105,10 +118,10 @@ mod tests {
         let set = json!({"metadata": {"generation": 2}, "status": {"observedGeneration": 2, "updateRevision": "new"}});
         let pod = |revision: &str, container: Value| json!({"metadata": {"labels": {"controller-revision-hash": revision}}, "status": {"containerStatuses": [container]}});
         let claim = |phase: &str| json!({"status": {"phase": phase}});
-        assert_eq!(server_obstacle(&set, &pod("new", json!({"ready": true})), &claim("Bound")), None);
+        let ready = |revision: &str| pod(revision, json!({"ready": true}));
+        assert!(is_current(&set, &ready("new")) && !is_current(&set, &ready("old")) && !is_current(&set, &Value::Null));
+        assert_eq!(server_obstacle(&ready("new"), &claim("Bound")), None);
         for (pod, phase, expected) in [
-            (Value::Null, "Bound", "has not created"),
-            (pod("old", json!({"ready": true})), "Bound", "has not created"),
             (pod("new", Value::Null), "Pending", "no default StorageClass"),
             (pod("new", json!({"state": {"waiting": {"message": "no such image"}}})), "Bound", "no such image"),
             (
@@ -117,7 +130,7 @@ mod tests {
                 ": disk full",
             ),
         ] {
-            let obstacle = server_obstacle(&set, &pod, &claim(phase)).unwrap();
+            let obstacle = server_obstacle(&pod, &claim(phase)).unwrap();
             assert!(obstacle.contains(expected), "{obstacle}");
         }
     }

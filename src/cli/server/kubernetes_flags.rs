@@ -1,11 +1,17 @@
 //! The flags for Kubernetes.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+};
 
 use clap::builder::BoolishValueParser;
 
 use super::variable;
-use crate::{cli::failure::Failure, member::KubernetesSettings};
+use crate::{
+    cli::{failure::Failure, mesh::CREDENTIALS},
+    member::{KubernetesSettings, ServerPod},
+};
 
 /// Flags that make a server the control plane of a Kubernetes cluster.
 #[derive(Debug, Default, clap::Args)]
@@ -21,6 +27,9 @@ pub(super) struct KubernetesFlags {
     /// Address at which pods reach the mesh port [default: meshstore.meshstore-system.svc:15012]
     #[arg(long, value_name = "HOST:PORT", env = variable("kubernetes-server"), requires = "kubernetes")]
     kubernetes_server: Option<String>,
+    /// Service account token of a pod of 'meshstore install'. With an empty data directory, the server joins the other pods with it
+    #[arg(long, value_name = "FILE", env = variable("kubernetes-token-file"), requires = "kubernetes")]
+    kubernetes_token_file: Option<PathBuf>,
     /// Address of the admission webhooks [default: 0.0.0.0:15017]
     #[arg(long, value_name = "IP:PORT", env = variable("listen-webhook-addr"), requires = "kubernetes")]
     listen_webhook_addr: Option<SocketAddr>,
@@ -44,6 +53,9 @@ impl KubernetesFlags {
             .unwrap_or_else(|| format!("{}:{}", kubernetes::server_host(), kubernetes::MESH_PORT));
         Ok(Some(KubernetesSettings {
             controllers: kubernetes::Settings { image, server },
+            pod: self
+                .kubernetes_token_file
+                .map(|token_file| ServerPod { token_file, credentials_dir: CREDENTIALS.into() }),
             listen_webhooks: self
                 .listen_webhook_addr
                 .unwrap_or((Ipv4Addr::UNSPECIFIED, kubernetes::WEBHOOK_PORT).into()),
