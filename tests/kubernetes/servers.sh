@@ -1,0 +1,120 @@
+#!/usr/bin/env bash
+# The Helm chart, three servers and lost volumes, on the cluster of KUBECONFIG. run.sh starts it, as `servers.sh BINARY`.
+set -euo pipefail
+MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") TIMEOUT=120
+. "$HERE/lib.sh"
+CHART=$HERE/../../deploy/helm/meshstore
+
+system() { kubectl -n meshstore-system "$@"; }
+on() { system exec "meshstore-$1" -- meshstore "${@:2}"; } # ORDINAL ARGUMENT...
+chart() { helm "$1" meshstore "$CHART" --namespace meshstore-system "${@:2}"; } # COMMAND FLAG...
+roots() { system get configmap meshstore-trust-bundle -o jsonpath='{.data.ca\.crt}'; }
+members() { on 1 store member list; }
+refused() { # TEXT COMMAND...
+  local output
+  output=$("${@:2}" 2>&1) && fail "${*:2} has succeeded"
+  [[ $output == *"$1"* ]] || fail "${*:2} printed no '$1', but: $output"
+}
+# The cluster of run.sh has no StorageClass.
+provide_volume() {
+  [ "${KUBE_DIR:-}" ] || return 0
+  local path
+  path=$(mktemp -d "$KUBE_DIR/state/volume.XXXX")
+  chown 65532:65532 "$path"
+  kubectl create -f - <<<"{apiVersion: v1, kind: PersistentVolume, metadata: {generateName: meshstore-},
+    spec: {capacity: {storage: 10Gi}, accessModes: [ReadWriteOnce], hostPath: {path: '$path'}}}"
+}
+lose_volume() { # ORDINAL
+  system delete persistentvolumeclaim "data-meshstore-$1" --wait=false
+  system delete pod "meshstore-$1"
+  provide_volume
+}
+# Three voters have the first mesh with its data, and working credentials.
+expect_same_mesh() {
+  for ordinal in 0 1 2; do
+    expect True system get pod "meshstore-$ordinal" -o jsonpath='{.status.conditions[?(@.type=="Ready")].status}'
+    expect kept on $ordinal get marker
+    expect early on $ordinal mesh status
+  done
+  [[ $(members | wc -l) == 3 && $(members | grep -c ', false$') == 3 ]] || fail "these are not three voters: $(members)"
+  [ "$(roots)" = "$first_roots" ] || fail "the mesh has other roots"
+}
+start_pod() { # NAME
+  expect created kubectl -n meshstore-servers run "$1" --image "${BUSYBOX_IMAGE:-busybox:1.37}" --command -- sleep 1d
+  kubectl -n meshstore-servers wait --timeout ${TIMEOUT}s --for condition=Ready "pod/$1"
+}
+trap '(($? == 0)) || { system get pods,pvc -o wide; system logs -l app.kubernetes.io/name=meshstore --prefix --tail 40; } >&2' EXIT
+
+step "the chart has the objects of meshstore install"
+# One object a line. Helm creates the namespace, and install prints only the missing CRDs.
+objects() {
+  kubectl label --local -f - compared=true -o jsonpath='{@}{"\n"}' | grep -vE '"kind":"(Namespace|CustomResourceDefinition)"' | sort
+}
+compare() { # VALUES FLAG...
+  local ours helms
+  ours=$("$MESHSTORE" install --dry-run "${@:2}" | objects)
+  helms=$(chart template --api-versions gateway.networking.k8s.io/v1/GatewayClass --set "$1" | objects)
+  diff <(echo "$ours") <(echo "$helms") || fail "the chart differs with $1"
+}
+compare mtls=permissive --mtls permissive
+compare image=example.com/m:1,servers=3,mtls=strict,istioInjection=true,storageClass=fast \
+  --image example.com/m:1 --servers 3 --mtls strict --istio-injection --storage-class fast
+
+step "Helm installs one server"
+chart install --create-namespace --set "image=$MESHSTORE_IMAGE" --wait --timeout ${TIMEOUT}s
+expect CERTIFICATE roots
+on 0 mesh status
+apply_invalid() { kubectl apply --dry-run=server -f - <<<'{apiVersion: meshstore.io/v1, kind: RateLimit, metadata: {name: a}, spec: {b: 1}}'; }
+expect validate.meshstore.io apply_invalid
+refused 'helm upgrade' "$MESHSTORE" install
+
+step "the only server makes no second mesh on an empty volume"
+first_roots=$(roots)
+lose_volume 0
+expect 'restore a backup' system logs meshstore-0
+[ "$(roots)" = "$first_roots" ] || fail "the mesh has other roots"
+
+step "after a purge, there is a new mesh"
+helm uninstall meshstore --namespace meshstore-system
+"$MESHSTORE" uninstall --purge
+kubectl wait --timeout ${TIMEOUT}s --for delete namespace/meshstore-system
+provide_volume
+"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict
+expect CERTIFICATE roots
+[ "$(roots)" != "$first_roots" ] || fail "the mesh has the old roots"
+first_roots=$(roots)
+on 0 put marker kept
+kubectl create namespace meshstore-servers
+kubectl label namespace meshstore-servers meshstore.io/inject=enabled
+start_pod early
+
+step "one server becomes three, but three never one"
+"$MESHSTORE" install --servers 3
+expect_same_mesh
+refused quorum "$MESHSTORE" install --servers 1
+first_members=$(members)
+
+step "a rolling restart"
+system rollout restart statefulset/meshstore
+system rollout status statefulset/meshstore --timeout ${TIMEOUT}s
+expect_same_mesh
+
+step "all stop at once"
+system delete pod meshstore-0 meshstore-1 meshstore-2
+expect_same_mesh
+[ "$(members)" = "$first_members" ] || fail "a restart has changed the members: $(members)"
+
+for lost in 2 0; do
+  step "pod $lost replaces its member on an empty volume"
+  old=$(members | grep ", meshstore-$lost," | cut -d, -f1)
+  lose_volume $lost
+  expect_same_mesh
+  [[ $(members) != *"$old"* ]] || fail "the lost member $old remains"
+done
+
+step "a new pod gets its certificate"
+start_pod late
+
+kubectl delete namespace meshstore-servers --wait=false
+"$MESHSTORE" uninstall --purge
+step "passed"
