@@ -66,7 +66,11 @@ impl Injector<'_> {
         if let Some(standard) = self.standard {
             return Err(Refusal::PodSecurity(standard.to_owned()));
         }
-        let annotations = Annotations::parse(&metadata.annotations.unwrap_or_default())?;
+        let mut annotations = Annotations::parse(&metadata.annotations.unwrap_or_default())?;
+        // They name the workload in its telemetry. For everything else, the control plane takes labels from the API server.
+        let labels = metadata.labels.into_iter().flatten();
+        let names = labels.filter(|(key, value)| ["app", "version"].contains(&key.as_str()) && !value.is_empty());
+        annotations.sidecar_flags.extend(names.map(|(key, value)| format!("--labels={key}={value}")));
         let spec = &mut pod["spec"];
         let mut init = items(&spec["initContainers"]).to_vec();
         let mut containers = items(&spec["containers"]).to_vec();

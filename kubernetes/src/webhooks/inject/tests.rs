@@ -25,6 +25,14 @@ fn probes(pod: &Value) -> Value {
 }
 
 #[test]
+fn the_sidecar_knows_the_labels_of_its_telemetry() {
+    let pod = injected(&with_metadata(&json!({"labels": {"app": "web", "team": "shop", "version": "v2"}})));
+    let flags = items(&pod["spec"]["initContainers"][1]["args"]).iter().filter_map(Value::as_str);
+    let labels: Vec<_> = flags.filter_map(|flag| flag.strip_prefix("--labels=")).collect();
+    assert_eq!(labels, ["app=web", "version=v2"]);
+}
+
+#[test]
 fn the_rules_and_the_sidecar_start_before_all_other_containers() {
     let own_hook = json!({"preStop": {"sleep": {"seconds": 9}}});
     let pod = injected(&json!({"spec": {
