@@ -180,11 +180,12 @@ impl CertificateAuthority for CaAdminService {
         request: Request<CreateCredentialRequest>,
     ) -> Result<Response<CreateCredentialResponse>, Status> {
         let administrator = self.require_admin(&request)?;
-        let CreateCredentialRequest { name, csr, role } = request.into_inner();
+        let CreateCredentialRequest { name, csr, role, ttl_seconds } = request.into_inner();
+        let ttl = requested_ttl(ttl_seconds)?;
         let unknown =
             || Status::invalid_argument(format!("{role:?} is not a role: use viewer, editor or administrator"));
         let role = UserRole::parse(&role).ok_or_else(unknown)?;
-        let certificate = self.0.create_user(administrator, role, &name, csr).await.map_err(status)?;
+        let certificate = self.0.create_user(administrator, role, &name, csr, ttl).await.map_err(status)?;
         Ok(Response::new(CreateCredentialResponse {
             cert_chain: certificate.chain_pem(),
             spiffe_id: certificate.record.spiffe_id.to_string(),

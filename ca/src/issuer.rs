@@ -282,6 +282,7 @@ impl Issuer {
         role: UserRole,
         name: &str,
         csr: String,
+        ttl: Option<Duration>,
     ) -> Result<Certificate, IssueError> {
         let _permit = self.acquire_permit()?;
         let account = ServiceAccount::parse(&format!("{}-{name}", role.account_prefix())).map_err(|_| {
@@ -291,7 +292,7 @@ impl Issuer {
         })?;
         let id = SpiffeId::new(self.trust_domain()?, Namespace::system(), account);
         let caller = if self.log.release() >= WITH_LABELS { Caller::Administrator(by) } else { Caller::Admin };
-        self.sign_csr(caller, id, csr, None).await
+        self.sign_csr(caller, id, csr, ttl).await
     }
 
     /// Issues a certificate with a key that is generated here: for the administrator at bootstrap, or for this member.

@@ -67,9 +67,14 @@ impl Client {
         role: types::UserRole,
         name: &str,
         csr: &str,
+        ttl: Option<Duration>,
     ) -> Result<Vec<String>, ClientError> {
-        let request =
-            CreateCredentialRequest { name: name.to_owned(), csr: csr.to_owned(), role: role.name().to_owned() };
+        let request = CreateCredentialRequest {
+            name: name.to_owned(),
+            csr: csr.to_owned(),
+            role: role.name().to_owned(),
+            ttl_seconds: ttl.map_or(0, |ttl| i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX)),
+        };
         let made = rpc!(self, Retry::Always, CertificateAuthorityClient::create_credential(request))?;
         // A member that does not support roles issues an administrator's certificate.
         if SpiffeId::parse(&made.spiffe_id).ok().and_then(|id| Some(id.user()?.0)) != Some(role) {
