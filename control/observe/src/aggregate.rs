@@ -72,6 +72,9 @@ impl ObserveState {
         reporting.extend(self.requests.envoys.names());
         let callers = if request.service.is_empty() { Vec::new() } else { self.workloads_of(&request.service) };
         let is_wanted = |edge: &EdgeKey| {
+            if request.inbound_plaintext && (!edge.inbound || edge.mutual_tls) {
+                return false;
+            }
             request.service.is_empty()
                 || edge.destination.service == request.service
                 || callers.iter().any(|(namespace, name)| is_workload(&edge.source, namespace, name))

@@ -43,7 +43,7 @@ pub(crate) struct GraphArgs {
 
 impl GraphArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.admin.client().await?;
+        let client = self.admin.reader().await?;
         let show = async |request, out: &mut Vec<u8>| {
             let response = client.mesh_traffic(request).await.map_err(failed)?;
             print(&response, self.output, out)
@@ -110,7 +110,7 @@ fn caller(peer: &TrafficPeer) -> String {
 }
 
 /// The service, and the version of the workload.
-fn callee(peer: &TrafficPeer) -> String {
+pub(super) fn callee(peer: &TrafficPeer) -> String {
     let name = match service_of_host(&peer.service) {
         Some((name, namespace)) => in_namespace(name, namespace),
         None if peer.service == PASSTHROUGH_CLUSTER => "(outside the mesh)".to_owned(),

@@ -7,7 +7,7 @@ use client::mesh::{ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, T
 use observe::{ProxyNode, SyncStatus, proxy_problems as problems};
 use serde_json::{Value, json};
 
-use super::{AdminFlags, failed};
+use super::{AdminFlags, failed, plaintext::PlaintextCalls};
 use crate::cli::{document::Output, failure::Failure, output::table};
 
 /// Timeout for the list of unreadable resources.
@@ -19,7 +19,8 @@ const OVERVIEW_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
   meshstore mesh status
   meshstore mesh status -o wide
 
-CONFIG is 'synced', how many revisions the proxy is behind, 'rejected' after a NACK, or 'disconnected'.")]
+CONFIG is 'synced', how many revisions the proxy is behind, 'rejected' after a NACK, or 'disconnected'.
+Below the proxies, it lists recent plaintext calls that STRICT mTLS would reject.")]
 pub(crate) struct StatusArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
@@ -30,9 +31,14 @@ pub(crate) struct StatusArgs {
 
 impl StatusArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.admin.client().await?;
-        let response = client.mesh_proxies().await.map_err(failed)?;
-        print(&response, self.output, Time::now(), &mut io::stdout().lock())?;
+        let client = self.admin.reader().await?;
+        let (response, traffic) = tokio::join!(client.mesh_proxies(), client.mesh_traffic(PlaintextCalls::request()));
+        let response = response.map_err(failed)?;
+        if let Err(error) = &traffic {
+            writeln!(io::stderr(), "warning: cannot list plaintext calls: {}", types::printable(&error.to_string()))?;
+        }
+        let plaintext = PlaintextCalls::of(traffic.unwrap_or_default().edges);
+        print(&response, &plaintext, self.output, Time::now(), &mut io::stdout().lock())?;
         // The proxies are shown also without a quorum, when the store cannot be read.
         if let Ok(Ok(overview)) = tokio::time::timeout(OVERVIEW_TIMEOUT, super::overview(&client)).await {
             super::print_warnings(&overview.unreadable)?;
@@ -46,8 +52,16 @@ pub(crate) fn proxy_name(id: &str) -> String {
     ProxyNode::parse(id).full_name()
 }
 
-fn print(status: &ProxiesResponse, output: Output, now: Time, out: &mut dyn Write) -> Result<(), Failure> {
-    output.print(&document(status), out, |out| {
+fn print(
+    status: &ProxiesResponse,
+    plaintext: &PlaintextCalls,
+    output: Output,
+    now: Time,
+    out: &mut dyn Write,
+) -> Result<(), Failure> {
+    let mut document = document(status);
+    document["plaintextCalls"] = plaintext.document();
+    output.print(&document, out, |out| {
         if status.proxies.is_empty() {
             writeln!(out, "No proxy is connected. 'meshstore proxy sidecar --help' shows how to start one.")?;
         } else {
@@ -56,7 +70,7 @@ fn print(status: &ProxiesResponse, output: Output, now: Time, out: &mut dyn Writ
         for member in status.members.iter().filter(|member| !member.problem.is_empty()) {
             writeln!(out, "{}", member_problem(member))?;
         }
-        Ok(())
+        plaintext.print(out)
     })
 }
 
@@ -188,7 +202,7 @@ mod tests {
 
     fn printed(status: &ProxiesResponse, output: Output) -> String {
         let mut out = Vec::new();
-        print(status, output, Time::new(1_000_000).unwrap(), &mut out).unwrap();
+        print(status, &PlaintextCalls::default(), output, Time::new(1_000_000).unwrap(), &mut out).unwrap();
         String::from_utf8(out).unwrap()
     }
 
