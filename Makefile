@@ -66,6 +66,8 @@ TEST_LONG_TIME_LIMIT ?= 12h
 # In the foreground, so that Ctrl-C reaches the tests.
 within = timeout --foreground --verbose --kill-after=10s $(1)
 
+# A command without credentials would use the developer's cluster.
+test test-long: export KUBECONFIG := /dev/null
 test: setup $(dashboard) ## Installs what is missing, builds, runs all tests, end to end ones too
 	node control/dashboard/test.mjs
 	cargo test $(CARGO_FLAGS) --no-run

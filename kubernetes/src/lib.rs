@@ -15,6 +15,7 @@ pub mod install;
 mod mirror;
 mod names;
 mod proxy_container;
+mod server_pod;
 mod token_review;
 mod trust_bundle;
 mod watched;
@@ -29,6 +30,7 @@ pub use kube::Client as ApiClient;
 pub use self::{
     context::{AllProxies, Context, Settings},
     names::{MESH_PORT, WEBHOOK_PORT, server_host},
+    server_pod::{KubernetesUser, ServerPod, ServerPodError},
     token_review::TokenReviewer,
 };
 

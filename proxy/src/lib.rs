@@ -56,5 +56,5 @@ pub use agent::{
     Role, ServerAddress, ServersUnreachable, SocketRequest, TcpOutbound, TokenSource, host_credentials, saved_servers,
 };
 pub use capture::{Egress, Handshake, Unreachable};
-pub use listener::listen;
+pub use listener::{listen, local_users::is_own_user};
 pub use run::{run, run_captured};

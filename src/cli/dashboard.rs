@@ -5,12 +5,14 @@ use std::{
     time::Duration,
 };
 
-use client::mesh::{SignInRequest, SignInResponse};
+use client::mesh::SignInRequest;
 
 use super::{
     duration,
     failure::Failure,
     mesh::{AdminFlags, failed},
+    server_flag::CLIENT_PORT,
+    signals::until_stopped,
 };
 use crate::browser;
 
@@ -22,7 +24,8 @@ use crate::browser;
   curl -H \"Authorization: Bearer $(meshstore dashboard --token)\" http://127.0.0.1:2379/v1/mesh/graph
   meshstore dashboard --token --ttl 4000h --credentials credentials-prometheus > prometheus.token
 
-The link signs in one browser, within ten minutes. It opens the dashboard of the member that --server names.")]
+The link signs in one browser, within ten minutes. It opens the dashboard of the member that --server names.
+In Kubernetes, the command forwards a local port to a server until Ctrl-C.")]
 pub(crate) struct DashboardArgs {
     /// Do not open a browser
     #[arg(long)]
@@ -39,27 +42,34 @@ pub(crate) struct DashboardArgs {
 
 impl DashboardArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.admin.client().await?;
+        let client = self.admin.reader().await?;
         let ttl_seconds = self.ttl.map_or(0, |ttl| ttl.as_secs());
         let response =
             client.dashboard_sign_in(SignInRequest { session: self.token, ttl_seconds }).await.map_err(failed)?;
         if self.token {
             return Ok(writeln!(io::stdout(), "{}", response.token)?);
         }
-        let link = link(&response).ok_or_else(|| {
-            let failure = Failure::error("the server does not advertise a client URL");
-            failure.hint("start it with --advertise-client-urls")
-        })?;
+        let url = match self.admin.kubernetes() {
+            Some(mesh) => format!("http://{}", mesh.forward(CLIENT_PORT).await?),
+            None => response.urls.first().cloned().ok_or_else(|| {
+                let failure = Failure::error("the server does not advertise a client URL");
+                failure.hint("start it with --advertise-client-urls")
+            })?,
+        };
+        // Browsers do not send the URL fragment, so that no log has the token.
+        let link = format!("{}/dashboard/#token={}", url.trim_end_matches('/'), response.token);
         writeln!(io::stdout(), "{link}")?;
         if !self.no_open {
             browser::open(&link);
         }
-        Ok(())
+        if self.admin.kubernetes().is_none() {
+            return Ok(());
+        }
+        writeln!(io::stderr(), "Forwarding to the server's pod. Press Ctrl-C to stop.")?;
+        until_stopped(|stop| async move {
+            stop.cancelled().await;
+            Ok(())
+        })
+        .await
     }
-}
-
-/// Browsers do not send the URL fragment, so that no log has the token.
-fn link(response: &SignInResponse) -> Option<String> {
-    let url = response.urls.first()?;
-    Some(format!("{}/dashboard/#token={}", url.trim_end_matches('/'), response.token))
 }

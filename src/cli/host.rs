@@ -148,6 +148,7 @@ impl AddArgs {
     pub(crate) async fn run(mut self) -> Result<(), Failure> {
         let advertised = self.admin.advertised(self.advertise)?;
         let client = self.admin.client().await?;
+        let servers = if advertised.is_empty() { self.admin.external_servers().await? } else { advertised };
         // The new grant replaces one that may be drained.
         let joined = client.list_hosts().await.map_err(failed)?;
         let drained = joined.iter().any(|host| host.name == self.host.as_str() && host.drained);
@@ -159,7 +160,6 @@ impl AddArgs {
         });
         apply_one(&client, &format!("HostGrant {}", self.host), &grant).await?;
         let token = client.create_join_token(&hosts(), &self.host, &[].into(), self.ttl).await.map_err(failed)?;
-        let servers = if advertised.is_empty() { self.admin.external_servers().await? } else { advertised };
         let membership = HostBootstrap {
             host: self.host.to_string(),
             servers: servers.iter().map(ToString::to_string).collect(),

@@ -134,7 +134,7 @@ impl InstallArgs {
             "Next, add a namespace to it:
   kubectl label namespace default meshstore.io/inject=enabled
   kubectl -n default rollout restart deployment
-  kubectl -n meshstore-system exec meshstore-0 -- meshstore mesh status"
+  meshstore mesh status"
         )?)
     }
 }

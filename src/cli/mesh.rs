@@ -5,7 +5,9 @@ mod check;
 mod conditions;
 mod files;
 mod graph;
+mod kubeconfig;
 mod outcome;
+mod plaintext;
 mod prune;
 mod rejections;
 mod render;
@@ -17,7 +19,7 @@ mod watch;
 
 pub(crate) use status::proxy_name;
 
-use self::outcome::ChangeResult;
+use self::{kubeconfig::KubernetesMesh, outcome::ChangeResult};
 use super::{
     cluster::credential,
     document::Output,
@@ -31,20 +33,27 @@ use client::{
         Source,
     },
 };
+use kubernetes::ServerPod;
 use proxy::ServerAddress;
 use std::{
     io::{self, Write},
     net::SocketAddr,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 use tls::{Credentials, ExpectedPeer};
+use tokio::sync::OnceCell;
 use types::{Revision, SpiffeId, TrustDomain};
 
 /// The directory that 'meshstore cluster bootstrap' writes by default.
 pub(super) const CREDENTIALS: &str = "credentials";
 /// Deprecated alias of `MESHSTORE_SERVER`.
 const DEPRECATED_VARIABLE: &str = "MESHSTORE_MESH_ENDPOINT";
+/// A port-forward first connects to the API server, and that to the kubelet.
+const FORWARD_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const CREDENTIALS_HINT: &str =
+    "give its directory by --credentials or MESHSTORE_CREDENTIALS; 'meshstore cluster bootstrap' writes it";
 
 /// Connects to a mesh port as an administrator.
 #[derive(Clone, Debug, clap::Args)]
@@ -58,6 +67,12 @@ pub(crate) struct AdminFlags {
     /// Directory with `admin.crt`, `admin.key` and `ca.crt` of 'meshstore cluster bootstrap' [default: credentials, if it exists]
     #[arg(long, value_name = "DIR", env = "MESHSTORE_CREDENTIALS")]
     credentials: Option<PathBuf>,
+    /// Context of the kubeconfig whose mesh to use [default: the current one, without a server and credentials]
+    #[arg(long, value_name = "NAME")]
+    context: Option<String>,
+    /// Set by the first client, if that uses the kubeconfig.
+    #[arg(skip)]
+    kubernetes: Arc<OnceCell<KubernetesMesh>>,
     /// How much longer than usual a call may take.
     #[arg(skip)]
     extra_time: Duration,
@@ -71,8 +86,48 @@ pub(crate) fn default_mesh_address() -> SocketAddr {
 impl AdminFlags {
     /// The mesh ports of the servers: at least one.
     pub(crate) fn servers(&self) -> Result<Vec<ServerAddress>, Failure> {
+        if self.kubernetes().is_some() {
+            let failure = Failure::bad_args("the address at which other hosts reach the mesh in Kubernetes is unknown");
+            return Err(failure.hint("expose port 15012 of the servers, and give that address by --advertise"));
+        }
+        Ok(self.named_servers()?.unwrap_or_else(|| vec![default_mesh_address().into()]))
+    }
+
+    /// The servers that a flag or a variable names.
+    fn named_servers(&self) -> Result<Option<Vec<ServerAddress>>, Failure> {
         let sources = [self.mesh_endpoint.clone(), self.server.addresses()?, of_variable(DEPRECATED_VARIABLE)?];
-        Ok(sources.into_iter().find(|list| !list.is_empty()).unwrap_or_else(|| vec![default_mesh_address().into()]))
+        Ok(sources.into_iter().find(|list| !list.is_empty()))
+    }
+
+    /// The mesh in Kubernetes, if a client has found it by the kubeconfig.
+    pub(crate) fn kubernetes(&self) -> Option<&KubernetesMesh> {
+        self.kubernetes.get()
+    }
+
+    /// Whether to look for the mesh by the kubeconfig. `--context` overrides the variables and `./credentials`.
+    fn uses_kubeconfig(&self) -> Result<bool, Failure> {
+        if self.context.is_none() {
+            return Ok(self.named_servers()?.is_none() && self.own_directory().is_none());
+        }
+        if self.mesh_endpoint.is_empty() && self.server.given()?.is_empty() {
+            return Ok(true);
+        }
+        Err(Failure::bad_args("--context and --server each name a mesh: give only one"))
+    }
+
+    async fn open_kubernetes(&self) -> Result<KubernetesMesh, Failure> {
+        match ServerPod::find(self.context.clone()).await {
+            Ok(Some(pod)) => KubernetesMesh::open(pod).await,
+            Ok(None) => Err(no_credentials()),
+            Err(error) if self.context.is_some() => Err(error.into()),
+            // The user may not have meant Kubernetes at all.
+            Err(error) => {
+                let reason = error.to_string();
+                let reason = types::printable(&reason);
+                let other = format!("or select a cluster with a mesh by --context. Tried the {reason}");
+                Err(no_credentials().hint(format!("{CREDENTIALS_HINT}\n  {other}")))
+            }
+        }
     }
 
     /// The first of them.
@@ -137,8 +192,21 @@ impl AdminFlags {
     }
 
     /// A client with the administrator's certificate, which is renewed if half of its lifetime is over. It verifies the
-    /// server's SPIFFE ID.
+    /// server's SPIFFE ID. If it uses the kubeconfig, it names the context on standard error.
     pub(crate) async fn client(&self) -> Result<Client, Failure> {
+        let client = self.reader().await?;
+        if let Some(mesh) = self.kubernetes() {
+            mesh.announce();
+        }
+        Ok(client)
+    }
+
+    /// The same for a command that changes nothing. It prints no context.
+    pub(crate) async fn reader(&self) -> Result<Client, Failure> {
+        if self.uses_kubeconfig()? {
+            let mesh = Box::pin(self.kubernetes.get_or_try_init(|| Box::pin(self.open_kubernetes()))).await?;
+            return self.client_with(&read_credentials(&mesh.directory)?);
+        }
         let directory = self.directory()?;
         let credentials = read_credentials(&directory)?;
         credential::check_expiry(&credentials, &directory)?;
@@ -150,7 +218,9 @@ impl AdminFlags {
     /// Replaces the administrator's certificate and roots by those of the active CA. Returns a client with them.
     pub(crate) async fn renewed_client(&self, client: &Client) -> Result<Client, Failure> {
         let directory = self.directory()?;
-        if let Some(svid) = read_credentials(&directory)?.svid() {
+        if let Some(mesh) = self.kubernetes() {
+            Box::pin(mesh.issue()).await?;
+        } else if let Some(svid) = read_credentials(&directory)?.svid() {
             credential::renew(client, &svid, &directory).await?;
         }
         self.client_with(&read_credentials(&directory)?)
@@ -165,8 +235,14 @@ impl AdminFlags {
     pub(crate) fn client_with(&self, credentials: &Credentials) -> Result<Client, Failure> {
         let server = SpiffeId::server(credentials.trust_domain());
         let tls = tls::client_config(credentials, ExpectedPeer::OneOf(vec![server]), tls::H2);
-        let endpoints = self.servers()?.iter().map(ToString::to_string).collect();
-        let mut config = Config { endpoints, tls: Some(tls), ..Config::default() };
+        let mut config = Config { tls: Some(tls), ..Config::default() };
+        if let Some(mesh) = self.kubernetes() {
+            config.endpoints = vec![mesh.address.to_string()];
+            config.connect_timeout = FORWARD_CONNECT_TIMEOUT;
+            config.request_timeout += FORWARD_CONNECT_TIMEOUT;
+        } else {
+            config.endpoints = self.servers()?.iter().map(ToString::to_string).collect();
+        }
         config.request_timeout += self.extra_time;
         Client::connect(&config).map_err(Failure::bad_args)
     }
@@ -178,14 +254,19 @@ impl AdminFlags {
 
     /// The directory with the credentials.
     pub(crate) fn directory(&self) -> Result<PathBuf, Failure> {
-        let default = || Some(PathBuf::from(CREDENTIALS)).filter(|directory| directory.join("admin.crt").exists());
-        self.credentials.clone().or_else(default).ok_or_else(|| {
-            let failure = Failure::bad_args("this command needs the administrator's certificate");
-            failure.hint(
-                "give its directory by --credentials or MESHSTORE_CREDENTIALS; 'meshstore cluster bootstrap' writes it",
-            )
-        })
+        let cached = self.kubernetes().map(|mesh| mesh.directory.clone());
+        cached.or_else(|| self.own_directory().filter(|_| self.context.is_none())).ok_or_else(no_credentials)
     }
+
+    /// The directory that the user has named, or the default one if it has a certificate.
+    fn own_directory(&self) -> Option<PathBuf> {
+        let default = || Some(PathBuf::from(CREDENTIALS)).filter(|directory| directory.join("admin.crt").exists());
+        self.credentials.clone().or_else(default)
+    }
+}
+
+fn no_credentials() -> Failure {
+    Failure::bad_args("this command needs the administrator's certificate").hint(CREDENTIALS_HINT)
 }
 
 fn read_credentials(directory: &Path) -> Result<Credentials, Failure> {
@@ -434,7 +515,7 @@ impl GetArgs {
         };
         let name = request.name.clone();
         let scope = if self.all_namespaces { String::new() } else { format!(" in namespace {}", request.namespace) };
-        let mut response = self.admin.client().await?.mesh_get(request).await.map_err(failed)?;
+        let mut response = self.admin.reader().await?.mesh_get(request).await.map_err(failed)?;
         print_warnings(&response.unreadable)?;
         if response.resources.is_empty() {
             if one {
@@ -540,6 +621,19 @@ mod tests {
         assert_eq!(resolved(Some("shop"), "{name: a, namespace: shop}").as_deref(), Some("shop"));
         assert_eq!(resolved(Some("shop"), "{name: a}").as_deref(), Some("shop"));
         assert_eq!(resolved(Some("staging"), "{name: a, namespace: shop}"), None);
+    }
+
+    #[test]
+    fn the_kubeconfig_is_used_only_if_nothing_else_names_a_mesh() {
+        let uses_kubeconfig = |flags: &str| {
+            let cli = crate::cli::parse(format!("meshstore mesh get vs {flags}").split_whitespace()).unwrap();
+            let crate::cli::Command::Mesh(Mesh::Get(get)) = cli.command else { panic!("{flags}") };
+            get.admin.uses_kubeconfig().ok()
+        };
+        assert_eq!(uses_kubeconfig("--server a"), Some(false));
+        assert_eq!(uses_kubeconfig("--credentials c"), Some(false));
+        assert_eq!(uses_kubeconfig("--context k"), Some(true));
+        assert_eq!(uses_kubeconfig("--context k --server a"), None);
     }
 
     #[test]

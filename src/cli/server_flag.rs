@@ -9,7 +9,7 @@ use super::{failure::Failure, mesh::default_mesh_address};
 /// The flag's environment variable. A port in it is a mesh port, except 2379 or that of a URL.
 pub(crate) const VARIABLE: &str = "MESHSTORE_SERVER";
 /// etcd's default port for clients.
-const CLIENT_PORT: u16 = 2379;
+pub(super) const CLIENT_PORT: u16 = 2379;
 
 /// `--server` of a command that connects to a mesh port.
 #[derive(Clone, Debug, Default, clap::Args)]

@@ -45,6 +45,11 @@ impl LocalUsers {
     }
 }
 
+/// Whether the connection from `client` to the listener at `local` is from root, or from the user of this process.
+pub fn is_own_user(client: SocketAddr, local: SocketAddr) -> bool {
+    LocalUsers(Vec::new()).with_owners().check(client, local).is_ok()
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::{TcpListener, TcpStream};
@@ -62,6 +67,7 @@ mod tests {
             let check = |user| LocalUsers(vec![user]).check(client, server);
             check(OutboundUser::Uid(own)).expect("the own user");
             assert!(matches!(check(OutboundUser::Uid(own + 1)), Err(UserRejected::Other(uid)) if uid == own));
+            assert!(is_own_user(client, server));
             drop(stream);
             assert!(check(OutboundUser::Uid(0)).is_err(), "a closed socket is not root's");
             assert!(

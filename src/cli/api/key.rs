@@ -139,7 +139,7 @@ fn api_key(key: &str, namespace: &str, client: &str, expires: Option<&str>) -> (
 
 impl ListArgs {
     async fn run(self) -> Result<(), Failure> {
-        let keys = stored_keys(&self.admin.client().await?, &self.namespace, self.client.as_deref()).await?;
+        let keys = stored_keys(&self.admin.reader().await?, &self.namespace, self.client.as_deref()).await?;
         let row = |key: &StoredKey| {
             vec![key.name.clone(), key.client.clone(), key.expires.as_deref().unwrap_or("never").to_owned()]
         };

@@ -54,7 +54,7 @@ impl UsageArgs {
         let from = self.from.or(to.with_day(1)).unwrap_or(to);
         let namespace = self.namespace.unwrap_or_default();
         let request = GetUsageRequest { from: from.to_string(), to: to.to_string(), namespace, by: self.by.clone() };
-        let usage = self.admin.client().await?.api_usage(request).await.map_err(failed)?;
+        let usage = self.admin.reader().await?.api_usage(request).await.map_err(failed)?;
         if usage.is_empty() {
             writeln!(io::stderr(), "No API client has sent a request from {from} to {to}")?;
         }

@@ -76,9 +76,9 @@ impl ReplaceArgs {
 impl TokenFlags {
     async fn create(self, name: String, learner: bool, replaces: Option<u64>) -> Result<(), Failure> {
         let client = self.admin.client().await?;
+        let endpoint = self.advertise.map_or_else(|| self.admin.first_server(), Ok)?;
         let member = NewMember { name: name.clone(), ttl: self.ttl, learner, replaces };
         let created = client.create_member_token(member).await.map_err(failed)?;
-        let endpoint = self.advertise.map_or_else(|| self.admin.first_server(), Ok)?;
         let expires_at = expiry::display(created.expires_at);
         writeln!(io::stderr(), "Run this on the new member's host. It works once, until {expires_at}:")?;
         let line = JoinCommand {

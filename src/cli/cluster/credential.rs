@@ -20,6 +20,7 @@ use tls::{Credentials, Svid};
 use types::UserRole;
 
 use crate::cli::{
+    duration,
     failure::{Failure, unwritable},
     mesh::{AdminFlags, apply_one, print_warnings},
 };
@@ -42,6 +43,26 @@ reading only; if all have expired
   meshstore cluster credential create admin --data-dir default.meshstore"
     )]
     Create(CreateArgs),
+    /// Signs the CSR of an administrator, and prints the chain as JSON. Commands that use a kubeconfig run it in a server's pod
+    #[command(hide = true)]
+    Sign(SignArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct SignArgs {
+    /// Name of the user
+    name: String,
+    /// Certificate signing request
+    #[arg(long, value_name = "PEM")]
+    csr: String,
+    /// Lifetime of the certificate
+    #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
+    ttl: Duration,
+    /// As for 'create'
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    admin: AdminFlags,
 }
 
 #[derive(Debug, clap::Args)]
@@ -62,7 +83,7 @@ pub(crate) struct CreateArgs {
     credentials_dir: Option<PathBuf>,
     /// Data directory of a running member on this host, instead of --credentials: if every administrator's certificate has
     /// expired
-    #[arg(long, value_name = "DIR", conflicts_with = "credentials")]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["credentials", "context"])]
     data_dir: Option<PathBuf>,
     #[command(flatten)]
     admin: AdminFlags,
@@ -70,22 +91,31 @@ pub(crate) struct CreateArgs {
 
 impl Credential {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let Self::Create(CreateArgs { name, role, namespaces, hostnames, credentials_dir, data_dir, admin }) = self;
+        match self {
+            Self::Create(arguments) => arguments.run().await,
+            Self::Sign(SignArgs { name, csr, ttl, data_dir, admin }) => {
+                let client = connect(&admin, data_dir.as_deref()).await?;
+                let chain = client.create_credential(UserRole::Administrator, &name, &csr, Some(ttl)).await?;
+                Ok(writeln!(io::stdout(), "{}", serde_json::json!(chain))?)
+            }
+        }
+    }
+}
+
+impl CreateArgs {
+    async fn run(self) -> Result<(), Failure> {
+        let Self { name, role, namespaces, hostnames, credentials_dir, data_dir, admin } = self;
         if role != UserRole::Editor && !namespaces.is_empty() {
             let failure = Failure::bad_args(format!("--namespaces does not confine the role {}", role.name()));
             return Err(failure.hint("add --role editor"));
         }
         let directory = credentials_dir.unwrap_or_else(|| PathBuf::from(format!("credentials-{name}")));
-        let [certificate, key_file, roots] = ["admin.crt", "admin.key", "ca.crt"].map(|name| directory.join(name));
-        if key_file.exists() {
+        if directory.join("admin.key").exists() {
             let failure = Failure::bad_args(format!("{} has credentials already", directory.display()));
             return Err(failure.hint("give another --credentials-dir"));
         }
         let key = KeyPair::generate().map_err(unusable_key)?;
-        let client = match data_dir {
-            Some(data_dir) => admin.client_with(&recovery(&data_dir)?)?,
-            None => admin.client().await?,
-        };
+        let client = connect(&admin, data_dir.as_deref()).await?;
         if role == UserRole::Editor {
             let mut others = granted_namespaces(&client, &name).await?;
             others.retain(|namespace| !namespaces.contains(namespace));
@@ -106,23 +136,37 @@ impl Credential {
             });
             print_warnings(&apply_one(&client, &format!("EditorGrant {name}"), &grant).await?)?;
         }
-        let chain = client.create_credential(role, &name, &csr(&key)?).await?;
-        let (chain_pem, root) = split(&chain)?;
+        let chain = client.create_credential(role, &name, &csr(&key)?, None).await?;
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o755)
             .create(&directory)
             .map_err(|error| unwritable(&directory, &error))?;
-        let written = |path: &PathBuf, result: io::Result<()>| result.map_err(|error| unwritable(path, &error));
-        written(&key_file, tls::write_private(&key_file, key.serialize_pem().as_bytes()))?;
-        written(&certificate, tls::write_private(&certificate, chain_pem.as_bytes()))?;
-        written(&roots, tls::write_public(&roots, root.as_bytes()))?;
         let mut stdout = io::stdout().lock();
-        for path in [certificate, key_file, roots] {
+        for path in write_credentials(&directory, &key, &chain)? {
             writeln!(stdout, "{}", path.display())?;
         }
         Ok(())
     }
+}
+
+/// A client with the CA keys of `data_dir`, or else with the administrator's certificate.
+async fn connect(admin: &AdminFlags, data_dir: Option<&Path>) -> Result<Client, Failure> {
+    match data_dir {
+        Some(data_dir) => admin.client_with(&recovery(data_dir)?),
+        None => admin.client().await,
+    }
+}
+
+/// Writes a user's certificate, key and roots into a directory. Returns their paths.
+pub(crate) fn write_credentials(directory: &Path, key: &KeyPair, chain: &[String]) -> Result<[PathBuf; 3], Failure> {
+    let [certificate, key_file, roots] = ["admin.crt", "admin.key", "ca.crt"].map(|name| directory.join(name));
+    let (chain_pem, root) = split(chain)?;
+    let written = |path: &PathBuf, result: io::Result<()>| result.map_err(|error| unwritable(path, &error));
+    written(&key_file, tls::write_private(&key_file, key.serialize_pem().as_bytes()))?;
+    written(&certificate, tls::write_private(&certificate, chain_pem.as_bytes()))?;
+    written(&roots, tls::write_public(&roots, root.as_bytes()))?;
+    Ok([certificate, key_file, roots])
 }
 
 /// The namespaces that have an `EditorGrant` for this name. Every credential of an editor with the name gets them.

@@ -31,7 +31,7 @@ impl ListArgs {
         self,
         table: fn(&ListPeersResponse, &mut dyn Write) -> io::Result<()>,
     ) -> Result<(), Failure> {
-        let all = self.admin.client().await?.federation_peers().await.map_err(failed)?;
+        let all = self.admin.reader().await?.federation_peers().await.map_err(failed)?;
         let peers: Vec<_> = all.peers.iter().cloned().map(PeerDescription::from).collect();
         let gateways: Vec<_> = all.gateways.iter().map(|gateway| &gateway.address).collect();
         self.output.print(&json!({ "peers": peers, "gateways": gateways }), &mut io::stdout().lock(), |out| {

@@ -80,7 +80,7 @@ pub(crate) struct RemoveArgs {
 
 impl ListArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let hosts = self.admin.client().await?.list_hosts().await.map_err(failed)?;
+        let hosts = self.admin.reader().await?.list_hosts().await.map_err(failed)?;
         let document = |host: &JoinedHost| {
             let expires = u64::try_from(host.expires_at).ok().filter(|at| *at > 0).and_then(ca::Time::new);
             json!({

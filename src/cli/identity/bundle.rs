@@ -31,7 +31,7 @@ pub(crate) struct BundleArgs {
 
 impl BundleArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let keys = fetch_keys(&self.admin.client().await?).await?;
+        let keys = fetch_keys(&self.admin.reader().await?).await?;
         let pem = roots(&keys)?.to_pem();
         self.output.print(&keys, &mut io::stdout().lock(), |out| write!(out, "{pem}"))
     }

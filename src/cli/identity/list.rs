@@ -70,7 +70,7 @@ pub(super) fn filter(text: &str) -> Result<IdentityFilter, String> {
 
 impl ListArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.admin.client().await?;
+        let client = self.admin.reader().await?;
         if self.tree_head {
             let response = client.prove(ProveRequest::default()).await.map_err(failed)?;
             return pretty(

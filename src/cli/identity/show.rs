@@ -79,7 +79,7 @@ struct CertificateDetails {
 
 impl ShowArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.admin.client().await?;
+        let client = self.admin.reader().await?;
         let missing = || Failure::error("the ledger has no such certificate").hint("run 'meshstore identity list'");
         let certificate = match self.subject {
             Subject::Serial(serial) => with_serial(&client, serial).await?,

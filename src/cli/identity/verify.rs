@@ -99,7 +99,7 @@ impl VerifyArgs {
         chain: &[CertificateDer<'_>],
         earlier: Option<&SignedTreeHead>,
     ) -> Result<Proofs, Failure> {
-        let client = self.admin.client().await?;
+        let client = self.admin.reader().await?;
         let roots = match &self.trust_bundle {
             Some(file) => TrustBundle::from_file(file).map_err(Failure::bad_args)?,
             None => bundle::fetch(&client).await?,

@@ -64,6 +64,7 @@ impl CheckArgs {
             headers.push(format!("authorization: Bearer {}", token.trim()));
         }
         let (method, path) = self.request.unwrap_or_default();
+        let client = self.admin.reader().await?;
         let trust_domain = self.admin.trust_domain()?;
         let caller = self.from.as_deref().map(|account| identity(account, &trust_domain)).transpose()?;
         let request = CheckRequest {
@@ -76,7 +77,6 @@ impl CheckArgs {
             headers,
             port: self.port.unwrap_or_default().into(),
         };
-        let client = self.admin.client().await?;
         let mut verdicts = client.mesh_check(request).await.map_err(failed)?.verdicts;
         // A rule may be the fallback for an unreadable resource, which no file has.
         print_warnings(&overview(&client).await?.unreadable)?;

@@ -25,7 +25,7 @@ pub(crate) struct SloArgs {
 
 impl SloArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let objectives = self.admin.client().await?.mesh_slos().await.map_err(failed)?;
+        let objectives = self.admin.reader().await?.mesh_slos().await.map_err(failed)?;
         print(&objectives, self.output, &mut io::stdout().lock())
     }
 }

@@ -46,7 +46,7 @@ pub(crate) struct TapArgs {
 
 impl TapArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.admin.client().await?;
+        let client = self.admin.reader().await?;
         let service = match &self.service {
             Some(service) => host(service, &super::overview(&client).await?.cluster_domain),
             None => String::new(),

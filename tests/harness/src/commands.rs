@@ -4,10 +4,16 @@ use std::process::{Command, Output};
 
 use super::{Requirement, assert_no_panic, skip, watchdog};
 
+/// A `KUBECONFIG` without a cluster. A command without credentials would otherwise use that of the developer.
+pub(crate) const NO_KUBECONFIG: &str = "/dev/null";
+
 /// Runs a command, and fails the test if it prints a panic.
 pub async fn output(command: &mut tokio::process::Command) -> Output {
     watchdog::arm();
     let source = format!("{:?}", command.as_std());
+    if command.as_std().get_envs().all(|(name, _)| name != "KUBECONFIG") {
+        command.env("KUBECONFIG", NO_KUBECONFIG);
+    }
     let output = command.kill_on_drop(true).output().await.unwrap_or_else(|error| panic!("{source}: {error}"));
     // A shell may have redirected the errors.
     assert_no_panic(&source, &[&output.stdout[..], &output.stderr].concat());

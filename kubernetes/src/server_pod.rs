@@ -1,0 +1,232 @@
+//! Reaches a server's pod with the user's kubeconfig, for the command line.
+//!
+//! - Kubernetes' RBAC decides: the user needs `list` on pods, and `pods/exec` and `pods/portforward`, in the servers' namespace.
+//! - A forwarded port listens on loopback, until the process exits.
+
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    time::Duration,
+};
+
+use k8s_openapi::api::{authentication::v1::SelfSubjectReview, core::v1::Pod};
+use kube::{
+    Api, Config, ResourceExt,
+    api::{AttachParams, ListParams, PostParams},
+    config::{KubeConfigOptions, Kubeconfig, KubeconfigError},
+};
+use sha2::{Digest, Sha256};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, copy_bidirectional},
+    net::{TcpListener, TcpStream},
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+use types::SYSTEM_NAMESPACE;
+
+use crate::watched::{call, describe};
+
+const SELECTOR: &str = "app.kubernetes.io/name=meshstore,app.kubernetes.io/component=server";
+const CONTAINER: &str = "server";
+/// How long to look in a context that the user has not named. It may be unrelated to the command.
+const GUESS_TIMEOUT: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(30);
+const OUTPUT_BYTES_MAX: u64 = 1 << 20;
+/// Open connections of one forwarded port. More are closed.
+const CONNECTIONS_MAX: usize = 64;
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Why a server's pod cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("Kubernetes context {context:?}: {reason}")]
+pub struct ServerPodError {
+    context: String,
+    reason: String,
+}
+
+/// The pod of a server.
+#[derive(Clone)]
+pub struct ServerPod {
+    pods: Api<Pod>,
+    name: String,
+    /// The context of the kubeconfig.
+    pub context: String,
+    /// The pod's UID. While it is the same, so is the mesh.
+    pub uid: String,
+    /// The URL of the API server.
+    url: String,
+}
+
+/// The user of a kubeconfig, as the API server knows it.
+#[derive(Debug)]
+pub struct KubernetesUser {
+    /// Its name as a user of the mesh.
+    pub name: String,
+    /// A file name that is unique for this user and cluster.
+    pub cache_key: String,
+}
+
+impl ServerPod {
+    /// Finds one in `context`, by default the current one. `None` if there is no kubeconfig, or it has no current context.
+    pub async fn find(context: Option<String>) -> Result<Option<Self>, ServerPodError> {
+        let limit = if context.is_some() { TIMEOUT } else { GUESS_TIMEOUT };
+        let file = match Kubeconfig::read() {
+            Ok(file) => file,
+            Err(KubeconfigError::FindPath | KubeconfigError::ReadConfig(..)) if context.is_none() => return Ok(None),
+            Err(error) => {
+                return Err(ServerPodError {
+                    context: context.unwrap_or_default(),
+                    reason: types::error_chain(&error),
+                });
+            }
+        };
+        let context = context.or_else(|| file.current_context.clone()).filter(|name| !name.is_empty());
+        let Some(context) = context else { return Ok(None) };
+        let failed = |reason: String| ServerPodError { context: context.clone(), reason };
+        let options = KubeConfigOptions { context: Some(context.clone()), ..KubeConfigOptions::default() };
+        let config =
+            Config::from_custom_kubeconfig(file, &options).await.map_err(|error| failed(types::error_chain(&error)))?;
+        let url = config.cluster_url.to_string();
+        let client = kube::Client::try_from(config).map_err(|error| failed(describe(&error)))?;
+        let pods = Api::<Pod>::namespaced(client, SYSTEM_NAMESPACE);
+        let selection = ListParams::default().labels(SELECTOR).fields("status.phase=Running");
+        let listed = timeout(limit, pods.list(&selection)).await;
+        let listed = listed.map_err(|_| failed(format!("{url} does not respond within {limit:?}")))?;
+        let pod = choose(listed.map_err(|error| failed(describe(&error)))?.items);
+        let pod = pod.ok_or_else(|| failed(format!("no server runs in the namespace {SYSTEM_NAMESPACE}")))?;
+        Ok(Some(Self { pods, name: pod.name_any(), context, uid: pod.uid().unwrap_or_default(), url }))
+    }
+
+    /// Asks the API server who the user is.
+    pub async fn user(&self) -> Result<KubernetesUser, ServerPodError> {
+        let reviews = Api::<SelfSubjectReview>::all(self.pods.clone().into_client());
+        let review = call(reviews.create(&PostParams::default(), &SelfSubjectReview::default())).await;
+        let review = review.map_err(|error| self.failed("identify the user", &error))?;
+        let name = review.status.and_then(|status| status.user_info?.username);
+        let name = name.ok_or_else(|| self.failed("identify the user", &"the API server returns no name"))?;
+        Ok(KubernetesUser { name: mesh_user(&name), cache_key: hash(&format!("{} {name}", self.url), 16) })
+    }
+
+    /// Runs a command in the server's container, and returns its standard output.
+    pub async fn exec(&self, command: Vec<String>) -> Result<String, ServerPodError> {
+        let run = async {
+            let streams = AttachParams::default().container(CONTAINER);
+            let mut process = self.pods.exec(&self.name, command, &streams).await.map_err(|error| describe(&error))?;
+            let status = process.take_status().ok_or_else(|| "there is no exit status".to_owned())?;
+            let (output, errors, status) = tokio::join!(read(process.stdout()), read(process.stderr()), status);
+            match status {
+                Some(status) if status.status.as_deref() == Some("Success") => Ok(output),
+                _ if !errors.is_empty() => Err(errors.trim().to_owned()),
+                status => Err(status.and_then(|status| status.message).unwrap_or_else(|| "no response".to_owned())),
+            }
+        };
+        let outcome = timeout(TIMEOUT, run).await.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}")));
+        outcome.map_err(|reason| self.failed(&format!("exec in the pod {}", self.name), &reason))
+    }
+
+    /// Forwards a free port on loopback to `port` of the pod, and returns its address. `accepts` gets the address of each client,
+    /// and the local one.
+    pub async fn forward(
+        &self,
+        port: u16,
+        accepts: fn(SocketAddr, SocketAddr) -> bool,
+    ) -> Result<SocketAddr, ServerPodError> {
+        // Later, a client would see a denial only as a closed connection.
+        let tried = call(self.pods.portforward(&self.name, &[port])).await;
+        tried.map_err(|error| self.failed(&format!("port-forward to the pod {}", self.name), &error))?.abort();
+        let unbound = |error: io::Error| self.failed("listen on loopback", &error);
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(unbound)?;
+        let address = listener.local_addr().map_err(unbound)?;
+        let pod = self.clone();
+        tokio::spawn(async move {
+            let mut connections = JoinSet::new();
+            loop {
+                let Ok((stream, client)) = listener.accept().await else {
+                    sleep(ACCEPT_RETRY_DELAY).await;
+                    continue;
+                };
+                while connections.try_join_next().is_some() {}
+                if connections.len() < CONNECTIONS_MAX && accepts(client, address) {
+                    connections.spawn(pod.clone().relay(stream, port));
+                }
+            }
+        });
+        Ok(address)
+    }
+
+    /// A failure closes the connection, which its client reports.
+    async fn relay(self, mut local: TcpStream, port: u16) {
+        let ports = [port];
+        let Ok(mut forwarder) = call(self.pods.portforward(&self.name, &ports)).await else { return };
+        if let Some(mut remote) = forwarder.take_stream(port) {
+            let _ = local.set_nodelay(true);
+            let _ = copy_bidirectional(&mut local, &mut remote).await;
+        }
+        forwarder.abort();
+    }
+
+    fn failed(&self, action: &str, reason: &impl std::fmt::Display) -> ServerPodError {
+        ServerPodError { context: self.context.clone(), reason: format!("cannot {action}: {reason}") }
+    }
+}
+
+/// The first ready pod. Without a quorum none is ready, but some commands still work.
+fn choose(pods: Vec<Pod>) -> Option<Pod> {
+    let is_ready = |pod: &Pod| {
+        let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        pod.metadata.deletion_timestamp.is_none() && conditions.any(|one| one.type_ == "Ready" && one.status == "True")
+    };
+    pods.into_iter().min_by_key(|pod| (!is_ready(pod), pod.name_any()))
+}
+
+async fn read(stream: Option<impl AsyncRead + Unpin>) -> String {
+    let mut bytes = Vec::new();
+    if let Some(stream) = stream {
+        // The exit status tells whether the output is complete.
+        let _ = stream.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes).await;
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// A DNS label for a user of Kubernetes. If that changes the name, a hash keeps two users apart.
+fn mesh_user(name: &str) -> String {
+    let allowed = |one: char| if one.is_ascii_alphanumeric() { one.to_ascii_lowercase() } else { '-' };
+    let label: String = name.chars().take(44).map(allowed).collect();
+    let label = label.trim_matches('-');
+    if label == name { format!("k8s-{label}") } else { format!("k8s-{label}-{}", hash(name, 4)) }
+}
+
+fn hash(text: &str, bytes: usize) -> String {
+    const_hex::encode(&Sha256::digest(text)[..bytes])
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_user_gets_a_valid_name_of_its_own() {
+        assert_eq!(mesh_user("kubernetes-admin"), "k8s-kubernetes-admin");
+        assert!(mesh_user("Ann@example.com").starts_with("k8s-ann-example-com-"));
+        assert_ne!(mesh_user("a@b"), mesh_user("a.b"));
+        for name in ["system:serviceaccount:ci:deploy", "ü", "a-", &"x".repeat(300)] {
+            assert!(resources::is_dns_label(&format!("admin-{}", mesh_user(name))), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_ready_pod_is_preferred() {
+        let chosen = |states: &[&str]| {
+            let pod = |(index, ready): (usize, &&str)| {
+                let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
+                serde_json::from_value(json!({"metadata": {"name": index.to_string()}, "status": status})).unwrap()
+            };
+            choose(states.iter().enumerate().map(pod).collect()).map(|pod| pod.name_any())
+        };
+        assert_eq!(chosen(&["False", "True", "True"]).as_deref(), Some("1"));
+        assert_eq!(chosen(&["False", "False"]).as_deref(), Some("0"));
+        assert_eq!(chosen(&[]), None);
+    }
+}
