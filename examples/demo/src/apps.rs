@@ -3,6 +3,7 @@
 //! Owns: their arguments, health checks, startup and shutdown.
 //!
 //! - An app only knows the address of its sidecar's outbound port. It calls other services through it, by `Host` header.
+//!   In a Kubernetes pod it resolves their names instead, and the sidecar captures the connection.
 //! - Paths and responses are those of Istio's Bookinfo sample.
 
 mod details;
@@ -67,9 +68,9 @@ pub(crate) struct Args {
     /// Address to serve HTTP on
     #[arg(long)]
     listen: SocketAddr,
-    /// Outbound HTTP port of the sidecar, to call other services
+    /// Outbound HTTP port of the sidecar, to call other services [default: call them by their DNS names]
     #[arg(long)]
-    outbound: SocketAddr,
+    outbound: Option<SocketAddr>,
 }
 
 /// Serves until SIGTERM or SIGINT, then finishes open requests.

@@ -50,7 +50,7 @@ impl Shop {
         let outbound = serve(Router::new().fallback(HostProxy::forward).with_state(Arc::clone(&proxy))).await;
         let start = async |app: App, version: Version| {
             let pod = format!("{app}-{version}");
-            serve(router(app, version, pod.into(), Upstream::new(outbound))).await
+            serve(router(app, version, pod.into(), Upstream::new(Some(outbound)))).await
         };
         let reviews = start(App::Reviews, version).await;
         let mut apps = HashMap::from([

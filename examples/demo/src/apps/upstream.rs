@@ -1,4 +1,4 @@
-//! Calls from one app to another through the sidecar's outbound port, with `Host: SERVICE:9080`.
+//! Calls from one app to another through the sidecar's outbound port or by DNS, with `Host: SERVICE:9080`.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -16,6 +16,9 @@ pub(super) enum UpstreamError {
     /// There was no response.
     #[error(transparent)]
     Http(#[from] HttpError),
+    /// The name of the service has no address.
+    #[error("cannot resolve {0}")]
+    Unresolved(String),
     /// The response had another status than 200.
     #[error("status {0}")]
     Status(StatusCode),
@@ -30,7 +33,7 @@ impl UpstreamError {
         match self {
             Self::Status(status) => *status,
             Self::Http(HttpError::Timeout(_)) => StatusCode::GATEWAY_TIMEOUT,
-            Self::Http(_) | Self::Json(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Http(_) | Self::Unresolved(_) | Self::Json(_) => StatusCode::SERVICE_UNAVAILABLE,
         }
     }
 }
@@ -39,12 +42,12 @@ impl UpstreamError {
 #[derive(Clone, Debug)]
 pub(super) struct Upstream {
     client: Client,
-    outbound: SocketAddr,
+    outbound: Option<SocketAddr>,
 }
 
 impl Upstream {
-    /// `outbound`: the sidecar's outbound HTTP port.
-    pub(super) fn new(outbound: SocketAddr) -> Self {
+    /// `outbound`: the sidecar's outbound HTTP port. Without it, calls go to the address of the service's name.
+    pub(super) fn new(outbound: Option<SocketAddr>) -> Self {
         Self { client: Client::new(), outbound }
     }
 
@@ -57,11 +60,19 @@ impl Upstream {
         timeout: Duration,
     ) -> Result<Value, UpstreamError> {
         let host = format!("{service}:{SERVICE_PORT}");
-        let call = Call { to: self.outbound, host: &host, path, headers, timeout };
+        let to = match self.outbound {
+            Some(outbound) => outbound,
+            None => resolve(&host, timeout).await.ok_or_else(|| UpstreamError::Unresolved(host.clone()))?,
+        };
+        let call = Call { to, host: &host, path, headers, timeout };
         let response = self.client.get(call).await?;
         if response.status != StatusCode::OK {
             return Err(UpstreamError::Status(response.status));
         }
         Ok(serde_json::from_slice(&response.body)?)
     }
+}
+
+async fn resolve(host: &str, timeout: Duration) -> Option<SocketAddr> {
+    tokio::time::timeout(timeout, tokio::net::lookup_host(host)).await.ok()?.ok()?.next()
 }
