@@ -58,9 +58,6 @@ pub(crate) struct SignArgs {
     /// Lifetime of the certificate
     #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
     ttl: Duration,
-    /// As for 'create'
-    #[arg(long, value_name = "DIR")]
-    data_dir: Option<PathBuf>,
     #[command(flatten)]
     admin: AdminFlags,
 }
@@ -93,8 +90,8 @@ impl Credential {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
             Self::Create(arguments) => arguments.run().await,
-            Self::Sign(SignArgs { name, csr, ttl, data_dir, admin }) => {
-                let client = connect(&admin, data_dir.as_deref()).await?;
+            Self::Sign(SignArgs { name, csr, ttl, admin }) => {
+                let client = admin.client().await?;
                 let chain = client.create_credential(UserRole::Administrator, &name, &csr, Some(ttl)).await?;
                 Ok(writeln!(io::stdout(), "{}", serde_json::json!(chain))?)
             }
@@ -115,7 +112,10 @@ impl CreateArgs {
             return Err(failure.hint("give another --credentials-dir"));
         }
         let key = KeyPair::generate().map_err(unusable_key)?;
-        let client = connect(&admin, data_dir.as_deref()).await?;
+        let client = match data_dir {
+            Some(data_dir) => admin.client_with(&recovery(&data_dir)?)?,
+            None => admin.client().await?,
+        };
         if role == UserRole::Editor {
             let mut others = granted_namespaces(&client, &name).await?;
             others.retain(|namespace| !namespaces.contains(namespace));
@@ -147,14 +147,6 @@ impl CreateArgs {
             writeln!(stdout, "{}", path.display())?;
         }
         Ok(())
-    }
-}
-
-/// A client with the CA keys of `data_dir`, or else with the administrator's certificate.
-async fn connect(admin: &AdminFlags, data_dir: Option<&Path>) -> Result<Client, Failure> {
-    match data_dir {
-        Some(data_dir) => admin.client_with(&recovery(data_dir)?),
-        None => admin.client().await,
     }
 }
 

@@ -70,15 +70,8 @@ impl KubernetesMesh {
         let key = KeyPair::generate().map_err(unusable_key)?;
         let request = format!("--csr={}", csr(&key)?);
         let words = ["meshstore", "cluster", "credential", "sign", &self.user, "--ttl", TTL, &request];
-        let mut command = Vec::from(words.map(str::to_owned));
-        let output = match self.pod.exec(command.clone()).await {
-            Ok(output) => output,
-            Err(first) => {
-                // The pod's own credentials may have expired, or be from before a rotation of the CA.
-                command.push("--data-dir=data".to_owned());
-                self.pod.exec(command).await.map_err(|_| first)?
-            }
-        };
+        let command = Vec::from(words.map(str::to_owned));
+        let output = self.pod.exec(command).await?;
         let chain: Vec<String> = serde_json::from_str(&output).unwrap_or_default();
         write_credentials(&self.directory, &key, &chain)?;
         let file = self.directory.join(ISSUER_FILE);
