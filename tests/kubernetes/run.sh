@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Tests a binary on a real Kubernetes cluster: `run.sh BINARY [smoke|conformance]`. See README.md.
+# Tests a binary on a real Kubernetes cluster: `run.sh BINARY [SUITE]`. See README.md.
 set -euo pipefail
 HERE=$(dirname "$(realpath "$0")")
-BINARY=$(realpath "${1:?usage: run.sh BINARY [smoke|conformance]}") SUITE=${2:-smoke}
-[[ $SUITE == smoke || $SUITE == conformance ]] || { echo "run.sh: there is no suite $SUITE: use smoke or conformance" >&2; exit 2; }
+BINARY=$(realpath "${1:?usage: run.sh BINARY [SUITE]}") SUITE=${2:-smoke}
+[[ -x $HERE/$SUITE.sh && $SUITE != @(run|cluster) ]] || { echo "run.sh: there is no suite $SUITE: $HERE/README.md lists them" >&2; exit 2; }
 export GATEWAY_ADDRESS=${GATEWAY_ADDRESS:-10.97.255.1}
 cluster() { "$HERE/cluster.sh" "$@"; }
 conformance() { "$HERE/conformance.sh" "$@"; }
@@ -22,21 +22,41 @@ start_cluster() {
   KUBE_DIR=$(mktemp -d /tmp/meshstore-kubernetes.XXXX); export KUBE_DIR
   cluster install
   trap 'status=$?; cluster down "$KUBE_DIR"; if ((status)); then echo "The logs are in $KUBE_DIR/logs" >&2; else rm -rf "$KUBE_DIR"; fi' EXIT
+  if [ "$SUITE" = store ]; then
+    # Without the API server's cache, the store itself serves the lists and watches of ConfigMaps.
+    APISERVER_FLAGS='--etcd-compaction-interval=20s --watch-cache-sizes=configmaps#0' cluster up "$KUBE_DIR" --nodes 2 \
+      --etcd http://127.0.0.1:2379 -- "$BINARY" server --data-dir "$KUBE_DIR/state/store" --listen-client-urls http://127.0.0.1:2379
+    return
+  fi
   cluster up "$KUBE_DIR" --nodes 2
   "$HERE/../../scripts/image.sh" archive "$BINARY" "$KUBE_DIR/state/image.tar" $MESHSTORE_IMAGE
   cluster load "$KUBE_DIR/state/image.tar"
-  [ "$SUITE" = smoke ] || conformance images
+  case $SUITE in
+    conformance) conformance images ;;
+    behaviours | scale) export TOOLS_IMAGE=tools:local; conformance tools $TOOLS_IMAGE ;;
+  esac
   conformance crds
   # There is no StorageClass. The kubelet does not change the owner of a hostPath.
-  install -d -o 65532 -g 65532 "$KUBE_DIR/state/volume"
-  cluster exec -- kubectl apply -f - <<YAML
-{apiVersion: v1, kind: PersistentVolume, metadata: {name: meshstore},
- spec: {capacity: {storage: 10Gi}, accessModes: [ReadWriteOnce], hostPath: {path: "$KUBE_DIR/state/volume"}}}
+  for n in 0 1 2; do
+    install -d -o 65532 -g 65532 "$KUBE_DIR/state/volume-$n"
+    cluster exec -- kubectl apply -f - <<YAML
+{apiVersion: v1, kind: PersistentVolume, metadata: {name: meshstore-$n},
+ spec: {capacity: {storage: 10Gi}, accessModes: [ReadWriteOnce], hostPath: {path: "$KUBE_DIR/state/volume-$n"}}}
 YAML
+  done
 }
 
-[ "$SUITE" = smoke ] || conformance build
+run_conformance() { # REPORT FLAG...
+  local report=()
+  # The suite refuses an empty URL or contact, and the project has neither.
+  [ "${REPORTS:-}" != 1 ] || report=(-report-output "$HERE/reports/$1.yaml" -organization meshstore -project meshstore
+    -version "$("$BINARY" --version | cut -d' ' -f2)" -url none -contact none)
+  conformance run -all-features "${@:2}" "${report[@]}"
+}
+
+[ "$SUITE" != conformance ] || conformance build
 if [ "${KUBECONFIG:-}" ]; then
+  [ "$SUITE" != store ] || skip "the suite store starts its own cluster. Unset KUBECONFIG"
   on_cluster() { "$@"; }
   : "${MESHSTORE_IMAGE:?name an image of the binary that the cluster can pull}"
   # The tests end with `uninstall --purge`.
@@ -47,15 +67,15 @@ else
   start_cluster
 fi
 
-if [ "$SUITE" = smoke ]; then
-  on_cluster "$HERE/smoke.sh" "$BINARY"
+if [ "$SUITE" != conformance ]; then
+  on_cluster "$HERE/$SUITE.sh" "$BINARY"
 else
   status=0
   on_cluster "$BINARY" install --image "$MESHSTORE_IMAGE" --mtls permissive
-  conformance run -all-features -exempt-features Mesh,UDPRoute -conformance-profiles GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP \
+  run_conformance gateway -exempt-features Mesh,UDPRoute -conformance-profiles GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP \
     -gateway-class meshstore -usable-address "$GATEWAY_ADDRESS" -unusable-address 10.98.0.1 || status=1
   on_cluster kubectl delete namespace -l gateway-conformance
-  conformance run -all-features -exempt-features Gateway -conformance-profiles MESH-HTTP,MESH-GRPC \
+  run_conformance mesh -exempt-features Gateway -conformance-profiles MESH-HTTP,MESH-GRPC \
     -namespace-labels meshstore.io/inject=enabled || status=1
   on_cluster "$BINARY" uninstall --purge
   exit $status

@@ -1,27 +1,9 @@
 #!/usr/bin/env bash
 # From installation to removal, on the cluster of KUBECONFIG. run.sh starts it, as `smoke.sh BINARY`.
 set -euo pipefail
-MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") TIMEOUT=180
-export BUSYBOX_IMAGE=${BUSYBOX_IMAGE:-busybox:1.37}
-
-k() { kubectl -n meshstore-smoke "$@"; }
-step() { printf '\n== %s\n' "$*"; }
-fail() { echo "FAILED: $*" >&2; exit 1; }
-get() { k exec "$1" -c app -- timeout 5 wget -qO- "$2"; } # POD URL
-# Repeats a command until its output has a text.
-expect() { # TEXT COMMAND...
-  local text=$1 end=$((SECONDS + TIMEOUT)) output; shift
-  until output=$("$@" 2>&1 || true); [[ $output == *"$text"* ]]; do
-    ((SECONDS < end)) || fail "$* printed no '$text', but: $output"
-    sleep 0.5
-  done
-}
-diagnose() {
-  kubectl get pods -A -o wide
-  k get events
-  for pod in $(k get pods -o name); do k logs "$pod" --all-containers --prefix --ignore-errors --tail 20 || true; done
-  kubectl -n meshstore-system logs meshstore-0 --tail 50
-}
+MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")")
+# shellcheck source-path=SCRIPTDIR
+source "$HERE/lib.sh"
 trap '(($? == 0)) || diagnose >&2' EXIT
 
 step "install"
@@ -39,11 +21,9 @@ again=$("$MESHSTORE" install)
 [ "$(versions)" = "$before" ] || fail "it has changed an object, and not said so"
 
 step "pods get a sidecar, and an HTTP probe passes under STRICT"
-kubectl create namespace meshstore-smoke
-kubectl label namespace meshstore-smoke meshstore.io/inject=enabled
-expect serviceaccount/default k get serviceaccount default -o name
+create_namespace meshstore-smoke meshstore.io/inject=enabled
 sed "s|BUSYBOX_IMAGE|$BUSYBOX_IMAGE|; s|GATEWAY_ADDRESS|$GATEWAY_ADDRESS|" "$HERE/smoke.yaml" | k apply -f -
-k wait --timeout ${TIMEOUT}s --for condition=Ready pod/web pod/client pod/plain
+k wait --timeout "${TIMEOUT}s" --for condition=Ready pod/web pod/client pod/plain
 expect 'meshstore-redirect meshstore-proxy' k get pod web -o jsonpath='{.spec.initContainers[*].name}'
 expect web kubectl -n meshstore-system exec meshstore-0 -- meshstore mesh status
 
@@ -56,7 +36,7 @@ expect plain get plain http://127.0.0.1:8080/
 ! get plain http://web/ || fail "a pod without a sidecar has reached web"
 
 step "an init container is in the mesh, and its Job ends"
-k wait --timeout ${TIMEOUT}s --for condition=Complete job/once
+k wait --timeout "${TIMEOUT}s" --for condition=Complete job/once
 
 step "kubectl shows our message for a misspelled field"
 route() { k apply -f - <<<"{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: web}, spec: {hosts: [web], http: [$1]}}"; }
@@ -65,12 +45,12 @@ message=$(route '{route: [{destination: {host: web}}], timeuot: 1s}' 2>&1) && fa
 
 step "a route is live once it is Programmed"
 route '{directResponse: {status: 200, body: {string: programmed}}}'
-k wait --timeout ${TIMEOUT}s --for condition=Programmed virtualservice/web
+k wait --timeout "${TIMEOUT}s" --for condition=Programmed virtualservice/web
 [ "$(get client http://web/)" = programmed ] || fail "the route has no effect"
 k delete virtualservice/web
 
 step "a Gateway serves at its address"
-k wait --timeout ${TIMEOUT}s --for condition=Programmed gateways.gateway.networking.k8s.io/edge
+k wait --timeout "${TIMEOUT}s" --for condition=Programmed gateways.gateway.networking.k8s.io/edge
 expect "$GATEWAY_ADDRESS" k get gateways.gateway.networking.k8s.io/edge -o jsonpath='{.status.addresses[*].value}'
 expect /ns/meshstore-smoke/sa/edge-meshstore get plain "http://$GATEWAY_ADDRESS/cgi-bin/caller"
 

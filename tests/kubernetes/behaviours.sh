@@ -1,0 +1,121 @@
+#!/usr/bin/env bash
+# What the mesh promises on Kubernetes beyond smoke.sh, on the cluster of KUBECONFIG. run.sh starts it, as `behaviours.sh BINARY`.
+# ONLY="5 7" selects behaviours, and LONG=1 runs their long forms. They share the pods of behaviours/shared.yaml.
+# shellcheck source-path=SCRIPTDIR
+set -euo pipefail
+shopt -s inherit_errexit
+MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=meshstore-behaviours TIMEOUT=120
+: "${TOOLS_IMAGE:?name an image like that of \'conformance.sh tools\'}"
+source "$HERE/lib.sh"
+source "$HERE/behaviours/pods.sh"
+source "$HERE/behaviours/control_plane.sh"
+
+# In the order in which they run. The last ones disturb the whole cluster.
+BEHAVIOURS=(
+  "2 restricted_namespace"
+  "3 probes"
+  "4 no_plaintext"
+  "5 destinations"
+  "6 unready_pods_and_reused_addresses"
+  "7 rolling_updates"
+  "8 tokens"
+  "9 last_valid_version"
+  "10 any_order"
+  "13 no_needless_write"
+  "14 gateway_lifecycle"
+  "15 virtual_machine"
+  "18 named_secrets"
+  "11 one_owner"
+  "12 outages"
+  "17 webhook_availability"
+)
+SKIPPED=77
+
+cli() { kubectl -n meshstore-system exec -i meshstore-0 -- meshstore "$@" <<<"${INPUT:-}"; }
+call() { k exec "$1" -c app -- curl -sS -m 5 -w '\nstatus=%{http_code}\n' "${@:2}"; } # POD CURL-ARGUMENT...; status=000 without a response
+field() { k get "$1" -o jsonpath="{$2}"; } # OBJECT PATH
+wait_for() { k wait --timeout "${TIMEOUT}s" --for "condition=$1" "${@:2}"; } # CONDITION OBJECT...
+server_address() { kubectl -n meshstore-system get pod meshstore-0 -o jsonpath='{.status.podIP}:15012'; }
+gateway_address() { field "gtw/$1" '.status.addresses[0].value'; }
+is_long() { [ "${LONG:-}" = 1 ]; }
+needs_own_cluster() { is_own_cluster || { echo "skipped: it needs the cluster of cluster.sh"; exit $SKIPPED; }; }
+
+# Runs a command when the behaviour ends, also after a failure. The last one runs first.
+defer() { DEFERRED="($(printf '%q ' "$@")) || true; $DEFERRED"; }
+
+manifest() { sed "s|TOOLS_IMAGE|$TOOLS_IMAGE|" "$HERE/behaviours/$1.yaml"; }
+
+# Applies standard input, for the rest of the behaviour.
+apply() {
+  local file; file=$(mktemp -p "$WORK")
+  cat >"$file"
+  defer k delete --ignore-not-found --wait=false -f "$file"
+  k apply -f "$file"
+}
+
+# Applies a Secret with a new self-signed certificate.
+apply_certificate() { # SECRET COMMON-NAME
+  openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$2" -keyout "$WORK/key" -out "$WORK/crt" 2>/dev/null
+  k create secret tls "$1" --key "$WORK/key" --cert "$WORK/crt" --dry-run=client -o yaml >"$WORK/secret.yaml"
+  apply <"$WORK/secret.yaml"
+}
+
+# Repeats a command in a pod, also while the API server is down.
+start_load() { # POD NAME COMMAND
+  defer k exec "$1" -c app -- rm -f "/tmp/$2.on"
+  k exec "$1" -c app -- sh -c "touch /tmp/$2.on
+    { while [ -e /tmp/$2.on ]; do $3 >/dev/null && echo served || echo lost; sleep 0.05; done; echo stopped; } >/tmp/$2.log 2>&1 &"
+  expect served k exec "$1" -c app -- cat "/tmp/$2.log"
+}
+
+# Fails if the command has ever failed.
+stop_load() { # POD NAME
+  k exec "$1" -c app -- rm "/tmp/$2.on"
+  expect stopped k exec "$1" -c app -- tail -n 1 "/tmp/$2.log"
+  k exec "$1" -c app -- cat "/tmp/$2.log" >"$WORK/load"
+  echo "$2 from $1: $(grep -c served "$WORK/load") rounds without a loss"
+  ! grep -vxE 'served|stopped' "$WORK/load" || fail "$2 from $1 has lost requests"
+}
+
+# Call it outside any condition, where bash would ignore `set -e`.
+run_behaviour() ( # FUNCTION
+  set -e
+  DEFERRED=
+  trap 'status=$?; ((status == 0 || status == SKIPPED)) || k get pods -o wide || true; eval "$DEFERRED" >/dev/null; exit $status' EXIT
+  # The previous behaviour's routes and policies are gone.
+  expect Hostname=web call client http://web/
+  "$1"
+)
+
+for number in ${ONLY:-}; do
+  [[ " ${BEHAVIOURS[*]} " == *" $number "* ]] || fail "ONLY has $number, but the behaviours are: ${BEHAVIOURS[*]%% *}"
+done
+WORK=$(mktemp -d)
+trap 'rm -rf "$WORK"' EXIT
+
+step "install, and start the shared pods"
+"$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict
+create_namespace $NAMESPACE meshstore.io/inject=enabled
+create_namespace $NAMESPACE-unlabelled
+manifest shared | k apply -f -
+eventually k get pod/db-0
+{ wait_for Ready pod/{web,client,plain,db-0} && wait_for Programmed gtw/edge; } || { diagnose >&2; exit 1; }
+
+results=()
+for behaviour in "${BEHAVIOURS[@]}"; do
+  [[ -z ${ONLY:-} || " $ONLY " == *" ${behaviour% *} "* ]] || continue
+  step "$behaviour"
+  start=$SECONDS
+  set +e
+  run_behaviour "${behaviour#* }"
+  case $? in 0) result=passed ;; "$SKIPPED") result=skipped ;; *) result=FAILED ;; esac
+  set -e
+  results+=("$(printf '%-8s %4d s  %s' $result $((SECONDS - start)) "$behaviour")")
+done
+
+[[ ${results[*]} != *FAILED* ]] || diagnose >&2 || true
+step "results"
+printf '%s\n' "${results[@]}"
+kubectl delete namespace $NAMESPACE $NAMESPACE-unlabelled --wait=false >/dev/null
+"$MESHSTORE" uninstall --purge >/dev/null
+[[ ${results[*]} != *FAILED* ]]
