@@ -5,7 +5,7 @@
 set -euo pipefail
 shopt -s inherit_errexit
 MESHSTORE=$1 HERE=$(dirname "$(realpath "$0")") NAMESPACE=meshstore-behaviours TIMEOUT=120
-: "${TOOLS_IMAGE:?name an image like that of \'conformance.sh tools\'}"
+: "${TOOLS_IMAGE:?name an image with the programs that README.md lists}"
 source "$HERE/lib.sh"
 source "$HERE/behaviours/pods.sh"
 source "$HERE/behaviours/control_plane.sh"
@@ -77,11 +77,18 @@ stop_load() { # POD NAME
   ! grep -vxE 'served|stopped' "$WORK/load" || fail "$2 from $1 has lost requests"
 }
 
+clean_up() {
+  local status=$?
+  ((status == 0 || status == SKIPPED)) || k get pods -o wide || true
+  eval "$DEFERRED" >/dev/null
+  exit $status
+}
+
 # Call it outside any condition, where bash would ignore `set -e`.
 run_behaviour() ( # FUNCTION
   set -e
   DEFERRED=
-  trap 'status=$?; ((status == 0 || status == SKIPPED)) || k get pods -o wide || true; eval "$DEFERRED" >/dev/null; exit $status' EXIT
+  trap clean_up EXIT
   # The previous behaviour's routes and policies are gone.
   expect Hostname=web call client http://web/
   "$1"
@@ -95,8 +102,8 @@ trap 'rm -rf "$WORK"' EXIT
 
 step "install, and start the shared pods"
 "$MESHSTORE" install --image "$MESHSTORE_IMAGE" --mtls strict
-create_namespace $NAMESPACE meshstore.io/inject=enabled
-create_namespace $NAMESPACE-unlabelled
+create_namespace "$NAMESPACE" meshstore.io/inject=enabled
+create_namespace "$NAMESPACE-unlabelled"
 manifest shared | k apply -f -
 eventually k get pod/db-0
 { wait_for Ready pod/{web,client,plain,db-0} && wait_for Programmed gtw/edge; } || { diagnose >&2; exit 1; }
@@ -116,6 +123,6 @@ done
 [[ ${results[*]} != *FAILED* ]] || diagnose >&2 || true
 step "results"
 printf '%s\n' "${results[@]}"
-kubectl delete namespace $NAMESPACE $NAMESPACE-unlabelled --wait=false >/dev/null
+kubectl delete namespace "$NAMESPACE" "$NAMESPACE-unlabelled" --wait=false >/dev/null
 "$MESHSTORE" uninstall --purge >/dev/null
 [[ ${results[*]} != *FAILED* ]]

@@ -13,7 +13,7 @@ names() { grep -oP '"metadata":\{"name":"\K[^"]+' | xargs; }
 roll_out() { k rollout status --timeout "${TIMEOUT}s" deployment/web; }
 
 step "a Deployment rolls out"
-create_namespace $NAMESPACE
+create_namespace "$NAMESPACE"
 k create deployment web --image "$BUSYBOX_IMAGE" --replicas 2 -- sleep 1d
 roll_out
 check "/registry/deployments/$NAMESPACE/web" "$MESHSTORE" get --prefix /registry/deployments/ --keys-only

@@ -93,8 +93,8 @@ one_owner() {
   check "use \`kubectl delete virtualservice" cli mesh delete -n "$NAMESPACE" virtualservice web
 
   defer cli mesh delete -n "$NAMESPACE" virtualservice plain
-  INPUT=$(responding own | sed s/web/plain/g) cli mesh apply -n "$NAMESPACE" -f -
-  expect own call client http://plain/
+  INPUT=$(responding unmirrored-route | sed s/web/plain/g) cli mesh apply -n "$NAMESPACE" -f -
+  expect unmirrored-route call client http://plain/
   check mirrored call client http://web/
 
   # The new leader learns of this deletion only by comparing the store with a list.
@@ -136,8 +136,8 @@ outages() {
 # A watch whose packets are dropped is restarted. That takes more than a minute.
 silent_watch() {
   local server; server=$(server_address)
-  apply < <(responding before)
-  expect before call client http://web/
+  apply < <(responding first-version)
+  expect first-version call client http://web/
   defer nft delete table ip silence
   nft -f - <<NFT
 table ip silence {
@@ -145,9 +145,9 @@ table ip silence {
   chain output { type filter hook output priority 0; ip daddr ${server%:*} tcp sport 6443 ct mark != 1 counter drop; }
 }
 NFT
-  apply < <(responding after)
-  check before call client http://web/
-  TIMEOUT=300 expect after call client http://web/
+  apply < <(responding second-version)
+  check first-version call client http://web/
+  TIMEOUT=300 expect second-version call client http://web/
   lacks "packets 0 " nft list table ip silence >/dev/null || fail "no watch was silenced"
 }
 
