@@ -38,7 +38,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-pub(crate) use self::kubernetes_cluster::{KubernetesSettings, ServerPod};
+pub(crate) use self::kubernetes_cluster::{KubernetesSettings, OwnPod};
 use self::{kubernetes_cluster::KubernetesCluster, mesh_port::MeshPort, raft_thread::RaftThread};
 
 /// How long requests and streams may take to finish at a shutdown.

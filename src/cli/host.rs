@@ -118,14 +118,14 @@ pub(super) struct JoinedHost {
 /// The commands that were at the top level before there was `host`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum DeprecatedHost {
-    Invite(AddArgs),
+    Invite(Box<AddArgs>),
     Join(JoinArgs),
 }
 
 impl From<DeprecatedHost> for Host {
     fn from(deprecated: DeprecatedHost) -> Self {
         match deprecated {
-            DeprecatedHost::Invite(arguments) => Self::Add(arguments),
+            DeprecatedHost::Invite(arguments) => Self::Add(*arguments),
             DeprecatedHost::Join(arguments) => Self::Join(arguments),
         }
     }

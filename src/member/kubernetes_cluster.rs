@@ -23,12 +23,12 @@ pub(crate) struct KubernetesSettings {
     pub(crate) controllers: kubernetes::Settings,
     pub(crate) listen_webhooks: SocketAddr,
     /// Set if this server is a pod of the servers' `StatefulSet`.
-    pub(crate) pod: Option<ServerPod>,
+    pub(crate) pod: Option<OwnPod>,
 }
 
 /// The files of a server's pod.
 #[derive(Clone, Debug)]
-pub(crate) struct ServerPod {
+pub(crate) struct OwnPod {
     /// Its service account token, for the mesh's audience.
     pub(crate) token_file: PathBuf,
     /// The administrator's credentials, for commands that `kubectl exec` runs.
@@ -39,7 +39,7 @@ pub(super) struct KubernetesCluster {
     api: ApiClient,
     webhooks: TcpListener,
     settings: kubernetes::Settings,
-    pod: Option<ServerPod>,
+    pod: Option<OwnPod>,
 }
 
 impl KubernetesCluster {

@@ -106,6 +106,9 @@ pub struct CreateCredentialRequest {
     /// `administrator`, `editor` or `viewer`.
     #[prost(string, tag = "3")]
     pub role: ::prost::alloc::string::String,
+    /// The lifetime of the certificate; 0 means the longest.
+    #[prost(int64, tag = "4")]
+    pub ttl_seconds: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateCredentialResponse {

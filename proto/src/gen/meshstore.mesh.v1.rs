@@ -2311,6 +2311,9 @@ pub struct ObserveRequest {
     /// Each member's cumulative counters, for metrics, instead of the counts of a time range.
     #[prost(bool, tag = "6")]
     pub totals: bool,
+    /// Only the plaintext calls that the callees' proxies report.
+    #[prost(bool, tag = "7")]
+    pub inbound_plaintext: bool,
 }
 /// A member that was queried.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -10,7 +10,7 @@ use clap::builder::BoolishValueParser;
 use super::variable;
 use crate::{
     cli::{failure::Failure, mesh::CREDENTIALS},
-    member::{KubernetesSettings, ServerPod},
+    member::{KubernetesSettings, OwnPod},
 };
 
 /// Flags that make a server the control plane of a Kubernetes cluster.
@@ -55,7 +55,7 @@ impl KubernetesFlags {
             controllers: kubernetes::Settings { image, server },
             pod: self
                 .kubernetes_token_file
-                .map(|token_file| ServerPod { token_file, credentials_dir: CREDENTIALS.into() }),
+                .map(|token_file| OwnPod { token_file, credentials_dir: CREDENTIALS.into() }),
             listen_webhooks: self
                 .listen_webhook_addr
                 .unwrap_or((Ipv4Addr::UNSPECIFIED, kubernetes::WEBHOOK_PORT).into()),

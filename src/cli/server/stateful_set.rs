@@ -20,7 +20,7 @@ use types::SpiffeId;
 
 use crate::{
     bootstrap::{self, MtlsMode},
-    member::ServerPod,
+    member::OwnPod,
 };
 
 /// After this long the server exits, so that the pod's status shows the reason.
@@ -54,7 +54,7 @@ impl Volume {
 /// Returns once the data directory has a member of the mesh, or `stop` is cancelled.
 pub(super) async fn become_member(
     member: &server::Config,
-    pod: &ServerPod,
+    pod: &OwnPod,
     mtls: Option<MtlsMode>,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
@@ -93,7 +93,7 @@ fn bootstraps(name: &str, volume: Volume, is_recorded: bool) -> bool {
     name == server_name(0) && (volume == Volume::Restored || !is_recorded)
 }
 
-async fn create(member: &server::Config, pod: &ServerPod, mtls: Option<MtlsMode>) -> anyhow::Result<()> {
+async fn create(member: &server::Config, pod: &OwnPod, mtls: Option<MtlsMode>) -> anyhow::Result<()> {
     let settings = bootstrap::Settings {
         member: member.clone(),
         trust_domain: None,
@@ -107,7 +107,7 @@ async fn create(member: &server::Config, pod: &ServerPod, mtls: Option<MtlsMode>
     Ok(())
 }
 
-async fn join(member: &server::Config, pod: &ServerPod, roots: &str) -> anyhow::Result<()> {
+async fn join(member: &server::Config, pod: &OwnPod, roots: &str) -> anyhow::Result<()> {
     let roots = TrustBundle::from_pem(roots.as_bytes()).context("the published trust bundle is invalid")?;
     let credentials = Credentials::new(roots, None)?;
     let trust_domain = credentials.trust_domain();
