@@ -78,7 +78,7 @@ test-long: export MESHSTORE_SIM_SEEDS ?= 1000
 test-long: setup $(dashboard) ## The long forms of tests: 1,000 simulated clusters, all injected bugs, long runs under faults
 	$(call within,$(TEST_LONG_TIME_LIMIT)) cargo test $(CARGO_FLAGS) --test chaos --test end_to_end --test seeds --test injected_bugs
 
-test-kubernetes: build ## Tests on a real cluster that it starts, or that of KUBECONFIG; SUITE=smoke, behaviours, conformance, store or scale
+test-kubernetes: build ## Tests on a real cluster that it starts, or that of KUBECONFIG; SUITE=NAME, see tests/kubernetes/README.md
 	$(call within,$(TEST_TIME_LIMIT)) tests/kubernetes/run.sh $(BINARY) $(SUITE)
 
 bench: export ETCD := $(or $(ETCD),$(TOOLS)/etcd)

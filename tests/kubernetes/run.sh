@@ -16,8 +16,8 @@ skip() {
 }
 
 start_cluster() {
-  [ "$(id -u)" -eq 0 ] || skip "a cluster needs root. Set KUBECONFIG to use another one"
-  [ -d /sys/fs/cgroup/memory ] || skip "a cluster needs cgroup v1. Set KUBECONFIG to use another one"
+  local reason
+  reason=$(cluster check 2>&1) || skip "$reason. Set KUBECONFIG to use another one"
   export MESHSTORE_IMAGE=meshstore:test BUSYBOX_IMAGE=busybox:local
   KUBE_DIR=$(mktemp -d /tmp/meshstore-kubernetes.XXXX); export KUBE_DIR
   cluster install
