@@ -1,0 +1,7 @@
+# Generated. To update: UPDATE_DOCS=1 cargo test -p meshstore-kubernetes chart
+apiVersion: v2
+name: meshstore
+description: A service mesh with the APIs of Istio and the Gateway API
+version: "0.2.0"
+appVersion: "0.2.0"
+kubeVersion: ">=1.33.0-0"
