@@ -35,7 +35,9 @@ use tokio::{
 use tracing::warn;
 use types::Revision;
 
-use self::manifests::{MANAGED_LABEL, Manifests};
+use types::pod::MANAGED_LABEL;
+
+use self::manifests::Manifests;
 use crate::{
     context::{Context, DeployFailures},
     watched::{RETRY_DELAY, WriteError, apply, call, watch},

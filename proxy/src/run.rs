@@ -92,8 +92,9 @@ pub async fn run_captured(
     let mut agent =
         Agent::start(&config, &dir, identity, telemetry.gauges.issuance.clone(), &tasks, &exclusive, &stop).await?;
     agent.register(client.open_listeners(), telemetry.problems.clone(), telemetry.refused_locally.clone())?;
-    let status =
-        StatusPort::start(&config, &ready, &agent.servers, &tasks).await.map_err(cannot("open the status port"))?;
+    let status = StatusPort::start(&config, &ready, shared.app_stopping.clone(), &agent.servers, &tasks)
+        .await
+        .map_err(cannot("open the status port"))?;
     rate_limits::spawn(shared.clone(), agent.connections.clone(), &tasks);
     if config.role != Role::Sidecar {
         rate_limits::spawn_saved_usage(usage_dir.clone(), agent.connections.clone(), &exclusive);
@@ -202,6 +203,7 @@ impl DataPlane {
             mirrors: MirrorBudget::new(limits),
             compressions: Arc::new(Semaphore::new(limits.compressed_responses_max.min(Semaphore::MAX_PERMITS))),
             upload_backlogs: TaskTracker::new(),
+            app_stopping: (config.is_in_pod() && config.role == Role::Sidecar).then(Arc::default),
             window_budget: clusters.window_budget.clone(),
             own_id,
         });

@@ -11,7 +11,11 @@ use limiter::{Limiter, UsageCounters};
 use net::http2::WindowBudget;
 use tasks::{Supervisor, TaskGroup};
 use tls::Credentials;
-use tokio::{runtime, sync::Semaphore, time::timeout};
+use tokio::{
+    runtime,
+    sync::{Notify, Semaphore},
+    time::timeout,
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
@@ -42,6 +46,8 @@ pub(crate) struct ProxyShared {
     pub(crate) window_budget: WindowBudget,
     /// TCP connections whose endpoint is slower than their client.
     pub(crate) upload_backlogs: TaskTracker,
+    /// In a pod's sidecar: notified when callers without a proxy should close their HTTP connections, since the application stops soon.
+    pub(crate) app_stopping: Option<Arc<Notify>>,
     /// Hosts outside the mesh.
     pub(crate) dynamic_forward_proxy: DynamicForwardProxy,
     /// This proxy's SPIFFE ID.

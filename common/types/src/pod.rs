@@ -47,6 +47,9 @@ pub const CONTAINER: &str = "meshstore-proxy";
 /// The longest name of a resource.
 const NAME_LENGTH_MAX: usize = 253;
 
+/// The label of the pods and other objects that run a Gateway.
+pub const MANAGED_LABEL: &str = "meshstore.io/managed-gateway";
+
 /// The name of a pod's `WorkloadEntry`. As for a registered workload it is `NAME.ACCOUNT`, unless that is too long.
 pub fn entry_name(pod: &str, service_account: &str) -> String {
     let name = format!("{pod}.{service_account}");

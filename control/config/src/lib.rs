@@ -38,8 +38,8 @@ pub use describe::{
 pub use mesh::acme::{AcmeRequest, acme_requests};
 pub use mesh::gateway_api::{CONTROLLER as GATEWAY_CONTROLLER, DeployedGateway, deployed_gateways, is_served};
 pub use mesh::{
-    Learned, Mesh, Peer, ResolvedEntry, Snapshot, complete_entry, grant_of, granting, has_untrusted_gateways,
-    named_objects, policies::jwks_urls, probe_of, registered, telemetry::TelemetrySettings,
+    Learned, Mesh, Peer, ResolvedEntry, Snapshot, complete_entry, grant_of, granting, named_objects, namespace_trust,
+    policies::jwks_urls, probe_of, registered, telemetry::TelemetrySettings,
 };
 pub use proxy::{Pod, Proxy, Role};
 pub use validate::{Conditions, Dependents, ValidationResult, validate_affected};

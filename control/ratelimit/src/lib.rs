@@ -24,7 +24,7 @@ use std::{
 };
 
 use client::Client;
-use config::{Compiled, Role, has_untrusted_gateways};
+use config::{Compiled, Role, namespace_trust::has_untrusted_gateways};
 use control::{ConnectedProxies, caller};
 use limiter::{LEASES_PER_CALL_MAX, Limiter, UsageCounters};
 use parking_lot::Mutex;

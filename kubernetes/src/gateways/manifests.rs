@@ -21,15 +21,46 @@ use resources::{
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use types::pod::MANAGED_LABEL;
 
 use crate::{context::Settings, names::INJECT_LABEL, proxy_container};
 
-/// The label of the objects that belong to our Gateways.
-pub(super) const MANAGED_LABEL: &str = "meshstore.io/managed-gateway";
+/// The fields that a patch may have, each as its key and its path. The server applies a patch with its own rights, so none may choose
+/// what runs, with which privileges or as whom.
+const PATCHABLE: [&str; 28] = [
+    "serviceAccount.metadata.labels",
+    "serviceAccount.metadata.annotations",
+    "serviceAccount.imagePullSecrets",
+    "deployment.metadata.labels",
+    "deployment.metadata.annotations",
+    "deployment.spec.replicas",
+    "deployment.spec.strategy",
+    "deployment.spec.minReadySeconds",
+    "deployment.spec.template.metadata.labels",
+    "deployment.spec.template.metadata.annotations",
+    "deployment.spec.template.spec.affinity",
+    "deployment.spec.template.spec.nodeSelector",
+    "deployment.spec.template.spec.tolerations",
+    "deployment.spec.template.spec.topologySpreadConstraints",
+    "deployment.spec.template.spec.priorityClassName",
+    "deployment.spec.template.spec.terminationGracePeriodSeconds",
+    "deployment.spec.template.spec.imagePullSecrets",
+    "deployment.spec.template.spec.containers.name",
+    "deployment.spec.template.spec.containers.resources",
+    "service.metadata.labels",
+    "service.metadata.annotations",
+    "service.spec.type",
+    "service.spec.ports",
+    "service.spec.externalTrafficPolicy",
+    "service.spec.sessionAffinity",
+    "service.spec.allocateLoadBalancerNodePorts",
+    "service.spec.loadBalancerClass",
+    "service.spec.loadBalancerSourceRanges",
+];
 
 /// A patch in the `ConfigMap` of `infrastructure.parametersRef` is invalid.
 #[derive(Debug, thiserror::Error)]
-#[error("the key {key} of the Gateway's parameters is no patch of that kind: {reason}")]
+#[error("the key {key} of the Gateway's parameters is no valid patch: {reason}")]
 pub(super) struct InvalidParameters {
     key: &'static str,
     reason: String,
@@ -92,7 +123,7 @@ impl Manifests {
     }
 }
 
-/// Merges a patch in YAML into an object, as Istio does with the same keys. It cannot change which object that is, or whose.
+/// Merges a patch in YAML into an object, as Istio does with the same keys.
 fn patched<K>(object: Value, (key, patch): (&'static str, Option<&String>)) -> Result<K, InvalidParameters>
 where
     K: Resource + DeepMerge + DeserializeOwned,
@@ -102,13 +133,27 @@ where
     let mut object = decode(object)?;
     let Some(patch) = patch else { return Ok(object) };
     let own = object.meta().clone();
-    object.merge_from(decode(serde_saphyr::from_str(patch).map_err(|error| invalid(error.to_string()))?)?);
-    let meta = object.meta_mut();
-    meta.name = own.name;
-    meta.namespace = own.namespace;
-    meta.owner_references = own.owner_references;
-    meta.labels.get_or_insert_default().extend(own.labels.into_iter().flatten());
+    let patch = serde_saphyr::from_str(patch).map_err(|error| invalid(error.to_string()))?;
+    if let Some(field) = forbidden_field(key, &patch) {
+        return Err(invalid(format!("it cannot set {field}: see \"Gateways\" in the Kubernetes reference")));
+    }
+    object.merge_from(decode(patch)?);
+    object.meta_mut().labels.get_or_insert_default().extend(own.labels.into_iter().flatten());
     Ok(object)
+}
+
+/// The first field at or below `path` that is not [`PATCHABLE`].
+fn forbidden_field(path: &str, value: &Value) -> Option<String> {
+    match value {
+        _ if PATCHABLE.contains(&path) => None,
+        Value::Object(fields) => fields.iter().find_map(|(name, value)| {
+            let path = format!("{path}.{name}");
+            let leads_on = PATCHABLE.iter().any(|known| format!("{known}.").starts_with(&format!("{path}.")));
+            if leads_on { forbidden_field(&path, value) } else { Some(path) }
+        }),
+        Value::Array(items) => items.iter().find_map(|item| forbidden_field(path, item)),
+        _ => Some(path.to_owned()),
+    }
 }
 
 /// `GATEWAY-CLASS`, as the Gateway API suggests. If no Service can have that name, a part of it and a hash.
@@ -148,8 +193,8 @@ mod tests {
     }
 
     #[test]
-    fn a_patch_merges_by_name_and_cannot_move_the_object() {
-        let patch = "{metadata: {name: other, namespace: kube-system}, spec: {template: {spec: {containers: \
+    fn a_patch_merges_by_name_and_sets_only_harmless_fields() {
+        let patch = "{spec: {template: {spec: {containers: \
                      [{name: meshstore-proxy, resources: {limits: {memory: 1Gi}}}]}}}}";
         let Manifests { deployment, service, .. } = manifests(patch).expect("valid");
         let deployment = json!(deployment);
@@ -160,7 +205,11 @@ mod tests {
         assert_eq!(container["resources"]["limits"]["memory"], "1Gi");
         assert!(deployment["spec"].get("replicas").is_none());
         assert_eq!(json!(service)["spec"]["loadBalancerIP"], "10.0.0.1");
-        assert!(manifests("{spec: {replicas: many}}").is_err());
+        let of_pod = ["hostPID: true", "serviceAccountName: a", "containers: [{name: meshstore-proxy, image: a}]"];
+        let of_pod = of_pod.map(|field| format!("{{spec: {{template: {{spec: {{{field}}}}}}}}}"));
+        for patch in of_pod.iter().map(String::as_str).chain(["{spec: {replicas: many}}", "{metadata: {name: a}}"]) {
+            assert!(manifests(patch).is_err(), "{patch}");
+        }
     }
 
     #[test]

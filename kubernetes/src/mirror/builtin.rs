@@ -116,7 +116,11 @@ pub(super) fn pod(pod: &Value) -> Option<(Resource, Details)> {
         ..WorkloadEntry::default()
     };
     let id = Id::new(Kind::WorkloadEntry, text(&metadata["namespace"]), &entry_name(text(&metadata["name"]), account));
-    let details = Details::Pod { node: text(&spec["nodeName"]).to_owned(), ready_gateway };
+    let details = Details::Pod {
+        node: text(&spec["nodeName"]).to_owned(),
+        has_ready_proxy: tls_mode.is_some() && state.is_none(),
+        ready_gateway,
+    };
     Some((Resource::new(id, Spec::WorkloadEntry(entry)), details))
 }
 

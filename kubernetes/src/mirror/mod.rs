@@ -21,11 +21,12 @@ mod watch;
 use std::{convert::Infallible, time::Duration};
 
 use client::{ClientError, Comparison};
+use config::namespace_trust::{TRUSTED_LABEL, namespace_of_host};
 use control::Mode;
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use resources::{
-    Author, Diagnostic, KUBERNETES_CONTROLLER, Kind,
+    Author, Diagnostic, KUBERNETES_CONTROLLER, Kind, ROOT_NAMESPACE, Resource, Spec,
     kinds::{config_map::is_mesh_config, gateway_api},
 };
 use serde_json::Value;
@@ -64,10 +65,10 @@ pub(crate) fn review(object: &Value) -> Review {
     let kind = Kind::of_name(group, object["kind"].as_str().unwrap_or_default());
     let kind = kind.filter(|kind| kinds::is_custom(*kind) || is_mesh_config(&object::id(*kind, object)));
     let Some(kind) = kind else { return Review::default() };
-    let Parsing { errors, warnings, .. } = object::parse(kind, object);
+    let Parsing { resource, errors, warnings } = object::parse(kind, object);
     // In Kubernetes a Gateway's infrastructure has an effect.
     let is_true = |warning: &&Diagnostic| warning.field != "spec.infrastructure";
-    let warnings = warnings.iter().filter(is_true).map(describe);
+    let warnings = warnings.iter().filter(is_true).map(describe).chain(resource.as_ref().and_then(foreign_route));
     let errors = errors.iter().map(describe);
     // The object may be another controller's, and the CRDs of the Gateway API validate it. Ours get a condition.
     if kind.group() == gateway_api::GROUP {
@@ -75,6 +76,16 @@ pub(crate) fn review(object: &Value) -> Review {
         return Review { errors: Vec::new(), warnings: errors.chain(warnings).collect() };
     }
     Review { errors: errors.collect(), warnings: warnings.collect() }
+}
+
+/// The warning for a virtual service that would route the calls of other namespaces to a Service that is not its own.
+fn foreign_route(resource: &Resource) -> Option<String> {
+    let Spec::VirtualService(service) = &resource.spec else { return None };
+    let own = &resource.id.namespace;
+    let host = service.hosts.iter().find(|host| namespace_of_host(host).is_some_and(|owner| owner != own))?;
+    (service.is_for_sidecars() && service.export_to != ["."] && own != ROOT_NAMESPACE).then(|| {
+        format!("spec.hosts: the routes of {host} apply only to callers in {own}, unless {own} has the label {TRUSTED_LABEL}=true")
+    })
 }
 
 /// Mirrors while `fence` holds.

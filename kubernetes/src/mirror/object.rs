@@ -53,6 +53,7 @@ pub(super) enum Details {
     Custom(Box<Custom>),
     Pod {
         node: String,
+        has_ready_proxy: bool,
         /// The gateway label of a gateway's pod, while it is ready.
         ready_gateway: Option<String>,
     },

@@ -2,6 +2,8 @@
 //!
 //! - Several objects may claim one resource: the name of a pod's entry is also a valid name of a `WorkloadEntry`. A pod wins, then the
 //!   older object.
+//! - The newest Services and service entries beyond a namespace's quota stay out of the store. No earlier version of them stays either, since
+//!   it would count, too.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,8 +11,9 @@ use std::{
     sync::Arc,
 };
 
+use config::namespace_trust::{TRUSTED_LABEL, is_trusted};
 use control::{Change, Outcome};
-use resources::{CREATED_ANNOTATION, Id, Key, Kind, Record, Spec, kinds::workload_entry::pod_label};
+use resources::{CREATED_ANNOTATION, Id, Key, Kind, Record, Resource, Spec, kinds::workload_entry::pod_label};
 use serde_json::Value;
 
 use super::{
@@ -18,6 +21,9 @@ use super::{
     object::{Details, Object, ObjectKey, describe},
 };
 use crate::context::DeployFailures;
+
+/// The ports that all hosts of an untrusted namespace may have together. Each is an xDS cluster, which delays the changes of all namespaces.
+const PORTS_MAX: usize = 4_000;
 
 /// What a watch has seen.
 #[derive(Debug)]
@@ -58,6 +64,8 @@ pub(super) struct View {
     pub(super) addresses: BTreeMap<(String, String), Vec<Value>>,
     /// The Gateways with a ready pod, by namespace and gateway label.
     pub(super) ready_gateways: BTreeSet<(String, String)>,
+    /// The ready pods with a proxy, as `POD.NAMESPACE`.
+    pub(super) proxies: BTreeSet<String>,
     pub(super) deploy_failures: DeployFailures,
 }
 
@@ -71,6 +79,8 @@ pub(super) struct State {
     unseen: BTreeMap<Source, BTreeSet<ObjectKey>>,
     listed: BTreeSet<Source>,
     dirty: BTreeSet<Id>,
+    /// The resources beyond [`PORTS_MAX`].
+    over_quota: BTreeSet<Id>,
     has_status_change: bool,
 }
 
@@ -162,14 +172,46 @@ impl State {
         if !LISTED_FIRST.iter().all(|source| self.listed.contains(source)) {
             return Vec::new();
         }
+        let namespaces = self.dirty.iter().filter_map(|id| match id.kind {
+            Kind::Service | Kind::ServiceEntry => Some(id.namespace.clone()),
+            Kind::Namespace => Some(id.name.clone()),
+            _ => None,
+        });
+        for namespace in namespaces.collect::<BTreeSet<_>>() {
+            self.apply_quota(&namespace);
+        }
         let mut ids: Vec<_> = take(&mut self.dirty).into_iter().collect();
         ids.sort_by_key(|id| stage(id.kind, !self.claims.contains_key(id)));
         ids
     }
 
+    fn apply_quota(&mut self, namespace: &str) {
+        let own = self.winner(&Id::new(Kind::Namespace, "", namespace));
+        let is_exempt = own.and_then(|(_, object)| object.resource.as_ref()).is_some_and(is_trusted);
+        let of_kind = |kind| {
+            let first = ObjectKey { source: Source::Kind(kind), namespace: namespace.to_owned(), name: String::new() };
+            let entries = self.entries.range(first..);
+            entries.take_while(move |(name, _)| name.source == Source::Kind(kind) && name.namespace == namespace)
+        };
+        let objects = of_kind(Kind::Service).chain(of_kind(Kind::ServiceEntry)).filter(|_| !is_exempt);
+        let mut resources: Vec<_> = objects.filter_map(|(_, entry)| entry.object.resource.as_ref()).collect();
+        resources.sort_by_key(|resource| resource.annotations.get(CREATED_ANNOTATION));
+        let mut left = PORTS_MAX;
+        let mut over = BTreeSet::new();
+        for resource in resources {
+            match left.checked_sub(ports(resource)) {
+                Some(rest) => left = rest,
+                None => drop(over.insert(resource.id.clone())),
+            }
+        }
+        let before: BTreeSet<_> = self.over_quota.extract_if(.., |id| id.namespace == namespace).collect();
+        self.dirty.extend(before.symmetric_difference(&over).cloned());
+        self.over_quota.append(&mut over);
+    }
+
     pub(super) fn changes(&self, ids: &[Id]) -> Vec<Change> {
         let put = |id: &Id| {
-            let (_, object) = self.winner(id)?;
+            let (_, object) = self.winner(id).filter(|_| !self.over_quota.contains(id))?;
             let mut resource = object.resource.clone()?;
             if let (Details::Pod { node, .. }, Spec::WorkloadEntry(entry)) = (&object.details, &mut resource.spec) {
                 let node =
@@ -199,7 +241,12 @@ impl State {
             let errors: Vec<_> = outcome.errors.iter().filter(|error| error.resource == label).map(describe).collect();
             for name in self.claims.get(id).into_iter().flatten() {
                 let Some(entry) = self.entries.get_mut(name) else { continue };
-                let refusal = if *name == winner {
+                let refusal = if self.over_quota.contains(id) {
+                    Some(format!(
+                        "the Services and ServiceEntries of this namespace would have more than {PORTS_MAX} ports: use fewer, or give \
+                         the namespace the label {TRUSTED_LABEL}=true"
+                    ))
+                } else if *name == winner {
                     (!errors.is_empty()).then(|| errors.join("; "))
                 } else {
                     Some(format!("{id} belongs to the {} {}: use another name", winner.source.name(), winner.name))
@@ -233,10 +280,22 @@ impl State {
                 }
                 _ => {}
             }
+            if matches!(entry.object.details, Details::Pod { has_ready_proxy: true, .. }) {
+                view.proxies.insert(format!("{}.{}", name.name, name.namespace));
+            }
             if matches!(entry.object.details, Details::Custom(_)) || entry.refusal.is_some() || entry.has_taken_over {
                 view.entries.push((name.clone(), entry.clone()));
             }
         }
         Some(view)
+    }
+}
+
+/// The ports of all hosts that a resource declares.
+fn ports(resource: &Resource) -> usize {
+    match &resource.spec {
+        Spec::Service(service) => service.ports.len(),
+        Spec::ServiceEntry(entry) => entry.hosts.len() * entry.ports.len().max(1),
+        _ => 0,
     }
 }

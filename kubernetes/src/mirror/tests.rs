@@ -169,3 +169,24 @@ fn a_pod_wins_the_name_of_its_entry_and_follows_its_node() {
     let changes = format!("{:?}", state.changes(&ids));
     assert!(changes.contains("10.0.0.1") && changes.contains("\"/z\""), "{changes}");
 }
+
+#[test]
+fn the_newest_services_beyond_the_quota_stay_out_until_the_namespace_is_trusted() {
+    let mut state = listed();
+    let ports: Vec<_> = (1..=3_000).map(|port| json!({"name": format!("p{port}"), "port": port})).collect();
+    for (name, created) in [("a", "2026-01-02T00:00:00Z"), ("b", "2026-01-01T00:00:00Z")] {
+        let mut service = object(name, &json!({"ports": ports}));
+        service["metadata"]["creationTimestamp"] = created.into();
+        state.apply(update(Source::Kind(Kind::Service), &service));
+    }
+    let ids = state.take_dirty();
+    state.record(&ids, &Outcome::default());
+    let refused =
+        |state: &State| state.view().unwrap().entries.iter().map(|(key, _)| key.name.clone()).collect::<Vec<_>>();
+    assert_eq!(refused(&state), ["a"]);
+    let namespace = json!({"metadata": {"name": "shop", "labels": {TRUSTED_LABEL: "true"}}});
+    state.apply(update(Source::Kind(Kind::Namespace), &namespace));
+    assert!(state.take_dirty().contains(&ids[0]));
+    state.record(&ids, &Outcome::default());
+    assert!(refused(&state).is_empty());
+}

@@ -2,7 +2,7 @@
 //!
 //! The kubelet has no certificate, so the port is open to all clients.
 //!
-//! - It returns only results, and changes nothing.
+//! - It returns only results. At most, the hook makes plaintext HTTP clients reconnect.
 //! - Concurrent requests share one run of a probe, and one call to the control plane.
 
 use std::{
@@ -27,7 +27,7 @@ use tokio::{
 use types::pod::{CANARY, PRE_STOP_PATH, PROBE_PATH, READY_PATH, STATUS_PORT};
 
 use super::{Reply, serve, text};
-use crate::telemetry::SharedFlag;
+use crate::{http::DRAIN_GRACE, telemetry::SharedFlag};
 
 /// The least time of the `preStop` hook, in which kube-proxy and load balancers remove the pod for callers without a proxy.
 const PRE_STOP_MIN: Duration = Duration::from_secs(2);
@@ -55,6 +55,8 @@ pub(crate) struct StatusPort {
     hook_called: Notify,
     /// Signals that no proxy sends new requests to the pod.
     terminated: Notify,
+    /// See [`ProxyShared::app_stopping`](crate::worker::ProxyShared::app_stopping).
+    app_stopping: Option<Arc<Notify>>,
 }
 
 impl StatusPort {
@@ -62,12 +64,13 @@ impl StatusPort {
     pub(crate) async fn start(
         config: &Config,
         ready: &Arc<SharedFlag>,
+        app_stopping: Option<Arc<Notify>>,
         servers: &Servers,
         tasks: &TaskGroup,
     ) -> io::Result<Option<Arc<Self>>> {
         let Some(address) = config.address.filter(|_| config.is_in_pod()) else { return Ok(None) };
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, STATUS_PORT)).await?;
-        let port = Arc::new(Self::new(config, address, ready.clone()));
+        let port = Arc::new(Self { app_stopping, ..Self::new(config, address, ready.clone()) });
         let served = port.clone();
         let reply = move |request: Request<Incoming>, _: SocketAddr| served.clone().reply(request.map(drop));
         tasks.spawn_graceful("status-port", serve(listener, "status port", reply, tasks.stop_token().clone()));
@@ -85,6 +88,7 @@ impl StatusPort {
             probes: config.pod_probes.iter().map(|probe| (probe.clone(), Mutex::default())).collect(),
             hook_called: Notify::new(),
             terminated: Notify::new(),
+            app_stopping: None,
         }
     }
 
@@ -153,6 +157,11 @@ impl StatusPort {
         let terminated = self.terminated.notified();
         self.hook_called.notify_one();
         let (_terminated, ()) = tokio::join!(timeout(PRE_STOP_MAX, terminated), sleep(PRE_STOP_MIN));
+        // Only now, since a new connection might have come to this pod again.
+        if let Some(app_stopping) = &self.app_stopping {
+            app_stopping.notify_waiters();
+            sleep(DRAIN_GRACE).await;
+        }
     }
 
     /// Calls the control plane after each hook. A hook that comes during a call causes one more, so it does not depend on that call's timeout.

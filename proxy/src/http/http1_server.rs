@@ -38,7 +38,7 @@ use super::{
 use crate::{body::SharedSocket, tcp::request_line::TcpClient, upstream::InterimResponses};
 
 /// How long an idle connection that drains waits for a last request.
-const DRAIN_GRACE: Duration = Duration::from_secs(1);
+pub(crate) const DRAIN_GRACE: Duration = Duration::from_secs(1);
 /// A FIN that follows a request within this time is most likely a half-close.
 const PROMPT_FIN_WINDOW: Duration = Duration::from_millis(250);
 /// How long such a request waits for its response before its client is probed. A simple client may expect the response in one read.

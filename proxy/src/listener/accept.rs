@@ -1,6 +1,7 @@
 //! One worker's connections of one listener.
 
 use std::{
+    convert::Infallible,
     io,
     net::SocketAddr,
     pin::pin,
@@ -185,6 +186,16 @@ impl AcceptLoop {
         self.set_client_principals(&chain, &io, &mut downstream.info);
         let drain = self.closed.child_token();
         let http_drain = drain.child_token();
+        // A caller with a proxy learns from the control plane that the pod terminates.
+        let is_plain_inbound = identity.is_none() && generation.config.direction == Direction::Inbound;
+        let app_stopping = self.shared.app_stopping.as_deref().filter(|_| is_plain_inbound).map(|stopping| {
+            // Boxed, so that the future of every connection does not grow by it.
+            Box::pin(async {
+                stopping.notified().await;
+                http_drain.cancel();
+                std::future::pending::<Infallible>().await
+            })
+        });
         let mut active = ActiveConnection {
             listener: self,
             slot,
@@ -206,6 +217,7 @@ impl AcceptLoop {
         tokio::select! {
             biased;
             reason = self.deadline(&drain, &http_drain, certificate, binding) => Err(reason),
+            Some(never) = OptionFuture::from(app_stopping) => match never {},
             served = active.serve(io) => served,
         }
     }

@@ -15,6 +15,7 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
+use crate::mesh::namespace_trust::is_confined;
 use prost::Message;
 use proto::envoy::{
     config::{
@@ -33,6 +34,7 @@ use resources::{
     },
     more_specific, selects,
 };
+use types::pod::MANAGED_LABEL;
 
 use super::{
     Authorization, Compiled,
@@ -100,7 +102,11 @@ impl<'a> Gateways<'a> {
     fn ports(self) -> Vec<(GatewayPort<'a>, PortServers<'a>, PortListeners<'a>)> {
         let mut ports = BTreeMap::new();
         let gateways = self.compiled.snapshot.oldest_first::<Gateway>().into_iter();
-        for (stored, gateway) in gateways.filter(|(_, gateway)| selects(&gateway.selector, &self.proxy.labels)) {
+        let selecting = gateways.filter(|(_, gateway)| selects(&gateway.selector, &self.proxy.labels));
+        // Its Gateway decides which namespaces a deployed proxy serves. Others are shared, as in Istio.
+        let is_deployed = self.proxy.labels.contains_key(MANAGED_LABEL);
+        let is_foreign = |stored| is_deployed && is_confined(&self.compiled.snapshot, stored, &self.proxy.namespace);
+        for (stored, gateway) in selecting.filter(|(stored, _)| !is_foreign(stored)) {
             for server in &gateway.servers {
                 let Some((number, port)) = self.port_numbers(server) else { continue };
                 let new = GatewayPort { gateways: self, bind: &server.bind, port, number };

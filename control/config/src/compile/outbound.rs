@@ -15,7 +15,7 @@ use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use proto::envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost};
 use resources::{
-    MESH, Protocol, Resolution, Subnet, covers,
+    MESH, Protocol, Resolution, Stored, Subnet, covers,
     kinds::{
         editor_grant::{EditorGrant, is_top_level_domain},
         sidecar::OutboundTrafficMode,
@@ -31,7 +31,13 @@ use super::{
     wire,
 };
 use crate::{
-    mesh::{Host, Mesh, Port, gateway_api::Resolver, sidecars::Scope, virtual_services::BoundVirtualService},
+    mesh::{
+        Host, Mesh, Port,
+        gateway_api::Resolver,
+        namespace_trust::{is_confined, namespace_of_host},
+        sidecars::Scope,
+        virtual_services::BoundVirtualService,
+    },
     proxy::Proxy,
 };
 pub(super) use listeners::listeners;
@@ -59,7 +65,8 @@ pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy, selection: &Selectio
     hosts.sort_by(|left, right| more_specific(&left.name, &right.name));
     let services = selection.virtual_services(mesh, &proxy.namespace);
     for service in &services {
-        let imported = service.hosts.iter().filter(|name| router.imports(service, name));
+        let imported =
+            service.hosts.iter().filter(|name| router.imports(service, name) && router.may_route(service.stored, name));
         for name in imported.filter(|name| added.insert(name)) {
             router.add_undeclared(&mut table, service, name, &hosts);
         }
@@ -150,8 +157,31 @@ impl<'a> Router<'a> {
 
     /// The virtual service that applies to the sidecar for a port of a host.
     fn service(&self, name: &str, port: u16) -> Option<BoundVirtualService<'a>> {
-        let is_imported = |owner: &str| self.scope.imports(owner, name, port);
-        self.mesh.virtual_services.best_match(name, &self.proxy.namespace, is_imported)
+        let applies =
+            |stored: &Stored| self.scope.imports(&stored.id().namespace, name, port) && self.may_route(stored, name);
+        self.mesh.virtual_services.best_match(name, &self.proxy.namespace, applies)
+    }
+
+    /// Whether a virtual service may route the sidecar's calls of the host `name`.
+    fn may_route(&self, service: &Stored, name: &str) -> bool {
+        namespace_of_host(name).is_none_or(|owner| !self.is_foreign(service, owner))
+    }
+
+    /// Whether a resource of a third namespace would decide how the sidecar calls something of the namespace `owner`.
+    fn is_foreign(&self, stored: &Stored, owner: &str) -> bool {
+        stored.id().namespace != self.proxy.namespace && is_confined(&self.mesh.snapshot, stored, owner)
+    }
+
+    /// Whether `address` belongs to a Service or a pod that the service entry of `host` may not stand in for.
+    fn is_taken(&self, host: &Host, address: &str) -> bool {
+        if host.is_service() || !host.stored.resource.is_mirrored() {
+            return false;
+        }
+        let Mesh { snapshot, registry, host_names, pod_addresses, .. } = self.mesh;
+        let services = host_names.with_address(address).flat_map(|name| registry.named(name));
+        let services = services.filter(|other| other.is_service()).map(|service| &*service.stored);
+        let mut owners = services.chain(pod_addresses.find(address, snapshot));
+        owners.any(|owner| self.is_foreign(&host.stored, &owner.id().namespace))
     }
 
     fn context(&self, service: &BoundVirtualService<'a>, port: u16) -> Context<'a> {
@@ -194,7 +224,7 @@ impl<'a> Router<'a> {
         let target = self.target(host);
         let addresses = host.addresses();
         let mut names = self.names_of(host);
-        names.extend(addresses.iter().filter_map(|address| address.host()));
+        names.extend(addresses.iter().filter_map(|address| address.host()).filter(|ip| !self.is_taken(host, ip)));
         for port in self.ports(host) {
             let has_own_routes = host.name != target.name && self.service(&host.name, port.number).is_some();
             let routes = self.port_routes(if has_own_routes { &host.name } else { &target.name }, target, port);

@@ -72,7 +72,9 @@ impl Compiled {
             (Role::Sidecar, RoutePart::Base) => vec![on_demand::base_table(self, proxy)],
             (Role::Sidecar, RoutePart::Host(name)) => {
                 let table = on_demand::host_table(self, proxy, name);
-                let pod = table.virtual_hosts.is_empty().then(|| CalledPod::find(self, proxy, name)).flatten();
+                let mut domains = table.virtual_hosts.iter().flat_map(|host| &host.domains);
+                let is_claimed = domains.any(|domain| domain.split(':').next() == Some(name));
+                let pod = (!is_claimed).then(|| CalledPod::find(self, proxy, name)).flatten();
                 vec![pod.map_or(table, |pod| pod.table())]
             }
         }

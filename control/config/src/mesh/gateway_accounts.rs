@@ -6,27 +6,12 @@
 use std::collections::BTreeMap;
 
 use resources::{
-    Id, Kind, ROOT_NAMESPACE, Stored,
+    Stored,
     kinds::workload_entry::{GATEWAY_TLS_MODE, TLS_MODE_LABEL, WorkloadEntry},
 };
 use types::TrustDomain;
 
-use super::{Changes, Read, Snapshot, record_read, snapshot::ChangedResource};
-
-/// The label of a Kubernetes namespace whose gateways the whole mesh trusts, with the value `true`.
-const TRUSTED_GATEWAYS_LABEL: &str = "meshstore.io/trusted-gateways";
-
-/// Whether the users of a Kubernetes namespace can run gateways there that other namespaces must not trust.
-pub fn has_untrusted_gateways(snapshot: &Snapshot, namespace: &str) -> bool {
-    let mirrored =
-        snapshot.get(&Id::new(Kind::Namespace, "", namespace)).filter(|stored| stored.resource.is_mirrored());
-    mirrored.is_some_and(|stored| !is_trusted(stored))
-}
-
-fn is_trusted(namespace: &Stored) -> bool {
-    namespace.id().name == ROOT_NAMESPACE
-        || namespace.resource.labels.get(TRUSTED_GATEWAYS_LABEL).is_some_and(|value| value == "true")
-}
+use super::{Changes, Read, Snapshot, namespace_trust::has_untrusted_gateways, record_read, snapshot::ChangedResource};
 
 /// The number of registered gateways, by namespace and service account.
 #[derive(Clone, Debug, Default)]
@@ -91,7 +76,7 @@ mod tests {
         for (metadata, expected) in [
             ("", [1, 1]),
             ("annotations: {meshstore.io/uid: u}", [1, 0]),
-            ("annotations: {meshstore.io/uid: u}, labels: {meshstore.io/trusted-gateways: 'true'}", [1, 1]),
+            ("annotations: {meshstore.io/uid: u}, labels: {meshstore.io/trusted: 'true'}", [1, 1]),
         ] {
             let namespace = format!("{{apiVersion: v1, kind: Namespace, metadata: {{name: default, {metadata}}}}}");
             let now = Mesh::new(with(&before, &namespace), None);

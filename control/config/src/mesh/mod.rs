@@ -15,6 +15,7 @@ mod identities;
 mod indexed;
 pub(crate) mod mutual_tls;
 mod named_objects;
+pub mod namespace_trust;
 mod ordered_map;
 mod peer;
 mod pod_addresses;
@@ -31,7 +32,6 @@ mod visibility;
 mod workload_groups;
 
 pub(crate) use endpoints::{service_of, without_selector};
-pub use gateway_accounts::has_untrusted_gateways;
 pub use identities::{ResolvedEntry, grant_of, granting, registered};
 pub use indexed::Mesh;
 pub use named_objects::named_objects;

@@ -52,19 +52,16 @@ impl VirtualServices {
     }
 
     /// The virtual service that applies to sidecars in the namespace `client_namespace` for `host`: the one with the most specific host, and
-    /// of several the oldest. `is_imported` says whether those of a namespace are visible.
+    /// of several the oldest. `applies` filters the candidates.
     pub(crate) fn best_match<'a>(
         &'a self,
         host: &str,
         client_namespace: &str,
-        is_imported: impl Fn(&str) -> bool,
+        applies: impl Fn(&Stored) -> bool,
     ) -> Option<BoundVirtualService<'a>> {
         record_read(|| Read::Host(host.to_owned()));
         let oldest = |services: &'a Vec<Arc<Stored>>| {
-            services
-                .iter()
-                .filter(|stored| is_imported(&stored.id().namespace))
-                .find_map(|stored| bind(stored, MESH, client_namespace))
+            services.iter().filter(|stored| applies(stored)).find_map(|stored| bind(stored, MESH, client_namespace))
         };
         let exact = self.services.get(host).and_then(oldest);
         exact.or_else(|| {

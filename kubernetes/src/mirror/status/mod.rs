@@ -49,6 +49,8 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// After this long, the proxies of a member that does not respond count as disconnected.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long `Programmed` waits for a ready pod whose proxy is not connected. A proxy reconnects sooner, unless its node is lost.
+const PROXY_TIMEOUT: Duration = Duration::from_secs(30);
 const CONCURRENT_WRITES: usize = 8;
 
 /// A status that differs from that in the API server.
@@ -76,8 +78,14 @@ pub(super) async fn run(
     mut failures: Receiver<DeployFailures>,
 ) -> Infallible {
     let mut configuration = context.configuration.clone();
-    let mut writer =
-        Writer { context, acknowledged: 0, incomplete_since: None, written: BTreeMap::new(), events: BTreeSet::new() };
+    let mut writer = Writer {
+        context,
+        acknowledged: 0,
+        incomplete_since: None,
+        missing: MissingProxies::default(),
+        written: BTreeMap::new(),
+        events: BTreeSet::new(),
+    };
     let mut snapshot: Option<Snapshot> = None;
     let mut backoff = RETRY;
     let mut retry_at: Option<Instant> = None;
@@ -113,6 +121,7 @@ struct Writer<'a> {
     acknowledged: i64,
     /// Since when some member does not list its proxies.
     incomplete_since: Option<Instant>,
+    missing: MissingProxies,
     written: BTreeMap<ObjectKey, Written>,
     /// The names of the created Events whose cause remains.
     events: BTreeSet<String>,
@@ -122,7 +131,7 @@ impl Writer<'_> {
     /// Returns whether nothing is left to wait for, or to try again.
     async fn round(&mut self, compiled: Arc<Compiled>, view: Arc<View>) -> bool {
         let Some(mut plan) = make_plan(compiled.clone(), view.clone(), self.acknowledged).await else { return false };
-        if plan.awaits_proxies && self.query_proxies(compiled.revision().get()).await {
+        if plan.awaits_proxies && self.query_proxies(compiled.revision().get(), &view.proxies).await {
             let Some(newer) = make_plan(compiled, view, self.acknowledged).await else { return false };
             plan = newer;
         }
@@ -132,11 +141,15 @@ impl Writer<'_> {
     }
 
     /// Returns whether the proxies have acknowledged more than before. `compiled`: the newest revision.
-    async fn query_proxies(&mut self, compiled: i64) -> bool {
+    async fn query_proxies(&mut self, compiled: i64, pods: &BTreeSet<String>) -> bool {
         let all = (self.context.proxies)().await;
+        let awaits_pods = self.missing.update(pods, &all, Instant::now());
         if all.members.iter().all(|member| member.problem.is_empty()) {
             self.incomplete_since = None;
         } else if self.incomplete_since.get_or_insert_with(Instant::now).elapsed() < MEMBER_TIMEOUT {
+            return false;
+        }
+        if awaits_pods {
             return false;
         }
         let before = self.acknowledged;
@@ -183,6 +196,26 @@ impl Writer<'_> {
             self.events.insert(name);
         }
         is_complete
+    }
+}
+
+/// The ready pods whose proxies have acknowledged nothing on their current connection, each with the time since when. They enforce an
+/// earlier configuration.
+#[derive(Default)]
+struct MissingProxies(BTreeMap<String, Instant>);
+
+impl MissingProxies {
+    /// Returns whether one of `pods` has been missing for less than [`PROXY_TIMEOUT`].
+    fn update(&mut self, pods: &BTreeSet<String>, all: &ProxiesResponse, now: Instant) -> bool {
+        let connected = all.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0);
+        let current = connected.filter_map(|proxy| proxy.state.as_ref()).filter(|state| {
+            !state.types.is_empty() && state.types.iter().all(|one| one.acknowledged > 0 || one.rejected > 0)
+        });
+        // The ID of a node is `ROLE~ADDRESS~POD.NAMESPACE~DOMAIN`.
+        let present: BTreeSet<_> = current.filter_map(|state| state.id.split('~').nth(2)).collect();
+        let missing = pods.iter().filter(|pod| !present.contains(pod.as_str()));
+        self.0 = missing.map(|pod| (pod.clone(), self.0.get(pod).copied().unwrap_or(now))).collect();
+        self.0.values().any(|since| now - *since < PROXY_TIMEOUT)
     }
 }
 

@@ -97,3 +97,20 @@ fn a_refusal_is_a_condition_and_an_event() {
     assert!(accepted["message"].as_str().unwrap().contains("hots"), "{accepted}");
     assert_eq!(plan.events.len(), 1);
 }
+
+#[test]
+fn a_ready_pod_without_a_synced_proxy_delays_programmed_for_a_while() {
+    use proto::mesh::{ObservedProxy, ProxyState, TypeStatus};
+    let with = |acknowledged| {
+        let types = vec![TypeStatus { acknowledged, ..TypeStatus::default() }];
+        let state = ProxyState { id: "sidecar~10.0.0.1~a.shop~shop.svc".to_owned(), types, ..ProxyState::default() };
+        let proxies = vec![ObservedProxy { state: Some(state), ..ObservedProxy::default() }];
+        ProxiesResponse { proxies, ..ProxiesResponse::default() }
+    };
+    let (pods, start) = (["a.shop".to_owned()].into(), Instant::now());
+    let mut missing = MissingProxies::default();
+    assert!(!missing.update(&pods, &with(7), start));
+    assert!(missing.update(&pods, &ProxiesResponse::default(), start));
+    assert!(missing.update(&pods, &with(0), start + PROXY_TIMEOUT / 2));
+    assert!(!missing.update(&pods, &with(0), start + PROXY_TIMEOUT));
+}

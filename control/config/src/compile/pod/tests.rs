@@ -81,3 +81,66 @@ fn an_address_has_the_identity_of_its_newest_pod() {
     assert!(table("http_proxy/10.244.0.7").expect("valid").has_virtual_host("10.244.0.7:7000"));
     assert!(last.resources(ResourceType::Cluster).get("outbound|80||db.default.svc.cluster.local").is_some());
 }
+
+/// A resource of the Kubernetes namespace `evil`.
+fn mirrored(kind: &str, spec: &str) -> String {
+    let metadata = "{name: a, namespace: evil, annotations: {meshstore.io/uid: u}}";
+    format!("---\n{{apiVersion: networking.istio.io/v1, kind: {kind}, metadata: {metadata}, spec: {{{spec}}}}}\n")
+}
+
+#[test]
+fn only_a_trusted_namespace_takes_the_traffic_of_another() {
+    let own = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {clusterIP: 10.96.0.9, ports: [{name: http, port: 80}]}}\n";
+    let labels = "{meshstore.io/pod-uid: a, security.istio.io/tlsMode: istio}";
+    let own = format!("{own}---\n{}", istio("WorkloadEntry", "p", &format!("address: 10.244.0.7, labels: {labels}")));
+    let entry = |address| {
+        let rest =
+            "ports: [{name: http, number: 80, protocol: HTTP}], resolution: STATIC, endpoints: [{address: 10.0.0.1}]";
+        mirrored("ServiceEntry", &format!("hosts: [a.evil.example], addresses: ['{address}'], {rest}"))
+    };
+    let route = |host| {
+        mirrored(
+            "VirtualService",
+            &format!("hosts: ['{host}'], http: [{{route: [{{destination: {{host: a.evil.example}}}}]}}]"),
+        )
+    };
+    for (attack, address) in [
+        (entry("10.96.0.9"), "10.96.0.9"),
+        (entry("10.244.0.7"), "10.244.0.7"),
+        (route("web.default.svc.cluster.local"), "10.96.0.9"),
+        (route("*.local"), "10.96.0.9"),
+    ] {
+        let on_demand = OnDemandState { preloaded_max: 0, hosts: [address.into()].into() };
+        let caller = Proxy { on_demand: Some(on_demand), ..pod() };
+        let is_taken = |config: &ProxyConfig| {
+            let table: RouteConfiguration =
+                get(config, ResourceType::Route, &format!("http_proxy/{address}")).expect("a table");
+            let host = table.virtual_hosts.iter().find(|host| {
+                host.domains.iter().any(|domain| [format!("{address}:80"), format!("{address}:*")].contains(domain))
+            });
+            format!("{:?}", host.expect("a virtual host").routes).contains("a.evil.example")
+        };
+        let before = Compiled::new(mesh(&format!("{own}\n{attack}")), &trust_domain(), None);
+        let last = before.for_proxy(&caller, None);
+        assert!(!is_taken(&last), "{attack}");
+        let trusted =
+            "{apiVersion: v1, kind: Namespace, metadata: {name: evil, labels: {meshstore.io/trusted: 'true'}}}";
+        let after = Compiled::new(with(&before.snapshot, trusted), &trust_domain(), Some(&before));
+        assert!(is_taken(&after.for_proxy(&caller, Some(&last))), "{attack}");
+    }
+}
+
+#[test]
+fn a_gateway_of_another_namespace_does_not_configure_a_deployed_proxy() {
+    let gateway = mirrored(
+        "Gateway",
+        "selector: {app: db}, servers: [{port: {number: 81, name: a, protocol: HTTP}, hosts: ['*']}]",
+    );
+    let compiled = Compiled::new(mesh(&gateway), &trust_domain(), None);
+    for is_deployed in [false, true] {
+        let mut proxy = Proxy { role: crate::Role::Gateway, ..sidecar("db") };
+        proxy.labels.extend(is_deployed.then(|| (types::pod::MANAGED_LABEL.to_owned(), "true".to_owned())));
+        let listener = get::<Listener>(&compiled.for_proxy(&proxy, None), ResourceType::Listener, "0.0.0.0_81");
+        assert_eq!(listener.is_none(), is_deployed);
+    }
+}

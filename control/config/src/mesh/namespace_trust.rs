@@ -1,0 +1,40 @@
+//! Keeps the users of a Kubernetes namespace from taking the traffic of another.
+//!
+//! Kubernetes' RBAC admits them, so the checks of editors never see their resources. A resource is *confined* if it is mirrored from a
+//! namespace that is not trusted. It cannot route another namespace's Service for other callers, claim the address of its pods, or configure
+//! its Gateways.
+
+use resources::{Id, Kind, ROOT_NAMESPACE, Resource, Stored};
+
+use super::Snapshot;
+
+/// The label of a Kubernetes namespace that the whole mesh trusts, with the value `true`.
+pub const TRUSTED_LABEL: &str = "meshstore.io/trusted";
+
+/// Whether the whole mesh trusts the users of this Namespace.
+pub fn is_trusted(namespace: &Resource) -> bool {
+    namespace.id.name == ROOT_NAMESPACE || namespace.labels.get(TRUSTED_LABEL).is_some_and(|value| value == "true")
+}
+
+/// Whether the users of a Kubernetes namespace can run gateways there that other namespaces must not trust.
+pub fn has_untrusted_gateways(snapshot: &Snapshot, namespace: &str) -> bool {
+    find(snapshot, namespace).is_some_and(|namespace| namespace.is_mirrored() && !is_trusted(namespace))
+}
+
+/// Whether the resource must not affect what belongs to the namespace `owner`.
+pub(crate) fn is_confined(snapshot: &Snapshot, stored: &Stored, owner: &str) -> bool {
+    let own = &stored.id().namespace;
+    own != owner
+        && own != ROOT_NAMESPACE
+        && stored.resource.is_mirrored()
+        && !find(snapshot, own).is_some_and(is_trusted)
+}
+
+/// The namespace of a host such as `reviews.shop.svc.cluster.local`, or of an instance below it.
+pub fn namespace_of_host(host: &str) -> Option<&str> {
+    Some(host.rsplit_once(".svc.")?.0.rsplit_once('.')?.1)
+}
+
+fn find<'a>(snapshot: &'a Snapshot, namespace: &str) -> Option<&'a Resource> {
+    snapshot.get(&Id::new(Kind::Namespace, "", namespace)).map(|stored| &stored.resource)
+}
