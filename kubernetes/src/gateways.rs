@@ -173,8 +173,9 @@ where
         }
         let version = Version::of(&apply(&api, &manifest).await?);
         // The name has that of the class, which can change.
-        for renamed in self.cache.state_filter(|one| owner(one) == owner(&manifest) && ObjectRef::from_obj(one) != key)
-        {
+        // Anybody can name our Gateway as the owner of an object in another namespace.
+        let is_ours = |one: &K| one.namespace() == key.namespace && owner(one) == owner(&manifest);
+        for renamed in self.cache.state_filter(|one| is_ours(one) && one.name_any() != key.name) {
             call(api.delete_opt(&renamed.name_any(), &DeleteParams::default())).await?;
         }
         self.applied.insert(key, (manifest, version));

@@ -148,8 +148,8 @@ pub(crate) struct ProxyArgs {
     /// File with the join token; only needed for the first start
     #[arg(long, value_name = "FILE", requires = "trust_bundle")]
     token_file: Option<PathBuf>,
-    /// Run in a Kubernetes pod: --token-file has its service account token, and its labels and ports come from the API server
-    #[arg(long, requires = "token_file", requires = "address", conflicts_with_all = ["envoy", "labels"])]
+    /// Run in a Kubernetes pod: --token-file has its service account token, and its labels and ports come from the API server; --labels only name it in telemetry
+    #[arg(long, requires = "token_file", requires = "address", conflicts_with = "envoy")]
     pod: bool,
     #[command(flatten)]
     host: HostDir,

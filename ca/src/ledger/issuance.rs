@@ -87,7 +87,9 @@ impl Ledger {
             Caller::Administrator(by) if may_issue_for(by, &issue.spiffe_id) => Ok(()),
             Caller::Svid(_) | Caller::Certificate(..) | Caller::Administrator(_) => Err(not_allowed()),
             // No configuration can make a workload one of the cluster's own members or administrators.
-            Caller::AttestedWorkload(_) | Caller::Pod(_) if is_system(&issue.spiffe_id) => Err(not_allowed()),
+            Caller::AttestedWorkload(_) if is_system(&issue.spiffe_id) => Err(not_allowed()),
+            // Nor a pod a host: a user of Kubernetes may choose any name for a namespace.
+            Caller::Pod(_) if issue.spiffe_id.is_reserved() => Err(not_allowed()),
             Caller::AttestedWorkload(_) | Caller::Pod(_) => Ok(()),
             Caller::Token(hash) | Caller::TracedToken(hash) => match self.token(hash)? {
                 None => Err(Rejection::TokenUnknown),

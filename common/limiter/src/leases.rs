@@ -208,7 +208,10 @@ impl Lease {
         // Tokens that expire while the call is in flight may be from before a refill.
         self.tokens = self.held(now).saturating_add(granted.tokens);
         self.expires = expires;
-        self.refill_at = granted.refill_at;
+        if std::mem::replace(&mut self.refill_at, granted.refill_at) != granted.refill_at {
+            // They belong to an earlier period.
+            self.outdated = 0;
+        }
         self.was_refused = granted.tokens < request.needed;
         if request.returned == 0 || request.needed > 0 {
             self.size = granted.tokens.saturating_sub(request.needed);

@@ -82,7 +82,8 @@ pub(crate) fn review(object: &Value) -> Review {
 fn foreign_route(resource: &Resource) -> Option<String> {
     let Spec::VirtualService(service) = &resource.spec else { return None };
     let own = &resource.id.namespace;
-    let host = service.hosts.iter().find(|host| namespace_of_host(host).is_some_and(|owner| owner != own))?;
+    let domain = types::ClusterDomain::default();
+    let host = service.hosts.iter().find(|host| namespace_of_host(host, &domain).is_some_and(|owner| owner != own))?;
     (service.is_for_sidecars() && service.export_to != ["."] && own != ROOT_NAMESPACE).then(|| {
         format!("spec.hosts: the routes of {host} apply only to callers in {own}, unless {own} has the label {TRUSTED_LABEL}=true")
     })

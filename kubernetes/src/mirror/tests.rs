@@ -184,6 +184,8 @@ fn the_newest_services_beyond_the_quota_stay_out_until_the_namespace_is_trusted(
     let refused =
         |state: &State| state.view().unwrap().entries.iter().map(|(key, _)| key.name.clone()).collect::<Vec<_>>();
     assert_eq!(refused(&state), ["a"]);
+    let is_put = |change: &control::Change| format!("{change:?}").contains("p3000");
+    assert_eq!(state.changes(&ids).iter().map(is_put).collect::<Vec<_>>(), [false, true]);
     let namespace = json!({"metadata": {"name": "shop", "labels": {TRUSTED_LABEL: "true"}}});
     state.apply(update(Source::Kind(Kind::Namespace), &namespace));
     assert!(state.take_dirty().contains(&ids[0]));

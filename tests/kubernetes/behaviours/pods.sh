@@ -105,6 +105,8 @@ rolling_updates() {
     start_load $pod post "$(post $pod)"
     start_load $pod grpc "$(grpc $pod)"
   done
+  # A caller without a proxy, whose connection outlasts a pod's termination.
+  start_load plain direct "curl -fsS -m 10 --fail-early --rate 50/s 'http://rolling/rolling?[1-500]'"
   for ((; updates > 0; updates--)); do
     mapfile -t old < <(k get pods -l app=rolling -o name)
     k set env deployment/rolling UPDATE=$updates
@@ -112,6 +114,7 @@ rolling_updates() {
   done
   k wait --timeout "${TIMEOUT}s" --for delete "${old[@]}"
   for pod in client plain; do stop_load $pod post; stop_load $pod grpc; done
+  stop_load plain direct
 
   # These commands do notice a loss.
   k scale deployment/rolling --replicas 0

@@ -32,3 +32,8 @@ metadata: {name: rolling}
 spec:
   parentRefs: [{name: edge, sectionName: grpc}]
   rules: [{backendRefs: [{name: rolling, port: 7070}]}]
+---
+apiVersion: security.istio.io/v1
+kind: PeerAuthentication
+metadata: {name: rolling}
+spec: {selector: {matchLabels: {app: rolling}}, mtls: {mode: PERMISSIVE}}

@@ -2,13 +2,14 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::SystemTime};
 
+use crate::mesh::namespace_trust::is_confined;
 use prost::Message;
 use proto::{
     envoy::extensions::transport_sockets::tls::v3::{GenericSecret, Secret, secret::Type},
     ratelimit::{ApiClientShard, ApiProductsFilter, Client, Credential, Operation, Product},
 };
 use resources::{
-    Stored, covers,
+    ROOT_NAMESPACE, Stored, covers,
     kinds::{
         api::{ApiClient, ApiKey, ApiOperation, ApiProduct},
         editor_grant::EditorGrant,
@@ -63,7 +64,7 @@ fn compile(snapshot: &Snapshot) -> ApiConfig {
 fn product(snapshot: &Snapshot, stored: &Stored, spec: &ApiProduct) -> Product {
     let grants = snapshot.all_in::<EditorGrant>(&stored.id().namespace);
     let grants: Vec<_> = grants.filter_map(|grant| grant.spec::<EditorGrant>()).collect();
-    let is_administrators = grants.is_empty() && !stored.is_by_editor;
+    let is_administrators = grants.is_empty() && !stored.is_by_editor && !is_confined(snapshot, stored, ROOT_NAMESPACE);
     let is_granted =
         |host: &str| is_administrators || grants.iter().flat_map(|grant| &grant.hostnames).any(|own| covers(own, host));
     let credentials = spec.all_credentials();

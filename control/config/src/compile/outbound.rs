@@ -66,7 +66,7 @@ pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy, selection: &Selectio
     let services = selection.virtual_services(mesh, &proxy.namespace);
     for service in &services {
         let imported =
-            service.hosts.iter().filter(|name| router.imports(service, name) && router.may_route(service.stored, name));
+            service.hosts.iter().filter(|name| router.imports(service, name) && router.may_claim(service.stored, name));
         for name in imported.filter(|name| added.insert(name)) {
             router.add_undeclared(&mut table, service, name, &hosts);
         }
@@ -158,30 +158,23 @@ impl<'a> Router<'a> {
     /// The virtual service that applies to the sidecar for a port of a host.
     fn service(&self, name: &str, port: u16) -> Option<BoundVirtualService<'a>> {
         let applies =
-            |stored: &Stored| self.scope.imports(&stored.id().namespace, name, port) && self.may_route(stored, name);
+            |stored: &Stored| self.scope.imports(&stored.id().namespace, name, port) && self.may_claim(stored, name);
         self.mesh.virtual_services.best_match(name, &self.proxy.namespace, applies)
     }
 
-    /// Whether a virtual service may route the sidecar's calls of the host `name`.
-    fn may_route(&self, service: &Stored, name: &str) -> bool {
-        namespace_of_host(name).is_none_or(|owner| !self.is_foreign(service, owner))
-    }
-
-    /// Whether a resource of a third namespace would decide how the sidecar calls something of the namespace `owner`.
-    fn is_foreign(&self, stored: &Stored, owner: &str) -> bool {
-        stored.id().namespace != self.proxy.namespace && is_confined(&self.mesh.snapshot, stored, owner)
-    }
-
-    /// Whether `address` belongs to a Service or a pod that the service entry of `host` may not stand in for.
-    fn is_taken(&self, host: &Host, address: &str) -> bool {
-        if host.is_service() || !host.stored.resource.is_mirrored() {
-            return false;
+    /// Whether a virtual service or a service entry may decide where the sidecar's calls of `name` go, which is a host name in any form or an address.
+    fn may_claim(&self, stored: &Stored, name: &str) -> bool {
+        let caller = &self.proxy.namespace;
+        if !stored.resource.is_mirrored() || stored.id().namespace == *caller {
+            return true;
         }
         let Mesh { snapshot, registry, host_names, pod_addresses, .. } = self.mesh;
-        let services = host_names.with_address(address).flat_map(|name| registry.named(name));
-        let services = services.filter(|other| other.is_service()).map(|service| &*service.stored);
-        let mut owners = services.chain(pod_addresses.find(address, snapshot));
-        owners.any(|owner| self.is_foreign(&host.stored, &owner.id().namespace))
+        let candidates = host_names.candidates(name, caller, &snapshot.domain);
+        let services = candidates.iter().flat_map(|name| registry.named(name)).filter(|host| host.is_service());
+        let pod = pod_addresses.find(name, snapshot).map(|pod| pod.id().namespace.as_str());
+        let mut owners =
+            services.map(|host| host.namespace()).chain(pod).chain(namespace_of_host(name, &snapshot.domain));
+        !owners.any(|owner| is_confined(snapshot, stored, owner))
     }
 
     fn context(&self, service: &BoundVirtualService<'a>, port: u16) -> Context<'a> {
@@ -224,7 +217,8 @@ impl<'a> Router<'a> {
         let target = self.target(host);
         let addresses = host.addresses();
         let mut names = self.names_of(host);
-        names.extend(addresses.iter().filter_map(|address| address.host()).filter(|ip| !self.is_taken(host, ip)));
+        names.extend(addresses.iter().filter_map(|address| address.host()));
+        names.retain(|name| host.is_service() || self.may_claim(&host.stored, name));
         for port in self.ports(host) {
             let has_own_routes = host.name != target.name && self.service(&host.name, port.number).is_some();
             let routes = self.port_routes(if has_own_routes { &host.name } else { &target.name }, target, port);

@@ -79,14 +79,10 @@ impl HostNames {
             _ => None,
         };
         let wildcards = self.wildcards().filter(|pattern| covers(pattern, name)).cloned();
-        wildcards.chain(service).chain(self.with_address(name).cloned()).chain([name.to_owned()]).collect()
-    }
-
-    /// The full names of the hosts that have this single address.
-    pub(crate) fn with_address<'a>(&'a self, address: &'a str) -> impl Iterator<Item = &'a String> {
-        record_read(|| Read::Host(address.to_owned()));
-        let from_first = self.addresses.from(&(address.to_owned(), String::new()));
-        from_first.take_while(move |((known, _), _)| known == address).map(|((_, host), _)| host)
+        record_read(|| Read::Host(name.to_owned()));
+        let addresses = self.addresses.from(&(name.to_owned(), String::new()));
+        let by_address = addresses.take_while(|((address, _), _)| address == name).map(|((_, host), _)| host.clone());
+        wildcards.chain(service).chain(by_address).chain([name.to_owned()]).collect()
     }
 }
 

@@ -5,6 +5,7 @@
 //! its Gateways.
 
 use resources::{Id, Kind, ROOT_NAMESPACE, Resource, Stored};
+use types::ClusterDomain;
 
 use super::Snapshot;
 
@@ -31,8 +32,8 @@ pub(crate) fn is_confined(snapshot: &Snapshot, stored: &Stored, owner: &str) -> 
 }
 
 /// The namespace of a host such as `reviews.shop.svc.cluster.local`, or of an instance below it.
-pub fn namespace_of_host(host: &str) -> Option<&str> {
-    Some(host.rsplit_once(".svc.")?.0.rsplit_once('.')?.1)
+pub fn namespace_of_host<'a>(host: &'a str, domain: &ClusterDomain) -> Option<&'a str> {
+    Some(host.strip_suffix(domain.as_str())?.strip_suffix(".svc.")?.rsplit_once('.')?.1)
 }
 
 fn find<'a>(snapshot: &'a Snapshot, namespace: &str) -> Option<&'a Resource> {

@@ -202,7 +202,11 @@ impl Writer<'_> {
 /// The ready pods whose proxies have acknowledged nothing on their current connection, each with the time since when. They enforce an
 /// earlier configuration.
 #[derive(Default)]
-struct MissingProxies(BTreeMap<String, Instant>);
+struct MissingProxies {
+    pods: BTreeMap<String, Instant>,
+    /// When the current wait began. New pods do not prolong it, or one namespace could delay all others without end.
+    waiting_since: Option<Instant>,
+}
 
 impl MissingProxies {
     /// Returns whether one of `pods` has been missing for less than [`PROXY_TIMEOUT`].
@@ -214,8 +218,11 @@ impl MissingProxies {
         // The ID of a node is `ROLE~ADDRESS~POD.NAMESPACE~DOMAIN`.
         let present: BTreeSet<_> = current.filter_map(|state| state.id.split('~').nth(2)).collect();
         let missing = pods.iter().filter(|pod| !present.contains(pod.as_str()));
-        self.0 = missing.map(|pod| (pod.clone(), self.0.get(pod).copied().unwrap_or(now))).collect();
-        self.0.values().any(|since| now - *since < PROXY_TIMEOUT)
+        self.pods = missing.map(|pod| (pod.clone(), self.pods.get(pod).copied().unwrap_or(now))).collect();
+        let is_recent = |since: &Instant| now - *since < PROXY_TIMEOUT;
+        let since = self.waiting_since.unwrap_or(now);
+        self.waiting_since = (is_recent(&since) && self.pods.values().any(is_recent)).then_some(since);
+        self.waiting_since.is_some()
     }
 }
 

@@ -29,6 +29,7 @@ pub(in crate::compile) fn listeners(mesh: &Mesh, proxy: &Proxy) -> Vec<Listener>
     let egress = sidecar.into_iter().flat_map(|(_, sidecar)| &sidecar.egress);
     http.into_iter().chain(tcp).chain(egress.filter_map(|egress| router.egress_listener(egress))).collect()
 }
+use crate::mesh::{Host, namespace_trust::is_confined};
 
 impl Router<'_> {
     fn egress_listener(&self, egress: &EgressListener) -> Option<Listener> {
@@ -41,8 +42,12 @@ impl Router<'_> {
         let client_namespace = &self.proxy.namespace;
         let names = egress.hosts.iter().filter_map(|entry| Some(entry.split_once('/')?.1));
         let hosts: Vec<_> = if names.clone().any(|name| name.starts_with('*')) {
-            // Another cluster chooses its names, so it could always be the first.
-            registry.visible_to(client_namespace).filter(|host| !host.is_imported()).collect()
+            // Another cluster chooses its names, so it could always be the first. So could an untrusted namespace.
+            let is_foreign = |host: &Host| {
+                host.is_imported()
+                    || !host.is_service() && is_confined(&self.mesh.snapshot, &host.stored, client_namespace)
+            };
+            registry.visible_to(client_namespace).filter(|host| !is_foreign(host)).collect()
         } else {
             names.filter_map(|name| registry.find(name, client_namespace)).collect()
         };

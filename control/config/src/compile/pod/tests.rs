@@ -93,10 +93,10 @@ fn only_a_trusted_namespace_takes_the_traffic_of_another() {
     let own = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {clusterIP: 10.96.0.9, ports: [{name: http, port: 80}]}}\n";
     let labels = "{meshstore.io/pod-uid: a, security.istio.io/tlsMode: istio}";
     let own = format!("{own}---\n{}", istio("WorkloadEntry", "p", &format!("address: 10.244.0.7, labels: {labels}")));
-    let entry = |address| {
+    let entry = |host, address| {
         let rest =
             "ports: [{name: http, number: 80, protocol: HTTP}], resolution: STATIC, endpoints: [{address: 10.0.0.1}]";
-        mirrored("ServiceEntry", &format!("hosts: [a.evil.example], addresses: ['{address}'], {rest}"))
+        mirrored("ServiceEntry", &format!("hosts: [{host}], addresses: ['{address}'], {rest}"))
     };
     let route = |host| {
         mirrored(
@@ -105,8 +105,9 @@ fn only_a_trusted_namespace_takes_the_traffic_of_another() {
         )
     };
     for (attack, address) in [
-        (entry("10.96.0.9"), "10.96.0.9"),
-        (entry("10.244.0.7"), "10.244.0.7"),
+        (entry("a.evil.example", "10.96.0.9"), "10.96.0.9"),
+        (entry("a.evil.example, 10.244.0.7", "10.1.1.1"), "10.244.0.7"),
+        (entry("a.evil.example", "10.244.0.7"), "10.244.0.7"),
         (route("web.default.svc.cluster.local"), "10.96.0.9"),
         (route("*.local"), "10.96.0.9"),
     ] {
@@ -118,7 +119,8 @@ fn only_a_trusted_namespace_takes_the_traffic_of_another() {
             let host = table.virtual_hosts.iter().find(|host| {
                 host.domains.iter().any(|domain| [format!("{address}:80"), format!("{address}:*")].contains(domain))
             });
-            format!("{:?}", host.expect("a virtual host").routes).contains("a.evil.example")
+            let routes = format!("{:?}", host.expect("a virtual host").routes);
+            routes.contains("a.evil.example") || routes.contains("outbound|80||10.244.0.7")
         };
         let before = Compiled::new(mesh(&format!("{own}\n{attack}")), &trust_domain(), None);
         let last = before.for_proxy(&caller, None);
