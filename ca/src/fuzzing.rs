@@ -55,14 +55,14 @@ pub fn ledger(bytes: &[u8]) {
     let mut batched = TestLedger::new();
     let mut unbatched = TestLedger::new();
     let mut group = Vec::new();
-    for (leaf_index, (same_batch, command)) in commands.iter().enumerate() {
+    for (index, (same_batch, command)) in commands.iter().enumerate() {
         group.push(command.clone());
-        if commands.get(leaf_index + 1).is_none_or(|(same_batch, _)| !same_batch) {
+        if commands.get(index + 1).is_none_or(|(same_batch, _)| !same_batch) {
             batched.apply(&group);
             group.clear();
         }
         unbatched.apply(std::slice::from_ref(command));
-        if !same_batch && leaf_index % 5 == 4 {
+        if !same_batch && index % 5 == 4 {
             unbatched.reopen();
         }
     }
@@ -254,7 +254,7 @@ struct TestLedger {
     view: LedgerView,
     index: u64,
     /// The entries that issued a certificate.
-    numbers: BTreeSet<u64>,
+    leaf_indexes: BTreeSet<u64>,
     /// Tokens for which something was issued.
     used: BTreeSet<[u8; 32]>,
 }
@@ -263,7 +263,7 @@ impl TestLedger {
     fn new() -> Self {
         let engine = Engine::in_memory(Ledger::KEYSPACES);
         let (ledger, view) = Ledger::open(engine.clone()).expect("memory does not fail");
-        let mut test_ledger = Self { engine, ledger, view, index: 0, numbers: BTreeSet::new(), used: BTreeSet::new() };
+        let mut test_ledger = Self { engine, ledger, view, index: 0, leaf_indexes: BTreeSet::new(), used: BTreeSet::new() };
         test_ledger.apply(&[LedgerCommand::CaInit(ca_init())]);
         test_ledger
     }
@@ -278,7 +278,7 @@ impl TestLedger {
             match (self.ledger.apply(&mut batch, self.index, read).expect("the ledger decodes its own rows"), command) {
                 (Ok(LedgerResponse::Issued(leaf_index)), LedgerCommand::Issue(issue)) => {
                     // The same request may get the same response again.
-                    let is_new = self.numbers.insert(leaf_index.get());
+                    let is_new = self.leaf_indexes.insert(leaf_index.get());
                     if let (true, Caller::Token(hash) | Caller::TracedToken(hash)) = (is_new, &issue.caller) {
                         assert!(self.used.insert(*hash), "a token is single-use");
                     }

@@ -173,19 +173,19 @@ impl TaskGroup {
         let group = self.clone();
         self.supervisor.update(name, |_| ());
         self.tracker.spawn(async move {
-let mut backoff = RESTART;
-while !group.stop.is_cancelled() {
-let started = Instant::now();
-let run = group.run(name, async { start().await });
-let Some((_, Some(failure))) = group.stop.run_until_cancelled(run).await else { return };
-backoff.reset_if_stable(started.elapsed());
-let delay = backoff.next_delay();
-tracing::error!(task = name, error = %failure, delay_ms = delay.as_millis(), "restarting a failed task");
-// A task that is stopped meanwhile is not down either: other groups may continue for long.
-group.stop.run_until_cancelled(tokio::time::sleep(delay)).await;
-group.supervisor.update(name, |status| status.down -= 1);
-}
-});
+            let mut backoff = RESTART;
+            while !group.stop.is_cancelled() {
+                let started = Instant::now();
+                let run = group.run(name, async { start().await });
+                let Some((_, Some(failure))) = group.stop.run_until_cancelled(run).await else { return };
+                backoff.reset_if_stable(started.elapsed());
+                let delay = backoff.next_delay();
+                tracing::error!(task = name, error = %failure, delay_ms = delay.as_millis(), "restarting a failed task");
+                // A task that is stopped meanwhile is not down either: other groups may continue for long.
+                group.stop.run_until_cancelled(tokio::time::sleep(delay)).await;
+                group.supervisor.update(name, |status| status.down -= 1);
+            }
+        });
     }
 
     /// Runs blocking `work` on a new thread. It must not return before the group stops: its failure is [fatal](Supervisor::fatal).

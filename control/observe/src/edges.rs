@@ -9,10 +9,10 @@ use crate::{
     history::merge_steps,
 };
 
-/// The edges of all members, each once, ordered by source and destination. A callee's report is left out if the
-/// caller's proxy reports the same calls. `reporting`: the service accounts whose proxies report.
+/// The edges of all members, each once, ordered by source and destination. A destination-reported edge is dropped if the
+/// source proxy reports the same traffic. `reporting`: the service accounts whose proxies report.
 pub(crate) fn deduplicate(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<Edge> {
-    let reported = reported_calls(&all);
+    let reported = source_reported_counts(&all);
     let mut edges: Vec<_> =
         all.into_iter().filter(|edge| !edge.inbound || !is_reported(edge, reporting, &reported)).collect();
     for edge in &mut edges {
@@ -40,23 +40,23 @@ fn sort_key(edge: &Edge) -> impl Ord + use<> {
     (traffic_peer(&edge.source), traffic_peer(&edge.destination), edge.mutual_tls, edge.inbound)
 }
 
-/// The caller's service account, which is empty for plaintext traffic, and the called service.
+/// The source service account, which is empty for plaintext traffic, and the destination service.
 type AccountAndService = (String, String);
 
-/// The calls that callers' proxies report.
-fn reported_calls(all: &[Edge]) -> BTreeMap<AccountAndService, u64> {
+/// The requests and connections that source proxies report.
+fn source_reported_counts(all: &[Edge]) -> BTreeMap<AccountAndService, u64> {
     let mut calls = BTreeMap::new();
     for edge in all.iter().filter(|edge| !edge.inbound) {
-        *calls.entry(account_and_service(edge)).or_default() += calls_of(edge);
+        *calls.entry(account_and_service(edge)).or_default() += request_and_connection_count(edge);
     }
     calls
 }
 
-/// Whether a caller's proxy reports this callee's edge, too: it does so now, or what it has reported accounts for most of the edge.
-/// For plaintext traffic the caller is not known, so only the latter counts.
+/// Whether the source proxy also reports this destination-reported edge: it does so now, or what it has reported accounts for most of the edge.
+/// For plaintext traffic the source is unknown, so only the latter counts.
 fn is_reported(edge: &Edge, reporting: &BTreeSet<String>, reported: &BTreeMap<AccountAndService, u64>) -> bool {
     let key = account_and_service(edge);
-    reporting.contains(&key.0) || reported.get(&key).is_some_and(|calls| calls * 2 > calls_of(edge))
+    reporting.contains(&key.0) || reported.get(&key).is_some_and(|calls| calls * 2 > request_and_connection_count(edge))
 }
 
 fn account_and_service(edge: &Edge) -> AccountAndService {
@@ -67,7 +67,7 @@ fn account_and_service(edge: &Edge) -> AccountAndService {
 }
 
 /// Requests with a response, and connections.
-fn calls_of(edge: &Edge) -> u64 {
+fn request_and_connection_count(edge: &Edge) -> u64 {
     let traffic = edge.traffic.clone().unwrap_or_default();
     requests(&traffic) - traffic.no_response + traffic.connections
 }
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edge_is_counted_by_its_caller_if_that_reports() {
+    fn the_source_reporter_takes_precedence() {
         let all = vec![edge("shop", false, 2), edge("envoy", true, 7), edge("shop", true, 5), edge("shop", false, 3)];
         let found = deduplicate(all, &BTreeSet::from(["default/shop".to_owned()]));
         let count = |edge: &Edge| (edge.source.clone().expect("set").app, edge.traffic.clone().expect("set").succeeded);
@@ -100,14 +100,14 @@ mod tests {
     }
 
     #[test]
-    fn a_disconnected_caller_has_reported_its_calls() {
+    fn a_disconnected_source_has_reported_its_requests() {
         let all = vec![edge("shop", false, 9), edge("shop", true, 10)];
         let found = deduplicate(all, &BTreeSet::new());
         assert_eq!(found.iter().map(|edge| edge.inbound).collect::<Vec<_>>(), [false]);
     }
 
     #[test]
-    fn plaintext_callers_are_listed_once() {
+    fn plaintext_sources_are_listed_once() {
         let plain = |source: &str, inbound, succeeded| Edge { mutual_tls: false, ..edge(source, inbound, succeeded) };
         let listed = |all| deduplicate(all, &BTreeSet::new()).iter().map(|edge| edge.inbound).collect::<Vec<_>>();
         assert_eq!(listed(vec![plain("", true, 10)]), [true]);

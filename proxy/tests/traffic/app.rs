@@ -138,13 +138,13 @@ pub(crate) fn full(text: impl Into<Bytes>) -> Body {
 
 /// A response with its whole body.
 #[derive(Debug)]
-pub(crate) struct Reply {
+pub(crate) struct BufferedResponse {
     pub(crate) status: u16,
     pub(crate) headers: HeaderMap,
     pub(crate) body: String,
 }
 
-impl Reply {
+impl BufferedResponse {
     /// The name of the application that responded.
     pub(crate) fn app(&self) -> &str {
         self.body.split(' ').next().unwrap_or_default()
@@ -157,7 +157,7 @@ impl Reply {
 
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 
-pub(crate) async fn get(address: SocketAddr, target: &str, headers: &[(&str, &str)]) -> Result<Reply, Error> {
+pub(crate) async fn get(address: SocketAddr, target: &str, headers: &[(&str, &str)]) -> Result<BufferedResponse, Error> {
     send(address, Method::GET, target, headers, Bytes::new()).await
 }
 
@@ -168,7 +168,7 @@ pub(crate) async fn send(
     target: &str,
     headers: &[(&str, &str)],
     body: Bytes,
-) -> Result<Reply, Error> {
+) -> Result<BufferedResponse, Error> {
     let stream = TcpStream::connect(address).await?;
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let driver = tokio::spawn(connection);
@@ -185,10 +185,10 @@ pub(crate) async fn send(
     reply
 }
 
-pub(crate) async fn read(response: Response<Incoming>) -> Result<Reply, Error> {
+pub(crate) async fn read(response: Response<Incoming>) -> Result<BufferedResponse, Error> {
     let (parts, body) = response.into_parts();
     let body = body.collect().await?.to_bytes();
-    Ok(Reply {
+    Ok(BufferedResponse {
         status: parts.status.as_u16(),
         headers: parts.headers,
         body: String::from_utf8_lossy(&body).into_owned(),

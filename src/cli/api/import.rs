@@ -153,23 +153,23 @@ fn operations(openapi: &Value, base_path: &str) -> Result<Vec<Value>, String> {
 
 /// `None` if the document has no scheme for API keys.
 fn credentials(openapi: &Value) -> Result<Option<Value>, String> {
-    let mut places = Map::new();
+    let mut locations = Map::new();
     for (id, scheme) in
         entries(&openapi["components"]["securitySchemes"]).filter(|(_, scheme)| scheme["type"] == "apiKey")
     {
         let field = format!("components.securitySchemes.{id}");
-        let (Some(place @ ("header" | "query" | "cookie")), Some(name)) =
+        let (Some(location @ ("header" | "query" | "cookie")), Some(name)) =
             (scheme["in"].as_str(), scheme["name"].as_str())
         else {
             return Err(format!("{field}: 'name' is required, and 'in' with header, query or cookie"));
         };
-        if places.insert(place.to_owned(), name.into()).is_some_and(|earlier| earlier != name) {
+        if locations.insert(location.to_owned(), name.into()).is_some_and(|earlier| earlier != name) {
             return Err(format!(
-                "{field}: a product takes its key from one {place}, and an earlier scheme names another"
+                "{field}: a product takes its key from one {location}, and an earlier scheme names another"
             ));
         }
     }
-    Ok((!places.is_empty()).then_some(Value::Object(places)))
+    Ok((!locations.is_empty()).then_some(Value::Object(locations)))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! The Service by which others reach the program.
+//! The Service that exposes the workload.
 
 use std::collections::BTreeMap;
 

@@ -38,7 +38,7 @@ fn one_by_one(log: &Log, watch: &Watch) -> Vec<RuleViolation> {
             return of(Rule::Complete, "is not in the log");
         };
         if known.change != event.change {
-            let rule = if same_but_for_creation(&known.change, &event.change) { Rule::Created } else { Rule::Complete };
+            let rule = if same_except_create_revision_and_version(&known.change, &event.change) { Rule::Created } else { Rule::Complete };
             return of(rule, &format!("should be {:?}", known.change));
         }
         let prev = known.prev.as_ref().filter(|_| watch.spec.prev);
@@ -47,14 +47,14 @@ fn one_by_one(log: &Log, watch: &Watch) -> Vec<RuleViolation> {
     watch.events().filter_map(check).collect()
 }
 
-fn same_but_for_creation(one: &Change, other: &Change) -> bool {
+fn same_except_create_revision_and_version(one: &Change, other: &Change) -> bool {
     match (one, other) {
         (Change::Put(one), Change::Put(other)) => (&one.key, &one.value) == (&other.key, &other.value),
         _ => false,
     }
 }
 
-/// Checks the order of events, repetitions, events after a progress response, and split revisions.
+/// Checks the order of events, duplicates, events after a progress notification, and split revisions.
 fn in_sequence(watch: &Watch) -> Vec<RuleViolation> {
     let mut broken = Vec::new();
     let mut seen = HashSet::new();
@@ -101,7 +101,7 @@ fn without_gaps(log: &Log, watch: &Watch) -> Vec<RuleViolation> {
         .collect()
 }
 
-/// Checks that all earlier events were delivered before a progress response.
+/// Checks that all earlier events were delivered before a progress notification.
 fn bookmarks(log: &Log, watch: &Watch) -> Vec<RuleViolation> {
     let Some(first) = watch.first() else { return Vec::new() };
     let mut delivered = first - 1;

@@ -63,7 +63,8 @@ destinations() {
 
   expect Hostname=plain call client http://plain/
   expect Hostname=plain call client "http://$(field pod/plain .status.podIP):8080/"
-  for host in web "$web:8080" 127.0.0.1:8080; do expect Hostname=web call web "http://$host/"; done
+  # In the pod, /etc/hosts has the name web.
+  for host in "web.$NAMESPACE" "$web:8080" 127.0.0.1:8080; do expect Hostname=web call web "http://$host/"; done
   expect gitVersion call client --cacert /var/run/secrets/kubernetes.io/serviceaccount/ca.crt https://kubernetes.default.svc/version
 }
 

@@ -89,7 +89,7 @@ pub async fn run(
     let ready = config.ready.clone();
     let tasks = config.supervisor.group(CancellationToken::new());
     let stop = CancellationToken::new();
-    let mut signals = Signals::open()?;
+    let mut signals = Signals::install()?;
     let (decisions, egress) = oneshot::channel();
     let mut proxy = tokio::spawn(proxy::run_captured(config, stop.clone(), decisions));
     let started = async {

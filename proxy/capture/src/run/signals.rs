@@ -46,20 +46,20 @@ pub(super) struct Signals(Vec<(Signal, Source)>);
 
 impl Signals {
     /// An ignored SIGHUP, as under `nohup`, stays so until [`Self::handle_remaining`], so that the program inherits that.
-    pub(super) fn open() -> io::Result<Self> {
+    pub(super) fn install() -> io::Result<Self> {
         let ignored = status_field(getpid(), "SigIgn:").and_then(|mask| u64::from_str_radix(&mask, 16).ok());
         let ignores_hangup = ignored.is_some_and(|mask| mask & (1 << (Signal::HUP.as_raw() - 1)) != 0);
         let handled = FORWARDED.into_iter().filter(|signal| *signal != Signal::HUP || !ignores_hangup);
-        handled.chain(real_time()).map(open).collect::<io::Result<_>>().map(Self)
+        handled.chain(real_time()).map(install_handler).collect::<io::Result<_>>().map(Self)
     }
 
     /// Handles all signals, once the program runs. It may have a handler for one that it has inherited as ignored.
     pub(super) fn handle_remaining(&mut self) {
-        let is_open = self.0.iter().any(|(signal, _)| *signal == Signal::HUP);
-        self.0.extend((!is_open).then(|| open(Signal::HUP).ok()).flatten());
+        let has_handler = self.0.iter().any(|(signal, _)| *signal == Signal::HUP);
+        self.0.extend((!has_handler).then(|| install_handler(Signal::HUP).ok()).flatten());
     }
 
-    /// Waits for a termination signal, while there is no program.
+    /// Waits for a termination signal, while there is no child process.
     pub(super) async fn terminated(&mut self) {
         while !matches!(self.next().await, Signal::TERM | Signal::INT | Signal::HUP | Signal::ABORT) {}
     }
@@ -75,7 +75,7 @@ impl Signals {
     }
 }
 
-fn open(number: Signal) -> io::Result<(Signal, Source)> {
+fn install_handler(number: Signal) -> io::Result<(Signal, Source)> {
     Ok((number, signal(SignalKind::from_raw(number.as_raw()))?))
 }
 
