@@ -263,7 +263,8 @@ impl TestLedger {
     fn new() -> Self {
         let engine = Engine::in_memory(Ledger::KEYSPACES);
         let (ledger, view) = Ledger::open(engine.clone()).expect("memory does not fail");
-        let mut test_ledger = Self { engine, ledger, view, index: 0, leaf_indexes: BTreeSet::new(), used: BTreeSet::new() };
+        let mut test_ledger =
+            Self { engine, ledger, view, index: 0, leaf_indexes: BTreeSet::new(), used: BTreeSet::new() };
         test_ledger.apply(&[LedgerCommand::CaInit(ca_init())]);
         test_ledger
     }

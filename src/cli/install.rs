@@ -134,6 +134,12 @@ impl InstallArgs {
         if !plan.has_gateway_api {
             writeln!(out, "For Gateways, install the CRDs of the Gateway API, and run this command again.")?;
         }
+        if !plan.is_new {
+            return Ok(writeln!(
+                out,
+                "A sidecar keeps its image until its pod is replaced: 'kubectl rollout restart'."
+            )?);
+        }
         Ok(writeln!(
             out,
             "Next, add a namespace to it:

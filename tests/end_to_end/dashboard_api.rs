@@ -105,6 +105,10 @@ async fn the_api_shows_real_traffic() {
         assert!(targets.contains(&json!(expected.to_string())), "{expected} in {targets:?}");
     }
     let metrics = read("/v1/prometheus/metrics").await.body;
-    let is_request_metric = |line: &&str| line.starts_with("istio_requests_total{") && line.contains("source_app=\"details\"");
-    assert!(metrics.lines().any(|line| is_request_metric(&line) && line.contains("destination_app=\"ratings\"")), "{metrics}");
+    let is_request_metric =
+        |line: &&str| line.starts_with("istio_requests_total{") && line.contains("source_app=\"details\"");
+    assert!(
+        metrics.lines().any(|line| is_request_metric(&line) && line.contains("destination_app=\"ratings\"")),
+        "{metrics}"
+    );
 }

@@ -36,6 +36,17 @@ fn webhooks() -> String {
     ["{{ if .Values.istioInjection -}}\n", &with, "{{ else -}}\n", &without, "{{ end -}}\n"].concat()
 }
 
+/// They are templates, since Helm 4 applies those of `crds/` also over Istio's own. Once they exist, the release omits and keeps them.
+fn crds() -> String {
+    let template = |mut crd: Value| {
+        crd["metadata"]["annotations"]["helm.sh/resource-policy"] = "keep".into();
+        let lookup =
+            format!(r#"lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" {}"#, crd["metadata"]["name"]);
+        format!("{{{{ if not ({lookup}) -}}}}\n---\n{}{{{{ end -}}}}\n", yaml(&[crd]))
+    };
+    custom_kinds().filter_map(manifests::crd).map(template).collect()
+}
+
 fn gateway_class() -> String {
     let condition = "{{ if .Capabilities.APIVersions.Has \"gateway.networking.k8s.io/v1/GatewayClass\" -}}\n";
     [condition, &yaml(&[manifests::gateway_class()]), "{{ end -}}\n"].concat()
@@ -52,10 +63,9 @@ fn the_chart_has_the_manifests() {
         "appVersion": version,
         "kubeVersion": ">=1.33.0-0",
     });
-    let crds: Vec<_> = custom_kinds().filter_map(manifests::crd).collect();
     for (name, content) in [
         ("Chart.yaml", yaml(&[chart])),
-        ("crds/crds.yaml", yaml(&crds)),
+        ("templates/crds.yaml", crds()),
         ("templates/servers.yaml", servers()),
         ("templates/webhooks.yaml", webhooks()),
         ("templates/gateway-class.yaml", gateway_class()),

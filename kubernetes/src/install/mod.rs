@@ -175,6 +175,9 @@ async fn apply_all(cluster: &Cluster, manifests: &[Value], report: &dyn Fn(&str)
     Ok(())
 }
 
+/// How long `--purge` waits for the namespace to go.
+const PURGE_TIMEOUT: Duration = Duration::from_mins(3);
+
 /// Removes the control plane. With `purge` also its namespace and volume, and so the CA. Returns the pods that still run a proxy.
 pub async fn uninstall(cluster: &Cluster, purge: bool, report: &dyn Fn(&str)) -> Result<Vec<String>, InstallError> {
     // Only the names count, which no option changes.
@@ -196,6 +199,12 @@ pub async fn uninstall(cluster: &Cluster, purge: bool, report: &dyn Fn(&str)) ->
         for config_map in cluster.list(&ApiResource::erase::<Namespace>(&()), trust_bundle).await?.unwrap_or_default() {
             cluster.delete(&config_map).await?;
         }
+        // A new installation would fail while the namespace is terminating.
+        let namespace = manifests::namespace(&options);
+        let remaining = || async {
+            Ok((!cluster.get(&namespace).await?.is_null()).then(|| format!("{} is terminating", title(&namespace))))
+        };
+        readiness::wait(Instant::now() + PURGE_TIMEOUT, report, remaining).await?;
     }
     let with_proxy = |pod: &Value| runs_proxy(pod).then(|| full_name(pod));
     Ok(cluster.list(&ApiResource::erase::<Pod>(&()), with_proxy).await?.unwrap_or_default())

@@ -76,6 +76,10 @@ impl MeshNames {
             let exists = || instance_names(services.ports(&name.host)).contains(instance);
             (name.is_service && (self.is_own(services, &name) || exists())).then_some(name)
         };
+        // The resolver has added a search domain of the host to a full name. It has to go on to that name.
+        if name.contains(&format!(".svc.{}.", self.domain)) {
+            return None;
+        }
         let below_wildcard = || {
             let has_endpoints = services.wildcard_ports(name).iter().any(|port| !port.cluster.endpoints.is_empty());
             has_endpoints.then(|| self.of_host(name))

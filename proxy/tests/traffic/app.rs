@@ -157,7 +157,11 @@ impl BufferedResponse {
 
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 
-pub(crate) async fn get(address: SocketAddr, target: &str, headers: &[(&str, &str)]) -> Result<BufferedResponse, Error> {
+pub(crate) async fn get(
+    address: SocketAddr,
+    target: &str,
+    headers: &[(&str, &str)],
+) -> Result<BufferedResponse, Error> {
     send(address, Method::GET, target, headers, Bytes::new()).await
 }
 

@@ -38,7 +38,11 @@ fn one_by_one(log: &Log, watch: &Watch) -> Vec<RuleViolation> {
             return of(Rule::Complete, "is not in the log");
         };
         if known.change != event.change {
-            let rule = if same_except_create_revision_and_version(&known.change, &event.change) { Rule::Created } else { Rule::Complete };
+            let rule = if same_except_create_revision_and_version(&known.change, &event.change) {
+                Rule::Created
+            } else {
+                Rule::Complete
+            };
             return of(rule, &format!("should be {:?}", known.change));
         }
         let prev = known.prev.as_ref().filter(|_| watch.spec.prev);

@@ -175,6 +175,7 @@ no_needless_write() {
   writes=$(status_writes)
   k patch httproute/two-parents --type merge -p '{"spec": {"hostnames": ["changed.example"]}}'
   expect 2 field httproute/two-parents '.status.parents[?(@.parentRef.name=="edge")].conditions[0].observedGeneration'
+  expect True field httproute/two-parents '.status.parents[?(@.parentRef.name=="edge")].conditions[?(@.type=="Programmed")].status'
   check example.com/other field httproute/two-parents '.status.parents[*].controllerName'
   [[ $(store_revision) != "$revision" && $(status_writes) != "$writes" ]] || fail "the counters do not show a write"
 

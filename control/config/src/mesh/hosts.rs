@@ -11,7 +11,7 @@ use resources::{
     },
 };
 
-use super::{Host, Port, ResolvedTargetPort, Source};
+use super::{Host, Port, ResolvedTargetPort, Source, namespace_trust::confined_export_to};
 
 fn service_host(stored: &Arc<Stored>, service: &Service) -> Host {
     let id = stored.id();
@@ -57,7 +57,7 @@ fn entry_host(name: &str, stored: &Arc<Stored>, entry: &ServiceEntry) -> Host {
         source: selector.map_or(Source::Inline, |labels| Source::Selector(labels.clone())),
         resolution: entry.resolution_of(name),
         subject_alt_names: entry.subject_alt_names.clone(),
-        export_to: entry.export_to.clone(),
+        export_to: confined_export_to(stored, name, &entry.export_to).unwrap_or_else(|| entry.export_to.clone()),
         workloads: Vec::new(),
         stored: stored.clone(),
     }

@@ -4,7 +4,7 @@
 //! namespace that is not trusted. It cannot route another namespace's Service for other callers, claim the address of its pods, or configure
 //! its Gateways.
 
-use resources::{Id, Kind, ROOT_NAMESPACE, Resource, Stored};
+use resources::{Id, Kind, ROOT_NAMESPACE, Resource, Stored, covers, visible};
 use types::ClusterDomain;
 
 use super::Snapshot;
@@ -29,6 +29,20 @@ pub(crate) fn is_confined(snapshot: &Snapshot, stored: &Stored, owner: &str) -> 
         && own != ROOT_NAMESPACE
         && stored.resource.is_mirrored()
         && !find(snapshot, own).is_some_and(is_trusted)
+}
+
+/// The `exportTo` of a service entry's host that lies in the cluster domain, or covers it. `None` if the entry's own, `export_to`, applies.
+///
+/// A pod's resolver tries such names first, as `web.shop.cluster.local` for `web.shop`. No label lifts this, so that the hosts do not depend
+/// on the Namespaces.
+pub(super) fn confined_export_to(entry: &Stored, host: &str, export_to: &[String]) -> Option<Vec<String>> {
+    let own = entry.id().namespace.as_str();
+    if !entry.resource.is_mirrored() || own == ROOT_NAMESPACE || namespace_of_host(host, &entry.domain) == Some(own) {
+        return None;
+    }
+    let cluster = format!("*.{}", entry.domain);
+    let only = if visible(export_to, own, own) { "." } else { "~" };
+    (covers(&cluster, host) || covers(host, &cluster)).then(|| vec![only.to_owned()])
 }
 
 /// The namespace of a host such as `reviews.shop.svc.cluster.local`, or of an instance below it.

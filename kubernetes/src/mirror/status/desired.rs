@@ -68,20 +68,20 @@ impl Plan {
             if kind == Kind::ReferenceGrant || !(is_ours || is_route(kind)) {
                 continue;
             }
-            let mut ours = if let Some(refusal) = entry.refusal() {
-                subject.refused(shortened(&refusal))
+            let ours = if let Some(refusal) = entry.refusal() {
+                let mut ours = subject.refused(shortened(&refusal));
+                subject.complete(&mut ours, view);
+                ours
             } else if let Some(revision) = subject.compiled_revision() {
                 let mut ours = conditions.status_of(&subject.id, custom.generation);
-                if kind.group() != GROUP {
-                    plan.awaits_proxies |= !subject.add_programmed(&mut ours, revision <= acknowledged);
-                }
+                subject.complete(&mut ours, view);
+                plan.awaits_proxies |= !subject.add_programmed(&mut ours, revision <= acknowledged);
                 ours
             } else {
                 // A change of a `WorkloadEntry` does not start a round.
                 plan.is_pending |= kind == Kind::WorkloadEntry;
                 continue;
             };
-            subject.complete(&mut ours, view);
             let merged = merge(&custom.status, &ours, now);
             if !is_same(&merged, &custom.status) {
                 let resource_version = custom.resource_version.clone();
@@ -155,10 +155,28 @@ impl Subject<'_> {
         }
     }
 
-    /// Adds `Programmed` to the status of a kind that is not of the Gateway API. Returns whether that is final.
+    /// Makes `Programmed` depend on the proxies. A route gets it for each parent. Returns whether that is final.
     fn add_programmed(&self, ours: &mut Value, is_acknowledged: bool) -> bool {
+        let known = &self.custom.status;
+        if let Some(Value::Array(parents)) = ours.get_mut("parents") {
+            let mut is_final = true;
+            for parent in parents {
+                let is_same = |one: &&Value| {
+                    one["controllerName"] == GATEWAY_CONTROLLER && one["parentRef"] == parent["parentRef"]
+                };
+                let known = items(&known["parents"]).iter().find(is_same).unwrap_or(&Value::Null);
+                is_final &= self.set_programmed(parent, known, is_acknowledged);
+            }
+            return is_final;
+        }
+        // A Gateway that is not programmed has its own reason. Classes and policies of that API have no such condition.
+        self.id.kind.group() == GROUP && !is_true(ours, PROGRAMMED) || self.set_programmed(ours, known, is_acknowledged)
+    }
+
+    /// `known`: what the API server has in the place of `ours`.
+    fn set_programmed(&self, ours: &mut Value, known: &Value, is_acknowledged: bool) -> bool {
         // A new leader knows no acknowledgements, and a proxy that rejects a later change has had this one.
-        let was_programmed = items(&self.custom.status["conditions"]).iter().any(|one| {
+        let was_programmed = items(&known["conditions"]).iter().any(|one| {
             one["type"] == PROGRAMMED && one["status"] == "True" && one["observedGeneration"] == self.custom.generation
         });
         let programmed = if !is_true(ours, ACCEPTED) {

@@ -65,6 +65,7 @@ fn other_controllers_keep_their_gateways_and_their_entries() {
     let parents = items(&plan.writes[1].merged["parents"]);
     assert_eq!((parents.len(), &parents[0]), (2, &foreign));
     assert_eq!(parents[1]["controllerName"], GATEWAY_CONTROLLER);
+    assert_eq!(condition(&parents[1], "Programmed")["reason"], "Pending");
 }
 
 #[test]
@@ -84,7 +85,8 @@ fn a_gateway_is_programmed_with_its_address_and_a_ready_pod() {
     ] {
         edge["spec"]["addresses"] = json!([{"type": "IPAddress", "value": address}]);
         let objects = [(GATEWAY, &edge), (Source::Kind(Kind::Service), &service), (Source::Pod, &proxy)];
-        let status = round(&objects[..count], 0, "").writes.remove(0).merged;
+        let status = round(&objects[..count], 1, "").writes.remove(0).merged;
+        assert_eq!(round(&objects[..count], 0, "").awaits_proxies, reason == "Programmed");
         assert_eq!(condition(&status, "Programmed")["reason"], reason);
         assert_eq!(items(&status["addresses"]).len(), usize::from(count > 1));
     }

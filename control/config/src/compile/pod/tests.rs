@@ -146,3 +146,20 @@ fn a_gateway_of_another_namespace_does_not_configure_a_deployed_proxy() {
         assert_eq!(listener.is_none(), is_deployed);
     }
 }
+
+#[test]
+fn a_service_entry_in_the_cluster_domain_stays_in_its_namespace() {
+    for (host, is_shared) in [
+        ("*.cluster.local", false),
+        ("*.local", false),
+        ("web.shop.svc.cluster.local.cluster.local", false),
+        ("web.shop.shop.svc.cluster.local", false),
+        ("db.evil.svc.cluster.local", true),
+        ("db.example.local", true),
+    ] {
+        let spec = format!("hosts: ['{host}'], ports: [{{name: http, number: 80, protocol: HTTP}}]");
+        let compiled = Compiled::new(mesh(&mirrored("ServiceEntry", &spec)), &trust_domain(), None);
+        let is_visible = |namespace| compiled.registry.find(host, namespace).is_some();
+        assert_eq!(["evil", "shop"].map(is_visible), [true, is_shared], "{host}");
+    }
+}
