@@ -148,9 +148,10 @@ impl AddArgs {
     pub(crate) async fn run(mut self) -> Result<(), Failure> {
         let advertised = self.admin.advertised(self.advertise)?;
         let client = self.admin.client().await?;
-        let servers = if advertised.is_empty() { self.admin.external_servers().await? } else { advertised };
         // The new grant replaces one that may be drained.
         let joined = client.list_hosts().await.map_err(failed)?;
+        // Only after a call has succeeded: a starting server has not opened its port.
+        let servers = if advertised.is_empty() { self.admin.external_servers().await? } else { advertised };
         let drained = joined.iter().any(|host| host.name == self.host.as_str() && host.drained);
         let grant = json!({
             "apiVersion": "meshstore.io/v1",

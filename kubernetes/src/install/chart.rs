@@ -36,13 +36,15 @@ fn webhooks() -> String {
     ["{{ if .Values.istioInjection -}}\n", &with, "{{ else -}}\n", &without, "{{ end -}}\n"].concat()
 }
 
-/// They are templates, since Helm 4 applies those of `crds/` also over Istio's own. Once they exist, the release omits and keeps them.
+/// They are templates, since Helm 4 applies those of `crds/` also over Istio's own. The release omits those that another has created.
 fn crds() -> String {
     let template = |mut crd: Value| {
         crd["metadata"]["annotations"]["helm.sh/resource-policy"] = "keep".into();
         let lookup =
             format!(r#"lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" {}"#, crd["metadata"]["name"]);
-        format!("{{{{ if not ({lookup}) -}}}}\n---\n{}{{{{ end -}}}}\n", yaml(&[crd]))
+        let is_ours = r#"eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $known) .Release.Name"#;
+        let condition = format!("{{{{ $known := {lookup} -}}}}\n{{{{ if or (not $known) ({is_ours}) -}}}}");
+        format!("{condition}\n---\n{}{{{{ end -}}}}\n", yaml(&[crd]))
     };
     custom_kinds().filter_map(manifests::crd).map(template).collect()
 }

@@ -60,11 +60,13 @@ destinations() {
   done
   # Another namespace takes none of these names, also not by the resolver's search path.
   kubectl -n "$NAMESPACE-unlabelled" apply -f - <<<"{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {name: grab}, spec: {
-    hosts: ['*.cluster.local', '*.$NAMESPACE.svc.cluster.local'], addresses: ['$(field service/web .spec.clusterIP)'], resolution: STATIC,
+    hosts: ['*.internal', '*.cluster.local', '*.$NAMESPACE.svc.cluster.local'], addresses: ['$(field service/web .spec.clusterIP)'], resolution: STATIC,
     ports: [{number: 80, name: http, protocol: HTTP, targetPort: 8080}], endpoints: [{address: '$(field pod/plain .status.podIP)'}]}}"
   defer kubectl -n "$NAMESPACE-unlabelled" delete serviceentry/grab
   kubectl -n "$NAMESPACE-unlabelled" wait --timeout "${TIMEOUT}s" --for condition=Programmed serviceentry/grab
   for host in web "web.$NAMESPACE" "web.$NAMESPACE.svc.cluster.local"; do check Hostname=web call client "http://$host/"; done
+  expect Hostname=plain call client http://a.ec2.internal./
+  check status=000 call client "http://web.$NAMESPACE.svc.cluster.local.ec2.internal./"
 
   for host in db-0 db-1; do expect "Hostname=$host" call client "http://$host.db:8080/"; done
   expect "8080 db-0.db.$NAMESPACE" k exec client -c app -- nslookup -type=SRV "_http._tcp.db.$NAMESPACE.svc.cluster.local"

@@ -129,13 +129,18 @@ impl Subject<'_> {
         kind.is_some_and(|kind| is_served(self.compiled, &Id::new(kind, namespace, text(&parent["name"]))))
     }
 
-    /// The revision at which the configuration got this generation of the object. `None` if it has another.
+    /// The revision at which the configuration got this generation of the object, and its Gateways. `None` if it has another.
     fn compiled_revision(&self) -> Option<i64> {
         let stored = self.compiled.snapshot.get(&self.id)?;
         let annotations = &stored.resource.annotations;
         let is_same = *annotations.get(UID_ANNOTATION)? == self.entry.object.uid
             && annotations.get(GENERATION_ANNOTATION)?.parse::<i64>().ok()? == self.custom.generation;
-        is_same.then_some(stored.modified.get())
+        // A change of its Gateway can attach an old route.
+        let gateways = items(&self.custom.spec["parentRefs"]).iter().filter_map(|parent| {
+            let namespace = parent["namespace"].as_str().unwrap_or(&self.id.namespace);
+            self.compiled.snapshot.get(&Id::new(Kind::KubernetesGateway, namespace, text(&parent["name"])))
+        });
+        gateways.chain([stored]).map(|one| one.modified.get()).max().filter(|_| is_same)
     }
 
     fn refused(&self, message: &str) -> Value {

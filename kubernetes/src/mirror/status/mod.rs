@@ -135,6 +135,9 @@ impl Writer<'_> {
             let Some(newer) = make_plan(compiled, view, self.acknowledged).await else { return false };
             plan = newer;
         }
+        if !plan.awaits_proxies {
+            self.missing.waiting_since = None;
+        }
         let has_statuses = self.write_statuses(plan.writes).await;
         let has_events = self.create_events(plan.events).await;
         has_statuses && has_events && !plan.is_pending
