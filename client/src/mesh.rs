@@ -8,10 +8,11 @@ use crate::{
 };
 pub use proto::mesh::{
     ApplyRequest, ApplyResponse, Change, CheckRequest, CheckResponse, CheckVerdict, DeleteRequest, DeleteResponse,
-    Diagnostic, Edge, GetRequest, GetResponse, LoggedRequest, LoggedRequests, ObjectiveState, ObserveRequest,
-    ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, Resource, ResourceName, ServiceState, ServicesResponse,
-    SignInRequest, SignInResponse, Source, TapFilter, TapRequest, Traffic, TrafficPeer, TrafficResponse, TypeStatus,
-    change::Action,
+    Diagnostic, DiffRequest, Edge, FieldChange, GetRequest, GetResponse, HistoryEntry, HistoryRequest, HistoryResponse,
+    LoggedRequest, LoggedRequests, ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, ProxiesResponse,
+    ProxyState, Resource, ResourceDiff, ResourceName, RollbackRequest, RollbackResponse, ServiceState,
+    ServicesResponse, SignInRequest, SignInResponse, Source, TapFilter, TapRequest, Traffic, TrafficPeer,
+    TrafficResponse, TypeStatus, change::Action,
 };
 use proto::mesh::{ObjectivesRequest, mesh_client::MeshClient, observe_client::ObserveClient};
 use tonic::Streaming;

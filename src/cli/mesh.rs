@@ -3,6 +3,7 @@
 mod analyze;
 mod check;
 mod conditions;
+mod diff;
 mod files;
 mod graph;
 mod kubeconfig;
@@ -454,7 +455,13 @@ impl ApplyArgs {
         let deletions = self.prune.deletions(&client, &sources, &default_namespace).await?;
         sources.extend(deletions);
         let client = self.admin.with_timeout_for(&sources).client().await?;
-        let request = ApplyRequest { sources, dry_run: self.dry_run, default_namespace, strict: self.strict };
+        let request = ApplyRequest {
+            sources,
+            dry_run: self.dry_run,
+            default_namespace,
+            strict: self.strict,
+            message: String::new(),
+        };
         let mut response = client.mesh_apply(request).await.map_err(failed)?;
         response.warnings.extend(rejections::of(&client, &response.changes, response.revision).await);
         ChangeResult::of_apply(response, self.dry_run).print(self.output)
@@ -475,6 +482,7 @@ impl DeleteArgs {
             dry_run,
             strict: self.strict,
             ignore_not_found: self.ignore_not_found,
+            message: String::new(),
         };
         let response = client.mesh_delete(request).await.map_err(failed)?;
         let DeleteResponse { changes, errors, mut warnings, revision } = response;

@@ -8,6 +8,7 @@
 //! - Canonical JSON of equal resources is equal, byte for byte.
 //! - Nothing here does IO, and untrusted input never causes a panic.
 
+mod diff;
 mod document;
 mod host;
 pub mod kinds;
@@ -17,6 +18,7 @@ mod schema;
 #[cfg(test)]
 mod testing;
 
+pub use diff::{FieldChange, diff};
 pub use document::{
     Code, Diagnostic, closest, did_you_mean,
     field::{GoDuration, Percent, StringMatch},

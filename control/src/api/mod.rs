@@ -74,7 +74,7 @@ impl Mesh for MeshApi {
 
 impl MeshApi {
     async fn apply_as(self, author: SpiffeId, request: ApplyRequest) -> Result<ApplyResponse, Status> {
-        let ApplyRequest { sources, dry_run, default_namespace, strict } = request;
+        let ApplyRequest { sources, dry_run, default_namespace, strict, .. } = request;
         let documents = read(sources, default_namespace).await?;
         if !documents.errors.is_empty() {
             self.metrics.validated(false);
@@ -98,7 +98,7 @@ impl MeshApi {
     }
 
     async fn delete_as(self, author: SpiffeId, request: DeleteRequest) -> Result<DeleteResponse, Status> {
-        let DeleteRequest { names, sources, default_namespace, dry_run, strict, ignore_not_found } = request;
+        let DeleteRequest { names, sources, default_namespace, dry_run, strict, ignore_not_found, .. } = request;
         let Documents { parsed, mut errors, .. } = read(sources, default_namespace.clone()).await?;
         // Its `spec` need not parse, or a document that `get` shows of an unreadable resource could not delete it.
         let named: HashSet<_> = parsed.iter().map(|parsed| parsed.resource.id.to_string()).collect();

@@ -21,6 +21,9 @@ pub struct ApplyRequest {
     /// Rejects the change if a reference cannot be resolved after it. Otherwise that is a warning.
     #[prost(bool, tag = "4")]
     pub strict: bool,
+    /// Why the change is made, for the history.
+    #[prost(string, tag = "5")]
+    pub message: ::prost::alloc::string::String,
 }
 /// A stored resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -97,6 +100,26 @@ pub mod change {
         }
     }
 }
+/// How a resource differs between two versions. Confidential values are redacted.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ResourceDiff {
+    #[prost(message, optional, tag = "1")]
+    pub change: ::core::option::Option<Change>,
+    /// Empty for an update of redacted values only.
+    #[prost(message, repeated, tag = "2")]
+    pub fields: ::prost::alloc::vec::Vec<FieldChange>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FieldChange {
+    /// For example "spec.http\[name=canary\].route\[0\].weight".
+    #[prost(string, tag = "1")]
+    pub field: ::prost::alloc::string::String,
+    /// Compact JSON; empty if the field is absent.
+    #[prost(string, tag = "2")]
+    pub before: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub after: ::prost::alloc::string::String,
+}
 /// A validation error or warning of a resource.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Diagnostic {
@@ -116,6 +139,126 @@ pub struct Diagnostic {
     /// For example "VirtualService default/reviews"; may be empty.
     #[prost(string, tag = "6")]
     pub resource: ::prost::alloc::string::String,
+}
+/// One transaction of the configuration, or one audit event.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HistoryEntry {
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    /// Unix time in microseconds, by the clock of the member that made the change.
+    #[prost(int64, tag = "2")]
+    pub time: i64,
+    /// The service account of a user, such as "admin-alice", or the name of a controller.
+    #[prost(string, tag = "3")]
+    pub author: ::prost::alloc::string::String,
+    /// "api", "rollback", "federation", or the name of a controller, such as "kubernetes".
+    #[prost(string, tag = "4")]
+    pub source: ::prost::alloc::string::String,
+    /// What the author gave as the reason.
+    #[prost(string, tag = "5")]
+    pub message: ::prost::alloc::string::String,
+    /// The changed resources. A response has the first 100.
+    #[prost(message, repeated, tag = "6")]
+    pub changes: ::prost::alloc::vec::Vec<Change>,
+    /// The number of all changed resources.
+    #[prost(uint32, tag = "7")]
+    pub changes_count: u32,
+    /// What was done that changes no resource, for example "revoked the certificates of default/web".
+    #[prost(string, tag = "8")]
+    pub event: ::prost::alloc::string::String,
+}
+/// The values that a transaction has replaced, as the store had them: those of confidential kinds are encrypted. Only stored.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReplacedVersions {
+    #[prost(message, repeated, tag = "1")]
+    pub versions: ::prost::alloc::vec::Vec<ReplacedVersion>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplacedVersion {
+    /// The key in the store.
+    #[prost(string, tag = "1")]
+    pub key: ::prost::alloc::string::String,
+    /// Empty if it was too large to keep.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+    #[prost(int64, tag = "3")]
+    pub create_revision: i64,
+    #[prost(int64, tag = "4")]
+    pub mod_revision: i64,
+    #[prost(int64, tag = "5")]
+    pub version: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HistoryRequest {
+    /// Only changes of these resources. An empty field matches all.
+    #[prost(message, optional, tag = "1")]
+    pub filter: ::core::option::Option<ResourceName>,
+    /// Only entries of this author; empty means all.
+    #[prost(string, tag = "2")]
+    pub author: ::prost::alloc::string::String,
+    /// Only entries below this revision; 0 means all.
+    #[prost(int64, tag = "3")]
+    pub before: i64,
+    /// Only entries from this Unix time in microseconds on.
+    #[prost(int64, tag = "4")]
+    pub since: i64,
+    /// The most entries, up to 1,000; 0 means 20.
+    #[prost(uint32, tag = "5")]
+    pub limit: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HistoryResponse {
+    /// Only administrators get audit events.
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<HistoryEntry>,
+    /// There are older entries that match.
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DiffRequest {
+    #[prost(int64, tag = "1")]
+    pub from: i64,
+    /// 0 means the latest revision.
+    #[prost(int64, tag = "2")]
+    pub to: i64,
+    /// Only these resources. An empty field matches all.
+    #[prost(message, optional, tag = "3")]
+    pub filter: ::core::option::Option<ResourceName>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DiffResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub diffs: ::prost::alloc::vec::Vec<ResourceDiff>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RollbackRequest {
+    /// The revision to restore.
+    #[prost(int64, tag = "1")]
+    pub to: i64,
+    /// Only these resources. An empty field matches all.
+    #[prost(message, optional, tag = "2")]
+    pub filter: ::core::option::Option<ResourceName>,
+    /// Fails if one of them was changed after this revision; 0 means no such check.
+    #[prost(int64, tag = "3")]
+    pub unchanged_since: i64,
+    /// Only validates, and stores nothing.
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
+    /// Why, for the history.
+    #[prost(string, tag = "5")]
+    pub message: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RollbackResponse {
+    /// Its warnings name the resources that are not rolled back: credentials, grants, and those of controllers.
+    #[prost(message, optional, tag = "1")]
+    pub result: ::core::option::Option<ApplyResponse>,
+    #[prost(message, repeated, tag = "2")]
+    pub diffs: ::prost::alloc::vec::Vec<ResourceDiff>,
+    /// The revision that the diffs start from: the `unchanged_since` that confirms a dry run.
+    #[prost(int64, tag = "3")]
+    pub read_revision: i64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApplyResponse {
@@ -187,6 +330,9 @@ pub struct DeleteRequest {
     /// A resource that does not exist is not an error.
     #[prost(bool, tag = "6")]
     pub ignore_not_found: bool,
+    /// Why the change is made, for the history.
+    #[prost(string, tag = "7")]
+    pub message: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DeleteResponse {

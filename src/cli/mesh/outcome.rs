@@ -62,11 +62,6 @@ impl ChangeResult {
     }
 
     fn document(&self) -> Value {
-        let change = |change: &Change| {
-            let resource = change.resource.clone().unwrap_or_default();
-            let action = render::action(change);
-            json!({"action": action, "kind": resource.kind, "namespace": resource.namespace, "name": resource.name})
-        };
         let diagnostic = |diagnostic: &Diagnostic| {
             json!({
                 "file": diagnostic.source,
@@ -80,7 +75,7 @@ impl ChangeResult {
         json!({
             "revision": self.revision,
             "dryRun": self.dry_run,
-            "changes": self.changes.iter().map(change).collect::<Vec<_>>(),
+            "changes": self.changes.iter().map(render::change_document).collect::<Vec<_>>(),
             "problems": self.errors.iter().map(diagnostic).collect::<Vec<_>>(),
             "warnings": self.warnings.iter().map(diagnostic).collect::<Vec<_>>(),
         })

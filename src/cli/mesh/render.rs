@@ -38,6 +38,12 @@ pub(super) fn change(change: &Change) -> String {
     format!("{} {}", name(&resource), action(change))
 }
 
+/// A change for `-o json|yaml`.
+pub(super) fn change_document(change: &Change) -> Value {
+    let resource = change.resource.clone().unwrap_or_default();
+    json!({"action": action(change), "kind": resource.kind, "namespace": resource.namespace, "name": resource.name})
+}
+
 pub(super) fn action(change: &Change) -> &'static str {
     match change.action() {
         Action::Unchanged => "unchanged",
