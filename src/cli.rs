@@ -30,6 +30,7 @@ mod logging;
 mod mesh;
 mod output;
 mod password;
+mod progress_bar;
 mod proxy;
 #[cfg(test)]
 mod reference;

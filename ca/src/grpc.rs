@@ -15,6 +15,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use proto::audited;
 use proto::{
     ca::{
         CreateCredentialRequest, CreateCredentialResponse, CreateJoinTokenRequest, CreateJoinTokenResponse,
@@ -168,11 +169,12 @@ impl CertificateAuthority for CaAdminService {
         let ttl = requested_ttl(ttl_seconds)?;
         let created = self.0.create_token(namespace, service_account, labels.into_iter().collect(), ttl).await;
         let (token, spiffe_id, expires) = created.map_err(status)?;
-        Ok(Response::new(CreateJoinTokenResponse {
+        let response = CreateJoinTokenResponse {
             token: token.expose_secret().to_owned(),
             spiffe_id: spiffe_id.to_string(),
             expires_at: expires.to_wire(),
-        }))
+        };
+        Ok(audited(response, format!("created a join token for {spiffe_id}")))
     }
 
     async fn create_credential(
@@ -186,11 +188,12 @@ impl CertificateAuthority for CaAdminService {
             || Status::invalid_argument(format!("{role:?} is not a role: use viewer, editor or administrator"));
         let role = UserRole::parse(&role).ok_or_else(unknown)?;
         let certificate = self.0.create_user(administrator, role, &name, csr, ttl).await.map_err(status)?;
-        Ok(Response::new(CreateCredentialResponse {
+        let response = CreateCredentialResponse {
             cert_chain: certificate.chain_pem(),
             spiffe_id: certificate.record.spiffe_id.to_string(),
             expires_at: certificate.record.not_after.to_wire(),
-        }))
+        };
+        Ok(audited(response, format!("created a credential for {}", certificate.record.spiffe_id)))
     }
 
     async fn issue_certificate(
@@ -198,12 +201,14 @@ impl CertificateAuthority for CaAdminService {
         request: Request<IssueCertificateRequest>,
     ) -> Result<Response<IssueCertificateResponse>, Status> {
         let administrator = self.require_admin(&request)?;
-        identities::issue_certificate(&self.0, administrator, request.into_inner()).await.map(Response::new)
+        let response = identities::issue_certificate(&self.0, administrator, request.into_inner()).await?;
+        let event = format!("issued a certificate for {}", response.spiffe_id);
+        Ok(audited(response, event))
     }
 
     async fn revoke(&self, request: Request<RevokeRequest>) -> Result<Response<RevokeResponse>, Status> {
         let administrator = self.require_admin(&request)?;
-        revocation::revoke(&self.0, request.into_inner(), &administrator).await.map(Response::new)
+        revocation::revoke(&self.0, request.into_inner(), &administrator).await
     }
 
     async fn list_issued(&self, request: Request<ListIssuedRequest>) -> Result<Response<ListIssuedResponse>, Status> {
@@ -229,13 +234,16 @@ impl CertificateAuthority for CaAdminService {
         request: Request<DeleteJoinTokenRequest>,
     ) -> Result<Response<DeleteJoinTokenResponse>, Status> {
         self.require_admin(&request)?;
-        identities::delete_join_token(&self.0, request.into_inner()).await.map(Response::new)
+        let response = identities::delete_join_token(&self.0, request.into_inner()).await?;
+        let event = format!("deleted a join token for {}", response.spiffe_id);
+        Ok(audited(response, event))
     }
 
     async fn rotate_ca(&self, request: Request<RotateCaRequest>) -> Result<Response<RotateCaResponse>, Status> {
         let administrator = self.require_admin(&request)?;
-        rotation::rotate(&self.0, request.get_ref().step(), &administrator).await.map_err(status)?;
-        Ok(Response::new(RotateCaResponse {}))
+        let step = request.get_ref().step();
+        rotation::rotate(&self.0, step, &administrator).await.map_err(status)?;
+        Ok(audited(RotateCaResponse {}, format!("rotated the CA: {}", step.as_str_name().to_lowercase())))
     }
 
     async fn list_cas(&self, request: Request<ListCasRequest>) -> Result<Response<ListCasResponse>, Status> {

@@ -44,6 +44,32 @@ impl Client {
         rpc!(self, Retry::IfUnsent, MeshClient::delete(request))
     }
 
+    /// The newest changes of the configuration, and audit events.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] if the filter names an unknown kind.
+    pub async fn mesh_history(&self, request: HistoryRequest) -> Result<HistoryResponse, ClientError> {
+        rpc!(self, Retry::Always, MeshClient::history(request))
+    }
+
+    /// Compares the configuration at two revisions.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] if the history does not cover a revision.
+    pub async fn mesh_diff(&self, request: DiffRequest) -> Result<Vec<ResourceDiff>, ClientError> {
+        let response: proto::mesh::DiffResponse = rpc!(self, Retry::Always, MeshClient::diff(request))?;
+        Ok(response.diffs)
+    }
+
+    /// Restores resources as they were at a revision, by a new change.
+    ///
+    /// # Errors
+    /// As for [`Client::mesh_diff`]. A rejected change is no error: it is in `errors` of the result, and nothing is stored.
+    pub async fn mesh_rollback(&self, request: RollbackRequest) -> Result<RollbackResponse, ClientError> {
+        let retry = if request.dry_run { Retry::Always } else { Retry::IfUnsent };
+        rpc!(self, retry, MeshClient::rollback(request))
+    }
+
     /// Reports whether the policies allow a request, and which rule decides.
     ///
     /// # Errors

@@ -57,7 +57,8 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
     ("meshstore.mesh.v1.Observe", &["SignIn"], Users(Viewer)),
     ("meshstore.mesh.v1.Mesh", &["Get", "Check"], Users(Viewer)),
     ("meshstore.federation.v1.Federation", &["ListPeers"], Users(Viewer)),
-    ("meshstore.mesh.v1.Mesh", &["Apply", "Delete"], Users(Editor)),
+    ("meshstore.mesh.v1.Mesh", &["Apply", "Delete", "Rollback"], Users(Editor)),
+    ("meshstore.mesh.v1.Mesh", &["History", "Diff"], Users(Viewer)),
     (
         "meshstore.federation.v1.Federation",
         &["GeneratePeeringToken", "Join", "ListLagging", "Verify"],

@@ -8,7 +8,7 @@ use resources::{Author, Parsed, ROOT_NAMESPACE, SourceText};
 use tokio::sync::watch;
 use types::{SpiffeId, TrustDomain};
 
-use crate::{Change, Cipher, ConfigStore, Metrics, Mode, source::Source};
+use crate::{Attribution, Change, Cipher, ConfigStore, Metrics, Mode, source::Source};
 
 const DOCUMENT: &str = "
 apiVersion: security.istio.io/v1
@@ -58,7 +58,7 @@ async fn commit(change: Change, client: Client, trust_domain: &TrustDomain) -> R
         metrics: Metrics::default(),
         publish: watch::Sender::new(None),
     };
-    let author = Author::Administrator(SpiffeId::admin(trust_domain.clone()).to_string());
+    let author = Attribution::unrecorded(Author::Administrator(SpiffeId::admin(trust_domain.clone()).to_string()));
     // There is no other resource to validate it against.
     let outcome = ConfigStore::new(&source, 1).commit(vec![change], author, Mode::PER_OBJECT).await?;
     let refused = |diagnostic: &resources::Diagnostic| ClientError::Rejected {

@@ -87,6 +87,7 @@ impl hosts_server::Hosts for Hosts {
         let administrator = peer::require_role(&request, types::UserRole::Administrator)?;
         let RemoveHostRequest { name, reason } = request.into_inner();
         let workloads = self.workloads_of(&name).await?;
+        let event = format!("removed the host {name}: {reason}");
         // The revocation comes first: it is what removes the host's access, and a retry does the rest.
         let revoked = self.ledger.revoke(Revoke::Identity(self.identity(&name)?), reason, &administrator).await?;
         let own = self.grants().await?.into_iter().filter(|record| record.key.name == name);
@@ -96,7 +97,7 @@ impl hosts_server::Hosts for Hosts {
         }
         let grants = u32::try_from(changes.len()).unwrap_or(u32::MAX);
         self.commit(changes, &administrator).await?;
-        Ok(Response::new(RemoveHostResponse { certificates: revoked.unwrap_or(0), grants, workloads }))
+        Ok(proto::audited(RemoveHostResponse { certificates: revoked.unwrap_or(0), grants, workloads }, event))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The control plane of one member: watches the configuration in the store, and serves it to proxies and administrators.
 //!
-//! Owns: the one write path of the configuration ([`ConfigStore`]), the watch that compiles each revision, and three gRPC services:
+//! Owns: the one write path of the configuration ([`ConfigStore`]), its [`History`], the watch that compiles each revision, and three gRPC services:
 //! xDS for proxies, the mesh API for administrators, and the registration of workloads.
 //! In:   an etcd v3 client for the store, in this process or over the network.
 //! Out:  [`Control`], whose services a server offers on its mesh port.
@@ -25,6 +25,7 @@ pub mod fuzzing;
 mod stream_limiter;
 #[cfg(any(test, feature = "fuzzing"))]
 pub use ads::discovery;
+mod history;
 mod hosts;
 mod jwks;
 mod metrics;
@@ -62,6 +63,7 @@ pub use decode_limits::decode_limit;
 pub use default_policy::DefaultPolicy;
 pub use directory::{Directory, OwnServer, ServerEntry};
 use federation::FederationWatch;
+pub use history::{Attribution, Audited, History};
 pub use hosts::Hosts;
 pub use metrics::Metrics;
 pub use peer::{caller, require_role};
@@ -80,6 +82,10 @@ types::limits! {
         pub apply_bytes_max: usize = 32 << 20,
         /// Bytes per hour that one editor may write to the store. Unchanged resources do not count.
         pub editor_written_bytes_max: u64 = 16 << 20,
+        /// How long `mesh history` keeps a change or an audit event, and so how far `mesh rollback` can go back.
+        pub change_history_retention: Duration = Duration::from_hours(30 * 24),
+        /// Maximum bytes of that history in the store, including replaced versions. Beyond that, or beyond 100,000 entries, the oldest are deleted.
+        pub change_history_bytes_max: usize = 256 << 20,
         /// Memory of one decoded request on the mesh port, estimated from its number of fields.
         pub decoded_bytes_max: usize = 64 << 20,
         /// How long a workload stays registered after its proxy disconnects: the TTL of its lease, in whole seconds.
@@ -209,6 +215,12 @@ impl Control {
             let limits = limits.clone();
             move || jwks::watch(client.clone(), compiled.clone(), limits.clone())
         });
+        let history = History::new(client.clone());
+        tasks.spawn_restarting("history-retention", {
+            let history = history.clone();
+            let limits = limits.clone();
+            move || history.clone().enforce_retention(limits.clone())
+        });
         let (settings, telemetry) = watch::channel(Arc::default());
         let watched = compiled.clone();
         tasks.spawn_restarting("telemetry-settings", move || telemetry::watch(watched.clone(), settings.clone()));
@@ -234,6 +246,7 @@ impl Control {
                 cipher,
                 metrics,
                 config_store: config_store.clone(),
+                history,
                 budgets: api::WriteBudgets::new(&limits),
                 admission: api::Admission::default(),
             },
@@ -266,6 +279,11 @@ impl Control {
     /// The mesh API. Callers need the administrator's certificate.
     pub fn mesh(&self) -> MeshServer<MeshApi> {
         MeshServer::new(self.mesh.clone()).max_decoding_message_size(self.limits.apply_bytes_max)
+    }
+
+    /// The same API for callers in this process that have authenticated their user, such as the dashboard.
+    pub fn mesh_api(&self) -> MeshApi {
+        self.mesh.clone()
     }
 
     /// The write path of the configuration, for the authors in this process.

@@ -5,10 +5,15 @@
 //!
 //! - `src/gen` is never edited by hand. A test compares it with the `.proto` files.
 //! - Handlers convert these types at once. The rest of the code uses `types`.
-//! - Only logic that client and server share has methods here: which requests a tap selects, and the classes of responses.
+//! - Only logic that client and server share has methods here: which requests a tap selects, the classes of responses,
+//!   and the words for a change.
 
+mod audit;
+mod change;
 mod traffic;
 mod type_names;
+
+pub use audit::{AuditEvent, audited};
 
 /// Envoy's API v3, as published: `envoy::config::route::v3::RouteConfiguration` and the like.
 pub use envoy_types::pb::envoy;

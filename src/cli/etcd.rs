@@ -19,7 +19,6 @@ mod lock;
 mod maintenance;
 mod member;
 mod mirror;
-mod progress_bar;
 mod role;
 mod snapshot;
 mod tokenizer;

@@ -6,6 +6,7 @@ mod conditions;
 mod diff;
 mod files;
 mod graph;
+mod history;
 mod kubeconfig;
 mod outcome;
 mod plaintext;
@@ -16,11 +17,12 @@ mod slo;
 mod status;
 mod tap;
 mod top;
+mod wait;
 mod watch;
 
 pub(crate) use status::proxy_name;
 
-use self::{kubeconfig::KubernetesMesh, outcome::ChangeResult};
+use self::{kubeconfig::KubernetesMesh, outcome::ChangeResult, wait::WaitFlags};
 use super::{
     cluster::credential,
     document::Output,
@@ -30,8 +32,8 @@ use super::{
 use client::{
     Client, ClientError, Code, Config,
     mesh::{
-        ApplyRequest, DeleteRequest, DeleteResponse, Diagnostic, GetRequest, GetResponse, Resource, ResourceName,
-        Source,
+        ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, Diagnostic, GetRequest, GetResponse, Resource,
+        ResourceName, Source,
     },
 };
 use kubernetes::ServerPod;
@@ -282,6 +284,7 @@ pub(crate) enum Mesh {
     /// Creates or updates resources, all of them or none
     #[command(after_help = "Examples:
   meshstore mesh apply -f examples/bookinfo/
+  meshstore mesh apply -f routes.yaml -m 'canary at 10 %' --wait
   meshstore mesh apply -f services.yaml -f routes.yaml --dry-run --strict
   meshstore mesh apply -R -f deploy/ --prune -l team=shop
   generate-routes | meshstore mesh apply -f -")]
@@ -298,6 +301,9 @@ pub(crate) enum Mesh {
   meshstore mesh delete virtualservice reviews
   meshstore mesh delete -f examples/bookinfo/")]
     Delete(DeleteArgs),
+    History(history::HistoryArgs),
+    Diff(history::DiffArgs),
+    Rollback(history::RollbackArgs),
     Analyze(analyze::AnalyzeArgs),
     Status(status::StatusArgs),
     Graph(graph::GraphArgs),
@@ -328,6 +334,11 @@ pub(crate) struct ApplyArgs {
     /// Fail instead of warning if a reference cannot be resolved, or an older resource shadows a new one
     #[arg(long)]
     strict: bool,
+    /// The reason, for 'meshstore mesh history'
+    #[arg(short, long)]
+    message: Option<String>,
+    #[command(flatten)]
+    wait: WaitFlags,
     /// Namespace; files must not name another one [default: default]
     #[arg(short, long)]
     namespace: Option<String>,
@@ -348,7 +359,7 @@ pub(crate) struct GetArgs {
     #[arg(short = 'A', long)]
     all_namespaces: bool,
     /// Revision to read; 0 for the latest
-    #[arg(long, default_value_t = 0)]
+    #[arg(long = "revision", alias = "rev", value_name = "REVISION", default_value_t = 0)]
     rev: i64,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
@@ -382,6 +393,11 @@ pub(crate) struct DeleteArgs {
     /// Succeed also if a resource does not exist
     #[arg(long)]
     ignore_not_found: bool,
+    /// The reason, for 'meshstore mesh history'
+    #[arg(short, long)]
+    message: Option<String>,
+    #[command(flatten)]
+    wait: WaitFlags,
     /// Namespace; files must not name another one [default: default]
     #[arg(short, long)]
     namespace: Option<String>,
@@ -404,6 +420,9 @@ impl Mesh {
             Self::Apply(arguments) => arguments.run().await,
             Self::Get(arguments) => arguments.run().await,
             Self::Delete(arguments) => arguments.run().await,
+            Self::History(arguments) => arguments.run().await,
+            Self::Diff(arguments) => arguments.run().await,
+            Self::Rollback(arguments) => arguments.run().await,
             Self::Analyze(arguments) => arguments.run(),
             Self::Status(arguments) => arguments.run().await,
             Self::Graph(arguments) => arguments.run().await,
@@ -460,11 +479,10 @@ impl ApplyArgs {
             dry_run: self.dry_run,
             default_namespace,
             strict: self.strict,
-            message: String::new(),
+            message: self.message.unwrap_or_default(),
         };
-        let mut response = client.mesh_apply(request).await.map_err(failed)?;
-        response.warnings.extend(rejections::of(&client, &response.changes, response.revision).await);
-        ChangeResult::of_apply(response, self.dry_run).print(self.output)
+        let response = client.mesh_apply(request).await.map_err(failed)?;
+        ChangeResult::of_apply(response, self.dry_run).await_and_print(&client, &self.wait, self.output).await
     }
 }
 
@@ -482,15 +500,13 @@ impl DeleteArgs {
             dry_run,
             strict: self.strict,
             ignore_not_found: self.ignore_not_found,
-            message: String::new(),
+            message: self.message.unwrap_or_default(),
         };
         let response = client.mesh_delete(request).await.map_err(failed)?;
-        let DeleteResponse { changes, errors, mut warnings, revision } = response;
-        warnings.extend(rejections::of(&client, &changes, revision).await);
-        let verb = ["delete", "deleted"];
-        let outcome =
-            ChangeResult { verb, changes, errors, warnings, revision, dry_run, may_be_empty: self.ignore_not_found };
-        outcome.print(self.output)
+        let DeleteResponse { changes, errors, warnings, revision } = response;
+        let applied = ChangeResult::of_apply(ApplyResponse { revision, changes, errors, warnings }, dry_run);
+        let result = ChangeResult { verb: ["delete", "deleted"], may_be_empty: self.ignore_not_found, ..applied };
+        result.await_and_print(&client, &self.wait, self.output).await
     }
 }
 
@@ -581,6 +597,8 @@ pub(super) async fn delete_named(
         dry_run: false,
         strict: false,
         ignore_not_found: false,
+        message: None,
+        wait: WaitFlags::default(),
         namespace,
         admin,
     }

@@ -9,7 +9,7 @@ use std::{net::TcpListener, path::PathBuf, sync::Arc, time::Duration};
 
 use ca::{CaSigner, Issuer, KeyStore, RegistrationPolicy, ServerIdentity};
 use client::Client;
-use control::{Cipher, CipherError, Control, OwnServer, ServerEntry};
+use control::{Cipher, CipherError, Control, History, OwnServer, ServerEntry};
 use federation::Federation;
 use net::{HttpServer, Security};
 use observe::DashboardAccess;
@@ -91,12 +91,14 @@ impl MeshPort {
             settings.limits.rate_limits;
         let authz_cache =
             ratelimit::AuthzCacheService::start(ext_authz_cache_bytes_max, account_ext_authz_cache_bytes_max, &tasks);
+        let client = Client::in_process(member.control_plane_routes());
+        let membership = History::new(client.clone()).audited(member.membership(Arc::clone(&identity.issuer), pods));
         Ok(Some(Self {
             own_server: OwnServer { member: member.id().to_string(), server },
             listener: bind(settings.listen_mesh, "--listen-mesh-addr")?,
-            client: Client::in_process(member.control_plane_routes()),
+            client,
             cipher: cipher(signer),
-            membership: Routes::new(member.membership(Arc::clone(&identity.issuer), pods)),
+            membership: Routes::new(membership),
             supervisor: member.supervisor().clone(),
             tasks,
             key_store,
@@ -174,7 +176,11 @@ impl MeshPort {
             streams: control.stream_limiter(),
             log_streams: control.stream_limiter(),
             envoy_streams: control.thread_stream_limiter(),
-            clients: observe::Clients { store: client.clone(), config_store: control.config_store() },
+            clients: observe::Clients {
+                store: client.clone(),
+                config_store: control.config_store(),
+                mesh_api: control.mesh_api(),
+            },
             telemetry_directory: telemetry,
             credentials: credentials.clone(),
             cipher: cipher.clone(),
@@ -204,10 +210,11 @@ impl MeshPort {
             stop: stop.clone(),
         });
         let lagging_proxies = federation.with_lagging_peers(lagging_proxies(observe.clone()));
+        let history = History::new(client.clone());
         // `control::authorize` decides which clients may call which method.
-        let routes = with_control_plane(membership, &control, &identity.issuer, pods, &lagging_proxies)
+        let routes = with_control_plane(membership, &control, &history, &identity.issuer, pods, &lagging_proxies)
             .add_service(federation.handshake())
-            .add_service(federation.admin_service())
+            .add_service(history.audited(federation.admin_service()))
             .add_service(rate_limits.server())
             .add_service(rate_limits.envoy_rate_limits())
             .add_service(rate_limits.envoy_checks())
@@ -254,6 +261,7 @@ async fn resign(client: &Client) {
 fn with_control_plane(
     routes: Routes,
     control: &Control,
+    history: &History,
     issuer: &Arc<Issuer>,
     pods: Option<Arc<dyn ca::PodAttestor>>,
     lagging: &ca::LaggingProxies,
@@ -262,10 +270,10 @@ fn with_control_plane(
     routes
         .add_service(ca::certificate_service(Arc::clone(issuer), policy.clone(), pods))
         .add_service(ca::jwt_svid_service(Arc::clone(issuer), policy))
-        .add_service(ca::ca_admin_service(Arc::clone(issuer), Arc::clone(lagging)))
+        .add_service(history.audited(ca::ca_admin_service(Arc::clone(issuer), Arc::clone(lagging))))
         .add_service(control.ads())
         .add_service(control.mesh())
-        .add_service(control.hosts().expect("the control plane has a ledger"))
+        .add_service(history.audited(control.hosts().expect("the control plane has a ledger")))
         .add_service(control.workloads())
 }
 

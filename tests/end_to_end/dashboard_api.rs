@@ -73,6 +73,33 @@ async fn a_link_signs_one_browser_in() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_a_browser_session_of_a_writer_rolls_back() {
+    let mesh = Mesh::start(&[]).await;
+    let at = mesh.client_address();
+    mesh.apply_examples(&["services.yaml"]).await;
+    let is_json = ("content-type", "application/json");
+    let link = mesh.command("dashboard", &["--no-open"]).await.unwrap();
+    let sign_in = json!({ "token": link.trim().split_once("#token=").unwrap().1 }).to_string();
+    let signed_in = send(at, Method::POST, "/v1/session", &[is_json], &sign_in).await;
+    assert_eq!(signed_in.json()["mayWrite"], true);
+    let browser = ("cookie", signed_in.cookie.split(';').next().unwrap());
+    let change = send(at, Method::GET, "/v1/mesh/changes", &[browser], "").await.json()["changes"][0].clone();
+    assert_eq!(change["author"], "admin", "{change}");
+    let diffs = send(at, Method::GET, &format!("/v1/mesh/changes/{}", change["revision"]), &[browser], "").await.json();
+    assert_eq!(diffs[0]["change"], "Service default/details created", "{diffs}");
+
+    let body = json!({"to": change["revision"].as_i64().unwrap() - 1}).to_string();
+    let roll_back = async |headers: &[(&str, &str)]| send(at, Method::POST, "/v1/mesh/rollback", headers, &body).await;
+    let script = format!("Bearer {}", mesh.command("dashboard", &["--token"]).await.unwrap().trim());
+    assert_eq!(roll_back(&[is_json]).await.status, 401);
+    assert_eq!(roll_back(&[is_json, ("authorization", &script)]).await.status, 403, "a script's token is read-only");
+    assert_eq!(roll_back(&[browser, ("content-type", "text/plain")]).await.status, 403, "CSRF protection");
+    mesh.mesh(&["get", "service", "details"]).await.unwrap();
+    assert_eq!(roll_back(&[is_json, browser]).await.json()["errors"], json!([]));
+    mesh.mesh(&["get", "service", "details"]).await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_api_shows_real_traffic() {
     let mut mesh = Mesh::start_with(&["bookinfo-ratings", "bookinfo-details"], &["--open-dashboard"]).await;
     mesh.apply_examples(&["services.yaml"]).await;

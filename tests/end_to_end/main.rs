@@ -30,6 +30,7 @@ mod envoy_parity;
 mod etcdctl;
 mod federation;
 mod files;
+mod history;
 mod hosts;
 mod http;
 mod identities_guide;

@@ -1,7 +1,7 @@
 //! Revocation, for administrators.
 
 use proto::ca::{RevokeRequest, RevokeResponse, revoke_request::Target};
-use tonic::Status;
+use tonic::{Response, Status};
 use types::{Namespace, ServiceAccount, SpiffeId};
 
 use super::{invalid, status};
@@ -15,14 +15,24 @@ pub(super) async fn revoke(
     issuer: &Issuer,
     request: RevokeRequest,
     administrator: &SpiffeId,
-) -> Result<RevokeResponse, Status> {
+) -> Result<Response<RevokeResponse>, Status> {
+    let event = format!("revoked {}: {}", request.target.as_ref().map(describe).unwrap_or_default(), request.reason);
     let target = target(issuer, request.target)?;
     if request.reason.trim().is_empty() {
         return Err(Status::invalid_argument("a revocation needs a reason"));
     }
     let revoked = issuer.revoke(target, request.reason, administrator).await;
     let Revoked { certificates, tokens } = revoked.map_err(status)?;
-    Ok(RevokeResponse { certificates, tokens })
+    Ok(proto::audited(RevokeResponse { certificates, tokens }, event))
+}
+
+fn describe(target: &Target) -> String {
+    match target {
+        Target::Identity(id) => format!("the certificates of {id}"),
+        Target::Serial(serial) => format!("the certificate {}", const_hex::encode(serial)),
+        Target::Key(hash) => format!("the key {}", const_hex::encode(hash)),
+        Target::Token(id) => format!("the certificates of the join token {id}"),
+    }
 }
 
 fn target(issuer: &Issuer, target: Option<Target>) -> Result<RevocationTarget, Status> {

@@ -43,4 +43,4 @@ pub use mesh::{
 };
 pub use proxy::{Pod, Proxy, Role};
 pub use validate::{Conditions, Dependents, ValidationResult, validate_affected};
-pub use wire::{diagnostic, resource_name, sources};
+pub use wire::{diagnostic, resource_diff, resource_name, sources};

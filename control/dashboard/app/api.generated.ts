@@ -258,7 +258,72 @@ export type ApiUsageRow = { day: string, namespace: string, client: string, prod
  * `GET /v1/session`, or 401. `DELETE` signs out. `POST` with `{ "token": string }` signs in and sets the cookie. The token is
  * in the link that `meshstore dashboard` prints: `/dashboard/#token=…`.
  */
-export type Session = { member: string, release: string, };
+export type Session = { member: string, release: string,
+/**
+ * Whether it may roll back: an editor or administrator has signed in by a link.
+ */
+mayWrite: boolean, };
+
+/**
+ * `GET /v1/mesh/changes?before=REVISION`: the changes of the configuration, newest first.
+ */
+export type ConfigChanges = { changes: Array<ConfigChange>,
+/**
+ * There are older ones.
+ */
+more: boolean, };
+
+/**
+ * One revision of the configuration. `GET /v1/mesh/changes/REVISION` returns a `ResourceDiff` for each of its resources.
+ */
+export type ConfigChange = { revision: number, time: number, author: string,
+/**
+ * `api`, `rollback`, `federation`, or a controller such as `kubernetes`.
+ */
+source: string, message: string,
+/**
+ * The first 100, such as `VirtualService shop/reviews created`.
+ */
+resources: Array<string>, resourcesCount: number,
+/**
+ * The proxies that run this revision or a later one.
+ */
+synced: number, lagging: number, rejecting: number,
+/**
+ * The first few that lag or reject it, each with the reason.
+ */
+unsynced: Array<string>, };
+
+/**
+ * How one resource has changed. Confidential values are redacted.
+ */
+export type ResourceDiff = {
+/**
+ * Such as `VirtualService shop/reviews configured`.
+ */
+change: string, fields: Array<FieldChange>, };
+
+/**
+ * A field with its old and its new value as JSON. An absent value is empty.
+ */
+export type FieldChange = { field: string, before: string, after: string, };
+
+/**
+ * `POST /v1/mesh/rollback` with `{ "to": number, "dryRun"?: boolean, "unchangedSince"?: number, "message"?: string }`.
+ */
+export type RollbackResult = {
+/**
+ * The new revision; 0 if nothing was stored.
+ */
+revision: number,
+/**
+ * The `unchangedSince` that confirms a dry run.
+ */
+readRevision: number, diffs: Array<ResourceDiff>,
+/**
+ * If there are any, nothing was stored.
+ */
+errors: Array<string>, warnings: Array<string>, };
 
 /**
  * A peer, as the command line and the dashboard show it.

@@ -56,6 +56,8 @@ const clockWithSeconds = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", min
 /** The time of day, from seconds of Unix time. */
 export const time = (unix: number) => clock.format(unix * 1000);
 export const timeWithSeconds = (unix: number) => clockWithSeconds.format(unix * 1000);
+const calendar = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });
+export const dateAndTime = (unix: number) => calendar.format(unix * 1000);
 
 export const plural = (count: number, one: string, many = `${one}s`) =>
   `${count.toLocaleString("en")} ${count === 1 ? one : many}`;

@@ -6,6 +6,7 @@ export type Route =
   | { page: "services" }
   /** `showsFailures`: with a live view of the requests that fail. */
   | { page: "service"; namespace: string; name: string; showsFailures: boolean }
+  | { page: "changes" }
   | { page: "apis" }
   | { page: "mesh" }
   | { page: "unknown" };
@@ -24,7 +25,7 @@ export function parse(hash: string): Route {
   const [page, namespace, name, part] = hash.replace(/^#\/?/, "").split("/").map(decode);
   // A sign-in link, "#token=…", opens the map.
   if (!page || page.startsWith("token=")) return { page: "map" };
-  if (page === "services" || page === "apis" || page === "mesh") return { page };
+  if (page === "services" || page === "changes" || page === "apis" || page === "mesh") return { page };
   if (page === "service" && namespace && name) return { page, namespace, name, showsFailures: part === "failures" };
   return { page: "unknown" };
 }

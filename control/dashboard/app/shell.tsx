@@ -1,6 +1,7 @@
 // The app shell: navigation, search, the banner of an unreachable member.
 import { useEffect, useErrorBoundary, useState } from "preact/hooks";
 import { ApisPage } from "./apis";
+import { ChangesPage } from "./changes/page";
 import { fetchJson, memberFailure, session, unreachableSince } from "./client";
 import { time } from "./format";
 import { MapPage } from "./map/page";
@@ -49,7 +50,14 @@ function PageOrError() {
   );
 }
 
-const titles = { map: "Map", services: "Services", apis: "APIs", mesh: "Mesh", unknown: "No such page" };
+const titles = {
+  map: "Map",
+  services: "Services",
+  changes: "Changes",
+  apis: "APIs",
+  mesh: "Mesh",
+  unknown: "No such page",
+};
 
 function Page({ route }: { route: Route }) {
   document.title = `${route.page === "service" ? route.name : titles[route.page]} – meshstore`;
@@ -60,6 +68,8 @@ function Page({ route }: { route: Route }) {
       return <ServicesPage />;
     case "service":
       return <ServicePage key={`${route.namespace}/${route.name}`} {...route} />;
+    case "changes":
+      return <ChangesPage />;
     case "apis":
       return <ApisPage />;
     case "mesh":
@@ -96,6 +106,7 @@ function Header() {
       <nav aria-label="Pages">
         {link("#/", "Map", page === "map")}
         {link("#/services", "Services", page === "services" || page === "service")}
+        {link("#/changes", "Changes", page === "changes")}
         {link("#/apis", "APIs", page === "apis")}
         {link("#/mesh", "Mesh", page === "mesh")}
       </nav>

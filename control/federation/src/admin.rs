@@ -27,14 +27,16 @@ impl Federation for AdminService {
         request: Request<GeneratePeeringTokenRequest>,
     ) -> Result<Response<GeneratePeeringTokenResponse>, Status> {
         require_role(&request, UserRole::Administrator)?;
-        Ok(Response::new(GeneratePeeringTokenResponse {
-            token: peering_token::generate(&self.0, request.into_inner()).await?,
-        }))
+        let event = format!("created a peering token for the cluster {}", request.get_ref().name);
+        let token = peering_token::generate(&self.0, request.into_inner()).await?;
+        Ok(proto::audited(GeneratePeeringTokenResponse { token }, event))
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         require_role(&request, UserRole::Administrator)?;
-        peering_token::join(&self.0, request.into_inner()).await.map(Response::new)
+        let response = peering_token::join(&self.0, request.into_inner()).await?;
+        let event = format!("peered with the cluster {}", response.name);
+        Ok(proto::audited(response, event))
     }
 
     async fn list_peers(&self, request: Request<ListPeersRequest>) -> Result<Response<ListPeersResponse>, Status> {

@@ -44,7 +44,7 @@ use types::TrustDomain;
 pub use api::{Dashboard, PeerDescription, is_dashboard_path};
 pub use counts::{error_percent, merge, quantile, requests, was_connected};
 pub use objectives::Clients;
-pub use proxies::{ProxyNode, SyncStatus, proxy_problems};
+pub use proxies::{Propagation, ProxyNode, SyncStatus, UnsyncedProxy, proxy_problems};
 
 use self::{
     api::ResponseCaches,

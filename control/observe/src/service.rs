@@ -41,7 +41,7 @@ impl Observe for ObserveService {
         let peer = request.extensions().get().ok_or_else(|| Status::internal("the connection's peer is not known"))?;
         let SignInRequest { session: is_for_script, ttl_seconds } = *request.get_ref();
         let ttl = if ttl_seconds == 0 { SESSION_TTL } else { Duration::from_secs(ttl_seconds) };
-        let session = self.0.sessions.begin(peer, ttl)?;
+        let session = self.0.sessions.begin(peer, ttl, !is_for_script)?;
         let token = if is_for_script { session } else { self.0.sessions.link(session) };
         Ok(Response::new(SignInResponse { token, urls: self.0.dashboard.urls.clone() }))
     }
@@ -110,6 +110,8 @@ impl ObserveService {
         tasks.spawn_restarting("telemetry-export", move || export(Arc::clone(&shared)));
         let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("slo-evaluator", move || objectives::run(Arc::clone(&shared)));
+        let shared = Arc::clone(&self.0);
+        tasks.spawn_restarting("audit-export", move || export_audit_log(Arc::clone(&shared)));
     }
 
     /// Drains the queues of the backends, for at most this time.
@@ -121,6 +123,10 @@ impl ObserveService {
     pub async fn all_proxies(&self) -> ProxiesResponse {
         self.0.proxies().await
     }
+}
+
+async fn export_audit_log(shared: Arc<ObserveState>) {
+    shared.backends.export_audit_log(&shared.clients.store, shared.settings.clone()).await;
 }
 
 async fn export(shared: Arc<ObserveState>) {

@@ -48,6 +48,9 @@ struct Claims {
     issued: u64,
     /// Seconds of Unix time.
     expires: u64,
+    /// Whether it may change the mesh. The token of a script is read-only: it lies in files such as Prometheus' configuration.
+    #[serde(default)]
+    may_write: bool,
 }
 
 impl Claims {
@@ -114,15 +117,15 @@ impl Sessions {
     }
 
     /// Starts a session for the user with this certificate. Returns its token.
-    pub(crate) fn begin(&self, peer: &PeerInfo, ttl: Duration) -> Result<String, Status> {
+    pub(crate) fn begin(&self, peer: &PeerInfo, ttl: Duration, may_write: bool) -> Result<String, Status> {
         let (Some(user), Some(serial), Some(not_after)) = (&peer.spiffe_id, peer.serial, peer.not_after) else {
             return Err(Status::unauthenticated("a session requires a client certificate of the mesh"));
         };
         let lifetime = ttl.min(not_after.duration_since(std::time::SystemTime::now()).unwrap_or_default());
         let now = unix_time();
         let issued = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
-        let claims =
-            Claims { user: user.to_string(), serial, root: peer.root.0, issued, expires: (now + lifetime).as_secs() };
+        let expires = (now + lifetime).as_secs();
+        let claims = Claims { user: user.to_string(), serial, root: peer.root.0, issued, expires, may_write };
         let claims = serde_json::to_vec(&claims).expect("numbers and strings are written as JSON");
         let token = self.cipher.encrypt(PURPOSE, &claims).map_err(|error| Status::internal(error.to_string()))?;
         Ok(BASE64_URL_SAFE_NO_PAD.encode(token))
@@ -153,6 +156,11 @@ impl Sessions {
                 .is_revoked()
             || self.sign_outs(&claims, true).await.ok()?.0.contains(claims.issued);
         (!is_invalid).then_some(user)
+    }
+
+    /// Whether a valid session may make the changes that the role of its user allows.
+    pub(crate) fn may_write(&self, session: &str) -> bool {
+        self.claims(session).is_some_and(|claims| claims.may_write)
     }
 
     /// Invalidates a session on all members.

@@ -2,7 +2,7 @@
 //!
 //! - Only the keys that the request names are read, so the cost does not depend on the size of the mesh.
 
-use client::{Get, KeyValue};
+use client::{ClientError, Get, KeyValue};
 use config::{Compiled, Conditions, resource_name};
 use proto::mesh::{self, GetRequest, GetResponse};
 use resources::{Id, KEY_PREFIX, Key, Kind, KindFilter, Record};
@@ -18,14 +18,13 @@ const UNREADABLE_MAX: usize = 100;
 
 pub(super) async fn get(api: &MeshApi, request: GetRequest) -> Result<GetResponse, Status> {
     let compiled = api.config_store.newest().await.map_err(|error| status(&error))?;
-    let mut revision = Revision::new(request.revision);
-    let mut values: Vec<KeyValue> = Vec::new();
-    for range in ranges(&request, &compiled)? {
-        let found = api.client.get(Get { revision, ..Get::new(range) }).await.map_err(|error| status(&error))?;
-        // All ranges are read at the revision of the first.
-        revision = revision.or(Some(found.revision));
-        values.extend(found.kvs);
-    }
+    let ranges = ranges(&request, &compiled)?;
+    let wanted = Revision::new(request.revision);
+    let found = match (read(api, &ranges, wanted).await, wanted) {
+        (Err(ClientError::Compacted { .. }), Some(wanted)) => read_from_history(api, &ranges, wanted).await,
+        (found, _) => found,
+    };
+    let (revision, values) = found.map_err(|error| status(&error))?;
     let cipher = api.cipher.clone();
     let respond = move || {
         let has_name =
@@ -43,6 +42,37 @@ pub(super) async fn get(api: &MeshApi, request: GetRequest) -> Result<GetRespons
         }
     };
     blocking(respond).await.map_err(|error| status(&error))
+}
+
+/// The values in some ranges at one revision, by default the latest, and that revision.
+async fn read(
+    api: &MeshApi,
+    ranges: &[KeyRange],
+    mut revision: Option<Revision>,
+) -> Result<(Option<Revision>, Vec<KeyValue>), ClientError> {
+    let mut values = Vec::new();
+    for range in ranges {
+        let found = api.client.get(Get { revision, ..Get::new(range.clone()) }).await?;
+        // All ranges are read at the revision of the first.
+        revision = revision.or(Some(found.revision));
+        values.extend(found.kvs);
+    }
+    Ok((revision, values))
+}
+
+/// The same for a revision that the store has compacted. It lacks what has changed since without a record, such as endpoints.
+async fn read_from_history(
+    api: &MeshApi,
+    ranges: &[KeyRange],
+    revision: Revision,
+) -> Result<(Option<Revision>, Vec<KeyValue>), ClientError> {
+    let index = api.history.index().await?;
+    let is_wanted = |key: &Key| ranges.iter().any(|range| range.contains(key.path().as_bytes()));
+    let undone = api.history.undo(&index, revision, is_wanted).await?;
+    let (_, mut values) = read(api, ranges, Some(index.revision)).await?;
+    values.retain(|kv| kv.mod_revision <= revision);
+    values.extend(undone.into_values().filter_map(|undo| undo.replaced));
+    Ok((Some(revision), values))
 }
 
 /// The keys that a request names.
@@ -64,10 +94,7 @@ fn ranges(GetRequest { kind, namespace, name, .. }: &GetRequest, compiled: &Comp
         let unknown: Vec<_> = unknown.collect();
         match filter {
             Ok(filter) => ranges.extend(Kind::ALL.iter().copied().filter(|kind| filter.contains(*kind)).map(of_kind)),
-            Err(error) if unknown.is_empty() => {
-                let separator = if error.suggestion.is_empty() { "" } else { ": " };
-                return Err(Status::invalid_argument(format!("{}{separator}{}", error.message, error.suggestion)));
-            }
+            Err(error) if unknown.is_empty() => return Err(wire::unknown_kind(&error.message, &error.suggestion)),
             Err(_) => {}
         }
         let in_namespace =

@@ -7,13 +7,15 @@ mod check;
 mod connected;
 mod get;
 mod grants;
+mod revisions;
 mod scope;
 mod wire;
 
 use client::{Client, Get};
 use proto::mesh::{
-    ApplyRequest, ApplyResponse, CheckRequest, CheckResponse, DeleteRequest, DeleteResponse, GetRequest, GetResponse,
-    ResourceName, mesh_server::Mesh,
+    ApplyRequest, ApplyResponse, CheckRequest, CheckResponse, DeleteRequest, DeleteResponse, DiffRequest, DiffResponse,
+    GetRequest, GetResponse, HistoryRequest, HistoryResponse, ResourceName, RollbackRequest, RollbackResponse,
+    mesh_server::Mesh,
 };
 use resources::{Author, Diagnostic, Documents, Id, Key, Kind, KindFilter};
 use std::collections::HashSet;
@@ -23,6 +25,7 @@ use types::{Revision, SpiffeId, UserRole};
 use crate::{
     cipher::Cipher,
     config_store::{Change, ConfigStore, Mode, Outcome, blocking},
+    history::{Attribution, History, MESSAGE_BYTES_MAX},
     metrics::Metrics,
     peer,
     status::status,
@@ -42,6 +45,7 @@ pub struct MeshApi {
     pub(crate) cipher: Cipher,
     pub(crate) metrics: Metrics,
     pub(crate) config_store: ConfigStore,
+    pub(crate) history: History,
     pub(crate) budgets: WriteBudgets,
     pub(crate) admission: Admission,
 }
@@ -55,8 +59,26 @@ impl Mesh for MeshApi {
     }
 
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
-        peer::require_role(&request, UserRole::Viewer)?;
-        get::get(self, request.into_inner()).await.map(Response::new)
+        let user = peer::require_role(&request, UserRole::Viewer)?;
+        let request = request.into_inner();
+        if request.revision == 0 {
+            return get::get(self, request).await.map(Response::new);
+        }
+        // It may have to read the whole history.
+        let api = self.clone();
+        self.admission.run(&user, async move { get::get(&api, request).await }).await.map(Response::new)
+    }
+
+    async fn history(&self, request: Request<HistoryRequest>) -> Result<Response<HistoryResponse>, Status> {
+        self.history_for(&peer::caller(&request)?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn diff(&self, request: Request<DiffRequest>) -> Result<Response<DiffResponse>, Status> {
+        self.diff_for(&peer::caller(&request)?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn rollback(&self, request: Request<RollbackRequest>) -> Result<Response<RollbackResponse>, Status> {
+        self.roll_back_as(&peer::caller(&request)?, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<DeleteResponse>, Status> {
@@ -74,7 +96,8 @@ impl Mesh for MeshApi {
 
 impl MeshApi {
     async fn apply_as(self, author: SpiffeId, request: ApplyRequest) -> Result<ApplyResponse, Status> {
-        let ApplyRequest { sources, dry_run, default_namespace, strict, .. } = request;
+        let ApplyRequest { sources, dry_run, default_namespace, strict, message } = request;
+        let attribution = attribution(&author, message)?;
         let documents = read(sources, default_namespace).await?;
         if !documents.errors.is_empty() {
             self.metrics.validated(false);
@@ -87,7 +110,7 @@ impl MeshApi {
         }
         let deletions = documents.deleted.iter().map(Change::delete_document);
         let changes = documents.parsed.into_iter().map(Change::put).chain(deletions).collect();
-        let outcome = self.commit(changes, author, dry_run, strict).await?;
+        let outcome = self.commit(changes, author, attribution, dry_run, strict).await?;
         self.metrics.validated(outcome.errors.is_empty());
         Ok(ApplyResponse {
             revision: outcome.revision.map_or(0, Revision::get),
@@ -98,7 +121,8 @@ impl MeshApi {
     }
 
     async fn delete_as(self, author: SpiffeId, request: DeleteRequest) -> Result<DeleteResponse, Status> {
-        let DeleteRequest { names, sources, default_namespace, dry_run, strict, ignore_not_found, .. } = request;
+        let DeleteRequest { names, sources, default_namespace, dry_run, strict, ignore_not_found, message } = request;
+        let attribution = attribution(&author, message)?;
         let Documents { parsed, mut errors, .. } = read(sources, default_namespace.clone()).await?;
         // Its `spec` need not parse, or a document that `get` shows of an unreadable resource could not delete it.
         let named: HashSet<_> = parsed.iter().map(|parsed| parsed.resource.id.to_string()).collect();
@@ -116,7 +140,7 @@ impl MeshApi {
         keys.sort_by_cached_key(|key| (key.id(), key.clone()));
         keys.dedup();
         let changes = keys.into_iter().map(|key| Change::delete(key).optional(ignore_not_found)).collect();
-        let outcome = self.commit(changes, author, dry_run, strict).await?;
+        let outcome = self.commit(changes, author, attribution, dry_run, strict).await?;
         Ok(DeleteResponse {
             revision: outcome.revision.map_or(0, Revision::get),
             changes: outcome.changes,
@@ -135,6 +159,7 @@ impl MeshApi {
         &self,
         changes: Vec<Change>,
         author: SpiffeId,
+        attribution: Attribution,
         dry_run: bool,
         strict: bool,
     ) -> Result<Outcome, Status> {
@@ -151,7 +176,7 @@ impl MeshApi {
                 return Ok(grants);
             }
             let fetched_bytes = if bytes_max == 0 { 0 } else { self.new_jwks_bytes(&changes).await? };
-            let outcome = self.config_store.commit(changes, Author::Administrator(author.to_string()), mode).await;
+            let outcome = self.config_store.commit(changes, attribution, mode).await;
             let mut outcome = outcome.map_err(|error| status(&error))?;
             outcome.warnings.extend(grants.warnings);
             if outcome.written_bytes > 0 {
@@ -212,6 +237,14 @@ impl MeshApi {
 async fn read(sources: Vec<proto::mesh::Source>, default_namespace: String) -> Result<Documents, Status> {
     let documents = blocking(move || Documents::parse(&config::sources(sources), namespace(&default_namespace))).await;
     documents.map_err(|error| status(&error))
+}
+
+fn attribution(author: &SpiffeId, message: String) -> Result<Attribution, Status> {
+    if message.len() > MESSAGE_BYTES_MAX {
+        let text = format!("the message has {} bytes, and the limit is {MESSAGE_BYTES_MAX}", message.len());
+        return Err(Status::invalid_argument(text));
+    }
+    Ok(Attribution::from(Author::Administrator(author.to_string())).with_message(message))
 }
 
 fn namespace(given: &str) -> &str {

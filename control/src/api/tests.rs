@@ -212,7 +212,7 @@ async fn a_call_with_an_error_stores_nothing() {
 #[tokio::test]
 async fn a_change_that_exceeds_a_transaction_stores_routes_after_their_services() {
     let mut fixture = Fixture::new();
-    fixture.api = api(&fixture.store, cipher(), 5);
+    fixture.api = api(&fixture.store, cipher(), 5 + crate::history::OPS_PER_ENTRY);
     let applied = fixture.apply(BOOKINFO, false).await;
     assert_eq!((applied.revision, fixture.get("all").await.len()), (5, 15));
     assert!(applied.warnings[0].message.starts_with("15 changed resources take 4 transactions"), "{applied:?}");

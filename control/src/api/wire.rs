@@ -3,6 +3,7 @@
 use config::{ResourceType, diagnostic};
 use proto::mesh::{self, ProxyState, TypeStatus};
 use resources::Diagnostic;
+use tonic::Status;
 use types::Revision;
 
 use crate::registry::{Progress, Protocol, ProxyStatus};
@@ -37,4 +38,10 @@ fn type_status((resource_type, progress): (ResourceType, Progress)) -> TypeStatu
         rejected,
         reject_reason,
     }
+}
+
+/// The status for a kind that a request misspells.
+pub(super) fn unknown_kind(message: &str, suggestion: &str) -> Status {
+    let separator = if suggestion.is_empty() { "" } else { ": " };
+    Status::invalid_argument(format!("{message}{separator}{suggestion}"))
 }

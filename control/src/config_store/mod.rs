@@ -10,6 +10,7 @@
 //!   are read from the store: a configuration that cannot be compiled can still be repaired.
 //! - A per-object commit looks at no other resource. So it waits for no compilation, and many run at the same time.
 //! - Unchanged resources are not written.
+//! - Each transaction also writes its entry of the [`History`](crate::History).
 
 mod change;
 mod plan;
@@ -20,14 +21,19 @@ use std::{sync::Arc, time::Duration};
 use client::{Client, ClientError, Code, Comparison, Get, KeyValue, Txn};
 use config::{Compiled, Dependents, Mesh, Snapshot};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use resources::{Author, Diagnostic, Id, KEY_PREFIX, Key, Owner, Record};
+use resources::{Diagnostic, Id, KEY_PREFIX, Key, Owner, Record};
 use tokio::{
     sync::{Mutex, watch},
     time::timeout,
 };
 use types::{Revision, TrustDomain};
 
-use crate::{cipher::Cipher, schemas::OlderMembers, source};
+use crate::{
+    cipher::Cipher,
+    history::{Attribution, OPS_PER_ENTRY},
+    schemas::OlderMembers,
+    source,
+};
 use plan::{Plan, Planner};
 use transactions::{Guard, batches, last_change, store};
 
@@ -40,7 +46,7 @@ const COMPILE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A commit that writes this many resources indexes them itself, so that the next small one does not pay for that.
 const MANY_WRITES: usize = 100;
 /// Reads of one commit that run at the same time. The store confirms them with one round trip to the leader.
-const CONCURRENT_READS: usize = 64;
+pub(crate) const CONCURRENT_READS: usize = 64;
 
 /// What a commit does with invalid changes.
 #[derive(Clone, Debug)]
@@ -116,9 +122,15 @@ impl ConfigStore {
     /// # Errors
     /// The store has failed, other clients kept changing the same resources, or the fence does not hold. Invalid changes are no
     /// error: they are the [`Outcome::errors`].
-    pub async fn commit(&self, changes: Vec<Change>, author: Author, mode: Mode) -> Result<Outcome, ClientError> {
+    pub async fn commit(
+        &self,
+        changes: Vec<Change>,
+        author: impl Into<Attribution>,
+        mode: Mode,
+    ) -> Result<Outcome, ClientError> {
+        let attribution = author.into();
         let older_members = OlderMembers::find(&self.client, self.compiled()).await;
-        let planner = Arc::new(Planner { changes, author, older_members, cipher: self.cipher.clone() });
+        let planner = Arc::new(Planner { changes, attribution, older_members, cipher: self.cipher.clone() });
         let outcome = match mode {
             Mode::Strict { dry_run, require_references } => {
                 self.commit_strict(&planner, dry_run, require_references).await?
@@ -190,11 +202,13 @@ impl ConfigStore {
             let plan = self
                 .plan(planner, move |planner, current| planner.strict(current, &before, require_references))
                 .await?;
-            let batches = batches(&plan.writes, self.txn_ops_max.saturating_sub(1));
+            let batches = batches(&plan.writes, self.txn_ops_max.saturating_sub(1 + OPS_PER_ENTRY));
             if dry_run {
                 return Ok(Some(plan.outcome(&batches, &[])));
             }
-            if let Some(revisions) = store(&self.client, &batches, Guard::ValidatedAt(validated)).await? {
+            if let Some(revisions) =
+                store(&self.client, &batches, Guard::ValidatedAt(validated), &planner.attribution).await?
+            {
                 if plan.writes.len() >= MANY_WRITES {
                     // The change is stored. If indexing fails, the next commit says so.
                     let _indexed = self.dependents_at(revisions.last().copied(), &mut known).await;
@@ -213,8 +227,8 @@ impl ConfigStore {
     ) -> Result<Option<Outcome>, ClientError> {
         for _ in 0..ATTEMPTS {
             let plan = self.plan(planner, Planner::per_object).await?;
-            let batches = batches(&plan.writes, self.txn_ops_max.saturating_sub(fence.len()));
-            if let Some(revisions) = store(&self.client, &batches, Guard::Fence(fence)).await? {
+            let batches = batches(&plan.writes, self.txn_ops_max.saturating_sub(fence.len().max(OPS_PER_ENTRY)));
+            if let Some(revisions) = store(&self.client, &batches, Guard::Fence(fence), &planner.attribution).await? {
                 return Ok(Some(plan.outcome(&batches, &revisions)));
             }
             if !self.client.txn(fence.iter().cloned().fold(Txn::new(), Txn::when)).await?.succeeded {
@@ -238,7 +252,9 @@ impl ConfigStore {
         let planner = planner.clone();
         blocking(move || {
             let current: Vec<_> = values.iter().map(|value| planner.cipher.read(value.as_ref()?)).collect();
-            decide(&planner, &current)
+            let mut plan = decide(&planner, &current);
+            plan.keep_replaced(values.into_iter().flatten());
+            plan
         })
         .await
     }

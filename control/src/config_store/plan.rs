@@ -2,18 +2,17 @@
 
 use std::collections::HashMap;
 
+use client::KeyValue;
 use config::{Dependents, Snapshot, ValidationResult, resource_name, validate_affected};
 use proto::mesh::change::Action;
-use resources::{
-    Author, CipherError, Diagnostic, Key, Kind, Parsed, Record, Resource, Status, Stored, Version, did_you_mean,
-};
+use resources::{CipherError, Diagnostic, Key, Kind, Parsed, Record, Resource, Status, Stored, Version, did_you_mean};
 use types::Revision;
 
 use super::{
     Change, Outcome,
     transactions::{TXN_BYTES_MAX, Write},
 };
-use crate::{cipher::Cipher, schemas::OlderMembers};
+use crate::{cipher::Cipher, history::Attribution, schemas::OlderMembers};
 
 /// Maximum number of errors that are stored in the status of an invalid resource, and the characters of each.
 const STATUS_ERRORS_MAX: usize = 8;
@@ -22,7 +21,7 @@ const STATUS_CHARACTERS_MAX: usize = 512;
 /// The inputs of a commit, which stay the same over its attempts.
 pub(super) struct Planner {
     pub(super) changes: Vec<Change>,
-    pub(super) author: Author,
+    pub(super) attribution: Attribution,
     pub(super) older_members: OlderMembers,
     pub(super) cipher: Cipher,
 }
@@ -81,7 +80,7 @@ impl Planner {
                 _ => self.add(change, current.as_ref(), &mut plan),
             };
             let is_written = plan.writes.last().is_some_and(|write| write.key == change.key);
-            if is_written && current.as_ref().is_some_and(|record| record.owner() != self.author.owner()) {
+            if is_written && current.as_ref().is_some_and(|record| record.owner() != self.attribution.author.owner()) {
                 plan.taken_over.push(change.key.clone());
             }
             plan.errors.extend(errors.into_iter().chain(planned.err().map(|diagnostic| *diagnostic)));
@@ -93,7 +92,7 @@ impl Planner {
     fn add(&self, change: &Change, current: Option<&Record>, plan: &mut Plan) -> Result<(), Box<Diagnostic>> {
         let action = match (&change.put, current) {
             (None, None) => return Ok(()),
-            (_, Some(current)) if change.is_stored(current, &self.author) => Action::Unchanged,
+            (_, Some(current)) if change.is_stored(current, &self.attribution.author) => Action::Unchanged,
             (Some(_), Some(_)) => Action::Updated,
             (Some(_), None) => Action::Created,
             (None, Some(_)) => Action::Deleted,
@@ -102,7 +101,7 @@ impl Planner {
             self.older_members
                 .diagnostic(change.put.as_ref())
                 .map_or(Ok(()), |diagnostic| Err(Box::new(diagnostic)))?;
-            let status = Status { author: Some(self.author.clone()), ..Status::default() };
+            let status = Status { author: Some(self.attribution.author.clone()), ..Status::default() };
             plan.writes.push(self.write(
                 change,
                 change.put.as_ref().map(|parsed| &parsed.resource),
@@ -129,7 +128,7 @@ impl Planner {
         };
         let valid = current.and_then(|record| record.content.as_ref().ok());
         let status = Status {
-            author: Some(self.author.clone()),
+            author: Some(self.attribution.author.clone()),
             rejected: errors.iter().take(STATUS_ERRORS_MAX).map(text).collect(),
             never_valid: valid.is_none(),
         };
@@ -142,7 +141,9 @@ impl Planner {
             let write = self.write(change, valid.or(Some(invalid)), &status, current)?;
             // The last valid version expires as it would have.
             let lease = current.filter(|_| valid.is_some()).map_or(change.lease, |record| record.version.lease);
-            plan.writes.push(Write { lease, ..write });
+            // Only its status changes.
+            let is_recorded = write.is_recorded && valid.is_none();
+            plan.writes.push(Write { lease, is_recorded, ..write });
         }
         Ok(())
     }
@@ -154,12 +155,14 @@ impl Planner {
         status: &Status,
         current: Option<&Record>,
     ) -> Result<Write, Box<Diagnostic>> {
-        change.check_owner(current, &self.author)?;
+        change.check_owner(current, &self.attribution.author)?;
         change.check_revision(current)?;
         let value = resource.map(|resource| self.cipher.write(resource, status)).transpose();
         let value = value.map_err(|CipherError(message)| change.diagnostic("", message, ""))?;
         let replaces = current.map(|record| record.version.modified);
-        let write = Write { key: change.key.clone(), value, lease: change.lease, replaces };
+        let is_recorded = self.attribution.records(&change.key);
+        let write =
+            Write { key: change.key.clone(), value, lease: change.lease, replaces, is_recorded, replaced: None };
         if write.bytes() > TXN_BYTES_MAX {
             let message = format!("it takes {} bytes in the store, and the limit is {TXN_BYTES_MAX}", write.bytes());
             return Err(change.diagnostic("", message, "").into());
@@ -185,6 +188,20 @@ impl Planner {
 }
 
 impl Plan {
+    /// Gives each recorded write the value that it replaces.
+    pub(super) fn keep_replaced(&mut self, current: impl Iterator<Item = KeyValue>) {
+        let mut current: HashMap<_, _> = current.map(|kv| (kv.key.clone(), kv)).collect();
+        for write in self.writes.iter_mut().filter(|write| write.is_recorded) {
+            write.replaced = current.remove(write.key.path().as_bytes());
+            if write.bytes() > TXN_BYTES_MAX
+                && let Some(replaced) = &mut write.replaced
+            {
+                // Otherwise a very large resource could never be changed again.
+                replaced.value.clear();
+            }
+        }
+    }
+
     /// The result, once each batch of writes is stored at its revision. A dry run has no revisions.
     pub(super) fn outcome(&self, batches: &[&[Write]], revisions: &[Revision]) -> Outcome {
         let mut warnings = self.warnings.clone();

@@ -4,6 +4,8 @@ use client::{Compare, Put};
 use config::testing::{istio, read};
 use resources::Resource;
 
+use resources::Author;
+
 use super::*;
 use crate::testing::Store;
 

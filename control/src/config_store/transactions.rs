@@ -4,9 +4,11 @@
 //!   since the validation. So one comparison covers all resources that the change was validated against.
 //! - A change is one transaction, unless it exceeds the store's limits for one.
 
-use client::{Client, ClientError, Compare, CompareResult, Comparison, Get, Op, Put, Txn};
+use client::{Client, ClientError, Compare, CompareResult, Comparison, Get, KeyValue, Op, Put, Txn};
 use resources::Key;
 use types::{LeaseId, Revision, names::LAST_CHANGE_KEY};
+
+use crate::history::{Attribution, RecordedChange};
 
 /// Maximum number of bytes of keys and values in one transaction. A member accepts 7 MiB from its control plane.
 pub(super) const TXN_BYTES_MAX: usize = 6 << 20;
@@ -25,12 +27,24 @@ pub(super) struct Write {
     pub(super) lease: Option<LeaseId>,
     /// The `mod_revision` of the value that it replaces. Per-object commits do not write [`LAST_CHANGE_KEY`].
     pub(super) replaces: Option<Revision>,
+    /// Whether it goes into the history.
+    pub(super) is_recorded: bool,
+    /// The value that it replaces, if it is recorded.
+    pub(super) replaced: Option<KeyValue>,
 }
 
 impl Write {
     /// The bytes that it adds to a transaction.
     pub(super) fn bytes(&self) -> usize {
-        2 * self.key.path().len() + self.value.as_ref().map_or(0, Vec::len)
+        // The key is compared and written. The history names it twice more.
+        let keys = if self.is_recorded { 4 } else { 2 };
+        let replaced = self.replaced.as_ref().map_or(0, |kv| kv.value.len());
+        keys * self.key.path().len() + self.value.as_ref().map_or(0, Vec::len) + replaced
+    }
+
+    fn recorded(&self) -> Option<RecordedChange<'_>> {
+        let Self { key, value, replaced, .. } = self;
+        self.is_recorded.then_some(RecordedChange { key, is_deletion: value.is_none(), replaced: replaced.as_ref() })
     }
 }
 
@@ -66,10 +80,14 @@ pub(super) async fn store(
     client: &Client,
     batches: &[&[Write]],
     guard: Guard<'_>,
+    attribution: &Attribution,
 ) -> Result<Option<Vec<Revision>>, ClientError> {
     let mut revisions = Vec::new();
     for batch in batches {
-        let reason = match client.txn(transaction(batch, guard, revisions.last().copied())).await {
+        let recorded: Vec<_> = batch.iter().filter_map(Write::recorded).collect();
+        let entry = attribution.operations(&recorded, String::new());
+        let txn = entry.into_iter().fold(transaction(batch, guard, revisions.last().copied()), Txn::then);
+        let reason = match client.txn(txn).await {
             Ok(response) if response.succeeded => {
                 revisions.push(response.revision);
                 continue;
@@ -90,7 +108,7 @@ pub(super) async fn store(
 
 /// `previous`: the revision of the commit's last transaction, if this is not its first.
 fn transaction(writes: &[Write], guard: Guard<'_>, previous: Option<Revision>) -> Txn {
-    let txn = writes.iter().fold(Txn::new(), |txn, Write { key, value, lease, replaces }| {
+    let txn = writes.iter().fold(Txn::new(), |txn, Write { key, value, lease, replaces, .. }| {
         let put = |value| Op::Put(Put { lease: *lease, ..Put::new(key.path(), value) });
         let op = value.clone().map_or_else(|| Op::delete(key.path()), put);
         txn.when(Compare::mod_revision(key.path()).equal(replaces.map_or(0, Revision::get))).then(op)

@@ -127,11 +127,12 @@ impl Membership for JoinService {
         self.prepare_for(&name, learner, replaces).await?;
         let oldest_ca = self.issuer.oldest_ca().map_err(|error| token_error(&error))?;
         let ca_cert_hash = CaCertHash::of(&oldest_ca.issuing).to_string();
+        let event = format!("created a join token for the member {name}");
         let (token, expires) =
             self.issuer.create_member_token(name, learner, ttl).await.map_err(|error| token_error(&error))?;
         let token = token.expose_secret().to_owned();
         let expires_at = expires.to_wire();
-        Ok(Response::new(pb::CreateMemberTokenResponse { token, expires_at, ca_cert_hash }))
+        Ok(proto::audited(pb::CreateMemberTokenResponse { token, expires_at, ca_cert_hash }, event))
     }
 
     async fn join(&self, request: Request<pb::JoinRequest>) -> Result<Response<pb::JoinResponse>, Status> {

@@ -11,10 +11,7 @@ pub(super) fn render(diffs: &[ResourceDiff]) -> String {
     let mut lines = Vec::new();
     for ResourceDiff { change, fields } in diffs {
         let change = change.clone().unwrap_or_default();
-        let resource = change.resource.clone().unwrap_or_default();
-        let separator = if resource.namespace.is_empty() { "" } else { "/" };
-        let action = render::action(&change);
-        lines.push(format!("{} {}{separator}{} {action}", resource.kind, resource.namespace, resource.name));
+        lines.push(change.to_string());
         lines.extend(fields.iter().map(line));
         if fields.is_empty() && change.action() == Action::Updated {
             lines.push("  ~ only redacted values differ".to_owned());

@@ -1,11 +1,17 @@
-//! Prints what `mesh apply` and `mesh delete` have changed, or why they have changed nothing.
+//! Prints what `mesh apply`, `delete` and `rollback` have changed, or why they have changed nothing.
 
 use std::io::{self, Write};
 
-use client::mesh::{ApplyResponse, Change, Diagnostic};
+use client::{
+    Client,
+    mesh::{ApplyResponse, Change, Diagnostic, ResourceDiff},
+};
 use serde_json::{Value, json};
 
-use super::render;
+use super::{
+    diff, rejections, render,
+    wait::{WaitFlags, WaitResult},
+};
 use crate::cli::{
     document::Output,
     failure::{Exit, Failure},
@@ -16,6 +22,8 @@ pub(super) struct ChangeResult {
     /// The verb and its past participle: `apply`, `applied`.
     pub(super) verb: [&'static str; 2],
     pub(super) changes: Vec<Change>,
+    /// If there are any, they are printed instead of the changes.
+    pub(super) diffs: Vec<ResourceDiff>,
     pub(super) errors: Vec<Diagnostic>,
     pub(super) warnings: Vec<Diagnostic>,
     pub(super) revision: i64,
@@ -27,7 +35,41 @@ pub(super) struct ChangeResult {
 impl ChangeResult {
     pub(super) fn of_apply(response: ApplyResponse, dry_run: bool) -> Self {
         let ApplyResponse { changes, errors, warnings, revision } = response;
-        Self { verb: ["apply", "applied"], changes, errors, warnings, revision, dry_run, may_be_empty: false }
+        Self {
+            verb: ["apply", "applied"],
+            changes,
+            diffs: Vec::new(),
+            errors,
+            warnings,
+            revision,
+            dry_run,
+            may_be_empty: false,
+        }
+    }
+
+    /// Prints the result together with the proxies' response to it. Fails also if `--wait` does.
+    pub(super) async fn await_and_print(
+        mut self,
+        client: &Client,
+        wait: &WaitFlags,
+        output: Output,
+    ) -> Result<(), Failure> {
+        // An unchanged resource is live when its last change is, so a retried command waits too.
+        let resources = self.changes.iter().filter_map(|change| change.resource.as_ref());
+        let newest = resources.map(|resource| resource.mod_revision).max().filter(|_| !self.dry_run);
+        let Some(revision) = newest.filter(|_| wait.is_set()) else {
+            self.warnings.extend(rejections::of(client, &self.changes, self.revision).await);
+            return self.print(output);
+        };
+        if matches!(output, Output::Table | Output::Wide) {
+            self.print_lines(&mut io::stdout())?;
+        }
+        let waited = wait.wait_for(client, revision).await;
+        let mut document = self.document();
+        document["proxies"] = waited.as_ref().map(WaitResult::document).unwrap_or_default();
+        output
+            .print(&document, &mut io::stdout().lock(), |out| waited.iter().try_for_each(|waited| waited.print(out)))?;
+        waited?.check()
     }
 
     /// Fails if there are errors, or nothing to change.
@@ -52,8 +94,15 @@ impl ChangeResult {
         }
         super::print_warnings(&self.warnings)?;
         let note = if self.dry_run { " (dry run)" } else { "" };
-        for change in &self.changes {
-            writeln!(stdout, "{}{note}", render::change(change))?;
+        if self.diffs.is_empty() {
+            for change in &self.changes {
+                writeln!(stdout, "{}{note}", render::change(change))?;
+            }
+        } else if self.errors.is_empty() {
+            write!(stdout, "{}", diff::render(&self.diffs))?;
+            if self.dry_run {
+                writeln!(stdout, "nothing was changed{note}")?;
+            }
         }
         if self.revision > 0 {
             writeln!(stdout, "revision {}", self.revision)?;
@@ -72,10 +121,15 @@ impl ChangeResult {
                 "resource": diagnostic.resource,
             })
         };
+        let changes = if self.diffs.is_empty() || !self.errors.is_empty() {
+            self.changes.iter().map(render::change_document).collect()
+        } else {
+            diff::document(&self.diffs)
+        };
         json!({
             "revision": self.revision,
             "dryRun": self.dry_run,
-            "changes": self.changes.iter().map(render::change_document).collect::<Vec<_>>(),
+            "changes": changes,
             "problems": self.errors.iter().map(diagnostic).collect::<Vec<_>>(),
             "warnings": self.warnings.iter().map(diagnostic).collect::<Vec<_>>(),
         })
@@ -92,6 +146,7 @@ mod tests {
         let outcome = ChangeResult {
             verb: ["apply", "applied"],
             changes: vec![Change::default()],
+            diffs: Vec::new(),
             errors: vec![diagnostic.clone()],
             warnings: vec![diagnostic],
             revision: 0,

@@ -6,7 +6,7 @@ use crate::cli::{
     failure::Failure,
     output::table,
 };
-use client::mesh::{Action, Change, Diagnostic, Resource};
+use client::mesh::{Change, Diagnostic, Resource};
 use resources::kinds::gateway_api::GROUP;
 use serde_json::{Value, json};
 use std::io::Write;
@@ -35,22 +35,13 @@ pub(super) fn diagnostic(diagnostic: &Diagnostic) -> String {
 /// Formats `virtualservice/reviews created`.
 pub(super) fn change(change: &Change) -> String {
     let resource = change.resource.clone().unwrap_or_default();
-    format!("{} {}", name(&resource), action(change))
+    format!("{} {}", name(&resource), change.action().past_participle())
 }
 
 /// A change for `-o json|yaml`.
 pub(super) fn change_document(change: &Change) -> Value {
     let resource = change.resource.clone().unwrap_or_default();
-    json!({"action": action(change), "kind": resource.kind, "namespace": resource.namespace, "name": resource.name})
-}
-
-pub(super) fn action(change: &Change) -> &'static str {
-    match change.action() {
-        Action::Unchanged => "unchanged",
-        Action::Created => "created",
-        Action::Updated => "configured",
-        Action::Deleted => "deleted",
-    }
+    json!({"action": change.action().past_participle(), "kind": resource.kind, "namespace": resource.namespace, "name": resource.name})
 }
 
 fn name(resource: &Resource) -> String {
@@ -149,6 +140,8 @@ fn service(resource: &Resource, spec: &Value, cluster_domain: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use client::mesh::Action;
+
     use super::*;
 
     fn reviews() -> Resource {

@@ -25,6 +25,7 @@ try {
   await findsAService(page);
   await showsAChangedRoute(page);
   await showsLiveRequests(page);
+  await showsTheHistory(page);
   await showsAFailure(page);
   await fitsAPhone(page);
   if (problems.length > 0) throw new Error(problems.join("\n"));
@@ -97,6 +98,14 @@ async function showsLiveRequests(page) {
   step("live requests show their details");
 }
 
+async function showsTheHistory(page) {
+  await page.getByRole("link", { name: "Changes", exact: true }).click();
+  const newest = page.getByRole("group").filter({ hasText: /VirtualService default\/reviews/ }).first();
+  await newest.getByText(/live on \d+ proxies/).click(TIMEOUT);
+  await newest.locator("ins").filter({ hasText: "10" }).first().waitFor(TIMEOUT);
+  step("the history shows the changed route with its diff, live on all proxies");
+}
+
 async function showsAFailure(page) {
   await page.getByRole("link", { name: "Map", exact: true }).click();
   process.kill(Number(values.stop), "SIGSTOP");
@@ -118,7 +127,7 @@ async function showsAFailure(page) {
 
 async function fitsAPhone(page) {
   await page.setViewportSize({ width: 400, height: 800 });
-  for (const path of ["#/", "#/services", "#/service/default/reviews", "#/mesh"]) {
+  for (const path of ["#/", "#/services", "#/service/default/reviews", "#/changes", "#/mesh"]) {
     await page.evaluate((hash) => (location.hash = hash), path);
     await page.getByRole("heading", { level: 1 }).waitFor({ state: "attached", ...TIMEOUT });
     const width = await page.evaluate(() => document.documentElement.scrollWidth);

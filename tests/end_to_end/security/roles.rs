@@ -48,7 +48,8 @@ const METHODS: &[(&str, &str, &str)] = &[
     // The peer port serves these.
     ("meshstore.member.v1.Peers", "ListMembers Hash Renew LeaseTimeToLive", ""),
     ("meshstore.mesh.v1.Hosts", "ListHosts DrainHost RemoveHost", "a"),
-    ("meshstore.mesh.v1.Mesh", "Apply Delete", "ea"),
+    ("meshstore.mesh.v1.Mesh", "Apply Delete Rollback", "ea"),
+    ("meshstore.mesh.v1.Mesh", "History Diff", "vea"),
     ("meshstore.mesh.v1.Mesh", "Get Check", "vea"),
     ("meshstore.mesh.v1.Observe", "Report LogRequests", "wa"),
     ("meshstore.mesh.v1.Observe", "Proxies Traffic Services Tap SignIn Objectives", "vea"),
@@ -66,7 +67,11 @@ const PATHS: &[(&str, &str)] = &[
     ("/dashboard/", "lrvea"),
     ("/dashboard/{*path}", "lrvea"),
     ("/v1/mesh/api-usage", "vea"),
+    ("/v1/mesh/changes", "vea"),
+    ("/v1/mesh/changes/{revision}", "vea"),
     ("/v1/mesh/graph", "vea"),
+    // It takes only POST. `dashboard_api.rs` checks which sessions may send that.
+    ("/v1/mesh/rollback", "vea"),
     ("/v1/mesh/search", "vea"),
     ("/v1/mesh/services", "vea"),
     ("/v1/mesh/services/{namespace}/{name}", "vea"),
@@ -217,6 +222,29 @@ async fn an_editor_changes_only_its_namespaces_and_only_while_it_has_a_grant() {
     mesh.mesh(&["delete", "editorgrant", "ed", "-n", "shop"]).await.unwrap();
     tap.read_to_end(&mut Vec::new()).await.expect("the open tap is closed");
     assert!(apply("credentials-ed", "shop").await.unwrap_err().contains("no EditorGrant"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_editor_rolls_back_only_its_namespaces_and_sees_no_audit_event() {
+    let mesh = with_users().await;
+    let before = crate::history::latest(&mesh).await;
+    for namespace in ["shop", "bank"] {
+        let policy = "apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, spec: {}";
+        mesh.apply_text("policy.yaml", &format!("{{{policy}, metadata: {{name: none, namespace: {namespace}}}}}"))
+            .await;
+    }
+    let roll_back =
+        async |dir, more: &[&str]| run_as(&mesh, dir, &[&["mesh", "rollback", "--to", &before], more].concat()).await;
+    assert!(roll_back("credentials-vera", &["-n", "shop"]).await.unwrap_err().contains("is not an editor"));
+    assert!(roll_back("credentials-ed", &[]).await.unwrap_err().contains("bank"));
+    roll_back("credentials-ed", &["-n", "shop"]).await.unwrap();
+    let left = mesh.mesh(&["get", "authorizationpolicies", "-A"]).await.unwrap();
+    assert!(left.contains("bank") && !left.contains("shop"), "{left}");
+    for (dir, has_events) in [("credentials", true), ("credentials-ed", false), ("credentials-vera", false)] {
+        let history = run_as(&mesh, dir, &["mesh", "history"]).await.unwrap();
+        assert!(history.contains("editor-ed"), "{history}");
+        assert_eq!(history.contains("created a credential"), has_events, "{history}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -233,6 +233,11 @@ impl Mesh {
         Pod { outbound, admin, inbound }
     }
 
+    /// Sends a signal to the process with this name.
+    pub fn signal(&self, name: &str, signal: rustix::process::Signal) {
+        self.processes.iter().find(|process| process.name == name).expect("a process of this mesh").signal(signal);
+    }
+
     /// Stops this process too when the mesh is dropped.
     pub fn adopt(&mut self, process: Process) {
         self.processes.push(process);

@@ -17,6 +17,7 @@ use super::{
 
 /// A running program, with its [`Log`].
 pub struct Process {
+    pub(crate) name: String,
     child: Child,
     log: Log,
     /// The directory of a demo, whose processes have log files of their own.
@@ -39,7 +40,7 @@ impl Process {
         command.env("KUBECONFIG", crate::commands::NO_KUBECONFIG);
         command.args(&arguments).stdin(Stdio::null()).stdout(log.stdio()).stderr(log.stdio());
         let child = command.spawn().unwrap_or_else(|error| panic!("cannot start {name}: {error}"));
-        Self { child, log, demo: demo.map(PathBuf::from) }
+        Self { name: name.to_owned(), child, log, demo: demo.map(PathBuf::from) }
     }
 
     /// Lets it log panics, for a test that injects one.

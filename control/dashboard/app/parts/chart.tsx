@@ -12,6 +12,13 @@ export interface Line {
   values: (number | null)[];
 }
 
+/** A vertical line with a label, for an event such as a change of the configuration. */
+export interface Annotation {
+  /** Seconds of Unix time. */
+  time: number;
+  label: string;
+}
+
 interface Properties {
   title: string;
   /** Seconds of Unix time, one for each value. */
@@ -24,6 +31,8 @@ interface Properties {
   format: (value: number) => string;
   /** The smallest maximum of the y-axis. */
   softMax: number;
+  /** Newest first. */
+  annotations?: Annotation[];
 }
 
 const HEIGHT = 168;
@@ -31,18 +40,22 @@ const HEIGHT = 168;
 const TIME_STEPS = [60, 300, 900, 3600, 10800];
 const DAY_STEPS = [1, 2, 7, 14, 28, 91, 182].map((days) => days * DAY_SECONDS);
 
-export function Chart({ title, times, lines, isStacked = false, isDaily = false, format, softMax }: Properties) {
+export function Chart(properties: Properties) {
+  const { title, times, lines, isStacked = false, isDaily = false, format, softMax, annotations } = properties;
   const box = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot>(undefined);
   const [cursorIndex, setCursorIndex] = useState<number | null>(null);
   const data = [times, ...heights(lines, isStacked)] as uPlot.AlignedData;
   const current = useRef(data);
   current.current = data;
+  const currentAnnotations = useRef(annotations);
+  currentAnnotations.current = annotations;
 
   useEffect(() => {
     const element = box.current!;
     const width = () => element.clientWidth;
     const options = settings(lines, isStacked, format, softMax, setCursorIndex);
+    options.hooks = { ...options.hooks, draw: [(self) => annotate(self, currentAnnotations.current ?? [])] };
     const chart = new uPlot(
       { ...(isDaily ? withDailyBars(options) : options), width: width(), height: HEIGHT },
       current.current,
@@ -56,7 +69,7 @@ export function Chart({ title, times, lines, isStacked = false, isDaily = false,
       chart.destroy();
     };
   }, [isDark.value]);
-  useEffect(() => plot.current?.setData(data), [times, lines]);
+  useEffect(() => plot.current?.setData(data), [times, lines, annotations]);
 
   const at = cursorIndex ?? lastWithValue(lines);
   return (
@@ -78,6 +91,35 @@ export function Chart({ title, times, lines, isStacked = false, isDaily = false,
       <div ref={box} class="plot" aria-hidden="true" />
     </figure>
   );
+}
+
+function annotate(plot: uPlot, annotations: Annotation[]) {
+  const { ctx, bbox } = plot;
+  ctx.save();
+  ctx.strokeStyle = color("ink-soft");
+  ctx.fillStyle = color("ink");
+  ctx.lineWidth = uPlot.pxRatio;
+  ctx.setLineDash([3 * uPlot.pxRatio]);
+  ctx.font = `${11 * uPlot.pxRatio}px system-ui, sans-serif`;
+  ctx.textAlign = "right";
+  ctx.textBaseline = "top";
+  let labelledFrom = Infinity;
+  for (const { time, label } of annotations) {
+    // A change in the last step lies beyond the last value, which is drawn at the start of its step.
+    const x = Math.min(plot.valToPos(time, "x", true), bbox.left + bbox.width);
+    if (!(x >= bbox.left)) continue;
+    ctx.beginPath();
+    ctx.moveTo(x, bbox.top);
+    ctx.lineTo(x, bbox.top + bbox.height);
+    ctx.stroke();
+    // Of labels that would overlap, only the newest is drawn.
+    const right = x - 3 * uPlot.pxRatio;
+    const left = right - ctx.measureText(label).width;
+    if (x > labelledFrom || left < bbox.left) continue;
+    ctx.fillText(label, right, bbox.top);
+    labelledFrom = left;
+  }
+  ctx.restore();
 }
 
 function value(line: Line, at: number, format: (value: number) => string): string {

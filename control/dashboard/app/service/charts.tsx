@@ -1,11 +1,13 @@
 import { useMemo } from "preact/hooks";
-import type { Series } from "../api.generated";
+import type { ConfigChanges, Series } from "../api.generated";
+import { usePolled } from "../client";
 import { milliseconds, percent, rate } from "../format";
 import { Chart, type Line } from "../parts/chart";
 
 const SECONDS_MIN = 120;
+const CHANGES_POLL_MS = 5000;
 
-/** The last minutes: request rate, errors and latency. */
+/** The last minutes: request rate, errors and latency, with a mark for each change of the configuration. */
 export function Charts({ series: all }: { series: Series }) {
   const series = useMemo(() => sinceFirstRequest(all), [all]);
   const times = useMemo(() => series.succeeded.map((_, at) => series.start + at * series.stepSeconds), [series]);
@@ -18,12 +20,32 @@ export function Charts({ series: all }: { series: Series }) {
     ],
     [series],
   );
+  const { value: history } = usePolled<ConfigChanges>("/v1/mesh/changes?before=0", CHANGES_POLL_MS);
+  const annotations = useMemo(
+    () => history?.changes.map(({ time, revision }) => ({ time, label: `revision ${revision}` })),
+    [history],
+  );
   return (
     <section class="charts">
       <h2 class="hidden">The last minutes</h2>
-      <Chart title="Requests" times={times} lines={outcomes} isStacked format={rate} softMax={0.5} />
-      <Chart title="Errors" times={times} lines={errors} format={percent} softMax={5} />
-      <Chart title="Latency" times={times} lines={latencies} format={milliseconds} softMax={10} />
+      <Chart
+        title="Requests"
+        times={times}
+        annotations={annotations}
+        lines={outcomes}
+        isStacked
+        format={rate}
+        softMax={0.5}
+      />
+      <Chart title="Errors" times={times} annotations={annotations} lines={errors} format={percent} softMax={5} />
+      <Chart
+        title="Latency"
+        times={times}
+        annotations={annotations}
+        lines={latencies}
+        format={milliseconds}
+        softMax={10}
+      />
     </section>
   );
 }

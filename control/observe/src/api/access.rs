@@ -118,7 +118,9 @@ pub(super) async fn sign_in(
         ApiError::new(StatusCode::UNAUTHORIZED, text)
     })?;
     let cookie = cookie(&cookie_name(&headers, &uri), &session, SESSION_TTL.as_secs(), secure);
-    Ok(([(header::SET_COOKIE, cookie)], super::handlers::session(State(shared)).await).into_response())
+    let signed_in = shared.signed_in(Some(session)).await.unwrap_or_default();
+    let described = super::handlers::session(State(shared), axum::Extension(signed_in)).await;
+    Ok(([(header::SET_COOKIE, cookie)], described).into_response())
 }
 
 pub(super) async fn sign_out(

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::{
-    Json,
+    Extension, Json,
     extract::{Path, Query, State, rejection::QueryRejection},
     response::Response,
 };
@@ -12,6 +12,8 @@ use proto::mesh::ObserveRequest;
 use serde::Deserialize;
 
 use super::{
+    access::SignedIn,
+    changes::writer,
     error::ApiError,
     graph::{Selection, draw},
     json::{ApiQuery, CachedBody},
@@ -137,10 +139,13 @@ pub(super) async fn search(
 }
 
 /// Responds only with a session.
-pub(super) async fn session(State(shared): State<Arc<ObserveState>>) -> Json<Session> {
+pub(super) async fn session(
+    State(shared): State<Arc<ObserveState>>,
+    Extension(signed_in): Extension<SignedIn>,
+) -> Json<Session> {
     let member = shared.own_server.server.name.clone();
     let release = env!("CARGO_PKG_VERSION").to_owned();
-    Json(Session { member, release })
+    Json(Session { member, release, may_write: writer(&shared, &signed_in).is_some() })
 }
 
 /// The scrape targets of all proxies and members, for Prometheus' HTTP service discovery.

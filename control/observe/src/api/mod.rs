@@ -9,6 +9,7 @@
 
 mod access;
 mod catalog;
+mod changes;
 mod error;
 mod graph;
 mod handlers;
@@ -87,6 +88,9 @@ impl Dashboard {
             .route("/v1/mesh/status", get(handlers::status))
             .route("/v1/mesh/search", get(handlers::search))
             .route("/v1/mesh/api-usage", get(usage::usage))
+            .route("/v1/mesh/changes", get(changes::list))
+            .route("/v1/mesh/changes/{revision}", get(changes::diff))
+            .route("/v1/mesh/rollback", post(changes::roll_back))
             .route("/v1/mesh/tap", get(tap::tap))
             .route("/v1/session", get(handlers::session).delete(access::sign_out))
             .route_layer(middleware::from_fn_with_state(Arc::clone(&shared), access::require_session));

@@ -429,9 +429,79 @@ pub(crate) struct ApiUsageRow {
 /// in the link that `meshstore dashboard` prints: `/dashboard/#token=…`.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Session {
     pub(crate) member: String,
     pub(crate) release: String,
+    /// Whether it may roll back: an editor or administrator has signed in by a link.
+    pub(crate) may_write: bool,
+}
+
+/// `GET /v1/mesh/changes?before=REVISION`: the changes of the configuration, newest first.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ConfigChanges {
+    pub(crate) changes: Vec<ConfigChange>,
+    /// There are older ones.
+    pub(crate) more: bool,
+}
+
+/// One revision of the configuration. `GET /v1/mesh/changes/REVISION` returns a `ResourceDiff` for each of its resources.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ConfigChange {
+    pub(crate) revision: i64,
+    pub(crate) time: i64,
+    pub(crate) author: String,
+    /// `api`, `rollback`, `federation`, or a controller such as `kubernetes`.
+    pub(crate) source: String,
+    pub(crate) message: String,
+    /// The first 100, such as `VirtualService shop/reviews created`.
+    pub(crate) resources: Vec<String>,
+    pub(crate) resources_count: u32,
+    /// The proxies that run this revision or a later one.
+    pub(crate) synced: usize,
+    pub(crate) lagging: usize,
+    pub(crate) rejecting: usize,
+    /// The first few that lag or reject it, each with the reason.
+    pub(crate) unsynced: Vec<String>,
+}
+
+/// How one resource has changed. Confidential values are redacted.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ResourceDiff {
+    /// Such as `VirtualService shop/reviews configured`.
+    pub(crate) change: String,
+    pub(crate) fields: Vec<FieldChange>,
+}
+
+/// A field with its old and its new value as JSON. An absent value is empty.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct FieldChange {
+    pub(crate) field: String,
+    pub(crate) before: String,
+    pub(crate) after: String,
+}
+
+/// `POST /v1/mesh/rollback` with `{ "to": number, "dryRun"?: boolean, "unchangedSince"?: number, "message"?: string }`.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RollbackResult {
+    /// The new revision; 0 if nothing was stored.
+    pub(crate) revision: i64,
+    /// The `unchangedSince` that confirms a dry run.
+    pub(crate) read_revision: i64,
+    pub(crate) diffs: Vec<ResourceDiff>,
+    /// If there are any, nothing was stored.
+    pub(crate) errors: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 #[cfg(test)]
@@ -489,6 +559,11 @@ mod tests {
             declaration::<ApiUsage>(),
             declaration::<ApiUsageRow>(),
             declaration::<Session>(),
+            declaration::<ConfigChanges>(),
+            declaration::<ConfigChange>(),
+            declaration::<ResourceDiff>(),
+            declaration::<FieldChange>(),
+            declaration::<RollbackResult>(),
             declaration::<PeerDescription>(),
         ]
         .concat();

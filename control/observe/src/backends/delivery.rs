@@ -5,6 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tasks::Backoff;
 use tokio::time::{sleep, timeout};
@@ -12,13 +13,13 @@ use tracing::{info, warn};
 
 use super::{
     Backend,
-    exporter::{ExportAck, ExportError, Exporter},
+    exporter::{ExportAck, ExportError, Exporter, Signal},
 };
 
 /// How long to wait for more data before a small batch is sent.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
 /// The backoff after the first failure. It doubles with each further one.
-const BACKOFF_MIN: Duration = Duration::from_millis(200);
+pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(200);
 /// Consecutive failures from which the backend is paused.
 const PAUSE_THRESHOLD: u32 = 5;
 
@@ -70,12 +71,22 @@ pub(super) async fn run(backend: Arc<Backend>, backoff_max: Duration) {
     }
 }
 
+/// One export request, within the backend's timeout.
+pub(super) async fn send(
+    backend: &Backend,
+    exporter: &dyn Exporter,
+    signal: Signal,
+    body: Bytes,
+) -> Result<ExportAck, ExportError> {
+    let limit = backend.settings.timeout;
+    let sent = timeout(limit, exporter.send(signal, body)).await;
+    sent.unwrap_or_else(|_| Err(ExportError::Retryable(format!("no response within {limit:?}"))))
+}
+
 /// Sends one batch. Returns whether the backend has responded.
 async fn deliver(backend: &Backend, exporter: &dyn Exporter, failures: u32) -> bool {
     let Some(batch) = backend.queue.take(exporter.batch_bytes()) else { return true };
-    let limit = backend.settings.timeout;
-    let sent = timeout(limit, exporter.send(batch.signal, batch.body())).await;
-    let sent = sent.unwrap_or_else(|_| Err(ExportError::Retryable(format!("no response within {limit:?}"))));
+    let sent = send(backend, exporter, batch.signal, batch.body()).await;
     let name = &backend.name;
     match sent {
         Ok(ExportAck { rejected, reason }) => {

@@ -1,9 +1,9 @@
-//! OTLP messages from access log entries and metrics.
+//! OTLP messages from access log entries, the audit log and metrics.
 
 use std::{collections::BTreeMap, time::SystemTime};
 
 use proto::{
-    mesh::{LoggedRequest, TrafficPeer},
+    mesh::{HistoryEntry, LoggedRequest, TrafficPeer},
     opentelemetry::{
         collector::{logs::v1::ExportLogsServiceRequest, metrics::v1::ExportMetricsServiceRequest},
         common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value::Value},
@@ -121,6 +121,41 @@ fn attributes(request: &LoggedRequest) -> Vec<KeyValue> {
     let side = if request.inbound { "inbound" } else { "outbound" };
     all.extend([string_attribute("direction", side), attribute("mutual_tls", Value::BoolValue(request.mutual_tls))]);
     all
+}
+
+/// Entries of the mesh's history as log records. The attribute `revision` identifies an entry that was delivered twice.
+pub(super) fn audit_log(entries: &[HistoryEntry]) -> ExportLogsServiceRequest {
+    let log_records = entries.iter().map(audit_record).collect();
+    let logs = ResourceLogs {
+        resource: Some(Resource {
+            attributes: vec![string_attribute("service.name", "meshstore")],
+            ..Resource::default()
+        }),
+        scope_logs: vec![ScopeLogs { scope: Some(scope()), log_records, ..ScopeLogs::default() }],
+        ..ResourceLogs::default()
+    };
+    ExportLogsServiceRequest { resource_logs: vec![logs] }
+}
+
+fn audit_record(entry: &HistoryEntry) -> LogRecord {
+    let time = u64::try_from(entry.time).unwrap_or(0).saturating_mul(1000);
+    let changes: Vec<_> = entry.changes.iter().map(ToString::to_string).collect();
+    let body = if changes.is_empty() { entry.event.clone() } else { changes.join(", ") };
+    LogRecord {
+        time_unix_nano: time,
+        observed_time_unix_nano: time,
+        severity_number: SeverityNumber::Info.into(),
+        severity_text: "INFO".to_owned(),
+        event_name: "meshstore.audit".to_owned(),
+        body: Some(AnyValue { value: Some(Value::StringValue(body)) }),
+        attributes: vec![
+            attribute("revision", Value::IntValue(entry.revision)),
+            string_attribute("user.name", &entry.author),
+            string_attribute("source", &entry.source),
+            string_attribute("message", &entry.message),
+        ],
+        ..LogRecord::default()
+    }
 }
 
 /// Decodes a hex-encoded trace ID.

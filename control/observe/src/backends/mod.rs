@@ -11,6 +11,7 @@
 //! **A new kind of backend** is one file here that implements [`Exporter`], a variant of
 //! `resources::kinds::telemetry_backend::BackendTarget` and a line in [`exporter`].
 
+mod audit;
 mod delivery;
 mod exporter;
 mod file;

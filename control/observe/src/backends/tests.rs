@@ -50,6 +50,7 @@ fn serve(collector: &Collector, address: SocketAddr) -> JoinHandle<()> {
 fn otlp(address: SocketAddr, token: &str) -> BackendSettings {
     let headers = [("authorization".to_owned(), token.to_owned())].into();
     BackendSettings {
+        audit: false,
         target: BackendTarget::Otlp { endpoint: format!("http://{address}"), headers },
         traces: true,
         metrics: false,

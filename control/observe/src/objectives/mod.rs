@@ -34,6 +34,8 @@ pub struct Clients {
     pub store: Client,
     /// The write path of the configuration, for rollbacks.
     pub config_store: control::ConfigStore,
+    /// The history of the configuration, and the rollbacks of users.
+    pub mesh_api: control::MeshApi,
 }
 
 /// The states of all SLOs, if this member computes them.

@@ -11,7 +11,7 @@
 use std::{collections::BTreeMap, ops::RangeBounds};
 
 use client::ClientError;
-use control::{Change, ConfigStore, Mode};
+use control::{Attribution, Change, ConfigStore, Mode};
 use resources::{Author, Id, Kind, Version, kinds::objective::SloSettings};
 use tracing::{debug, error, warn};
 use types::Revision;
@@ -165,7 +165,9 @@ async fn apply_previous_revision(
     let Some(Ok(earlier)) = earlier.map(|record| record.content) else { return Ok(None) };
     // An edit that was made meanwhile is not overwritten.
     let change = Change::put(earlier).if_revision(Some(current.modified));
-    let outcome = config_store.commit(vec![change], author, Mode::STRICT).await?;
+    let message = format!("revision {} burned the error budget", current.modified);
+    let outcome =
+        config_store.commit(vec![change], Attribution::from(author).with_message(message), Mode::STRICT).await?;
     match outcome.errors.into_iter().next() {
         Some(error) => Err(RollbackError::Rejected(error.message)),
         None => Ok(Some(outcome.revision.unwrap_or(current.modified).get())),

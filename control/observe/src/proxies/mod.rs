@@ -3,6 +3,7 @@
 //! - A proxy whose connection was lost stays listed for some time. One that shut down gracefully does not.
 
 mod dedup;
+mod propagation;
 mod state;
 
 use std::{
@@ -14,6 +15,7 @@ use proto::mesh::{ObservedProxy, ProxyReport, ProxyState, UnhealthyEndpoint};
 use types::SpiffeId;
 
 pub(crate) use dedup::dedup_proxies;
+pub use propagation::{Propagation, UnsyncedProxy};
 pub use state::{ProxyNode, SyncStatus, proxy_problems};
 
 /// Problems of one proxy that are kept.

@@ -30,7 +30,7 @@ message! {
         prometheus_remote_write: Option<RemoteWrite>,
         /// Writes JSON lines to a file on each control plane member.
         file: Option<FileTarget>,
-        /// What to export. Default: everything that the backend supports.
+        /// What to export. Default: everything that the backend supports, except `audit`.
         signals: Vec<Signal>,
         /// The time between exports of metrics. Default: `15s`.
         metrics_interval: Option<GoDuration>,
@@ -87,6 +87,8 @@ enumeration! {
         Metrics = "metrics",
         /// Access logs.
         Logs = "logs",
+        /// The audit log: each entry of `meshstore mesh history`, as a log record.
+        Audit = "audit",
     }
 }
 
@@ -196,6 +198,7 @@ pub fn settings_for(target: BackendTarget, signals: &[Signal]) -> BackendSetting
         traces: signals.contains(&Signal::Traces),
         metrics: signals.contains(&Signal::Metrics),
         logs: signals.contains(&Signal::Logs),
+        audit: signals.contains(&Signal::Audit),
         queue_bytes_max: QUEUE_BYTES,
         timeout: TIMEOUT,
         metrics_interval: METRICS_INTERVAL,
@@ -239,6 +242,7 @@ fn file(field: impl Display, path: &str, check: &mut Check) {
 
 /// A `TelemetryBackend`.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::struct_excessive_bools, reason = "the signals are independent of each other")]
 pub struct BackendSettings {
     /// Where data goes.
     pub target: BackendTarget,
@@ -248,6 +252,8 @@ pub struct BackendSettings {
     pub metrics: bool,
     /// Receives the access logs that `Telemetry` resources send to it.
     pub logs: bool,
+    /// Receives the audit log.
+    pub audit: bool,
     /// The capacity of its queue in each member. More are dropped, the oldest first.
     pub queue_bytes_max: usize,
     /// The timeout of one export request.

@@ -6,8 +6,9 @@ use super::{
     require_no_keys,
 };
 use crate::cli::{
-    etcd::{Context, progress_bar::ProgressBar},
+    etcd::Context,
     failure::{Exit, Failure},
+    progress_bar::ProgressBar,
 };
 use std::{
     io::{self, Write},

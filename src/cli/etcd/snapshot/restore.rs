@@ -1,7 +1,7 @@
 //! `snapshot restore`, also called `snapshot import`: creates a data directory from a file.
 
 use super::snapshot_failure;
-use crate::cli::{etcd::progress_bar::ProgressBar, failure::Failure};
+use crate::cli::{failure::Failure, progress_bar::ProgressBar};
 use ca::UnusedTokens;
 use server::{RestoreOptions, RestoreProgress, RestoreSummary};
 use std::{

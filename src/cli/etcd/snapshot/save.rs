@@ -1,8 +1,9 @@
 //! `snapshot save`: saves a snapshot of a member to a file.
 
 use crate::cli::{
-    etcd::{Context, progress_bar::ProgressBar},
+    etcd::Context,
     failure::{Exit, Failure},
+    progress_bar::ProgressBar,
 };
 use std::{
     fs::{self, File, OpenOptions},

@@ -12,7 +12,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 
 /// A progress bar. It disappears when dropped.
 #[derive(Debug)]
-pub(super) struct ProgressBar {
+pub(crate) struct ProgressBar {
     /// Time of the next update. `None` without a terminal.
     next: Option<Instant>,
     drawn: bool,
@@ -21,12 +21,12 @@ pub(super) struct ProgressBar {
 
 impl ProgressBar {
     /// `total`: the value of `done` at the end.
-    pub(super) fn new(total: u64) -> Self {
+    pub(crate) fn new(total: u64) -> Self {
         Self { next: io::stderr().is_terminal().then(|| Instant::now() + INTERVAL), drawn: false, total: total.max(1) }
     }
 
     /// Updates the bar.
-    pub(super) fn show(&mut self, what: &str, done: u64) {
+    pub(crate) fn show(&mut self, what: &str, done: u64) {
         if self.next.is_none_or(|next| Instant::now() < next) {
             return;
         }

@@ -1,0 +1,134 @@
+//! The history of the configuration, the diff of a change, and rollbacks.
+//!
+//! - All sessions read the history as a viewer does, so they share cached responses. Audit events are left out.
+
+use std::sync::Arc;
+
+use ::types::{SYSTEM_NAMESPACE, SpiffeId, UserRole};
+use axum::{
+    Extension, Json,
+    extract::{
+        Path, Query, State,
+        rejection::{JsonRejection, QueryRejection},
+    },
+    response::Response,
+};
+use http::StatusCode;
+use proto::mesh::{self, DiffRequest, HistoryEntry, HistoryRequest, ProxiesResponse, RollbackRequest};
+use serde::Deserialize;
+
+use super::{
+    access::SignedIn,
+    error::ApiError,
+    json::ApiQuery,
+    types::{ConfigChange, ConfigChanges, FieldChange, ResourceDiff, RollbackResult},
+};
+use crate::{ObserveState, Propagation, UnsyncedProxy};
+
+/// The changes in one response.
+const PAGE_SIZE: u32 = 50;
+/// The proxies that are named for one change.
+const UNSYNCED_MAX: usize = 5;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ListParameters {
+    before: i64,
+}
+
+pub(super) async fn list(
+    State(shared): State<Arc<ObserveState>>,
+    api_query: ApiQuery,
+    parameters: Result<Query<ListParameters>, QueryRejection>,
+) -> Result<Response, ApiError> {
+    let request = HistoryRequest { before: parameters?.before, limit: PAGE_SIZE, ..HistoryRequest::default() };
+    let list = Box::pin(async {
+        let history = shared.clients.mesh_api.history_for(&viewer(&shared), request).await?;
+        let proxies = shared.recent_proxies().await?;
+        let changes = history.entries.into_iter().map(|entry| change(entry, &proxies)).collect();
+        Ok(ConfigChanges { changes, more: history.more })
+    });
+    shared.response_cache.documents.respond(api_query, list).await
+}
+
+pub(super) async fn diff(
+    State(shared): State<Arc<ObserveState>>,
+    Path(revision): Path<i64>,
+    api_query: ApiQuery,
+) -> Result<Response, ApiError> {
+    let request = DiffRequest { from: revision.saturating_sub(1), to: revision, filter: None };
+    let compare =
+        Box::pin(async { Ok(diffs(shared.clients.mesh_api.diff_for(&viewer(&shared), request).await?.diffs)) });
+    shared.response_cache.documents.respond(api_query, compare).await
+}
+
+/// The fields of `RollbackRequest`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct RollbackBody {
+    to: i64,
+    unchanged_since: i64,
+    dry_run: bool,
+    message: String,
+}
+
+pub(super) async fn roll_back(
+    State(shared): State<Arc<ObserveState>>,
+    Extension(signed_in): Extension<SignedIn>,
+    body: Result<Json<RollbackBody>, JsonRejection>,
+) -> Result<Json<RollbackResult>, ApiError> {
+    let Json(RollbackBody { to, unchanged_since, dry_run, message }) = body?;
+    let text = "this session is read-only: sign in as an editor or administrator by the link of 'meshstore dashboard'";
+    let user = writer(&shared, &signed_in).ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, text))?;
+    let request = RollbackRequest { to, filter: None, unchanged_since, dry_run, message };
+    let response = Box::pin(shared.clients.mesh_api.roll_back_as(user, request)).await?;
+    let result = response.result.unwrap_or_default();
+    let messages = |diagnostics: Vec<mesh::Diagnostic>| {
+        diagnostics.iter().map(|one| format!("{}: {}", one.resource, one.message)).collect()
+    };
+    Ok(Json(RollbackResult {
+        revision: result.revision,
+        read_revision: response.read_revision,
+        diffs: diffs(response.diffs),
+        errors: messages(result.errors),
+        warnings: messages(result.warnings),
+    }))
+}
+
+/// The user of a session that may change the configuration.
+pub(super) fn writer<'a>(shared: &ObserveState, signed_in: &'a SignedIn) -> Option<&'a SpiffeId> {
+    let may_write = signed_in.session.as_deref().is_some_and(|session| shared.sessions.may_write(session));
+    signed_in.user.as_ref().filter(|id| may_write && id.user().is_some_and(|(role, _)| role >= UserRole::Editor))
+}
+
+fn viewer(shared: &ObserveState) -> SpiffeId {
+    let id = format!("spiffe://{}/ns/{SYSTEM_NAMESPACE}/sa/viewer-dashboard", shared.trust_domain);
+    SpiffeId::parse(&id).expect("a trust domain and two DNS labels")
+}
+
+fn change(entry: HistoryEntry, proxies: &ProxiesResponse) -> ConfigChange {
+    let propagation = Propagation::of(proxies, entry.revision);
+    let unsynced = propagation.rejecting.iter().chain(&propagation.lagging).take(UNSYNCED_MAX);
+    ConfigChange {
+        revision: entry.revision,
+        time: entry.time / 1_000_000,
+        author: entry.author,
+        source: entry.source,
+        message: entry.message,
+        resources: entry.changes.iter().map(ToString::to_string).collect(),
+        resources_count: entry.changes_count,
+        synced: propagation.synced,
+        lagging: propagation.lagging.len(),
+        rejecting: propagation.rejecting.len(),
+        unsynced: unsynced.map(|UnsyncedProxy { name, reason }| format!("{name}: {reason}")).collect(),
+    }
+}
+
+fn diffs(diffs: Vec<mesh::ResourceDiff>) -> Vec<ResourceDiff> {
+    let field = |mesh::FieldChange { field, before, after }| FieldChange { field, before, after };
+    let diff = |mesh::ResourceDiff { change, fields }| ResourceDiff {
+        change: change.unwrap_or_default().to_string(),
+        fields: fields.into_iter().map(field).collect(),
+    };
+    diffs.into_iter().map(diff).collect()
+}

@@ -1,0 +1,103 @@
+//! Exports the mesh's history to the backends that have the signal `audit`.
+//!
+//! - One member exports for the cluster. The store has the last revision that each backend has accepted, so delivery is at least
+//!   once, in order, over restarts and for as long as the history keeps an entry.
+//! - It bypasses the backend's queue, which drops its oldest data when access logs fill it.
+
+use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+
+use client::{Client, ClientError, Comparison, Get, Op, Txn};
+use config::TelemetrySettings;
+use control::History;
+use futures_util::future::try_join_all;
+use proto::mesh::HistoryEntry;
+use tasks::Backoff;
+use tokio::sync::watch;
+use tracing::warn;
+
+use super::{
+    Backends,
+    delivery::{BACKOFF_MIN, send},
+    exporter::{Data, ExportAck, ExportError, Signal},
+    messages,
+};
+
+const LOCK: &str = "/mesh/audit-export/leader";
+/// After this time, another member takes over.
+const LOCK_TTL: Duration = Duration::from_secs(10);
+/// Followed by the name of a backend: the last revision that it has accepted.
+const EXPORTED: &str = "/mesh/audit-export/revisions/";
+
+impl Backends {
+    /// Exports while a backend wants the audit log and this member is the leader for it. Runs until dropped.
+    pub(crate) async fn export_audit_log(&self, store: &Client, settings: watch::Receiver<Arc<TelemetrySettings>>) {
+        let needed = || async {
+            if settings.clone().wait_for(|settings| !receivers(settings).is_empty()).await.is_err() {
+                pending::<()>().await;
+            }
+        };
+        let work = |fence| self.export_to_all(store, fence, settings.clone());
+        store.run_as_leader(LOCK, LOCK_TTL, needed, work).await;
+    }
+
+    /// Returns when the set of receiving backends has changed.
+    async fn export_to_all(
+        &self,
+        store: &Client,
+        fence: Comparison,
+        mut settings: watch::Receiver<Arc<TelemetrySettings>>,
+    ) -> Result<(), ClientError> {
+        let names = receivers(&settings.borrow());
+        let exports = try_join_all(names.iter().map(|name| self.export_to(name, store, &fence)));
+        let changed = async { drop(settings.wait_for(|settings| receivers(settings) != names).await) };
+        tokio::select! {
+            failed = exports => failed.map(drop),
+            () = changed => Ok(()),
+        }
+    }
+
+    async fn export_to(&self, name: &str, store: &Client, fence: &Comparison) -> Result<Infallible, ClientError> {
+        let history = History::new(store.clone());
+        let key = format!("{EXPORTED}{name}");
+        let stored = store.get(Get::key(key.clone())).await?.kvs.pop();
+        let mut exported = stored.and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse().ok()).unwrap_or(0);
+        loop {
+            let entries = history.next_entries(exported).await?;
+            let mut backoff = Backoff::new(BACKOFF_MIN, self.settings.backoff_max);
+            while !self.deliver_entries(name, &entries).await {
+                backoff.sleep().await;
+            }
+            exported = entries.last().map_or(exported, |entry| entry.revision);
+            store.txn(Txn::new().when(fence.clone()).then(Op::put(key.clone(), exported.to_string()))).await?;
+        }
+    }
+
+    /// Whether the backend has accepted the entries. A permanent error is retried too: a wrong credential must lose no entry.
+    async fn deliver_entries(&self, name: &str, entries: &[HistoryEntry]) -> bool {
+        let Some(backend) = self.current().get(name).cloned() else { return false };
+        let Some(exporter) = &backend.exporter else { return false };
+        let Some(batch) = exporter.encode(&Data::Logs(&messages::audit_log(entries))) else { return false };
+        match send(&backend, &**exporter, Signal::Audit, batch).await {
+            Ok(ExportAck { rejected, reason }) => {
+                if rejected > 0 {
+                    let reason = backend.secrets.redact(&reason);
+                    warn!(backend = name, rejected, %reason, "telemetry backend rejected entries of the audit log");
+                }
+                backend.health.set(0, String::new());
+                true
+            }
+            Err(ExportError::Retryable(error) | ExportError::Permanent(error)) => {
+                let error = backend.secrets.redact(&error);
+                if backend.health.set(1, error.clone()) == 0 {
+                    warn!(backend = name, %error, "cannot export the audit log, will retry");
+                }
+                false
+            }
+        }
+    }
+}
+
+/// The names of the backends that get the audit log.
+fn receivers(settings: &TelemetrySettings) -> Vec<String> {
+    settings.backends.iter().filter(|(_, backend)| backend.audit).map(|(name, _)| name.clone()).collect()
+}

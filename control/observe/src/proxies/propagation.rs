@@ -1,0 +1,96 @@
+//! Which proxies run a revision of the configuration.
+//!
+//! - A proxy that a change does not affect runs it as soon as its member has compiled it, even if the proxy is unresponsive.
+
+use proto::mesh::{ObservedProxy, ProxiesResponse};
+
+use super::{ProxyNode, proxy_problems};
+
+/// How far a revision has reached the proxies. Stopping proxies are not counted.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Propagation {
+    /// The number of proxies that have acknowledged it, or a later one.
+    pub synced: usize,
+    /// Those that have not responded to it yet, or are disconnected.
+    pub lagging: Vec<UnsyncedProxy>,
+    /// Those that have rejected it (NACK), and keep an earlier configuration.
+    pub rejecting: Vec<UnsyncedProxy>,
+}
+
+/// A proxy that does not run a revision.
+#[derive(Debug, PartialEq, Eq)]
+pub struct UnsyncedProxy {
+    /// `NAMESPACE/NAME`.
+    pub name: String,
+    /// Why, as the predicate of a sentence about the proxy. Parts of it are the proxy's own text.
+    pub reason: String,
+}
+
+impl Propagation {
+    /// Sorts the proxies by their state.
+    pub fn of(status: &ProxiesResponse, revision: i64) -> Self {
+        let mut propagation = Self::default();
+        for proxy in status.proxies.iter().filter(|proxy| !proxy.stopping) {
+            let Some(state) = &proxy.state else { continue };
+            let acknowledged = state.types.iter().map(|one| one.acknowledged).min();
+            // A proxy that has not subscribed yet will start with the newest revision.
+            if acknowledged.is_none() && proxy.disconnected_seconds == 0 {
+                continue;
+            }
+            if acknowledged >= Some(revision) {
+                propagation.synced += 1;
+                continue;
+            }
+            // An earlier NACK is not final: this revision may be its fix.
+            let is_rejected = state.types.iter().any(|one| one.acknowledged < revision && one.rejected >= revision);
+            let list = if is_rejected { &mut propagation.rejecting } else { &mut propagation.lagging };
+            list.push(UnsyncedProxy { name: ProxyNode::parse(&state.id).full_name(), reason: reason(proxy) });
+        }
+        propagation
+    }
+
+    /// The number of all proxies.
+    pub fn total(&self) -> usize {
+        self.synced + self.lagging.len() + self.rejecting.len()
+    }
+}
+
+fn reason(proxy: &ObservedProxy) -> String {
+    // The problems that a proxy reports by itself say nothing about its configuration.
+    let of_xds = proxy_problems(&ObservedProxy { problems: Vec::new(), ..proxy.clone() });
+    if of_xds.is_empty() { "has not acknowledged it".to_owned() } else { of_xds.join("; ") }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::mesh::{ProxyState, TypeStatus};
+
+    use super::*;
+
+    /// `types`: the acknowledged and the rejected revision of each.
+    fn proxy(name: &str, types: &[(i64, i64)]) -> ObservedProxy {
+        let status = |&(acknowledged, rejected)| TypeStatus { acknowledged, rejected, ..TypeStatus::default() };
+        let types = types.iter().map(status).collect();
+        let state = ProxyState { id: format!("sidecar~1~{name}.shop~x"), types, ..ProxyState::default() };
+        ObservedProxy { state: Some(state), ..ObservedProxy::default() }
+    }
+
+    #[test]
+    fn a_proxy_runs_a_revision_once_it_has_acknowledged_all_types() {
+        let proxies = vec![
+            proxy("synced", &[(7, 0), (9, 0)]),
+            proxy("rejects-a-later-one", &[(7, 8)]),
+            proxy("starting", &[]),
+            ObservedProxy { stopping: true, ..proxy("stopping", &[(1, 0)]) },
+            proxy("half", &[(7, 0), (6, 0)]),
+            proxy("rejected-earlier", &[(4, 5)]),
+            ObservedProxy { disconnected_seconds: 3, ..proxy("disconnected", &[]) },
+            proxy("rejects", &[(7, 0), (6, 7)]),
+        ];
+        let propagation = Propagation::of(&ProxiesResponse { proxies, ..ProxiesResponse::default() }, 7);
+        let names = |proxies: &[UnsyncedProxy]| proxies.iter().map(|proxy| proxy.name.clone()).collect::<Vec<_>>();
+        assert_eq!(propagation.synced, 2);
+        assert_eq!(names(&propagation.lagging), ["shop/half", "shop/rejected-earlier", "shop/disconnected"]);
+        assert_eq!(names(&propagation.rejecting), ["shop/rejects"]);
+    }
+}

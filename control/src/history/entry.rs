@@ -1,0 +1,172 @@
+//! What a transaction adds to the history, and the keys that hold it.
+
+use std::time::SystemTime;
+
+use client::{KeyValue, Op};
+use config::resource_name;
+use prost::Message;
+use proto::mesh::{self, HistoryEntry, ReplacedVersion, ReplacedVersions, change::Action};
+use resources::{Author, Key, Kind};
+use types::SpiffeId;
+
+/// The prefix of the [`HistoryEntry`]s.
+pub(super) const ENTRIES: &str = "/mesh/history/entries/";
+/// The prefix of their [`ReplacedVersions`], which only a diff or a rollback reads.
+const VERSIONS: &str = "/mesh/history/versions/";
+/// The operations that an entry adds to a transaction.
+pub(crate) const OPS_PER_ENTRY: usize = 2;
+/// The longest message of an author.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 1024;
+
+/// The author of a change, with what the history says about it.
+#[derive(Clone, Debug)]
+pub struct Attribution {
+    pub(crate) author: Author,
+    /// `None`: the change is not recorded.
+    source: Option<String>,
+    message: String,
+}
+
+impl From<Author> for Attribution {
+    fn from(author: Author) -> Self {
+        let source = match &author {
+            Author::Administrator(_) => Some("api"),
+            Author::Rollback(_) => Some("rollback"),
+            Author::Peering(_) => Some("federation"),
+            Author::Controller(name) => Some(name.as_str()),
+            Author::Workload(_) | Author::Peer(_) | Author::Unknown(_) => None,
+        };
+        Self { source: source.map(str::to_owned), author, message: String::new() }
+    }
+}
+
+impl Attribution {
+    /// Adds the reason for the change.
+    #[must_use]
+    pub fn with_message(self, message: String) -> Self {
+        Self { message, ..self }
+    }
+
+    /// Marks a user's change as a rollback.
+    pub(crate) fn for_rollback(self) -> Self {
+        Self { source: Some("rollback".to_owned()), ..self }
+    }
+
+    /// For the initial state of a mesh, which no rollback may undo.
+    pub(crate) fn unrecorded(author: Author) -> Self {
+        Self { source: None, ..author.into() }
+    }
+
+    /// Whether this author's changes of a resource go into the history.
+    pub(crate) fn records(&self, key: &Key) -> bool {
+        let is_reported = |kind: Kind| {
+            kind.is_imported() || matches!(kind, Kind::WorkloadEntry | Kind::EndpointSlice | Kind::Endpoints)
+        };
+        let is_controller = matches!(self.author, Author::Controller(_));
+        self.source.is_some() && !(is_controller && key.id().is_some_and(|id| is_reported(id.kind)))
+    }
+
+    /// The operations that record these changes, or an event. None if there is nothing to record.
+    pub(crate) fn operations(&self, changes: &[RecordedChange<'_>], event: String) -> Vec<Op> {
+        if changes.is_empty() && event.is_empty() {
+            return Vec::new();
+        }
+        let time = unix_micros(SystemTime::now());
+        let entry = HistoryEntry {
+            time,
+            author: self.author_name(),
+            source: self.source.clone().unwrap_or_default(),
+            message: self.message.clone(),
+            changes: changes.iter().map(RecordedChange::summary).collect(),
+            event,
+            ..HistoryEntry::default()
+        };
+        let versions = ReplacedVersions { versions: changes.iter().filter_map(RecordedChange::version).collect() };
+        let id = EntryId { time, bytes: entry.encoded_len() + versions.encoded_len(), nonce: rand::random() };
+        let mut operations = vec![Op::put(id.entry_key(), entry.encode_to_vec())];
+        if !versions.versions.is_empty() {
+            operations.push(Op::put(id.versions_key(), versions.encode_to_vec()));
+        }
+        operations
+    }
+
+    fn author_name(&self) -> String {
+        match &self.author {
+            Author::Administrator(id) | Author::Workload(id) => {
+                let account = SpiffeId::parse(id).ok().and_then(|id| Some(id.account()?.1.to_string()));
+                account.unwrap_or_else(|| id.clone())
+            }
+            Author::Rollback(objective) => format!("objective/{objective}"),
+            Author::Peering(name) | Author::Peer(name) => format!("peer/{name}"),
+            Author::Controller(name) => name.clone(),
+            Author::Unknown(author) => author.to_string(),
+        }
+    }
+}
+
+/// The change of one resource.
+pub(crate) struct RecordedChange<'a> {
+    pub(crate) key: &'a Key,
+    pub(crate) is_deletion: bool,
+    /// `None` for a new resource.
+    pub(crate) replaced: Option<&'a KeyValue>,
+}
+
+impl RecordedChange<'_> {
+    fn summary(&self) -> mesh::Change {
+        let action = match self {
+            Self { is_deletion: true, .. } => Action::Deleted,
+            Self { replaced: None, .. } => Action::Created,
+            Self { .. } => Action::Updated,
+        };
+        mesh::Change { action: action.into(), resource: Some(resource_name(self.key, 0, 0)) }
+    }
+
+    fn version(&self) -> Option<ReplacedVersion> {
+        self.replaced.map(|kv| ReplacedVersion {
+            key: self.key.path(),
+            value: kv.value.clone(),
+            create_revision: kv.create_revision.get(),
+            mod_revision: kv.mod_revision.get(),
+            version: kv.version,
+        })
+    }
+}
+
+/// The name of an entry in its keys. It has all that retention needs, so that reads no value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{time}-{bytes}-{nonce}")]
+pub(super) struct EntryId {
+    /// Unix time in microseconds.
+    pub(super) time: i64,
+    /// The size of the entry and of its replaced versions.
+    pub(super) bytes: usize,
+    /// Distinguishes the entries of members that write at the same time.
+    nonce: u32,
+}
+
+impl EntryId {
+    pub(super) fn parse(key: &[u8]) -> Option<Self> {
+        let mut parts = std::str::from_utf8(key).ok()?.strip_prefix(ENTRIES)?.splitn(3, '-');
+        let time = parts.next()?.parse().ok()?;
+        let bytes = parts.next()?.parse().ok()?;
+        Some(Self { time, bytes, nonce: parts.next()?.parse().ok()? })
+    }
+
+    pub(super) fn entry_key(&self) -> String {
+        format!("{ENTRIES}{self}")
+    }
+
+    pub(super) fn versions_key(&self) -> String {
+        format!("{VERSIONS}{self}")
+    }
+
+    pub(super) fn deletions(&self) -> [Op; OPS_PER_ENTRY] {
+        [Op::delete(self.entry_key()), Op::delete(self.versions_key())]
+    }
+}
+
+pub(super) fn unix_micros(time: SystemTime) -> i64 {
+    let elapsed = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    i64::try_from(elapsed.as_micros()).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,26 @@
+//! The words for a change of a resource, which the command line, the dashboard and the audit log share.
+
+use std::fmt;
+
+use crate::mesh::{Change, Resource, change::Action};
+
+impl Action {
+    /// The word that `kubectl apply` prints for it.
+    pub fn past_participle(self) -> &'static str {
+        match self {
+            Self::Unchanged => "unchanged",
+            Self::Created => "created",
+            Self::Updated => "configured",
+            Self::Deleted => "deleted",
+        }
+    }
+}
+
+/// Formats `VirtualService shop/reviews created`.
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Resource { kind, namespace, name, .. } = self.resource.clone().unwrap_or_default();
+        let separator = if namespace.is_empty() { "" } else { "/" };
+        write!(f, "{kind} {namespace}{separator}{name} {}", self.action().past_participle())
+    }
+}

@@ -1,0 +1,124 @@
+//! `--wait`: returns when all proxies run a change.
+
+use std::{
+    io::{self, Write},
+    time::{Duration, Instant},
+};
+
+use client::{Client, mesh::ProxiesResponse};
+use observe::{Propagation, UnsyncedProxy};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use types::{format_duration, printable};
+
+use super::status::member_problem;
+use crate::cli::{duration, failure::Failure, progress_bar::ProgressBar};
+
+/// The first and the longest interval between queries.
+const INTERVAL_MIN: Duration = Duration::from_millis(10);
+const INTERVAL_MAX: Duration = Duration::from_millis(250);
+/// The time that the proxies of an unresponsive member get to reconnect to another one, where they are seen.
+const FAILOVER_TIME: Duration = Duration::from_secs(5);
+/// Proxies that are named.
+const NAMED_MAX: usize = 20;
+
+/// Whether a command waits for the proxies.
+#[derive(Debug, Default, clap::Args)]
+pub(super) struct WaitFlags {
+    /// Return only when all proxies run the change; fail and name those that lag or reject it
+    #[arg(long)]
+    wait: bool,
+    /// How long --wait waits
+    #[arg(long, requires = "wait", value_name = "DURATION", default_value = "30s", value_parser = duration::parse)]
+    timeout: Duration,
+}
+
+/// The state of a change when the waiting has ended.
+pub(super) struct WaitResult {
+    revision: i64,
+    propagation: Propagation,
+    /// The members that did not respond.
+    member_problems: Vec<String>,
+    elapsed: Duration,
+}
+
+impl WaitFlags {
+    pub(super) fn is_set(&self) -> bool {
+        self.wait
+    }
+
+    /// Fails only if no member responds.
+    pub(super) async fn wait_for(&self, client: &Client, revision: i64) -> Result<WaitResult, Failure> {
+        let started = Instant::now();
+        let mut bar = ProgressBar::new(100);
+        let mut interval = INTERVAL_MIN;
+        loop {
+            // An error is retried: the member may be restarting, and the client then uses another.
+            let result = client.mesh_proxies().await.map(|status| WaitResult::of(&status, revision, started.elapsed()));
+            if let Ok(WaitResult { propagation, .. }) = &result {
+                let synced = propagation.synced;
+                let total = propagation.total();
+                bar.show(&format!("{synced} of {total} proxies"), (100 * synced / total.max(1)) as u64);
+            }
+            if result.as_ref().is_ok_and(WaitResult::is_final) || started.elapsed() >= self.timeout {
+                let unknown = |error| format!("revision {revision} is stored, but its proxies are unknown: {error}");
+                return result.map_err(|error| Failure::error(unknown(error)));
+            }
+            sleep(interval).await;
+            interval = INTERVAL_MAX.min(interval * 2);
+        }
+    }
+}
+
+impl WaitResult {
+    fn of(status: &ProxiesResponse, revision: i64, elapsed: Duration) -> Self {
+        let unresponsive = status.members.iter().filter(|member| !member.problem.is_empty());
+        let member_problems = unresponsive.map(member_problem).collect();
+        Self { revision, propagation: Propagation::of(status, revision), member_problems, elapsed }
+    }
+
+    fn is_final(&self) -> bool {
+        self.propagation.lagging.is_empty() && (self.member_problems.is_empty() || self.elapsed >= FAILOVER_TIME)
+    }
+
+    pub(super) fn print(&self, stdout: &mut dyn Write) -> io::Result<()> {
+        let Propagation { synced, lagging, rejecting } = &self.propagation;
+        for problem in &self.member_problems {
+            writeln!(io::stderr(), "warning: {problem}, so proxies that still use it are not counted")?;
+        }
+        for UnsyncedProxy { name, reason } in rejecting.iter().chain(lagging).take(NAMED_MAX) {
+            writeln!(io::stderr(), "{}", printable(&format!("proxy {name}: {reason}")))?;
+        }
+        let elapsed = format_duration(Duration::from_millis(self.elapsed.as_millis().try_into().unwrap_or(u64::MAX)));
+        writeln!(stdout, "live on {synced} of {} proxies after {elapsed}", self.propagation.total())
+    }
+
+    pub(super) fn document(&self) -> Value {
+        let list = |proxies: &[UnsyncedProxy]| -> Value {
+            proxies.iter().map(|proxy| json!({"name": proxy.name, "reason": proxy.reason})).collect()
+        };
+        let Propagation { synced, lagging, rejecting } = &self.propagation;
+        json!({
+            "synced": synced,
+            "lagging": list(lagging),
+            "rejecting": list(rejecting),
+            "memberProblems": self.member_problems,
+        })
+    }
+
+    /// Fails unless all proxies run the change.
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        let Propagation { lagging, rejecting, .. } = &self.propagation;
+        if lagging.is_empty() && rejecting.is_empty() {
+            return Ok(());
+        }
+        let text = format!(
+            "revision {} is stored, but not live everywhere: {} rejected it, {} lagging",
+            self.revision,
+            rejecting.len(),
+            lagging.len()
+        );
+        Err(Failure::error(text)
+            .hint("'meshstore mesh status' lists the proxies; 'meshstore mesh rollback' undoes a change"))
+    }
+}

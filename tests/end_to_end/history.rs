@@ -1,0 +1,170 @@
+//! `mesh history`, `diff`, `rollback` and `--wait` with a real server and real proxies.
+
+use std::{fs, path::Path};
+
+use client::{Client, Config, Get};
+use harness::{Mesh, eventually, free_port, quick_or_long};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::envoy::{envoy_binary, headers::start_proxy};
+
+fn route(timeout: &str) -> String {
+    format!(
+        "{{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {{name: ratings}}, \
+         spec: {{hosts: [ratings], http: [{{route: [{{destination: {{host: ratings}}}}], timeout: {timeout}}}]}}}}"
+    )
+}
+
+async fn json_of(mesh: &Mesh, args: &[&str]) -> Value {
+    serde_json::from_str(&mesh.mesh(&[args, &["-o", "json"]].concat()).await.unwrap()).unwrap()
+}
+
+/// The newest revision in the history.
+pub(crate) async fn latest(mesh: &Mesh) -> String {
+    json_of(mesh, &["history"]).await["entries"][0]["revision"].to_string()
+}
+
+/// Applies a document. Returns its revision.
+async fn apply(mesh: &Mesh, text: &str) -> String {
+    mesh.apply_text("change.yaml", text).await;
+    latest(mesh).await
+}
+
+/// Compacts the store's own history.
+async fn compact(mesh: &Mesh) {
+    let store = Client::connect(&Config::new([format!("http://{}", mesh.client_address())])).unwrap();
+    let revision = store.get(Get::key("any")).await.unwrap().revision;
+    let endpoint = format!("--endpoints=http://{}", mesh.client_address());
+    harness::run(harness::meshstore(), &["store", "compaction", &revision.to_string(), &endpoint]).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_revision_can_be_restored_after_compaction_and_a_restart() {
+    let mut mesh = Mesh::start(&[]).await;
+    mesh.apply_examples(&["services.yaml"]).await;
+    let routes = async |mesh: &Mesh, more: &[&str]| {
+        let found = json_of(mesh, &[&["get", "virtualservices"], more].concat()).await;
+        found["items"].as_array().unwrap().iter().map(|item| item["spec"].clone()).collect::<Vec<_>>()
+    };
+    let mut states = vec![(latest(&mesh).await, Vec::new())];
+    for timeout in [Some("1s"), Some("2s"), None, Some("3s")] {
+        match timeout {
+            Some(timeout) => mesh.apply_text("route.yaml", &route(timeout)).await,
+            None => drop(mesh.mesh(&["delete", "vs", "ratings", "-m", "not needed"]).await.unwrap()),
+        }
+        states.push((latest(&mesh).await, routes(&mesh, &[]).await));
+    }
+    compact(&mesh).await;
+    mesh.restart_server().await;
+
+    let deletion = &json_of(&mesh, &["history", "--only", "vs/ratings"]).await["entries"][1];
+    let facts = ["author", "source", "message"].map(|field| deletion[field].as_str().unwrap());
+    assert_eq!(facts, ["admin", "api", "not needed"]);
+    let diff = json_of(&mesh, &["diff", &states[4].0, &states[1].0]).await;
+    assert_eq!(diff["diffs"][0]["fields"], json!([{"field": "spec.http[0].timeout", "before": "3s", "after": "1s"}]));
+    for (revision, expected) in states.iter().chain(states.iter().rev()) {
+        assert_eq!(routes(&mesh, &["--revision", revision]).await, *expected, "at {revision}");
+        mesh.mesh(&["rollback", "--to", revision]).await.unwrap();
+        assert_eq!(routes(&mesh, &[]).await, *expected, "rolled back to {revision}");
+    }
+    for (revision, error) in [("1", "is not in the history"), ("99999", "there is no revision")] {
+        assert!(mesh.mesh(&["rollback", "--to", revision]).await.unwrap_err().contains(error), "{revision}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_overwrites_no_unseen_change_and_restores_no_access() {
+    let mesh = Mesh::start(&[]).await;
+    mesh.command("host", &["add", "vm", "--service-accounts", "web"]).await.unwrap();
+    let good = apply(&mesh, &route("1s")).await;
+    let seen = apply(&mesh, &route("2s")).await;
+    apply(&mesh, &route("3s")).await;
+    mesh.command("host", &["remove", "vm", "--reason", "stolen"]).await.unwrap();
+
+    let refused = mesh.mesh(&["rollback", "--to", &good, "--unchanged-since", &seen]).await.unwrap_err();
+    assert!(refused.contains("changed meanwhile"), "{refused}");
+    let result = json_of(&mesh, &["rollback", "--to", &good]).await;
+    assert_eq!(result["changes"].as_array().unwrap().len(), 1, "{result}");
+    assert!(result["warnings"].to_string().contains("HostGrant default/vm"), "{result}");
+    mesh.mesh(&["get", "hostgrant", "vm"]).await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_audit_log_has_each_event_once_and_no_secret() {
+    let mut mesh = Mesh::start(&[]).await;
+    let backend = |token: &str| {
+        format!(
+            "{{apiVersion: meshstore.io/v1, kind: TelemetryBackend, metadata: {{name: unused}}, \
+             spec: {{signals: [traces], otlp: {{endpoint: 'http://127.0.0.1:1', headers: {{authorization: {token}}}}}}}}}"
+        )
+    };
+    let first = apply(&mesh, &backend("s3cret-one")).await;
+    let second = apply(&mesh, &backend("s3cret-two")).await;
+    let token = fs::read_to_string(mesh.create_token("default/web", &[]).await).unwrap();
+    let sink = "{apiVersion: meshstore.io/v1, kind: TelemetryBackend, metadata: {name: audit}, \
+                spec: {signals: [audit], file: {path: audit.json}}}";
+    apply(&mesh, sink).await;
+    let file = mesh.path("data/telemetry/audit.json");
+    let exported = async |text: &str| {
+        eventually(text, || async { fs::read_to_string(&file).ok().filter(|all| all.contains(text)) }).await
+    };
+    exported("TelemetryBackend default/audit created").await;
+    mesh.command("identity", &["revoke", "default/web", "--reason", "leaked"]).await.unwrap();
+    exported("revoked the certificates of").await;
+    mesh.restart_server().await;
+    mesh.mesh(&["rollback", "--to", &first, "--only", "telemetrybackend/unused"]).await.unwrap();
+    let log = exported("to revision").await;
+    assert_eq!(log.matches("created a join token for").count(), 1, "{log}");
+
+    let diff = mesh.mesh(&["diff", &second]).await.unwrap();
+    assert!(diff.contains("only redacted values differ"), "{diff}");
+    let endpoint = format!("--endpoints=http://{}", mesh.client_address());
+    let stored = harness::run(harness::meshstore(), &["get", "--prefix", "/mesh/history/", &endpoint]).unwrap();
+    let history = mesh.mesh(&["history", "-o", "yaml"]).await.unwrap();
+    for text in [log, diff, stored, history, mesh.mesh(&["diff", &first]).await.unwrap()] {
+        assert!(!text.contains("s3cret") && !text.contains(token.trim()), "{text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wait_names_a_paused_proxy_and_an_envoy_that_rejects() {
+    let mut mesh = Mesh::start(&[]).await;
+    mesh.apply_examples(&["services.yaml"]).await;
+    let count = quick_or_long(3, 50);
+    for index in 0..count {
+        let outbound = format!("--http-outbound={}", free_port().port());
+        start_proxy(&mut mesh, "sidecar", &format!("app{index}"), None, &[outbound]).await;
+    }
+    let labels = "--labels=istio=ingressgateway".to_owned();
+    start_proxy(&mut mesh, "gateway", "edge", Some(Path::new(&envoy_binary())), &[labels]).await;
+    eventually("all proxies", || async {
+        (mesh.mesh(&["status"]).await.ok()?.matches("synced").count() == count + 1).then_some(())
+    })
+    .await;
+    let file = mesh.path("change.yaml");
+    let apply = async |text: &str, timeout: &str| {
+        fs::write(&file, text).unwrap();
+        mesh.mesh(&["apply", "-f", &file, "--wait", "--timeout", timeout]).await
+    };
+    let everywhere = format!("live on {0} of {0} proxies", count + 1);
+    assert!(apply(&route("1s"), "1m").await.unwrap().contains(&everywhere));
+
+    mesh.signal("app1-sidecar", Signal::STOP);
+    let lagging = apply(&route("2s"), "2s").await.unwrap_err();
+    mesh.signal("app1-sidecar", Signal::CONT);
+    assert!(lagging.contains("proxy default/app1-sidecar: has not acknowledged it"), "{lagging}");
+    let retried = apply(&route("2s"), "1m").await.unwrap();
+    assert!(retried.contains("unchanged") && retried.contains(&everywhere), "{retried}");
+
+    let good = latest(&mesh).await;
+    let gateway = format!(
+        "{{apiVersion: networking.istio.io/v1, kind: Gateway, metadata: {{name: edge}}, \
+         spec: {{selector: {{istio: ingressgateway}}, servers: [{{hosts: ['*'], port: {{number: {}, name: https, protocol: HTTPS}}, \
+         tls: {{mode: SIMPLE, serverCertificate: /missing.crt, privateKey: /missing.key}}}}]}}}}",
+        free_port().port()
+    );
+    let rejected = apply(&gateway, "1m").await.unwrap_err();
+    assert!(rejected.contains("proxy default/edge-gateway: rejected") && rejected.contains("/missing"), "{rejected}");
+    assert!(mesh.mesh(&["rollback", "--to", &good, "--wait"]).await.unwrap().contains(&everywhere));
+}
