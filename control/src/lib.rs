@@ -84,7 +84,7 @@ types::limits! {
         pub editor_written_bytes_max: u64 = 16 << 20,
         /// How long `mesh history` keeps a change or an audit event, and so how far `mesh rollback` can go back.
         pub change_history_retention: Duration = Duration::from_hours(30 * 24),
-        /// Maximum bytes of that history in the store, including replaced versions. Beyond that, or beyond 100,000 entries, the oldest are deleted.
+        /// Maximum bytes of that history in the store: an eighth each for changes and for audit events, the rest for replaced versions. Beyond its share, the oldest are deleted.
         pub change_history_bytes_max: usize = 256 << 20,
         /// Memory of one decoded request on the mesh port, estimated from its number of fields.
         pub decoded_bytes_max: usize = 64 << 20,
@@ -249,6 +249,7 @@ impl Control {
                 history,
                 budgets: api::WriteBudgets::new(&limits),
                 admission: api::Admission::default(),
+                history_admission: api::Admission::default(),
             },
             workloads: Workloads::new(workloads::Config {
                 client,

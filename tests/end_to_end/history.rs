@@ -1,11 +1,11 @@
 //! `mesh history`, `diff`, `rollback` and `--wait` with a real server and real proxies.
 
-use std::{fs, path::Path};
+use std::fs;
 
-use client::{Client, Config, Get};
-use harness::{Mesh, eventually, free_port, quick_or_long};
+use harness::{Mesh, eventually, free_port, meshstore, outcome, quick_or_long};
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use tokio::process::Command;
 
 use crate::envoy::{envoy_binary, headers::start_proxy};
 
@@ -31,12 +31,10 @@ async fn apply(mesh: &Mesh, text: &str) -> String {
     latest(mesh).await
 }
 
-/// Compacts the store's own history.
-async fn compact(mesh: &Mesh) {
-    let store = Client::connect(&Config::new([format!("http://{}", mesh.client_address())])).unwrap();
-    let revision = store.get(Get::key("any")).await.unwrap().revision;
-    let endpoint = format!("--endpoints=http://{}", mesh.client_address());
-    harness::run(harness::meshstore(), &["store", "compaction", &revision.to_string(), &endpoint]).unwrap();
+/// Runs a command of the key-value store.
+async fn store(mesh: &Mesh, args: &[&str]) -> String {
+    let endpoints = format!("--endpoints=http://{}", mesh.client_address());
+    outcome(Command::new(meshstore()).args(args).arg(endpoints)).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -55,7 +53,7 @@ async fn every_revision_can_be_restored_after_compaction_and_a_restart() {
         }
         states.push((latest(&mesh).await, routes(&mesh, &[]).await));
     }
-    compact(&mesh).await;
+    store(&mesh, &["store", "compaction", &latest(&mesh).await]).await;
     mesh.restart_server().await;
 
     let deletion = &json_of(&mesh, &["history", "--only", "vs/ratings"]).await["entries"][1];
@@ -119,8 +117,7 @@ async fn the_audit_log_has_each_event_once_and_no_secret() {
 
     let diff = mesh.mesh(&["diff", &second]).await.unwrap();
     assert!(diff.contains("only redacted values differ"), "{diff}");
-    let endpoint = format!("--endpoints=http://{}", mesh.client_address());
-    let stored = harness::run(harness::meshstore(), &["get", "--prefix", "/mesh/history/", &endpoint]).unwrap();
+    let stored = store(&mesh, &["get", "--prefix", "/mesh/history/"]).await;
     let history = mesh.mesh(&["history", "-o", "yaml"]).await.unwrap();
     for text in [log, diff, stored, history, mesh.mesh(&["diff", &first]).await.unwrap()] {
         assert!(!text.contains("s3cret") && !text.contains(token.trim()), "{text}");
@@ -137,7 +134,7 @@ async fn wait_names_a_paused_proxy_and_an_envoy_that_rejects() {
         start_proxy(&mut mesh, "sidecar", &format!("app{index}"), None, &[outbound]).await;
     }
     let labels = "--labels=istio=ingressgateway".to_owned();
-    start_proxy(&mut mesh, "gateway", "edge", Some(Path::new(&envoy_binary())), &[labels]).await;
+    start_proxy(&mut mesh, "gateway", "edge", Some(&envoy_binary()), &[labels]).await;
     eventually("all proxies", || async {
         (mesh.mesh(&["status"]).await.ok()?.matches("synced").count() == count + 1).then_some(())
     })

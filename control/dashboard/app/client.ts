@@ -12,6 +12,16 @@ export const unreachableSince = signal<number | null>(null);
 /** The message of the last poll's 5xx response; null if there was none. */
 export const memberFailure = signal<string | null>(null);
 
+/** A change needs this token beside the cookie. Unlike a cookie, the storage is private to this port of the host. */
+const WRITE_TOKEN = "x-write-token";
+let writeToken = globalThis.window?.localStorage?.getItem(WRITE_TOKEN) ?? "";
+
+function keepWriteToken(token: string | null) {
+  if (token === null) return;
+  writeToken = token;
+  localStorage.setItem(WRITE_TOKEN, token);
+}
+
 /** An error response of the member. */
 export class ApiError extends Error {
   constructor(
@@ -34,8 +44,9 @@ async function send(path: string, options: RequestInit): Promise<Response> {
     // The member accepts DELETE and the like only with a header that other sites cannot send.
     const response = await fetch(path, {
       ...options,
-      headers: { ...options.headers, "x-requested-with": "dashboard" },
+      headers: { ...options.headers, "x-requested-with": "dashboard", [WRITE_TOKEN]: writeToken },
     });
+    keepWriteToken(response.headers.get(WRITE_TOKEN));
     // A member returns its errors as JSON. Any other 5xx is from a proxy in front of a member that has stopped.
     const isMemberError = response.headers.get("content-type")?.startsWith("application/json");
     if (response.status >= 500 && !isMemberError) throw new Error(response.statusText);

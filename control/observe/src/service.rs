@@ -41,7 +41,7 @@ impl Observe for ObserveService {
         let peer = request.extensions().get().ok_or_else(|| Status::internal("the connection's peer is not known"))?;
         let SignInRequest { session: is_for_script, ttl_seconds } = *request.get_ref();
         let ttl = if ttl_seconds == 0 { SESSION_TTL } else { Duration::from_secs(ttl_seconds) };
-        let session = self.0.sessions.begin(peer, ttl, !is_for_script)?;
+        let session = self.0.sessions.begin(peer, ttl)?;
         let token = if is_for_script { session } else { self.0.sessions.link(session) };
         Ok(Response::new(SignInResponse { token, urls: self.0.dashboard.urls.clone() }))
     }

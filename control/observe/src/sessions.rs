@@ -5,6 +5,8 @@
 //! - Its token is the session itself, encrypted with the key that all members share. So it works on every member, also after
 //!   a restart, and signing in needs no quorum.
 //! - A link has a random token instead, which the member that issued it exchanges for a session once.
+//! - A session alone is read-only: a browser sends its cookie to every port of the host, and a script's token is stored in files. A change also
+//!   needs the session's write token, which only the response to a link has.
 //! - The store has one key for each user who has signed out. Its size is bounded: beyond that, the oldest sessions are invalidated, too.
 
 use std::{
@@ -30,6 +32,7 @@ const LINK_TTL: Duration = Duration::from_mins(10);
 pub(crate) const SESSION_TTL: Duration = Duration::from_hours(12);
 /// Domain separation: no other ciphertext decrypts as a session.
 const PURPOSE: &str = "dashboard session";
+const WRITE_PURPOSE: &str = "dashboard write token";
 const SIGN_OUTS_PREFIX: &str = "/mesh/sign-outs/";
 /// Unexpired sessions of one user that are recorded one by one as signed out.
 const SIGN_OUTS_MAX: usize = 100;
@@ -48,9 +51,6 @@ struct Claims {
     issued: u64,
     /// Seconds of Unix time.
     expires: u64,
-    /// Whether it may change the mesh. The token of a script is read-only: it lies in files such as Prometheus' configuration.
-    #[serde(default)]
-    may_write: bool,
 }
 
 impl Claims {
@@ -117,15 +117,15 @@ impl Sessions {
     }
 
     /// Starts a session for the user with this certificate. Returns its token.
-    pub(crate) fn begin(&self, peer: &PeerInfo, ttl: Duration, may_write: bool) -> Result<String, Status> {
+    pub(crate) fn begin(&self, peer: &PeerInfo, ttl: Duration) -> Result<String, Status> {
         let (Some(user), Some(serial), Some(not_after)) = (&peer.spiffe_id, peer.serial, peer.not_after) else {
             return Err(Status::unauthenticated("a session requires a client certificate of the mesh"));
         };
         let lifetime = ttl.min(not_after.duration_since(std::time::SystemTime::now()).unwrap_or_default());
         let now = unix_time();
         let issued = u64::try_from(now.as_nanos()).unwrap_or(u64::MAX);
-        let expires = (now + lifetime).as_secs();
-        let claims = Claims { user: user.to_string(), serial, root: peer.root.0, issued, expires, may_write };
+        let claims =
+            Claims { user: user.to_string(), serial, root: peer.root.0, issued, expires: (now + lifetime).as_secs() };
         let claims = serde_json::to_vec(&claims).expect("numbers and strings are written as JSON");
         let token = self.cipher.encrypt(PURPOSE, &claims).map_err(|error| Status::internal(error.to_string()))?;
         Ok(BASE64_URL_SAFE_NO_PAD.encode(token))
@@ -158,9 +158,15 @@ impl Sessions {
         (!is_invalid).then_some(user)
     }
 
-    /// Whether a valid session may make the changes that the role of its user allows.
-    pub(crate) fn may_write(&self, session: &str) -> bool {
-        self.claims(session).is_some_and(|claims| claims.may_write)
+    /// The token with which a session may make the changes that the role of its user allows.
+    pub(crate) fn write_token(&self, session: &str) -> Option<String> {
+        Some(BASE64_URL_SAFE_NO_PAD.encode(self.cipher.encrypt(WRITE_PURPOSE, session.as_bytes()).ok()?))
+    }
+
+    /// Whether `token` is the write token of this session.
+    pub(crate) fn may_write(&self, session: &str, token: &[u8]) -> bool {
+        let encrypted = BASE64_URL_SAFE_NO_PAD.decode(token).unwrap_or_default();
+        self.cipher.decrypt(WRITE_PURPOSE, &encrypted).is_ok_and(|of| of == session.as_bytes())
     }
 
     /// Invalidates a session on all members.

@@ -72,6 +72,14 @@ pub(super) struct Response {
     pub(super) removed: Vec<String>,
 }
 
+/// A response that waits for its ACK or NACK.
+#[derive(Clone, Debug)]
+struct Unacked {
+    nonce: String,
+    revision: Revision,
+    resources: Vec<Arc<EncodedResource>>,
+}
+
 /// The resource that a client has under a name, or will have when the responses in flight arrive. `None`: some other
 /// content, from an earlier stream or subscription.
 type ClientResource = Option<Arc<EncodedResource>>;
@@ -93,7 +101,9 @@ struct Subscription {
     /// Whether the client waits for a response, even an empty one.
     needs_response: bool,
     /// The nonces and revisions of the responses without an ACK or NACK.
-    unacked: VecDeque<(String, Revision)>,
+    unacked: VecDeque<Unacked>,
+    /// The resources of the last NACK, until it is resolved.
+    nacked: Vec<Arc<EncodedResource>>,
     progress: Progress,
     /// `None` if all resources have to be compared.
     compared: Option<DiffBase>,
@@ -300,7 +310,7 @@ impl Session {
         }
         let subscription = self.subscription(resource_type);
         subscription.needs_response = false;
-        subscription.unacked.push_back((nonce.clone(), revision));
+        subscription.unacked.push_back(Unacked { nonce: nonce.clone(), revision, resources: resources.clone() });
         subscription.progress.sent = Some(revision);
         Response { resource_type, nonce, revision, resources, removed }
     }
@@ -373,12 +383,26 @@ impl Subscription {
 
     /// Handles the ACK or NACK in a request. An unknown or stale nonce is ignored.
     fn handle_ack(&mut self, request: &Request) {
-        let Some(at) = self.unacked.iter().position(|(nonce, _)| *nonce == request.nonce) else { return };
+        let Some(at) = self.unacked.iter().position(|response| response.nonce == request.nonce) else { return };
         // An ACK or NACK also covers earlier responses, which clients may leave unacknowledged.
-        let Some((_, revision)) = self.unacked.drain(..=at).next_back() else { return };
-        self.progress.rejected = request.error.clone().map(|reason| (revision, reason));
-        if request.error.is_none() {
-            self.progress.acknowledged = Some(revision);
+        let Some(Unacked { revision, resources, .. }) = self.unacked.drain(..=at).next_back() else { return };
+        if let Some(reason) = &request.error {
+            self.progress.rejected = Some((revision, reason.clone()));
+            self.nacked = resources;
+            return;
+        }
+        self.progress.acknowledged = Some(revision);
+        // A NACK does not say which resource is bad, so a change of any of them may be the fix. The ACK of other resources is not.
+        let is_unchanged = |nacked: &Arc<EncodedResource>| {
+            self.client_resources
+                .get(&nacked.name)
+                .and_then(Option::as_ref)
+                .is_some_and(|sent| sent.version == nacked.version)
+        };
+        let is_retried = |nacked: &Arc<EncodedResource>| resources.iter().any(|acked| acked.name == nacked.name);
+        if self.nacked.is_empty() || self.nacked.iter().any(|nacked| !is_unchanged(nacked) || is_retried(nacked)) {
+            self.progress.rejected = None;
+            self.nacked = Vec::new();
         }
     }
 

@@ -11,7 +11,7 @@ use tonic::Status;
 use types::{KeyRange, Revision};
 
 use super::{MeshApi, wire};
-use crate::{config_store::blocking, status::status};
+use crate::{config_store::blocking, history::is_reported, status::status};
 
 /// Maximum number of unreadable resources that one response reports.
 const UNREADABLE_MAX: usize = 100;
@@ -68,10 +68,17 @@ async fn read_from_history(
 ) -> Result<(Option<Revision>, Vec<KeyValue>), ClientError> {
     let index = api.history.index().await?;
     let is_wanted = |key: &Key| ranges.iter().any(|range| range.contains(key.path().as_bytes()));
-    let undone = api.history.undo(&index, revision, is_wanted).await?;
+    let undone = api.history.undo(&index, [revision, index.revision], &api.cipher, is_wanted).await?;
     let (_, mut values) = read(api, ranges, Some(index.revision)).await?;
-    values.retain(|kv| kv.mod_revision <= revision);
-    values.extend(undone.into_values().filter_map(|undo| undo.replaced));
+    // Without a record, other kinds have changed only in their status.
+    let has_same_content = |kv: &KeyValue| {
+        kv.create_revision <= revision
+            && Key::parse(&kv.key).is_some_and(|key| !is_reported(&key) && !undone.contains_key(&key))
+    };
+    values.retain(|kv| kv.mod_revision <= revision || has_same_content(kv));
+    for undo in undone.into_values() {
+        values.extend(undo.replaced?);
+    }
     Ok((Some(revision), values))
 }
 

@@ -48,6 +48,8 @@ pub struct MeshApi {
     pub(crate) history: History,
     pub(crate) budgets: WriteBudgets,
     pub(crate) admission: Admission,
+    /// For reads of the history, which may be long and must not delay changes.
+    pub(crate) history_admission: Admission,
 }
 
 #[tonic::async_trait]
@@ -66,7 +68,7 @@ impl Mesh for MeshApi {
         }
         // It may have to read the whole history.
         let api = self.clone();
-        self.admission.run(&user, async move { get::get(&api, request).await }).await.map(Response::new)
+        self.history_admission.run(&user, async move { get::get(&api, request).await }).await.map(Response::new)
     }
 
     async fn history(&self, request: Request<HistoryRequest>) -> Result<Response<HistoryResponse>, Status> {

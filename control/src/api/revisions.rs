@@ -11,7 +11,9 @@ use proto::mesh::{
     ApplyResponse, DiffRequest, DiffResponse, HistoryEntry, HistoryRequest, HistoryResponse, ResourceDiff,
     ResourceName, RollbackRequest, RollbackResponse,
 };
-use resources::{Diagnostic, KUBERNETES_CONTROLLER, Key, Kind, KindFilter, Owner, Record};
+use resources::{
+    Diagnostic, KUBERNETES_CONTROLLER, Key, Kind, KindFilter, Owner, Record, Spec, kinds::telemetry_backend::Signal,
+};
 use tonic::Status;
 use types::{Revision, SpiffeId, UserRole};
 
@@ -29,8 +31,15 @@ const ENTRIES_MAX: usize = 1000;
 /// The resources of one entry that a response names.
 const CHANGES_MAX: usize = 100;
 /// The kinds that give an identity access to the mesh or to an API.
-const ACCESS_KINDS: [Kind; 6] =
-    [Kind::ApiClient, Kind::ApiKey, Kind::ClusterPeer, Kind::EditorGrant, Kind::HostGrant, Kind::RegistrationEntry];
+const ACCESS_KINDS: [Kind; 7] = [
+    Kind::ApiClient,
+    Kind::ApiKey,
+    Kind::ClusterPeer,
+    Kind::EditorGrant,
+    Kind::HostGrant,
+    Kind::RegistrationEntry,
+    Kind::WorkloadGroup,
+];
 
 impl MeshApi {
     /// The newest entries of the history. Only an administrator gets audit events.
@@ -58,7 +67,7 @@ impl MeshApi {
             entries.truncate(limit);
             Ok(HistoryResponse { entries, more })
         };
-        self.admission.run(user, call).await
+        self.history_admission.run(user, call).await
     }
 
     /// How the configuration at one revision differs from that at another, which may be the earlier one.
@@ -72,7 +81,7 @@ impl MeshApi {
         let filter = ResourceFilter::parse(request.filter)?;
         let api = self.clone();
         let call = async move { api.compare(from, to, &filter).await.map_err(|error| status(&error)) };
-        Ok(DiffResponse { diffs: self.admission.run(user, call).await? })
+        Ok(DiffResponse { diffs: self.history_admission.run(user, call).await? })
     }
 
     /// Restores resources as they were at a revision, all of them or none.
@@ -92,17 +101,20 @@ impl MeshApi {
     ) -> Result<Vec<ResourceDiff>, ClientError> {
         let index = self.history.index().await?;
         let to = to.unwrap_or(index.revision);
-        let mut later = self.history.undo(&index, from.max(to), |key| filter.matches(key)).await?;
-        let earlier = self.history.undo(&index, from.min(to), |key| filter.matches(key)).await?;
+        let earlier = self.history.undo(&index, [from.min(to), from.max(to)], &self.cipher, |key| filter.matches(key));
+        let earlier = earlier.await?;
+        let later =
+            self.history.undo(&index, [from.max(to), index.revision], &self.cipher, |key| earlier.contains_key(key));
+        let mut later = later.await?;
         let mut current = self.current(&index, earlier.keys().filter(|key| !later.contains_key(key))).await?;
         let cipher = self.cipher.clone();
         let compare = move |(key, undo): (Key, Undo)| {
-            let new = later.remove(&key).map_or_else(|| current.remove(&key), |undo| undo.replaced);
-            let values = if from <= to { [undo.replaced, new] } else { [new, undo.replaced] };
+            let new = later.remove(&key).map_or_else(|| Ok(current.remove(&key)), |undo| undo.replaced)?;
+            let values = if from <= to { [undo.replaced?, new] } else { [new, undo.replaced?] };
             let [before, after] = values.map(|value| cipher.read(&value?));
-            diff(&key, before.as_ref(), after.as_ref())
+            Ok(diff(&key, before.as_ref(), after.as_ref()))
         };
-        blocking(move || earlier.into_iter().filter_map(compare).collect()).await
+        blocking(move || earlier.into_iter().map(compare).filter_map(Result::transpose).collect()).await?
     }
 
     async fn roll_back(self, user: SpiffeId, request: RollbackRequest) -> Result<RollbackResponse, Status> {
@@ -135,19 +147,19 @@ impl MeshApi {
         filter: &ResourceFilter,
         unchanged_since: Option<Revision>,
     ) -> Result<RollbackPlan, ClientError> {
-        let undone = self.history.undo(index, to, |key| filter.matches(key)).await?;
+        let undone = self.history.undo(index, [to, index.revision], &self.cipher, |key| filter.matches(key)).await?;
         let mut current = self.current(index, undone.keys()).await?;
         let cipher = self.cipher.clone();
         blocking(move || {
             let mut plan = RollbackPlan::default();
             for (key, Undo { replaced, last_changed }) in undone {
-                let [now, then] = [current.remove(&key), replaced].map(|value| cipher.read(&value?));
+                let [now, then] = [current.remove(&key), replaced?].map(|value| cipher.read(&value?));
                 let conflict = unchanged_since.is_some_and(|since| last_changed > since).then_some(last_changed);
                 plan.add(key, now.as_ref(), then, conflict);
             }
-            plan
+            Ok(plan)
         })
-        .await
+        .await?
     }
 
     /// The values of some resources at the revision of `index`.
@@ -196,6 +208,9 @@ impl RollbackPlan {
             let message = "not rolled back: a rollback leaves credentials and grants as they are";
             return self.skipped.push(diagnostic(message.to_owned(), ""));
         }
+        if now.is_some_and(exports_audit_log) {
+            return self.skipped.push(diagnostic("not rolled back: it exports the audit log".to_owned(), ""));
+        }
         if let Some(changed) = conflict {
             let message = format!("it was changed meanwhile, at revision {changed}");
             return self.errors.push(diagnostic(message, "review the rollback again"));
@@ -212,6 +227,11 @@ impl RollbackPlan {
         self.changes.push(change.if_revision(now.map(|record| record.version.modified)));
         self.diffs.push(diff);
     }
+}
+
+fn exports_audit_log(record: &Record) -> bool {
+    let spec = record.content.as_ref().map(|resource| &resource.spec);
+    matches!(spec, Ok(Spec::TelemetryBackend(backend)) if backend.signals.contains(&Signal::Audit))
 }
 
 /// `None` if both are the same.

@@ -207,7 +207,7 @@ impl ConfigStore {
                 return Ok(Some(plan.outcome(&batches, &[])));
             }
             if let Some(revisions) =
-                store(&self.client, &batches, Guard::ValidatedAt(validated), &planner.attribution).await?
+                store(&self.client, &batches, Guard::ValidatedAt(validated), &planner.attribution, &self.cipher).await?
             {
                 if plan.writes.len() >= MANY_WRITES {
                     // The change is stored. If indexing fails, the next commit says so.
@@ -228,7 +228,9 @@ impl ConfigStore {
         for _ in 0..ATTEMPTS {
             let plan = self.plan(planner, Planner::per_object).await?;
             let batches = batches(&plan.writes, self.txn_ops_max.saturating_sub(fence.len().max(OPS_PER_ENTRY)));
-            if let Some(revisions) = store(&self.client, &batches, Guard::Fence(fence), &planner.attribution).await? {
+            if let Some(revisions) =
+                store(&self.client, &batches, Guard::Fence(fence), &planner.attribution, &self.cipher).await?
+            {
                 return Ok(Some(plan.outcome(&batches, &revisions)));
             }
             if !self.client.txn(fence.iter().cloned().fold(Txn::new(), Txn::when)).await?.succeeded {

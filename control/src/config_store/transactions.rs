@@ -8,7 +8,10 @@ use client::{Client, ClientError, Compare, CompareResult, Comparison, Get, KeyVa
 use resources::Key;
 use types::{LeaseId, Revision, names::LAST_CHANGE_KEY};
 
-use crate::history::{Attribution, RecordedChange};
+use crate::{
+    Cipher,
+    history::{Attribution, RecordedChange},
+};
 
 /// Maximum number of bytes of keys and values in one transaction. A member accepts 7 MiB from its control plane.
 pub(super) const TXN_BYTES_MAX: usize = 6 << 20;
@@ -81,11 +84,12 @@ pub(super) async fn store(
     batches: &[&[Write]],
     guard: Guard<'_>,
     attribution: &Attribution,
+    cipher: &Cipher,
 ) -> Result<Option<Vec<Revision>>, ClientError> {
     let mut revisions = Vec::new();
     for batch in batches {
         let recorded: Vec<_> = batch.iter().filter_map(Write::recorded).collect();
-        let entry = attribution.operations(&recorded, String::new());
+        let entry = attribution.record_changes(&recorded, cipher);
         let txn = entry.into_iter().fold(transaction(batch, guard, revisions.last().copied()), Txn::then);
         let reason = match client.txn(txn).await {
             Ok(response) if response.succeeded => {

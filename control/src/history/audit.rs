@@ -34,8 +34,7 @@ impl History {
     }
 
     pub(super) async fn record_event(&self, author: Author, event: String) -> Result<(), ClientError> {
-        let operations = Attribution::from(author).operations(&[], event);
-        self.client.txn(operations.into_iter().fold(Txn::new(), Txn::then)).await.map(drop)
+        self.client.txn(Txn::new().then(Attribution::from(author).record_event(event))).await.map(drop)
     }
 }
 

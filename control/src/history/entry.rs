@@ -9,10 +9,13 @@ use proto::mesh::{self, HistoryEntry, ReplacedVersion, ReplacedVersions, change:
 use resources::{Author, Key, Kind};
 use types::SpiffeId;
 
+use crate::Cipher;
+
 /// The prefix of the [`HistoryEntry`]s.
 pub(super) const ENTRIES: &str = "/mesh/history/entries/";
-/// The prefix of their [`ReplacedVersions`], which only a diff or a rollback reads.
-const VERSIONS: &str = "/mesh/history/versions/";
+/// The prefix of their [`ReplacedVersions`], which only a diff or a rollback reads. They are encrypted: a change may have
+/// removed a credential from a resource, and clients of the store can read `/mesh/`.
+pub(super) const VERSIONS: &str = "/mesh/history/versions/";
 /// The operations that an entry adds to a transaction.
 pub(crate) const OPS_PER_ENTRY: usize = 2;
 /// The longest message of an author.
@@ -59,35 +62,41 @@ impl Attribution {
 
     /// Whether this author's changes of a resource go into the history.
     pub(crate) fn records(&self, key: &Key) -> bool {
-        let is_reported = |kind: Kind| {
-            kind.is_imported() || matches!(kind, Kind::WorkloadEntry | Kind::EndpointSlice | Kind::Endpoints)
-        };
         let is_controller = matches!(self.author, Author::Controller(_));
-        self.source.is_some() && !(is_controller && key.id().is_some_and(|id| is_reported(id.kind)))
+        self.source.is_some() && !(is_controller && is_reported(key))
     }
 
-    /// The operations that record these changes, or an event. None if there is nothing to record.
-    pub(crate) fn operations(&self, changes: &[RecordedChange<'_>], event: String) -> Vec<Op> {
-        if changes.is_empty() && event.is_empty() {
+    /// The operations that record these changes.
+    pub(crate) fn record_changes(&self, changes: &[RecordedChange<'_>], cipher: &Cipher) -> Vec<Op> {
+        if changes.is_empty() {
             return Vec::new();
         }
-        let time = unix_micros(SystemTime::now());
-        let entry = HistoryEntry {
-            time,
+        let entry = HistoryEntry { changes: changes.iter().map(RecordedChange::summary).collect(), ..self.entry() };
+        let versions = ReplacedVersions { versions: changes.iter().filter_map(RecordedChange::version).collect() };
+        let id = EntryId::new(&entry, versions.encoded_len());
+        let key = id.versions_key();
+        // Without a key for secrets, the change is recorded but cannot be undone.
+        let encrypted = (id.versions_bytes > 0).then(|| cipher.encrypt(&key, &versions.encode_to_vec()).ok()).flatten();
+        [Op::put(id.entry_key(), entry.encode_to_vec())]
+            .into_iter()
+            .chain(encrypted.map(|value| Op::put(key, value)))
+            .collect()
+    }
+
+    /// The operation that records an audit event.
+    pub(super) fn record_event(&self, event: String) -> Op {
+        let entry = HistoryEntry { event, ..self.entry() };
+        Op::put(EntryId::new(&entry, 0).entry_key(), entry.encode_to_vec())
+    }
+
+    fn entry(&self) -> HistoryEntry {
+        HistoryEntry {
+            time: unix_micros(SystemTime::now()),
             author: self.author_name(),
             source: self.source.clone().unwrap_or_default(),
             message: self.message.clone(),
-            changes: changes.iter().map(RecordedChange::summary).collect(),
-            event,
             ..HistoryEntry::default()
-        };
-        let versions = ReplacedVersions { versions: changes.iter().filter_map(RecordedChange::version).collect() };
-        let id = EntryId { time, bytes: entry.encoded_len() + versions.encoded_len(), nonce: rand::random() };
-        let mut operations = vec![Op::put(id.entry_key(), entry.encode_to_vec())];
-        if !versions.versions.is_empty() {
-            operations.push(Op::put(id.versions_key(), versions.encode_to_vec()));
         }
-        operations
     }
 
     fn author_name(&self) -> String {
@@ -102,6 +111,13 @@ impl Attribution {
             Author::Unknown(author) => author.to_string(),
         }
     }
+}
+
+/// Whether a resource is of a kind that workloads, Kubernetes or other clusters report, without a record.
+pub(crate) fn is_reported(key: &Key) -> bool {
+    key.id().is_some_and(|id| {
+        id.kind.is_imported() || matches!(id.kind, Kind::WorkloadEntry | Kind::EndpointSlice | Kind::Endpoints)
+    })
 }
 
 /// The change of one resource.
@@ -135,22 +151,34 @@ impl RecordedChange<'_> {
 
 /// The name of an entry in its keys. It has all that retention needs, so that reads no value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
-#[display("{time}-{bytes}-{nonce}")]
+#[display("{time}-{is_event}-{entry_bytes}-{versions_bytes}-{nonce}")]
 pub(super) struct EntryId {
     /// Unix time in microseconds.
     pub(super) time: i64,
-    /// The size of the entry and of its replaced versions.
-    pub(super) bytes: usize,
+    /// An audit event, not a change.
+    pub(super) is_event: bool,
+    pub(super) entry_bytes: usize,
+    pub(super) versions_bytes: usize,
     /// Distinguishes the entries of members that write at the same time.
     nonce: u32,
 }
 
 impl EntryId {
+    fn new(entry: &HistoryEntry, versions_bytes: usize) -> Self {
+        let is_event = entry.changes.is_empty();
+        Self { time: entry.time, is_event, entry_bytes: entry.encoded_len(), versions_bytes, nonce: rand::random() }
+    }
+
+    /// Parses the key of an entry, or of its versions.
     pub(super) fn parse(key: &[u8]) -> Option<Self> {
-        let mut parts = std::str::from_utf8(key).ok()?.strip_prefix(ENTRIES)?.splitn(3, '-');
-        let time = parts.next()?.parse().ok()?;
-        let bytes = parts.next()?.parse().ok()?;
-        Some(Self { time, bytes, nonce: parts.next()?.parse().ok()? })
+        let mut parts = std::str::from_utf8(key).ok()?.rsplit('/').next()?.split('-');
+        Some(Self {
+            time: parts.next()?.parse().ok()?,
+            is_event: parts.next()?.parse().ok()?,
+            entry_bytes: parts.next()?.parse().ok()?,
+            versions_bytes: parts.next()?.parse().ok()?,
+            nonce: parts.next()?.parse().ok()?,
+        })
     }
 
     pub(super) fn entry_key(&self) -> String {
@@ -159,10 +187,6 @@ impl EntryId {
 
     pub(super) fn versions_key(&self) -> String {
         format!("{VERSIONS}{self}")
-    }
-
-    pub(super) fn deletions(&self) -> [Op; OPS_PER_ENTRY] {
-        [Op::delete(self.entry_key()), Op::delete(self.versions_key())]
     }
 }
 

@@ -167,7 +167,7 @@ pub struct HistoryEntry {
     #[prost(string, tag = "8")]
     pub event: ::prost::alloc::string::String,
 }
-/// The values that a transaction has replaced, as the store had them: those of confidential kinds are encrypted. Only stored.
+/// The values that a transaction has replaced, as the store had them. It is stored encrypted, and never sent.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReplacedVersions {
     #[prost(message, repeated, tag = "1")]

@@ -19,11 +19,16 @@ const NAMED_MAX: usize = 3;
 #[derive(Debug, clap::Args)]
 struct ResourceFlags {
     /// Only this kind, or this resource
-    #[arg(long, value_name = "KIND[/NAME]")]
+    #[arg(long, value_name = "KIND[/NAME]", value_parser = selection)]
     only: Option<String>,
     /// Only this namespace [default: all; with --only KIND/NAME, default]
-    #[arg(short, long)]
+    #[arg(short, long, value_parser = selection)]
     namespace: Option<String>,
+}
+
+/// An unset shell variable must not widen a rollback to the whole mesh.
+fn selection(text: &str) -> Result<String, &'static str> {
+    if text.split('/').any(str::is_empty) { Err("it has an empty name") } else { Ok(text.to_owned()) }
 }
 
 impl ResourceFlags {
@@ -99,7 +104,7 @@ pub(crate) struct DiffArgs {
   meshstore mesh rollback --to 140 -m 'reviews v3 fails' --wait
   meshstore mesh rollback --to 140 --only virtualservice/reviews
 
-It undoes every later change of the selected resources, all of them or none. API clients and keys, grants, peers and
+It undoes every later change of the selected resources, as one change. API clients and keys, grants, peers and
 what is mirrored from Kubernetes stay as they are.")]
 pub(crate) struct RollbackArgs {
     /// The revision to restore: the last good one

@@ -54,13 +54,14 @@ impl ChangeResult {
         wait: &WaitFlags,
         output: Output,
     ) -> Result<(), Failure> {
-        // An unchanged resource is live when its last change is, so a retried command waits too.
-        let resources = self.changes.iter().filter_map(|change| change.resource.as_ref());
-        let newest = resources.map(|resource| resource.mod_revision).max().filter(|_| !self.dry_run);
-        let Some(revision) = newest.filter(|_| wait.is_set()) else {
+        if !wait.is_set() || self.dry_run || !self.errors.is_empty() || (self.changes.is_empty() && !self.may_be_empty)
+        {
             self.warnings.extend(rejections::of(client, &self.changes, self.revision).await);
             return self.print(output);
-        };
+        }
+        // An unchanged resource is live when its last change is, so a retried command waits too.
+        let resources = self.changes.iter().filter_map(|change| change.resource.as_ref());
+        let revision = resources.map(|resource| resource.mod_revision).max();
         if matches!(output, Output::Table | Output::Wide) {
             self.print_lines(&mut io::stdout())?;
         }

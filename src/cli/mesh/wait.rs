@@ -47,21 +47,24 @@ impl WaitFlags {
         self.wait
     }
 
-    /// Fails only if no member responds.
-    pub(super) async fn wait_for(&self, client: &Client, revision: i64) -> Result<WaitResult, Failure> {
+    /// `None` is the newest revision of the configuration. Fails only if no member responds.
+    pub(super) async fn wait_for(&self, client: &Client, mut revision: Option<i64>) -> Result<WaitResult, Failure> {
         let started = Instant::now();
         let mut bar = ProgressBar::new(100);
         let mut interval = INTERVAL_MIN;
         loop {
             // An error is retried: the member may be restarting, and the client then uses another.
-            let result = client.mesh_proxies().await.map(|status| WaitResult::of(&status, revision, started.elapsed()));
+            let result = client.mesh_proxies().await.map(|status| {
+                let revision = *revision.get_or_insert(status.revisions.last().copied().unwrap_or_default());
+                WaitResult::of(&status, revision, started.elapsed())
+            });
             if let Ok(WaitResult { propagation, .. }) = &result {
                 let synced = propagation.synced;
                 let total = propagation.total();
                 bar.show(&format!("{synced} of {total} proxies"), (100 * synced / total.max(1)) as u64);
             }
             if result.as_ref().is_ok_and(WaitResult::is_final) || started.elapsed() >= self.timeout {
-                let unknown = |error| format!("revision {revision} is stored, but its proxies are unknown: {error}");
+                let unknown = |error| format!("the change is stored, but the state of the proxies is unknown: {error}");
                 return result.map_err(|error| Failure::error(unknown(error)));
             }
             sleep(interval).await;

@@ -71,7 +71,7 @@ const PATHS: &[(&str, &str)] = &[
     ("/v1/mesh/changes/{revision}", "vea"),
     ("/v1/mesh/graph", "vea"),
     // It takes only POST. `dashboard_api.rs` checks which sessions may send that.
-    ("/v1/mesh/rollback", "vea"),
+    ("/v1/mesh/rollback", "lrvea"),
     ("/v1/mesh/search", "vea"),
     ("/v1/mesh/services", "vea"),
     ("/v1/mesh/services/{namespace}/{name}", "vea"),

@@ -86,7 +86,7 @@ function Details({ change }: { change: ConfigChange }) {
       ))}
       {error && <p class="note failing">{error.message}</p>}
       {diffs && <Diffs diffs={diffs} />}
-      {session.value?.mayWrite && <Rollback to={change.revision - 1} />}
+      {session.value?.mayWrite && <Rollback to={change.revision - 1} namespace={change.namespace} />}
     </div>
   );
 }

@@ -4,7 +4,8 @@ import type { RollbackResult } from "../api.generated";
 import { fetchJson } from "../client";
 import { Diffs } from "./diffs";
 
-export function Rollback({ to }: { to: number }) {
+/** An empty `namespace` means the whole mesh. */
+export function Rollback({ to, namespace }: { to: number; namespace: string }) {
   const [result, setResult] = useState<RollbackResult>();
   const [failure, setFailure] = useState("");
   const [isPending, setPending] = useState(false);
@@ -13,7 +14,7 @@ export function Rollback({ to }: { to: number }) {
     setFailure("");
     try {
       const request = { method: "POST", headers: { "content-type": "application/json" } };
-      setResult(await fetchJson("/v1/mesh/rollback", { ...request, body: JSON.stringify({ to, ...fields }) }));
+      setResult(await fetchJson("/v1/mesh/rollback", { ...request, body: JSON.stringify({ to, namespace, ...fields }) }));
     } catch (error) {
       setFailure(error instanceof Error ? error.message : String(error));
     }
@@ -39,7 +40,7 @@ export function Rollback({ to }: { to: number }) {
       {result?.errors.length === 0 && !isConfirmable && <p role="status">There is nothing to roll back.</p>}
       {isConfirmable ? (
         <form class="note rollback" onSubmit={confirm}>
-          <p>This undoes the change above and all later ones:</p>
+          <p>This undoes the change above and all later ones{namespace && ` in the namespace ${namespace}`}:</p>
           <Diffs diffs={result.diffs} />
           <div class="controls">
             <label>

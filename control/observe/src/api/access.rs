@@ -12,10 +12,10 @@ use axum::{
     middleware::Next,
     response::{IntoResponse, Response},
 };
-use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, header};
 use serde::Deserialize;
 use tls::PeerInfo;
-use types::SpiffeId;
+use types::{SpiffeId, UserRole};
 
 use super::error::ApiError;
 use crate::{
@@ -32,7 +32,12 @@ pub(super) struct OverTls(pub(super) bool);
 pub(super) struct SignedIn {
     pub(super) user: Option<SpiffeId>,
     pub(super) session: Option<String>,
+    /// Whether the request has the session's write token, and its user is at least an editor.
+    pub(super) may_write: bool,
 }
+
+/// The header with a session's write token: in the response to signing in, and in later requests.
+const WRITE_TOKEN: HeaderName = HeaderName::from_static("x-write-token");
 
 /// Allows Prometheus on the member's own host without a session. Elsewhere it needs the token of a session, since
 /// metrics reveal the service graph.
@@ -52,7 +57,7 @@ pub(super) async fn require_session(
 ) -> Result<Response, ApiError> {
     let is_open = shared.dashboard.open_on_loopback && is_from_loopback(&request);
     let token = session(request.headers(), request.uri()).map(str::to_owned);
-    let signed_in = if is_open { Some(SignedIn::default()) } else { shared.signed_in(token).await };
+    let signed_in = if is_open { Some(SignedIn::default()) } else { shared.signed_in(token, request.headers()).await };
     let Some(signed_in) = signed_in else {
         let text =
             "sign in first: 'meshstore dashboard' prints a link, and 'meshstore dashboard --token' a token for scripts";
@@ -73,8 +78,12 @@ fn is_csrf_safe(headers: &HeaderMap) -> bool {
 }
 
 impl ObserveState {
-    async fn signed_in(&self, session: Option<String>) -> Option<SignedIn> {
-        Some(SignedIn { user: Some(self.sessions.user(session.as_deref()?).await?), session })
+    async fn signed_in(&self, session: Option<String>, headers: &HeaderMap) -> Option<SignedIn> {
+        let session = session?;
+        let user = self.sessions.user(&session).await?;
+        let may_write = user.user().is_some_and(|(role, _)| role >= UserRole::Editor)
+            && headers.get(WRITE_TOKEN).is_some_and(|token| self.sessions.may_write(&session, token.as_bytes()));
+        Some(SignedIn { user: Some(user), session: Some(session), may_write })
     }
 }
 
@@ -118,9 +127,9 @@ pub(super) async fn sign_in(
         ApiError::new(StatusCode::UNAUTHORIZED, text)
     })?;
     let cookie = cookie(&cookie_name(&headers, &uri), &session, SESSION_TTL.as_secs(), secure);
-    let signed_in = shared.signed_in(Some(session)).await.unwrap_or_default();
-    let described = super::handlers::session(State(shared), axum::Extension(signed_in)).await;
-    Ok(([(header::SET_COOKIE, cookie)], described).into_response())
+    let write_token = shared.sessions.write_token(&session).unwrap_or_default();
+    let described = super::handlers::session(State(shared), axum::Extension(SignedIn::default())).await;
+    Ok(([(header::SET_COOKIE, cookie), (WRITE_TOKEN, write_token)], described).into_response())
 }
 
 pub(super) async fn sign_out(

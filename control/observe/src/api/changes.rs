@@ -2,9 +2,9 @@
 //!
 //! - All sessions read the history as a viewer does, so they share cached responses. Audit events are left out.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
-use ::types::{SYSTEM_NAMESPACE, SpiffeId, UserRole};
+use ::types::{SYSTEM_NAMESPACE, SpiffeId};
 use axum::{
     Extension, Json,
     extract::{
@@ -14,7 +14,7 @@ use axum::{
     response::Response,
 };
 use http::StatusCode;
-use proto::mesh::{self, DiffRequest, HistoryEntry, HistoryRequest, ProxiesResponse, RollbackRequest};
+use proto::mesh::{self, DiffRequest, HistoryEntry, HistoryRequest, ProxiesResponse, ResourceName, RollbackRequest};
 use serde::Deserialize;
 
 use super::{
@@ -67,6 +67,7 @@ pub(super) async fn diff(
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct RollbackBody {
     to: i64,
+    namespace: String,
     unchanged_since: i64,
     dry_run: bool,
     message: String,
@@ -77,11 +78,13 @@ pub(super) async fn roll_back(
     Extension(signed_in): Extension<SignedIn>,
     body: Result<Json<RollbackBody>, JsonRejection>,
 ) -> Result<Json<RollbackResult>, ApiError> {
-    let Json(RollbackBody { to, unchanged_since, dry_run, message }) = body?;
+    let Json(RollbackBody { to, namespace, unchanged_since, dry_run, message }) = body?;
     let text = "this session is read-only: sign in as an editor or administrator by the link of 'meshstore dashboard'";
-    let user = writer(&shared, &signed_in).ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, text))?;
-    let request = RollbackRequest { to, filter: None, unchanged_since, dry_run, message };
-    let response = Box::pin(shared.clients.mesh_api.roll_back_as(user, request)).await?;
+    let user =
+        signed_in.user.filter(|_| signed_in.may_write).ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, text))?;
+    let filter = Some(ResourceName { namespace, ..ResourceName::default() });
+    let request = RollbackRequest { to, filter, unchanged_since, dry_run, message };
+    let response = Box::pin(shared.clients.mesh_api.roll_back_as(&user, request)).await?;
     let result = response.result.unwrap_or_default();
     let messages = |diagnostics: Vec<mesh::Diagnostic>| {
         diagnostics.iter().map(|one| format!("{}: {}", one.resource, one.message)).collect()
@@ -95,12 +98,6 @@ pub(super) async fn roll_back(
     }))
 }
 
-/// The user of a session that may change the configuration.
-pub(super) fn writer<'a>(shared: &ObserveState, signed_in: &'a SignedIn) -> Option<&'a SpiffeId> {
-    let may_write = signed_in.session.as_deref().is_some_and(|session| shared.sessions.may_write(session));
-    signed_in.user.as_ref().filter(|id| may_write && id.user().is_some_and(|(role, _)| role >= UserRole::Editor))
-}
-
 fn viewer(shared: &ObserveState) -> SpiffeId {
     let id = format!("spiffe://{}/ns/{SYSTEM_NAMESPACE}/sa/viewer-dashboard", shared.trust_domain);
     SpiffeId::parse(&id).expect("a trust domain and two DNS labels")
@@ -109,7 +106,11 @@ fn viewer(shared: &ObserveState) -> SpiffeId {
 fn change(entry: HistoryEntry, proxies: &ProxiesResponse) -> ConfigChange {
     let propagation = Propagation::of(proxies, entry.revision);
     let unsynced = propagation.rejecting.iter().chain(&propagation.lagging).take(UNSYNCED_MAX);
+    let resources = entry.changes.iter().filter_map(|change| change.resource.as_ref());
+    let mut namespaces: BTreeSet<_> = resources.map(|resource| resource.namespace.clone()).collect();
+    let is_one_namespace = namespaces.len() == 1 && entry.changes.len() == entry.changes_count as usize;
     ConfigChange {
+        namespace: namespaces.pop_first().filter(|_| is_one_namespace).unwrap_or_default(),
         revision: entry.revision,
         time: entry.time / 1_000_000,
         author: entry.author,

@@ -13,7 +13,6 @@ use serde::Deserialize;
 
 use super::{
     access::SignedIn,
-    changes::writer,
     error::ApiError,
     graph::{Selection, draw},
     json::{ApiQuery, CachedBody},
@@ -145,7 +144,7 @@ pub(super) async fn session(
 ) -> Json<Session> {
     let member = shared.own_server.server.name.clone();
     let release = env!("CARGO_PKG_VERSION").to_owned();
-    Json(Session { member, release, may_write: writer(&shared, &signed_in).is_some() })
+    Json(Session { member, release, may_write: signed_in.may_write })
 }
 
 /// The scrape targets of all proxies and members, for Prometheus' HTTP service discovery.

@@ -433,7 +433,7 @@ pub(crate) struct ApiUsageRow {
 pub(crate) struct Session {
     pub(crate) member: String,
     pub(crate) release: String,
-    /// Whether it may roll back: an editor or administrator has signed in by a link.
+    /// Whether the request may roll back: its user is at least an editor, and it has the header `x-write-token` of the response to `POST`.
     pub(crate) may_write: bool,
 }
 
@@ -461,6 +461,8 @@ pub(crate) struct ConfigChange {
     /// The first 100, such as `VirtualService shop/reviews created`.
     pub(crate) resources: Vec<String>,
     pub(crate) resources_count: u32,
+    /// The namespace of all its resources; empty if they have several, or none.
+    pub(crate) namespace: String,
     /// The proxies that run this revision or a later one.
     pub(crate) synced: usize,
     pub(crate) lagging: usize,
@@ -489,7 +491,7 @@ pub(crate) struct FieldChange {
     pub(crate) after: String,
 }
 
-/// `POST /v1/mesh/rollback` with `{ "to": number, "dryRun"?: boolean, "unchangedSince"?: number, "message"?: string }`.
+/// `POST /v1/mesh/rollback` with `{ "to": number, "namespace"?: string, "dryRun"?: boolean, "unchangedSince"?: number, "message"?: string }`.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]

@@ -11,6 +11,7 @@ use config::TelemetrySettings;
 use control::History;
 use futures_util::future::try_join_all;
 use proto::mesh::HistoryEntry;
+use resources::kinds::telemetry_backend::BackendTarget;
 use tasks::Backoff;
 use tokio::sync::watch;
 use tracing::warn;
@@ -25,7 +26,8 @@ use super::{
 const LOCK: &str = "/mesh/audit-export/leader";
 /// After this time, another member takes over.
 const LOCK_TTL: Duration = Duration::from_secs(10);
-/// Followed by the name of a backend: the last revision that it has accepted.
+/// Followed by `NAME/DESTINATION` of a backend: the last revision that it has accepted. A new destination gets all entries, and an earlier one
+/// those that it has missed.
 const EXPORTED: &str = "/mesh/audit-export/revisions/";
 
 impl Backends {
@@ -47,24 +49,29 @@ impl Backends {
         fence: Comparison,
         mut settings: watch::Receiver<Arc<TelemetrySettings>>,
     ) -> Result<(), ClientError> {
-        let names = receivers(&settings.borrow());
-        let exports = try_join_all(names.iter().map(|name| self.export_to(name, store, &fence)));
-        let changed = async { drop(settings.wait_for(|settings| receivers(settings) != names).await) };
+        let wanted = receivers(&settings.borrow());
+        let exports = try_join_all(wanted.iter().map(|receiver| self.export_to(receiver, store, &fence)));
+        let changed = async { drop(settings.wait_for(|settings| receivers(settings) != wanted).await) };
         tokio::select! {
             failed = exports => failed.map(drop),
             () = changed => Ok(()),
         }
     }
 
-    async fn export_to(&self, name: &str, store: &Client, fence: &Comparison) -> Result<Infallible, ClientError> {
+    async fn export_to(
+        &self,
+        receiver: &Receiver,
+        store: &Client,
+        fence: &Comparison,
+    ) -> Result<Infallible, ClientError> {
         let history = History::new(store.clone());
-        let key = format!("{EXPORTED}{name}");
+        let key = format!("{EXPORTED}{}/{}", receiver.name, receiver.destination);
         let stored = store.get(Get::key(key.clone())).await?.kvs.pop();
         let mut exported = stored.and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse().ok()).unwrap_or(0);
         loop {
             let entries = history.next_entries(exported).await?;
             let mut backoff = Backoff::new(BACKOFF_MIN, self.settings.backoff_max);
-            while !self.deliver_entries(name, &entries).await {
+            while !self.deliver_entries(receiver, &entries).await {
                 backoff.sleep().await;
             }
             exported = entries.last().map_or(exported, |entry| entry.revision);
@@ -73,8 +80,13 @@ impl Backends {
     }
 
     /// Whether the backend has accepted the entries. A permanent error is retried too: a wrong credential must lose no entry.
-    async fn deliver_entries(&self, name: &str, entries: &[HistoryEntry]) -> bool {
-        let Some(backend) = self.current().get(name).cloned() else { return false };
+    async fn deliver_entries(&self, receiver: &Receiver, entries: &[HistoryEntry]) -> bool {
+        let name = receiver.name.as_str();
+        let backend = self.current().get(name).cloned();
+        let Some(backend) = backend.filter(|backend| destination(&backend.settings.target) == receiver.destination)
+        else {
+            return false;
+        };
         let Some(exporter) = &backend.exporter else { return false };
         let Some(batch) = exporter.encode(&Data::Logs(&messages::audit_log(entries))) else { return false };
         match send(&backend, &**exporter, Signal::Audit, batch).await {
@@ -97,7 +109,24 @@ impl Backends {
     }
 }
 
-/// The names of the backends that get the audit log.
-fn receivers(settings: &TelemetrySettings) -> Vec<String> {
-    settings.backends.iter().filter(|(_, backend)| backend.audit).map(|(name, _)| name.clone()).collect()
+/// A backend that gets the audit log.
+#[derive(PartialEq, Eq)]
+struct Receiver {
+    name: String,
+    destination: String,
+}
+
+fn receivers(settings: &TelemetrySettings) -> Vec<Receiver> {
+    let backends = settings.backends.iter().filter(|(_, backend)| backend.audit);
+    backends.map(|(name, backend)| Receiver { name: name.clone(), destination: destination(&backend.target) }).collect()
+}
+
+/// Where a backend is, without the query of its URL, which may hold a credential.
+fn destination(target: &BackendTarget) -> String {
+    match target {
+        BackendTarget::Otlp { endpoint: url, .. } | BackendTarget::PrometheusRemoteWrite { url, .. } => {
+            url.split('?').next().unwrap_or_default().to_owned()
+        }
+        BackendTarget::File { path } => path.display().to_string(),
+    }
 }

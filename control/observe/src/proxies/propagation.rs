@@ -1,6 +1,7 @@
 //! Which proxies run a revision of the configuration.
 //!
 //! - A proxy that a change does not affect runs it as soon as its member has compiled it, even if the proxy is unresponsive.
+//! - A proxy with an unresolved NACK runs no later revision in full.
 
 use proto::mesh::{ObservedProxy, ProxiesResponse};
 
@@ -37,12 +38,13 @@ impl Propagation {
             if acknowledged.is_none() && proxy.disconnected_seconds == 0 {
                 continue;
             }
-            if acknowledged >= Some(revision) {
+            if acknowledged >= Some(revision) && !state.types.iter().any(|one| (1..=revision).contains(&one.rejected)) {
                 propagation.synced += 1;
                 continue;
             }
-            // An earlier NACK is not final: this revision may be its fix.
-            let is_rejected = state.types.iter().any(|one| one.acknowledged < revision && one.rejected >= revision);
+            // An earlier NACK is not final until the proxy has responded to this revision, which may be its fix.
+            let is_rejected =
+                state.types.iter().any(|one| one.rejected > 0 && one.acknowledged.max(one.rejected) >= revision);
             let list = if is_rejected { &mut propagation.rejecting } else { &mut propagation.lagging };
             list.push(UnsyncedProxy { name: ProxyNode::parse(&state.id).full_name(), reason: reason(proxy) });
         }
@@ -86,11 +88,12 @@ mod tests {
             proxy("rejected-earlier", &[(4, 5)]),
             ObservedProxy { disconnected_seconds: 3, ..proxy("disconnected", &[]) },
             proxy("rejects", &[(7, 0), (6, 7)]),
+            proxy("accepts-others", &[(8, 7)]),
         ];
         let propagation = Propagation::of(&ProxiesResponse { proxies, ..ProxiesResponse::default() }, 7);
         let names = |proxies: &[UnsyncedProxy]| proxies.iter().map(|proxy| proxy.name.clone()).collect::<Vec<_>>();
         assert_eq!(propagation.synced, 2);
         assert_eq!(names(&propagation.lagging), ["shop/half", "shop/rejected-earlier", "shop/disconnected"]);
-        assert_eq!(names(&propagation.rejecting), ["shop/rejects"]);
+        assert_eq!(names(&propagation.rejecting), ["shop/rejects", "shop/accepts-others"]);
     }
 }

@@ -236,6 +236,25 @@ fn after_a_rejection_the_client_keeps_the_clusters_of_its_old_routes() {
 }
 
 #[test]
+fn the_ack_of_another_resource_does_not_resolve_a_nack() {
+    let service = |name| {
+        format!("{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {{ports: [{{port: 80}}]}}}}")
+    };
+    let mut fixture = Fixture::new(Protocol::Delta);
+    fixture.start();
+    fixture.apply(&service("c"));
+    let response = fixture.session.next().expect("a cluster");
+    fixture.acknowledge(&response, Some("no"));
+    fixture.ack_all();
+    fixture.apply(&service("d"));
+    fixture.ack_all();
+    assert_eq!(fixture.progress(ResourceType::Cluster).rejected, Some((response.revision, "no".to_owned())));
+    fixture.delete("c");
+    fixture.ack_all();
+    assert_eq!(fixture.progress(ResourceType::Cluster).rejected, None);
+}
+
+#[test]
 fn only_delta_reports_missing_names() {
     for protocol in BOTH {
         let mut fixture = Fixture::new(protocol);
@@ -401,7 +420,7 @@ fn a_slow_client_skips_revisions() {
     }
     assert!(sent <= UNACKED_MAX, "{sent}");
     let last = fixture.session.subscriptions[&ResourceType::Route].unacked.back().cloned();
-    if let Some((nonce, _)) = last {
+    if let Some(Unacked { nonce, .. }) = last {
         fixture.session.request(ResourceType::Route, Request { nonce, ..Request::default() });
     }
     fixture.ack_all();

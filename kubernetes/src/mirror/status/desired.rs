@@ -123,24 +123,29 @@ impl Subject<'_> {
     }
 
     fn is_our_parent(&self, parent: &Value) -> bool {
-        let kind =
-            Kind::of_name(parent["group"].as_str().unwrap_or(GROUP), parent["kind"].as_str().unwrap_or("Gateway"));
-        let namespace = parent["namespace"].as_str().unwrap_or(&self.id.namespace);
-        kind.is_some_and(|kind| is_served(self.compiled, &Id::new(kind, namespace, text(&parent["name"]))))
+        self.parent_id(parent).is_some_and(|id| is_served(self.compiled, &id))
     }
 
-    /// The revision at which the configuration got this generation of the object, and its Gateways. `None` if it has another.
+    fn parent_id(&self, parent: &Value) -> Option<Id> {
+        let kind =
+            Kind::of_name(parent["group"].as_str().unwrap_or(GROUP), parent["kind"].as_str().unwrap_or("Gateway"))?;
+        Some(Id::new(kind, parent["namespace"].as_str().unwrap_or(&self.id.namespace), text(&parent["name"])))
+    }
+
+    /// The revision at which the configuration got this generation of the object, and its parents. `None` if it has another.
     fn compiled_revision(&self) -> Option<i64> {
         let stored = self.compiled.snapshot.get(&self.id)?;
         let annotations = &stored.resource.annotations;
         let is_same = *annotations.get(UID_ANNOTATION)? == self.entry.object.uid
             && annotations.get(GENERATION_ANNOTATION)?.parse::<i64>().ok()? == self.custom.generation;
-        // A change of its Gateway can attach an old route.
-        let gateways = items(&self.custom.spec["parentRefs"]).iter().filter_map(|parent| {
-            let namespace = parent["namespace"].as_str().unwrap_or(&self.id.namespace);
-            self.compiled.snapshot.get(&Id::new(Kind::KubernetesGateway, namespace, text(&parent["name"])))
-        });
-        gateways.chain([stored]).map(|one| one.modified.get()).max().filter(|_| is_same)
+        // A change of its parent can attach an old route.
+        let parents = items(&self.custom.spec["parentRefs"]).iter().filter_map(|parent| self.parent_id(parent));
+        parents
+            .filter_map(|id| self.compiled.snapshot.get(&id))
+            .chain([stored])
+            .map(|one| one.modified.get())
+            .max()
+            .filter(|_| is_same)
     }
 
     fn refused(&self, message: &str) -> Value {
