@@ -5,7 +5,7 @@ use std::{net::IpAddr, sync::Arc};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode, request::Parts};
 
-use crate::{ConnectionInfo, RequestView, ResponseFlags};
+use crate::{ConnectionInfo, Direction, HttpRecord, Record, RequestView, ResponseFlags};
 
 /// A request as filters see it.
 pub struct FilterRequest<'a> {
@@ -21,6 +21,20 @@ impl FilterRequest<'_> {
     /// The original client's address, or the peer's if no proxy forwarded the request.
     pub(crate) fn client(&self) -> IpAddr {
         self.client.unwrap_or(self.connection.peer_address.ip())
+    }
+
+    /// The request as command operators see it. It has no upstream and no response yet.
+    pub(crate) fn record(&self) -> Record {
+        let http = HttpRecord {
+            method: self.head.method.to_string(),
+            path: self.head.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
+            authority: self.view().authority.to_owned(),
+            version: self.head.version,
+            client: self.client,
+            headers: self.head.headers.clone(),
+            ..HttpRecord::default()
+        };
+        Record::begin(Direction::Inbound, self.connection.clone(), Some(http))
     }
 
     /// The request as matchers see it.

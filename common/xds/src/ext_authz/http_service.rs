@@ -21,6 +21,7 @@ use super::{
     check_result::{CheckMutations, CheckResult},
 };
 use crate::{
+    FilterRequest,
     matcher::StringMatcher,
     mutation::Mutations,
     wire::{ErrorContext, XdsError, optional_duration, reject_unread_fields},
@@ -75,17 +76,15 @@ impl HttpService {
             to_client: list(response.allowed_client_headers.take())?,
             to_client_on_success: list(response.allowed_client_headers_on_success.take())?,
         };
-        if service.added.has_operators() {
-            return Err(XdsError::Unsupported("a command operator in headers_to_add".to_owned()));
-        }
         reject_unread_fields(&response)?;
         reject_unread_fields(&wire)?;
         Ok((service, AuthzCluster { name: cluster.into(), timeout }))
     }
 
-    /// `original` is the original request, reduced to the allowed headers.
+    /// `original` is the original request, reduced to the allowed headers. Command operators read all of `unfiltered`.
     pub(super) fn check_request(
         &self,
+        unfiltered: &FilterRequest<'_>,
         original: &HttpRequest,
         body: Option<BufferedBody>,
     ) -> Result<Request<Bytes>, http::Error> {
@@ -101,7 +100,8 @@ impl HttpService {
         }
         headers.insert(HOST, HeaderValue::from_bytes(original.host.as_bytes())?);
         headers.insert(CONTENT_LENGTH, HeaderValue::from(length));
-        self.added.apply(headers);
+        let record = self.added.has_operators().then(|| unfiltered.record());
+        self.added.apply_with(headers, |_| record.as_ref());
         Ok(request)
     }
 

@@ -122,9 +122,9 @@ impl Authorizer {
         }
         let original = attributes.request.as_mut().and_then(|request| request.http.as_mut());
         match (&self.service, original) {
-            (Service::Http(service), Some(original)) => {
-                service.check_request(original, body).map_err(|error| AuthzError::Unavailable(error.to_string()))
-            }
+            (Service::Http(service), Some(original)) => service
+                .check_request(request, original, body)
+                .map_err(|error| AuthzError::Unavailable(error.to_string())),
             (Service::Http(_), None) => Err(AuthzError::Unavailable("there is no request".to_owned())),
             (Service::Grpc(service), original) => {
                 if let (Some(original), Some(body), Some(rules)) = (original, body, self.body) {

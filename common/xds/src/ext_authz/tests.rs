@@ -83,6 +83,28 @@ fn with_request<T>(test: impl FnOnce(&mut FilterRequest<'_>) -> T) -> (T, Parts)
 }
 
 #[test]
+fn added_headers_of_a_check_request_may_have_command_operators() {
+    use proto::envoy::{config::core::v3::HeaderValue, extensions::filters::http::ext_authz::v3::AuthorizationRequest};
+    for (format, expected) in [
+        ("%REQ(:METHOD)% %REQ(:AUTHORITY)%%REQ(:PATH)%", "POST shop.example.com/a/b?c=1&d=2"),
+        ("%REQ(x-user)% at %DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%", "mallory at 10.0.0.7"),
+        ("100%%", "100%"),
+    ] {
+        let added = HeaderValue { key: "x-added".to_owned(), value: format.to_owned(), ..Default::default() };
+        let cluster = HttpUpstreamType::Cluster("login".to_owned());
+        let service = HttpService {
+            server_uri: Some(HttpUri { http_upstream_type: Some(cluster), ..HttpUri::default() }),
+            authorization_request: Some(AuthorizationRequest { headers_to_add: vec![added], ..Default::default() }),
+            ..HttpService::default()
+        };
+        let settings = ExtAuthz { services: Some(Services::HttpService(service)), ..ExtAuthz::default() };
+        let authorizer = Authorizer::compile(settings).expect("valid");
+        let (check, _) = with_request(|request| authorizer.check_request(request, OWN, None).expect("a request"));
+        assert_eq!(check.headers()["x-added"], expected);
+    }
+}
+
+#[test]
 fn a_grpc_service_receives_the_peer_and_the_request() {
     let settings = BufferSettings { max_request_bytes: 4, allow_partial_message: true, pack_as_bytes: false };
     let authorizer = by_grpc(ExtAuthz { with_request_body: Some(settings), ..ExtAuthz::default() });

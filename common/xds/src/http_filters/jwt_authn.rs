@@ -259,7 +259,7 @@ impl JwtLocation {
         };
         match self {
             Self::Header { name, prefix } => {
-                texts(name).iter().filter_map(|text| Some(text.strip_prefix(&**prefix)?.trim().to_owned())).collect()
+                texts(name).iter().filter_map(|text| after_prefix(text, prefix)).map(str::to_owned).collect()
             }
             Self::Parameter(name) => {
                 let pairs = head.uri.query().unwrap_or_default().split('&');
@@ -268,7 +268,7 @@ impl JwtLocation {
             Self::Cookie(name) => {
                 let cookies = texts(COOKIE.as_str());
                 let pairs = cookies.iter().flat_map(|cookie| cookie.split(';'));
-                pairs.filter_map(|pair| value_of(pair.trim(), name)).map(str::to_owned).collect()
+                pairs.filter_map(|pair| value_of(pair.trim(), name)).map(unquoted).map(str::to_owned).collect()
             }
         }
     }
@@ -287,6 +287,17 @@ impl JwtLocation {
             Self::Cookie(_) => {}
         }
     }
+}
+
+/// The JWT in a header. The prefix may be anywhere in the value, and separators may follow it. Source: Envoy's `ExtractorImpl`.
+fn after_prefix<'a>(value: &'a str, prefix: &str) -> Option<&'a str> {
+    let is_separator = |letter: char| !prefix.is_empty() && !letter.is_ascii_alphanumeric() && !"-_.".contains(letter);
+    Some(value.split_once(prefix)?.1.trim_start_matches(is_separator).trim())
+}
+
+/// A cookie's value without the quotes that RFC 6265 allows around it.
+fn unquoted(value: &str) -> &str {
+    value.strip_prefix('"').and_then(|value| value.strip_suffix('"')).unwrap_or(value)
 }
 
 /// The value of `NAME=VALUE`.
@@ -411,7 +422,10 @@ impl Key {
         }
         validation.validate_aud = !audiences.is_empty();
         if validation.validate_aud {
-            validation.set_audience(audiences);
+            // Envoy ignores a trailing slash on either side. It also ignores the scheme, which we compare.
+            let bare = audiences.iter().map(|audience| audience.strip_suffix('/').unwrap_or(audience));
+            let spellings: Vec<_> = bare.flat_map(|audience| [audience.to_owned(), format!("{audience}/")]).collect();
+            validation.set_audience(&spellings);
             validation.set_required_spec_claims(&["aud"]);
         }
         Some(Self { id: wire.common.key_id.clone(), material, validation })

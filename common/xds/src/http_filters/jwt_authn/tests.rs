@@ -103,6 +103,41 @@ fn only_valid_tokens_pass() {
 }
 
 #[test]
+fn audiences_may_differ_in_a_trailing_slash_only() {
+    for (configured, claimed, is_accepted) in [
+        ("https://a", "https://a/", true),
+        ("https://a/", "https://a", true),
+        ("https://a", "https://a//", false),
+        ("https://a", "https://a/b", false),
+        ("https://a", "http://a", false),
+    ] {
+        let filter = filter(vec![JwtProvider { audiences: vec![configured.to_owned()], ..provider("id") }]);
+        let token = token("secret", &json!({"iss": "id", "aud": claimed}));
+        let request = http::Request::get("/").header("authorization", format!("Bearer {token}"));
+        assert_eq!(pass(&*filter, request).is_ok(), is_accepted, "{configured} {claimed}");
+    }
+}
+
+#[test]
+fn a_token_is_found_where_envoy_finds_it() {
+    let from_headers = vec![JwtHeader { name: "x-token".to_owned(), value_prefix: "jwt".to_owned() }];
+    let filter = filter(vec![JwtProvider { from_headers, from_cookies: vec!["id".to_owned()], ..provider("id") }]);
+    let token = token("secret", &json!({"iss": "id"}));
+    for (name, value, expected) in [
+        ("x-token", "jwt TOKEN", Ok(true)),
+        ("x-token", "v=1,jwt=TOKEN", Ok(true)),
+        ("x-token", "jwt=TOKEN,other", Err(401)),
+        ("x-token", "other", Ok(false)),
+        ("cookie", "a=b; id=\"TOKEN\"", Ok(true)),
+        ("cookie", "id=\"TOKEN", Err(401)),
+    ] {
+        let passed = pass(&*filter, http::Request::get("/").header(name, value.replace("TOKEN", &token)));
+        let has_claims = passed.map(|head| head.extensions.get::<Claims>().is_some());
+        assert_eq!(has_claims.map_err(|(status, _)| status), expected, "{value}");
+    }
+}
+
+#[test]
 fn the_workload_gets_claims_and_not_the_jwt() {
     let claim = |header: &str, claim: &str| JwtClaimToHeader {
         header_name: header.to_owned(),
