@@ -273,7 +273,7 @@ pub(crate) async fn original_dst_cluster(
 ) -> Result<Arc<Cluster>, HostFailure> {
     let Some(family) = cluster.config.dynamic_forward_proxy_family() else { return Ok(cluster) };
     // TLS needs the hostname, and has its own default port.
-    let originates_tls = cluster.config.http.auto_sni || cluster.config.http.auto_san_validation;
+    let originates_tls = matches!(cluster.config.transport, xds::Transport::Origination(_));
     let authority = match destination.address {
         _ if originates_tls && destination.port == HTTP_PORT => destination.host().to_owned(),
         Some(address) if !originates_tls => address.to_string(),

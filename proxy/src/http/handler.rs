@@ -297,9 +297,10 @@ async fn serve(
             report.take_grpc_call(&mut usage.call);
         }
     }
+    let is_local_reply = is_local_reply || outcome.is_err();
     let mut response = outcome.unwrap_or_else(|failure| reply(&failure, grpc || web_call.is_some(), report));
     if let Some(last) = &last {
-        rewrite_response(&mut response, last, cluster_entry, report);
+        rewrite_response(&mut response, last, cluster_entry, is_local_reply, report);
     }
     filters::respond(connection, last.as_deref(), &filter_state, &mut response);
     response

@@ -20,6 +20,8 @@ const GRPC_MESSAGE_BYTES_MAX: usize = 4096;
 pub(crate) const WORKLOAD_CLOSED: HeaderName = HeaderName::from_static("x-meshstore-workload-closed");
 /// In the response of an open circuit breaker, as in Envoy.
 const OVERLOADED: HeaderName = HeaderName::from_static("x-envoy-overloaded");
+/// The type of a local reply with a body.
+pub(super) static DEFAULT_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("text/plain");
 
 /// Why a request gets no response from an endpoint.
 #[derive(Debug)]
@@ -182,7 +184,7 @@ pub(crate) fn plain(status: StatusCode, text: Bytes) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::full(text));
     *response.status_mut() = status;
     if typed {
-        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        response.headers_mut().insert(header::CONTENT_TYPE, DEFAULT_CONTENT_TYPE.clone());
     }
     response
 }

@@ -1,9 +1,16 @@
 //! Applies a route's rewrites and header mutations to a request and to its response.
 
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::HOST};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Request, Response,
+    header::{CONTENT_TYPE, HOST},
+};
 use xds::{ClusterEntry, Forward, Malformed, Route};
 
-use super::{reply::Failure, report::Report, response_body::ResponseBody};
+use super::{
+    reply::{DEFAULT_CONTENT_TYPE, Failure},
+    report::Report,
+    response_body::ResponseBody,
+};
 use crate::body::RequestBody;
 
 static ORIGINAL_PATH: HeaderName = HeaderName::from_static("x-envoy-original-path");
@@ -79,10 +86,19 @@ pub(super) fn rewrite_response(
     response: &mut Response<ResponseBody>,
     route: &Route,
     cluster_entry: Option<&ClusterEntry>,
+    is_local_reply: bool,
     report: &mut Report,
 ) {
+    // As in Envoy, a local reply gets its default type only if the mutations give it none.
+    let has_default_type = is_local_reply && response.headers().get(CONTENT_TYPE) == Some(&DEFAULT_CONTENT_TYPE);
+    if has_default_type {
+        response.headers_mut().remove(CONTENT_TYPE);
+    }
     let status = response.status();
     for mutations in cluster_entry.map(|cluster_entry| &cluster_entry.response).into_iter().chain([&route.response]) {
         mutations.apply_with(response.headers_mut(), |headers| report.with_response(status, headers));
+    }
+    if has_default_type {
+        response.headers_mut().entry(CONTENT_TYPE).or_insert_with(|| DEFAULT_CONTENT_TYPE.clone());
     }
 }
