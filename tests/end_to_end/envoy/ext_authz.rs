@@ -66,7 +66,7 @@ data:
         port: 80
         pathPrefix: /check
         includeRequestHeadersInCheck: [x-decide, x-id]
-        includeAdditionalHeadersInCheck: {x-mesh: "100%"}
+        includeAdditionalHeadersInCheck: {x-mesh: "100%%"}
         includeRequestBodyInCheck: {maxRequestBytes: 5, allowPartialMessage: true}
         headersToUpstreamOnAllow: [x-user]
         headersToDownstreamOnDeny: [set-cookie, x-reason]

@@ -89,12 +89,13 @@ pub(super) fn add_priorities<'a>(
 fn by_address<'a>(destination: &Destination<'a>) -> BTreeMap<String, (&'a WorkloadEntry, LbEndpoint)> {
     let Destination { host, port, subset, peer_authentications: policies, .. } = *destination;
     let mut found = BTreeMap::new();
-    let mut workloads = host.endpoints();
-    workloads.sort_by_key(|(_, workload)| !host.is_ready(workload));
-    for (id, workload) in workloads {
-        let serves = subset.is_none_or(|subset| selects(&subset.labels, &workload.labels))
-            && (host.resolution != Resolution::Static || workload.has_ip());
-        let Some(number) = port.at(workload).filter(|_| serves) else { continue };
+    let mut workloads = host.endpoints_at(port);
+    workloads.retain(|(_, workload, _)| {
+        subset.is_none_or(|subset| selects(&subset.labels, &workload.labels))
+            && (host.resolution != Resolution::Static || workload.has_ip())
+    });
+    workloads.sort_by_key(|(_, workload, _)| !host.is_ready(workload));
+    for (id, workload, number) in workloads {
         let accepts_tls = terminates_mtls(policies, port, workload, number);
         let app_port = app_port(workload, number).filter(|app_port| *app_port != number);
         let mut endpoint = endpoint(id, workload, socket(&*workload.address, number), accepts_tls, app_port);

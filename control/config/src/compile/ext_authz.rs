@@ -233,10 +233,9 @@ impl Provider {
 }
 
 fn http_service(http: &ExtAuthzHttpProvider, service: &Service<'_>, host: &str, cluster: String) -> HttpService {
-    // Envoy parses the values as format strings, in which a percent sign is escaped by doubling.
     let added = http.include_additional_headers_in_check.iter().map(|(name, value)| HeaderValue {
         key: name.clone(),
-        value: value.replace('%', "%%"),
+        value: value.clone(),
         ..HeaderValue::default()
     });
     let request = AuthorizationRequest { headers_to_add: added.collect(), ..AuthorizationRequest::default() };

@@ -2,8 +2,9 @@
 //! `VirtualService`s, and of the listeners and routes of the Gateway API.
 //!
 //! - HTTP servers with the same address and port share a listener and a route table.
-//! - If several virtual services route the same host, their routes are merged. Those of the oldest come first. As in
-//!   Istio, catch-all routes come last, so that they shadow none of a newer virtual service.
+//! - If several virtual services route the same host, their routes are merged. As in Istio, those with a narrower
+//!   `exportTo` come first, then the oldest. Catch-all routes come last, so that they shadow none of a later virtual service.
+//! - A host redirects to HTTPS if any of the servers that route it does.
 
 mod acme;
 mod auto_passthrough;
@@ -15,7 +16,6 @@ use std::{
     net::{IpAddr, Ipv4Addr},
 };
 
-use crate::mesh::namespace_trust::is_confined;
 use prost::Message;
 use proto::envoy::{
     config::{
@@ -45,6 +45,7 @@ use super::{
 use crate::{
     mesh::{
         ResolvedTargetPort, gateway_api,
+        namespace_trust::{is_confined, is_tenant_of_other},
         virtual_services::{BoundVirtualService, bound_to},
     },
     proxy::Proxy,
@@ -58,6 +59,16 @@ type PortListeners<'a> = Vec<gateway_api::Listener<'a>>;
 
 /// The routes of each host.
 type Hosts = BTreeMap<String, Vec<Route>>;
+
+/// How a virtual service is visible to a gateway proxy, in the order of precedence. Source: Istio's `VirtualServicesForGateway`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ExportScope {
+    /// It is in the proxy's namespace, and not exported to all.
+    Private,
+    /// Another namespace exports it to that of the proxy.
+    Exported,
+    Public,
+}
 
 /// The gateways of one proxy.
 #[derive(Clone, Copy)]
@@ -95,7 +106,24 @@ impl<'a> Gateways<'a> {
     /// The virtual services of the Gateway `NAMESPACE/NAME`. As in Istio, `exportTo` has to name the namespace of the proxy,
     /// not that of the Gateway.
     fn virtual_services(self, gateway: &str) -> Vec<BoundVirtualService<'a>> {
-        bound_to(&self.compiled.snapshot, gateway, &self.proxy.namespace)
+        let mut services = bound_to(&self.compiled.snapshot, gateway, &self.proxy.namespace);
+        services.sort_by_cached_key(|service| self.export_scope(service));
+        services
+    }
+
+    /// A tenant of another namespace cannot overtake older routes by its `exportTo`.
+    fn export_scope(self, service: &BoundVirtualService<'_>) -> ExportScope {
+        let snapshot = &self.compiled.snapshot;
+        let of_mesh = snapshot.export_to_of_mesh_config(service.stored, &service.spec.export_to);
+        let export_to = of_mesh.as_ref().unwrap_or(&service.spec.export_to);
+        let is_public = export_to.is_empty() || export_to.iter().any(|to| to == "*");
+        if is_public || is_tenant_of_other(snapshot, service.stored, &self.proxy.namespace) {
+            ExportScope::Public
+        } else if service.stored.id().namespace == self.proxy.namespace {
+            ExportScope::Private
+        } else {
+            ExportScope::Exported
+        }
     }
 
     /// The servers and listeners by address and port.
@@ -206,11 +234,14 @@ impl GatewayPort<'_> {
         }
         let mut hosts = self.hosts(servers);
         listeners::add_routes(self, declared, &mut hosts);
-        let redirecting = servers.iter().filter(|(_, server)| server.redirects_to_https());
-        for host in redirecting.flat_map(|(_, server)| server.host_names()) {
+        let redirecting: Vec<_> = servers.iter().copied().filter(|(_, server)| server.redirects_to_https()).collect();
+        let mut redirected: BTreeSet<_> = self.hosts(&redirecting).into_keys().collect();
+        for host in redirecting.iter().flat_map(|(_, server)| server.host_names()) {
             hosts.entry(host.to_owned()).or_default();
+            redirected.insert(host.to_owned());
         }
-        let redirects = |host: &str| server_of(servers, host).is_some_and(Server::redirects_to_https);
+        let redirects =
+            |host: &str| redirected.contains(host) || server_of(servers, host).is_some_and(Server::redirects_to_https);
         let has_host = |host: &str| {
             server_of(servers, host).is_some() || declared.iter().any(|one| covers(one.spec.hostname(), host))
         };
@@ -266,7 +297,7 @@ impl GatewayPort<'_> {
             let services = self.gateways.virtual_services(&name);
             bound.extend(services.into_iter().map(|service| (gateway, name.clone(), service)));
         }
-        bound.sort_by_key(|(_, _, service)| service.stored.age());
+        bound.sort_by_cached_key(|(_, _, service)| (self.gateways.export_scope(service), service.stored.age()));
         let mut hosts = Hosts::new();
         for (gateway, name, service) in &bound {
             let routes = http_routes(&service.spec.http, self.context(name, service));

@@ -1,6 +1,7 @@
 //! The route table of a sidecar's HTTP proxy. Its CONNECT routes also decide where captured connections go.
 //!
 //! - A request is routed by its host and port. The virtual service with the most specific host wins.
+//! - As in Istio, a port keeps its default route if no entry of the virtual service is for this port and this sidecar.
 //! - Routes of the Gateway API that are attached to the port replace the virtual service.
 //! - A request for a host outside the service registry goes to the dynamic forward proxy (`PassthroughCluster`), unless a `Sidecar` with
 //!   `REGISTRY_ONLY` forbids it. It then gets status 502. So does a request for a Service that does not exist.
@@ -34,7 +35,7 @@ use crate::{
     mesh::{
         Host, Mesh, Port,
         gateway_api::Resolver,
-        namespace_trust::{is_confined, namespace_of_host},
+        namespace_trust::{is_confined, is_tenant_of_other, namespace_of_host},
         sidecars::Scope,
         virtual_services::BoundVirtualService,
     },
@@ -157,9 +158,25 @@ impl<'a> Router<'a> {
 
     /// The virtual service that applies to the sidecar for a port of a host.
     fn service(&self, name: &str, port: u16) -> Option<BoundVirtualService<'a>> {
-        let applies =
-            |stored: &Stored| self.scope.imports(&stored.id().namespace, name, port) && self.may_claim(stored, name);
-        self.mesh.virtual_services.best_match(name, &self.proxy.namespace, applies)
+        self.mesh.virtual_services.best_match(name, &self.proxy.namespace, |stored| self.applies(stored, name, port))
+    }
+
+    fn applies(&self, service: &Stored, name: &str, port: u16) -> bool {
+        self.scope.imports(&service.id().namespace, name, port) && self.may_claim(service, name)
+    }
+
+    /// The virtual services that apply to the sidecar for a port, and have exactly the host `name`. The oldest first.
+    fn exact_services(&self, name: &str, port: u16) -> Vec<BoundVirtualService<'a>> {
+        let mut services = self.mesh.virtual_services.for_host(name, MESH, &self.proxy.namespace);
+        services.retain(|service| self.applies(service.stored, name, port));
+        services
+    }
+
+    /// The HTTP routes of the first virtual service that has any for this sidecar and port.
+    /// Source: Istio's `BuildSidecarVirtualHostWrapper`.
+    fn first_routes(&self, services: impl Iterator<Item = BoundVirtualService<'a>>, port: u16) -> Option<Vec<Route>> {
+        let mut all = services.map(|service| http_routes(&service.spec.http, self.context(&service, port)));
+        all.find(|routes| !routes.is_empty())
     }
 
     /// Whether a virtual service or a service entry may decide where the sidecar's calls of `name` go, which is a host name in any form or an address.
@@ -220,8 +237,11 @@ impl<'a> Router<'a> {
         names.extend(addresses.iter().filter_map(|address| address.host()));
         names.retain(|name| host.is_service() || self.may_claim(&host.stored, name));
         for port in self.ports(host) {
-            let has_own_routes = host.name != target.name && self.service(&host.name, port.number).is_some();
-            let routes = self.port_routes(if has_own_routes { &host.name } else { &target.name }, target, port);
+            // As in Istio, an alias has the routes of its target, and not those of its own virtual service.
+            let mut routes = self.port_routes(&target.name, target, port);
+            if is_default(target, port) {
+                routes.splice(..0, self.partial_name_routes(host));
+            }
             for range in addresses.iter().filter(|address| address.host().is_none()) {
                 table.add_range(*range, port.number, routes.clone());
             }
@@ -229,26 +249,45 @@ impl<'a> Router<'a> {
         }
     }
 
+    /// The routes of virtual services whose host is `NAME.NAMESPACE` or `NAME.NAMESPACE.svc` of a Service. Istio takes a host with a
+    /// dot literally, so they apply only to requests for port 80 with exactly that authority.
+    fn partial_name_routes(&self, host: &Host) -> Vec<Route> {
+        let may_route = |service: &BoundVirtualService<'_>| {
+            service.stored.id().namespace == self.proxy.namespace
+                || !is_tenant_of_other(&self.mesh.snapshot, service.stored, host.namespace())
+        };
+        let routes_of = |name: String| {
+            let routes =
+                self.first_routes(self.exact_services(&name, HTTP_PORT).into_iter().filter(may_route), HTTP_PORT)?;
+            Some(only_for(wire::regex(&format!("{}(:{HTTP_PORT})?", host_regex(&name))), or_not_found(routes)))
+        };
+        let names = self.names_of(host).into_iter().filter(|name| *name != host.name && name.contains('.'));
+        names.filter_map(routes_of).flatten().collect()
+    }
+
     /// The routes of `name` on a port. Traffic that no virtual service routes goes to `host`.
     fn port_routes(&self, name: &str, host: &Host, port: &Port) -> Vec<Route> {
-        let service = self.service(name, port.number);
         let cluster = outbound_cluster(port.number, "", &host.name);
         let resolver = Resolver::of(self.mesh);
         let caller = &self.proxy.namespace;
-        let mut routes = match (resolver.service_routes(host, port, caller), &service) {
-            _ if !port.protocol.is_http() => Vec::new(),
-            (Some(attached), _) => attached,
-            (None, Some(service)) if !service.spec.http.is_empty() => {
-                http_routes(&service.spec.http, self.context(service, port.number))
-            }
-            _ => vec![default_route(cluster.clone(), &self.mesh.snapshot.mesh_config)],
+        let of_services = || {
+            let services = self.service(name, port.number).into_iter().chain(self.exact_services(name, port.number));
+            self.first_routes(services, port.number)
+        };
+        let mut routes = if port.protocol.is_http() {
+            let routes = resolver.service_routes(host, port, caller).or_else(of_services);
+            routes.unwrap_or_else(|| vec![default_route(cluster.clone(), &self.mesh.snapshot.mesh_config)])
+        } else {
+            Vec::new()
         };
         if let Some(clusters) = resolver.service_clusters(host, port, caller) {
             routes.push(tunnel(clusters));
             return routes;
         }
         // Every port accepts CONNECT. As in Istio, `tls` and `tcp` routes do not apply to an HTTP port.
-        if let Some(service) = service.filter(|_| matches!(port.protocol, Protocol::Tcp | Protocol::Unknown)) {
+        if matches!(port.protocol, Protocol::Tcp | Protocol::Unknown)
+            && let Some(service) = self.service(name, port.number)
+        {
             routes.extend(self.tunnels(&service, name, &host.addresses(), port.number));
         }
         routes.push(tunnel(vec![(cluster, 1)]));
@@ -279,12 +318,12 @@ impl<'a> Router<'a> {
             }
         }
         let mut routes = http_routes(&service.spec.http, self.context(service, HTTP_PORT));
+        let has_requests = !routes.is_empty();
         for port in service.spec.l4_ports().collect::<BTreeSet<_>>() {
             routes.extend(only_for(wire::regex(&format!(".*:{port}")), self.tunnels(service, name, &[], port)));
         }
         // No match names port 0, which leaves the entries for all ports.
         routes.extend(self.tunnels(service, name, &[], 0));
-        let has_requests = !service.spec.http.is_empty();
         // Envoy allows one wildcard in a domain.
         let with_port = if name.starts_with('*') {
             let routes = if has_requests { or_not_found(routes.clone()) } else { routes.clone() };

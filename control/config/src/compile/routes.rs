@@ -21,7 +21,7 @@ use proto::{
                 query_parameter_matcher::QueryParameterMatchSpecifier,
                 redirect_action::{PathRewriteSpecifier, RedirectResponseCode, SchemeRewriteSpecifier},
                 route,
-                route_action::{ClusterSpecifier, HostRewriteSpecifier, RequestMirrorPolicy},
+                route_action::{ClusterSpecifier, HostRewriteSpecifier, MaxStreamDuration, RequestMirrorPolicy},
                 route_match::PathSpecifier,
                 weighted_cluster::{ClusterWeight, cluster_weight},
             },
@@ -123,10 +123,19 @@ pub(crate) fn default_route(cluster: String, mesh: &MeshConfig) -> Route {
     let action = RouteAction {
         cluster_specifier: Some(ClusterSpecifier::Cluster(cluster)),
         timeout: Some(proto::google::protobuf::Duration::default()),
+        max_stream_duration: Some(grpc_deadline()),
         retry_policy: retry_policy(None, mesh),
         ..Default::default()
     };
     plain_route(types::names::DEFAULT_ROUTE, every_path(), route::Action::Route(action))
+}
+
+/// Makes Envoy end a call at its `grpc-timeout`, as our proxy always does. Zero means that the header has no upper bound.
+fn grpc_deadline() -> MaxStreamDuration {
+    MaxStreamDuration {
+        grpc_timeout_header_max: Some(proto::google::protobuf::Duration::default()),
+        ..Default::default()
+    }
 }
 
 /// A route without metadata, header mutations and filter settings.
@@ -161,7 +170,7 @@ fn http_route(entry: &HttpRoute, matched: Option<&HttpMatch>, context: Context<'
     } else {
         route::Action::Route(route_action(entry, context))
     };
-    let mutations = HeaderMutations::of(entry.headers.as_ref());
+    let mutations = HeaderMutations::of(route_headers(entry));
     Route {
         name,
         stat_prefix: matched.map(|matched| matched.stat_prefix.clone()).unwrap_or_default(),
@@ -175,6 +184,12 @@ fn http_route(entry: &HttpRoute, matched: Option<&HttpMatch>, context: Context<'
         response_headers_to_remove: mutations.response_remove,
         ..Default::default()
     }
+}
+
+/// The header operations of an entry, then those of its only destination. Source: Istio's `processDestination`.
+fn route_headers(entry: &HttpRoute) -> impl Iterator<Item = &Headers> {
+    let only = entry.route.first().filter(|_| entry.route.len() == 1);
+    entry.headers.iter().chain(only.and_then(|to| to.headers.as_ref()))
 }
 
 /// Names the source resource of a route, in Istio's format. A proxy that rejects the route puts it into its error
@@ -258,13 +273,14 @@ fn route_action(entry: &HttpRoute, context: Context<'_>) -> RouteAction {
     let no_fault = entry.fault.is_none();
     let timeout = entry.timeout.filter(|_| no_fault).map(|value| duration(value.0)).unwrap_or_default();
     let authority = rewrite.map(|rewrite| rewrite.authority.clone()).filter(|authority| !authority.is_empty());
-    let authority = authority.or_else(|| set_authority(entry.headers.as_ref()));
+    let authority = authority.or_else(|| route_headers(entry).find_map(set_authority));
     RouteAction {
-        cluster_specifier: Some(cluster_specifier(&entry.route, context)),
+        cluster_specifier: Some(cluster_specifier(&entry.route, authority.is_some(), context)),
         prefix_rewrite: rewrite.map(|rewrite| rewrite.uri.clone()).unwrap_or_default(),
         regex_rewrite,
         host_rewrite_specifier: authority.map(HostRewriteSpecifier::HostRewriteLiteral),
         timeout: Some(timeout),
+        max_stream_duration: Some(grpc_deadline()),
         retry_policy: if no_fault { retry_policy(entry.retries.as_ref(), mesh) } else { None },
         request_mirror_policies: mirror_policies(entry, context),
         append_x_forwarded_host: mesh.proxy_headers().x_forwarded_host.is_some_and(|header| header.enabled),
@@ -273,25 +289,21 @@ fn route_action(entry: &HttpRoute, context: Context<'_>) -> RouteAction {
 }
 
 /// A single destination, or several with their weights. Destinations with weight 0 are omitted.
-fn cluster_specifier(destinations: &[HttpDestination], context: Context<'_>) -> ClusterSpecifier {
-    let plain = |to: &HttpDestination| to.headers.is_none();
-    if let [only] = destinations
-        && plain(only)
-    {
+/// `has_authority`: the route rewrites the host, which in Istio wins over the rewrite of a destination.
+fn cluster_specifier(destinations: &[HttpDestination], has_authority: bool, context: Context<'_>) -> ClusterSpecifier {
+    if let [only] = destinations {
         return ClusterSpecifier::Cluster(destination_cluster(only.destination.as_ref(), context));
     }
-    let single = destinations.len() == 1;
-    let clusters = destinations.iter().filter(|to| single || to.weight > 0);
-    let clusters = clusters.map(|to| weighted(to, if single { 1 } else { to.weight }, context)).collect();
-    ClusterSpecifier::WeightedClusters(WeightedCluster { clusters, ..Default::default() })
+    let clusters = destinations.iter().filter(|to| to.weight > 0).map(|to| weighted(to, has_authority, context));
+    ClusterSpecifier::WeightedClusters(WeightedCluster { clusters: clusters.collect(), ..Default::default() })
 }
 
-fn weighted(to: &HttpDestination, weight: u32, context: Context<'_>) -> ClusterWeight {
-    let mutations = HeaderMutations::of(to.headers.as_ref());
-    let authority = set_authority(to.headers.as_ref());
+fn weighted(to: &HttpDestination, has_authority: bool, context: Context<'_>) -> ClusterWeight {
+    let mutations = HeaderMutations::of(to.headers.iter());
+    let authority = to.headers.as_ref().filter(|_| !has_authority).and_then(set_authority);
     ClusterWeight {
         name: destination_cluster(to.destination.as_ref(), context),
-        weight: number(weight),
+        weight: number(to.weight),
         request_headers_to_add: mutations.request_add,
         request_headers_to_remove: mutations.request_remove,
         response_headers_to_add: mutations.response_add,
@@ -362,17 +374,15 @@ struct HeaderMutations {
 }
 
 impl HeaderMutations {
-    fn of(headers: Option<&Headers>) -> Self {
-        let Some(Headers { request, response }) = headers else { return Self::default() };
-        let removed = |operations: &Option<HeaderOperations>| {
-            operations.as_ref().map(|operations| operations.remove.clone()).unwrap_or_default()
-        };
-        Self {
-            request_add: additions(request.as_ref()),
-            request_remove: removed(request),
-            response_add: additions(response.as_ref()),
-            response_remove: removed(response),
+    fn of<'a>(headers: impl Iterator<Item = &'a Headers>) -> Self {
+        let mut all = Self::default();
+        for Headers { request, response } in headers {
+            all.request_add.extend(additions(request.as_ref()));
+            all.request_remove.extend(request.iter().flat_map(|operations| operations.remove.clone()));
+            all.response_add.extend(additions(response.as_ref()));
+            all.response_remove.extend(response.iter().flat_map(|operations| operations.remove.clone()));
         }
+        all
     }
 }
 
@@ -390,8 +400,8 @@ fn additions(operations: Option<&HeaderOperations>) -> Vec<HeaderValueOption> {
 }
 
 /// The value of the host rewrite. Envoy does not treat it as a header.
-fn set_authority(headers: Option<&Headers>) -> Option<String> {
-    let set = &headers?.request.as_ref()?.set;
+fn set_authority(headers: &Headers) -> Option<String> {
+    let set = &headers.request.as_ref()?.set;
     set.iter().find(|(name, _)| is_authority(name)).map(|(_, value)| value.clone())
 }
 

@@ -1,5 +1,7 @@
 //! Compiles configurations and checks the fields of the encoded resources.
 
+mod istio_parity;
+
 use std::net::Ipv4Addr;
 
 use prost::Message;

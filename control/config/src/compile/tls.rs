@@ -95,8 +95,12 @@ pub(super) fn origination(
     // A wildcard certificate is valid for this name.
     let concrete = |name: &str| name.replacen('*', "any", 1);
     let host = concrete(host);
-    let names =
-        if settings.subject_alt_names.is_empty() { vec![host.clone()] } else { settings.subject_alt_names.clone() };
+    let mut names = settings.subject_alt_names.clone();
+    // Istio accepts any name if there is an `sni`.
+    if names.is_empty() {
+        names.push(host.clone());
+        names.extend(Some(settings.sni.clone()).filter(|sni| !sni.is_empty() && *sni != host));
+    }
     let typed = |name: String| {
         if name.contains("://") {
             san(exact_matcher(name))

@@ -23,7 +23,7 @@ use super::{
     resource::replaced,
 };
 use crate::mesh::{
-    Changes, Host, Mesh, OrderedMap, Port, Read, ReadSet,
+    Changes, Host, Mesh, OrderedMap, Read, ReadSet,
     destination_rules::{Caller, MergedRules},
     recording,
 };
@@ -46,8 +46,8 @@ pub(super) struct View {
 #[derive(Debug)]
 pub(super) struct CompiledHost {
     declared: Arc<Stored>,
-    /// Other service entries may add to those of `declared`.
-    ports: Vec<Port>,
+    /// Other service entries may add to `declared`.
+    merged: Vec<Arc<Host>>,
     /// The destination rules, and the `PeerAuthentication` policies.
     rules: [Vec<Arc<Stored>>; 3],
     workloads: Vec<Arc<Stored>>,
@@ -66,7 +66,7 @@ impl CompiledHost {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))
         };
         Arc::ptr_eq(&self.declared, &host.stored)
-            && self.ports == host.ports
+            && self.merged.iter().map(Arc::as_ptr).eq(host.merged.iter().map(Arc::as_ptr))
             && self.rules.iter().zip(rules).all(|(own, rules)| same(own, rules))
             && same(&self.workloads, &host.workloads)
     }
@@ -230,7 +230,7 @@ fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, input
     let declared = host.stored.clone();
     let workloads = host.workloads.clone();
     let provenance = Provenance::new(reads, &inputs.changes);
-    CompiledHost { declared, ports: host.ports.clone(), rules, workloads, caller, provenance, clusters, endpoints }
+    CompiledHost { declared, merged: host.merged.clone(), rules, workloads, caller, provenance, clusters, endpoints }
 }
 
 /// The clusters and endpoints of a host.

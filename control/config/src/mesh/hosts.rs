@@ -42,6 +42,7 @@ fn service_host(stored: &Arc<Stored>, service: &Service) -> Host {
         subject_alt_names: Vec::new(),
         export_to: export_to.into_iter().flat_map(|list| list.split(',')).map(|to| to.trim().to_owned()).collect(),
         workloads: Vec::new(),
+        merged: Vec::new(),
         stored: stored.clone(),
     }
 }
@@ -59,6 +60,7 @@ fn entry_host(name: &str, stored: &Arc<Stored>, entry: &ServiceEntry) -> Host {
         subject_alt_names: entry.subject_alt_names.clone(),
         export_to: confined_export_to(stored, name, &entry.export_to).unwrap_or_else(|| entry.export_to.clone()),
         workloads: Vec::new(),
+        merged: Vec::new(),
         stored: stored.clone(),
     }
 }
@@ -77,18 +79,57 @@ fn entry_ports(entry: &ServiceEntry) -> impl Iterator<Item = Port> {
     })
 }
 
-/// Merges the ports of a host's service entries within each namespace, as in Istio. The oldest comes first.
-pub(super) fn merge_ports(mut declared: Vec<Arc<Host>>) -> Vec<Arc<Host>> {
-    let resources: Vec<_> = declared.iter().map(|host| host.stored.clone()).collect();
+impl Host {
+    /// Whether both are declared by service entries that form one host.
+    ///
+    /// Istio merges all of a namespace. Here an entry adds no endpoints for namespaces that it is not exported to, and a user of
+    /// Kubernetes adds none to an administrator's entry.
+    pub(crate) fn merges_with(&self, other: &Self) -> bool {
+        let Some((own, theirs)) = self.stored.spec::<ServiceEntry>().zip(other.stored.spec::<ServiceEntry>()) else {
+            return false;
+        };
+        let resolves_host = |entry: &ServiceEntry| entry.endpoints.is_empty() && entry.workload_selector.is_none();
+        let fit_one_cluster = match self.resolution {
+            Resolution::Static => true,
+            // A logical DNS cluster has one endpoint.
+            Resolution::DnsRoundRobin => {
+                own.endpoints == theirs.endpoints && own.workload_selector == theirs.workload_selector
+            }
+            _ => resolves_host(own) == resolves_host(theirs),
+        };
+        self.namespace() == other.namespace()
+            && self.stored.resource.is_mirrored() == other.stored.resource.is_mirrored()
+            && self.exported_namespaces() == other.exported_namespaces()
+            && self.resolution == other.resolution
+            && self.subject_alt_names == other.subject_alt_names
+            && fit_one_cluster
+    }
+
+    /// Its `exportTo` in a canonical form. Empty means all namespaces.
+    fn exported_namespaces(&self) -> BTreeSet<&str> {
+        let names = self.export_to.iter().map(|to| if to == "." { self.namespace() } else { to.as_str() });
+        Some(names.collect::<BTreeSet<_>>()).filter(|names| !names.contains("*")).unwrap_or_default()
+    }
+}
+
+/// Merges the service entries of a host into the oldest that each [merges with](Host::merges_with). The oldest comes first.
+pub(super) fn merge_entries(mut declared: Vec<Arc<Host>>) -> Vec<Arc<Host>> {
     for host in &mut declared {
-        let Some(own) = host.stored.spec::<ServiceEntry>() else { continue };
-        let near = resources.iter().filter(|stored| stored.id().namespace == host.namespace());
-        let alike =
-            near.filter_map(|stored| stored.spec::<ServiceEntry>()).filter(|other| own.differs_in_ports_only(other));
-        let mut numbers = BTreeSet::new();
-        let all: Vec<_> = alike.flat_map(entry_ports).filter(|port| numbers.insert(port.number)).collect();
-        if all != host.ports {
-            Arc::make_mut(host).ports = all;
+        if let Some(own) = host.merged.first() {
+            *host = Arc::new(Host { workloads: host.workloads.clone(), ..Host::clone(own) });
+        }
+    }
+    for index in 1..declared.len() {
+        let (older, newer) = declared.split_at_mut(index);
+        let newer = &newer[0];
+        let Some(oldest) = older.iter_mut().find(|host| host.merges_with(newer)) else { continue };
+        let own = oldest.merged.is_empty().then(|| oldest.clone());
+        let oldest = Arc::make_mut(oldest);
+        oldest.merged.extend(own.into_iter().chain([newer.clone()]));
+        for port in &newer.ports {
+            if oldest.ports.iter().all(|known| known.number != port.number) {
+                oldest.ports.push(port.clone());
+            }
         }
     }
     declared
@@ -109,6 +150,7 @@ pub(super) fn import_hosts(import: &ServiceImport, stored: &Arc<Stored>) -> Vec<
         subject_alt_names: Vec::new(),
         export_to: Vec::new(),
         workloads: Vec::new(),
+        merged: Vec::new(),
     };
     ServiceImport::host_name(stored.id()).map(host).into_iter().collect()
 }

@@ -4,7 +4,7 @@
 //! namespace that is not trusted. It cannot route another namespace's Service for other callers, claim the address of its pods, or configure
 //! its Gateways.
 
-use resources::{Id, Kind, ROOT_NAMESPACE, Resource, Stored, covers, visible};
+use resources::{Id, Kind, ROOT_NAMESPACE, Resource, Stored, covers, kinds::editor_grant::EditorGrant, visible};
 use types::ClusterDomain;
 
 use super::Snapshot;
@@ -29,6 +29,12 @@ pub(crate) fn is_confined(snapshot: &Snapshot, stored: &Stored, owner: &str) -> 
         && own != ROOT_NAMESPACE
         && stored.resource.is_mirrored()
         && !find(snapshot, own).is_some_and(is_trusted)
+}
+
+/// Whether a tenant of another namespace than `owner` may have written the resource: it is confined, or its namespace has editors.
+pub(crate) fn is_tenant_of_other(snapshot: &Snapshot, stored: &Stored, owner: &str) -> bool {
+    let own = &stored.id().namespace;
+    is_confined(snapshot, stored, owner) || own != owner && snapshot.all_in::<EditorGrant>(own).next().is_some()
 }
 
 /// The `exportTo` of a service entry's host that lies in the cluster domain, or covers it. `None` if the entry's own, `export_to`, applies.

@@ -21,8 +21,8 @@ pub(crate) fn collector_url(collector: &Collector, registry: &ServiceRegistry) -
     let (_, name) = parts(&collector.service);
     let endpoint = provider_host(&collector.service, registry).and_then(|host| {
         let port = host.ports.iter().find(|port| u32::from(port.number) == collector.port)?;
-        let mut endpoints = host.endpoints().into_iter().filter(|(_, workload)| host.is_ready(workload));
-        let found = endpoints.find_map(|(_, workload)| Some((workload.address.clone(), port.at(workload)?)));
+        let ready = host.endpoints_at(port).into_iter().find(|(_, workload, _)| host.is_ready(workload));
+        let found = ready.map(|(_, workload, number)| (workload.address.clone(), number));
         found.filter(|_| host.resolution == Resolution::Static)
     });
     let (host, port) = endpoint.map_or((name.to_owned(), collector.port), |(host, port)| (host, port.into()));

@@ -20,7 +20,7 @@ use resources::{
 use super::{
     ChangedResource, Changes, OrderedMap, Read, Snapshot,
     endpoints::{self, with_all_labels},
-    hosts::{declared_hosts, merge_ports},
+    hosts::{declared_hosts, merge_entries},
     record_read,
 };
 
@@ -82,6 +82,8 @@ pub(crate) struct Host {
     pub(crate) export_to: Vec<String>,
     /// The workloads that the selector selects, ordered by name. Empty for inline endpoints.
     pub(crate) workloads: Vec<Arc<Stored>>,
+    /// If it is merged from several service entries, the host as each declares it. Its own comes first.
+    pub(crate) merged: Vec<Arc<Host>>,
 }
 
 impl Host {
@@ -107,8 +109,10 @@ impl Host {
     /// Its virtual IPs (VIPs) and CIDR ranges.
     pub(crate) fn addresses(&self) -> Vec<Subnet> {
         let of_service = self.stored.spec::<Service>().into_iter().flat_map(Service::cluster_ips);
-        let of_entry = self.stored.spec::<ServiceEntry>().into_iter().flat_map(|entry| &entry.addresses);
-        of_service.chain(of_entry).filter_map(|address| address.parse().ok()).collect()
+        let entries = self.declarations().filter_map(|host| host.stored.spec::<ServiceEntry>());
+        let mut seen = HashSet::new();
+        let all = of_service.chain(entries.flat_map(|entry| &entry.addresses)).filter(|address| seen.insert(*address));
+        all.filter_map(|address| address.parse().ok()).collect()
     }
 
     /// The target of an `ExternalName` Service.
@@ -129,6 +133,32 @@ impl Host {
 
     /// Its endpoints, also unready ones. Those that are resources of their own have a name.
     pub(crate) fn endpoints(&self) -> Vec<(Option<&Id>, &WorkloadEntry)> {
+        let mut all: Vec<_> = self.declarations().flat_map(Self::declared_endpoints).collect();
+        if !self.merged.is_empty() {
+            let mut seen = HashSet::new();
+            all.retain(|&(id, workload)| seen.insert((id, &workload.address, &workload.ports)));
+        }
+        all
+    }
+
+    /// The endpoints that serve a port, each with its own port. Those of a merged service entry serve only the ports of that entry.
+    pub(crate) fn endpoints_at(&self, port: &Port) -> Vec<(Option<&Id>, &WorkloadEntry, u16)> {
+        let mut all = Vec::new();
+        for host in self.declarations() {
+            let declared = host.ports.iter().find(|own| own.number == port.number);
+            let Some(port) = (if self.merged.is_empty() { Some(port) } else { declared }) else { continue };
+            let endpoints = host.declared_endpoints().into_iter();
+            all.extend(endpoints.filter_map(|(id, workload)| Some((id, workload, port.at(workload)?))));
+        }
+        all
+    }
+
+    /// The host as each of its resources declares it.
+    fn declarations(&self) -> impl Iterator<Item = &Self> {
+        self.merged.iter().map(|host| &**host).chain(self.merged.is_empty().then_some(self))
+    }
+
+    fn declared_endpoints(&self) -> Vec<(Option<&Id>, &WorkloadEntry)> {
         record_read(|| Read::Workloads(self.name.clone()));
         let listed = self.stored.spec::<ServiceEntry>().map(|entry| &entry.endpoints[..]).unwrap_or_default();
         let listed = listed.iter().map(|endpoint| (None, endpoint));
@@ -228,7 +258,7 @@ impl ServiceRegistry {
         if left.is_empty() {
             self.hosts.remove(&removed.name);
         } else {
-            self.hosts.insert(removed.name.clone(), merge_ports(left));
+            self.hosts.insert(removed.name.clone(), merge_entries(left));
         }
     }
 
@@ -244,7 +274,7 @@ impl ServiceRegistry {
             let right = &right.stored;
             (left.id().kind, left.age()).cmp(&(right.id().kind, right.age()))
         });
-        self.hosts.insert(name, merge_ports(declared));
+        self.hosts.insert(name, merge_entries(declared));
     }
 
     /// Finds the workloads of new hosts. One pass over the workloads of their namespaces is enough for all of them.
@@ -313,7 +343,7 @@ impl ServiceRegistry {
             now.dedup_by(|left, right| left.id() == right.id() && left.modified == right.modified);
             Arc::new(Host { workloads: now, ..Host::clone(host) })
         });
-        let replaced = replaced.collect();
+        let replaced = merge_entries(replaced.collect());
         self.hosts.insert(name.to_owned(), replaced);
     }
 

@@ -15,6 +15,10 @@ use crate::{
 
 message! {
     /// Adds hosts that are not Services to the service registry, typically external services for egress traffic.
+    ///
+    /// The entries of a namespace for one host are merged: each adds its ports, addresses and endpoints. They need the same
+    /// `resolution`, `exportTo` and `subjectAltNames`. With `DNS`, all or none of them need endpoints, and with `DNS_ROUND_ROBIN` the
+    /// same endpoint. Otherwise the oldest applies.
     ServiceEntry {
         /// Required. DNS names, or wildcards such as `*.example.com`.
         hosts: Vec<String>,
@@ -138,17 +142,6 @@ impl ServiceEntry {
             Resolution::None | Resolution::DynamicDns | Resolution::Dns => host::Resolution::Dns,
             Resolution::DnsRoundRobin => host::Resolution::DnsRoundRobin,
         }
-    }
-
-    /// Whether a host of both entries is one host with the ports of both.
-    pub fn differs_in_ports_only(&self, other: &Self) -> bool {
-        let rest = |entry: &Self| Self {
-            hosts: Vec::new(),
-            ports: Vec::new(),
-            location: Location::default(),
-            ..entry.clone()
-        };
-        rest(self) == rest(other)
     }
 }
 

@@ -5,7 +5,9 @@ requests:
 - GET headers.test/plain x-do:500@v1 => 500 x-set:new <x-envoy-upstream-service-time
 - POST headers.test/plain body:1 x-do:close@v1 => 503 x-set:new
 - GET headers.test/plain x-again:old => 200 >x-again:new
-- GET headers.test/levels => 200 >x-level:route >x-only:destination x-level:route
+- GET headers.test/levels => 200 >x-level:destination >x-only:destination x-level:destination
+- GET headers.test/weighted => 200 >x-level:route >host:route.test
+- GET headers.test/typed => 200 content-type:application/json
 - GET headers.test/host => 200 >host:inner.test >x-envoy-original-host:headers.test
 - GET headers.test/rewrite/a?b=c => 200 >host:inner.test >path:/a?b=c >x-was:headers.test/rewrite/a?b=c
 - GET headers.test/slash/a => 200 >path://a >x-envoy-original-path:/slash/a
@@ -41,6 +43,16 @@ spec:
     route:
     - destination: {host: echo.test, subset: v1}
       headers: {request: {set: {x-level: destination, x-only: destination}}, response: {set: {x-level: destination}}}
+  - match: [{uri: {prefix: /weighted}}]
+    headers: {request: {set: {x-level: route, host: route.test}}}
+    route:
+    - destination: {host: echo.test, subset: v1}
+      weight: 100
+      headers: {request: {set: {x-level: destination, host: destination.test}}}
+    - destination: {host: echo.test, subset: v2}
+  - match: [{uri: {prefix: /typed}}]
+    headers: {response: {add: {content-type: application/json}}}
+    directResponse: {status: 200, body: {string: "{ }"}}
   - match: [{uri: {prefix: /host}}]
     headers: {request: {set: {Host: inner.test}}}
     route: [{destination: {host: echo.test, subset: v1}}]

@@ -130,7 +130,7 @@ pub(super) fn set_auto_sni(cluster: &mut Cluster, policy: &Policy) {
     edit(options, |options: &mut HttpProtocolOptions| {
         options.upstream_http_protocol_options = Some(UpstreamHttpProtocolOptions {
             auto_sni: tls.sni.is_empty(),
-            auto_san_validation: tls.subject_alt_names.is_empty() && !tls.insecure_skip_verify,
+            auto_san_validation: tls.sni.is_empty() && tls.subject_alt_names.is_empty() && !tls.insecure_skip_verify,
             ..Default::default()
         });
     });

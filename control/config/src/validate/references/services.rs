@@ -21,10 +21,10 @@ pub(super) fn check_service_entry(spec: &ServiceEntry, stored: &Arc<Stored>, mes
         // The service registry holds the service entries with the mesh's default for `exportTo`.
         let near = || mesh.registry.named(host).iter().filter(|declared| declared.namespace() == id.namespace);
         let (Some(winner), Some(own)) = (near().next(), near().find(|own| own.stored.id() == id)) else { continue };
-        let entries = winner.stored.spec::<ServiceEntry>().zip(own.stored.spec::<ServiceEntry>());
-        if winner.is_visible(&id.namespace) && !entries.is_some_and(|(other, own)| other.differs_in_ports_only(own)) {
+        if winner.is_visible(&id.namespace) && !winner.merges_with(own) {
             let message = format!("{} already declares {host:?}", winner.stored.id());
-            let suggestion = "entries for one host may differ in their ports only";
+            let suggestion =
+                "entries for one host are merged only with the same resolution, exportTo and subjectAltNames";
             references.shadowed(None, id, format_args!("spec.hosts[{index}]"), &message, suggestion);
         }
     }

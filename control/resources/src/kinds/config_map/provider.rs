@@ -66,7 +66,7 @@ message! {
         include_headers_in_check: Vec<String>,
         /// Request headers to copy into the check request, which always has the original method, path and host.
         include_request_headers_in_check: Vec<String>,
-        /// Fixed headers to add to every check request.
+        /// Headers to add to every check request. A value may have command operators, such as `%REQ(:PATH)%`. Write `%%` for a percent sign.
         include_additional_headers_in_check: BTreeMap<String, String>,
         /// Buffers the request body and sends it with the check request. Default: no body.
         include_request_body_in_check: Option<RequestBody>,
@@ -320,7 +320,7 @@ fn validate_http(http: &ExtAuthzHttpProvider, field: &str, check: &mut Check) {
     for (name, value) in &http.include_additional_headers_in_check {
         let field = format!("{field}.includeAdditionalHeadersInCheck.{name}");
         check.header_name(&field, name);
-        check.header_text(&field, value);
+        check.header_value(&field, value);
     }
 }
 

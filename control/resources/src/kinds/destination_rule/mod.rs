@@ -252,7 +252,7 @@ message! {
         /// Which kind of TLS to use.
         mode: ClientTlsMode,
         /// The server certificate must have one of these names: SPIFFE IDs for `ISTIO_MUTUAL`, DNS names for `SIMPLE`
-        /// and `MUTUAL`. Default: the endpoints' service accounts for `ISTIO_MUTUAL`, else the host.
+        /// and `MUTUAL`. Default: the endpoints' service accounts for `ISTIO_MUTUAL`, else the host and `sni`.
         subject_alt_names: Vec<String>,
         /// The server name (SNI) in the handshake. Default: the host for `SIMPLE` and `MUTUAL`.
         sni: String,

@@ -29,8 +29,9 @@ pub use validate::{DIRECT_BODY_BYTES_MAX, case_insensitive};
 message! {
     /// Routes traffic for some hosts: matching, traffic splitting, timeouts, retries, fault injection and mirroring.
     ///
-    /// Sidecars use one `VirtualService` for a host: that with the most specific host, then the oldest. Gateways merge
-    /// all that are bound to them.
+    /// Sidecars use one `VirtualService` for a host: that with the most specific host, then the oldest. If none of its
+    /// routes is for a sidecar or port, the next for exactly that host applies, else the default route. Gateways merge all that are
+    /// bound to them.
     VirtualService {
         /// The hosts that clients call: DNS names, wildcards or IP addresses. A name without dots is a Service in the
         /// same namespace. Required, except in a delegate.
