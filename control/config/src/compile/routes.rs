@@ -28,7 +28,7 @@ use proto::{
         },
         r#type::matcher::v3::{MetadataMatcher, RegexMatchAndSubstitute},
     },
-    google::protobuf::Any,
+    google::protobuf::{Any, Duration},
 };
 use resources::{
     Id, Kind, Percent, StringMatch,
@@ -122,20 +122,25 @@ pub(crate) fn is_catch_all(route: &Route) -> bool {
 pub(crate) fn default_route(cluster: String, mesh: &MeshConfig) -> Route {
     let action = RouteAction {
         cluster_specifier: Some(ClusterSpecifier::Cluster(cluster)),
-        timeout: Some(proto::google::protobuf::Duration::default()),
-        max_stream_duration: Some(grpc_deadline()),
         retry_policy: retry_policy(None, mesh),
-        ..Default::default()
+        ..with_timeout(Duration::default())
     };
     plain_route(types::names::DEFAULT_ROUTE, every_path(), route::Action::Route(action))
 }
 
-/// Makes Envoy end a call at its `grpc-timeout`, as our proxy always does. Zero means that the header has no upper bound.
-fn grpc_deadline() -> MaxStreamDuration {
-    MaxStreamDuration {
-        grpc_timeout_header_max: Some(proto::google::protobuf::Duration::default()),
-        ..Default::default()
+/// An action with a timeout, of which zero is none. It also makes Envoy end a call at its `grpc-timeout`, as our proxy always does.
+#[expect(
+    deprecated,
+    reason = "Envoy ignores `timeout` beside `max_stream_duration`, so Istio uses `max_grpc_timeout` too"
+)]
+fn with_timeout(timeout: Duration) -> RouteAction {
+    let action = RouteAction { timeout: Some(timeout), ..Default::default() };
+    if timeout != Duration::default() {
+        return RouteAction { max_grpc_timeout: Some(timeout), ..action };
     }
+    // Unlike with `max_grpc_timeout`, a deadline that the client has chosen does not count for outlier detection.
+    let unbounded = MaxStreamDuration { grpc_timeout_header_max: Some(Duration::default()), ..Default::default() };
+    RouteAction { max_stream_duration: Some(unbounded), ..action }
 }
 
 /// A route without metadata, header mutations and filter settings.
@@ -279,12 +284,10 @@ fn route_action(entry: &HttpRoute, context: Context<'_>) -> RouteAction {
         prefix_rewrite: rewrite.map(|rewrite| rewrite.uri.clone()).unwrap_or_default(),
         regex_rewrite,
         host_rewrite_specifier: authority.map(HostRewriteSpecifier::HostRewriteLiteral),
-        timeout: Some(timeout),
-        max_stream_duration: Some(grpc_deadline()),
         retry_policy: if no_fault { retry_policy(entry.retries.as_ref(), mesh) } else { None },
         request_mirror_policies: mirror_policies(entry, context),
         append_x_forwarded_host: mesh.proxy_headers().x_forwarded_host.is_some_and(|header| header.enabled),
-        ..Default::default()
+        ..with_timeout(timeout)
     }
 }
 

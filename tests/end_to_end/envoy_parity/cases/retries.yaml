@@ -24,6 +24,10 @@ requests:
 - GET remote.test/near x-do:500@v1 => 500 upstreams:v1,v1,v1
 - GET retries.test/slow-try x-do:once-20000ms@v1 => 200 upstreams:v1,v1 >x-envoy-expected-rq-timeout-ms:3000
 - GET retries.test/timeout x-do:20000ms@v1 => 504 upstreams:v1
+- request: POST retries.test/default http:2 content-type:application/grpc grpc-timeout:500m x-do:20000ms@v1 => 200 grpc-status:4
+  difference: Envoy has another grpc-message.
+- request: POST retries.test/timeout http:2 content-type:application/grpc grpc-timeout:500m x-do:20000ms@v1 => 200 grpc-status:4
+  difference: On a route with a timeout, Envoy ends the call with UNAVAILABLE, as in Istio.
 - GET retries.test/abort => 418 upstreams:none x-fault:yes
 - POST retries.test/abort http:2 content-type:application/grpc => 200 grpc-status:2
 - POST retries.test/status http:2 content-type:application/grpc => 200 grpc-status:14 upstreams:none

@@ -129,7 +129,6 @@ fn the_headers_of_a_route_come_before_those_of_its_only_destination() {
     assert_eq!(added.collect::<Vec<_>>(), ["route", "destination"]);
     let Some(Action::Route(action)) = route.action else { panic!("{route:?}") };
     assert_eq!(format!("{:?}", action.host_rewrite_specifier), r#"Some(HostRewriteLiteral("route"))"#);
-    assert!(action.max_stream_duration.is_some_and(|limit| limit.grpc_timeout_header_max.is_some()));
 }
 
 #[test]
@@ -175,5 +174,18 @@ fn a_certificate_may_be_for_the_host_or_the_sni() {
         let cluster = xds::ClusterConfig::compile(cluster(&config, "outbound|80||a.com")).expect("valid");
         let xds::Transport::Origination(tls) = cluster.transport else { panic!("{settings}") };
         assert_eq!(tls.names, expected);
+    }
+}
+
+#[test]
+#[expect(deprecated, reason = "Istio sets `max_grpc_timeout`")]
+fn an_envoy_honours_both_the_deadline_of_a_call_and_the_timeout_of_its_route() {
+    for (timeout, expected) in [("", (true, None)), ("timeout: 3s", (false, Some(3)))] {
+        let spec = format!("hosts: [web], http: [{{route: [{{destination: {{host: web}}}}], {timeout}}}]");
+        let text = WEB.to_owned() + &istio("VirtualService", "a", &spec);
+        let route = routes(&compiled(mesh(&text)).for_proxy(&sidecar("client"), None), "http_proxy", "web").remove(0);
+        let Some(Action::Route(action)) = route.action else { panic!("{route:?}") };
+        let found = (action.max_stream_duration.is_some(), action.max_grpc_timeout.map(|limit| limit.seconds));
+        assert_eq!(found, expected, "{timeout}");
     }
 }
