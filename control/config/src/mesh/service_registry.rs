@@ -184,6 +184,8 @@ struct SelectorKey {
     label: String,
     value: String,
     host: String,
+    /// The kind and name of the resource that declares the host. Several service entries may.
+    resource: Option<(Kind, String)>,
 }
 
 impl SelectorKey {
@@ -192,8 +194,9 @@ impl SelectorKey {
         let Source::Selector(selector) = &host.source else { return None };
         let (label, value) = selector.first_key_value()?;
         let namespace = host.namespace().to_owned();
+        let resource = Some((host.stored.id().kind, host.stored.id().name.clone()));
         let host = host.name.clone();
-        Some(Self { namespace, label: label.clone(), value: value.clone(), host })
+        Some(Self { namespace, label: label.clone(), value: value.clone(), host, resource })
     }
 }
 
@@ -280,7 +283,7 @@ impl ServiceRegistry {
     /// Finds the workloads of new hosts. One pass over the workloads of their namespaces is enough for all of them.
     fn select_workloads(&mut self, snapshot: &Snapshot, added: &HashSet<SelectorKey>) {
         let mut by_label = HashMap::<_, Vec<_>>::new();
-        for SelectorKey { namespace, label, value, host } in added {
+        for SelectorKey { namespace, label, value, host, .. } in added {
             by_label.entry((&**namespace, &**label, &**value)).or_default().push(&**host);
         }
         let mut found = HashMap::<&str, Vec<Arc<Stored>>>::new();
@@ -323,7 +326,7 @@ impl ServiceRegistry {
         let namespace = namespace.to_owned();
         let label = label.to_owned();
         let value = value.to_owned();
-        let first = SelectorKey { namespace, label, value, host: String::new() };
+        let first = SelectorKey { namespace, label, value, host: String::new(), resource: None };
         let from_first = self.selecting.from(&first).map(|(one, ())| one);
         from_first.take_while(move |one| {
             (&one.namespace, &one.label, &one.value) == (&first.namespace, &first.label, &first.value)

@@ -142,7 +142,11 @@ fn the_service_entries_of_a_namespace_are_merged() {
     for (changes, expected) in [
         (vec![entry("b", listed)], "10.0.0.1:80 10.0.0.2:8080"),
         (vec![entry("b", "ports: [{number: 81, name: http}], endpoints: [{address: 10.0.0.2}]")], "10.0.0.1:80"),
-        (vec![entry("b", selecting), workload], "10.0.0.1:80 10.0.0.3:80"),
+        (vec![entry("b", selecting), workload.clone()], "10.0.0.1:80 10.0.0.3:80"),
+        (
+            vec![entry("b", selecting), entry("c", selecting), entry("c", &private), workload],
+            "10.0.0.1:80 10.0.0.3:80",
+        ),
         (vec![entry("b", listed), entry("b", &private)], "10.0.0.1:80"),
         (vec![entry("other/b", listed)], "10.0.0.1:80"),
         (vec![mirrored(&entry("b", listed))], "10.0.0.1:80"),
