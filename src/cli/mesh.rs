@@ -423,7 +423,7 @@ impl Mesh {
             Self::History(arguments) => arguments.run().await,
             Self::Diff(arguments) => arguments.run().await,
             Self::Rollback(arguments) => arguments.run().await,
-            Self::Analyze(arguments) => arguments.run(),
+            Self::Analyze(arguments) => arguments.run().await,
             Self::Status(arguments) => arguments.run().await,
             Self::Graph(arguments) => arguments.run().await,
             Self::Top(arguments) => arguments.run().await,

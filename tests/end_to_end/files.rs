@@ -73,3 +73,15 @@ fn analyze_needs_no_server() {
     assert!(analyze(&["-S", "IST0101=VirtualService default/*"]).status.success());
     assert!(!analyze(&["-S", "IST0101=VirtualService other/*"]).status.success());
 }
+
+#[tokio::test]
+async fn analyze_reads_the_live_mesh() {
+    let mesh = Mesh::start(&[]).await;
+    let secret = "---\n{apiVersion: v1, kind: Secret, metadata: {name: app}, stringData: {password: a}}\n";
+    mesh.apply_text("route.yaml", &(route("web") + secret)).await;
+    mesh.mesh(&["analyze"]).await.unwrap_err();
+    mesh.mesh(&["analyze", "-S", "IST0101=VirtualService default/web"]).await.unwrap();
+    let file = mesh.path("web.yaml");
+    fs::write(&file, service("name: web", 80)).unwrap();
+    mesh.mesh(&["analyze", "--live", &file]).await.unwrap();
+}

@@ -5,6 +5,8 @@
 //!   only the `regex` crate understands is an error.
 //! - One search takes linear time, and the compiled size is limited.
 
+mod literals;
+
 use std::borrow::Cow;
 
 use regex::bytes::{Regex, RegexBuilder};
@@ -167,22 +169,23 @@ fn last_line(message: &str) -> String {
 }
 
 /// Checks an expression and writes it in the `regex` crate's form.
-fn translate(expression: &str) -> Result<Translation<'_>, RegexError> {
+fn translate(expression: &str) -> Result<Translation, RegexError> {
     if expression.is_empty() || expression.len() > TEXT_BYTES_MAX {
         return Err(error(format!("it must have 1 to {TEXT_BYTES_MAX} bytes")));
     }
-    let ast = Parser::new().parse(expression).map_err(|failure| error(last_line(&failure.to_string())))?;
+    let expression = literals::escape_literals(expression);
+    let ast = Parser::new().parse(&expression).map_err(|failure| error(last_line(&failure.to_string())))?;
     let mut translation =
-        Translation { expression, text: String::with_capacity(expression.len()), ..Translation::default() };
+        Translation { text: String::with_capacity(expression.len()), expression, ..Translation::default() };
     translation.node(&ast, 1)?;
-    translation.text.push_str(&expression[translation.copied..]);
+    translation.text.push_str(&translation.expression[translation.copied..]);
     Ok(translation)
 }
 
 /// Copies an expression and replaces some parts, in the order of the text.
 #[derive(Default)]
-struct Translation<'a> {
-    expression: &'a str,
+struct Translation {
+    expression: String,
     text: String,
     /// The number of bytes of `expression` that are in `text`.
     copied: usize,
@@ -196,17 +199,13 @@ struct Translation<'a> {
     has_large_class: bool,
 }
 
-impl Translation<'_> {
+impl Translation {
     fn is_slow_to_compile(&self) -> bool {
         self.ignores_case && self.has_large_class
     }
 
     fn anchored(&self) -> String {
         format!("^(?:{})$", self.text)
-    }
-
-    fn source(&self, span: &Span) -> &str {
-        &self.expression[span.start.offset..span.end.offset]
     }
 
     fn replace(&mut self, span: &Span, by: &str) {
@@ -245,25 +244,10 @@ impl Translation<'_> {
                 self.perl(class);
                 Ok(())
             }
-            Ast::ClassBracketed(class) => {
-                // RE2 reads these as the start of a range, the `regex` crate as two characters.
-                let inside = self.source(&class.span).trim_start_matches('[');
-                let inside = inside.strip_prefix('^').unwrap_or(inside);
-                if ["--", "]-"].iter().any(|start| inside.strip_prefix(start).is_some_and(|rest| rest != "]")) {
-                    return Err(error(r"a range that begins with - or ] must escape it, as \- or \]"));
-                }
-                self.set(&class.kind)
-            }
+            Ast::ClassBracketed(class) => self.set(&class.kind),
             Ast::Repetition(repetition) => {
                 if matches!(*repetition.ast, Ast::Repetition(_)) {
                     return Err(error("a repetition cannot be repeated without a group"));
-                }
-                // RE2 parses any other count as literal text.
-                let is_plain = |count: &str| {
-                    count.bytes().all(|byte| byte.is_ascii_digit()) && (count == "0" || !count.starts_with('0'))
-                };
-                if !self.source(&repetition.op.span).split(['{', ',', '}', '?', '*', '+']).all(is_plain) {
-                    return Err(error("a count must be written without spaces and leading zeros"));
                 }
                 let times = match &repetition.op.kind {
                     RepetitionKind::Range(RepetitionRange::Exactly(times) | RepetitionRange::AtLeast(times)) => *times,
@@ -321,7 +305,7 @@ impl Translation<'_> {
                 self.perl(class);
                 Ok(())
             }
-            ClassSetItem::Bracketed(_) => Err(error(r"a [ inside of a character class must be written as \[")),
+            ClassSetItem::Bracketed(_) => Err(error("unknown name of a class in [:…:]")),
             ClassSetItem::Union(union) => union.items.iter().try_for_each(|item| self.item(item)),
         }
     }
@@ -403,6 +387,21 @@ mod tests {
             ("é{2}", "éé", true),
             ("[]-][-a]{0,10}?", "-a-", true),
             ("[[:digit:]]a", "7a", true),
+            (r"/files/[\w-.]+", "/files/a-b.c", true),
+            (r"[\d-z]", "a", false),
+            (r"[\pL-9]+", "a-9", true),
+            (r"[\x41-\x43-z]+", "B-z", true),
+            ("[a-c-e]", "d", false),
+            ("[--/]", ".", true),
+            ("[^]-a]", "_", false),
+            ("[a&&b~~]+", "a&b~", true),
+            ("[a[b]]", "[]", true),
+            ("/orders/{id}/.*", "/orders/{id}/1", true),
+            ("a{1, 2}b{01}c{,2}d{", "a{1, 2}b{01}c{,2}d{", true),
+            ("a{0}b{1,}c{1,2}", "bbc", true),
+            (r"\Q/a.b[\E+", "/a.b[[", true),
+            (r"\Q.*", "ab", false),
+            (r"\<a\>\101\x{41}", "<a>AA", true),
         ] {
             let regex = full_match_regex(expression).unwrap_or_else(|error| panic!("{expression}: {error}"));
             assert_eq!(regex.is_match(text.as_bytes()), expected, "{expression} {text}");
@@ -426,17 +425,15 @@ mod tests {
             "(?P<a.b>x)",
             "(?P<a[0]>x)",
             "(?<a>x)",
-            "[a&&b]",
-            "[a[b]]",
             "[--+]",
-            "[^]-A]",
-            "a{1, 2}",
-            "a{01}",
+            "[a",
+            r"[a-\d]",
+            "[[:alfa:]]",
+            r"a\",
             "a{1001}",
             &long,
             "((a{100}){100}){100}",
             r"\p{Alphabetic}",
-            r"\b{start}a",
             r"\w{1000}\pL{1000}",
         ] {
             assert!(full_match_regex(expression).is_err(), "{expression}");
@@ -491,7 +488,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_text_never_panics(text in r"([a-z/.*+?|(){}\[\]^$\\-]|\\[dwsbpxu]){0,24}") {
+        fn arbitrary_text_never_panics(text in r"([a-zé0-9:/.*+?|(){}\[\]^$\\-]|\\[dwsbpxuQE]){0,24}") {
             prop_assert_eq!(full_match_regex(&text).is_ok(), Substitution::new(&text, "").is_ok());
         }
     }

@@ -25,7 +25,7 @@ mod validate;
 mod wire;
 
 pub use access::{Call, CheckError, check_access};
-pub use analyze::{Level, Message, analyze, declared_resources};
+pub use analyze::{Level, LiveMesh, Message, analyze, declared_resources, summarize};
 pub use compile::{
     ApiConfig, Compiled, EncodedResource, ProxyConfig, ResourceMap, ResourceType, Resources, Stage, TLS_MODE_LABEL,
     east_west::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, exports, gateways},
@@ -43,4 +43,4 @@ pub use mesh::{
 };
 pub use proxy::{Pod, Proxy, Role};
 pub use validate::{Conditions, Dependents, ValidationResult, validate_affected};
-pub use wire::{diagnostic, resource_diff, resource_name, sources};
+pub use wire::{diagnostic, resource_diff, resource_name, sources, warnings};

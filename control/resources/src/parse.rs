@@ -7,8 +7,8 @@ use std::{
 };
 
 use crate::{
-    document::{self, Diagnostic, Finding, Node, Value},
-    kinds::{FieldError, Id, Kind, Resource, other_kind, replacements},
+    document::{self, Code, Diagnostic, Finding, Node, SyntaxError, Value},
+    kinds::{FieldError, Id, Kind, OWN_GROUP, Resource, SECURITY, other_kind, replacements, secret},
 };
 
 /// The text of a file, and its name for error messages.
@@ -18,6 +18,45 @@ pub struct SourceText {
     pub name: String,
     /// YAML or JSON documents.
     pub text: String,
+}
+
+/// Maximum number of documents with syntax errors that [`SourceText::remove_invalid_yaml`] removes.
+const INVALID_DOCUMENTS_MAX: usize = 100;
+
+impl SourceText {
+    /// Replaces the documents that are not valid YAML by empty lines, so that the others can be parsed. Returns their errors.
+    pub fn remove_invalid_yaml(&mut self) -> Vec<Diagnostic> {
+        // Errors without a line are about the size of the whole source.
+        if !Node::documents(&self.text).is_err_and(|error| error.line > 0) {
+            return Vec::new();
+        }
+        let lines: Vec<_> = self.text.split_inclusive('\n').collect();
+        let is_separator = |line: &str| line.split(char::is_whitespace).next() == Some("---");
+        let mut errors = Vec::new();
+        let mut valid = String::new();
+        let mut lines_before = 0;
+        for document in lines.chunk_by(|_, next| !is_separator(next)) {
+            let text = document.concat();
+            if errors.len() < INVALID_DOCUMENTS_MAX
+                && Node::documents(&text).is_err()
+                // The message has the line, too.
+                && let Err(error) = Node::documents(&("\n".repeat(lines_before) + &text))
+            {
+                errors.push(syntax_error(self, &error));
+                valid.push_str(&"\n".repeat(document.len()));
+            } else {
+                valid.push_str(&text);
+            }
+            lines_before += document.len();
+        }
+        self.text = valid;
+        errors
+    }
+}
+
+fn syntax_error(source: &SourceText, error: &SyntaxError) -> Diagnostic {
+    let message = format!("the file {}", error.message);
+    Diagnostic { source: source.name.clone(), line: error.line, message, ..Diagnostic::default() }
 }
 
 /// The document that a resource was parsed from. It gives errors that are found later their lines. The default is no document.
@@ -92,7 +131,7 @@ pub struct Documents {
     pub parsed: Vec<Parsed>,
     /// Those with Kustomize's `$patch: delete`. They need no more than a name.
     pub deleted: Vec<Parsed>,
-    /// A warning for each document of a kind that the mesh does not need.
+    /// The warnings about documents that the mesh does not need.
     pub skipped: Vec<Diagnostic>,
     /// Why documents could not be parsed.
     pub errors: Vec<Diagnostic>,
@@ -143,38 +182,41 @@ impl Parser<'_> {
                     self.document(&source, document);
                 }
             }
-            Err(error) => {
-                let line = error.line;
-                let message = format!("the file {}", error.message);
-                self.found.errors.push(Diagnostic {
-                    source: source.name.clone(),
-                    line,
-                    message,
-                    ..Diagnostic::default()
-                });
-            }
+            Err(error) => self.found.errors.push(syntax_error(source, &error)),
         }
     }
 
-    fn document(&mut self, source: &Arc<SourceText>, document: Node) {
+    fn document(&mut self, source: &Arc<SourceText>, mut document: Node) {
         if document.value == Value::Null {
             return;
         }
-        let text = |field| document.get(field).and_then(|entry| entry.node.text()).unwrap_or_default();
-        if text("kind") == "List" {
+        // The last value would replace a whole resource, which may be a policy.
+        if let Value::Map(entries) = &document.value
+            && let Some(again) =
+                ["kind", "items"].iter().find_map(|key| entries.iter().filter(|entry| entry.key == *key).nth(1))
+        {
+            let message = format!("duplicate key {:?}", again.key);
+            let suggestion = "separate documents by a line ---".to_owned();
+            return self.reject(source, "", Finding { line: again.line, message, suggestion, ..Finding::default() });
+        }
+        if document.get("kind").and_then(|entry| entry.node.text()) == Some("List") {
             return self.list(source, &document);
         }
-        if let Some(other) = other_kind(text("apiVersion"), text("kind")) {
+        let duplicates = document.remove_duplicate_keys();
+        let text = |field| document.get(field).and_then(|entry| entry.node.text()).unwrap_or_default();
+        let other = other_kind(text("apiVersion"), text("kind")).or_else(|| secret::of_another_system(&document));
+        if let Some(other) = other {
             let label = label(text("kind"), &document, self.default_namespace);
             let line = document.line_of("kind");
             let message = other.message(&label);
             let suggestion = replacements(text("kind"), &document);
-            let finding = Finding { line, field: "kind".to_owned(), message, suggestion, ..Finding::default() };
+            let finding = Finding { line, field: "kind".to_owned(), message, suggestion, is_warning: other.is_ignored };
             let list = if other.is_ignored { &mut self.found.skipped } else { &mut self.found.errors };
-            return list.push(diagnostic(source, &label, finding));
+            let findings = std::iter::once(finding).chain(duplicates);
+            return list.extend(findings.map(|finding| diagnostic(source, &label, finding)));
         }
         match kind_of(&document) {
-            Ok(kind) => self.resource(source, kind, document),
+            Ok(kind) => self.resource(source, kind, document, duplicates),
             Err(finding) => self.reject(source, "", finding),
         }
     }
@@ -190,12 +232,19 @@ impl Parser<'_> {
         self.reject(source, "", finding);
     }
 
-    fn resource(&mut self, source: &Arc<SourceText>, kind: Kind, mut document: Node) {
+    fn resource(&mut self, source: &Arc<SourceText>, kind: Kind, mut document: Node, duplicates: Vec<Finding>) {
         let is_deleted = take_deletion(&mut document);
+        if kind == Kind::Secret {
+            secret::remove_other_type(&mut document);
+        }
         let mut findings = Vec::new();
         let resource = Resource::decode(kind, &document, self.default_namespace, &mut findings);
         let label = label(kind.name(), &document, self.default_namespace);
-        let (warnings, errors): (Vec<_>, Vec<_>) = findings.into_iter().partition(|finding| finding.is_warning);
+        let (mut warnings, mut errors): (Vec<_>, Vec<_>) = findings.into_iter().partition(|finding| finding.is_warning);
+        // Without the value that is dropped, a policy may allow more than its author meant. Our own kinds have no files
+        // that were written for a more lenient parser.
+        let verdict = if [SECURITY, OWN_GROUP].contains(&kind.group()) { &mut errors } else { &mut warnings };
+        verdict.extend(duplicates);
         for finding in errors {
             self.reject(source, &label, finding);
         }
@@ -236,7 +285,7 @@ fn take_deletion(document: &mut Node) -> bool {
 }
 
 fn diagnostic(source: &SourceText, resource: &str, finding: Finding) -> Diagnostic {
-    let Finding { line, field, message, suggestion, .. } = finding;
+    let Finding { line, field, message, suggestion, is_warning } = finding;
     Diagnostic {
         source: source.name.clone(),
         line,
@@ -244,7 +293,7 @@ fn diagnostic(source: &SourceText, resource: &str, finding: Finding) -> Diagnost
         message,
         suggestion,
         resource: resource.to_owned(),
-        code: None,
+        code: is_warning.then_some(Code::NoEffect),
     }
 }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use types::{LeaseId, Revision};
 
-use crate::kinds::{Id, KEY_PREFIX, Kind, Resource, Stored, UnreadableResource, config_map, redact_document};
+use crate::kinds::{Id, KEY_PREFIX, Kind, Resource, SECURITY, Stored, UnreadableResource, config_map, redact_document};
 
 /// The name of a stored resource. Unlike an [`Id`], it may name a kind that this release does not know.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -183,7 +183,7 @@ impl Record {
             }
             let resource = Resource::from_json(&id, json)?;
             config_map::check_mesh_config(&resource)?;
-            if key.group == fail_closed::SECURITY
+            if key.group == SECURITY
                 && let [errors, _] = resource.validate()
                 && let Some(error) = errors.first()
             {

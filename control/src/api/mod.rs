@@ -118,7 +118,7 @@ impl MeshApi {
             revision: outcome.revision.map_or(0, Revision::get),
             changes: outcome.changes,
             errors: wire::diagnostics(outcome.errors),
-            warnings: wire::diagnostics([outcome.warnings, documents.skipped].concat()),
+            warnings: config::warnings([outcome.warnings, documents.skipped].concat()),
         })
     }
 

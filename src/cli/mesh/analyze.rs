@@ -1,14 +1,15 @@
-//! `mesh analyze`: checks files without a server.
+//! `mesh analyze`: checks files, the live mesh, or both.
 
 use std::{
     io::{self, Write},
     path::PathBuf,
 };
 
-use config::{Level, Message};
+use client::mesh::GetRequest;
+use config::{Level, LiveMesh, Message};
 use serde_json::{Value, json};
 
-use super::{files, render};
+use super::{AdminFlags, failed, files, render};
 use crate::cli::{
     document::Output,
     failure::{Exit, Failure},
@@ -17,20 +18,25 @@ use crate::cli::{
 /// The exit code of `istioctl analyze` if it finds something.
 const FOUND: u8 = 79;
 
-/// Checks files without a server, as if they were the whole configuration
+/// Checks files as if they were the whole configuration, or the live mesh
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "Messages have the codes of 'istioctl analyze'. The exit code is 79 if one reaches --failure-threshold.
 
 Examples:
+  meshstore mesh analyze
   meshstore mesh analyze examples/bookinfo/
+  meshstore mesh analyze --live routes.yaml
   meshstore mesh analyze -R deploy/ --failure-threshold warning -o json
   meshstore mesh analyze routes.yaml -S 'IST0101=VirtualService default/*'"
 )]
 pub(crate) struct AnalyzeArgs {
-    /// YAML or JSON files, directories of such files, or - for standard input
-    #[arg(value_name = "FILE|DIR|-", required = true)]
+    /// YAML or JSON files, directories of such files, or - for standard input [default: the live mesh]
+    #[arg(value_name = "FILE|DIR|-")]
     filenames: Vec<PathBuf>,
+    /// Check the live mesh as it would be with the files applied
+    #[arg(long)]
+    live: bool,
     /// Also read the subdirectories of directories
     #[arg(short = 'R', long)]
     recursive: bool,
@@ -43,25 +49,41 @@ pub(crate) struct AnalyzeArgs {
     /// Suppress the messages with a code, of all resources or of some; repeatable
     #[arg(short = 'S', long, value_name = "CODE[=RESOURCE]")]
     suppress: Vec<String>,
+    /// List each resource and field that has no effect here, as JSON and YAML do
+    #[arg(long)]
+    verbose: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
+    #[command(flatten)]
+    admin: AdminFlags,
 }
 
 impl AnalyzeArgs {
-    pub(super) fn run(self) -> Result<(), Failure> {
-        let mut messages = config::analyze(files::collect(&self.filenames, self.recursive)?, &self.namespace);
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let sources = files::collect(&self.filenames, self.recursive)?;
+        let live = if self.live || self.filenames.is_empty() { Some(live_mesh(&self.admin).await?) } else { None };
+        let mut messages = config::analyze(sources, &self.namespace, live.as_ref());
         messages.retain(|message| !self.suppress.iter().any(|rule| suppresses(rule, message)));
+        if !self.verbose && matches!(self.output, Output::Table) {
+            messages = config::summarize(messages);
+        }
         print(&messages, self.output, &mut io::stdout().lock())?;
         let threshold = self.failure_threshold;
         if messages.iter().any(|message| message.level >= threshold) {
             return Err(Failure::new(
                 Exit::Command(FOUND),
-                format!("the files have messages of the level {threshold:?} or above"),
+                format!("the configuration has messages of the level {threshold:?} or above"),
             ));
         }
         Ok(())
     }
+}
+
+async fn live_mesh(admin: &AdminFlags) -> Result<LiveMesh, Failure> {
+    let request = GetRequest { kind: LiveMesh::KINDS.to_owned(), ..GetRequest::default() };
+    let response = admin.reader().await?.mesh_get(request).await.map_err(failed)?;
+    Ok(LiveMesh { response, trust_domain: admin.trust_domain()? })
 }
 
 fn level(text: &str) -> Result<Level, &'static str> {
@@ -77,7 +99,7 @@ fn level(text: &str) -> Result<Level, &'static str> {
 fn suppresses(rule: &str, message: &Message) -> bool {
     let ((code, pattern), resource) = (rule.split_once('=').unwrap_or((rule, "*")), &message.diagnostic.resource);
     let matches_resource = |(start, end)| resource.strip_prefix(start).is_some_and(|rest| rest.ends_with(end));
-    code == message.code && pattern.split_once('*').map_or(pattern == resource, matches_resource)
+    code == message.code.to_string() && pattern.split_once('*').map_or(pattern == resource, matches_resource)
 }
 
 fn print(messages: &[Message], output: Output, out: &mut dyn Write) -> Result<(), Failure> {
@@ -86,8 +108,12 @@ fn print(messages: &[Message], output: Output, out: &mut dyn Write) -> Result<()
             return writeln!(out, "No problems found");
         }
         for Message { code, level, diagnostic } in messages {
-            let resource =
-                if diagnostic.resource.is_empty() { String::new() } else { format!(" ({})", diagnostic.resource) };
+            // Without a file, the text begins with the resource.
+            let resource = if diagnostic.resource.is_empty() || diagnostic.source.is_empty() {
+                String::new()
+            } else {
+                format!(" ({})", diagnostic.resource)
+            };
             writeln!(out, "{level:?} [{code}]{resource} {}", render::diagnostic(diagnostic))?;
         }
         Ok(())
@@ -97,7 +123,7 @@ fn print(messages: &[Message], output: Output, out: &mut dyn Write) -> Result<()
 /// The fields of `istioctl analyze -o json`, and two more.
 fn document(Message { code, level, diagnostic }: &Message) -> Value {
     json!({
-        "code": code,
+        "code": code.to_string(),
         "level": format!("{level:?}"),
         "origin": diagnostic.resource,
         "reference": format!("{}:{}", diagnostic.source, diagnostic.line),

@@ -1,15 +1,20 @@
-//! Checks files without a server, as if they were the whole configuration.
+//! Checks files as if they were the whole configuration, or the live mesh, or files on top of it.
 //!
+//! - A document that cannot be parsed is an error, and the others are checked without it.
 //! - Every error and warning of `mesh apply` is a message. [`lints`] adds what is valid, but probably not meant.
 //! - Codes and levels are those of `istioctl analyze`.
 
+mod conflicts;
 mod lints;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, fmt::Display, sync::Arc};
 
 use proto::mesh;
-use resources::{Code, Diagnostic, Documents, Parsed, Stored, kinds::config_map::DEFAULT_TRUST_DOMAIN};
-use types::{Revision, TrustDomain};
+use resources::{
+    Code, Diagnostic, Documents, FieldError, Id, Kind, Parsed, Resource, Stored,
+    kinds::config_map::DEFAULT_TRUST_DOMAIN,
+};
+use types::{ClusterDomain, Revision, TrustDomain};
 
 use crate::{
     mesh::{Mesh, Snapshot},
@@ -31,29 +36,77 @@ pub enum Level {
 /// One result of [`analyze`].
 #[derive(Clone, Debug)]
 pub struct Message {
-    /// Istio's code, such as `IST0101`.
-    pub code: String,
+    /// Its class, which is displayed as Istio's code, such as `IST0101`.
+    pub code: Code,
     /// Its severity.
     pub level: Level,
     /// The location and the text.
     pub diagnostic: mesh::Diagnostic,
 }
 
-/// Checks the files. Returns the messages in the order of files and lines.
+/// The configuration of a running mesh, as the mesh API returns it.
+#[derive(Clone, Debug)]
+pub struct LiveMesh {
+    /// The response for [`Self::KINDS`] in all namespaces.
+    pub response: mesh::GetResponse,
+    /// The mesh's own trust domain.
+    pub trust_domain: TrustDomain,
+}
+
+impl LiveMesh {
+    /// The kinds to get. Routes may name the services of other clusters, which `all` omits.
+    pub const KINDS: &str = "all,serviceimports,peerstates";
+}
+
+/// The configuration under analysis.
+struct Subject {
+    snapshot: Snapshot,
+    /// The resources of the snapshot, those of files with their lines.
+    resources: Vec<Parsed>,
+    /// The resources that lack fields, since those are redacted or cannot be parsed. Their own validation would mislead.
+    incomplete: BTreeSet<String>,
+}
+
+/// Checks the files, on top of `live` if there is one. Returns the messages in the order of files and lines.
 #[must_use]
-pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str) -> Vec<Message> {
-    let documents = Documents::parse(&wire::sources(sources), default_namespace);
-    let [errors, warnings] = if documents.errors.is_empty() {
-        check_together(&documents.parsed)
-    } else {
-        [documents.all_errors(), Vec::new()]
+pub fn analyze(sources: Vec<mesh::Source>, default_namespace: &str, live: Option<&LiveMesh>) -> Vec<Message> {
+    let mut sources = wire::sources(sources);
+    let mut errors: Vec<_> = sources.iter_mut().flat_map(resources::SourceText::remove_invalid_yaml).collect();
+    let Documents { parsed, deleted, skipped, errors: unparsed } = Documents::parse(&sources, default_namespace);
+    let mut subject = Subject {
+        snapshot: Snapshot::empty(Revision::FIRST),
+        resources: Vec::new(),
+        incomplete: unparsed.iter().map(|error| error.resource.clone()).collect(),
     };
-    let errors = errors.into_iter().map(|diagnostic| (Level::Error, diagnostic));
-    let warnings = warnings.into_iter().map(|warning| (warning.code.map_or(Level::Warning, level), warning));
-    let mut all: Vec<_> =
-        errors.chain(warnings).chain(documents.skipped.into_iter().map(|skipped| (Level::Info, skipped))).collect();
-    all.sort_by(|(_, left), (_, right)| left.cmp(right));
-    all.into_iter().map(|(level, diagnostic)| message(level, diagnostic)).collect()
+    errors.extend(unparsed);
+    if let Some(live) = live {
+        let replaced = parsed.iter().chain(&deleted).map(|parsed| parsed.resource.id.to_string()).collect();
+        errors.extend(subject.add_live(&live.response, &replaced));
+    }
+    subject.add_files(parsed, &deleted);
+    let [invalid, warnings] = subject.check(live.map(|live| live.trust_domain.clone()));
+    let errors = errors.into_iter().chain(invalid).map(|diagnostic| (diagnostic, Level::Error));
+    let leveled = |warning: Diagnostic| {
+        let level = warning.code.map_or(Level::Warning, level);
+        (warning, level)
+    };
+    let skipped = skipped.into_iter().map(|diagnostic| {
+        let level = if diagnostic.code.is_some() { Level::Info } else { Level::Warning };
+        (diagnostic, level)
+    });
+    let all: BTreeSet<_> = errors.chain(warnings.into_iter().map(leveled)).chain(skipped).collect();
+    all.into_iter().map(|(diagnostic, level)| message(level, diagnostic)).collect()
+}
+
+/// Replaces the messages that only say "no effect here" by one, at the end.
+#[must_use]
+pub fn summarize(messages: Vec<Message>) -> Vec<Message> {
+    let (no_effect, mut others): (Vec<_>, Vec<_>) =
+        messages.into_iter().partition(|message| message.code == Code::NoEffect);
+    let level = no_effect.iter().map(|message| message.level).max().unwrap_or(Level::Info);
+    let summary = wire::summary(no_effect.into_iter().map(|message| message.diagnostic).collect());
+    others.extend(summary.map(|diagnostic| Message { code: Code::NoEffect, level, diagnostic }));
+    others
 }
 
 /// The resources that the files declare, without their content. Documents that cannot be parsed are omitted.
@@ -63,37 +116,114 @@ pub fn declared_resources(sources: Vec<mesh::Source>, default_namespace: &str) -
     parsed.iter().chain(&deleted).map(|parsed| wire::resource_name(&(&parsed.resource.id).into(), 0, 0)).collect()
 }
 
-/// The errors and the warnings of a mesh that consists of these resources.
-fn check_together(parsed: &[Parsed]) -> [Vec<Diagnostic>; 2] {
-    let revision = Revision::FIRST.next();
-    let before = Snapshot::empty(Revision::FIRST);
-    let mut after = Snapshot::empty(revision);
-    for Parsed { resource, .. } in parsed {
-        after.put(Arc::new(Stored::new(resource.clone(), revision, revision)));
+impl Subject {
+    /// Adds the resources of the live mesh. Returns an error for each unreadable one that the files do not replace.
+    fn add_live(&mut self, live: &mesh::GetResponse, replaced: &BTreeSet<String>) -> Vec<Diagnostic> {
+        let revision = |number| Revision::new(number).unwrap_or(Revision::FIRST);
+        self.snapshot.revision = revision(live.revision);
+        self.snapshot.domain = ClusterDomain::parse(&live.cluster_domain).unwrap_or_default();
+        let unreadable = |one: &mesh::Diagnostic| Diagnostic {
+            resource: one.resource.clone(),
+            message: one.message.clone(),
+            suggestion: one.suggestion.clone(),
+            ..Diagnostic::default()
+        };
+        let mut errors: Vec<_> = live.unreadable.iter().map(unreadable).collect();
+        for found in &live.resources {
+            let Some(kind) = Kind::of_name(&found.group, &found.kind) else { continue };
+            let id = Id::new(kind, &found.namespace, &found.name);
+            let name = id.to_string();
+            if live.unreadable.iter().any(|unreadable| unreadable.resource == name) {
+                continue;
+            }
+            match Resource::from_redacted(&id, &found.json) {
+                Ok((resource, is_redacted)) => {
+                    let created = revision(found.create_revision);
+                    self.snapshot.put(Arc::new(Stored::new(resource.clone(), created, revision(found.mod_revision))));
+                    if !replaced.contains(&name) && !kind.is_imported() {
+                        self.incomplete.extend(is_redacted.then_some(name));
+                        self.resources.push(resource.into());
+                    }
+                }
+                Err(error) => {
+                    let suggestion = "use the same release as the server".to_owned();
+                    errors.push(Diagnostic {
+                        resource: name,
+                        message: error.to_string(),
+                        suggestion,
+                        ..Diagnostic::default()
+                    });
+                }
+            }
+        }
+        errors.retain(|error| !replaced.contains(&error.resource));
+        errors
     }
-    let trust_domain =
-        TrustDomain::parse(&after.mesh_config.trust_domain).or_else(|_| TrustDomain::parse(DEFAULT_TRUST_DOMAIN));
-    let mut verdict = validate(parsed, &before, &after, &trust_domain.expect("the default trust domain is valid"));
-    let mesh = Mesh::new(after, None);
-    verdict.warnings.extend(parsed.iter().flat_map(|parsed| lints::check(&mesh, parsed)));
-    [verdict.errors, [verdict.unresolved, verdict.warnings].concat()]
+
+    /// Changes the configuration as `mesh apply` would.
+    fn add_files(&mut self, parsed: Vec<Parsed>, deleted: &[Parsed]) {
+        let revision = self.snapshot.revision.next();
+        self.snapshot.revision = revision;
+        for Parsed { resource, .. } in deleted {
+            self.snapshot.remove(&resource.id);
+        }
+        for Parsed { resource, .. } in &parsed {
+            let created = self.snapshot.get(&resource.id).map_or(revision, |stored| stored.created);
+            self.snapshot.put(Arc::new(Stored::new(resource.clone(), created, revision)));
+        }
+        self.resources.extend(parsed);
+    }
+
+    /// The errors, and the warnings.
+    fn check(self, trust_domain: Option<TrustDomain>) -> [Vec<Diagnostic>; 2] {
+        let Self { snapshot, resources, incomplete } = self;
+        let trust_domain = trust_domain.or_else(|| TrustDomain::parse(&snapshot.mesh_config.trust_domain).ok());
+        let trust_domain = trust_domain
+            .unwrap_or_else(|| TrustDomain::parse(DEFAULT_TRUST_DOMAIN).expect("the default trust domain is valid"));
+        let mut verdict = validate(&resources, &Snapshot::empty(Revision::FIRST), &snapshot, &trust_domain);
+        verdict.errors.retain(|error| error.code.is_some() || !incomplete.contains(&error.resource));
+        let mesh = Mesh::new(snapshot, None);
+        for Parsed { resource, origin, .. } in &resources {
+            let found = lints::check(&mesh, resource).into_iter().chain(conflicts::check(&mesh, resource));
+            verdict.warnings.extend(found.map(|finding| origin.locate(finding)));
+        }
+        [verdict.errors, [verdict.unresolved, verdict.warnings].concat()]
+    }
+}
+
+fn finding(code: Code, id: &Id, field: impl Display, message: impl Into<String>, suggestion: &str) -> FieldError {
+    FieldError { code: Some(code), ..FieldError::new(id, field, message, suggestion) }
 }
 
 fn message(level: Level, diagnostic: Diagnostic) -> Message {
     let code = diagnostic.code.unwrap_or(if level == Level::Error { Code::Invalid } else { Code::SchemaWarning });
-    Message { code: code.to_string(), level, diagnostic: wire::diagnostic(diagnostic) }
+    Message { code, level, diagnostic: wire::diagnostic(diagnostic) }
 }
 
 fn level(code: Code) -> Level {
     match code {
         Code::UndeclaredProtocol | Code::IneffectiveMatch => Level::Info,
-        Code::UnreachableRule | Code::HostNotInGateway | Code::SchemaWarning | Code::UnknownRuleHost => Level::Warning,
+        Code::NoEffect
+        | Code::Deprecated
+        | Code::NoCaCertificates
+        | Code::NoCaCertificatesForPort
+        | Code::DuplicateCertificate
+        | Code::ConflictingProtocols
+        | Code::UnreachableRule
+        | Code::HostNotInGateway
+        | Code::SchemaWarning
+        | Code::UnknownRuleHost => Level::Warning,
         Code::NotFound
         | Code::Invalid
         | Code::ConflictingHosts
         | Code::ConflictingSidecars
         | Code::MultipleSidecarsWithoutSelectors
         | Code::PortRequired
+        | Code::ClaimsWithoutAuthentication
+        | Code::ConflictingTelemetries
+        | Code::MultipleTelemetriesWithoutSelectors
+        | Code::InvalidCredential
+        | Code::EmptySubset
         | Code::ConflictingGateways => Level::Error,
     }
 }

@@ -6,6 +6,14 @@ use crate::testing::istio;
 const WEB: &str = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{name: http, port: 80}, {name: grpc, port: 81}]}}\n";
 const TO_WEB: &str = "route: [{destination: {host: web, port: {number: 80}}}]";
 
+fn file(text: &str) -> Vec<mesh::Source> {
+    vec![mesh::Source { name: "a.yaml".to_owned(), text: text.to_owned() }]
+}
+
+fn codes(messages: &[Message]) -> String {
+    messages.iter().map(|message| format!("{:?} {}", message.level, message.code)).collect::<Vec<_>>().join(", ")
+}
+
 #[test]
 fn each_error_has_istios_code_and_level() {
     let routes =
@@ -23,9 +31,9 @@ fn each_error_has_istios_code_and_level() {
         (routes("a", "http: [{route: [{destination: {host: web, subset: v1}}]}]"), "Error IST0101"),
         (routes("a", "gateways: [missing], http: [{TO}]"), "Error IST0101"),
         (routes("a", "htpp: []"), "Error IST0106"),
-        (routes("a", "http: [{TO}]") + &routes("b", "http: [{TO}]"), "Error IST0109"),
-        (sidecars("workloadSelector: {labels: {app: a}}, outboundTrafficPolicy: {}"), "Error IST0110"),
-        (sidecars("outboundTrafficPolicy: {}"), "Error IST0111"),
+        (routes("a", "http: [{TO}]") + &routes("b", "http: [{TO}]"), "Error IST0109, Error IST0109"),
+        (sidecars("workloadSelector: {labels: {app: a}}, outboundTrafficPolicy: {}"), "Error IST0110, Error IST0110"),
+        (sidecars("outboundTrafficPolicy: {}"), "Error IST0111, Error IST0111"),
         (
             gateway("g", "HTTP", "*") + &routes("a", "gateways: [g], http: [{route: [{destination: {host: web}}]}]"),
             "Error IST0112",
@@ -40,13 +48,128 @@ fn each_error_has_istios_code_and_level() {
         (after_api("{uri: {prefix: /}}"), ""),
         (gateway("g", "HTTP", "a.com") + &routes("a", "gateways: [g], http: [{TO}]"), "Warning IST0132"),
         ("---\n{apiVersion: apps/v1, kind: Deployment}".to_owned(), "Info IST0133"),
-        (gateway("g", "HTTP", "*") + &gateway("h", "TCP", "*"), "Error IST0145"),
+        (gateway("g", "HTTP", "*") + &gateway("h", "TCP", "*"), "Error IST0145, Error IST0145"),
         (istio("DestinationRule", "a", "host: missing"), "Warning IST0174"),
     ] {
-        let messages =
-            analyze(vec![mesh::Source { name: "a.yaml".to_owned(), text: format!("{WEB}{text}") }], "default");
-        let found: Vec<_> = messages.iter().map(|message| format!("{:?} {}", message.level, message.code)).collect();
-        assert_eq!(found.join(", "), expected, "{text}{messages:?}");
+        let messages = analyze(file(&format!("{WEB}{text}")), "default", None);
+        assert_eq!(codes(&messages), expected, "{text}{messages:?}");
         assert!(messages.iter().all(|message| message.diagnostic.line > 1), "{messages:?}");
+    }
+}
+
+/// A document of Istio's `group`.
+fn document(group: &str, kind: &str, name: &str, spec: &str) -> String {
+    format!("---\n{{apiVersion: {group}.istio.io/v1, kind: {kind}, metadata: {{name: {name}}}, spec: {{{spec}}}}}\n")
+}
+
+fn networking(kind: &str, name: &str, spec: &str) -> String {
+    istio(kind, name, &spec.replace("TO", TO_WEB))
+}
+
+fn tls_gateway(name: &str, selector: &str, host: &str, secret: &str) -> String {
+    let tls = format!("tls: {{mode: SIMPLE, {secret}}}");
+    let server = format!("{{port: {{number: 443, protocol: HTTPS}}, hosts: ['{host}'], {tls}}}");
+    networking("Gateway", name, &format!("selector: {{{selector}}}, servers: [{server}]"))
+}
+
+#[test]
+fn mistakes_between_resources_are_found() {
+    let files = |name| format!("serverCertificate: /{name}, privateKey: /{name}");
+    let edge = |host| tls_gateway("edge/g", "", host, &files("a"));
+    let at_edge =
+        |route| networking("VirtualService", "a", &format!("hosts: [a.com], gateways: [edge/g], http: [{{{route}}}]"));
+    let routes = |rest| networking("VirtualService", "a", &format!("hosts: [web], {rest}"));
+    let elsewhere = |name, to| {
+        let spec = format!("hosts: [a.com], exportTo: ['{to}'], http: [{{redirect: {{uri: /}}}}]");
+        networking("VirtualService", &format!("{name}/a"), &spec)
+    };
+    let rule = |policy| networking("DestinationRule", "a", &format!("host: web, trafficPolicy: {{{policy}}}"));
+    let entry = |name, protocol| {
+        networking(
+            "ServiceEntry",
+            name,
+            &format!("hosts: [a.com], ports: [{{name: a, number: 1, protocol: {protocol}}}]"),
+        )
+    };
+    let telemetries =
+        |spec| document("telemetry", "Telemetry", "a", spec) + &document("telemetry", "Telemetry", "b", spec);
+    let typo = routes("http: [{route: [{destination: {host: wbe}}]}]");
+    let sni = "{match: [{sniHosts: [web]}], TO}";
+    for (text, expected) in [
+        (
+            typo.clone() + &document("security", "PeerAuthentication", "a", "colour: blue"),
+            "Error IST0101, Error IST0106",
+        ),
+        (networking("EnvoyFilter", "a", "") + &typo, "Error IST0106, Error IST0101"),
+        (format!("---\na: [\n{typo}"), "Error IST0106, Error IST0101"),
+        (edge("./a.com") + &at_edge("TO"), "Warning IST0132"),
+        (edge("default/a.com") + &at_edge("TO"), ""),
+        (edge("*") + &at_edge("match: [{headers: {'@request.auth.claims.a': {exact: b}}}], TO"), "Error IST0149"),
+        (routes("tcp: [{TO}, {TO}]"), "Warning IST0130"),
+        (routes("tcp: [{match: [{port: 80}], TO}, {match: [{port: 80}, {port: 81}], TO}, {TO}]"), "Info IST0131"),
+        (routes(&format!("tls: [{sni}, {sni}]")), "Warning IST0130"),
+        (routes("http: [{fault: {delay: {percent: 1, fixedDelay: 1s}}, TO}]"), "Warning IST0002"),
+        (elsewhere("a", "*") + &elsewhere("b", "*"), "Error IST0109, Error IST0109"),
+        (elsewhere("a", ".") + &elsewhere("b", "."), ""),
+        (rule("tls: {mode: SIMPLE}"), "Warning IST0128"),
+        (rule("tls: {mode: SIMPLE, caCertificates: /a}"), ""),
+        (rule("portLevelSettings: [{port: {number: 80}, tls: {mode: SIMPLE}}]"), "Warning IST0129"),
+        (edge("a.com") + &tls_gateway("h", "", "b.com", &files("a")), "Warning IST0138, Warning IST0138"),
+        (tls_gateway("g", "a: b", "*", &files("a")) + &tls_gateway("h", "c: d", "*", &files("b")), "Warning IST0133"),
+        (
+            tls_gateway("g", "", "*", "credentialName: a") + "---\n{apiVersion: v1, kind: Secret, metadata: {name: a}}",
+            "Error IST0161, Warning IST0133",
+        ),
+        (telemetries("selector: {matchLabels: {app: a}}"), "Error IST0159, Error IST0159"),
+        (telemetries(""), "Error IST0160, Error IST0160"),
+        (entry("a", "HTTP") + &entry("b", "TLS"), "Warning IST0177, Warning IST0177"),
+        (entry("a", "HTTP") + &entry("b", "http"), ""),
+    ] {
+        let messages = analyze(file(&format!("{WEB}{text}")), "default", None);
+        assert_eq!(codes(&messages), expected, "{text}{messages:?}");
+    }
+}
+
+#[test]
+fn what_has_no_effect_becomes_one_message() {
+    let text = "{apiVersion: apps/v1, kind: Deployment}\n---\n{apiVersion: apps/v1, kind: Deployment}\n---\n\
+                {apiVersion: v1, kind: ConfigMap, metadata: {name: a}, immutable: true}\n";
+    let messages = summarize(analyze(file(&(text.to_owned() + &istio("DestinationRule", "a", "host: a"))), "a", None));
+    assert_eq!(codes(&messages), "Warning IST0174, Warning IST0133");
+    let expected =
+        "4 resources and fields have no effect here: ConfigMap (1), Deployment (2), immutable of ConfigMap (1)";
+    assert_eq!(messages[1].diagnostic.message, expected);
+}
+
+#[test]
+fn files_are_analyzed_on_top_of_the_live_mesh() {
+    let certified = rcgen::generate_simple_self_signed(["a.com".to_owned()]).expect("a certificate");
+    let secret = resources::kinds::secret::Secret::tls(certified.cert.pem(), certified.signing_key.serialize_pem());
+    let secret = Resource::new(Id::new(Kind::Secret, "default", "a"), resources::Spec::Secret(secret));
+    let gateway = "---\n{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: g}, spec: {gatewayClassName: istio, \
+                   listeners: [{name: a, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: a}]}}]}}\n";
+    let routes = |host| {
+        networking(
+            "VirtualService",
+            "a",
+            &format!("hosts: [web], http: [{{route: [{{destination: {{host: {host}}}}}]}}]"),
+        )
+    };
+    let stored =
+        crate::testing::read(&format!("{WEB}{gateway}{}", routes("wbe"))).into_iter().map(|parsed| parsed.resource);
+    let shown = |resource: Resource| {
+        let mut document = resource.redacted_document();
+        document["metadata"]["generation"] = 1.into();
+        mesh::Resource { json: document.to_string(), ..wire::resource_name(&(&resource.id).into(), 2, 2) }
+    };
+    let response =
+        mesh::GetResponse { revision: 2, resources: stored.chain([secret]).map(shown).collect(), ..Default::default() };
+    let live = LiveMesh { response, trust_domain: crate::testing::trust_domain() };
+    let deletion = "{apiVersion: v1, kind: Service, metadata: {name: web}, $patch: delete}\n";
+    for (text, expected) in
+        [(String::new(), "Error IST0101"), (routes("web"), ""), (deletion.to_owned() + &routes("web"), "Error IST0101")]
+    {
+        let messages = analyze(file(&text), "default", Some(&live));
+        assert_eq!(codes(&messages), expected, "{text}{messages:?}");
     }
 }

@@ -113,7 +113,7 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
     balancing::set(&mut cluster, destination);
     set_discovery(&mut cluster, destination);
     if host.resolution == Resolution::Passthrough {
-        http::set_auto_sni(&mut cluster, policy);
+        http::set_auto_sni(&mut cluster, policy, &host.subject_alt_names);
     }
     transport::set(&mut cluster, destination, version);
     if let Some(setting) = &policy.proxy_protocol {

@@ -29,7 +29,7 @@ use proto::envoy::{
 use resources::{
     Id, Protocol, covers, intersection,
     kinds::{
-        gateway::{Gateway, GatewayProtocol, Server},
+        gateway::{Gateway, GatewayProtocol, Server, admitted},
         gateway_api::ListenerProtocol,
     },
     more_specific, selects,
@@ -138,7 +138,16 @@ impl<'a> Gateways<'a> {
             for server in &gateway.servers {
                 let Some((number, port)) = self.port_numbers(server) else { continue };
                 let new = GatewayPort { gateways: self, bind: &server.bind, port, number };
-                ports.entry((new.bind, port)).or_insert((new, Vec::new(), Vec::new())).1.push((stored.id(), server));
+                let (_, servers, _) = ports.entry((new.bind, port)).or_insert((new, PortServers::new(), Vec::new()));
+                // Validation cannot know that a proxy has the labels of two unrelated selectors. The older server wins.
+                let is_displaced = servers.iter().any(|(owner, older)| {
+                    *owner != stored.id()
+                        && !(server.is_plain_tcp() && older.is_plain_tcp())
+                        && server.conflict(older).is_some()
+                });
+                if !is_displaced {
+                    servers.push((stored.id(), server));
+                }
             }
         }
         for (bind, listener) in listeners::of(self) {
@@ -356,15 +365,4 @@ fn server_of<'a>(servers: &PortServers<'a>, host: &str) -> Option<&'a Server> {
     let all = servers.iter().flat_map(|(_, server)| server.host_names().map(move |name| (name, *server)));
     let covering = all.filter(|(name, _)| covers(name, host));
     covering.min_by(|(left, _), (right, _)| more_specific(left, right)).map(|(_, server)| server)
-}
-
-/// The host in a server's `NAMESPACE/HOST`, if virtual services of the namespace `owner` may use it.
-fn admitted<'a>(host: &'a str, gateway_namespace: &str, owner: &str) -> Option<&'a str> {
-    let (namespace, host) = host.split_once('/').unwrap_or(("*", host));
-    let admitted = match namespace {
-        "*" => true,
-        "." => owner == gateway_namespace,
-        namespace => namespace == owner,
-    };
-    admitted.then_some(host)
 }

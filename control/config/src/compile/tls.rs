@@ -30,7 +30,7 @@ use proto::envoy::{
 use resources::{
     Protocol,
     kinds::{
-        destination_rule::ClientTls,
+        destination_rule::{ClientTls, ClientTlsMode},
         secret::{Certificate, Secret as StoredSecret},
     },
 };
@@ -105,7 +105,10 @@ pub(super) fn origination(
         if name.contains("://") {
             san(exact_matcher(name))
         } else {
-            SubjectAltNameMatcher { san_type: SanType::Dns.into(), ..san(exact_matcher(concrete(&name))) }
+            SubjectAltNameMatcher {
+                san_type: SanType::Dns.into(),
+                ..san(exact_matcher(concrete(&name.to_ascii_lowercase())))
+            }
         }
     };
     let roots = Some(&settings.ca_certificates).filter(|file| !file.is_empty()).map_or(SYSTEM_ROOTS, String::as_str);
@@ -123,9 +126,10 @@ pub(super) fn origination(
         private_key: file_source(&settings.private_key),
         ..Default::default()
     };
+    let has_files = settings.mode == ClientTlsMode::Mutual && !settings.private_key.is_empty();
     let common = CommonTlsContext {
         tls_params: Some(versions()),
-        tls_certificates: (!settings.private_key.is_empty()).then_some(certificate).into_iter().collect(),
+        tls_certificates: has_files.then_some(certificate).into_iter().collect(),
         tls_certificate_sds_secret_configs: credential.certificate.iter().map(from_secret).collect(),
         alpn_protocols: client_alpn(protocol),
         validation_context_type: (!settings.insecure_skip_verify)

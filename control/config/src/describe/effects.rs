@@ -175,6 +175,9 @@ impl<'a> DescribedService<'a> {
     }
 
     fn peer_authentication(&self, stored: &Stored, policy: &PeerAuthentication) -> Option<String> {
+        if stored.id().namespace == ROOT_NAMESPACE && policy.labels().is_some() {
+            return None;
+        }
         let mode = policy.mtls.as_ref().map(|mtls| mtls.mode).unwrap_or_default();
         let accepts = match mode {
             MutualTlsMode::Strict => "Requires mutual TLS (STRICT)",
@@ -191,7 +194,11 @@ impl<'a> DescribedService<'a> {
     }
 
     fn request_authentication(&self, stored: &Stored, policy: &RequestAuthentication) -> Option<String> {
-        let issuers: Vec<_> = policy.jwt_rules.iter().map(|rule| &*rule.issuer).collect();
+        let issuers: Vec<_> = policy
+            .jwt_rules
+            .iter()
+            .map(|rule| if rule.issuer.is_empty() { "any issuer" } else { &*rule.issuer })
+            .collect();
         let applies = self.applies(stored, policy.scope()) && !issuers.is_empty();
         applies.then(|| format!("Verifies JWTs from {}, and rejects invalid ones.", issuers.join(", ")))
     }

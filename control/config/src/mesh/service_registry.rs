@@ -76,7 +76,7 @@ pub(crate) struct Host {
     pub(crate) ports: Vec<Port>,
     pub(crate) source: Source,
     pub(crate) resolution: Resolution,
-    /// The SPIFFE IDs of its endpoints, if the resource lists them.
+    /// The subject alternative names of its endpoints, if the resource lists them.
     pub(crate) subject_alt_names: Vec<String>,
     /// The namespaces that it is exported to; empty means all.
     pub(crate) export_to: Vec<String>,

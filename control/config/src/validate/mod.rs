@@ -9,7 +9,9 @@ mod conditions;
 mod dependents;
 #[cfg(test)]
 mod documentation;
+mod empty_subsets;
 mod references;
+mod shared_proxies;
 mod unprotected_hosts;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,6 +91,10 @@ fn run_checks(
         let [errors, warnings] = parsed.validate();
         result.errors.extend(errors);
         result.warnings.extend(warnings);
+        let conflicts = shared_proxies::errors(&parsed.resource, &before.snapshot, &after.snapshot);
+        result.errors.extend(conflicts.into_iter().map(|error| parsed.origin.locate(error)));
+        let empty_subsets = empty_subsets::warnings(&parsed.resource, after);
+        result.warnings.extend(empty_subsets.into_iter().map(|warning| parsed.origin.locate(warning)));
     }
     result
 }

@@ -41,7 +41,7 @@ impl CheckTarget {
 
 impl Mesh {
     /// The host that resource `id` means by a short or full name.
-    fn resolve(&self, host: &str, id: &Id) -> Option<&Host> {
+    pub(super) fn resolve(&self, host: &str, id: &Id) -> Option<&Host> {
         let name = self.snapshot.domain.fqdn(host, &id.namespace);
         self.registry.resolve(&name, &id.namespace).map(Arc::as_ref)
     }

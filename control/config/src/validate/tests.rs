@@ -35,7 +35,7 @@ fn each_resource_is_checked_by_itself() {
             "at most 24h",
         ),
         (
-            "  http:\n  - route: [{destination: {host: A}}]\n",
+            "  http:\n  - route: [{destination: {host: a_b}}]\n",
             7,
             "spec.http[0].route[0].destination.host",
             "not a valid host",
@@ -221,8 +221,7 @@ fn a_missing_host_subset_or_port_gets_a_warning() {
         ),
     ];
     for (rest, line, field, message, suggestion) in cases {
-        let check = if *message == "not among spec.gateways" { errors } else { warnings };
-        let found = check(&bookinfo, &format!("{VS}  http:\n{rest}"));
+        let found = warnings(&bookinfo, &format!("{VS}  http:\n{rest}"));
         let [diagnostic] = &found[..] else { panic!("{rest}: {found:?}") };
         assert_eq!((diagnostic.line, &*diagnostic.field), (*line, *field), "{diagnostic:?}");
         assert!(diagnostic.message.contains(message) && diagnostic.suggestion.contains(suggestion), "{diagnostic:?}");

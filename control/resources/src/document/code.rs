@@ -2,8 +2,12 @@
 
 /// A class of errors. The value is Istio's number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
-#[display("IST{:04}", *self as u16)]
+#[display("IST{:04}", if *self == Self::NoEffect { Self::SchemaWarning as u16 } else { *self as u16 })]
 pub enum Code {
+    /// A [`Self::SchemaWarning`] that says no more than that the mesh does not use a resource or field.
+    NoEffect = 0,
+    /// `Deprecated`.
+    Deprecated = 2,
     /// `ReferencedResourceNotFound`.
     NotFound = 101,
     /// `SchemaValidationError`.
@@ -18,6 +22,10 @@ pub enum Code {
     PortRequired = 112,
     /// `PortNameIsNotUnderNamingConvention`.
     UndeclaredProtocol = 118,
+    /// `NoServerCertificateVerificationDestinationLevel`.
+    NoCaCertificates = 128,
+    /// `NoServerCertificateVerificationPortLevel`.
+    NoCaCertificatesForPort = 129,
     /// `VirtualServiceUnreachableRule`.
     UnreachableRule = 130,
     /// `VirtualServiceIneffectiveMatch`.
@@ -26,8 +34,22 @@ pub enum Code {
     HostNotInGateway = 132,
     /// `SchemaWarning`.
     SchemaWarning = 133,
+    /// `GatewayDuplicateCertificate`.
+    DuplicateCertificate = 138,
     /// `ConflictingGateways`.
     ConflictingGateways = 145,
+    /// `JwtClaimBasedRoutingWithoutRequestAuthN`.
+    ClaimsWithoutAuthentication = 149,
+    /// `ConflictingTelemetryWorkloadSelectors`.
+    ConflictingTelemetries = 159,
+    /// `MultipleTelemetriesWithoutWorkloadSelectors`.
+    MultipleTelemetriesWithoutSelectors = 160,
+    /// `InvalidGatewayCredential`.
+    InvalidCredential = 161,
+    /// `DestinationRuleSubsetNotSelectPods`.
+    EmptySubset = 173,
     /// `UnknownDestinationRuleHost`.
     UnknownRuleHost = 174,
+    /// `ConflictingServiceEntryProtocol`.
+    ConflictingProtocols = 177,
 }

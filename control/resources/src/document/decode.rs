@@ -285,8 +285,12 @@ impl<'de> Deserializer<'de> for Decoder<'_> {
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
-        match self.node.value {
-            Value::Bool(value) => visitor.visit_bool(value),
+        // kubectl reads YAML 1.1, which has more words for booleans.
+        let is_one_of = |text: &str, words: [&str; 3]| words.iter().any(|word| word.eq_ignore_ascii_case(text));
+        match &self.node.value {
+            Value::Bool(value) => visitor.visit_bool(*value),
+            Value::String(text) if is_one_of(text, ["y", "yes", "on"]) => visitor.visit_bool(true),
+            Value::String(text) if is_one_of(text, ["n", "no", "off"]) => visitor.visit_bool(false),
             _ => Err(self.expected("true or false", String::new())),
         }
     }

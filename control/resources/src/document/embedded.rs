@@ -17,10 +17,14 @@ pub(crate) fn decode_text<T: DeserializeOwned + Default>(
 ) -> (Option<T>, Vec<Finding>) {
     let mut findings = Vec::new();
     let rejected = |message| (None, vec![Finding { message, ..Finding::default() }]);
-    let documents = match Node::documents(text) {
+    let mut documents = match Node::documents(text) {
         Ok(documents) => documents,
         Err(error) => return rejected(format!("line {} of the embedded YAML {}", error.line, error.message)),
     };
+    // Redaction parses this text, too, and must see all of its values.
+    if let Some(duplicate) = documents.iter_mut().flat_map(Node::remove_duplicate_keys).next() {
+        return rejected(format!("line {} of the embedded YAML has a {}", duplicate.line, duplicate.message));
+    }
     let schema = Schema { allows_snake_case: true, unsupported: [unsupported, &[]], ignored: [&[], &[]] };
     match &documents[..] {
         [] => (Some(T::default()), findings),

@@ -1,14 +1,14 @@
 //! A YAML document as a tree with line numbers. JSON is valid YAML, and parsed in the same way.
 //!
 //! - Size, depth, anchors and aliases of a source are limited.
-//! - The parser rejects a key that appears twice in a map.
+//! - A map may have a key twice, until [`Node::remove_duplicate_keys`].
 
-use std::fmt;
+use std::{collections::HashMap, fmt};
 
 use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_saphyr::{Error, Spanned, budget::BudgetBreach};
+use serde_saphyr::{DuplicateKeyPolicy, Error, Spanned, budget::BudgetBreach};
 
-use super::decode::camel_case;
+use super::decode::{Finding, camel_case};
 
 /// The largest source, in bytes.
 const SOURCE_BYTES_MAX: usize = 32 << 20;
@@ -20,6 +20,8 @@ const NODES_MAX: usize = 4_000_000;
 const ALIASES_MAX: usize = 1_000;
 /// The deepest nesting of lists and maps. API fields need about 12 levels.
 const DEPTH_MAX: usize = 40;
+/// Maximum number of duplicate keys that one document reports.
+const DUPLICATES_MAX: usize = 50;
 /// Characters of a string in an error message.
 const SHOWN_MAX: usize = 60;
 
@@ -87,6 +89,7 @@ impl Node {
         }
         let options = serde_saphyr::options! {
             strict_booleans: true,
+            duplicate_keys: DuplicateKeyPolicy::PassThrough,
             emit_comments: false,
             with_snippet: false,
             budget: serde_saphyr::budget! {
@@ -105,6 +108,37 @@ impl Node {
         };
         serde_saphyr::from_multiple_with_options(text, options)
             .map_err(|error| SyntaxError::of(error.without_snippet()))
+    }
+
+    /// Keeps the last of a map's equal keys, as kubectl does. Returns a finding for each key that it drops.
+    pub(crate) fn remove_duplicate_keys(&mut self) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        self.remove_duplicates_into(&mut findings);
+        findings
+    }
+
+    fn remove_duplicates_into(&mut self, findings: &mut Vec<Finding>) {
+        match &mut self.value {
+            Value::List(items) => items.iter_mut().for_each(|item| item.remove_duplicates_into(findings)),
+            Value::Map(entries) => {
+                let last: HashMap<_, _> = entries.iter().enumerate().map(|(at, entry)| (&*entry.key, at)).collect();
+                let winners: Vec<_> = entries.iter().map(|entry| last[&*entry.key]).collect();
+                let dropped = entries.iter().zip(&winners).enumerate().filter(|(at, (_, winner))| at != *winner);
+                for (_, (entry, winner)) in dropped.take(DUPLICATES_MAX.saturating_sub(findings.len())) {
+                    let message = format!(
+                        "duplicate key {:?}: line {} replaces its value",
+                        truncated(&entry.key),
+                        entries[*winner].line
+                    );
+                    let suggestion = "keep one".to_owned();
+                    findings.push(Finding { line: entry.line, message, suggestion, ..Finding::default() });
+                }
+                let mut is_last = winners.iter().enumerate().map(|(at, winner)| at == *winner);
+                entries.retain(|_| is_last.next() == Some(true));
+                entries.iter_mut().for_each(|entry| entry.node.remove_duplicates_into(findings));
+            }
+            _ => {}
+        }
     }
 
     /// The entry with this key, if the value is a map that has it.

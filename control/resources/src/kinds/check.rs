@@ -1,6 +1,10 @@
 //! Checks that many kinds share: names, hosts, ports, patterns, durations and percentages.
 
-use std::{collections::BTreeMap, fmt::Display, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    net::IpAddr,
+};
 
 use types::{Namespace, Substitution, SubstitutionError, is_dns_name, is_dns_subdomain, names::API_HEADERS};
 
@@ -28,6 +32,9 @@ const NAME_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
 /// The longest duration. No timeout or interval needs more than a day.
 const DURATION_MAX: std::time::Duration = std::time::Duration::from_hours(24);
+
+/// The pseudo-headers of a request. Source: RFC 9113, section 8.3.1.
+const PSEUDO_HEADERS: [&str; 4] = [":authority", ":method", ":path", ":scheme"];
 
 /// Checks one resource and collects its errors.
 pub struct Check {
@@ -59,6 +66,13 @@ impl Check {
     /// Records that `field` is accepted, but has no effect, or an unexpected one.
     pub(crate) fn warn(&mut self, field: impl Display, message: impl Into<String>, suggestion: impl Into<String>) {
         self.warnings.push(FieldError::new(&self.id, field, message, suggestion));
+    }
+
+    /// Records that the whole resource is stored, but has no effect.
+    pub(crate) fn unused(&mut self, suggestion: impl Into<String>) {
+        let message = format!("the mesh does not use this {}", self.id.kind.name());
+        let warning = FieldError::new(&self.id, "kind", message, suggestion);
+        self.warnings.push(FieldError { code: Some(Code::NoEffect), ..warning });
     }
 
     pub(super) fn metadata(&mut self, resource: &Resource) {
@@ -224,6 +238,16 @@ impl Check {
         }
     }
 
+    /// The name of a request header that is matched. It may be a pseudo-header.
+    pub(crate) fn matched_header(&mut self, field: impl Display, name: &str) {
+        if !name.starts_with(':') {
+            self.header_name(field, name);
+        } else if !PSEUDO_HEADERS.contains(&name) {
+            let suggestion = format!("the pseudo-headers are {}", PSEUDO_HEADERS.join(", "));
+            self.error(field, format!("{name:?} is not a valid header name"), suggestion);
+        }
+    }
+
     /// Rejects a request header that a resource sets, if applications trust it to name the API client.
     pub(crate) fn not_api_header(&mut self, field: impl Display, name: &str) {
         // Many applications treat `_` in a header name as `-`.
@@ -307,7 +331,9 @@ impl Check {
     }
 
     pub(crate) fn port_name(&mut self, field: impl Display, name: &str) {
-        if !is_dns_label(name) {
+        // Istio allows upper case, and Kubernetes does not.
+        let is_of_istio = self.id.kind.group().ends_with("istio.io");
+        if !(is_dns_label(name) || is_of_istio && is_dns_label(&name.to_ascii_lowercase())) {
             self.error(field, format!("{name:?} is not a valid port name: use a-z, 0-9 and '-'"), "");
         }
     }
@@ -328,9 +354,24 @@ impl Check {
         }
     }
 
+    /// A subject alternative name that a server's certificate must have.
+    pub(crate) fn subject_alt_name(&mut self, field: impl Display, name: &str) {
+        let is_uri = name.contains("://") && name.bytes().all(|byte| byte.is_ascii_graphic());
+        if !is_uri && !is_dns_name(&name.strip_prefix("*.").unwrap_or(name).to_ascii_lowercase()) {
+            self.error(field, format!("{name:?} is not a DNS name, \"*.SUFFIX\" or a URI"), "");
+        }
+    }
+
     /// An `exportTo` list.
     pub(crate) fn export_to(&mut self, field: &str, export_to: &[String]) {
+        let own = self.id.namespace.clone();
+        let mut seen = BTreeSet::new();
         for (index, to) in export_to.iter().enumerate() {
+            if !seen.insert(if to == "." { &own } else { to }) {
+                self.error(format_args!("{field}[{index}]"), format!("duplicate namespace {to:?}"), "keep one");
+            } else if matches!(to.as_str(), "*" | "~") && export_to.len() > 1 {
+                self.error(format_args!("{field}[{index}]"), format!("{to:?} must be the only entry"), "");
+            }
             if !matches!(to.as_str(), "*" | "." | "~") && Namespace::parse(to).is_err() {
                 let message = format!("{to:?} is not a valid namespace");
                 self.error(format_args!("{field}[{index}]"), message, "use \"*\", \".\", \"~\" or a namespace");

@@ -5,7 +5,10 @@ mod tls;
 use std::collections::BTreeMap;
 
 use super::{ConfigKind, Kind, Names, check::Check, resource::Id};
-use crate::document::field::{enumeration, message};
+use crate::{
+    document::field::{enumeration, message},
+    host::selects,
+};
 
 pub use tls::{ServerTls, TlsMode, TlsProtocol};
 
@@ -34,7 +37,7 @@ message! {
         hosts: Vec<String>,
         /// An informational name; the mesh does not use it.
         name: String,
-        /// TLS settings. Required for `HTTPS` and `TLS`. An HTTP server may set only `httpsRedirect`.
+        /// TLS settings. Required for `HTTPS` and `TLS`. An HTTP server uses only `httpsRedirect`.
         tls: Option<ServerTls>,
         /// Has no effect, as in Istio.
         default_endpoint: String,
@@ -77,13 +80,17 @@ enumeration! {
         GrpcWeb = "GRPC-WEB",
         /// The same as `TCP`.
         Mongo = "MONGO",
+        /// The same as `TCP`.
+        Mysql = "MYSQL",
+        /// The same as `TCP`.
+        Redis = "REDIS",
     }
 }
 
 impl GatewayProtocol {
     /// Whether connections are forwarded as opaque TCP.
     pub fn is_tcp(self) -> bool {
-        matches!(self, Self::Tcp | Self::Mongo)
+        matches!(self, Self::Tcp | Self::Mongo | Self::Mysql | Self::Redis)
     }
 }
 
@@ -109,9 +116,43 @@ impl Server {
         self.tls().is_some_and(ServerTls::needs_client_certificate)
     }
 
+    /// Whether it forwards opaque TCP, without TLS.
+    pub fn is_plain_tcp(&self) -> bool {
+        self.tls().is_none() && self.protocol().is_tcp()
+    }
+
+    /// Why it cannot share a proxy with `earlier`: the field, and what that server does. HTTP servers can share a port,
+    /// since the `Host` header separates them. So can TLS servers, by SNI.
+    pub fn conflict(&self, earlier: &Self) -> Option<(&'static str, String)> {
+        let one = self.port.as_ref()?;
+        let other = earlier.port.as_ref()?;
+        let listens_at = |port: &Port| if port.target_port == 0 { port.number } else { port.target_port };
+        let port = listens_at(one);
+        if port != listens_at(other) || self.bind != earlier.bind {
+            return None;
+        }
+        match (self.tls(), earlier.tls()) {
+            (Some(tls), Some(others)) => {
+                let is_same = tls == others && one.protocol == other.protocol;
+                let host = self.host_names().find(|host| earlier.host_names().any(|other| other == *host));
+                let host = host.filter(|_| !is_same)?;
+                Some(("hosts", format!("has other TLS settings for host {host:?} of port {port}")))
+            }
+            (None, None) if !one.protocol.is_tcp() && !other.protocol.is_tcp() => None,
+            _ => Some(("port", format!("listens on port {port}"))),
+        }
+    }
+
     /// The hosts without their namespace prefixes.
     pub fn host_names(&self) -> impl Iterator<Item = &str> {
         self.hosts.iter().map(|host| host.split_once('/').map_or(host.as_str(), |(_, host)| host))
+    }
+}
+
+impl Gateway {
+    /// Whether the proxies of one are certain to be among those of the other.
+    pub fn shares_proxies_with(&self, other: &Self) -> bool {
+        selects(&self.selector, &other.selector) || selects(&other.selector, &self.selector)
     }
 }
 
@@ -174,11 +215,15 @@ fn check_tls(check: &mut Check, field: &str, server: &Server) {
     };
     if is_tls {
         tls.validate(check, &field);
-    } else if *tls != (ServerTls { https_redirect: tls.https_redirect, ..ServerTls::default() })
-        || server.protocol().is_tcp()
+    } else if server.protocol().is_tcp()
+        || !tls.is_passthrough()
+        || tls.ca_file().is_some()
+        || !tls.certificate_files().is_empty()
     {
         let message = "a server without TLS can only have httpsRedirect, and only for HTTP";
         check.error(field, message, "use protocol HTTPS or TLS, or remove tls");
+    } else if *tls != (ServerTls { https_redirect: tls.https_redirect, ..ServerTls::default() }) {
+        check.warn(field, "a server for plaintext HTTP uses only httpsRedirect", "remove the other settings");
     }
 }
 
@@ -191,4 +236,15 @@ pub fn gateway_id(name: &str, namespace: &str) -> Id {
         (None, None) => (namespace, name),
     };
     Id { kind: Kind::Gateway, namespace: namespace.to_owned(), name: name.to_owned() }
+}
+
+/// The host in a server's `NAMESPACE/HOST`, if virtual services of the namespace `owner` may use it.
+pub fn admitted<'a>(host: &'a str, gateway_namespace: &str, owner: &str) -> Option<&'a str> {
+    let (namespace, host) = host.split_once('/').unwrap_or(("*", host));
+    let admitted = match namespace {
+        "*" => true,
+        "." => owner == gateway_namespace,
+        namespace => namespace == owner,
+    };
+    admitted.then_some(host)
 }

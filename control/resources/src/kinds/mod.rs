@@ -34,9 +34,12 @@ pub mod gateway;
 pub mod gateway_api;
 pub mod health_check;
 pub mod host_grant;
+#[cfg(test)]
+mod istio_tests;
 mod label_selector;
 mod names;
 pub mod namespace;
+mod normalize;
 pub mod objective;
 mod other_kinds;
 pub mod peer_authentication;
@@ -69,7 +72,7 @@ use crate::document::{Ignored, Unsupported};
 pub use check::{Check, FieldError, is_dns_label};
 pub(crate) use envoy_filter::replacements;
 pub use names::KindFilter;
-pub(crate) use names::Names;
+pub(crate) use names::{Names, OWN_GROUP, SECURITY};
 pub(crate) use other_kinds::other_kind;
 pub(crate) use redaction::redact_document;
 pub use resource::{

@@ -3,6 +3,12 @@
 use super::{Kind, gateway_api::GROUP};
 use crate::document::closest;
 
+/// The group of the kinds that are policies, also of those that a later release adds.
+pub(crate) const SECURITY: &str = "security.istio.io";
+
+/// The group of the kinds that Istio and Kubernetes do not have.
+pub(crate) const OWN_GROUP: &str = "meshstore.io";
+
 /// How a kind is named.
 #[derive(Debug)]
 pub struct Names {
@@ -30,12 +36,12 @@ impl Names {
 
     /// A kind of Istio's security API.
     pub(super) const fn security(kind: &'static str, plural: &'static str, short: &'static [&'static str]) -> Self {
-        Self { kind, group: "security.istio.io", versions: &["v1", "v1beta1"], plural, short }
+        Self { kind, group: SECURITY, versions: &["v1", "v1beta1"], plural, short }
     }
 
     /// A kind of our own.
     pub(super) const fn meshstore(kind: &'static str, plural: &'static str, short: &'static [&'static str]) -> Self {
-        Self { kind, group: "meshstore.io", versions: &["v1"], plural, short }
+        Self { kind, group: OWN_GROUP, versions: &["v1"], plural, short }
     }
 }
 

@@ -46,6 +46,16 @@ pub(super) const OTHER_KINDS: &[Unsupported] = &[
         &["TrafficExtension", "WasmPlugin"],
         "the built-in proxy runs neither WebAssembly nor Lua",
     ),
+    Unsupported::rejected(
+        "rbac.istio.io",
+        &["ClusterRbacConfig", "RbacConfig", "ServiceRole", "ServiceRoleBinding"],
+        "Istio removed it in 1.6: use an AuthorizationPolicy",
+    ),
+    Unsupported::rejected(
+        "authentication.istio.io",
+        &["MeshPolicy", "Policy"],
+        "Istio removed it in 1.6: use a PeerAuthentication or a RequestAuthentication",
+    ),
     Unsupported::rejected("gateway.networking.k8s.io", &["UDPRoute"], "proxies forward TCP only"),
 ];
 
@@ -76,6 +86,7 @@ mod tests {
             ("v1", "ServiceAccount", Some(true)),
             ("cert-manager.io/v1", "Certificate", Some(true)),
             ("networking.istio.io/v1alpha3", "EnvoyFilter", Some(false)),
+            ("rbac.istio.io/v1alpha1", "ServiceRole", Some(false)),
             ("v1", "Servise", None),
             ("security.istio.io/v1", "AuthorisationPolicy", None),
             ("security.isito.io/v1", "AuthorizationPolicy", None),

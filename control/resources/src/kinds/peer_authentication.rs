@@ -14,7 +14,7 @@ message! {
     /// The narrowest policy that sets a mode wins: port, workload, namespace, then the mesh-wide one in `istio-system`.
     /// Among policies of the same scope, the oldest wins. Without any, the mode is `PERMISSIVE`.
     PeerAuthentication {
-        /// The workloads that the policy applies to. Not allowed in `istio-system`. Default: all workloads of the
+        /// The workloads that the policy applies to. In `istio-system`, a policy with a selector has no effect. Default: all workloads of the
         /// namespace; in `istio-system`, of the whole mesh.
         selector: Option<MatchLabels>,
         /// The mode for all ports. Default: inherited.
@@ -65,9 +65,8 @@ impl ConfigKind for PeerAuthentication {
         }
         if self.labels().is_some() {
             if check.id().namespace == ROOT_NAMESPACE {
-                let message =
-                    format!("a policy in {ROOT_NAMESPACE} applies to the whole mesh and cannot have a selector");
-                check.error("spec.selector", message, "move it to the workload's namespace");
+                let message = format!("as in Istio, a policy with a selector has no effect in {ROOT_NAMESPACE}");
+                check.warn("spec.selector", message, "move it to the workload's namespace");
             }
         } else if !self.port_level_mtls.is_empty() {
             check.error("spec.portLevelMtls", "portLevelMtls needs a selector", "select the workload");

@@ -129,6 +129,11 @@ fn redacted_yaml(text: &str) -> Option<String> {
     has_credential.then(|| serde_saphyr::to_string(&settings).unwrap_or_else(|_| REDACTED.to_owned()))
 }
 
+/// Whether a JWKS has a key that can sign.
+pub(super) fn has_private_jwk(text: &str) -> bool {
+    redacted_jwks(text).is_some_and(|redacted| redacted != REDACTED)
+}
+
 /// `None` if all keys are public.
 fn redacted_jwks(text: &str) -> Option<String> {
     let Ok(mut jwks) = serde_json::from_str::<Value>(text) else { return Some(REDACTED.to_owned()) };

@@ -38,7 +38,7 @@ message! {
 message! {
     /// How to find and verify the JWTs of one issuer.
     JwtRule {
-        /// Required. The value of the `iss` claim.
+        /// The value of the `iss` claim. Required without `jwksUri`. Default: any, so the JWKS can sign for every issuer.
         issuer: String,
         /// The `aud` claim must contain one of these. Default: any audience.
         audiences: Vec<String>,
@@ -128,8 +128,13 @@ impl JwtRule {
     }
 
     fn validate(&self, field: &str, check: &mut Check) {
-        if self.issuer.is_empty() {
-            check.error(format_args!("{field}.issuer"), "a rule needs an issuer", "use the \"iss\" claim of its JWTs");
+        if self.issuer.is_empty() && self.jwks_uri.is_empty() {
+            let suggestion = "use the \"iss\" claim of its JWTs";
+            return check.error(format_args!("{field}.issuer"), "a rule needs an issuer or jwksUri", suggestion);
+        }
+        if super::redaction::has_private_jwk(&self.jwks) {
+            let message = "the JWKS has a private or symmetric key, with which every reader of this file can sign JWTs";
+            check.warn(format_args!("{field}.jwks"), message, "publish only the public keys of RSA, ECDSA or Ed25519");
         }
         match self.jwks_url() {
             None if !self.jwks_uri.is_empty() => {

@@ -248,7 +248,8 @@ impl Resource {
         default_namespace: &str,
         findings: &mut Vec<Finding>,
     ) -> Option<Self> {
-        let (metadata, spec) = kind.decode(node, findings)?;
+        let (metadata, mut spec) = kind.decode(node, findings)?;
+        super::normalize::normalize(&mut spec);
         let namespace = if metadata.namespace.is_empty() { default_namespace.to_owned() } else { metadata.namespace };
         let id = Id::new(kind, &namespace, &metadata.name);
         Some(Self { id, labels: metadata.labels, annotations: metadata.annotations, spec })
@@ -262,6 +263,19 @@ impl Resource {
             return Err(UnreadableResource::NameMismatch(named));
         }
         Ok(Self { id: named, labels: metadata.labels, annotations: metadata.annotations, spec })
+    }
+
+    /// Decodes a document of the mesh API, for analysis. Also returns whether it has redacted values, which do not validate.
+    pub fn from_redacted(id: &Id, json: &str) -> Result<(Self, bool), UnreadableResource> {
+        let mut document: Json = serde_json::from_str(json)?;
+        if let Some(Json::Object(metadata)) = document.get_mut("metadata") {
+            metadata.remove("generation");
+        }
+        let mut resource = Self::from_json(id, document.to_string().as_bytes())?;
+        if let Spec::Secret(secret) = &mut resource.spec {
+            secret.assume_redacted_values_are_pem();
+        }
+        Ok((resource, json.contains(super::secret::REDACTED)))
     }
 
     /// Validates it by itself. Returns the errors, and the warnings.

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ConfigKind, Names, check::Check};
 use crate::document::{
-    Unsupported,
+    Node, Unsupported, Value,
     field::{enumeration, message},
 };
 
@@ -23,7 +23,8 @@ message! {
     ///
     /// It is encrypted at rest, and `meshstore mesh get` redacts private keys.
     Secret {
-        /// The type. Both may hold a certificate.
+        /// The type. Both may hold a certificate. A Secret of another type is stored as `Opaque` if it has one of the keys
+        /// below, and skipped otherwise.
         r#type: SecretType,
         /// Base64 values by key. Proxies read `tls.crt` with `tls.key` (or `cert` with `key`), `ca.crt` (or `cacert`),
         /// and `ca.crl` (or `crl`), all in PEM. An `AcmeIssuer` reads `hmac`.
@@ -95,6 +96,31 @@ pub fn is_used_key(name: &str) -> bool {
         || name == MAC_KEY
 }
 
+fn has_other_type(document: &Node) -> bool {
+    let name = document.get("type").and_then(|entry| entry.node.text());
+    name.is_some_and(|name| !["Opaque", "kubernetes.io/tls"].contains(&name))
+}
+
+/// Why a document is skipped, if it is a Secret such as an image pull secret. The store should not hold its credentials.
+pub(crate) fn of_another_system(document: &Node) -> Option<Unsupported> {
+    let has_used_key = |field| {
+        let data = document.get(field).map(|entry| &entry.node.value);
+        matches!(data, Some(Value::Map(entries)) if entries.iter().any(|entry| is_used_key(&entry.key)))
+    };
+    let is_secret = document.get("kind").and_then(|entry| entry.node.text()) == Some("Secret");
+    (is_secret && has_other_type(document) && !has_used_key("data") && !has_used_key("stringData"))
+        .then_some(Unsupported::ignored("", &[], "the mesh does not use Secrets of this type"))
+}
+
+/// As in Istio, the keys of a Secret count, not its type.
+pub(crate) fn remove_other_type(document: &mut Node) {
+    if has_other_type(document)
+        && let Value::Map(entries) = &mut document.value
+    {
+        entries.retain(|entry| entry.key != "type");
+    }
+}
+
 impl ConfigKind for Secret {
     const NAMES: Names = Names::core("Secret", "secrets", &[]);
 
@@ -140,19 +166,18 @@ impl ConfigKind for Secret {
         let certificate = self.certificate();
         let ca_certificates = self.ca_certificates();
         let not_pem = CERTIFICATES.into_iter().find(|(cert, _)| self.get(cert).is_some_and(|chain| !is_pem(&chain)));
-        if let Some((name, _)) = not_pem {
+        let halves = CERTIFICATES.into_iter().filter(|(cert, key)| self.get(cert).is_some() != self.get(key).is_some());
+        let half = halves.flat_map(<[_; 2]>::from).find(|name| self.get(name).is_some_and(|text| is_pem(&text)));
+        if let Some(name) = half {
+            // An application's Secret may have a private key, too. Kubernetes requires both only for this type.
+            let report = if self.r#type == SecretType::Tls { Check::error } else { Check::warn };
+            let message = "a certificate and its private key belong together, so no proxy gets this";
+            report(check, self.field(name), message, "add the other one");
+        } else if let Some((name, _)) = not_pem {
             // The Gateway API wants such a Secret stored, and reported in the status of its listeners.
             check.warn(self.field(name), "this is not a certificate in PEM, so no proxy gets it", "");
         } else if certificate.is_none() && ca_certificates.is_none() && self.mac_key().is_none() {
-            let suggestion = "proxies read tls.crt with tls.key, and ca.crt";
-            check.warn("data", "the mesh does not use this Secret", suggestion);
-        }
-        for (cert, key) in CERTIFICATES {
-            let cert = self.get(cert).map(|_| cert);
-            let key = self.get(key).map(|_| key);
-            if let (Some(name), None) | (None, Some(name)) = (cert, key) {
-                check.error(self.field(name), "a certificate and its private key belong together", "add the other one");
-            }
+            check.unused("proxies read tls.crt with tls.key, and ca.crt");
         }
         if let Some(Certificate { chain, key, name }) = certificate
             && let Err(error) = tls::web::check_certificate(&chain, &key)
@@ -181,6 +206,19 @@ impl Secret {
         let encode = |(name, pem): (&str, String)| (name.to_owned(), SecretString(STANDARD.encode(pem)));
         let data = [("tls.crt", chain), ("tls.key", key)].map(encode).into();
         Self { r#type: SecretType::Tls, data, ..Self::default() }
+    }
+
+    /// Makes a Secret from the mesh API look complete, so that analysis finds the certificate of a listener.
+    pub(super) fn assume_redacted_values_are_pem(&mut self) {
+        let all = self.data.iter().chain(&self.string_data);
+        let redacted: Vec<_> = all.filter(|(_, value)| value.is_redacted()).map(|(name, _)| name.clone()).collect();
+        // Many applications have a `key` of their own.
+        let has_cert = self.data.contains_key("cert") || self.string_data.contains_key("cert");
+        for name in redacted {
+            self.data.remove(&name);
+            let value = if name == "key" && !has_cert { "-" } else { "-----BEGIN " };
+            self.string_data.insert(name, SecretString(value.to_owned()));
+        }
     }
 
     /// The MAC key for the external account binding of an `AcmeIssuer`, in base64url.
@@ -274,12 +312,33 @@ mod tests {
             (json!({ "tls.crt": "-----BEGIN x", "tls.key": key }), vec!["stringData.tls.crt"]),
             (json!({ "tls.crt": "garbled", "tls.key": "garbled" }), vec![]),
             (json!({ "tls.crt": chain, "tls.key": "x" }), vec!["stringData.tls.crt"]),
-            (json!({ "tls.crt": chain, "ca.crt": chain }), vec!["stringData.tls.crt"]),
+            (json!({ "tls.crt": chain, "ca.crt": chain }), vec![]),
+            (json!({ "key": "of an application" }), vec![]),
             (json!({ "ca.crt": chain, "ca.crl": "x" }), vec!["stringData.ca.crl"]),
             (json!({ "ca.crt": "x" }), vec!["data"]),
             (json!({ "password": "x" }), vec![]),
         ] {
             assert_eq!(invalid_fields(&data), fields, "{data}");
+        }
+    }
+
+    #[test]
+    fn the_keys_of_a_secret_count_and_not_its_type() {
+        let (chain, _) = certificate("shop.example");
+        for (r#type, data, expected) in [
+            ("kubernetes.io/dockerconfigjson", json!({".dockerconfigjson": "{}"}), "skipped"),
+            ("istio.io/ca-root", json!({"ca.crt": chain}), "stored"),
+            ("Opaque", json!({"tls.crt": chain}), "stored"),
+            ("kubernetes.io/tls", json!({"tls.crt": chain}), "rejected"),
+        ] {
+            let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a"}, "type": r#type, "stringData": data});
+            let found = crate::Documents::parse(&[SourceText { name: String::new(), text: secret.to_string() }], "a");
+            let verdict = match (found.all_errors().len(), found.parsed.len(), found.skipped.len()) {
+                (0, 0, 1) => "skipped",
+                (0, 1, 0) => "stored",
+                _ => "rejected",
+            };
+            assert_eq!(verdict, expected, "{secret}");
         }
     }
 

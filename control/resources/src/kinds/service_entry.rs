@@ -1,6 +1,6 @@
 //! Istio's `ServiceEntry`. Source: `networking/v1alpha3/service_entry.proto` in istio/api.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     ConfigKind, Names,
@@ -9,9 +9,15 @@ use super::{
     workload_entry::{WorkloadEntry, check_workload},
 };
 use crate::{
-    document::field::{enumeration, message},
+    document::{
+        did_you_mean,
+        field::{enumeration, message},
+    },
     host,
 };
+
+/// Maximum number of ports that are searched for a name similar to a misspelled one.
+const SUGGESTED_PORTS_MAX: usize = 32;
 
 message! {
     /// Adds hosts that are not Services to the service registry, typically external services for egress traffic.
@@ -38,7 +44,8 @@ message! {
         /// The namespaces that the hosts are exported to: names, `.` for its own, `*` for all, `~` for none. Default:
         /// `defaultServiceExportTo` of the `MeshConfig`, else `*`.
         export_to: Vec<String>,
-        /// With mTLS, an endpoint must have one of these SPIFFE IDs. Default: those of the endpoints' service accounts.
+        /// An endpoint's certificate must have one of these DNS names or URIs, unless a `DestinationRule` names others. With
+        /// mesh mTLS only SPIFFE IDs can match. Default: the endpoints' service accounts, or with TLS origination the host.
         subject_alt_names: Vec<String>,
     }
 }
@@ -120,12 +127,18 @@ impl ConfigKind for ServiceEntry {
             }
         }
         check_dns(check, self);
+        let port_names: BTreeSet<_> = self.ports.iter().map(|port| port.name.as_str()).collect();
         for (index, endpoint) in self.endpoints.iter().enumerate() {
             let allows_dns = self.resolution != Resolution::Static;
             check_workload(check, &format!("spec.endpoints[{index}]"), endpoint, allows_dns);
+            for name in endpoint.ports.keys().filter(|name| !port_names.contains(name.as_str())) {
+                let message = format!("spec.ports has no port with the name {name:?}");
+                let suggestion = did_you_mean(name, port_names.iter().copied().take(SUGGESTED_PORTS_MAX));
+                check.error(format_args!("spec.endpoints[{index}].ports.{name}"), message, suggestion);
+            }
         }
         for (index, name) in self.subject_alt_names.iter().enumerate() {
-            check.spiffe_id(format_args!("spec.subjectAltNames[{index}]"), name);
+            check.subject_alt_name(format_args!("spec.subjectAltNames[{index}]"), name);
         }
     }
 }
@@ -182,6 +195,10 @@ fn check_ports(check: &mut Check, entry: &ServiceEntry) {
 fn check_dns(check: &mut Check, entry: &ServiceEntry) {
     if !matches!(entry.resolution, Resolution::Dns | Resolution::DnsRoundRobin) {
         return;
+    }
+    if let Some(index) = entry.addresses.iter().position(|address| address.contains('/')) {
+        let message = "a CIDR range needs the resolution NONE or STATIC";
+        check.error(format_args!("spec.addresses[{index}]"), message, "list single addresses");
     }
     let wildcard = entry.hosts.iter().position(|host| host.starts_with('*'));
     if let (Some(index), true) = (wildcard, entry.endpoints.is_empty()) {

@@ -148,7 +148,7 @@ fn documents_that_are_not_resources_are_rejected() {
         ),
         ("apiVersion: v2\nkind: Service\n", 1, "apiVersion", "Service has no apiVersion", "\"v1\""),
         ("a: [\n", 2, "", "not valid YAML", ""),
-        ("apiVersion: v1\nkind: Service\nkind: Service\n", 3, "", "not valid YAML", ""),
+        ("apiVersion: v1\nkind: Service\nkind: Service\n", 3, "", "duplicate key", "---"),
         ("- a\n", 1, "", "expected a resource", ""),
         ("apiVersion: v1\nkind: Service\nspec:\n  type: ClusterIp\n", 4, "spec.type", "unknown value", "ClusterIP"),
         (
@@ -247,4 +247,17 @@ fn an_error_shows_no_private_key() {
         let shown = Node { line: 1, value: Value::String(text) }.describe();
         assert_eq!(shown, "the string \"-----BEGIN …\"");
     }
+}
+
+#[test]
+fn the_last_of_equal_keys_counts_except_in_a_policy() {
+    let documents = |kind: &str, version: &str| {
+        let text = format!("apiVersion: {version}\nkind: {kind}\nmetadata:\n  name: first\n  name: last\n");
+        crate::Documents::parse(&[SourceText { name: String::new(), text }], "default")
+    };
+    let found = documents("Namespace", "v1");
+    assert_eq!((&*found.parsed[0].resource.id.name, found.parsed[0].warnings[0].line), ("last", 4));
+    assert_eq!(documents("Deployment", "apps/v1").skipped.len(), 2);
+    assert!(documents("AuthorizationPolicy", "security.istio.io/v1").errors[0].message.contains("duplicate key"));
+    assert!(documents("EditorGrant", "meshstore.io/v1").errors[0].message.contains("duplicate key"));
 }

@@ -9,10 +9,8 @@
 use serde_json::{Value, json};
 
 use super::Record;
-use crate::kinds::{Id, Kind, Resource, UnreadableResource, config_map};
+use crate::kinds::{Id, Kind, Resource, SECURITY, UnreadableResource, config_map};
 
-/// The group of the kinds that are policies, also of those that a later release adds.
-pub(super) const SECURITY: &str = "security.istio.io";
 /// The fields by which a policy selects workloads.
 const SCOPE: &[&str] = &["selector", "targetRef", "targetRefs"];
 /// A name that no resource can have, since it is not in lower case. References to it fail.

@@ -25,6 +25,13 @@ requests:
 - POST matches.test/both => 200 v3
 - DELETE matches.test/method => 200 v1
 - HEAD matches.test/method => 200 v3
+- GET matches.test/pseudo?a=b => 200 v1
+- GET matches.test/pseudo => 200 v3
+- DELETE matches.test/pseudo?a=b => 200 v3
+- GET matches.test/star => 200 v1
+- GET matches.test/star x-bot:1 => 200 v3
+- GET matches.test/literal x-id:a-b.c{id} => 200 v1
+- GET matches.test/literal x-id:a/b{id} => 200 v3
 - GET matches.test/authority => 200 v1
 - gateway GET matches.test:8080/authority => 200 v3
 - GET matches.test/scheme => 200 v2
@@ -52,6 +59,10 @@ spec:
     - {uri: {exact: /query}, queryParams: {v: {exact: "1"}}}
     - {uri: {exact: /both}, method: {exact: POST}, headers: {x-user: {}}}
     - {uri: {exact: /method}, method: {regex: PUT|DELETE}, statPrefix: writes}
+    - headers: {":path": {exact: "/pseudo?a=b"}, ":authority": {prefix: matches}}
+      withoutHeaders: {":method": {exact: DELETE}}
+    - {uri: {exact: /star}, withoutHeaders: {x-bot: {regex: "*"}}}
+    - {uri: {exact: /literal}, headers: {x-id: {regex: '[\w-.]+\Q{\Eid}'}}}
     - {uri: {exact: /authority}, authority: {exact: matches.test}}
     - {uri: {exact: /scheme}, scheme: {exact: https}}
     - {uri: {exact: /source}, sourceNamespace: other}

@@ -182,3 +182,16 @@ fn a_request_in_flight_needs_a_jwt_that_was_valid_at_its_start() {
         assert_eq!(pass(&*filter, request).is_ok(), expected, "{age:?}");
     }
 }
+
+#[test]
+fn a_provider_without_an_issuer_accepts_what_its_keys_have_signed() {
+    let filter = filter(vec![provider("")]);
+    for (key, claims, passes) in [
+        ("secret", json!({"iss": "tenant"}), true),
+        ("secret", json!({}), true),
+        ("wrong key", json!({"iss": "tenant"}), false),
+    ] {
+        let request = http::Request::get("/").header("authorization", format!("Bearer {}", token(key, &claims)));
+        assert_eq!(pass(&*filter, request).is_ok(), passes, "{key} {claims}");
+    }
+}

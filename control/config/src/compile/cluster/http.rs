@@ -121,8 +121,9 @@ pub(in crate::compile) fn isolate_clients(cluster: &mut Cluster) {
     }
 }
 
-/// With TLS to a wildcard host, takes the SNI and the expected SAN from each request, unless the rule sets them.
-pub(super) fn set_auto_sni(cluster: &mut Cluster, policy: &Policy) {
+/// With TLS to a wildcard host, takes the SNI and the expected SAN from each request, unless the rule or the
+/// `ServiceEntry` sets them.
+pub(super) fn set_auto_sni(cluster: &mut Cluster, policy: &Policy, entry_names: &[String]) {
     let tls = policy.tls.as_ref().filter(|tls| matches!(tls.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual));
     let (Some(tls), Some(options)) = (tls, cluster.typed_extension_protocol_options.get_mut(HTTP_OPTIONS)) else {
         return;
@@ -130,7 +131,10 @@ pub(super) fn set_auto_sni(cluster: &mut Cluster, policy: &Policy) {
     edit(options, |options: &mut HttpProtocolOptions| {
         options.upstream_http_protocol_options = Some(UpstreamHttpProtocolOptions {
             auto_sni: tls.sni.is_empty(),
-            auto_san_validation: tls.sni.is_empty() && tls.subject_alt_names.is_empty() && !tls.insecure_skip_verify,
+            auto_san_validation: tls.sni.is_empty()
+                && tls.subject_alt_names.is_empty()
+                && entry_names.is_empty()
+                && !tls.insecure_skip_verify,
             ..Default::default()
         });
     });

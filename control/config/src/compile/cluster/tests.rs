@@ -205,3 +205,25 @@ fn only_an_envoy_gateway_has_an_http2_pool_for_each_client() {
     assert!(is_separate(&http2, &envoy));
     assert!(!is_separate("", &envoy) && !is_separate(&http2, &gateway()));
 }
+
+#[test]
+fn a_server_is_verified_by_the_names_of_its_rule_or_else_of_its_entry() {
+    use proto::envoy::config::core::v3::transport_socket::ConfigType;
+    let entry = SHOP.replace("resolution:", "subjectAltNames: [Entry.test]\n  resolution:");
+    for (tls, present, absent) in [
+        ("mode: SIMPLE", "entry.test", "Entry.test"),
+        ("mode: SIMPLE, subjectAltNames: ['spiffe://a.test/b']", "spiffe://a.test/b", "entry.test"),
+        ("mode: SIMPLE, subjectAltNames: ['*.a.test']", "any.a.test", "entry.test"),
+        ("mode: SIMPLE, clientCertificate: /own.crt, privateKey: /own.key", "entry.test", "/own."),
+        ("mode: ISTIO_MUTUAL", "spiffe://mesh.invalid/", "spiffe://cluster.local/"),
+    ] {
+        let snapshot = mesh(&format!("{entry}{}", policy(&format!("tls: {{{tls}}}"))));
+        let cluster = cluster(&Compiled::new(snapshot, &trust_domain(), None), &sidecar("client"));
+        let Some(ConfigType::TypedConfig(context)) = cluster.transport_socket.clone().unwrap().config_type else {
+            panic!("{tls}")
+        };
+        let text = String::from_utf8_lossy(&context.value);
+        assert!(text.contains(present) && !text.contains(absent), "{tls}: {text}");
+        assert!(xds::ClusterConfig::compile(cluster).is_ok(), "{tls}");
+    }
+}

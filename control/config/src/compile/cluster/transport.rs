@@ -23,7 +23,7 @@ use resources::{
         secret::Secret,
     },
 };
-use types::TrustDomain;
+use types::{SpiffeId, TrustDomain};
 
 use super::{Destination, http::Version};
 use crate::{
@@ -39,6 +39,9 @@ use crate::{
     },
     proxy::Proxy,
 };
+
+/// A SPIFFE ID that no server has. Source of the domain: RFC 6761.
+const NO_IDENTITY: &str = "spiffe://mesh.invalid/ns/none/sa/none";
 
 /// Sets mutual TLS for endpoints that support it, unless a destination rule or a `BackendTLSPolicy` says otherwise.
 pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>, version: Version) {
@@ -56,8 +59,13 @@ pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>, version:
         ClientTlsMode::IstioMutual => cluster.transport_socket = Some(istio_mutual(destination, settings, protocol)),
         ClientTlsMode::Simple | ClientTlsMode::Mutual => match credential(destination, settings) {
             Some(credential) => {
+                let mut settings = ClientTls::clone(settings);
+                // Source: Istio's `buildUpstreamTLSSettings`.
+                if settings.subject_alt_names.is_empty() {
+                    settings.subject_alt_names.clone_from(&destination.host.subject_alt_names);
+                }
                 cluster.transport_socket =
-                    Some(tls::origination(settings, credential, &destination.host.name, protocol));
+                    Some(tls::origination(&settings, credential, &destination.host.name, protocol));
             }
             None => *cluster = without_endpoints(cluster),
         },
@@ -98,7 +106,11 @@ fn istio_mutual(destination: &Destination<'_>, settings: &ClientTls, protocol: P
     let Destination { host, port, trust_domain, .. } = destination;
     let ClientTls { subject_alt_names: names, sni, .. } = settings.clone();
     let identities = if names.is_empty() { endpoint::identities(host, trust_domain) } else { names };
-    let identities: Vec<_> = identities.into_iter().map(|uri| resolve_alias(uri, trust_domain)).collect();
+    // No certificate of the mesh has any other name. Dropping the name instead could leave a list that accepts more.
+    let identity = |name: String| {
+        if SpiffeId::parse(&name).is_ok() { resolve_alias(name, trust_domain) } else { NO_IDENTITY.to_owned() }
+    };
+    let identities: Vec<_> = identities.into_iter().map(identity).collect();
     // Without endpoints, their service accounts are not known yet. Accept any service account of the service's namespace.
     let accept = if identities.is_empty() {
         SanPolicy::Prefix(format!("spiffe://{trust_domain}/ns/{}/sa/", host.namespace()))

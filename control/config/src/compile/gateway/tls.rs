@@ -69,7 +69,7 @@ fn groups<'a>(servers: &PortServers<'a>) -> Vec<ServerGroup<'a>> {
 
 impl ServerGroup<'_> {
     fn terminates_tls(&self) -> bool {
-        !matches!(self.settings.mode, TlsMode::Passthrough | TlsMode::AutoPassthrough)
+        !self.settings.is_passthrough()
     }
 
     /// The name of the route table: `https.8443.shop.example.com`.

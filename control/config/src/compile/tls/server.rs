@@ -87,7 +87,8 @@ fn parameters(settings: &ServerTls, defaults: Option<&TlsConfig>) -> TlsParamete
         (TlsProtocol::V1_3, _) | (TlsProtocol::Auto, TlsVersion::V1_3) => max,
         _ => WireVersion::TlSv12,
     };
-    let suites = if settings.cipher_suites.is_empty() { &defaults.cipher_suites } else { &settings.cipher_suites };
+    let has_none = CIPHER_SUITES.supported(&settings.cipher_suites).is_empty();
+    let suites = if has_none { &defaults.cipher_suites } else { &settings.cipher_suites };
     TlsParameters {
         tls_minimum_protocol_version: min.into(),
         tls_maximum_protocol_version: max.into(),

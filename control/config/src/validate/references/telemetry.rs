@@ -3,7 +3,7 @@
 use std::{fmt::Display, sync::Arc};
 
 use resources::{
-    Code, Id, Stored, did_you_mean,
+    Code, FieldError, Id, Stored, did_you_mean,
     kinds::{
         objective::Objective,
         telemetry::{ProviderRef, Telemetry},
@@ -51,13 +51,11 @@ pub(super) fn check(mesh: &Mesh, references: &mut References) {
             references.warn(id, "spec.tracing", message, "add a TelemetryBackend");
         }
         check_targets(telemetry.scope(), id, &mesh.snapshot, references);
-        let has_scope = |other: &Telemetry| {
-            other.labels() == telemetry.labels() && other.scope().targets().eq(telemetry.scope().targets())
-        };
         let mut older = all[..at].iter().filter(|(other, _)| other.id().namespace == id.namespace);
-        if let Some((other, _)) = older.find(|(_, other)| has_scope(other)) {
+        if let Some((other, _)) = older.find(|(_, other)| other.has_scope_of(telemetry)) {
             let message = format!("{} already applies to the same workloads, so this has no effect", other.id());
-            references.warn(id, "spec.selector", message, "merge the two");
+            let warning = FieldError::new(id, "spec.selector", message, "merge the two");
+            references.warnings.push(FieldError { code: Some(telemetry.conflict_code()), ..warning });
         }
     }
 }

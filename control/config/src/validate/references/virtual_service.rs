@@ -108,21 +108,17 @@ impl Checker<'_> {
         }
     }
 
-    /// The gateways of a `match` must be among those of the virtual service.
+    /// As in Istio, the gateways of a `match` count only if they are among those of the virtual service.
     fn match_gateways(&mut self, field: &str, gateways: &[String]) {
         let full = |name: &String| gateway_name(name, &self.id.namespace);
         let own: Vec<_> = self.service.gateways.iter().map(full).collect();
         for (index, name) in gateways.iter().enumerate() {
             let is_bound = own.contains(&full(name)) || own.is_empty() && name == MESH;
             if !is_bound && !self.service.is_delegate() {
-                let message = format!("gateway {name:?} is not among spec.gateways");
-                self.references.conflict(
-                    Some(Code::Invalid),
-                    self.id,
-                    format!("{field}[{index}]"),
-                    message,
-                    format!("add {name:?} to spec.gateways"),
-                );
+                let message =
+                    format!("gateway {name:?} is not among spec.gateways, so this match does not apply there");
+                let suggestion = format!("add {name:?} to spec.gateways");
+                self.references.warn(self.id, format_args!("{field}[{index}]"), message, suggestion);
             }
         }
     }

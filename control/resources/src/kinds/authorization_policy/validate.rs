@@ -126,9 +126,7 @@ fn when(when: &When, field: &str, check: &mut Check) {
             check.error(field, format!("{key:?} names no claim"), "write request.auth.claims[NAME]");
         }
     } else if let Some(header) = header_name(key) {
-        if header.parse::<http::HeaderName>().is_err() {
-            check.error(field, format!("{header:?} is not a valid header name"), "");
-        }
+        check.matched_header(field, header);
     } else if key.starts_with("experimental.") {
         check.error(field, format!("{key:?} is not supported: proxies have none of Envoy's filters for databases"), "");
     } else if !KEYS.contains(&key) {

@@ -68,9 +68,7 @@ impl ConfigKind for ConfigMap {
             if self.ca_certificates().is_some() {
                 return;
             }
-            let message = "the mesh does not use this ConfigMap";
-            let suggestion = format!("its settings are in the ConfigMap {NAME} of namespace {ROOT_NAMESPACE}");
-            return check.warn("metadata.name", message, suggestion);
+            return check.unused(format!("its settings are in the ConfigMap {NAME} of namespace {ROOT_NAMESPACE}"));
         }
         let names = self.data.keys().map(|name| ("data", name)).filter(|(_, name)| *name != MESH);
         let binary = self.binary_data.keys().map(|name| ("binaryData", name));

@@ -251,8 +251,9 @@ message! {
     ClientTls {
         /// Which kind of TLS to use.
         mode: ClientTlsMode,
-        /// The server certificate must have one of these names: SPIFFE IDs for `ISTIO_MUTUAL`, DNS names for `SIMPLE`
-        /// and `MUTUAL`. Default: the endpoints' service accounts for `ISTIO_MUTUAL`, else the host and `sni`.
+        /// The server certificate must have one of these names: SPIFFE IDs for `ISTIO_MUTUAL`; DNS names, wildcards or URIs
+        /// for `SIMPLE` and `MUTUAL`. Default: those of the `ServiceEntry`, else the endpoints' service accounts for
+        /// `ISTIO_MUTUAL`, else the host and `sni`.
         subject_alt_names: Vec<String>,
         /// The server name (SNI) in the handshake. Default: the host for `SIMPLE` and `MUTUAL`.
         sni: String,

@@ -161,7 +161,8 @@ fn check_outlier_detection(check: &mut Check, field: &str, outliers: Option<&Out
 }
 
 impl ClientTls {
-    fn originates_tls(&self) -> bool {
+    /// Whether the mode is for a server outside the mesh.
+    pub fn originates_tls(&self) -> bool {
         matches!(self.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual)
     }
 }
@@ -172,19 +173,27 @@ fn check_tls(check: &mut Check, field: &str, tls: Option<&ClientTls>) {
     let originates_tls = tls.originates_tls();
     for (index, name) in tls.subject_alt_names.iter().enumerate() {
         let field = format!("{field}.subjectAltNames[{index}]");
-        if !originates_tls {
+        if tls.mode == ClientTlsMode::IstioMutual {
             check.spiffe_id(field, name);
-        } else if !is_dns_name(name) {
-            check.error(field, format!("{name:?} is not a DNS name"), "with SIMPLE and MUTUAL, use DNS names");
+        } else {
+            check.subject_alt_name(field, name);
         }
     }
     if tls.mode == ClientTlsMode::Disable && (!tls.sni.is_empty() || !tls.subject_alt_names.is_empty()) {
         let message = "sni and subjectAltNames have no effect with mode DISABLE";
-        check.error(&field, message, "remove them, or use another mode");
+        check.warn(&field, message, "remove them, or use another mode");
     }
-    if !originates_tls && (!tls.ca_certificates.is_empty() || tls.insecure_skip_verify) {
+    let sets_verification = !tls.ca_certificates.is_empty() || tls.insecure_skip_verify;
+    if tls.mode == ClientTlsMode::Disable && sets_verification {
+        // DISABLE is the default, so a forgotten mode would send plaintext.
         let message = "caCertificates and insecureSkipVerify need the mode SIMPLE or MUTUAL";
         check.error(&field, message, "remove them, or set the mode");
+    } else if tls.mode == ClientTlsMode::IstioMutual && sets_verification {
+        let message = "caCertificates and insecureSkipVerify have no effect: the roots of the mesh verify the server";
+        check.warn(&field, message, "remove them");
+    } else if tls.insecure_skip_verify && !(tls.subject_alt_names.is_empty() && tls.ca_certificates.is_empty()) {
+        let message = "with insecureSkipVerify, neither subjectAltNames nor caCertificates would be checked";
+        check.error(&field, message, "remove insecureSkipVerify, or them");
     }
     if tls.credential_name.is_empty() {
         check_files(check, &field, tls);
@@ -208,12 +217,17 @@ fn files(tls: &ClientTls) -> impl Iterator<Item = &String> {
 
 fn check_files(check: &mut Check, field: &str, tls: &ClientTls) {
     let has = [&tls.client_certificate, &tls.private_key].map(|file| !file.is_empty());
-    if has != [tls.mode == ClientTlsMode::Mutual; 2] {
-        let message = "the mode MUTUAL needs clientCertificate and privateKey, and other modes cannot have them";
-        check.error(
+    if tls.mode == ClientTlsMode::Mutual && has != [true; 2] {
+        let suggestion = "name a secret in credentialName, or use SIMPLE if the server needs no client certificate";
+        check.error(field, "the mode MUTUAL needs clientCertificate and privateKey", suggestion);
+    } else if tls.mode != ClientTlsMode::Mutual && has != [false; 2] {
+        // DISABLE is the default, so a forgotten mode would send plaintext.
+        let report = if tls.mode == ClientTlsMode::Disable { Check::error } else { Check::warn };
+        report(
+            check,
             field,
-            message,
-            "name a secret in credentialName, or use SIMPLE if the server needs no client certificate",
+            "only the mode MUTUAL uses clientCertificate and privateKey",
+            "remove them, or set the mode",
         );
     }
     if !tls.ca_crl.is_empty() && (tls.ca_certificates.is_empty() || tls.insecure_skip_verify) {

@@ -50,7 +50,7 @@ message! {
         min_protocol_version: TlsProtocol,
         /// The highest TLS version. Default: TLS 1.3.
         max_protocol_version: TlsProtocol,
-        /// Cipher suites for TLS 1.2, by their OpenSSL names. Default: those of `tlsDefaults`, else the ECDHE suites
+        /// Cipher suites for TLS 1.2, by their OpenSSL or IANA names. Default: those of `tlsDefaults`, else the ECDHE suites
         /// with AES-GCM or ChaCha20-Poly1305.
         cipher_suites: Vec<String>,
     }
@@ -108,6 +108,11 @@ impl ServerTls {
         self.mode == TlsMode::Simple || self.verifies_clients()
     }
 
+    /// Whether the gateway forwards TLS without terminating it.
+    pub fn is_passthrough(&self) -> bool {
+        matches!(self.mode, TlsMode::Passthrough | TlsMode::AutoPassthrough)
+    }
+
     /// Whether the gateway verifies clients with CA certificates from a `Secret` or a file.
     pub fn verifies_clients(&self) -> bool {
         matches!(self.mode, TlsMode::Mutual | TlsMode::OptionalMutual)
@@ -120,8 +125,12 @@ impl ServerTls {
             || (self.verifies_clients() && lists.iter().any(|list| !list.is_empty()))
     }
 
-    /// The secrets with the gateway's certificates.
+    /// The secrets with the gateway's certificates, if the mode uses them.
     pub fn certificate_secrets(&self) -> Vec<&str> {
+        if self.has_certificate() { self.named_secrets() } else { Vec::new() }
+    }
+
+    fn named_secrets(&self) -> Vec<&str> {
         let all = std::iter::once(&self.credential_name).chain(&self.credential_names);
         all.map(String::as_str).filter(|name| !name.is_empty()).collect()
     }
@@ -152,9 +161,10 @@ impl ServerTls {
         }
         if self.has_certificate() {
             self.check_certificates(check, field);
-        } else if !self.certificate_secrets().is_empty() || !self.certificate_files().is_empty() {
+        } else if !self.named_secrets().is_empty() || !self.certificate_files().is_empty() {
             let message = "only the modes SIMPLE, MUTUAL and OPTIONAL_MUTUAL use a certificate from a Secret or a file";
-            check.error(format_args!("{field}.credentialName"), message, "set mode: SIMPLE, or remove it");
+            let report = if self.is_passthrough() { Check::warn } else { Check::error };
+            report(check, format!("{field}.credentialName"), message, "set mode: SIMPLE, or remove it");
         }
         if self.verifies_clients() {
             self.check_ca_certificates(check, field);
@@ -287,7 +297,6 @@ mod tests {
             ("mode: MUTUAL, credentialName: a, verifyCertificateHash: [abc]", "hexadecimal"),
             ("mode: MUTUAL, credentialName: a, verifyCertificateSpki: [YWJj]", "Base64"),
             ("mode: SIMPLE, credentialName: a, maxProtocolVersion: TLSV1_1", "RFC 8996"),
-            ("mode: SIMPLE, credentialName: a, cipherSuites: [AES128-SHA]", "forward secrecy"),
             ("mode: ISTIO_MUTUAL, maxProtocolVersion: TLSV1_2", "uses TLS 1.3"),
         ] {
             let text = format!(

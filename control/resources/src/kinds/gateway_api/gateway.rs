@@ -259,6 +259,10 @@ impl ListenerSpec {
 
     fn validate(&self, check: &mut Check, field: &str) {
         check_required(check, format_args!("{field}.name"), &self.name);
+        if !self.name.is_empty() && !types::is_dns_subdomain(&self.name) {
+            let message = format!("{:?} is not a valid name: use a-z, 0-9, '-' and '.'", self.name);
+            check.error(format_args!("{field}.name"), message, "");
+        }
         check_required(check, format_args!("{field}.protocol"), &self.protocol);
         check.port(format_args!("{field}.port"), self.port);
         self.allowed_routes.namespaces.validate(check, &format!("{field}.allowedRoutes.namespaces"));

@@ -1,6 +1,6 @@
 //! The matches of route rules, and their precedence. Source: the Gateway API's `HTTPRouteRule.matches`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{check_required, items};
 use crate::{
@@ -52,7 +52,7 @@ enumeration! {
 }
 
 message! {
-    /// A condition on a header or query parameter. Of several with the same name, only the first is used.
+    /// A condition on a header or query parameter. Of header names that differ only in case, the first is used.
     ValueMatch {
         /// How the value is compared.
         r#type: MatchType,
@@ -274,7 +274,12 @@ impl GrpcRouteMatch {
 }
 
 fn check_values(check: &mut Check, field: &str, matches: &[ValueMatch]) {
+    let mut names = BTreeSet::new();
     for (field, matched) in items(check, field, matches, 0..=16) {
+        if !names.insert(&matched.name) {
+            let message = format!("duplicate name {:?}", matched.name);
+            check.error(format_args!("{field}.name"), message, "for alternatives, write several matches");
+        }
         check.header_name(format_args!("{field}.name"), &matched.name);
         match matched.r#type {
             MatchType::Exact => check_required(check, format_args!("{field}.value"), &matched.value),

@@ -93,7 +93,7 @@ impl Metrics {
             for metric in all {
                 let changed = overrides.entry(metric).or_default();
                 changed.disabled = given.disabled.unwrap_or(changed.disabled);
-                for (label, tag) in &given.tag_overrides {
+                for (label, tag) in given.tag_overrides.iter().filter(|(_, tag)| !tag.needs_peer_metadata()) {
                     let value = (tag.operation == TagOperation::Upsert).then(|| tag.value.clone());
                     changed.tags.insert(label.clone(), value);
                 }

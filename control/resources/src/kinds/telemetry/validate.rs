@@ -1,7 +1,7 @@
 //! Validates one `Telemetry` resource.
 
 use super::{CustomTag, FormattedTag, MetricsOverride, TagOperation, TagOverride, Telemetry, Tracing};
-use crate::kinds::check::Check;
+use crate::{document::Code, kinds::check::Check};
 
 pub(super) fn validate(telemetry: &Telemetry, check: &mut Check) {
     telemetry.scope().validate(check);
@@ -51,8 +51,35 @@ fn custom_tag(tag: &CustomTag, field: &str, check: &mut Check) {
     }
 }
 
+impl Telemetry {
+    /// Whether both apply to the same workloads, if they are in one namespace.
+    pub fn has_scope_of(&self, other: &Self) -> bool {
+        self.labels() == other.labels() && self.scope().targets().eq(other.scope().targets())
+    }
+
+    /// The class of a conflict with another resource of the same scope.
+    pub fn conflict_code(&self) -> Code {
+        if self.labels().is_none() && !self.scope().has_targets() {
+            Code::MultipleTelemetriesWithoutSelectors
+        } else {
+            Code::ConflictingTelemetries
+        }
+    }
+}
+
+impl TagOverride {
+    /// Whether its expression reads an attribute that only Istio's proxies have.
+    pub(super) fn needs_peer_metadata(&self) -> bool {
+        const ROOTS: [&str; 5] = ["downstream_peer", "filter_state", "metadata", "node", "upstream_peer"];
+        // The compiler calls this, too, so most expressions are not parsed.
+        ROOTS.iter().any(|root| self.value.contains(root))
+            && xds::check_expression(&self.value)
+                .is_err_and(|error| error.unknown.is_some_and(|unknown| ROOTS.contains(&&*unknown.name)))
+    }
+}
+
 fn metric(given: &MetricsOverride, field: &str, check: &mut Check) {
-    for (name, TagOverride { operation, value }) in &given.tag_overrides {
+    for (name, tag @ TagOverride { operation, value }) in &given.tag_overrides {
         let field = format!("{field}.tagOverrides.{name}");
         let is_name = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
         if !name.bytes().all(is_name) || name.starts_with(|first: char| first.is_ascii_digit()) || name.is_empty() {
@@ -60,6 +87,15 @@ fn metric(given: &MetricsOverride, field: &str, check: &mut Check) {
             check.error(&field, message, "");
         }
         match operation {
+            TagOperation::Upsert if tag.needs_peer_metadata() => {
+                let message =
+                    "this override is left out: proxies have neither Istio's peer metadata nor its node metadata";
+                check.warn(
+                    format_args!("{field}.value"),
+                    message,
+                    "connection.uri_san_peer_certificate identifies the caller",
+                );
+            }
             TagOperation::Upsert => check.expression(format_args!("{field}.value"), value),
             TagOperation::Remove if value.is_empty() => {}
             TagOperation::Remove => {

@@ -16,6 +16,7 @@ use crate::{
 pub const DIRECT_BODY_BYTES_MAX: u32 = 1 << 20;
 /// Maximum number of retries of a request.
 const ATTEMPTS_MAX: u32 = 100;
+const ONE_MATCH_EACH: &str = "write one match for each namespace";
 /// Envoy's `retry_on` conditions.
 const RETRY_CONDITIONS: &[&str] = &[
     "5xx",
@@ -97,6 +98,7 @@ fn tls_route(check: &mut Check, field: &str, route: &TlsRoute, service: &Virtual
         check.port_or_zero(format_args!("{field}.port"), matched.port);
         check.labels(format_args!("{field}.sourceLabels"), &matched.source_labels);
         check.subnets(format_args!("{field}.destinationSubnets"), &matched.destination_subnets);
+        warn_of_namespace(check, &field, &matched.source_namespace);
         check.hosts(&format!("{field}.sniHosts"), &matched.sni_hosts);
         for (at, name) in matched.sni_hosts.iter().enumerate() {
             if !service.hosts.iter().any(|host| covers(host, name)) {
@@ -180,6 +182,11 @@ fn action(check: &mut Check, field: &str, route: &HttpRoute) {
     }
     if let Some(to) = &route.redirect {
         redirect(check, &format!("{field}.redirect"), to);
+        let mut uris = route.r#match.iter().flat_map(|matched| &matched.uri);
+        if !to.prefix_rewrite.is_empty() && uris.any(|uri| uri.prefix.is_none()) {
+            let message = "prefixRewrite needs a prefix in every match on uri";
+            check.error(format_args!("{field}.redirect.prefixRewrite"), message, "use uri to replace the whole path");
+        }
     }
     if let Some(response) = &route.direct_response {
         direct_response(check, &format!("{field}.directResponse"), response);
@@ -187,6 +194,10 @@ fn action(check: &mut Check, field: &str, route: &HttpRoute) {
 }
 
 fn redirect(check: &mut Check, field: &str, redirect: &HttpRedirect) {
+    if *redirect == (HttpRedirect { redirect_code: redirect.redirect_code, ..HttpRedirect::default() }) {
+        let message = "a redirect without a target would redirect each request to itself";
+        check.error(field, message, "set uri, prefixRewrite, authority, scheme or port");
+    }
     if !matches!(redirect.redirect_code, 0 | 301 | 302 | 303 | 307 | 308) {
         check.error(format_args!("{field}.redirectCode"), "the code must be 301, 302, 303, 307 or 308", "");
     }
@@ -253,7 +264,7 @@ fn http_match(check: &mut Check, field: &str, matched: &HttpMatch) {
             if claims::is_claim(header) {
                 claims::validate(check, &field, header);
             } else {
-                check.header_name(field, header);
+                check.matched_header(field, header);
             }
         }
         string_matches(check, &format!("{field}.{name}"), map);
@@ -266,11 +277,27 @@ fn http_match(check: &mut Check, field: &str, matched: &HttpMatch) {
         check.error(format_args!("{field}.queryParams"), "a query parameter needs a name", "");
     }
     check.labels(format_args!("{field}.sourceLabels"), &matched.source_labels);
+    if let Some(message) = invalid_namespace(&matched.source_namespace) {
+        check.error(format_args!("{field}.sourceNamespace"), message, ONE_MATCH_EACH);
+    }
     if !matched.stat_prefix.is_empty() {
         let message = "only Envoy has per-route statistics";
         check.warn(format_args!("{field}.statPrefix"), message, "the built-in proxy logs a route's name");
     }
     check.port_or_zero(format_args!("{field}.port"), matched.port);
+}
+
+/// Why a `sourceNamespace` never matches.
+fn invalid_namespace(name: &str) -> Option<String> {
+    let is_valid = name.is_empty() || types::Namespace::parse(name).is_ok();
+    (!is_valid).then(|| format!("{name:?} is not the name of a namespace, and this field takes no wildcard"))
+}
+
+/// Istio rejects such a name only in `http` routes.
+fn warn_of_namespace(check: &mut Check, field: &str, name: &str) {
+    if let Some(message) = invalid_namespace(name) {
+        check.warn(format_args!("{field}.sourceNamespace"), message, ONE_MATCH_EACH);
+    }
 }
 
 fn string_matches(check: &mut Check, field: &str, matches: &BTreeMap<String, StringMatch>) {
@@ -365,6 +392,12 @@ pub(crate) fn retries(check: &mut Check, field: &str, retries: Option<&HttpRetry
     if retries.attempts > ATTEMPTS_MAX {
         check.error(format_args!("{field}.attempts"), format!("at most {ATTEMPTS_MAX} attempts are allowed"), "");
     }
+    let has_settings =
+        retries.per_try_timeout.is_some() || !retries.retry_on.is_empty() || retries.retry_remote_localities;
+    if retries.attempts == 0 && has_settings {
+        let message = "attempts is 0 or missing, which turns retries off, so the other settings have no effect";
+        check.error(field, message, "set attempts, or remove them");
+    }
     check.duration_or_zero(format_args!("{field}.perTryTimeout"), retries.per_try_timeout);
     check.duration(format_args!("{field}.backoff"), retries.backoff);
     for condition in retries.retry_on.split(',').map(str::trim).filter(|condition| !condition.is_empty()) {
@@ -414,11 +447,12 @@ fn rewrite(check: &mut Check, field: &str, route: &HttpRoute) {
         check.error(&field, "a rewrite needs one of uri, authority and uriRegexRewrite", "");
     }
     if !rewrite.uri.is_empty() && !rewrite.uri.starts_with('/') {
-        check.error(
-            format_args!("{field}.uri"),
-            "a path must start with /",
-            format!("use {:?}", format!("/{}", rewrite.uri)),
-        );
+        let suggestion = if rewrite.uri.trim().is_empty() {
+            "to remove a prefix, match \"/PREFIX/\" and rewrite it to \"/\", or use uriRegexRewrite".to_owned()
+        } else {
+            format!("use {:?}", format!("/{}", rewrite.uri))
+        };
+        check.error(format_args!("{field}.uri"), "a path must start with /", suggestion);
     }
     check.header_text(format_args!("{field}.uri"), &rewrite.uri);
     if let Some(regex) = &rewrite.uri_regex_rewrite {
@@ -435,6 +469,7 @@ fn rewrite(check: &mut Check, field: &str, route: &HttpRoute) {
 fn tcp_route(check: &mut Check, field: &str, route: &TcpRoute) {
     for (index, matched) in route.r#match.iter().enumerate() {
         check.port_or_zero(format_args!("{field}.match[{index}].port"), matched.port);
+        warn_of_namespace(check, &format!("{field}.match[{index}]"), &matched.source_namespace);
         check.subnets(format_args!("{field}.match[{index}].destinationSubnets"), &matched.destination_subnets);
         check.labels(format_args!("{field}.match[{index}].sourceLabels"), &matched.source_labels);
     }

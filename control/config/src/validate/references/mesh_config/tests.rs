@@ -119,7 +119,7 @@ fn a_snapshot_has_its_mesh_config() {
     assert_eq!(named(&with), Some(("opa".to_owned(), 80, 600, 403)));
     let other = istio(login).replace("name: istio,", "name: other,");
     assert_eq!(named(&mesh(&other)), None);
-    assert_eq!(warnings(&mesh(""), &other)[0].field, "metadata.name");
+    assert_eq!(warnings(&mesh(""), &other)[0].field, "kind");
     let id = Id { kind: Kind::ConfigMap, namespace: ROOT_NAMESPACE.to_owned(), name: NAME.to_owned() };
     with.remove(&id);
     assert_eq!(named(&with), None);

@@ -1,0 +1,117 @@
+//! Warns of subsets whose labels match none of a host's endpoints.
+//!
+//! It runs only for the resources of a change. As a check of references, it would run again whenever a workload starts or stops.
+
+use std::collections::BTreeSet;
+
+use resources::{
+    Code, FieldError, Id, Resource, Spec,
+    kinds::{
+        destination_rule::{DestinationRule, Subset},
+        virtual_service::VirtualService,
+    },
+    selects,
+};
+
+use crate::mesh::{Host, Mesh};
+
+/// Maximum number of label values that a warning suggests.
+const SUGGESTED_MAX: usize = 5;
+
+/// The warnings about the subsets that `resource` defines, or routes to.
+pub(super) fn warnings(resource: &Resource, mesh: &Mesh) -> Vec<FieldError> {
+    match &resource.spec {
+        Spec::DestinationRule(rule) => defined(&resource.id, rule, mesh),
+        Spec::VirtualService(service) => routed(&resource.id, service, mesh),
+        _ => Vec::new(),
+    }
+}
+
+fn defined(id: &Id, rule: &DestinationRule, mesh: &Mesh) -> Vec<FieldError> {
+    let Some(host) = mesh.resolve(&rule.host, id) else { return Vec::new() };
+    let warning = |(index, subset): (usize, &Subset)| {
+        let warning = if_empty(id, &format!("spec.subsets[{index}].labels"), subset, host)?;
+        Some(FieldError { code: Some(Code::EmptySubset), ..warning })
+    };
+    rule.subsets.iter().enumerate().filter_map(warning).collect()
+}
+
+fn routed(id: &Id, service: &VirtualService, mesh: &Mesh) -> Vec<FieldError> {
+    let mut destinations = Vec::new();
+    // Of several destinations, one without a weight gets no traffic.
+    for (index, route) in service.http.iter().enumerate() {
+        let used = route.route.iter().enumerate().filter(|(_, to)| to.weight > 0 || route.route.len() == 1);
+        destinations.extend(used.map(|(at, to)| ("http", index, at, &to.destination)));
+    }
+    let tcp = service.tcp.iter().enumerate().map(|(index, route)| ("tcp", index, &route.route));
+    let tls = service.tls.iter().enumerate().map(|(index, route)| ("tls", index, &route.route));
+    for (list, index, route) in tcp.chain(tls) {
+        let used = route.iter().enumerate().filter(|(_, to)| to.weight > 0 || route.len() == 1);
+        destinations.extend(used.map(|(at, to)| (list, index, at, &to.destination)));
+    }
+    let mut seen = BTreeSet::new();
+    let mut found = Vec::new();
+    for (list, index, at, destination) in destinations {
+        let Some(to) = destination.as_ref().filter(|to| !to.subset.is_empty()) else { continue };
+        let Some(host) = mesh.resolve(&to.host, id).filter(|_| seen.insert((&to.host, &to.subset))) else { continue };
+        let rules = mesh.destination_rules.of(&host.name, host.namespace(), &id.namespace);
+        let mut subsets =
+            rules.iter().filter_map(|stored| stored.spec::<DestinationRule>()).flat_map(|rule| &rule.subsets);
+        let field = format!("spec.{list}[{index}].route[{at}].destination.subset");
+        found.extend(
+            subsets.find(|subset| subset.name == to.subset).and_then(|subset| if_empty(id, &field, subset, host)),
+        );
+    }
+    found
+}
+
+/// A host without any endpoints gets no warning: its workloads are just not started yet.
+fn if_empty(id: &Id, field: &str, subset: &Subset, host: &Host) -> Option<FieldError> {
+    let endpoints = host.endpoints();
+    if endpoints.is_empty() || endpoints.iter().any(|(_, workload)| selects(&subset.labels, &workload.labels)) {
+        return None;
+    }
+    let present = endpoints.iter().flat_map(|(_, workload)| &workload.labels);
+    let present: BTreeSet<_> = present.filter(|(key, _)| subset.labels.contains_key(*key)).collect();
+    let present: Vec<_> = present.iter().take(SUGGESTED_MAX).map(|(key, value)| format!("{key}={value}")).collect();
+    let suggestion = if present.is_empty() {
+        "its instances have none of these label keys".to_owned()
+    } else {
+        format!("its instances have {}", present.join(", "))
+    };
+    let message = format!("subset {:?} matches no instance of {}, so traffic to it fails", subset.name, host.name);
+    Some(FieldError::new(id, field, message, suggestion))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{istio, mesh, warnings, with};
+
+    #[test]
+    fn a_subset_without_instances_is_reported_once_the_service_has_some() {
+        let service =
+            "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}";
+        let subsets = "host: web, subsets: [{name: v1, labels: {version: v1}}, {name: v2, labels: {version: v2}}]";
+        let rule = istio("DestinationRule", "web", subsets);
+        let idle = with(&mesh(service), &rule);
+        assert_eq!(warnings(&idle, &rule), []);
+        let running = with(&idle, &istio("WorkloadEntry", "a", "address: 10.0.0.1, labels: {app: web, version: v1}"));
+        let route = |weight| {
+            let to = |subset, weight| format!("{{destination: {{host: web, subset: {subset}}}, weight: {weight}}}");
+            istio(
+                "VirtualService",
+                "web",
+                &format!("hosts: [web], http: [{{route: [{}, {}]}}]", to("v1", 1), to("v2", weight)),
+            )
+        };
+        for (text, expected) in [
+            (rule, Some("spec.subsets[1].labels")),
+            (route(1), Some("spec.http[0].route[1].destination.subset")),
+            (route(0), None),
+        ] {
+            let found = warnings(&running, &text);
+            assert_eq!(found.iter().map(|warning| &*warning.field).collect::<Vec<_>>(), Vec::from_iter(expected));
+            assert!(found.iter().all(|warning| warning.suggestion == "its instances have version=v1"), "{found:?}");
+        }
+    }
+}
