@@ -74,6 +74,11 @@ impl Rate {
         (requests > 0).then_some(Self { requests, per, burst })
     }
 
+    /// For messages, such as `10 per minute`.
+    pub fn text(self) -> String {
+        format!("{} per {:?}", self.requests, self.per).to_lowercase()
+    }
+
     /// The size of a bucket.
     pub fn burst(self) -> u64 {
         self.burst

@@ -149,6 +149,14 @@ impl Action {
 }
 
 impl Forward {
+    /// The clusters that get requests, each with its weight.
+    pub fn weights(&self) -> Vec<(&ClusterEntry, u64)> {
+        match &self.clusters {
+            Clusters::One(entry) => vec![(entry, 1)],
+            Clusters::Weighted { clusters, .. } => weights(clusters),
+        }
+    }
+
     /// A random cluster, by weight.
     pub fn pick_cluster(&self) -> &ClusterEntry {
         match &self.clusters {
@@ -160,6 +168,13 @@ impl Forward {
             }
         }
     }
+}
+
+/// Converts cumulative weights to single ones, and omits those of 0.
+pub(crate) fn weights<T>(cumulative: &[(u64, T)]) -> Vec<(&T, u64)> {
+    let mut before = 0;
+    let single = cumulative.iter().map(|(sum, item)| (item, sum - mem::replace(&mut before, *sum)));
+    single.filter(|(_, weight)| *weight > 0).collect()
 }
 
 impl PathRewrite {

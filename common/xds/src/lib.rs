@@ -98,5 +98,5 @@ pub use route::{Route, RouteTable};
 pub use secret::{MeshRoots, Secret, SecretContent};
 pub use tls_context::{DownstreamTls, TlsOrigination, Transport};
 pub use tracing::{SpanTarget, Tracing};
-pub use verdict::{Verdict, VerdictError, connection_verdict, request_verdict};
+pub use verdict::{Known, Verdict, connection_verdict, request_verdict};
 pub use wire::{XdsError, unpack};

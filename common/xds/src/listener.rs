@@ -630,6 +630,11 @@ impl TcpConfig {
         self.weighted_clusters.iter().any(|(_, cluster)| **cluster == *name)
     }
 
+    /// The clusters that get connections, each with its weight.
+    pub fn weights(&self) -> Vec<(&Arc<str>, u64)> {
+        crate::action::weights(&self.weighted_clusters)
+    }
+
     /// A random cluster, by weight.
     pub fn pick_cluster(&self) -> &Arc<str> {
         let total = self.weighted_clusters.last().map_or(1, |(sum, _)| *sum);

@@ -24,7 +24,7 @@ use regex::bytes::Regex;
 use serde_json::Value;
 
 use super::{
-    ConnectionInfo,
+    ConnectionInfo, Known,
     wire::{XdsError, reject_unread_fields},
 };
 
@@ -196,6 +196,17 @@ impl HeaderMatch {
 
     pub(crate) fn reads_path(&self) -> bool {
         matches!(self.of, Source::Path)
+    }
+
+    /// As [`Self::matches`]. `None` if it tests what is not known.
+    pub(crate) fn decide(&self, request: &RequestView<'_>, known: Known) -> Option<bool> {
+        let needed = match self.of {
+            Source::Scheme => Known::Connection,
+            Source::Method | Source::Authority => Known::RequestLine,
+            // `:path` includes the query.
+            Source::Path | Source::Header(_) => Known::Everything,
+        };
+        (known >= needed).then(|| self.matches(request))
     }
 
     pub(crate) fn matches(&self, request: &RequestView<'_>) -> bool {

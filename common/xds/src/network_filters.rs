@@ -15,7 +15,7 @@ use proto::{
 use types::rate::Charge;
 
 use super::{
-    ConnectionInfo, RateLimits,
+    ConnectionInfo, Known, RateLimits,
     ext_authz::ConnectionAuthorizer,
     rbac::{Authorization, Denied, DynamicMetadata, MetadataMatcher, RbacInput},
     wire::{ErrorContext, XdsError, reject_unread_fields, unpack},
@@ -38,6 +38,11 @@ const RBAC_FILTER: &str = "envoy.filters.network.rbac";
 pub trait NetworkFilter: Debug + Send + Sync {
     /// Admits or denies a connection.
     fn admits(&self, connection: &ConnectionInfo, filter_state: &mut FilterState) -> Admission;
+
+    /// Whether it may deny a connection by a property that was not recorded.
+    fn is_undecided(&self, _connection: &ConnectionInfo, _known: Known) -> bool {
+        false
+    }
 
     /// The cluster that it calls.
     fn cluster(&self) -> Option<&Arc<str>> {
@@ -96,6 +101,10 @@ fn authorization(config: &Any) -> Result<Arc<dyn NetworkFilter>, XdsError> {
 }
 
 impl NetworkFilter for Authorization {
+    fn is_undecided(&self, connection: &ConnectionInfo, known: Known) -> bool {
+        self.depends_on_unknown(RbacInput { connection, request: None }, known)
+    }
+
     fn admits(&self, connection: &ConnectionInfo, filter_state: &mut FilterState) -> Admission {
         let input = RbacInput { connection, request: None };
         let peer = connection.peer_address;

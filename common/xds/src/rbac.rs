@@ -25,7 +25,7 @@ use proto::envoy::{
 use types::names::EXT_AUTHZ_PREFIX;
 
 use super::{
-    ConnectionInfo,
+    ConnectionInfo, Known,
     claims::ClaimMatch,
     matcher::{HeaderMatch, RequestView, StringMatcher},
     wire::{ErrorContext, XdsError, number, reject_unread_fields},
@@ -151,6 +151,13 @@ impl Rules {
         conditions.any(Condition::reads_path)
     }
 
+    /// Whether it depends on what is not known if a policy matches.
+    pub(crate) fn is_undecided(&self, input: RbacInput<'_>, known: Known) -> bool {
+        let any = |conditions: &[Condition]| any_of(conditions.iter().map(|one| one.decide(input, known)));
+        let matches = |policy: &Policy| all_of([any(&policy.permissions), any(&policy.principals)]);
+        self.action != rbac::Action::Log && any_of(self.policies.values().map(matches)).is_none()
+    }
+
     /// The first policy that matches, in the order of their names.
     pub(crate) fn matched(&self, input: RbacInput<'_>) -> Option<Arc<str>> {
         self.policies.iter().find(|(_, policy)| policy.matches(input)).map(|(name, _)| name.clone())
@@ -184,6 +191,12 @@ pub(crate) struct Authorization {
 }
 
 impl Authorization {
+    /// Whether its decision, or the one to call an external authorization service, depends on what is not known.
+    pub(crate) fn depends_on_unknown(&self, input: RbacInput<'_>, known: Known) -> bool {
+        let custom = self.shadow_rules.iter().filter(|shadow| !shadow.is_dry_run).map(|shadow| &shadow.rules);
+        self.enforced.iter().chain(custom).any(|rules| rules.is_undecided(input, known))
+    }
+
     /// Parses the fields that the HTTP filter and the network filter share.
     pub(crate) fn compile(rules: Option<Rbac>, shadow_rules: Option<Rbac>, prefix: &str) -> Result<Self, XdsError> {
         let enforced = rules.map(Rules::compile).transpose().within(|| "rules".to_owned())?;
@@ -294,7 +307,43 @@ fn network(range: &CidrRange) -> Result<IpNet, XdsError> {
     net.ok_or_else(|| XdsError::invalid("prefix_len", "too long"))
 }
 
+/// OR in three-valued logic, where `None` is unknown.
+fn any_of(values: impl IntoIterator<Item = Option<bool>>) -> Option<bool> {
+    let mut result = Some(false);
+    for value in values {
+        match value {
+            Some(true) => return value,
+            Some(false) => {}
+            None => result = None,
+        }
+    }
+    result
+}
+
+/// AND in three-valued logic, where `None` is unknown.
+pub(crate) fn all_of(values: impl IntoIterator<Item = Option<bool>>) -> Option<bool> {
+    any_of(values.into_iter().map(|value| value.map(|value| !value))).map(|value| !value)
+}
+
 impl Condition {
+    /// As [`Self::matches`]. `None` if that depends on what is not known.
+    fn decide(&self, input: RbacInput<'_>, known: Known) -> Option<bool> {
+        let needed = match self {
+            Self::All(inner) => return all_of(inner.iter().map(|one| one.decide(input, known))),
+            Self::Any(inner) => return any_of(inner.iter().map(|one| one.decide(input, known))),
+            Self::Not(inner) => return inner.decide(input, known).map(|value| !value),
+            Self::Header(matcher) => {
+                return input.request.map_or(Some(false), |(view, _)| matcher.decide(&view, known));
+            }
+            Self::Path(_) => Known::RequestLine,
+            // The certificate of a gateway's external client is not recorded.
+            Self::Identity(_) if input.connection.tls && input.connection.peer_identity.is_none() => Known::Everything,
+            Self::DirectRemoteIp(_) | Self::RemoteIp(_) | Self::DestinationIp(_) | Self::Claim(_) => Known::Everything,
+            Self::Always(_) | Self::DestinationPort(_) | Self::ServerName(_) | Self::Identity(_) => Known::Connection,
+        };
+        (known >= needed).then(|| self.matches(input))
+    }
+
     fn reads_path(&self) -> bool {
         match self {
             Self::All(inner) | Self::Any(inner) => inner.iter().any(Self::reads_path),

@@ -35,7 +35,7 @@ use super::{
     mutation::{Mutations, take_mutations},
     wire::{ErrorContext, XdsError, flag, metadata_strings, number, reject_unread_fields},
 };
-use crate::wire::take_all;
+use crate::{Known, rbac::all_of, wire::take_all};
 
 /// Largest body of a direct response, bytes, if the table has no limit: Envoy's default.
 const DIRECT_BODY_BYTES_MAX: u32 = 4_096;
@@ -79,6 +79,8 @@ struct VirtualHost {
 pub struct Route {
     /// It may be empty.
     pub name: Arc<str>,
+    /// The resource that it was made of, such as `VirtualService default/reviews`.
+    pub source: Option<Box<str>>,
     /// What the proxy does with a request.
     pub action: Action,
     /// Request header mutations.
@@ -191,6 +193,15 @@ impl RouteTable {
             }
         }
         None
+    }
+
+    /// Whether the result of [`Self::route_to`] depends on what is not known of a request, or on chance.
+    pub fn is_undecided(&self, destination: &str, request: &RequestView<'_>, known: Known) -> bool {
+        let Some(host) = self.virtual_host(destination) else { return false };
+        let is_any = self.hosts.any().is_some_and(|any| Arc::ptr_eq(host, &self.virtual_hosts[any]));
+        let request = &RequestView { authority: if is_any { destination } else { request.authority }, ..*request };
+        let mut matches = host.routes.iter().map(|(matcher, _)| matcher.decide(request, known));
+        matches.find(|matches| *matches != Some(false)) == Some(None)
     }
 
     /// Whether it has routes for requests with this authority, and not for tunnels only.
@@ -332,6 +343,7 @@ impl Route {
     fn of(action: Action) -> Self {
         Self {
             name: "".into(),
+            source: None,
             action,
             request: Mutations::default(),
             response: Mutations::default(),
@@ -363,6 +375,7 @@ fn compile_route(
     let route = Route {
         revoked_hosts: revoked.iter().flat_map(|all| all.split(',')).map(str::to_owned).collect(),
         name: mem::take(&mut wire.name).into(),
+        source: source_resource(wire.metadata.as_ref()).map(Into::into),
         depends_on_path: matches!(&action, Action::Forward(forward) if forward.path.is_some()),
         action,
         request: request.then(&outer.request),
@@ -403,6 +416,18 @@ impl RouteMatch {
             PathMatch::Connect => true,
         };
         !is_any || self.headers.iter().any(HeaderMatch::reads_path)
+    }
+
+    /// As [`Self::matches`]. `None` if that depends on what is not known, or on chance.
+    fn decide(&self, request: &RequestView<'_>, known: Known) -> Option<bool> {
+        if (request.method == http::Method::CONNECT) != matches!(self.path, PathMatch::Connect) {
+            return Some(false);
+        }
+        let is_known = known >= Known::RequestLine || !self.reads_path();
+        let path = is_known.then(|| self.path.matches(request.path, self.ignore_case));
+        let has_others = self.grpc_only || self.fraction.is_some() || !self.query.is_empty() || !self.claims.is_empty();
+        let headers = self.headers.iter().map(|header| header.decide(request, known));
+        all_of(headers.chain([path, (!has_others).then_some(true)]))
     }
 
     /// Adds its work to `steps`. False also if that exceeds [`MATCH_STEPS_MAX`].

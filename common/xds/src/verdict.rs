@@ -1,95 +1,120 @@
-//! Evaluates a listener's filters for a request or connection without a running proxy, for `meshstore mesh check`.
+//! Evaluates a listener's routes and filters for a request or connection without a running proxy, for `meshstore mesh explain`
+//! and `meshstore mesh plan`.
+//!
+//! - External authorization services are not called, no token is taken from a rate limit, and no fault is injected.
 
-use http::Request;
-use proto::envoy::{
-    config::listener::v3::{Filter, filter::ConfigType},
-    extensions::filters::network::http_connection_manager::v3::HttpConnectionManager,
-};
+use std::sync::Arc;
+
+use http::request::Parts;
+use types::rate::Charge;
 
 use crate::{
-    Admission, AuditedRules, ConnectionInfo, Decision, Direction, ExtAuthzCheck, FilterRequest, FilterState,
-    HttpConfig, Malformed, XdsError,
-    http_filters::MatchedRules,
-    network_filters,
-    normalize::{URI_BYTES_MAX, normalize},
+    Admission, AuditedRules, ConnectionInfo, Decision, DryRun, ExtAuthzCheck, FilterChain, FilterRequest, FilterState,
+    HttpConfig, LocalReply, RequestView, ResponseFlags, Route, RouteTable, http_filters::MatchedRules,
 };
 
+/// How much of a call is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Known {
+    /// Only the client's identity, the port and the SNI.
+    Connection,
+    /// Also the method, the authority and the path. Not the query, other headers, or IP addresses.
+    RequestLine,
+    /// All of it.
+    Everything,
+}
+
 /// What a proxy decides about a request or a connection.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub struct Verdict {
-    /// Whether the request passes all filters.
-    pub is_allowed: bool,
-    /// The rules that decided, in order.
+    /// The route, after all filters.
+    pub route: Option<Arc<Route>>,
+    /// The local reply of the filter that has stopped it. For a connection, only its details are set.
+    pub reply: Option<LocalReply>,
+    /// The `ALLOW` rules that matched.
     pub rules: Vec<String>,
     /// The `CUSTOM` rules that matched. Their names include the provider, which may still deny the request.
     pub ext_authz: Vec<String>,
     /// The rules that audit the request.
     pub auditing: Vec<String>,
+    /// Why a dry-run policy would deny it.
+    pub dry_run: Option<String>,
+    /// Whether an API product checks its key.
+    pub has_api_product: bool,
+    /// The rate limits that count it.
+    pub charges: Vec<Charge>,
+    /// Whether a filter was skipped, because its decision depends on what is not known.
+    pub is_undecided: bool,
 }
 
-/// Why there is no verdict.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum VerdictError {
-    /// The proxy would reject the configuration.
-    #[error(transparent)]
-    Invalid(#[from] XdsError),
-    /// The proxy would reject the request before any filter sees it.
-    #[error("the proxy rejects the request: {0}")]
-    Malformed(#[from] Malformed),
-}
-
-/// Normalizes a request and runs the filters of an inbound port on it. External authorization services are not called.
+/// Finds the route of a normalized request, and runs the filters on it. `authority` chooses the virtual host.
 pub fn request_verdict(
-    manager: HttpConnectionManager,
-    request: Request<()>,
+    config: &HttpConfig,
+    (table, authority): (&RouteTable, &str),
+    head: &mut Parts,
     connection: &ConnectionInfo,
-) -> Result<Verdict, VerdictError> {
-    let (mut head, ()) = request.into_parts();
-    let config = HttpConfig::compile(manager, Direction::Inbound)?;
-    normalize(&mut head, config.request_rules(URI_BYTES_MAX))?;
+    known: Known,
+) -> Verdict {
+    let find = |head: &Parts| table.route_to(authority, &RequestView::new(head, connection)).cloned();
+    let mut verdict = Verdict { route: find(head), ..Verdict::default() };
     head.extensions.insert(MatchedRules::default());
-    let mut is_allowed = true;
-    let mut ext_authz = Vec::new();
-    for filter in config.filters.of_route(None) {
-        let mut request = FilterRequest { head: &mut head, connection, client: None };
+    for position in 0.. {
+        let route = verdict.route.clone();
+        let overrides = route.as_ref().map(|route| &route.filters);
+        let Some(filter) = config.filters.of_route(overrides).nth(position) else { break };
+        for operation in filter.header_mutation().into_iter().flat_map(|mutation| &mutation.request) {
+            operation.apply(&mut head.headers);
+        }
+        let mut request = FilterRequest { head, connection, client: None };
+        if known != Known::Everything && filter.is_undecided(&request, known) {
+            verdict.is_undecided = true;
+            continue;
+        }
         match filter.request(&mut request) {
-            Decision::LocalReply(reply) => {
-                is_allowed = false;
-                let details = reply.details.as_deref().map(str::to_owned);
-                head.extensions.get_or_insert_default::<MatchedRules>().0.extend(details);
+            Decision::LocalReply(reply) if reply.flags != ResponseFlags::FAULT => {
+                verdict.reply = Some(reply);
                 break;
             }
             Decision::ExtAuthz(ExtAuthzCheck { authorizer, rule }) if !authorizer.is_dry_run => {
-                ext_authz.push(rule.map_or_else(|| authorizer.cluster.name.to_string(), |rule| rule.to_string()));
+                verdict.ext_authz.push(rule.unwrap_or_else(|| authorizer.cluster.name.clone()).to_string());
             }
-            Decision::ApiProducts(_)
-            | Decision::RateLimits(_)
-            | Decision::ExtAuthz(_)
-            | Decision::Continue
-            | Decision::Delay(..)
-            | Decision::ClearRouteCache => {}
+            Decision::ApiProducts(_) => verdict.has_api_product = true,
+            Decision::RateLimits(limits) => {
+                verdict.charges.extend(limits.of_request(&request, route.as_ref().map_or("", |route| &route.name)));
+            }
+            Decision::ClearRouteCache => verdict.route = find(head),
+            Decision::LocalReply(_) | Decision::ExtAuthz(_) | Decision::Continue | Decision::Delay(..) => {}
         }
     }
-    let rules = head.extensions.remove::<MatchedRules>().unwrap_or_default().0;
+    verdict.rules = head.extensions.remove::<MatchedRules>().unwrap_or_default().0;
+    verdict.dry_run = head.extensions.remove().map(|DryRun(details)| details);
     let audited = head.extensions.remove::<AuditedRules>().unwrap_or_default().0;
-    let auditing = audited.iter().map(ToString::to_string).collect();
-    Ok(Verdict { is_allowed, rules, ext_authz, auditing })
+    verdict.auditing = audited.iter().map(ToString::to_string).collect();
+    verdict
 }
 
-/// Runs the network filters that precede a port's TCP proxy. External authorization services are not called.
-pub fn connection_verdict(filters: &[Filter], connection: &ConnectionInfo) -> Result<Verdict, VerdictError> {
+/// Runs the network filters of a chain.
+pub fn connection_verdict(chain: &FilterChain, connection: &ConnectionInfo, known: Known) -> Verdict {
     let mut filter_state = FilterState::default();
-    let mut ext_authz = Vec::new();
-    for filter in filters {
-        let Some(ConfigType::TypedConfig(config)) = &filter.config_type else { continue };
-        match network_filters::compile(config)?.admits(connection, &mut filter_state) {
-            Admission::Admitted | Admission::Charged(_) => {}
+    let mut verdict = Verdict::default();
+    for filter in &chain.filters {
+        if known != Known::Everything && filter.is_undecided(connection, known) {
+            verdict.is_undecided = true;
+            continue;
+        }
+        match filter.admits(connection, &mut filter_state) {
+            Admission::Admitted => {}
+            Admission::Charged(charges) => verdict.charges.extend(charges),
             Admission::Denied => break,
-            Admission::ExtAuthz(authorizer) => ext_authz.push(authorizer.cluster.name.to_string()),
+            Admission::ExtAuthz(authorizer) => {
+                verdict.is_undecided |= known != Known::Everything;
+                verdict.ext_authz.push(authorizer.cluster.name.to_string());
+            }
         }
     }
-    let allowed_by = filter_state.allowed_by.iter().map(ToString::to_string);
-    let rules = allowed_by.chain(filter_state.denied.iter().map(ToString::to_string)).collect();
-    let auditing = filter_state.audited.iter().map(ToString::to_string).collect();
-    Ok(Verdict { is_allowed: filter_state.denied.is_none(), rules, ext_authz, auditing })
+    let denial = filter_state.denial();
+    verdict.reply = denial.map(|details| LocalReply { details: Some(details.into()), ..LocalReply::default() });
+    verdict.rules = filter_state.allowed_by.iter().map(ToString::to_string).collect();
+    verdict.auditing = filter_state.audited.iter().map(ToString::to_string).collect();
+    verdict
 }

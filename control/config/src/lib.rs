@@ -9,14 +9,14 @@
 //! - The cost of each step is proportional to the change, not to the mesh.
 //!
 //! From the bottom up: `mesh` indexes the resources, `compile` turns them into xDS, `validate` checks a change, and
-//! `describe`, `analyze` and `access` serve the queries of the dashboard and the command line.
+//! `describe`, `analyze` and `lookup` serve the queries of the dashboard and the command line.
 
-mod access;
 mod analyze;
 mod compile;
 mod describe;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod lookup;
 mod mesh;
 mod proxy;
 #[cfg(any(test, feature = "testing"))]
@@ -24,7 +24,6 @@ pub mod testing;
 mod validate;
 mod wire;
 
-pub use access::{Call, CheckError, check_access};
 pub use analyze::{Level, Message, analyze, declared_resources};
 pub use compile::{
     ApiConfig, Compiled, EncodedResource, ProxyConfig, ResourceMap, ResourceType, Resources, Stage, TLS_MODE_LABEL,
@@ -35,6 +34,7 @@ pub use describe::{
     DestinationDescription, EndpointDescription, FoundResource, MeshDescription, PortDescription, ResourceDescription,
     ServiceDescription, SplitDescription,
 };
+pub use lookup::ServiceHost;
 pub use mesh::acme::{AcmeRequest, acme_requests};
 pub use mesh::gateway_api::{CONTROLLER as GATEWAY_CONTROLLER, DeployedGateway, deployed_gateways, is_served};
 pub use mesh::{
@@ -43,4 +43,4 @@ pub use mesh::{
 };
 pub use proxy::{Pod, Proxy, Role};
 pub use validate::{Conditions, Dependents, ValidationResult, validate_affected};
-pub use wire::{diagnostic, resource_name, sources};
+pub use wire::{diagnostic, resource_diff, resource_name, sources};

@@ -1,7 +1,8 @@
 //! Converts to and from the messages of the mesh API.
 
-use proto::mesh;
-use resources::{Diagnostic, Key, SourceText};
+use proto::mesh::{self, change::Action};
+use resources::{Diagnostic, FieldChange, Key, SourceText};
+use serde_json::Value;
 
 /// The files of a request.
 pub fn sources(sources: Vec<mesh::Source>) -> Vec<SourceText> {
@@ -26,5 +27,19 @@ pub fn resource_name(key: &Key, created: i64, modified: i64) -> mesh::Resource {
         json: String::new(),
         create_revision: created,
         mod_revision: modified,
+    }
+}
+
+/// How a resource differs between two redacted documents. `None` is a resource that does not exist.
+pub fn resource_diff(key: &Key, before: Option<&Value>, after: Option<&Value>) -> mesh::ResourceDiff {
+    let action = match (before, after) {
+        (None, _) => Action::Created,
+        (_, None) => Action::Deleted,
+        _ => Action::Updated,
+    };
+    let field = |FieldChange { field, before, after }| mesh::FieldChange { field, before, after };
+    mesh::ResourceDiff {
+        change: Some(mesh::Change { action: action.into(), resource: Some(resource_name(key, 0, 0)) }),
+        fields: resources::diff(before, after).into_iter().map(field).collect(),
     }
 }

@@ -41,7 +41,7 @@ use proto::{
 };
 
 use super::{
-    AuthzError, AuthzResponse, FilterRequest, LocalReply,
+    AuthzError, AuthzResponse, FilterRequest, Known, LocalReply,
     ext_authz::Authorizer,
     wire::{ErrorContext, XdsError, reject_unread_fields, unpack},
 };
@@ -109,6 +109,11 @@ pub trait HttpFilter: Debug + Send + Sync {
     /// Whether it controls access. After a change of the listener, such a filter also sees the requests in flight.
     fn controls_access(&self) -> bool {
         false
+    }
+
+    /// Whether it may deny a request by a part that was not recorded.
+    fn is_undecided(&self, _request: &FilterRequest<'_>, _known: Known) -> bool {
+        self.controls_access()
     }
 
     /// Whether its decision may depend on the path. The endpoint then gets the normalized path.

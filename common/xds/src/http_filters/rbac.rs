@@ -7,7 +7,7 @@ use proto::{envoy::extensions::filters::http::rbac::v3::Rbac, google::protobuf::
 
 use super::{Decision, FilterRequest, HttpFilter, LocalReply};
 use crate::{
-    DryRun,
+    DryRun, Known,
     rbac::{Authorization, Denied, DynamicMetadata, RbacInput, Rules},
     wire::{XdsError, reject_unread_fields, unpack},
 };
@@ -58,6 +58,11 @@ impl HttpFilter for Authorization {
 
     fn controls_access(&self) -> bool {
         true
+    }
+
+    fn is_undecided(&self, request: &FilterRequest<'_>, known: Known) -> bool {
+        let input = RbacInput { connection: request.connection, request: Some((request.view(), request.client())) };
+        self.depends_on_unknown(input, known)
     }
 
     fn reads_path(&self) -> bool {

@@ -143,7 +143,7 @@ fn policy_ports(port: &Port, workload: &WorkloadEntry, number: u16) -> [u16; 2] 
 }
 
 /// The port of a registered workload behind the port `number` of its proxy.
-pub(crate) fn app_port(workload: &WorkloadEntry, number: u16) -> Option<u16> {
+fn app_port(workload: &WorkloadEntry, number: u16) -> Option<u16> {
     let mut registered = app_ports(&workload.labels);
     registered.find(|(name, _)| workload.ports.get(*name) == Some(&number.into())).map(|(_, port)| port)
 }

@@ -35,7 +35,7 @@ use super::{
     wire::edit,
 };
 use crate::{
-    mesh::{Host, Mesh, Port, ResolvedTargetPort, ServiceRegistry, Snapshot, mutual_tls::mode},
+    mesh::{Host, Mesh, Port, ResolvedTargetPort, ServiceRegistry, mutual_tls::mode},
     proxy::{Inbound, Proxy},
 };
 
@@ -103,22 +103,6 @@ pub(super) fn listeners(compiled: &Compiled, proxy: &Proxy, authorization: &Auth
     };
     let hosts = |inbound| serving(registry, proxy, inbound).map(|(host, _)| host);
     proxy.inbound.iter().map(|inbound| admit_peers(one(inbound), snapshot, hosts(inbound))).collect()
-}
-
-/// The HTTP connection manager of a workload's port. It has no routes.
-pub(crate) fn connection_manager(
-    snapshot: &Snapshot,
-    authorization: &Authorization,
-    ports: &[u16],
-) -> HttpConnectionManager {
-    let routes = Routes::Inline(Box::default());
-    listener::connection_manager(
-        "",
-        routes,
-        ListenerClass::Inbound { grpc_web: false },
-        authorization.http(ports),
-        snapshot,
-    )
 }
 
 /// The inbound clusters.

@@ -82,10 +82,9 @@ use weak_map::WeakMap;
 pub use api_products::ApiConfig;
 pub(crate) use authorization::Authorization;
 pub use endpoint::TLS_MODE_LABEL;
-pub(crate) use endpoint::{app_port, registered_name};
+pub(crate) use endpoint::registered_name;
 pub use envoy_agent::with_connection_checks;
 pub use envoy_hardening::hardened_for_envoy;
-pub(crate) use inbound::connection_manager;
 pub use resource::{EncodedResource, ResourceMap, Resources, named};
 pub use resource_type::{ResourceType, Stage};
 pub use tls::{roots_secret, with_secrets_from};
@@ -247,7 +246,7 @@ impl Compiled {
     }
 
     /// The trust domain of the mesh.
-    pub(crate) fn trust_domain(&self) -> &TrustDomain {
+    pub fn trust_domain(&self) -> &TrustDomain {
         &self.trust_domain
     }
 

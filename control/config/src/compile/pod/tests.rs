@@ -52,11 +52,13 @@ fn each_port_has_its_protocol_and_mode() {
 fn a_policy_may_name_a_port_without_a_service() {
     let policy = security("AuthorizationPolicy", "action: DENY, rules: [{to: [{operation: {ports: ['7000']}}]}]");
     let listener = inbound(&Compiled::new(mesh(&policy), &trust_domain(), None).for_proxy(&pod(), None));
-    let chain = listener.filter_chains.iter().find(|chain| chain.name == "plain").expect("a chain for TCP");
+    let listener = xds::ListenerConfig::compile(listener).expect("valid");
     let verdict = |port| {
         let address = SocketAddr::from(([10, 244, 0, 7], port));
-        let filters = &chain.filters[..chain.filters.len() - 1];
-        xds::connection_verdict(filters, &ConnectionInfo::plaintext(address, address)).expect("valid")
+        let chain = listener.for_port(port).chain(&xds::InspectedConnection::default()).expect("a chain for TCP");
+        xds::connection_verdict(chain, &ConnectionInfo::plaintext(address, address), xds::Known::Everything)
+            .reply
+            .is_some()
     };
     assert_ne!(verdict(7000), verdict(7001));
 }
