@@ -5,7 +5,7 @@
 //!
 //! - `src/gen` is never edited by hand. A test compares it with the `.proto` files.
 //! - Handlers convert these types at once. The rest of the code uses `types`.
-//! - Only logic that client and server share has methods here: which requests a tap selects, and the classes of responses.
+//! - Only logic that client and server share has methods here: which requests a tap selects, which are one call, and the classes of responses.
 
 mod traffic;
 mod type_names;

@@ -1,6 +1,6 @@
 //! How requests are selected and classified. Proxies and members must agree on it.
 
-use crate::mesh::{LoggedRequest, TapFilter, Traffic, TrafficPeer};
+use crate::mesh::{LoggedRequest, ReportedCall, TapFilter, Traffic, TrafficPeer};
 
 impl Traffic {
     /// The counter of this response's status class. 0 stands for no response.
@@ -12,6 +12,28 @@ impl Traffic {
             (_, Some(1..)) => &mut self.server_errors,
             _ => &mut self.succeeded,
         }
+    }
+}
+
+impl ReportedCall {
+    /// The longest text in a call, in bytes. A request with a longer one is recorded without its details.
+    pub const TEXT_BYTES_MAX: usize = 320;
+
+    /// The segments of a path, with `None` for each ID: a number, a UUID, or a long hexadecimal number. Paths that differ only in
+    /// IDs are one call.
+    pub fn segments(path: &str) -> impl Iterator<Item = Option<&str>> {
+        const HEX_DIGITS_MIN: usize = 16;
+        let is_id = |segment: &str| {
+            let is_hex = || segment.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
+            let is_number = !segment.is_empty() && segment.bytes().all(|byte| byte.is_ascii_digit());
+            is_number || (segment.len() >= HEX_DIGITS_MIN && is_hex())
+        };
+        path.split('/').map(move |segment| (!is_id(segment)).then_some(segment))
+    }
+
+    /// Whether it stands for requests whose method, authority and path are unknown.
+    pub fn lacks_details(&self) -> bool {
+        self.http && self.method.is_empty()
     }
 }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, error::Error, fs, path::Path};
 
 use prost::Message;
 
-const FILES: [&str; 17] = [
+const FILES: [&str; 18] = [
     "etcd/auth.proto",
     "etcd/election.proto",
     "etcd/kv.proto",
@@ -14,6 +14,7 @@ const FILES: [&str; 17] = [
     "istio/ca.proto",
     "meshstore/authz.proto",
     "meshstore/ca.proto",
+    "meshstore/explain.proto",
     "meshstore/federation.proto",
     "meshstore/member.proto",
     "meshstore/mesh.proto",

@@ -21,6 +21,8 @@ use crate::worker::ProxyShared;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Edges in one message. More are sent in further messages.
 const EDGES_MAX: usize = 1_000;
+/// Calls in one message. With the longest texts, they and the edges stay below the size that members accept.
+const CALLS_MAX: usize = 300;
 /// Maximum number of unhealthy endpoints in a report.
 const UNHEALTHY_MAX: usize = 100;
 
@@ -144,14 +146,21 @@ impl ProxyShared {
             edges: Vec::new(),
             metrics_address: own.metrics_address.clone(),
             unhealthy: self.unhealthy(),
+            calls: Vec::new(),
+            dropped_calls: 0,
         };
         let edges = self.telemetry.traffic_since_last();
-        let mut reports: VecDeque<_> =
-            edges.chunks(EDGES_MAX).map(|edges| ProxyReport { edges: edges.to_vec(), ..state.clone() }).collect();
-        if reports.is_empty() {
-            reports.push_back(state);
-        }
-        reports
+        let (calls, mut dropped_calls) = self.telemetry.calls_since_last();
+        let count = edges.len().div_ceil(EDGES_MAX).max(calls.len().div_ceil(CALLS_MAX)).max(1);
+        let mut edges = edges.into_iter();
+        let mut calls = calls.into_iter();
+        let next = |_| ProxyReport {
+            edges: edges.by_ref().take(EDGES_MAX).collect(),
+            calls: calls.by_ref().take(CALLS_MAX).collect(),
+            dropped_calls: std::mem::take(&mut dropped_calls),
+            ..state.clone()
+        };
+        (0..count).map(next).collect()
     }
 
     /// Endpoints of other workloads that get no requests now. One that serves several clusters is named once.

@@ -261,6 +261,9 @@ async fn serve(
             last.as_deref().and_then(|last| choose_cluster(connection, last, &received.head, &snapshot, report));
     }
     let cluster_entry = destination.as_ref().map(|destination| destination.cluster_entry);
+    let is_denied =
+        matches!(&filter_failure, Some(Failure::Filter(reply)) if [401, 403].contains(&reply.status.as_u16()));
+    report.count_call(&received.head, cluster_entry.map_or("", |entry| &entry.cluster), is_denied || last.is_none());
     let is_local_reply = filter_failure.is_some() || cluster_entry.is_none();
     if is_local_reply && received.head.version == Version::HTTP_2 && !received.interim.awaits_continue() {
         Box::pin(http2_server::discard_short_body(&mut received.body)).await;

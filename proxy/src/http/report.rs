@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Instant};
 
 use http::{Extensions, HeaderMap, Method, Request, StatusCode, Uri, Version, header, request::Parts};
 use types::rate::ApiCall;
-use xds::{AuditedRules, DryRun, HttpRecord, Record, ResponseFlags, is_grpc};
+use xds::{AuditedRules, DryRun, HttpRecord, Record, RequestView, ResponseFlags, is_grpc};
 
 use super::{
     connection::HttpConnection,
@@ -16,7 +16,8 @@ use super::{
 use crate::{
     body::{BodyStats, GrpcMessages},
     telemetry::{
-        ClientSpans, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId, Telemetry, Trace, trace_of,
+        Call, ClientSpans, OpenCall, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId, Telemetry, Trace,
+        trace_of,
     },
 };
 
@@ -44,6 +45,7 @@ pub(crate) struct Report {
     sent: Option<ClientSpans>,
     /// Only for a gRPC call of an API client, whose status comes at the end of the response.
     api_call: Option<Box<ApiCall>>,
+    call: Option<OpenCall>,
 }
 
 impl Report {
@@ -71,6 +73,7 @@ impl Report {
             trace: None,
             sent: None,
             api_call: None,
+            call: None,
         };
         if connection.config.records_requests() || report.telemetry().records_all() {
             report.record(request.method(), request.uri(), request.version(), request.headers());
@@ -195,6 +198,14 @@ impl Report {
         }
     }
 
+    /// Counts the request among the distinct calls, once its filters have decided.
+    pub(crate) fn count_call(&mut self, head: &Parts, cluster: &str, is_rejected: bool) {
+        let HttpConnection { shared, worker, config, downstream, .. } = &*self.connection;
+        let request = Some(RequestView::new(head, &downstream.info));
+        let call = Call { direction: config.direction, downstream, cluster, request, is_rejected };
+        self.call = shared.telemetry.calls[*worker].begin(call);
+    }
+
     /// Records the result of the attempts.
     pub(crate) fn attempted(&mut self, stats: AttemptStats) {
         self.flags.add(stats.flags);
@@ -303,6 +314,7 @@ impl Report {
 
 impl Drop for Report {
     fn drop(&mut self) {
+        self.connection.shared.telemetry.calls[self.connection.worker].end(&mut self.call);
         if let Some(call) = self.api_call.take() {
             self.connection.shared.usage.count(*call, usage_status(self.grpc_status));
         }

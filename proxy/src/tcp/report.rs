@@ -10,7 +10,7 @@ use xds::{Record, ResponseFlags, TcpConfig};
 use super::{Attempt, byte_counters::ByteCounters};
 use crate::{
     downstream::Downstream,
-    telemetry::{PeerLabelsId, TagsId, TcpKey},
+    telemetry::{Call, OpenCall, PeerLabelsId, TagsId, TcpKey},
     worker::ProxyShared,
 };
 
@@ -26,6 +26,7 @@ pub(super) struct Report<'a> {
     upstream: Option<SocketAddr>,
     pub(super) counters: ByteCounters,
     is_open: bool,
+    call: Option<OpenCall>,
 }
 
 impl<'a> Report<'a> {
@@ -57,6 +58,7 @@ impl<'a> Report<'a> {
             upstream: None,
             counters: ByteCounters::default(),
             is_open: false,
+            call: None,
         }
     }
 
@@ -79,6 +81,13 @@ impl<'a> Report<'a> {
             self.key.tags = telemetry.tags(overrides, Some(&self.record()));
         }
         telemetry.tcp_opened(self.worker, self.key);
+        self.call = telemetry.calls[self.worker].begin(Call {
+            direction: self.config.direction,
+            downstream: self.downstream,
+            cluster: self.cluster,
+            request: None,
+            is_rejected: attempt.cluster.is_none(),
+        });
     }
 
     fn record(&self) -> Record {
@@ -104,6 +113,7 @@ impl<'a> Report<'a> {
 impl Drop for Report<'_> {
     fn drop(&mut self) {
         let telemetry = &self.shared.telemetry;
+        telemetry.calls[self.worker].end(&mut self.call);
         if self.is_open {
             let (received, sent) = self.counters.bytes();
             telemetry.tcp_closed(self.worker, self.key, received, sent);

@@ -11,6 +11,7 @@
 //! - A request that is neither logged nor tapped nor traced is only counted.
 
 mod access_log;
+mod calls;
 mod dns_failures;
 mod edges;
 mod export_queue;
@@ -35,7 +36,10 @@ use agent::{Config, Problems};
 use http::HeaderValue;
 use parking_lot::Mutex;
 use prost::Message;
-use proto::{mesh::LoggedRequest, opentelemetry::trace::v1::Span};
+use proto::{
+    mesh::{LoggedRequest, ReportedCall},
+    opentelemetry::trace::v1::Span,
+};
 use tasks::Supervisor;
 use tokio::sync::Notify;
 use xds::{LogConfig, LogSink, PeerLabels, Record, SpanTarget, Workload};
@@ -45,6 +49,7 @@ use self::{
     label_table::LabelTable, metrics::Shard, tags::Tags, taps::Taps,
 };
 
+pub(crate) use calls::{Call, CallTable, OpenCall};
 pub(crate) use dns_failures::DnsFailure;
 pub(crate) use metrics::{Gauges, RequestKey, RequestProtocol, RequestStats, TcpKey};
 pub(crate) use peer_labels::{LocalWorkload, PeerLabelsId};
@@ -59,6 +64,8 @@ pub(crate) struct Telemetry {
     peers: Mutex<LabelTable<PeerLabels>>,
     tags: Mutex<LabelTable<Tags>>,
     shards: Box<[Mutex<Shard>]>,
+    /// By worker.
+    pub(crate) calls: Box<[CallTable]>,
     logs: LogFiles,
     taps: Taps,
     /// For the member.
@@ -85,6 +92,7 @@ impl Telemetry {
             peers: Mutex::new(LabelTable::new(PeerLabels::default(), limits.metric_label_sets_max)),
             tags: Mutex::new(LabelTable::new(Tags::default(), limits.metric_tag_values_max)),
             shards: (0..limits.worker_count()).map(|_| Mutex::default()).collect(),
+            calls: (0..limits.worker_count()).map(|_| CallTable::default()).collect(),
             logs: LogFiles::open(config)?,
             taps: Taps::default(),
             log_entries: ExportQueue::new(limits.logged_requests_queue, LoggedRequest::encoded_len),
@@ -119,6 +127,13 @@ impl Telemetry {
     /// Counts a request.
     pub(crate) fn request(&self, worker: usize, key: RequestKey, request_stats: &RequestStats) {
         self.shards[worker].lock().request(key, request_stats);
+    }
+
+    /// The distinct calls since the last report, and the number of calls that were not recorded.
+    pub(crate) fn calls_since_last(&self) -> (Vec<ReportedCall>, u64) {
+        let mut calls = Vec::new();
+        let dropped = self.calls.iter().map(|table| table.report(&mut calls)).sum();
+        (calls, dropped)
     }
 
     /// Counts an opened TCP connection.

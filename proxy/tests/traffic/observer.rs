@@ -5,9 +5,9 @@ use std::{pin::Pin, sync::Mutex};
 use futures_util::{Stream, StreamExt};
 use proto::{
     mesh::{
-        LoggedRequest, LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse,
-        ProxyReport, ReportResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig, TapRequest,
-        TrafficResponse, observe_server::Observe,
+        CallsResponse, LoggedRequest, LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest,
+        ProxiesResponse, ProxyReport, ReportResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig,
+        TapRequest, TrafficResponse, observe_server::Observe,
     },
     opentelemetry::{
         collector::trace::v1::{
@@ -89,6 +89,10 @@ impl Observe for FakeControlPlane {
     }
 
     async fn proxies(&self, _: Request<ObserveRequest>) -> Result<Response<ProxiesResponse>, Status> {
+        Err(Status::unimplemented("no proxy calls this"))
+    }
+
+    async fn calls(&self, _: Request<ObserveRequest>) -> Result<Response<CallsResponse>, Status> {
         Err(Status::unimplemented("no proxy calls this"))
     }
 
