@@ -32,6 +32,7 @@ mod cluster;
 mod config;
 mod election;
 mod error;
+pub mod explain;
 pub mod federation;
 pub mod hosts;
 pub mod identity;

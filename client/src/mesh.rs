@@ -7,12 +7,11 @@ use crate::{
     transport::{Retry, rpc},
 };
 pub use proto::mesh::{
-    ApplyRequest, ApplyResponse, Change, CheckRequest, CheckResponse, CheckVerdict, DeleteRequest, DeleteResponse,
-    Diagnostic, DiffRequest, Edge, FieldChange, GetRequest, GetResponse, HistoryEntry, HistoryRequest, HistoryResponse,
-    LoggedRequest, LoggedRequests, ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, ProxiesResponse,
-    ProxyState, Resource, ResourceDiff, ResourceName, RollbackRequest, RollbackResponse, ServiceState,
-    ServicesResponse, SignInRequest, SignInResponse, Source, TapFilter, TapRequest, Traffic, TrafficPeer,
-    TrafficResponse, TypeStatus, change::Action,
+    ApplyRequest, ApplyResponse, Change, DeleteRequest, DeleteResponse, Diagnostic, DiffRequest, Edge, FieldChange,
+    GetRequest, GetResponse, HistoryEntry, HistoryRequest, HistoryResponse, LoggedRequest, LoggedRequests,
+    ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, Resource, ResourceDiff,
+    ResourceName, RollbackRequest, RollbackResponse, ServiceState, ServicesResponse, SignInRequest, SignInResponse,
+    Source, TapFilter, TapRequest, Traffic, TrafficPeer, TrafficResponse, TypeStatus, change::Action,
 };
 use proto::mesh::{ObjectivesRequest, mesh_client::MeshClient, observe_client::ObserveClient};
 use tonic::Streaming;
@@ -42,14 +41,6 @@ impl Client {
     /// See [`ClientError`]. Missing resources are in `errors` of the response, and nothing is deleted.
     pub async fn mesh_delete(&self, request: DeleteRequest) -> Result<DeleteResponse, ClientError> {
         rpc!(self, Retry::IfUnsent, MeshClient::delete(request))
-    }
-
-    /// Reports whether the policies allow a request, and which rule decides.
-    ///
-    /// # Errors
-    /// [`ClientError::Rejected`] if the service does not exist, or the request is malformed.
-    pub async fn mesh_check(&self, request: CheckRequest) -> Result<CheckResponse, ClientError> {
-        rpc!(self, Retry::Always, MeshClient::check(request))
     }
 
     /// The proxies of the whole cluster: the configuration that each one runs, and its problems.

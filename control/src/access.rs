@@ -54,8 +54,11 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
     ("meshstore.ratelimit.v1.RateLimits", &["GetUsage"], Users(Viewer)),
     ("meshstore.mesh.v1.Workloads", &["Servers"], WorkloadsAndHosts),
     ("meshstore.mesh.v1.Observe", &["Proxies", "Traffic", "Services", "Tap", "Objectives"], UsersAndMembers),
+    ("meshstore.mesh.v1.Observe", &["Calls"], UsersAndMembers),
     ("meshstore.mesh.v1.Observe", &["SignIn"], Users(Viewer)),
-    ("meshstore.mesh.v1.Mesh", &["Get", "Check"], Users(Viewer)),
+    ("meshstore.mesh.v1.Mesh", &["Get"], Users(Viewer)),
+    ("meshstore.mesh.v1.Explain", &["Explain", "SuggestPolicies"], Users(Viewer)),
+    ("meshstore.mesh.v1.Explain", &["Plan"], Users(Editor)),
     ("meshstore.federation.v1.Federation", &["ListPeers"], Users(Viewer)),
     ("meshstore.mesh.v1.Mesh", &["Apply", "Delete"], Users(Editor)),
     (

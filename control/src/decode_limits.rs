@@ -12,7 +12,10 @@ use proto::{
         },
     },
     federation::WatchUpdatesRequest,
-    mesh::{ApplyRequest, DeleteRequest, LoggedRequest, LoggedRequests, ProxyReport, ReportedEdge, ResourceName},
+    mesh::{
+        ApplyRequest, DeleteRequest, LoggedRequest, LoggedRequests, PlanRequest, ProxyReport, ReportedEdge,
+        ResourceName,
+    },
     opentelemetry::{collector::trace::v1::ExportTraceServiceRequest, trace::v1::Span},
 };
 
@@ -49,6 +52,7 @@ pub fn decode_limit(path: &str, bytes_max: usize) -> DecodeLimit {
         "LogRequests" => DecodeLimit::of_batch::<LoggedRequests, LoggedRequest, ()>,
         "Report" => DecodeLimit::of_batch::<ProxyReport, ReportedEdge, ()>,
         "Apply" => DecodeLimit::of::<ApplyRequest, ResourceName>,
+        "Plan" => DecodeLimit::of::<PlanRequest, ResourceName>,
         "Delete" => DecodeLimit::of::<DeleteRequest, ResourceName>,
         "WatchUpdates" => DecodeLimit::of::<WatchUpdatesRequest, [String; 2]>,
         _ => DecodeLimit::of_any::<[u8; 256]>,

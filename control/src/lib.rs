@@ -54,7 +54,7 @@ use types::TrustDomain;
 
 pub use access::authorize;
 pub use ads::Ads;
-pub use api::{ConnectedProxies, MeshApi};
+pub use api::{ConnectedProxies, MeshApi, Preview};
 pub use certificates::{CertificateLedger, IssuedCertificate, Revoke, SharedLedger};
 pub use cipher::Cipher;
 pub use config_store::{Change, ConfigStore, Mode, Outcome};
@@ -266,6 +266,16 @@ impl Control {
     /// The mesh API. Callers need the administrator's certificate.
     pub fn mesh(&self) -> MeshServer<MeshApi> {
         MeshServer::new(self.mesh.clone()).max_decoding_message_size(self.limits.apply_bytes_max)
+    }
+
+    /// The same, for services in this process that evaluate changes without storing them.
+    pub fn mesh_api(&self) -> MeshApi {
+        self.mesh.clone()
+    }
+
+    /// The largest request to the mesh API, in bytes.
+    pub fn apply_bytes_max(&self) -> usize {
+        self.limits.apply_bytes_max
     }
 
     /// The write path of the configuration, for the authors in this process.

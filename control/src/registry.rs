@@ -97,6 +97,16 @@ impl Registry {
         self.0.lock().verified.get(spiffe_id).is_some_and(|proxies| proxies.values().any(|proxy| test(proxy)))
     }
 
+    /// The connected proxies whose labels and role are verified.
+    pub(crate) fn verified(&self) -> Vec<Arc<Proxy>> {
+        self.0.lock().verified.values().flat_map(BTreeMap::values).cloned().collect()
+    }
+
+    /// One of them, by its identity and the ID of its node.
+    pub(crate) fn find(&self, spiffe_id: &SpiffeId, node: &str) -> Option<Arc<Proxy>> {
+        self.0.lock().verified.get(spiffe_id)?.values().rfind(|proxy| proxy.id == node).cloned()
+    }
+
     /// All connected proxies, ordered by node ID.
     pub(crate) fn list(&self) -> Vec<ProxyStatus> {
         let mut all: Vec<_> = self.0.lock().proxies.values().cloned().collect();

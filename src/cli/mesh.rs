@@ -1,14 +1,16 @@
 //! `mesh`: the configuration of the mesh, its proxies, and its traffic.
 
 mod analyze;
-mod check;
 mod conditions;
 mod diff;
+mod explain;
 mod files;
 mod graph;
 mod kubeconfig;
 mod outcome;
 mod plaintext;
+mod plan;
+mod policy;
 mod prune;
 mod rejections;
 mod render;
@@ -45,7 +47,7 @@ use std::{
 };
 use tls::{Credentials, ExpectedPeer};
 use tokio::sync::OnceCell;
-use types::{Revision, SpiffeId, TrustDomain};
+use types::{Revision, SpiffeId};
 
 /// The directory that 'meshstore cluster bootstrap' writes by default.
 pub(super) const CREDENTIALS: &str = "credentials";
@@ -227,11 +229,6 @@ impl AdminFlags {
         self.client_with(&read_credentials(&directory)?)
     }
 
-    /// The trust domain of the mesh.
-    pub(crate) fn trust_domain(&self) -> Result<TrustDomain, Failure> {
-        Ok(read_credentials(&self.directory()?)?.trust_domain())
-    }
-
     /// A client with these credentials.
     pub(crate) fn client_with(&self, credentials: &Credentials) -> Result<Client, Failure> {
         let server = SpiffeId::server(credentials.trust_domain());
@@ -305,7 +302,10 @@ pub(crate) enum Mesh {
     Tap(tap::TapArgs),
     #[command(alias = "objectives")]
     Slo(slo::SloArgs),
-    Check(check::CheckArgs),
+    Explain(explain::ExplainArgs),
+    Plan(plan::PlanArgs),
+    #[command(subcommand)]
+    Policy(policy::Policy),
 }
 
 #[derive(Debug, clap::Args)]
@@ -410,7 +410,9 @@ impl Mesh {
             Self::Top(arguments) => arguments.run().await,
             Self::Tap(arguments) => arguments.run().await,
             Self::Slo(arguments) => arguments.run().await,
-            Self::Check(arguments) => arguments.run().await,
+            Self::Explain(arguments) => arguments.run().await,
+            Self::Plan(arguments) => arguments.run().await,
+            Self::Policy(command) => command.run().await,
         }
     }
 }

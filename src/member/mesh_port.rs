@@ -213,6 +213,7 @@ impl MeshPort {
             .add_service(rate_limits.envoy_checks())
             .add_service(authz_cache.server())
             .add_service(observe.server())
+            .add_service(observe.explain_server(control.mesh_api(), control.apply_bytes_max()))
             .add_service(observe.access_logs())
             .add_service(observe.spans());
         let tls = tls::server_config(&credentials, ClientAuth::Optional, federation.clients(), tls::H2);

@@ -40,6 +40,7 @@ mod leader;
 #[cfg(target_os = "linux")]
 mod memory;
 mod observe;
+mod plan;
 mod rate_limits;
 mod run;
 mod samples;

@@ -14,9 +14,11 @@
 mod aggregate;
 mod api;
 mod backends;
+mod calls;
 mod cluster;
 mod counts;
 mod edges;
+mod explain_service;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod history;
@@ -43,12 +45,14 @@ use types::TrustDomain;
 
 pub use api::{Dashboard, PeerDescription, is_dashboard_path};
 pub use counts::{error_percent, merge, quantile, requests, was_connected};
+pub use explain_service::ExplainService;
 pub use objectives::Clients;
 pub use proxies::{ProxyNode, SyncStatus, proxy_problems};
 
 use self::{
     api::ResponseCaches,
     backends::Backends,
+    calls::Calls,
     cluster::MemberClients,
     history::{Capacity, History},
     objectives::SloStates,
@@ -71,6 +75,12 @@ types::limits! {
         pub edges_max: usize = 20_000,
         /// Edges that the proxies of one service account or joined host report; more are dropped.
         pub account_edges_max: usize = 5000,
+        /// Distinct calls that are kept for `mesh plan` and `mesh policy suggest`; more are only counted.
+        pub calls_max: usize = 50_000,
+        /// Distinct calls that the proxies of one service account or joined host report; more are only counted.
+        pub account_calls_max: usize = 5000,
+        /// How long one `mesh plan` replays calls. It reports the rest as not evaluated.
+        pub plan_timeout: Duration = Duration::from_secs(20),
         /// Memory for the traffic history of the last hours; the oldest is dropped first.
         pub history_bytes_max: usize = 64 << 20,
         /// Maximum size of a proxy's message with access log entries or spans.
@@ -167,6 +177,7 @@ struct ObserveState {
     objectives: SloStates,
     clients: Clients,
     history: Mutex<History>,
+    calls: Mutex<Calls>,
     sessions: Sessions,
     response_cache: ResponseCaches,
 }
@@ -201,6 +212,7 @@ pub fn service(config: Config) -> ObserveService {
         stop,
         reports: Mutex::new(Reports::new(limits.proxies_max, limits.account_proxies_max)),
         history: Mutex::new(History::new(capacity)),
+        calls: Mutex::new(Calls::new(limits.calls_max, limits.account_calls_max, report::unix_time().as_secs())),
         sessions: Sessions::new(config.cipher, credentials, clients.store.clone(), limits.sessions_max),
         clients,
         response_cache: ResponseCaches::new(limits.dashboard_queries_max),

@@ -30,6 +30,8 @@ pub(crate) struct ReportingProxy {
     shared: Arc<ObserveState>,
     stream: u64,
     key: Option<ProxyKey>,
+    /// Its properties, as its xDS stream has verified them.
+    proxy: Option<Arc<config::Proxy>>,
     /// The address from which the proxy connects.
     address: Option<IpAddr>,
 }
@@ -37,7 +39,7 @@ pub(crate) struct ReportingProxy {
 impl ReportingProxy {
     pub(crate) fn new(shared: Arc<ObserveState>, address: Option<IpAddr>) -> Self {
         let stream = shared.reports.lock().new_stream();
-        Self { shared, stream, key: None, address }
+        Self { shared, stream, key: None, proxy: None, address }
     }
 
     pub(crate) fn receive(&mut self, stream: &OpenStream, mut report: ProxyReport) {
@@ -53,6 +55,16 @@ impl ReportingProxy {
             report.metrics_address.clear();
         }
         self.shared.reports.lock().put(key, self.stream, &report);
+        let now = unix_time().as_secs();
+        // The last report of a proxy that exits may come after its xDS stream has closed.
+        self.proxy = self.shared.connected.find(account, &key.node).or(self.proxy.take());
+        let mut calls = self.shared.calls.lock();
+        match &self.proxy {
+            Some(proxy) => calls.add(stream.quota_identity(), proxy, report.calls, now),
+            None => calls.add_dropped(report.calls.len() as u64, now),
+        }
+        calls.add_dropped(report.dropped_calls.min(COUNTS_MAX), now);
+        drop(calls);
         self.shared.add_edges(
             stream.quota_identity(),
             &own_peer(account, report.workload.unwrap_or_default()),

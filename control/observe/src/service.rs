@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::stream::BoxStream;
 use proto::mesh::{
-    LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
+    CallsResponse, LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
     ReportResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig, TapRequest, TrafficResponse,
     observe_server::{Observe, ObserveServer},
 };
@@ -82,6 +82,10 @@ impl Observe for ObserveService {
         let response =
             if request.local_only { self.0.own_traffic(request).await } else { self.0.all_traffic(request).await };
         Ok(Response::new(response?))
+    }
+
+    async fn calls(&self, request: Request<ObserveRequest>) -> Result<Response<CallsResponse>, Status> {
+        Ok(Response::new(self.0.own_calls(request.into_inner().seconds)))
     }
 
     async fn services(&self, request: Request<ObserveRequest>) -> Result<Response<ServicesResponse>, Status> {

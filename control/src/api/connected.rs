@@ -32,6 +32,16 @@ impl ConnectedProxies {
         self.registry.any(spiffe_id, test)
     }
 
+    /// The proxies, with their verified labels and roles.
+    pub fn verified(&self) -> Vec<Arc<Proxy>> {
+        self.registry.verified()
+    }
+
+    /// One of them, by its identity and the ID of its node.
+    pub fn find(&self, spiffe_id: &SpiffeId, node: &str) -> Option<Arc<Proxy>> {
+        self.registry.find(spiffe_id, node)
+    }
+
     /// The configuration that they are sent, at each revision. `None` until this member has read it.
     pub fn configuration(&self) -> watch::Receiver<Option<Arc<Compiled>>> {
         self.compiled.clone()

@@ -3,17 +3,17 @@
 //! - Each change is one strict commit of the [`ConfigStore`].
 
 mod admission;
-mod check;
 mod connected;
 mod get;
 mod grants;
+mod preview;
 mod scope;
 mod wire;
 
 use client::{Client, Get};
 use proto::mesh::{
-    ApplyRequest, ApplyResponse, CheckRequest, CheckResponse, DeleteRequest, DeleteResponse, GetRequest, GetResponse,
-    ResourceName, mesh_server::Mesh,
+    ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, GetRequest, GetResponse, ResourceName,
+    mesh_server::Mesh,
 };
 use resources::{Author, Diagnostic, Documents, Id, Key, Kind, KindFilter};
 use std::collections::HashSet;
@@ -30,6 +30,7 @@ use crate::{
 
 pub(crate) use admission::Admission;
 pub use connected::ConnectedProxies;
+pub use preview::Preview;
 pub(crate) use scope::WriteBudgets;
 
 /// The namespace of resources if neither they nor the caller name one.
@@ -63,12 +64,6 @@ impl Mesh for MeshApi {
         let author = peer::require_role(&request, UserRole::Editor)?;
         let call = Box::pin(self.clone().delete_as(author.clone(), request.into_inner()));
         self.admission.run(&author, call).await.map(Response::new)
-    }
-
-    async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
-        let user = peer::require_role(&request, UserRole::Viewer)?;
-        let call = self.clone().analyze(request.into_inner());
-        self.admission.run(&user, call).await.map(Response::new)
     }
 }
 
@@ -123,12 +118,6 @@ impl MeshApi {
             errors: wire::diagnostics(outcome.errors),
             warnings: wire::diagnostics(outcome.warnings),
         })
-    }
-
-    async fn analyze(self, request: CheckRequest) -> Result<CheckResponse, Status> {
-        let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
-        let checked = blocking(move || check::check(&compiled, &request)).await;
-        checked.map_err(|error| status(&error))?
     }
 
     async fn commit(

@@ -77,17 +77,21 @@ impl Fixture {
     }
 
     async fn allows(&self, service: &str, path: &str) -> bool {
-        let request = CheckRequest {
-            namespace: "default".to_owned(),
-            service: service.to_owned(),
-            caller: "spiffe://cluster.local/ns/default/sa/productpage".to_owned(),
-            address: "10.0.0.1".to_owned(),
+        use proto::mesh::{
+            ExplainRequest,
+            explain_step::{Outcome, Stage},
+        };
+        let request = ExplainRequest {
+            from: "productpage".to_owned(),
+            to: service.to_owned(),
             method: "GET".to_owned(),
             path: path.to_owned(),
-            ..CheckRequest::default()
+            ..ExplainRequest::default()
         };
-        let checked = self.api.check(by(ADMIN, request)).await.expect("a response").into_inner();
-        checked.verdicts.iter().all(|verdict| verdict.is_allowed)
+        let steps = explain::explain(&self.api.compiled().await.expect("compiled"), &request, &[], &[]).expect("valid");
+        !steps
+            .iter()
+            .any(|step| step.outcome() == Outcome::Failed && [Stage::Tls, Stage::Authorization].contains(&step.stage()))
     }
 
     async fn documents(&self, kind: &str, name: &str) -> Vec<serde_json::Value> {

@@ -133,13 +133,13 @@ impl Bookinfo {
         admin_client(self.admin.as_ref())?.apply(name, text).await
     }
 
-    /// Why the policies deny a request or allow it, as `mesh check` prints it. `args`: its arguments.
+    /// The resources that deny a request, as `mesh explain` prints it. `args`: its arguments.
     pub(crate) async fn reason(&self, args: &[&str]) -> anyhow::Result<String> {
-        let args = [&["mesh", "check", "-o", "json"], args].concat();
+        let args = [&["mesh", "explain", "-o", "json"], args].concat();
         // It fails if the request is denied.
         let output = command_lines::administration(&self.dir, &self.topology, &args).output().await?;
-        let verdicts: Value = serde_json::from_slice(&output.stdout).context("mesh check printed nothing")?;
-        Ok(verdicts[0]["rules"][0].as_str().unwrap_or_default().to_owned())
+        let explained: Value = serde_json::from_slice(&output.stdout).context("mesh explain printed nothing")?;
+        Ok(explained["failure"]["resource"].as_str().unwrap_or_default().to_owned())
     }
 
     /// Runs a command of the administrator, which may renew the certificate for that. Returns its output.

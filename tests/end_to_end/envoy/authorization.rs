@@ -1,4 +1,4 @@
-//! Authorization: our proxy, Envoy and `meshstore mesh check` make the same decision, which is the one that Istio's
+//! Authorization: our proxy, Envoy and `meshstore mesh explain` make the same decision, which is the one that Istio's
 //! users expect.
 
 use std::net::SocketAddr;
@@ -192,7 +192,7 @@ async fn our_proxy_and_envoy_make_the_same_decision() {
         );
         mesh.apply_text("policy.yaml", &policy).await;
         for (request, allowed) in *requests {
-            assert_eq!(check_decision(&mesh, request).await, *allowed, "mesh check: {request} for {policy}");
+            assert_eq!(check_decision(&mesh, request).await, *allowed, "mesh explain: {request} for {policy}");
         }
         for callee in [&ours, &envoy] {
             // A connection that was open before may follow the earlier policy for a moment, so all requests are tried
@@ -236,13 +236,13 @@ async fn a_pooled_connection_to_envoy_does_not_keep_the_old_policy() {
     assert_eq!(on_pooled_connection().await, Some(403));
 }
 
-/// What `mesh check` decides for a request to our proxy.
+/// What `mesh explain` decides for a request to our proxy.
 async fn check_decision(mesh: &Mesh, request: &str) -> bool {
     let plain = request.strip_prefix("plain ");
     let (words, headers): (Vec<_>, Vec<_>) = plain.unwrap_or(request).split(' ').partition(|word| !word.contains(':'));
     let line = words.join(" ");
-    let mut flags = vec!["check", "--to=ours", "--ip=127.0.0.1", &line];
-    flags.extend(plain.is_none().then_some("--from=default/caller"));
+    let from = if plain.is_some() { "outside" } else { "caller" };
+    let mut flags = vec!["explain", from, "ours", &line, "--ip=127.0.0.1"];
     flags.extend(headers.iter().flat_map(|header| ["-H", header]));
     let found = mesh.mesh(&flags).await;
     assert!(found.is_ok() || found == Err(String::new()), "{found:?}");

@@ -242,11 +242,12 @@ async fn a_jwks_is_fetched_once_and_outlives_its_issuer() {
     start_proxy(&mut mesh, "sidecar", "late", None, &flags(late)).await;
     eventually("the JWKS without the issuer", || async { (verdicts(late).await == expected).then_some(()) }).await;
 
-    let service = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{name: http, port: 80}]}}";
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: early}, ports: [{name: http, port: 80}]}}";
     mesh.apply_text("service.yaml", service).await;
     for (token, is_allowed) in [(good, true), (forged, false)] {
-        let verdict = mesh.mesh(&["check", "--to=web", "GET /", "-H", &format!("authorization: Bearer {token}")]).await;
-        assert_eq!(verdict.is_ok(), is_allowed, "`mesh check` uses the fetched JWKS too: {verdict:?}");
+        let verdict =
+            mesh.mesh(&["explain", "outside", "web", "GET /", "-H", &format!("authorization: Bearer {token}")]).await;
+        assert_eq!(verdict.is_ok(), is_allowed, "`mesh explain` uses the fetched JWKS too: {verdict:?}");
     }
 }
 

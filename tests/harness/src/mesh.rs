@@ -162,6 +162,19 @@ impl Mesh {
         self.command("mesh", args).await
     }
 
+    /// The same for a test that needs the exit status, or the output of a command that fails.
+    pub async fn mesh_output(&self, args: &[&str]) -> std::process::Output {
+        let flags = ["--credentials", &self.path("credentials"), "--server", &self.address.to_string()];
+        Command::new(&self.program)
+            .arg("mesh")
+            .args(args)
+            .args(flags)
+            .current_dir(self.dir.path())
+            .output()
+            .await
+            .unwrap()
+    }
+
     /// Runs a command of a group, such as `identity`, as the administrator. Returns its output, or its stderr if it fails.
     pub async fn command(&self, group: &str, args: &[&str]) -> Result<String, String> {
         let flags = [

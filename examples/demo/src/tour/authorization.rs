@@ -20,7 +20,7 @@ pub(super) async fn unauthorized_denied(bookinfo: &Bookinfo) -> anyhow::Result<R
     let allowed = call_ratings(App::Reviews).await?;
     let denied = call_ratings(App::Productpage).await?;
     let from = format!("{NAMESPACE}/bookinfo-{}", App::Productpage);
-    let reason = bookinfo.reason(&["--from", &from, "--to", "ratings", "GET /ratings/0"]).await?;
+    let reason = bookinfo.reason(&[&from, "ratings", "GET /ratings/0"]).await?;
     Ok(Row {
         step: "ratings called by productpage",
         expected: "denied by policy; reviews may call it".to_owned(),

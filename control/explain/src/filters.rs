@@ -1,0 +1,155 @@
+//! The steps for what a proxy's filters decide: authentication, authorization and rate limits.
+
+use config::Role;
+use proto::mesh::explain_step::{Outcome, Stage};
+use resources::{ROOT_NAMESPACE, kinds::peer_authentication::PeerAuthentication, selects};
+use xds::{ConnectionInfo, Verdict};
+
+use crate::{
+    proxies::{ProxyXds, display_name},
+    walk::Walk,
+};
+
+/// What the access log has if no `ALLOW` rule matches.
+const UNMATCHED: &str = "rbac_access_denied_matched_policy[none]";
+
+impl Walk<'_> {
+    /// False if a filter has stopped the call.
+    pub(crate) fn filters(&mut self, xds: &ProxyXds, verdict: &Verdict, connection: &ConnectionInfo) -> bool {
+        let name = display_name(&xds.proxy);
+        for rule in &verdict.ext_authz {
+            let text = format!("{name} consults the ext_authz provider {}", provider(rule).unwrap_or(rule));
+            self.step(Stage::Authorization, Outcome::Undecided, text, policy(rule));
+        }
+        if let Some(reply) = &verdict.reply {
+            match reply.details.as_deref() {
+                Some(details) => self.denied(xds, details, connection),
+                None if reply.status.is_success() => {
+                    self.step(Stage::Route, Outcome::Ok, format!("{name} responds itself"), String::new());
+                }
+                None => {
+                    let text = format!("{name} responds with status {}", reply.status.as_u16());
+                    self.fail(Stage::Limits, &name, text, String::new(), String::new());
+                }
+            }
+            return false;
+        }
+        let rule = verdict.rules.first();
+        let text = match rule {
+            Some(rule) => format!("{name} allows it by {}", rule_text(rule)),
+            None => format!("no policy of {name} denies it"),
+        };
+        self.step(Stage::Authorization, Outcome::Ok, text, rule.map(|rule| policy(rule)).unwrap_or_default());
+        for rule in &verdict.auditing {
+            self.step(
+                Stage::Authorization,
+                Outcome::Ok,
+                format!("{name} audits it by {}", rule_text(rule)),
+                policy(rule),
+            );
+        }
+        if let Some(details) = &verdict.dry_run {
+            let text = format!("a dry-run policy of {name} would deny it");
+            self.step(Stage::Authorization, Outcome::Warning, text, policy(details));
+        }
+        if verdict.has_api_product {
+            let text = format!("{name} checks the API key, if an ApiProduct covers the request");
+            self.step(Stage::Authentication, Outcome::Undecided, text, String::new());
+        }
+        for charge in &verdict.charges {
+            let dry_run = if charge.enforcement.is_dry_run { " (dry run)" } else { "" };
+            let resource = charge.limit.replacen("ratelimit/", "RateLimit ", 1);
+            self.step(Stage::Limits, Outcome::Ok, format!("{name} admits {}{dry_run}", charge.rate.text()), resource);
+        }
+        true
+    }
+
+    /// `details`: as in the access log.
+    fn denied(&mut self, xds: &ProxyXds, details: &str, connection: &ConnectionInfo) {
+        let name = display_name(&xds.proxy);
+        if let Some(reason) = details.strip_prefix("jwt_authn_access_denied") {
+            let text = format!("{name} rejects the JWT: {}", reason.trim_matches(['{', '}']).replace('_', " "));
+            let fix = "compare the token with the issuer, audiences and JWKS of the RequestAuthentication".to_owned();
+            return self.fail(Stage::Authentication, &name, text, String::new(), fix);
+        }
+        let (text, resource, fix) = if details == UNMATCHED {
+            let policies = self.proxies.compiled.allow_policies_of(&xds.proxy);
+            let fix = match connection.peer_identity.as_deref() {
+                Some(id) => format!("add an ALLOW rule for the principal {}", id.trim_start_matches("spiffe://")),
+                None if xds.proxy.role == Role::Gateway => {
+                    "a default deny also closes gateways: add an ALLOW policy that selects this one".to_owned()
+                }
+                None => {
+                    "the caller has no identity: give it a sidecar, or add an ALLOW rule without principals".to_owned()
+                }
+            };
+            (
+                format!("{name} denies it: no ALLOW rule matches"),
+                format!("AuthorizationPolicy {}", policies.join(", ")),
+                fix,
+            )
+        } else if let Some(provider) = provider(details) {
+            let text = format!("{name} denies it: the ext_authz provider {provider} cannot be consulted");
+            (text, policy(details), "check the provider in the MeshConfig, and the protocol of the port".to_owned())
+        } else {
+            (
+                format!("{name} denies it by {}", rule_text(details)),
+                policy(details),
+                "narrow the rule, or remove it".to_owned(),
+            )
+        };
+        self.fail(Stage::Authorization, &name, text, resource, fix);
+    }
+
+    /// The policies that apply to a proxy, the most specific first.
+    pub(crate) fn peer_authentications(&self, xds: &ProxyXds) -> String {
+        let compiled = self.proxies.compiled;
+        let labels = compiled.labels_of(&xds.proxy);
+        let namespaces = [&*xds.proxy.namespace, ROOT_NAMESPACE].into_iter();
+        let all = namespaces.flat_map(|namespace| compiled.snapshot.all_in::<PeerAuthentication>(namespace));
+        let mut applying: Vec<_> = all
+            .filter_map(|stored| Some((stored.spec::<PeerAuthentication>()?.labels(), stored.id())))
+            .filter(|(selector, _)| selector.is_none_or(|selector| selects(selector, &labels)))
+            .collect();
+        applying.sort_by_key(|(selector, _)| selector.is_none());
+        applying.dedup();
+        applying.iter().map(|(_, id)| id.to_string()).collect::<Vec<_>>().join(", ")
+    }
+}
+
+/// The value of `KEY[VALUE]` in a rule's name, which Istio writes as `ns[default]-policy[reviews]-rule[0]`.
+fn part<'a>(rule: &'a str, key: &str) -> Option<&'a str> {
+    Some(rule.rsplit_once(key)?.1.split_once(']')?.0)
+}
+
+/// The policy of a rule; empty if the compiler has added the rule.
+fn policy(rule: &str) -> String {
+    let named = part(rule, "ns[").zip(part(rule, "-policy["));
+    named.map(|(namespace, name)| format!("AuthorizationPolicy {namespace}/{name}")).unwrap_or_default()
+}
+
+fn rule_text(rule: &str) -> String {
+    let name = || part(rule, "matched_policy[").unwrap_or(rule).to_owned();
+    part(rule, "-rule[").map_or_else(name, |index| format!("rules[{index}]"))
+}
+
+/// The provider in the name that Istio gives to a rule with the action `CUSTOM`.
+fn provider(rule: &str) -> Option<&str> {
+    Some(rule.split_once("istio-ext-authz-")?.1.rsplit_once("-ns[")?.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_names_its_policy_and_its_provider() {
+        let rule = "rbac_access_denied_matched_policy[istio-ext-authz-my-ns-opa-ns[shop]-policy[a]-rule[2]-deny]";
+        assert_eq!(
+            (&*policy(rule), &*rule_text(rule), provider(rule)),
+            ("AuthorizationPolicy shop/a", "rules[2]", Some("my-ns-opa"))
+        );
+        let added = "rbac_access_denied_matched_policy[needs-http]";
+        assert_eq!((&*policy(added), &*rule_text(added), provider(added)), ("", "needs-http", None));
+    }
+}

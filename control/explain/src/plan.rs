@@ -1,0 +1,207 @@
+//! Replays the observed calls against the configuration before and after a change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use config::{Compiled, Proxy, ProxyConfig, ResourceType, Role};
+use proto::mesh::{AffectedCall, ProxyCalls, ReportedCall, affected_call::Effect, explain_step::Stage};
+use types::{SpiffeId, names::ClusterName};
+use xds::{Direction, Known};
+
+use crate::{
+    endpoints::cluster_text,
+    proxies::{Proxies, ProxyXds, display_name, identity},
+    walk::{self, Client, Explanation, Undecided, Walk},
+};
+
+/// What a change does to the running mesh.
+#[derive(Debug, Default)]
+pub struct Impact {
+    /// The node IDs of the connected proxies whose xDS changes.
+    pub changed_proxies: Vec<String>,
+    /// The worst first.
+    pub calls: Vec<AffectedCall>,
+    /// The distinct calls that were replayed.
+    pub replayed: usize,
+    /// The connected proxies that were not compared in time.
+    pub skipped_proxies: usize,
+}
+
+/// The effect on a call, why, and the resources that decide.
+type Finding = (Effect, String, String);
+
+/// Compares two configurations. Once `is_late` returns true, the remaining calls count as not evaluated.
+pub fn plan(before: &Compiled, after: &Compiled, reported: &[ProxyCalls], is_late: &dyn Fn() -> bool) -> Impact {
+    let sides = [before, after].map(|compiled| Proxies::new(compiled, reported, &[]));
+    let mut impact = Impact::default();
+    let mut findings = Vec::new();
+    for ProxyCalls { proxy, calls, .. } in reported {
+        let proxy = Proxy::from(proxy.clone().unwrap_or_default());
+        for call in calls.iter().filter(|call| !call.rejected) {
+            let finding = if is_late() {
+                Some(not_evaluated("the time limit of the plan was reached"))
+            } else {
+                impact.replayed += 1;
+                compare(&sides, &proxy, call)
+            };
+            let caller = if call.inbound { None } else { identity(&proxy, before.trust_domain()) };
+            findings.extend(finding.map(|finding| (caller, call, affected(&proxy, call, finding))));
+        }
+    }
+    for proxy in &sides[0].connected {
+        if is_late() {
+            impact.skipped_proxies += 1;
+        } else if differs(&before_and_after(&sides, proxy)) {
+            impact.changed_proxies.push(proxy.id.clone());
+        }
+    }
+    impact.changed_proxies.sort();
+    impact.changed_proxies.dedup();
+    impact.calls = merge(findings);
+    impact
+}
+
+fn before_and_after(sides: &[Proxies<'_>; 2], proxy: &Proxy) -> [ProxyConfig; 2] {
+    sides.each_ref().map(|side| side.xds(proxy).config.clone())
+}
+
+fn differs(configs: &[ProxyConfig; 2]) -> bool {
+    use ResourceType::{Cluster, Endpoints, ExtensionConfig, Listener, Route, Secret};
+    [Listener, Route, Cluster, Endpoints, Secret, ExtensionConfig].into_iter().any(|one| differs_in(configs, one))
+}
+
+fn differs_in([before, after]: &[ProxyConfig; 2], resource_type: ResourceType) -> bool {
+    let before = before.resources(resource_type);
+    let after = after.resources(resource_type);
+    before.iter().count() != after.iter().count()
+        || after.iter().any(|one| before.get(&one.name).is_none_or(|old| !old.version.is_same_content(one.version)))
+}
+
+fn not_evaluated(reason: &str) -> Finding {
+    (Effect::NotEvaluated, reason.to_owned(), String::new())
+}
+
+/// `None` if the change does not affect the call.
+fn compare(sides: &[Proxies<'_>; 2], proxy: &Proxy, call: &ReportedCall) -> Option<Finding> {
+    let [before, after] = sides.each_ref().map(|side| replay(side, &side.xds(proxy), call));
+    let reason = |what: &str| {
+        let missing = if call.lacks_details() { "methods, paths, headers" } else { "headers, query parameters" };
+        not_evaluated(&format!("{what} on {missing}, JWT claims or IP addresses, which were not recorded"))
+    };
+    let mut changed = after.undecided.iter().filter(|one| !before.undecided.contains(one));
+    if changed.clone().any(|one| matches!(one, Undecided::Routes(_))) {
+        return Some(reason("a changed route depends"));
+    }
+    let failed_before = |stage, at: &String| {
+        before.failures.iter().any(|(index, old)| before.steps[*index].stage == stage && old == at)
+    };
+    let mut failures = after.failures.iter().map(|(index, at)| (&after.steps[*index], at));
+    if let Some((step, _)) = failures.find(|(step, at)| !failed_before(step.stage, at)) {
+        let is_denied = matches!(step.stage(), Stage::Authentication | Stage::Authorization);
+        // A call that its first proxy refuses already is not broken by failing in another way.
+        if before.is_routed || before.failures.is_empty() {
+            return Some((
+                if is_denied { Effect::Denied } else { Effect::Fails },
+                step.text.clone(),
+                step.resource.clone(),
+            ));
+        }
+    }
+    if changed.next().is_some() {
+        return Some(reason("a changed policy depends"));
+    }
+    let is_blind =
+        !before.is_routed && before.undecided.is_empty() || proxy.role == Role::Gateway && call.lacks_details();
+    let is_changed = |resource_type| differs_in(&before_and_after(sides, proxy), resource_type);
+    if is_blind && !call.inbound && [ResourceType::Listener, ResourceType::Route].into_iter().any(is_changed) {
+        return Some(not_evaluated("its proxy changes, and what was recorded does not show which route it takes"));
+    }
+    (before.destinations != after.destinations && !after.destinations.is_empty()).then(|| {
+        let route = after.steps.iter().find(|step| step.stage() == Stage::Route && !step.resource.is_empty());
+        let text = format!("to {}, instead of {}", after.destinations.join(", "), before.destinations.join(", "));
+        (Effect::Rerouted, text, route.map(|step| step.resource.clone()).unwrap_or_default())
+    })
+}
+
+/// Sends a call to the proxy that has reported it.
+fn replay(proxies: &Proxies<'_>, xds: &ProxyXds, call: &ReportedCall) -> Explanation {
+    let mut walk = Walk::new(proxies, if call.lacks_details() { Known::Connection } else { Known::RequestLine });
+    walk.observed_cluster = Some(&*call.cluster).filter(|cluster| !cluster.is_empty());
+    let of_cluster = match ClusterName::parse(&call.cluster) {
+        Some(ClusterName::Outbound { port, host, .. }) => Some(format!("{host}:{port}")),
+        _ => None,
+    };
+    let named = [&call.destination, &call.authority].into_iter().find(|name| !name.is_empty()).cloned();
+    let request = match &*call.method {
+        "" => walk::request("GET", of_cluster.as_deref().unwrap_or("unknown"), "/").filter(|_| call.http),
+        "CONNECT" if !call.inbound => None,
+        method => walk::request(method, &call.authority, if call.path.is_empty() { "/" } else { &call.path }),
+    };
+    let port = u16::try_from(call.port).unwrap_or_default();
+    let client = Client {
+        identity: SpiffeId::parse(&call.principal).ok(),
+        uses_tls: call.tls || !call.server_name.is_empty(),
+        server_name: Some(call.server_name.clone()).filter(|name| !name.is_empty()),
+        ..Client::plaintext(walk.address)
+    };
+    let is_tcp_listener = || {
+        xds.listener(port, Direction::Outbound)
+            .and_then(|(_, one)| one.only_chain())
+            .is_some_and(|chain| chain.http().is_none())
+    };
+    match xds.proxy.role {
+        Role::Gateway if call.lacks_details() => walk.split(xds, &[(&call.cluster, 1, request)], ""),
+        Role::Gateway => walk.connect_to(xds, (port, Direction::Inbound), &client, request.as_ref()),
+        Role::Sidecar if call.inbound => walk.with_auto_mtls(xds, port, client, request.as_ref()),
+        Role::Sidecar if !call.http && named.is_none() && is_tcp_listener() => {
+            walk.connect_to(xds, (port, Direction::Outbound), &client, None);
+        }
+        Role::Sidecar => {
+            if let Some(authority) = named.or(of_cluster) {
+                walk.through_sidecar(xds, &authority, request.as_ref());
+            }
+        }
+    }
+    walk.explanation
+}
+
+fn affected(proxy: &Proxy, call: &ReportedCall, (effect, reason, resource): Finding) -> AffectedCall {
+    let own = display_name(proxy);
+    let client = SpiffeId::parse(&call.principal).ok();
+    let client =
+        client.as_ref().and_then(SpiffeId::account).map(|(namespace, account)| format!("{namespace}/{account}"));
+    let named = [&call.destination, &call.authority].into_iter().find(|name| !name.is_empty()).cloned();
+    let (from, to) = if call.inbound {
+        (client.unwrap_or_else(|| "(no identity)".to_owned()), own)
+    } else {
+        (own, named.unwrap_or_else(|| cluster_text(&call.cluster)))
+    };
+    let request = match (call.http, &*call.method) {
+        (false, _) | (_, "CONNECT") => "TCP".to_owned(),
+        (true, "") => "HTTP".to_owned(),
+        (true, method) => format!("{method} {}", call.path),
+    };
+    AffectedCall { effect: effect.into(), from, to, request, count: call.count, reason, resource }
+}
+
+/// Sums up equal findings. A callee's finding is dropped if the caller's proxy has led to the same.
+fn merge(findings: Vec<(Option<SpiffeId>, &ReportedCall, AffectedCall)>) -> Vec<AffectedCall> {
+    let shape = |call: &ReportedCall| {
+        let segments: Vec<_> = ReportedCall::segments(&call.path).map(Option::unwrap_or_default).collect();
+        (call.method.replace("CONNECT", ""), segments.join("/"))
+    };
+    let of_callers: BTreeSet<_> = findings
+        .iter()
+        .filter_map(|(caller, call, one)| Some((caller.as_ref()?.to_string(), shape(call), one.reason.clone())))
+        .collect();
+    let mut merged = BTreeMap::<_, AffectedCall>::new();
+    for (_, call, one) in findings {
+        // The reason of a denial or a failure names the callee. That of an unevaluated call does not.
+        let is_duplicate = || of_callers.contains(&(call.principal.clone(), shape(call), one.reason.clone()));
+        if call.inbound && one.effect() != Effect::NotEvaluated && is_duplicate() {
+            continue;
+        }
+        let key = (one.effect, one.from.clone(), one.to.clone(), shape(call), one.reason.clone());
+        merged.entry(key).and_modify(|sum| sum.count = sum.count.saturating_add(one.count)).or_insert(one);
+    }
+    merged.into_values().collect()
+}

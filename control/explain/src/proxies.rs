@@ -1,0 +1,151 @@
+//! The proxies on the path of a call, each with its xDS in the form that it runs.
+
+use std::{cell::RefCell, collections::HashMap, rc::Rc, sync::Arc};
+
+use config::{Compiled, EncodedResource, Proxy, ProxyConfig, ResourceType, Role};
+use proto::{
+    envoy::config::route::v3::{RouteConfiguration, VirtualHost},
+    mesh::{ObservedProxy, ProxyCalls, ProxyProperties},
+};
+use resources::kinds::workload_entry::{WorkloadEntry, is_internal_label};
+use types::{SpiffeId, TrustDomain};
+use xds::{ClusterConfig, Direction, Discovery, EndpointConfig, ListenerConfig, RouteTable, XdsError, unpack};
+
+/// Compiled proxies that are kept. Beyond that, they are compiled again.
+const CACHED_MAX: usize = 1000;
+
+/// One configuration, and the proxies that are connected to the cluster.
+pub(crate) struct Proxies<'a> {
+    pub(crate) compiled: &'a Compiled,
+    pub(crate) connected: Vec<Proxy>,
+    /// Their problems, and the endpoints that they avoid.
+    states: &'a [ObservedProxy],
+    by_id: RefCell<HashMap<String, Vec<Rc<ProxyXds>>>>,
+    /// Many proxies share a table. Each entry keeps its resource, whose address is the key.
+    tables: RefCell<HashMap<*const EncodedResource, Rc<Table>>>,
+}
+
+/// A proxy and its xDS.
+pub(crate) struct ProxyXds {
+    pub(crate) proxy: Proxy,
+    pub(crate) config: ProxyConfig,
+    /// Each with its encoded form.
+    pub(crate) listeners: Result<Vec<(Arc<EncodedResource>, ListenerConfig)>, XdsError>,
+}
+
+/// A route table of RDS.
+pub(crate) struct Table {
+    pub(crate) routes: RouteTable,
+    pub(crate) virtual_hosts: HashMap<String, Rc<VirtualHost>>,
+    _resource: Arc<EncodedResource>,
+}
+
+impl<'a> Proxies<'a> {
+    pub(crate) fn new(compiled: &'a Compiled, reported: &[ProxyCalls], states: &'a [ObservedProxy]) -> Self {
+        let connected = reported.iter().filter(|one| one.connected).filter_map(|one| one.proxy.clone());
+        let connected = connected.map(Proxy::from).collect();
+        Self { compiled, connected, states, by_id: RefCell::default(), tables: RefCell::default() }
+    }
+
+    pub(crate) fn xds(&self, proxy: &Proxy) -> Rc<ProxyXds> {
+        let proxy = proxy.clone().with_http_proxy();
+        let mut by_id = self.by_id.borrow_mut();
+        if let Some(cached) = by_id.get(&proxy.id).and_then(|all| all.iter().find(|one| one.proxy == proxy)) {
+            return cached.clone();
+        }
+        let config = self.compiled.for_proxy(&proxy, None);
+        let listener = |one: &Arc<EncodedResource>| Ok((one.clone(), ListenerConfig::compile(unpack(&one.body)?)?));
+        let listeners = config.resources(ResourceType::Listener).iter().map(listener).collect();
+        let xds = Rc::new(ProxyXds { proxy, config, listeners });
+        if by_id.len() >= CACHED_MAX {
+            by_id.clear();
+            self.tables.borrow_mut().clear();
+        }
+        by_id.entry(xds.proxy.id.clone()).or_default().push(xds.clone());
+        xds
+    }
+
+    pub(crate) fn table(&self, xds: &ProxyXds, name: &str) -> Result<Rc<Table>, XdsError> {
+        let resource = xds.config.resources(ResourceType::Route).get(name).ok_or(XdsError::Missing("route_config"))?;
+        let mut tables = self.tables.borrow_mut();
+        if let Some(table) = tables.get(&Arc::as_ptr(resource)) {
+            return Ok(table.clone());
+        }
+        let wire: RouteConfiguration = unpack(&resource.body)?;
+        let virtual_hosts = wire.virtual_hosts.iter().map(|host| (host.name.clone(), Rc::new(host.clone()))).collect();
+        let table = Table { routes: RouteTable::compile(wire, None)?, virtual_hosts, _resource: resource.clone() };
+        Ok(tables.entry(Arc::as_ptr(resource)).or_insert(Rc::new(table)).clone())
+    }
+
+    /// The proxy in front of a port of a workload: the connected one, or else what the workload's entry shows of it.
+    pub(crate) fn of_workload(&self, name: &str, namespace: &str, entry: &WorkloadEntry, port: u16) -> Proxy {
+        let is_it = |proxy: &&Proxy| {
+            let has_port = || ProxyProperties::from(*proxy).inbound.iter().any(|one| one.port == u32::from(port));
+            proxy.namespace == namespace
+                && proxy.service_account == entry.service_account
+                && workload_name(proxy).replace('.', "-") == name
+                && (proxy.role == Role::Gateway || proxy.pod.is_some() || has_port())
+        };
+        self.connected.iter().find(is_it).cloned().unwrap_or_else(|| {
+            let mut entry = entry.clone();
+            if !entry.ports.values().any(|own| *own == u32::from(port)) {
+                entry.ports.insert(String::new(), port.into());
+            }
+            Proxy::of_entry(name, namespace, &entry)
+        })
+    }
+
+    pub(crate) fn state(&self, proxy: &Proxy) -> Option<&'a ObservedProxy> {
+        self.states.iter().find(|one| one.state.as_ref().is_some_and(|state| state.id == proxy.id))
+    }
+}
+
+impl ProxyXds {
+    /// The listener that accepts connections to a port.
+    pub(crate) fn listener(&self, port: u16, direction: Direction) -> Option<&(Arc<EncodedResource>, ListenerConfig)> {
+        let is_gateway = self.proxy.role == Role::Gateway;
+        let mut all = self.listeners.iter().flatten().filter(|(_, one)| is_gateway || one.direction == direction);
+        all.clone().find(|(_, one)| one.address.port() == port).or_else(|| all.find(|(_, one)| one.use_original_dst))
+    }
+
+    /// A cluster, with the endpoints that xDS lists for it.
+    pub(crate) fn cluster(&self, name: &str) -> Result<Option<(ClusterConfig, Vec<EndpointConfig>)>, XdsError> {
+        let Some(resource) = self.config.resources(ResourceType::Cluster).get(name) else { return Ok(None) };
+        let cluster = ClusterConfig::compile(unpack(&resource.body)?)?;
+        let endpoints = match &cluster.discovery {
+            Discovery::Eds(name) => match self.config.resources(ResourceType::Endpoints).get(name) {
+                Some(assignment) => xds::endpoints(unpack(&assignment.body)?)?,
+                None => Vec::new(),
+            },
+            Discovery::Static(endpoints) => endpoints.to_vec(),
+            Discovery::Dns(_) | Discovery::DynamicForwardProxy(_) => Vec::new(),
+        };
+        Ok(Some((cluster, endpoints)))
+    }
+}
+
+/// `NAME` of the node ID `TYPE~IP~NAME.NAMESPACE~DOMAIN`.
+pub(crate) fn workload_name(proxy: &Proxy) -> &str {
+    let full = proxy.id.split('~').nth(2).unwrap_or_default();
+    full.rsplit_once('.').map_or(full, |(name, _)| name)
+}
+
+/// `NAMESPACE/APP VERSION`, which is the same for all replicas of a workload.
+pub(crate) fn display_name(proxy: &Proxy) -> String {
+    let app = proxy.labels.get("app").map_or_else(|| workload_name(proxy), String::as_str);
+    let version = proxy.labels.get("version").map(|version| format!(" {version}")).unwrap_or_default();
+    format!("{}/{app}{version}", proxy.namespace)
+}
+
+/// What the replicas of a workload have in common. They get the same routes and policies.
+pub(crate) fn replica_key(proxy: &Proxy) -> impl Ord + use<> {
+    let labels = proxy.labels.clone().into_iter().filter(|(label, _)| !is_internal_label(label));
+    let ports = ProxyProperties::from(proxy).inbound.into_iter().map(|port| port.target_port);
+    let account = (proxy.namespace.clone(), proxy.service_account.clone());
+    (proxy.role, account, labels.collect::<Vec<_>>(), ports.collect::<Vec<_>>())
+}
+
+/// `None` for a workload whose service account is not known.
+pub(crate) fn identity(proxy: &Proxy, trust_domain: &TrustDomain) -> Option<SpiffeId> {
+    SpiffeId::parse(&format!("spiffe://{trust_domain}/ns/{}/sa/{}", proxy.namespace, proxy.service_account)).ok()
+}

@@ -1,0 +1,180 @@
+//! Writes least-privilege `AuthorizationPolicy` resources from the observed calls.
+//!
+//! - Only a callee's own proxy is evidence, with the identity that it has verified by mutual TLS. So no report gets its sender into
+//!   the policy of another workload.
+//! - A path or method that a policy would read as a pattern is never written: the caller has chosen it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use config::{Compiled, Proxy, Role};
+use proto::mesh::{ProxyCalls, ReportedCall, SuggestRequest};
+use resources::{Kind, ROOT_NAMESPACE, kinds::gateway_api::GATEWAY_LABEL};
+use serde_json::json;
+use types::{SpiffeId, names::ClusterName, printable};
+
+use crate::proxies::{Proxies, display_name};
+
+type Labels = BTreeMap<String, String>;
+
+/// The calls of one caller to one port.
+#[derive(Default)]
+struct Operations {
+    /// By method.
+    paths: BTreeMap<String, BTreeSet<String>>,
+    /// Some are TCP, or have no recorded path.
+    has_others: bool,
+}
+
+/// The calls to the workloads of one Service, or to one gateway.
+#[derive(Default)]
+struct Callee {
+    is_gateway: bool,
+    /// By principal and port. The principal is empty for callers without one.
+    callers: BTreeMap<String, BTreeMap<u32, Operations>>,
+    notes: BTreeSet<String>,
+}
+
+/// YAML with one ALLOW policy for each callee, and the default deny. `notes`: comments for its head.
+pub fn suggest(compiled: &Compiled, request: &SuggestRequest, reported: &[ProxyCalls], notes: &[String]) -> String {
+    let mut lines: Vec<_> = notes.iter().map(|note| comment(note)).collect();
+    let mut callees = BTreeMap::<(String, String, Labels), Callee>::new();
+    let mut unselectable = BTreeSet::new();
+    for ProxyCalls { proxy, calls, .. } in reported {
+        let proxy = Proxy::from(proxy.clone().unwrap_or_default());
+        let is_gateway = proxy.role == Role::Gateway;
+        let mut calls = calls.iter().filter(|call| (call.inbound || is_gateway) && !call.rejected).peekable();
+        if calls.peek().is_none() || !["", &proxy.namespace].contains(&&*request.namespace) {
+            continue;
+        }
+        let Some((name, selector)) = selector(compiled, &proxy, &request.service) else {
+            unselectable.extend(request.service.is_empty().then(|| display_name(&proxy)));
+            continue;
+        };
+        let callee = callees.entry((proxy.namespace.clone(), name.clone(), selector)).or_default();
+        callee.is_gateway = is_gateway;
+        let mut existing = compiled.allow_policies_of(&proxy);
+        existing.retain(|policy| !policy.ends_with("/default-deny") && !policy.ends_with(&format!("/{name}-observed")));
+        callee.notes.extend(
+            existing.iter().map(|policy| format!("ALLOW policies add up: this one lifts the conditions of {policy}.")),
+        );
+        for call in calls {
+            // An Envoy gateway does not report the port, so all of its listeners count.
+            let ports = if call.port == 0 { listener_ports(compiled, &proxy) } else { vec![call.port] };
+            for port in ports {
+                callee.add(&ReportedCall { port, ..call.clone() }, request.paths);
+            }
+        }
+    }
+    lines.extend(unselectable.iter().map(|name| {
+        comment(&format!("{name} gets calls, but has neither a Service nor the label app: write its policy by hand."))
+    }));
+    if callees.is_empty() {
+        lines.push(comment("No calls were observed, so there is nothing to suggest."));
+        return lines.join("\n") + "\n";
+    }
+    for ((namespace, name, selector), callee) in &callees {
+        lines.push("---".to_owned());
+        lines.extend(callee.notes.iter().map(|note| comment(note)));
+        lines.push(header(&format!("{name}-observed"), namespace));
+        lines.push(format!("spec:\n  selector:\n    matchLabels: {}\n  action: ALLOW\n  rules:", json!(selector)));
+        callee.rules(request.paths, &mut lines);
+    }
+    if request.service.is_empty() {
+        let namespace = if request.namespace.is_empty() { ROOT_NAMESPACE } else { &request.namespace };
+        lines.push("---".to_owned());
+        lines.push(comment("Denies every call that no ALLOW policy matches."));
+        lines.push(header("default-deny", namespace) + "\nspec: {}");
+    }
+    lines.join("\n") + "\n"
+}
+
+/// The name and the selector of a proxy's policy. They come from its verified labels, never from its report.
+fn selector(compiled: &Compiled, proxy: &Proxy, service: &str) -> Option<(String, Labels)> {
+    let hosts = compiled.hosts_of(proxy).into_iter().filter(|host| host.id().kind == Kind::Service);
+    let hosts = hosts.filter(|host| service.is_empty() || host.id().name == service);
+    let labels = compiled.labels_of(proxy);
+    // The narrowest Service, so that a caller gains no access to other workloads.
+    let narrowest =
+        hosts.min_by_key(|host| (host.workloads().len(), labels.get("app") != Some(&host.id().name), &host.id().name));
+    let of_service = narrowest.and_then(|host| Some((host.id().name.clone(), host.selector()?.clone())));
+    let keys: &[&str] = if proxy.role == Role::Gateway { &[GATEWAY_LABEL, "istio", "app"] } else { &["app"] };
+    let (key, value) = match keys.iter().find_map(|key| labels.get_key_value(*key)) {
+        Some(label) if of_service.is_none() && service.is_empty() => label,
+        _ => return of_service,
+    };
+    Some((value.to_ascii_lowercase().replace('_', "-"), [(key.clone(), value.clone())].into()))
+}
+
+fn listener_ports(compiled: &Compiled, proxy: &Proxy) -> Vec<u32> {
+    let xds = Proxies::new(compiled, &[], &[]).xds(proxy);
+    xds.listeners.iter().flatten().map(|(_, listener)| listener.address.port().into()).collect()
+}
+
+impl Callee {
+    fn add(&mut self, call: &ReportedCall, with_paths: bool) {
+        let id = SpiffeId::parse(&call.principal).ok();
+        let principal = id.map(|id| id.to_string().trim_start_matches("spiffe://").to_owned()).unwrap_or_default();
+        let port = match ClusterName::parse(&call.cluster) {
+            Some(ClusterName::Inbound(port @ 1..)) => port.into(),
+            _ => call.port,
+        };
+        if principal.is_empty() && !self.is_gateway {
+            self.notes.insert(format!(
+                "WARNING: callers without an identity use port {port}, so a rule opens it to all plaintext. Give them a sidecar, and remove it."
+            ));
+        }
+        let is_pattern = |text: &str| text.contains(['*', '{', '}']);
+        if with_paths && (is_pattern(&call.method) || is_pattern(&call.path)) {
+            self.notes.insert(
+                "Requests with *, { or } in their path are left out: a policy would read them as patterns.".to_owned(),
+            );
+            return;
+        }
+        let operations = self.callers.entry(principal).or_default().entry(port).or_default();
+        if call.method.is_empty() || !call.path.starts_with('/') {
+            operations.has_others = true;
+            if with_paths && call.http {
+                self.notes.insert(format!("Not all paths on port {port} were recorded, so a rule allows any."));
+            }
+        } else {
+            let segments: Vec<_> = ReportedCall::segments(&call.path).map(|segment| segment.unwrap_or("{*}")).collect();
+            operations.paths.entry(call.method.clone()).or_default().insert(segments.join("/"));
+        }
+    }
+
+    /// Each port gets a rule of its own. As in Istio, a TCP port ignores a whole ALLOW rule if any of its operations is for HTTP.
+    fn rules(&self, with_paths: bool, lines: &mut Vec<String>) {
+        for (principal, ports) in &self.callers {
+            let from = match &**principal {
+                "" if self.is_gateway => "  - to:".to_owned(),
+                "" => "  - from:\n    - source: {notPrincipals: [\"*\"]}\n    to:".to_owned(),
+                _ => format!("  - from:\n    - source: {{principals: {}}}\n    to:", json!([principal])),
+            };
+            for (port, operations) in ports {
+                lines.push(from.clone());
+                let ports = format!("ports: [\"{port}\"]");
+                if !with_paths || operations.has_others {
+                    lines.push(format!("    - operation: {{{ports}}}"));
+                    continue;
+                }
+                for (method, paths) in &operations.paths {
+                    lines.push(format!(
+                        "    - operation: {{{ports}, methods: {}, paths: {}}}",
+                        json!([method]),
+                        json!(paths)
+                    ));
+                }
+            }
+        }
+    }
+}
+
+fn header(name: &str, namespace: &str) -> String {
+    let metadata = format!("metadata:\n  name: {}\n  namespace: {}", json!(name), json!(namespace));
+    format!("apiVersion: security.istio.io/v1\nkind: AuthorizationPolicy\n{metadata}")
+}
+
+/// A line break in a name would end the comment.
+fn comment(text: &str) -> String {
+    format!("# {}", printable(&text.replace(['\n', '\r'], " ")))
+}

@@ -1,0 +1,305 @@
+//! A gateway and a shop call `orders`, which has an HTTP port, a TCP port and an undeclared one.
+
+use config::{
+    Compiled, Snapshot,
+    testing::{istio, mesh, trust_domain, with},
+};
+use proto::mesh::{
+    ExplainRequest, ExplainStep, ProxyCalls, ProxyPort, ProxyProperties, ReportedCall, SuggestRequest,
+    affected_call::Effect, explain_step::Outcome,
+};
+
+use crate::{ExplainError, explain, plan, suggest};
+
+const SHOP: &str = "spiffe://cluster.local/ns/default/sa/shop";
+const ORDERS: &str = "orders.default.svc.cluster.local";
+
+fn service(name: &str, ports: &str) -> String {
+    format!(
+        "---\n{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {{selector: {{app: {name}}}, ports: [{ports}]}}}}\n"
+    )
+}
+
+fn security(kind: &str, name: &str, spec: &str) -> String {
+    istio(kind, name, spec).replace("networking.istio.io", "security.istio.io")
+}
+
+fn policy(spec: &str) -> String {
+    security("AuthorizationPolicy", "a", spec)
+}
+
+fn routes(http: &str) -> String {
+    istio("VirtualService", "orders", &format!("hosts: [orders], http: [{http}]"))
+}
+
+fn gateway_route(host: &str) -> String {
+    let http = format!("[{{route: [{{destination: {{host: {host}, port: {{number: 80}}}}}}]}}]");
+    istio("VirtualService", "edge", &format!("hosts: [shop.example], gateways: [edge], http: {http}"))
+}
+
+fn base() -> Snapshot {
+    let workload = "address: 10.0.0.7, serviceAccount: orders, ports: {http: 18080, tcp: 15432}, labels: {app: orders, version: v1, \
+        security.istio.io/tlsMode: istio, app-port.meshstore.io/http: '8080', app-port.meshstore.io/tcp: '5432'}";
+    let subsets = "[{name: v1, labels: {version: v1}}, {name: v2, labels: {version: v2}}]";
+    mesh(&[
+        service("orders", "{name: http, port: 80}, {name: tcp, port: 5432}, {name: other, port: 7000}"),
+        service("api", "{name: http, port: 8000}"),
+        istio("WorkloadEntry", "orders-1", workload),
+        istio("DestinationRule", "orders", &format!("host: orders, subsets: {subsets}")),
+        istio("Gateway", "edge", "selector: {istio: ingress}, servers: [{port: {number: 8080, name: http, protocol: HTTP}, hosts: ['*']}]"),
+        gateway_route("orders"),
+    ].concat())
+}
+
+fn compile(change: &str) -> Compiled {
+    Compiled::new(with(&base(), change), &trust_domain(), None)
+}
+
+/// The connected proxies, with the calls that they have seen.
+fn reported() -> Vec<ProxyCalls> {
+    let proxy = |name: &str, label: &str, ports: &[(&str, u32, u32)], calls| {
+        let gateway = label == "istio";
+        let port = |&(name, port, target_port): &(&str, u32, u32)| ProxyPort {
+            name: name.to_owned(),
+            port,
+            target_port,
+            ..Default::default()
+        };
+        let proxy = ProxyProperties {
+            id: format!("sidecar~10.0.0.7~{name}-1.default~"),
+            gateway,
+            namespace: "default".to_owned(),
+            service_account: name.to_owned(),
+            labels: [(label.to_owned(), name.to_owned()), ("version".to_owned(), "v1".to_owned())].into(),
+            inbound: ports.iter().map(port).collect(),
+            ..Default::default()
+        };
+        ProxyCalls { proxy: Some(proxy), connected: true, calls }
+    };
+    let tcp = ReportedCall { count: 3, ..Default::default() };
+    let http = |authority: &str| ReportedCall {
+        http: true,
+        method: "GET".to_owned(),
+        authority: authority.to_owned(),
+        path: "/orders/7".to_owned(),
+        cluster: format!("outbound|80||{ORDERS}"),
+        ..tcp.clone()
+    };
+    let inbound = |call: ReportedCall, account: &str, port, app: u16| ReportedCall {
+        inbound: true,
+        principal: SHOP.replace("shop", account),
+        tls: true,
+        port,
+        cluster: format!("inbound|{app}||"),
+        ..call
+    };
+    let database = ReportedCall {
+        destination: format!("{ORDERS}:5432"),
+        cluster: format!("outbound|5432||{ORDERS}"),
+        ..tcp.clone()
+    };
+    let received = vec![
+        inbound(http("orders"), "shop", 18080, 8080),
+        inbound(http("shop.example"), "ingress", 18080, 8080),
+        inbound(tcp.clone(), "shop", 15432, 5432),
+    ];
+    // The shop lies: it claims to be called as `orders`.
+    let claim = ReportedCall { principal: SHOP.replace("shop", "thief"), ..http("orders") };
+    vec![
+        proxy("shop", "app", &[], vec![claim, database]),
+        proxy("ingress", "istio", &[], vec![ReportedCall { port: 8080, ..http("shop.example") }]),
+        proxy("orders", "app", &[("http", 18080, 8080), ("tcp", 15432, 5432)], received),
+        proxy("api", "app", &[("http", 18081, 8080)], Vec::new()),
+    ]
+}
+
+/// `call`: `FROM TO`, and optionally a method and a path.
+fn steps(change: &str, call: &str) -> Result<Vec<ExplainStep>, ExplainError> {
+    let mut words = call.split(' ').map(|word| word.replace("outside", ""));
+    let [from, to, method, path] = std::array::from_fn(|_| words.next().unwrap_or_default());
+    explain(&compile(change), &ExplainRequest { from, to, method, path, ..Default::default() }, &reported(), &[])
+}
+
+/// The first failure with its resource and its fix; empty without one.
+fn failure(change: &str, call: &str) -> String {
+    let steps = steps(change, call).unwrap();
+    let failed = steps.iter().find(|step| step.outcome() == Outcome::Failed);
+    failed.map(|step| format!("{} | {} | {}", step.text, step.resource, step.fix)).unwrap_or_default()
+}
+
+#[test]
+fn typical_mistakes_are_named_with_their_fix() {
+    let deny_all = security("AuthorizationPolicy", "istio-system/deny-all", "");
+    let to_subset = |subset: &str| routes(&format!("{{route: [{{destination: {{host: orders, subset: {subset}}}}}]}}"));
+    let registry_only = istio("Sidecar", "default", "outboundTrafficPolicy: {mode: REGISTRY_ONLY}");
+    let strict = security("PeerAuthentication", "a", "mtls: {mode: STRICT}");
+    let plaintext = istio("DestinationRule", "orders", "host: orders, trafficPolicy: {tls: {mode: DISABLE}}");
+    let cases: [(&str, &str, &[&str]); 13] = [
+        (
+            &deny_all,
+            "outside shop.example",
+            &["default/ingress-1 v1 denies", "istio-system/deny-all", "also closes gateways"],
+        ),
+        (&deny_all, "outside default/ingress", &["also closes gateways"]),
+        (&to_subset("v2"), "shop orders GET /", &["subset v2 selects version=v2", "DestinationRule default/orders"]),
+        (&to_subset("v3"), "shop orders GET /", &["defines the subset v3", "VirtualService default/orders"]),
+        ("", "shop api", &["api-1 runs, but its application is not ready", "listens on port 8080"]),
+        ("", "shop api:8080", &["api has no port 8080", "it has port 8000", "call api:8000"]),
+        ("", "shop ordres", &["there is no Service ordres", "did you mean \"orders\""]),
+        (
+            &registry_only,
+            "shop example.com:443",
+            &["REGISTRY_ONLY", "Sidecar default/default", "ServiceEntry for example.com"],
+        ),
+        (
+            &gateway_route("orderss"),
+            "outside shop.example",
+            &["orderss.default.svc.cluster.local does not exist", "VirtualService default/edge", "did you mean"],
+        ),
+        (
+            &policy("rules: [{from: [{source: {serviceAccounts: [shopp]}}]}]"),
+            "shop orders:5432",
+            &["AuthorizationPolicy default/a", "cluster.local/ns/default/sa/shop"],
+        ),
+        (&strict, "outside orders:80", &["requires mTLS", "PeerAuthentication default/a"]),
+        (&(strict.clone() + &plaintext), "shop orders:80", &["requires mTLS"]),
+        ("", "outside other.example", &["no running gateway serves other.example"]),
+    ];
+    for (change, call, expected) in cases {
+        let found = failure(change, call);
+        assert!(expected.iter().all(|part| found.contains(part)), "{call}: {found}\n{:#?}", steps(change, call));
+    }
+    for call in [
+        "shop orders:80",
+        "shop orders:5432",
+        "shop example.com:443",
+        "outside shop.example",
+        "ingress orders:80",
+        "nobody orders:7000",
+    ] {
+        assert_eq!(failure("", call), "", "{call}");
+    }
+    assert_eq!(steps("", "shop orders"), Err(ExplainError::NoPort("orders".to_owned())));
+}
+
+#[test]
+fn each_port_gets_the_verdict_of_its_listener() {
+    let deny = |rule: &str| policy(&format!("action: DENY, rules: [{rule}]"));
+    let by_namespace = policy("rules: [{from: [{source: {namespaces: [default]}}]}]");
+    for (change, expected) in [
+        (deny("{to: [{operation: {ports: ['8080']}}]}"), [false, true, true]),
+        (deny("{to: [{operation: {ports: ['5432']}}]}"), [true, false, true]),
+        (deny("{when: [{key: destination.ip, values: [10.0.0.7]}]}"), [false, false, false]),
+        // As in Istio, a DENY rule loses its HTTP conditions on a TCP port, and so matches every connection.
+        (deny("{to: [{operation: {paths: [/admin]}}]}"), [true, false, false]),
+        (
+            security("RequestAuthentication", "a", "jwtRules: [{issuer: id, jwksUri: 'https://id.example/keys'}]"),
+            [true, true, false],
+        ),
+        (by_namespace.clone(), [true, true, true]),
+        (by_namespace + &security("PeerAuthentication", "a", "mtls: {mode: DISABLE}"), [false, false, false]),
+    ] {
+        let found = [80, 5432, 7000].map(|port| failure(&change, &format!("shop orders:{port}")).is_empty());
+        assert_eq!(found, expected, "{change}");
+    }
+}
+
+#[test]
+fn a_weighted_route_shows_each_destination_with_the_rewritten_path() {
+    let split = "{rewrite: {uri: /admin}, route: [{destination: {host: orders, subset: v1}, weight: 90}, {destination: {host: orders}, weight: 10}]}";
+    let change = routes(split) + &policy("action: DENY, rules: [{to: [{operation: {paths: [/admin]}}]}]");
+    let text = format!("{:?}", steps(&change, "shop orders GET /"));
+    assert!(
+        text.contains("subset v1 (90 %)") && text.contains(":80 (10 %)") && text.contains("denies it by rules[0]"),
+        "{text}"
+    );
+}
+
+fn effects(change: &str, reported: &[ProxyCalls]) -> Vec<(Effect, String)> {
+    let impact = plan(&compile(""), &compile(change), reported, &|| false);
+    impact
+        .calls
+        .iter()
+        .map(|call| {
+            (call.effect(), format!("{} {}", call.from.split(['/', ' ', '-']).nth(1).unwrap_or_default(), call.request))
+        })
+        .collect()
+}
+
+#[test]
+fn a_plan_names_the_calls_that_a_change_affects() {
+    use Effect::{Denied, Fails, NotEvaluated, Rerouted};
+    const GET: &str = "shop GET /orders/7";
+    let to = |subset: &str| format!("route: [{{destination: {{host: orders, subset: {subset}}}}}]");
+    let deny =
+        |rule: &str| policy(&format!("selector: {{matchLabels: {{app: orders}}}}, action: DENY, rules: [{rule}]"));
+    let of_shop = "from: [{source: {principals: [cluster.local/ns/default/sa/shop]}}]";
+    let cases: [(String, &[(Effect, &str)]); 9] = [
+        (service("other", "{port: 80}"), &[]),
+        (deny("{to: [{operation: {ports: ['5432']}}]}"), &[(Denied, "shop TCP")]),
+        (
+            deny(&format!("{{{of_shop}, to: [{{operation: {{ports: ['8080'], paths: ['/orders/*']}}}}]}}")),
+            &[(Denied, GET)],
+        ),
+        (
+            deny(
+                "{to: [{operation: {ports: ['8080'], paths: [/admin]}}], when: [{key: 'request.headers[x]', values: [y]}]}",
+            ),
+            &[],
+        ),
+        (
+            deny(&format!(
+                "{{{of_shop}, to: [{{operation: {{ports: ['8080']}}}}], when: [{{key: 'request.headers[x]', values: [y]}}]}}"
+            )),
+            &[(NotEvaluated, GET); 2],
+        ),
+        (routes(&format!("{{{}}}", to("v1"))), &[(Rerouted, GET)]),
+        (routes(&format!("{{{}}}", to("v2"))), &[(Fails, GET)]),
+        (
+            routes(&format!("{{match: [{{headers: {{x: {{exact: y}}}}}}], {}}}, {{{}}}", to("v2"), to("v1"))),
+            &[(NotEvaluated, GET)],
+        ),
+        (gateway_route("orderss"), &[(Fails, "ingress GET /orders/7")]),
+    ];
+    for (change, expected) in cases {
+        let expected: Vec<_> = expected.iter().map(|(effect, call)| (*effect, (*call).to_owned())).collect();
+        assert_eq!(effects(&change, &reported()), expected, "{change}");
+    }
+    let changed = plan(&compile(""), &compile(&deny("{}")), &reported(), &|| false).changed_proxies;
+    assert_eq!(changed, ["sidecar~10.0.0.7~orders-1.default~"]);
+    let late = plan(&compile(""), &compile(""), &reported(), &|| true);
+    assert!(
+        late.replayed == 0 && !late.calls.is_empty() && late.calls.iter().all(|call| call.effect() == NotEvaluated)
+    );
+}
+
+#[test]
+fn a_call_without_details_is_evaluated_only_where_they_do_not_matter() {
+    let mut reported = reported();
+    reported.retain(|one| one.calls.iter().any(|call| call.inbound));
+    reported[0].calls.truncate(1);
+    reported[0].calls[0].method.clear();
+    let deny = |operation: &str| policy(&format!("action: DENY, rules: [{{to: [{{operation: {{{operation}}}}}]}}]"));
+    assert_eq!(effects(&deny("ports: ['8080']"), &reported), [(Effect::Denied, "shop HTTP".to_owned())]);
+    assert_eq!(effects(&deny("paths: [/admin]"), &reported), [(Effect::NotEvaluated, "shop HTTP".to_owned())]);
+}
+
+#[test]
+fn suggested_policies_allow_the_observed_calls_and_no_others() {
+    for paths in [false, true] {
+        let yaml = suggest(&compile(""), &SuggestRequest { paths, ..Default::default() }, &reported(), &[]);
+        assert_eq!(config::testing::errors(&base(), &yaml), [], "{yaml}");
+        assert!(!yaml.contains("thief"), "{yaml}");
+        assert_eq!(effects(&yaml, &reported()), [], "{yaml}");
+        let calls = ["shop orders GET /orders/8", "shop orders POST /orders/8", "ingress orders:5432", "api orders:80"];
+        assert_eq!(calls.map(|call| failure(&yaml, call).is_empty()), [true, !paths, false, false], "{yaml}");
+    }
+}
+
+#[test]
+fn a_caller_cannot_put_a_wildcard_into_a_policy() {
+    let mut reported = reported();
+    reported[2].calls[0].path = "/*".to_owned();
+    let yaml = suggest(&compile(""), &SuggestRequest { paths: true, ..Default::default() }, &reported, &[]);
+    assert!(!failure(&yaml, "shop orders GET /admin").is_empty(), "{yaml}");
+}

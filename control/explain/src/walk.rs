@@ -1,0 +1,520 @@
+//! Follows a call through listeners and routes. `filters` and `endpoints` have the other steps.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    rc::Rc,
+    sync::Arc,
+};
+
+use config::{EncodedResource, Role};
+use http::{HeaderValue, Method, Request, header::HOST, request::Parts};
+use proto::{
+    envoy::config::route::v3::VirtualHost,
+    google::protobuf::Any,
+    mesh::{
+        ExplainStep,
+        explain_step::{Outcome, Stage},
+    },
+};
+use resources::{did_you_mean, kinds::service::Service};
+use types::{
+    SpiffeId,
+    names::{BLOCK_ALL_ROUTE, ClusterName, HTTP_PROXY_ROUTES, OTHER_PORTS_HOST},
+};
+use xds::{
+    Action, ConnectionInfo, Direction, DownstreamTls, FilterChain, Forward, HttpConfig, InspectedConnection, Known,
+    ListenerConfig, RequestView, Route, Routes, TerminalFilter, TransportProtocol, URI_BYTES_MAX, XdsError,
+    without_port,
+};
+
+use crate::proxies::{Proxies, ProxyXds, Table, display_name};
+
+/// The most proxies in a row on the path of a call, and on all of its branches. A routing loop ends there.
+const DEPTH_MAX: usize = 6;
+const HOPS_MAX: usize = 1000;
+
+/// The client of a listener.
+#[derive(Clone, Debug)]
+pub(crate) struct Client {
+    pub(crate) address: IpAddr,
+    /// Set if it uses the mesh's mutual TLS.
+    pub(crate) identity: Option<SpiffeId>,
+    pub(crate) uses_tls: bool,
+    pub(crate) server_name: Option<String>,
+}
+
+impl Client {
+    pub(crate) fn plaintext(address: IpAddr) -> Self {
+        Self { address, identity: None, uses_tls: false, server_name: None }
+    }
+
+    /// The filter chain that a listener chooses for it.
+    pub(crate) fn chain<'a>(&self, listener: &'a ListenerConfig, is_http: bool) -> Option<&'a Arc<FilterChain>> {
+        listener.chain(&InspectedConnection {
+            protocol: if self.uses_tls { TransportProtocol::Tls } else { TransportProtocol::Raw },
+            server_name: self.server_name.clone(),
+            application_protocols: is_http.then(|| "http/1.1".to_owned()).into_iter().collect(),
+        })
+    }
+}
+
+/// Configuration whose effect on a replayed call depends on what was not recorded. If it stays the same, so does its effect.
+#[derive(Debug, PartialEq)]
+pub(crate) enum Undecided {
+    Routes(Rc<VirtualHost>),
+    /// A listener, with the identity and the request target that it sees.
+    Filters(Any, Option<Arc<str>>, Option<String>),
+}
+
+/// What happens to a call.
+#[derive(Debug, Default)]
+pub(crate) struct Explanation {
+    pub(crate) steps: Vec<ExplainStep>,
+    /// The index of each failed step, and the cluster or workload at which it fails.
+    pub(crate) failures: Vec<(usize, String)>,
+    /// Where routes send it.
+    pub(crate) destinations: Vec<String>,
+    /// Whether it has passed the routes of its first proxy.
+    pub(crate) is_routed: bool,
+    pub(crate) undecided: Vec<Undecided>,
+}
+
+/// One call on its way.
+pub(crate) struct Walk<'a> {
+    pub(crate) proxies: &'a Proxies<'a>,
+    pub(crate) known: Known,
+    /// The cluster that the first proxy was seen to choose. It counts if the route is undecided.
+    pub(crate) observed_cluster: Option<&'a str>,
+    /// The address of the first caller.
+    pub(crate) address: IpAddr,
+    /// The host that the caller has named: the SNI, if it uses TLS itself.
+    pub(crate) host: String,
+    pub(crate) explanation: Explanation,
+    depth: usize,
+    hops: usize,
+}
+
+impl<'a> Walk<'a> {
+    pub(crate) fn new(proxies: &'a Proxies<'a>, known: Known) -> Self {
+        Self {
+            proxies,
+            known,
+            observed_cluster: None,
+            address: Ipv4Addr::UNSPECIFIED.into(),
+            host: String::new(),
+            explanation: Explanation::default(),
+            depth: 0,
+            hops: 0,
+        }
+    }
+
+    pub(crate) fn step(&mut self, stage: Stage, outcome: Outcome, text: String, resource: String) {
+        let step = ExplainStep { stage: stage.into(), outcome: outcome.into(), text, resource, fix: String::new() };
+        self.explanation.steps.push(step);
+    }
+
+    /// `at`: the cluster or workload, by which two walks are compared.
+    pub(crate) fn fail(&mut self, stage: Stage, at: &str, text: String, resource: String, fix: String) {
+        self.explanation.failures.push((self.explanation.steps.len(), at.to_owned()));
+        self.explanation.steps.push(ExplainStep {
+            stage: stage.into(),
+            outcome: Outcome::Failed.into(),
+            text,
+            resource,
+            fix,
+        });
+    }
+
+    pub(crate) fn rejected(&mut self, xds: &ProxyXds, error: &XdsError) {
+        let name = display_name(&xds.proxy);
+        let text = format!("the proxy of {name} rejects its configuration: {error}");
+        self.fail(Stage::Route, &name, text, String::new(), "see 'meshstore mesh status'".to_owned());
+    }
+
+    /// A workload calls `authority` through its sidecar. A connection has no `request`, and gets the route of CONNECT.
+    pub(crate) fn through_sidecar(&mut self, xds: &ProxyXds, authority: &str, request: Option<&Parts>) {
+        without_port(authority).clone_into(&mut self.host);
+        let table = match self.proxies.table(xds, HTTP_PROXY_ROUTES) {
+            Ok(table) => table,
+            Err(error) => return self.rejected(xds, &error),
+        };
+        // On a TCP port, the proxy does not parse HTTP.
+        let routed = request.filter(|_| table.routes.has_requests(authority));
+        let head = routed.cloned().unwrap_or_else(|| connect(authority));
+        let connection = ConnectionInfo::plaintext((self.address, 0).into(), (Ipv4Addr::LOCALHOST, 0).into());
+        let view = RequestView::new(&head, &connection);
+        let route = table.routes.route_to(authority, &view).cloned();
+        if !self.name(xds, &table, authority, route.as_deref()) {
+            return;
+        }
+        if routed.is_some() && self.follow_observed(xds, &table, authority, &head, &connection) {
+            return;
+        }
+        self.route(xds, route.as_deref(), routed.map(|_| head), request);
+    }
+
+    /// The step for the name that a workload calls. False if it fails.
+    fn name(&mut self, xds: &ProxyXds, table: &Table, authority: &str, route: Option<&Route>) -> bool {
+        let compiled = self.proxies.compiled;
+        let name = without_port(authority);
+        let host = compiled.find_host(name, &xds.proxy.namespace);
+        let declared_by = host.map(|host| host.id().to_string()).unwrap_or_default();
+        let virtual_host = table.routes.virtual_host_name(authority).unwrap_or_default();
+        let is_blocked = route.is_some_and(|route| &*route.name == BLOCK_ALL_ROUTE);
+        let is_unknown = table.virtual_hosts.get(virtual_host).is_none_or(|host| host.domains == ["*"]);
+        // No DNS server outside the mesh knows a single label.
+        let is_short = !name.contains(['.', ':']) && name != "localhost" && self.known == Known::Everything;
+        if !(is_blocked || is_unknown && is_short) {
+            let text = match host {
+                _ if is_unknown && host.is_none() => format!("{authority} is not in the service registry"),
+                _ if is_unknown => format!("{authority} is not among the hosts and ports of this sidecar"),
+                _ => format!("{authority} is {virtual_host}"),
+            };
+            self.step(Stage::Name, Outcome::Ok, text, declared_by);
+            return true;
+        }
+        let sidecar = compiled.sidecar_resource_of(&xds.proxy).map(ToString::to_string);
+        let port = authority.get(name.len() + 1..).and_then(|port| port.parse().ok());
+        let (text, resource, fix) = match host.map(|host| (host, host.ports())) {
+            Some((_, ports))
+                if virtual_host == OTHER_PORTS_HOST
+                    || !ports.iter().any(|(own, _)| Some(*own) == port) && port.is_some() =>
+            {
+                let all: Vec<_> = ports.iter().map(|(port, _)| port.to_string()).collect();
+                let text = format!(
+                    "{name} has no port {} for this caller: it has port {}",
+                    port.unwrap_or(80),
+                    all.join(", ")
+                );
+                (
+                    text,
+                    declared_by,
+                    format!("call {name}:{}, or add the port", all.first().map_or("PORT", String::as_str)),
+                )
+            }
+            Some((host, _)) => {
+                let text = format!("the sidecar of {} does not import {}", display_name(&xds.proxy), host.name());
+                (text, sidecar.unwrap_or(declared_by), "add the host to egress.hosts of the Sidecar".to_owned())
+            }
+            None if is_short || !table.routes.allows_any() && !name.contains('.') || name.contains(".svc") => (
+                format!("there is no Service {name} that {} can see", xds.proxy.namespace),
+                String::new(),
+                self.similar(name),
+            ),
+            None => (
+                format!("{name} is not in the service registry, and the outbound traffic policy is REGISTRY_ONLY"),
+                sidecar.unwrap_or_else(|| "MeshConfig".to_owned()),
+                format!("add a ServiceEntry for {name}"),
+            ),
+        };
+        self.fail(Stage::Name, "", text, resource, fix);
+        false
+    }
+
+    /// The fix for a host that does not exist.
+    pub(crate) fn similar(&self, host: &str) -> String {
+        let name = host.split('.').next().unwrap_or(host);
+        let services = || self.proxies.compiled.snapshot.all::<Service>().map(|(stored, _)| stored.id());
+        if let Some(other) = services().find(|id| id.name == name) {
+            return format!("use {name}.{}, and check the exportTo of {other}", other.namespace);
+        }
+        let similar = did_you_mean(name, services().map(|id| id.name.as_str()));
+        if similar.is_empty() { "create the Service, or a ServiceEntry".to_owned() } else { similar }
+    }
+
+    /// If the route of a replayed request is undecided, records that. True if the request was sent where it was seen to go.
+    fn follow_observed(
+        &mut self,
+        xds: &ProxyXds,
+        table: &Table,
+        authority: &str,
+        head: &Parts,
+        connection: &ConnectionInfo,
+    ) -> bool {
+        let observed = self.observed_cluster.take();
+        let view = RequestView::new(head, connection);
+        if self.known == Known::Everything || !table.routes.is_undecided(authority, &view, self.known) {
+            return false;
+        }
+        let host = table.routes.virtual_host_name(authority).and_then(|name| table.virtual_hosts.get(name));
+        self.explanation.undecided.extend(host.cloned().map(Undecided::Routes));
+        self.explanation.is_routed = true;
+        if let Some(cluster) = observed {
+            self.split(xds, &[(cluster, 1, Some(head.clone()))], "");
+        }
+        observed.is_some()
+    }
+
+    /// A client connects to a port of a proxy: of a gateway, of a callee's sidecar, or to an outbound TCP port of its own sidecar.
+    pub(crate) fn connect_to(
+        &mut self,
+        xds: &ProxyXds,
+        port: (u16, Direction),
+        client: &Client,
+        request: Option<&Parts>,
+    ) {
+        let name = display_name(&xds.proxy);
+        self.hops += 1;
+        if self.depth >= DEPTH_MAX || self.hops > HOPS_MAX {
+            let text = format!("the call passes too many proxies, the last being {name}");
+            return self.fail(Stage::Route, &name, text, String::new(), "remove the routing loop".to_owned());
+        }
+        if let Err(error) = &xds.listeners {
+            return self.rejected(xds, error);
+        }
+        let Some((resource, listener)) = xds.listener(port.0, port.1) else {
+            let text = format!("the proxy of {name} does not listen on port {}", port.0);
+            let fix = "check the targetPort of the Service, and the ports of the workload or the Gateway".to_owned();
+            return self.fail(Stage::Endpoints, &name, text, String::new(), fix);
+        };
+        let chain = client.chain(listener.for_port(port.0), request.is_some());
+        let is_own = xds.proxy.role == Role::Sidecar && port.1 == Direction::Outbound;
+        let Some(chain) = chain.filter(|_| is_own).or_else(|| self.handshake(xds, chain, client)) else { return };
+        let address = xds.proxy.id.split('~').nth(1).and_then(|address| address.parse().ok());
+        let connection = ConnectionInfo {
+            peer_address: (client.address, 0).into(),
+            local_address: (address.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED)), port.0).into(),
+            peer_identity: client.identity.as_ref().map(|id| id.to_string().into()),
+            certificate: None,
+            tls: chain.tls.is_some(),
+            server_name: client.server_name.as_deref().map(Into::into),
+        };
+        self.depth += 1;
+        self.serve(xds, (resource, chain), &connection, request, is_own);
+        self.depth -= 1;
+    }
+
+    /// The step for TLS. Returns the chain if it accepts the client.
+    fn handshake<'c>(
+        &mut self,
+        xds: &ProxyXds,
+        chain: Option<&'c Arc<FilterChain>>,
+        client: &Client,
+    ) -> Option<&'c Arc<FilterChain>> {
+        let name = display_name(&xds.proxy);
+        let is_gateway = xds.proxy.role == Role::Gateway;
+        let accepted = match (chain.map(|chain| &chain.tls), &client.identity) {
+            (Some(Some(DownstreamTls::Mesh { peers, .. })), Some(id)) if peers.accept(id) => {
+                Ok((Outcome::Ok, format!("{name} accepts mTLS from {id}")))
+            }
+            (Some(Some(DownstreamTls::Edge(edge))), None) if client.uses_tls => Ok(match edge.clients {
+                Some(_) => {
+                    (Outcome::Undecided, format!("{name} terminates TLS, and verifies the client's certificate"))
+                }
+                None => (Outcome::Ok, format!("{name} terminates TLS")),
+            }),
+            (Some(None), None) if client.uses_tls => Ok((Outcome::Ok, format!("{name} passes TLS through"))),
+            (Some(None), None) => Ok((Outcome::Ok, format!("{name} accepts plaintext, so the caller has no identity"))),
+            _ if is_gateway => Err((
+                format!("no server of the gateway {name} accepts this transport and SNI on this port"),
+                "check the hosts and the tls of the Gateway, and that its Secret exists",
+            )),
+            (_, Some(id)) => Err((
+                format!("{name} does not accept mTLS from {id}"),
+                "remove ISTIO_MUTUAL from the DestinationRule, or DISABLE from the PeerAuthentication",
+            )),
+            (_, None) => Err((
+                format!("{name} requires mTLS (STRICT), and the caller does not use it"),
+                "give the caller a sidecar, remove the tls of its DestinationRule, or make the port PERMISSIVE",
+            )),
+        };
+        let resource = if is_gateway { String::new() } else { self.peer_authentications(xds) };
+        match accepted {
+            Ok((outcome, text)) => {
+                self.step(Stage::Tls, outcome, text, resource);
+                chain
+            }
+            Err((text, fix)) => {
+                self.fail(Stage::Tls, &name, text, resource, fix.to_owned());
+                None
+            }
+        }
+    }
+
+    /// The filters of a chain, and what its terminal filter does.
+    fn serve(
+        &mut self,
+        xds: &ProxyXds,
+        (resource, chain): (&EncodedResource, &FilterChain),
+        connection: &ConnectionInfo,
+        request: Option<&Parts>,
+        is_own: bool,
+    ) {
+        let verdict = xds::connection_verdict(chain, connection, self.known);
+        if verdict.is_undecided {
+            let identity = connection.peer_identity.clone();
+            self.explanation.undecided.push(Undecided::Filters(resource.body.clone(), identity, None));
+        }
+        let has_filters = !chain.filters.is_empty() || chain.http().is_none() && !is_own;
+        if has_filters && !self.filters(xds, &verdict, connection) {
+            return;
+        }
+        match (&chain.terminal, request) {
+            (TerminalFilter::Tcp(config), _) => {
+                let clusters = config.weights().into_iter().map(|(name, weight)| (&**name, weight, request.cloned()));
+                self.split(xds, &clusters.collect::<Vec<_>>(), "");
+            }
+            (TerminalFilter::Http(config), Some(head)) => {
+                self.serve_http(xds, (resource, config), connection, head.clone())
+            }
+            (TerminalFilter::Http(_), None) => {
+                let name = display_name(&xds.proxy);
+                let text = format!("{name} expects HTTP on this port, and the caller opens a TCP connection");
+                self.fail(Stage::Route, &name, text, String::new(), "declare the port as TCP".to_owned());
+            }
+        }
+    }
+
+    fn serve_http(
+        &mut self,
+        xds: &ProxyXds,
+        (resource, config): (&EncodedResource, &HttpConfig),
+        connection: &ConnectionInfo,
+        mut head: Parts,
+    ) {
+        if let Err(error) = xds::normalize(&mut head, config.request_rules(URI_BYTES_MAX)) {
+            let name = display_name(&xds.proxy);
+            return self.fail(
+                Stage::Route,
+                &name,
+                format!("{name} rejects the request: {error}"),
+                String::new(),
+                String::new(),
+            );
+        }
+        let rds;
+        let (routes, table) = match &config.routes {
+            Routes::Inline(routes) => (&**routes, None),
+            Routes::Rds(name) => {
+                rds = match self.proxies.table(xds, name) {
+                    Ok(table) => table,
+                    Err(error) => return self.rejected(xds, &error),
+                };
+                (&rds.routes, Some(&*rds))
+            }
+        };
+        let authority = RequestView::new(&head, connection).authority.to_owned();
+        let verdict = xds::request_verdict(config, (routes, &authority), &mut head, connection, self.known);
+        if verdict.is_undecided {
+            let target = Some(format!("{authority}{}", head.uri));
+            let filters = Undecided::Filters(resource.body.clone(), connection.peer_identity.clone(), target);
+            self.explanation.undecided.push(filters);
+        }
+        if !self.filters(xds, &verdict, connection)
+            || table.is_some_and(|table| self.follow_observed(xds, table, &authority, &head, connection))
+        {
+            return;
+        }
+        // What one proxy has verified, the next one does not know.
+        head.extensions.clear();
+        self.route(xds, verdict.route.as_deref(), Some(head), None);
+    }
+
+    /// The step for a route. `head`: the request that it has matched. A connection has none, but may carry a `tunnelled` one.
+    fn route(&mut self, xds: &ProxyXds, route: Option<&Route>, head: Option<Parts>, tunnelled: Option<&Parts>) {
+        let compiled = self.proxies.compiled;
+        let name = display_name(&xds.proxy);
+        let of_host = || {
+            let host = compiled.find_host(&self.host, &xds.proxy.namespace).filter(|_| xds.proxy.role == Role::Sidecar);
+            Some(compiled.virtual_service_of(host?.name(), &xds.proxy.namespace)?.to_string())
+        };
+        let Some(route) = route else {
+            let call = head.map_or_else(|| "the connection".to_owned(), |head| request_text(&head));
+            let resource = of_host().unwrap_or_default();
+            let fix = "add a route for it, or one without a match at the end".to_owned();
+            return self.fail(Stage::Route, &name, format!("no route of {name} matches {call}: 404"), resource, fix);
+        };
+        let source = route.source.as_deref().map(str::to_owned);
+        let resource = source.or_else(|| of_host().filter(|_| head.is_none())).unwrap_or_default();
+        let label = if route.name.is_empty() { "a route".to_owned() } else { format!("the route {:?}", route.name) };
+        let status = match &route.action {
+            Action::Forward(forward) => {
+                let clusters = forward_to(route, forward, head.as_ref(), tunnelled);
+                if !is_inbound(&clusters) {
+                    let timeout =
+                        forward.timeout.map(|limit| format!(", with a timeout of {limit:?}")).unwrap_or_default();
+                    self.step(
+                        Stage::Route,
+                        Outcome::Ok,
+                        format!("{label} of {name} matches{timeout}"),
+                        resource.clone(),
+                    );
+                }
+                return self.split(xds, &clusters, &resource);
+            }
+            Action::Redirect(redirect) => redirect.status,
+            Action::DirectResponse(response) => response.status,
+        };
+        let text = format!("{label} of {name} responds with status {}", status.as_u16());
+        self.explanation.is_routed = true;
+        if status.is_client_error() || status.is_server_error() {
+            self.fail(Stage::Route, &name, text, resource, "check the route and its backends".to_owned());
+        } else {
+            self.explanation.destinations.push(format!("status {}", status.as_u16()));
+            self.step(Stage::Route, Outcome::Ok, text, resource);
+        }
+    }
+
+    /// Follows each cluster of a route. `resource`: the source of the route.
+    pub(crate) fn split(&mut self, xds: &ProxyXds, clusters: &[(&str, u64, Option<Parts>)], resource: &str) {
+        self.explanation.is_routed = true;
+        self.observed_cluster = None;
+        if is_inbound(clusters) {
+            return;
+        }
+        let total: u64 = clusters.iter().map(|(_, weight, _)| weight).sum();
+        for (cluster, weight, request) in clusters {
+            let percent = (clusters.len() > 1).then(|| weight * 100 / total);
+            self.cluster(xds, (cluster, percent), request.as_ref(), resource);
+        }
+    }
+}
+
+/// Whether the call has arrived: it goes to the proxy's own workload.
+fn is_inbound(clusters: &[(&str, u64, Option<Parts>)]) -> bool {
+    clusters.iter().all(|(name, ..)| matches!(ClusterName::parse(name), Some(ClusterName::Inbound(_))))
+}
+
+/// The clusters of a route, each with its weight and the request as the route changes it.
+fn forward_to<'r>(
+    route: &Route,
+    forward: &'r Forward,
+    head: Option<&Parts>,
+    tunnelled: Option<&Parts>,
+) -> Vec<(&'r str, u64, Option<Parts>)> {
+    let one = |(entry, weight): (&'r xds::ClusterEntry, u64)| {
+        let rewritten = head.cloned().map(|mut head| {
+            entry.request.apply(&mut head.headers);
+            route.request.apply(&mut head.headers);
+            let hosts = [entry.host.as_ref(), forward.host.as_ref(), entry.request.host(), route.request.host()];
+            if let Some(host) = hosts.into_iter().flatten().next() {
+                head.headers.insert(HOST, host.clone());
+            }
+            let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+            let path = forward.path.as_ref().and_then(|rewrite| rewrite.apply(head.uri.path()).ok());
+            if let Some(uri) = path.and_then(|path| format!("{path}{query}").parse().ok()) {
+                head.uri = uri;
+            }
+            head
+        });
+        (&*entry.cluster, weight, rewritten.or_else(|| tunnelled.cloned()))
+    };
+    forward.weights().into_iter().map(one).collect()
+}
+
+/// `None` if a part is malformed.
+pub(crate) fn request(method: &str, authority: &str, target: &str) -> Option<Parts> {
+    Some(Request::builder().method(method).uri(target).header(HOST, authority).body(()).ok()?.into_parts().0)
+}
+
+fn connect(authority: &str) -> Parts {
+    let (mut head, ()) = Request::new(()).into_parts();
+    head.method = Method::CONNECT;
+    head.headers.extend(HeaderValue::try_from(authority).map(|host| (HOST, host)));
+    head
+}
+
+fn request_text(head: &Parts) -> String {
+    let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    format!("{} {host}{}", head.method, head.uri.path())
+}

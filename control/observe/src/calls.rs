@@ -1,0 +1,220 @@
+//! The distinct calls that the proxies of this member have reported in the last hours.
+//!
+//! - A report is untrusted input. Its calls are kept with the verified properties of the proxy that has sent it.
+//! - No call is evicted before it expires, so one workload cannot remove the calls of others. A call beyond the limit of its edge
+//!   is kept without details. One beyond the limit of its account or of the member is only counted.
+
+use std::{
+    collections::{BTreeMap, HashMap, VecDeque},
+    hash::{BuildHasher, RandomState},
+    sync::Arc,
+};
+
+use config::Proxy;
+use proto::mesh::{CallsResponse, ProxyCalls, ReportedCall};
+use resources::kinds::workload_entry::is_internal_label;
+use types::{SpiffeId, names::ClusterName};
+
+/// How long a call is kept, in seconds: as long as the history of traffic.
+const RETENTION: u64 = 6 * 60 * 60;
+/// The resolution of the counts, in seconds.
+const BUCKET: u64 = 5 * 60;
+/// The calls with details of one edge.
+const EDGE_CALLS_MAX: usize = 256;
+
+/// Counts by the start of their bucket.
+#[derive(Default)]
+struct Counts(VecDeque<(u64, u64)>);
+
+impl Counts {
+    fn add(&mut self, count: u64, now: u64) {
+        match self.0.back_mut() {
+            Some((start, sum)) if now < *start + BUCKET => *sum = sum.saturating_add(count),
+            _ => self.0.push_back((now - now % BUCKET, count)),
+        }
+        while self.0.front().is_some_and(|(start, _)| start + BUCKET + RETENTION < now) {
+            self.0.pop_front();
+        }
+    }
+
+    fn since(&self, from: u64) -> u64 {
+        self.0.iter().filter(|(start, _)| start + BUCKET > from).fold(0, |sum, (_, count)| sum.saturating_add(*count))
+    }
+}
+
+struct Entry {
+    /// The proxy that has sent `call`, whose port may differ from that of other replicas.
+    proxy: Arc<Proxy>,
+    call: ReportedCall,
+    edge: u64,
+    last_seen: u64,
+    counts: Counts,
+}
+
+/// The calls that count against one service account or joined host.
+#[derive(Default)]
+struct Account {
+    entries: HashMap<u64, Entry>,
+    edge_sizes: HashMap<u64, usize>,
+}
+
+/// The calls of one member. Times are seconds of Unix time.
+pub(crate) struct Calls {
+    max: usize,
+    account_max: usize,
+    hasher: RandomState,
+    accounts: HashMap<SpiffeId, Account>,
+    len: usize,
+    dropped: Counts,
+    started: u64,
+    last_expiry: u64,
+}
+
+impl Calls {
+    pub(crate) fn new(max: usize, account_max: usize, now: u64) -> Self {
+        let hasher = RandomState::new();
+        Self {
+            max,
+            account_max,
+            hasher,
+            accounts: HashMap::new(),
+            len: 0,
+            dropped: Counts::default(),
+            started: now,
+            last_expiry: now,
+        }
+    }
+
+    /// Counts calls that cannot be kept.
+    pub(crate) fn add_dropped(&mut self, count: u64, now: u64) {
+        self.dropped.add(count, now);
+    }
+
+    /// Adds the calls of a report, against the limits of `quota_identity`.
+    pub(crate) fn add(&mut self, quota_identity: &SpiffeId, proxy: &Arc<Proxy>, calls: Vec<ReportedCall>, now: u64) {
+        self.expire(now);
+        let labels: Vec<_> = proxy.labels.iter().filter(|(label, _)| !is_internal_label(label)).collect();
+        let workload = self.hasher.hash_one((&proxy.namespace, &proxy.service_account, labels));
+        let account = self.accounts.entry(quota_identity.clone()).or_default();
+        for mut call in calls {
+            let count = std::mem::take(&mut call.count);
+            let ReportedCall { principal, server_name, cluster, destination, method, authority, path, .. } = &call;
+            let texts = [principal, server_name, cluster, destination, method, authority, path];
+            let is_short = texts.iter().all(|text| text.len() <= ReportedCall::TEXT_BYTES_MAX);
+            // Replicas on one host listen on different ports, in front of the same port of the application.
+            let port =
+                if matches!(ClusterName::parse(cluster), Some(ClusterName::Inbound(1..))) { 0 } else { call.port };
+            let edge = self.hasher.hash_one((
+                workload,
+                call.inbound,
+                principal,
+                cluster,
+                port,
+                call.tls,
+                call.http,
+                call.rejected,
+            ));
+            let segments: Vec<_> = ReportedCall::segments(path).collect();
+            let mut key = self.hasher.hash_one((edge, server_name, destination, method, authority, segments));
+            if !account.entries.contains_key(&key)
+                && account.edge_sizes.get(&edge).is_some_and(|size| *size >= EDGE_CALLS_MAX)
+            {
+                key = edge;
+                for text in [
+                    &mut call.server_name,
+                    &mut call.destination,
+                    &mut call.method,
+                    &mut call.authority,
+                    &mut call.path,
+                ] {
+                    *text = String::new();
+                }
+            }
+            let is_new = !account.entries.contains_key(&key);
+            if is_new && (!is_short || self.len >= self.max || account.entries.len() >= self.account_max) {
+                self.dropped.add(count.max(1), now);
+                continue;
+            }
+            if is_new {
+                self.len += 1;
+                *account.edge_sizes.entry(edge).or_default() += 1;
+            }
+            let new = || Entry { proxy: proxy.clone(), call, edge, last_seen: now, counts: Counts::default() };
+            let entry = account.entries.entry(key).or_insert_with(new);
+            entry.last_seen = now;
+            entry.counts.add(count, now);
+        }
+    }
+
+    fn expire(&mut self, now: u64) {
+        if now < self.last_expiry + BUCKET {
+            return;
+        }
+        self.last_expiry = now;
+        self.accounts.retain(|_, Account { entries, edge_sizes }| {
+            entries.retain(|_, entry| entry.last_seen + RETENTION > now);
+            edge_sizes.clear();
+            for entry in entries.values() {
+                *edge_sizes.entry(entry.edge).or_default() += 1;
+            }
+            !entries.is_empty()
+        });
+        self.len = self.accounts.values().map(|account| account.entries.len()).sum();
+    }
+
+    /// The `connected` proxies, and the calls that began or were open in the last `seconds`. 0 selects none.
+    pub(crate) fn query(&self, connected: &[Arc<Proxy>], seconds: u64, now: u64) -> CallsResponse {
+        let from = now.saturating_sub(seconds);
+        let new = |proxy: &Proxy, connected| ProxyCalls { proxy: Some(proxy.into()), connected, calls: Vec::new() };
+        let mut proxies: BTreeMap<_, _> =
+            connected.iter().map(|proxy| (Arc::as_ptr(proxy), new(proxy, true))).collect();
+        let entries = self.accounts.values().flat_map(|account| account.entries.values());
+        for Entry { proxy, call, counts, .. } in entries.filter(|entry| seconds > 0 && entry.last_seen >= from) {
+            let calls = &mut proxies.entry(Arc::as_ptr(proxy)).or_insert_with(|| new(proxy, false)).calls;
+            // A connection that was opened before the time range counts, too.
+            calls.push(ReportedCall { count: counts.since(from).max(1), ..call.clone() });
+        }
+        let recorded_seconds = now.saturating_sub(self.started).min(RETENTION);
+        CallsResponse { proxies: proxies.into_values().collect(), dropped: self.dropped.since(from), recorded_seconds }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::mesh::ProxyProperties;
+
+    use super::*;
+
+    fn add(calls: &mut Calls, account: &str, paths: impl Iterator<Item = String>, now: u64) {
+        let proxy = Arc::new(ProxyProperties { service_account: account.to_owned(), ..Default::default() }.into());
+        let call = |path| ReportedCall { http: true, method: "GET".to_owned(), path, count: 1, ..Default::default() };
+        let id = SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{account}")).unwrap();
+        calls.add(&id, &proxy, paths.map(call).collect(), now);
+    }
+
+    fn paths(calls: &Calls, seconds: u64, now: u64) -> BTreeMap<String, u64> {
+        let all = calls.query(&[], seconds, now).proxies.into_iter().flat_map(|proxy| proxy.calls);
+        all.map(|call| (call.path, call.count)).collect()
+    }
+
+    #[test]
+    fn a_flood_evicts_nothing_and_is_counted() {
+        for (account_max, kept, without_details, dropped) in [(10, 10, None, 290), (1000, 257, Some(44), 0)] {
+            let mut calls = Calls::new(2000, account_max, 0);
+            add(&mut calls, "a", ["/a/1", "/a/2"].map(str::to_owned).into_iter(), 1);
+            add(&mut calls, "b", (0..300).map(|index| format!("/b{index}")), 2);
+            let found = paths(&calls, 60, 3);
+            assert_eq!((found.len(), found["/a/1"], found.get("").copied()), (kept + 1, 2, without_details));
+            assert_eq!(calls.query(&[], 60, 3).dropped, dropped);
+        }
+    }
+
+    #[test]
+    fn calls_leave_the_time_range_and_expire() {
+        let mut calls = Calls::new(1, 1, 0);
+        add(&mut calls, "a", std::iter::once("/a".to_owned()), 1);
+        assert_eq!([60, 600].map(|seconds| paths(&calls, seconds, 100).len()), [0, 1]);
+        add(&mut calls, "b", std::iter::once("/b".to_owned()), RETENTION + 2);
+        assert!(paths(&calls, 60, RETENTION + 2).contains_key("/b"));
+    }
+}

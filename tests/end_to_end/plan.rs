@@ -1,0 +1,116 @@
+//! `mesh plan`, `mesh explain` and `mesh policy suggest` agree with what real traffic then does.
+
+use std::net::SocketAddr;
+
+use harness::{Mesh, eventually, free_port};
+use serde_json::Value;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    net::TcpStream,
+};
+
+use crate::envoy::headers::{start_echo, start_proxy};
+
+/// The calls of `shop` to `orders`.
+const CALLS: [&str; 4] = ["GET /orders/7", "POST /orders", "GET /admin", "TCP"];
+
+/// The kind and the spec of a change, and the calls that it breaks.
+const CHANGES: [(&str, &str, &[&str]); 7] = [
+    ("AuthorizationPolicy", "{}", &CALLS),
+    ("AuthorizationPolicy", "{rules: [{from: [{source: {serviceAccounts: [shop]}}]}]}", &[]),
+    ("AuthorizationPolicy", "{rules: [{to: [{operation: {methods: [GET]}}]}]}", &["POST /orders", "TCP"]),
+    ("AuthorizationPolicy", "{action: DENY, rules: [{to: [{operation: {paths: [/admin]}}]}]}", &["GET /admin", "TCP"]),
+    ("PeerAuthentication", "{mtls: {mode: STRICT}}", &[]),
+    (
+        "VirtualService",
+        "{hosts: [orders], http: [{match: [{uri: {prefix: /admin}}], directResponse: {status: 410}}, {route: [{destination: {host: orders}}]}]}",
+        &["GET /admin"],
+    ),
+    ("DestinationRule", "{host: orders, trafficPolicy: {tls: {mode: SIMPLE}}}", &CALLS),
+];
+
+/// The ports of the caller's sidecar.
+#[derive(Clone, Copy)]
+struct Shop {
+    http: SocketAddr,
+    tcp: SocketAddr,
+}
+
+impl Shop {
+    /// The connection of a call, if it has succeeded. The application speaks HTTP on its TCP port, too.
+    async fn call(self, call: &str) -> Option<TcpStream> {
+        let (address, line) = if call == "TCP" { (self.tcp, "GET /") } else { (self.http, call) };
+        let mut stream = BufReader::new(TcpStream::connect(address).await.ok()?);
+        stream
+            .write_all(format!("{line} HTTP/1.1\r\nhost: orders\r\ncontent-length: 0\r\n\r\n").as_bytes())
+            .await
+            .ok()?;
+        let mut status = String::new();
+        stream.read_line(&mut status).await.ok()?;
+        status.contains(" 200").then(|| stream.into_inner())
+    }
+
+    /// Waits until exactly these calls fail.
+    async fn expect_failures(self, expected: &[&str]) {
+        eventually(&format!("only {expected:?} fail"), || async {
+            for call in CALLS {
+                (self.call(call).await.is_none() == expected.contains(&call)).then_some(())?;
+            }
+            Some(())
+        })
+        .await;
+    }
+}
+
+/// The exit status of `mesh plan` for a file, and its output.
+async fn plan(mesh: &Mesh, file: &str) -> (Option<i32>, Value) {
+    let output = mesh.mesh_output(&["plan", "-f", file, "-o", "json"]).await;
+    (output.status.code(), serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}")))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plan_and_explain_agree_with_real_traffic() {
+    let mut mesh = Mesh::start(&[]).await;
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: orders}, spec: {selector: {app: orders}, \
+                   ports: [{name: http, port: 80, targetPort: http}, {name: tcp, port: 5432, targetPort: tcp}]}}";
+    mesh.apply_text("service.yaml", service).await;
+    let mut flags = vec!["--labels=app=orders".to_owned()];
+    for name in ["http", "tcp"] {
+        flags.push(format!("--inbound={name}={}:{}", free_port(), start_echo().await.port()));
+    }
+    start_proxy(&mut mesh, "sidecar", "orders", None, &flags).await;
+    let shop = Shop { http: free_port(), tcp: free_port() };
+    let flags = [format!("--http-outbound={}", shop.http.port()), format!("--tcp-outbound={}=orders:5432", shop.tcp)];
+    start_proxy(&mut mesh, "sidecar", "shop", None, &flags).await;
+    shop.expect_failures(&[]).await;
+    let file = mesh.path("change.yaml");
+    eventually("both proxies have reported each call", || async {
+        std::fs::write(&file, service).unwrap();
+        (plan(&mesh, &file).await.1["replayed"].as_u64()? >= 2 * CALLS.len() as u64).then_some(())
+    })
+    .await;
+
+    let suggested = mesh.mesh(&["policy", "suggest", "--paths"]).await.unwrap();
+    let document = |(kind, spec, broken): (&str, &str, _)| {
+        let group = if kind.contains("Auth") { "security" } else { "networking" };
+        (format!("{{apiVersion: {group}.istio.io/v1, kind: {kind}, metadata: {{name: a}}, spec: {spec}}}"), broken)
+    };
+    for (text, expected) in CHANGES.map(document).into_iter().chain([(suggested, &[][..])]) {
+        std::fs::write(&file, &text).unwrap();
+        let (status, planned) = plan(&mesh, &file).await;
+        let calls = planned["calls"].as_array().unwrap();
+        let broken: Vec<_> = CALLS.into_iter().filter(|call| calls.iter().any(|one| one["request"] == *call)).collect();
+        assert_eq!((&broken[..], &planned["notEvaluated"]), (expected, &0.into()), "{text}\n{planned:#}");
+        assert_eq!(status, Some(if expected.is_empty() { 0 } else { 2 }), "{text}");
+        mesh.mesh(&["apply", "-f", &file]).await.unwrap();
+        shop.expect_failures(expected).await;
+        for call in CALLS {
+            let to: &[&str] = if call == "TCP" { &["orders:5432"] } else { &["orders", call] };
+            let output = mesh.mesh_output(&[&["explain", "shop"], to].concat()).await;
+            let printed = String::from_utf8_lossy(&output.stdout);
+            assert_eq!(output.status.success(), !expected.contains(&call), "{call} for {text}\n{printed}");
+        }
+        mesh.mesh(&["delete", "-f", &file]).await.unwrap();
+        shop.expect_failures(&[]).await;
+    }
+}
