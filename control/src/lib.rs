@@ -55,7 +55,7 @@ use types::TrustDomain;
 
 pub use access::authorize;
 pub use ads::Ads;
-pub use api::{ConnectedProxies, MeshApi};
+pub use api::{ConnectedProxies, MeshApi, Preview};
 pub use certificates::{CertificateLedger, IssuedCertificate, Revoke, SharedLedger};
 pub use cipher::Cipher;
 pub use config_store::{Change, ConfigStore, Mode, Outcome};
@@ -285,6 +285,11 @@ impl Control {
     /// The same API for callers in this process that have authenticated their user, such as the dashboard.
     pub fn mesh_api(&self) -> MeshApi {
         self.mesh.clone()
+    }
+
+    /// The largest request to the mesh API, in bytes.
+    pub fn apply_bytes_max(&self) -> usize {
+        self.limits.apply_bytes_max
     }
 
     /// The write path of the configuration, for the authors in this process.

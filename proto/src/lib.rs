@@ -5,8 +5,8 @@
 //!
 //! - `src/gen` is never edited by hand. A test compares it with the `.proto` files.
 //! - Handlers convert these types at once. The rest of the code uses `types`.
-//! - Only logic that client and server share has methods here: which requests a tap selects, the classes of responses,
-//!   and the words for a change.
+//! - Only logic that client and server share has methods here: which requests a tap selects, which are one call, the
+//!   classes of responses, and the words for a change.
 
 mod audit;
 mod change;

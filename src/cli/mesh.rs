@@ -1,15 +1,17 @@
 //! `mesh`: the configuration of the mesh, its proxies, and its traffic.
 
 mod analyze;
-mod check;
 mod conditions;
 mod diff;
+mod explain;
 mod files;
 mod graph;
 mod history;
 mod kubeconfig;
 mod outcome;
 mod plaintext;
+mod plan;
+mod policy;
 mod prune;
 mod rejections;
 mod render;
@@ -311,7 +313,10 @@ pub(crate) enum Mesh {
     Tap(tap::TapArgs),
     #[command(alias = "objectives")]
     Slo(slo::SloArgs),
-    Check(check::CheckArgs),
+    Explain(explain::ExplainArgs),
+    Plan(plan::PlanArgs),
+    #[command(subcommand)]
+    Policy(policy::Policy),
 }
 
 #[derive(Debug, clap::Args)]
@@ -429,7 +434,9 @@ impl Mesh {
             Self::Top(arguments) => arguments.run().await,
             Self::Tap(arguments) => arguments.run().await,
             Self::Slo(arguments) => arguments.run().await,
-            Self::Check(arguments) => arguments.run().await,
+            Self::Explain(arguments) => arguments.run().await,
+            Self::Plan(arguments) => arguments.run().await,
+            Self::Policy(command) => command.run().await,
         }
     }
 }

@@ -3,17 +3,17 @@
 //! - Each change is one strict commit of the [`ConfigStore`].
 
 mod admission;
-mod check;
 mod connected;
 mod get;
 mod grants;
+mod preview;
 mod revisions;
 mod scope;
 mod wire;
 
 use client::{Client, Get};
 use proto::mesh::{
-    ApplyRequest, ApplyResponse, CheckRequest, CheckResponse, DeleteRequest, DeleteResponse, DiffRequest, DiffResponse,
+    ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, DiffRequest, DiffResponse,
     GetRequest, GetResponse, HistoryRequest, HistoryResponse, ResourceName, RollbackRequest, RollbackResponse,
     mesh_server::Mesh,
 };
@@ -33,6 +33,7 @@ use crate::{
 
 pub(crate) use admission::Admission;
 pub use connected::ConnectedProxies;
+pub use preview::Preview;
 pub(crate) use scope::WriteBudgets;
 
 /// The namespace of resources if neither they nor the caller name one.
@@ -87,12 +88,6 @@ impl Mesh for MeshApi {
         let author = peer::require_role(&request, UserRole::Editor)?;
         let call = Box::pin(self.clone().delete_as(author.clone(), request.into_inner()));
         self.admission.run(&author, call).await.map(Response::new)
-    }
-
-    async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
-        let user = peer::require_role(&request, UserRole::Viewer)?;
-        let call = self.clone().analyze(request.into_inner());
-        self.admission.run(&user, call).await.map(Response::new)
     }
 }
 
@@ -149,12 +144,6 @@ impl MeshApi {
             errors: wire::diagnostics(outcome.errors),
             warnings: wire::diagnostics(outcome.warnings),
         })
-    }
-
-    async fn analyze(self, request: CheckRequest) -> Result<CheckResponse, Status> {
-        let compiled = self.config_store.newest().await.map_err(|error| status(&error))?;
-        let checked = blocking(move || check::check(&compiled, &request)).await;
-        checked.map_err(|error| status(&error))?
     }
 
     async fn commit(
