@@ -20,11 +20,13 @@ enum Callers {
     WorkloadsAndMembers,
     /// Users with at least this role.
     Users(UserRole),
+    /// Only the members, since the response is not filtered by a user's role.
+    Members,
     /// All users, and the members, which collect each other's telemetry.
     UsersAndMembers,
 }
 
-use Callers::{Unauthenticated, Users, UsersAndMembers, Workloads, WorkloadsAndHosts, WorkloadsAndMembers};
+use Callers::{Members, Unauthenticated, Users, UsersAndMembers, Workloads, WorkloadsAndHosts, WorkloadsAndMembers};
 use UserRole::{Administrator, Editor, Viewer};
 
 /// Services, their methods, and the callers of these.
@@ -54,14 +56,13 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
     ("meshstore.ratelimit.v1.RateLimits", &["GetUsage"], Users(Viewer)),
     ("meshstore.mesh.v1.Workloads", &["Servers"], WorkloadsAndHosts),
     ("meshstore.mesh.v1.Observe", &["Proxies", "Traffic", "Services", "Tap", "Objectives"], UsersAndMembers),
-    ("meshstore.mesh.v1.Observe", &["Calls"], UsersAndMembers),
+    ("meshstore.mesh.v1.Observe", &["Calls"], Members),
     ("meshstore.mesh.v1.Observe", &["SignIn"], Users(Viewer)),
-    ("meshstore.mesh.v1.Mesh", &["Get"], Users(Viewer)),
     ("meshstore.mesh.v1.Explain", &["Explain", "SuggestPolicies"], Users(Viewer)),
     ("meshstore.mesh.v1.Explain", &["Plan"], Users(Editor)),
     ("meshstore.federation.v1.Federation", &["ListPeers"], Users(Viewer)),
     ("meshstore.mesh.v1.Mesh", &["Apply", "Delete", "Rollback"], Users(Editor)),
-    ("meshstore.mesh.v1.Mesh", &["History", "Diff"], Users(Viewer)),
+    ("meshstore.mesh.v1.Mesh", &["Get", "History", "Diff"], Users(Viewer)),
     (
         "meshstore.federation.v1.Federation",
         &["GeneratePeeringToken", "Join", "ListLagging", "Verify"],
@@ -99,8 +100,9 @@ pub fn authorize(path: &str, peer: &PeerInfo) -> Result<(), Status> {
     match callers {
         Unauthenticated => Ok(()),
         WorkloadsAndHosts if id()?.host().is_some() => Ok(()),
-        UsersAndMembers | WorkloadsAndMembers if id()?.has_account(SYSTEM_NAMESPACE, "server") => Ok(()),
+        Members | UsersAndMembers | WorkloadsAndMembers if id()?.has_account(SYSTEM_NAMESPACE, "server") => Ok(()),
         Workloads | WorkloadsAndHosts | WorkloadsAndMembers => require_workload(&id()?),
+        Members => require_user(&id()?, Administrator),
         UsersAndMembers => require_user(&id()?, Viewer),
         Users(min_role) => require_user(&id()?, *min_role),
     }

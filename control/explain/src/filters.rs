@@ -107,9 +107,12 @@ impl Walk<'_> {
         let labels = compiled.labels_of(&xds.proxy);
         let namespaces = [&*xds.proxy.namespace, ROOT_NAMESPACE].into_iter();
         let all = namespaces.flat_map(|namespace| compiled.snapshot.all_in::<PeerAuthentication>(namespace));
+        // As in Istio, a policy with a selector has no effect in the root namespace.
         let mut applying: Vec<_> = all
             .filter_map(|stored| Some((stored.spec::<PeerAuthentication>()?.labels(), stored.id())))
-            .filter(|(selector, _)| selector.is_none_or(|selector| selects(selector, &labels)))
+            .filter(|(selector, id)| {
+                selector.is_none_or(|selector| id.namespace != ROOT_NAMESPACE && selects(selector, &labels))
+            })
             .collect();
         applying.sort_by_key(|(selector, _)| selector.is_none());
         applying.dedup();

@@ -2,6 +2,7 @@
 //!
 //! - Calls of viewers and editors wait in the queues of the mesh API, and a plan has a time limit.
 //! - A response says which calls it may lack.
+//! - An editor learns only the paths that it could tap: those of its own namespaces.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
@@ -13,8 +14,12 @@ use proto::mesh::{
     explain_server::{Explain, ExplainServer},
     observe_client::ObserveClient,
 };
+use resources::{Id, Kind};
 use tonic::{Request, Response, Status};
-use types::{SpiffeId, UserRole, names::ClusterName};
+use types::{
+    SpiffeId, UserRole,
+    names::{ClusterName, service_of_host},
+};
 
 use crate::{ObserveService, ObserveState, counts::requests, report::unix_time};
 
@@ -52,7 +57,7 @@ impl Explain for ExplainService {
 
     async fn suggest_policies(&self, request: Request<SuggestRequest>) -> Result<Response<SuggestResponse>, Status> {
         let user = control::require_role(&request, UserRole::Viewer)?;
-        let call = Box::pin(self.clone().suggest(request.into_inner()));
+        let call = Box::pin(self.clone().suggest_as(user.clone(), request.into_inner()));
         self.api.admit(&user, call).await.map(Response::new)
     }
 }
@@ -67,11 +72,11 @@ impl ExplainService {
 
     async fn plan_as(self, author: SpiffeId, request: PlanRequest) -> Result<PlanResponse, Status> {
         let seconds = request.seconds;
-        let (result, preview) = self.api.preview(author, request).await?;
+        let (result, preview) = self.api.preview(author.clone(), request).await?;
         let Some(Preview { before, after, diffs }) = preview else {
             return Ok(PlanResponse { result: Some(result), ..PlanResponse::default() });
         };
-        let (reported, mut gaps) = self.observed(&before, seconds).await?;
+        let (reported, mut gaps) = self.observed(&author, &before, seconds).await?;
         let proxies = count(reported.iter().filter(|proxy| proxy.connected).count());
         let deadline = Instant::now() + self.state.limits.plan_timeout;
         let mut impact = blocking(move || {
@@ -98,9 +103,9 @@ impl ExplainService {
         })
     }
 
-    async fn suggest(self, request: SuggestRequest) -> Result<SuggestResponse, Status> {
+    async fn suggest_as(self, user: SpiffeId, request: SuggestRequest) -> Result<SuggestResponse, Status> {
         let compiled = self.api.compiled().await?;
-        let (reported, gaps) = self.observed(&compiled, request.seconds).await?;
+        let (reported, gaps) = self.observed(&user, &compiled, request.seconds).await?;
         let window = format!(
             "From the calls of the last {}. Rarer ones, such as those of a nightly job, are missing.",
             duration(request.seconds.into())
@@ -109,9 +114,19 @@ impl ExplainService {
         Ok(SuggestResponse { yaml: blocking(move || explain::suggest(&compiled, &request, &reported, &notes)).await? })
     }
 
-    /// The calls of the whole cluster, and why some may be missing.
-    async fn observed(&self, compiled: &Arc<Compiled>, seconds: u32) -> Result<(Vec<ProxyCalls>, Vec<String>), Status> {
+    /// The calls of the whole cluster as `user` may see them, and why some may be missing.
+    async fn observed(
+        &self,
+        user: &SpiffeId,
+        compiled: &Arc<Compiled>,
+        seconds: u32,
+    ) -> Result<(Vec<ProxyCalls>, Vec<String>), Status> {
         let (mut reported, mut gaps) = self.state.all_calls(seconds).await;
+        if let Some((UserRole::Editor, name)) = user.user() {
+            let is_granted =
+                |namespace: &str| compiled.snapshot.get(&Id::new(Kind::EditorGrant, namespace, name)).is_some();
+            redact_other_namespaces(&mut reported, is_granted);
+        }
         let envoys = reported.iter().filter(|one| one.proxy.as_ref().is_some_and(|proxy| proxy.envoy)).count();
         if envoys == 0 {
             return Ok((reported, gaps));
@@ -163,6 +178,20 @@ impl ObserveState {
             }
         }
         (all, gaps)
+    }
+}
+
+/// Removes method, authority and path from the calls that neither come from nor go to a granted namespace.
+fn redact_other_namespaces(reported: &mut [ProxyCalls], is_granted: impl Fn(&str) -> bool) {
+    let others =
+        reported.iter_mut().filter(|one| !one.proxy.as_ref().is_some_and(|proxy| is_granted(&proxy.namespace)));
+    for call in others.flat_map(|one| &mut one.calls).filter(|call| call.http) {
+        let callee = ClusterName::parse(&call.cluster).and_then(ClusterName::host).and_then(service_of_host);
+        if !callee.is_some_and(|(_, namespace)| is_granted(namespace)) {
+            call.method.clear();
+            call.authority.clear();
+            call.path.clear();
+        }
     }
 }
 
@@ -219,4 +248,23 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     tokio::task::spawn_blocking(work)
         .await
         .map_err(|error| Status::internal(format!("cannot evaluate the calls: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::mesh::ProxyProperties;
+
+    use super::*;
+
+    #[test]
+    fn an_editor_sees_only_the_paths_from_and_to_its_namespaces() {
+        for (from, to, expected) in [("shop", "bank", "/a"), ("bank", "shop", "/a"), ("bank", "bank", "")] {
+            let cluster = format!("outbound|80||web.{to}.svc.cluster.local");
+            let call = ReportedCall { http: true, cluster, path: "/a".to_owned(), ..ReportedCall::default() };
+            let proxy = Some(ProxyProperties { namespace: from.to_owned(), ..ProxyProperties::default() });
+            let mut reported = [ProxyCalls { proxy, calls: vec![call], connected: true }];
+            redact_other_namespaces(&mut reported, |namespace| namespace == "shop");
+            assert_eq!(reported[0].calls[0].path, expected, "{from} to {to}");
+        }
+    }
 }

@@ -13,9 +13,8 @@ mod wire;
 
 use client::{Client, Get};
 use proto::mesh::{
-    ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, DiffRequest, DiffResponse,
-    GetRequest, GetResponse, HistoryRequest, HistoryResponse, ResourceName, RollbackRequest, RollbackResponse,
-    mesh_server::Mesh,
+    ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, DiffRequest, DiffResponse, GetRequest, GetResponse,
+    HistoryRequest, HistoryResponse, ResourceName, RollbackRequest, RollbackResponse, mesh_server::Mesh,
 };
 use resources::{Author, Diagnostic, Documents, Id, Key, Kind, KindFilter};
 use std::collections::HashSet;

@@ -337,8 +337,11 @@ async fn our_proxy_and_envoy_send_the_same_checks_and_enforce_the_decisions() {
                 differences.push(format!("{provider}, {decision}: ours\n{}\n\nEnvoy's\n{}\n", found[0], found[1]));
             }
         }
-        let verdict = mesh.mesh(&["check", "--to=by-ours", "--from=default/caller", "GET /a"]).await;
-        assert_eq!(verdict, Err(String::new()), "a service has to decide");
+        let explained = mesh.mesh_output(&["explain", "default/caller", "by-ours", "GET /a"]).await;
+        assert!(
+            String::from_utf8_lossy(&explained.stdout).contains(&format!("consults the ext_authz provider {provider}")),
+            "a service has to decide: {explained:?}"
+        );
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
     // Without the service: denied with `statusOnError`, or allowed by `failOpen`. What no rule matches is never denied.

@@ -83,6 +83,8 @@ fn an_external_name_has_the_routes_of_its_target() {
                  spec: {type: ExternalName, externalName: web.default.svc.cluster.local}}\n";
     let text = [WEB, alias, &responding("a", "hosts: [alias]", "", 201), &responding("b", "hosts: [web]", "", 202)];
     assert_eq!(outcome(&text.concat(), &sidecar("client"), "alias"), "202");
+    let warnings = crate::testing::warnings(&mesh(&text[..2].concat()), text[2]);
+    assert!(warnings.iter().any(|warning| warning.message.contains("is an alias of")), "{warnings:?}");
 }
 
 #[test]
@@ -143,10 +145,7 @@ fn the_service_entries_of_a_namespace_are_merged() {
         (vec![entry("b", listed)], "10.0.0.1:80 10.0.0.2:8080"),
         (vec![entry("b", "ports: [{number: 81, name: http}], endpoints: [{address: 10.0.0.2}]")], "10.0.0.1:80"),
         (vec![entry("b", selecting), workload.clone()], "10.0.0.1:80 10.0.0.3:80"),
-        (
-            vec![entry("b", selecting), entry("c", selecting), entry("c", &private), workload],
-            "10.0.0.1:80 10.0.0.3:80",
-        ),
+        (vec![entry("b", selecting), entry("c", selecting), entry("c", &private), workload], "10.0.0.1:80 10.0.0.3:80"),
         (vec![entry("b", listed), entry("b", &private)], "10.0.0.1:80"),
         (vec![entry("other/b", listed)], "10.0.0.1:80"),
         (vec![mirrored(&entry("b", listed))], "10.0.0.1:80"),

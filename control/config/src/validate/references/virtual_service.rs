@@ -17,7 +17,7 @@ use crate::mesh::{
 pub(super) fn check(id: &Id, service: &VirtualService, mesh: &Mesh, references: &mut References) {
     Checker { mesh, references, id, service }.check();
     if service.is_for_sidecars() {
-        check_duplicate_hosts(id, service, mesh, references);
+        check_sidecar_hosts(id, service, mesh, references);
     }
 }
 
@@ -158,13 +158,17 @@ impl Checker<'_> {
     }
 }
 
-/// Finds hosts with two virtual services on the `mesh` gateway. The newer one would have no effect.
-fn check_duplicate_hosts(id: &Id, service: &VirtualService, mesh: &Mesh, references: &mut References) {
+/// Finds hosts that sidecars route by another virtual service: an older one, or that of an alias's target.
+fn check_sidecar_hosts(id: &Id, service: &VirtualService, mesh: &Mesh, references: &mut References) {
     let competes = |other: &Stored| {
         other.id().namespace == id.namespace && other.spec().is_some_and(VirtualService::is_for_sidecars)
     };
     for (index, host) in service.hosts.iter().enumerate() {
         let host = mesh.snapshot.domain.fqdn(host, &id.namespace);
+        if let Some(target) = mesh.resolve(&host, id).filter(|target| target.name != host) {
+            let message = format!("this has no effect on sidecars: {host:?} is an alias of {:?}", target.name);
+            references.warn(id, format_args!("spec.hosts[{index}]"), message, "route that host instead");
+        }
         let oldest = mesh.virtual_services.of_host(&host).iter().find(|other| competes(other));
         if let Some(older) = oldest.filter(|oldest| oldest.id() != id) {
             let message = format!("{} already routes {host:?}", older.id());
