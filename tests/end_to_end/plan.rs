@@ -76,7 +76,7 @@ async fn plan_and_explain_agree_with_real_traffic() {
     mesh.apply_text("service.yaml", service).await;
     let mut flags = vec!["--labels=app=orders".to_owned()];
     for name in ["http", "tcp"] {
-        flags.push(format!("--inbound={name}={}:{}", free_port(), start_echo().await.port()));
+        flags.push(format!("--inbound={name}={}:{}:{name}", free_port(), start_echo().await.port()));
     }
     start_proxy(&mut mesh, "sidecar", "orders", None, &flags).await;
     let shop = Shop { http: free_port(), tcp: free_port() };
