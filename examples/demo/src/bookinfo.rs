@@ -135,11 +135,23 @@ impl Bookinfo {
 
     /// The resources that deny a request, as `mesh explain` prints it. `args`: its arguments.
     pub(crate) async fn reason(&self, args: &[&str]) -> anyhow::Result<String> {
-        let args = [&["mesh", "explain", "-o", "json"], args].concat();
-        // It fails if the request is denied.
-        let output = command_lines::administration(&self.dir, &self.topology, &args).output().await?;
-        let explained: Value = serde_json::from_slice(&output.stdout).context("mesh explain printed nothing")?;
+        let explained = self.mesh(&[&["explain"], args].concat()).await?;
         Ok(explained["failure"]["resource"].as_str().unwrap_or_default().to_owned())
+    }
+
+    /// The JSON that a `mesh` command prints. Its exit status is ignored: `explain` and `plan` report their findings by it.
+    pub(crate) async fn mesh(&self, args: &[&str]) -> anyhow::Result<Value> {
+        let args = [&["mesh"], args, &["-o", "json"]].concat();
+        let output = command_lines::administration(&self.dir, &self.topology, &args).output().await?;
+        let failure = || format!("{}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr));
+        serde_json::from_slice(&output.stdout).with_context(failure)
+    }
+
+    /// Writes a file beside the examples. Returns its path.
+    pub(crate) fn write(&self, name: &str, text: &str) -> anyhow::Result<String> {
+        let path = self.dir.examples().join(name);
+        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+        Ok(path.display().to_string())
     }
 
     /// Runs a command of the administrator, which may renew the certificate for that. Returns its output.

@@ -7,6 +7,7 @@ mod api_keys;
 mod authorization;
 mod edge;
 mod failover;
+mod incident;
 mod load_generator;
 mod metrics;
 mod mutual_tls;
@@ -48,6 +49,7 @@ pub(crate) async fn run(bookinfo: &mut Bookinfo, terminal: Terminal) -> anyhow::
     report.add(rotation::under_traffic(bookinfo, &load).await?);
     report.add(revocation::under_traffic(bookinfo, &load).await?);
     report.add(restart::under_traffic(bookinfo, &load).await?);
+    report.add(incident::rolled_back(bookinfo).await?);
     conclude(&report)
 }
 

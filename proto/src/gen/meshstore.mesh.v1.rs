@@ -347,56 +347,6 @@ pub struct DeleteResponse {
     pub warnings: ::prost::alloc::vec::Vec<Diagnostic>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CheckRequest {
-    /// The Service that is called.
-    #[prost(string, tag = "1")]
-    pub namespace: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub service: ::prost::alloc::string::String,
-    /// The caller's SPIFFE ID; empty for a caller without a certificate.
-    #[prost(string, tag = "3")]
-    pub caller: ::prost::alloc::string::String,
-    /// The caller's IP address.
-    #[prost(string, tag = "4")]
-    pub address: ::prost::alloc::string::String,
-    /// Empty for a TCP connection.
-    #[prost(string, tag = "5")]
-    pub method: ::prost::alloc::string::String,
-    /// With the query.
-    #[prost(string, tag = "6")]
-    pub path: ::prost::alloc::string::String,
-    /// Each is "NAME: VALUE".
-    #[prost(string, repeated, tag = "7")]
-    pub headers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// A port of the Service; 0 means its only one.
-    #[prost(uint32, tag = "8")]
-    pub port: u32,
-}
-/// What the proxy of one workload decides.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CheckVerdict {
-    /// Empty for the future workloads of a Service that has none.
-    #[prost(string, tag = "1")]
-    pub workload: ::prost::alloc::string::String,
-    /// Whether the request passes all filters of the proxy.
-    #[prost(bool, tag = "2")]
-    pub is_allowed: bool,
-    /// The rules that decided, in order, as access logs name them.
-    #[prost(string, repeated, tag = "3")]
-    pub rules: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The CUSTOM rules that send the request to external authorization, which may still deny it.
-    #[prost(string, repeated, tag = "4")]
-    pub ext_authz: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The rules that audit the request.
-    #[prost(string, repeated, tag = "5")]
-    pub auditing: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CheckResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub verdicts: ::prost::alloc::vec::Vec<CheckVerdict>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TypeStatus {
     #[prost(string, tag = "1")]
     pub type_url: ::prost::alloc::string::String,
@@ -868,28 +818,6 @@ pub mod mesh_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Mesh", "Rollback"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reports whether the policies allow a request, and which rule decides. Sends nothing to the service.
-        pub async fn check(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CheckRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/meshstore.mesh.v1.Mesh/Check",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("meshstore.mesh.v1.Mesh", "Check"));
-            self.inner.unary(req, path, codec).await
-        }
     }
 }
 /// Generated server implementations.
@@ -938,11 +866,6 @@ pub mod mesh_server {
             tonic::Response<super::RollbackResponse>,
             tonic::Status,
         >;
-        /// Reports whether the policies allow a request, and which rule decides. Sends nothing to the service.
-        async fn check(
-            &self,
-            request: tonic::Request<super::CheckRequest>,
-        ) -> std::result::Result<tonic::Response<super::CheckResponse>, tonic::Status>;
     }
     /// Callers need the client certificate of the cluster's administrator.
     #[derive(Debug)]
@@ -1264,49 +1187,6 @@ pub mod mesh_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RollbackSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/meshstore.mesh.v1.Mesh/Check" => {
-                    #[allow(non_camel_case_types)]
-                    struct CheckSvc<T: Mesh>(pub Arc<T>);
-                    impl<T: Mesh> tonic::server::UnaryService<super::CheckRequest>
-                    for CheckSvc<T> {
-                        type Response = super::CheckResponse;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::CheckRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Mesh>::check(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CheckSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -2518,6 +2398,810 @@ pub mod hosts_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExplainRequest {
+    /// A workload, Service, service account or gateway, as NAME or NAMESPACE/NAME. Empty for a caller outside the mesh.
+    #[prost(string, tag = "1")]
+    pub from: ::prost::alloc::string::String,
+    /// HOST or HOST:PORT; or a Service or gateway as NAMESPACE/NAME.
+    #[prost(string, tag = "2")]
+    pub to: ::prost::alloc::string::String,
+    /// Empty for a TCP connection, or for "GET /" if the port is declared as HTTP.
+    #[prost(string, tag = "3")]
+    pub method: ::prost::alloc::string::String,
+    /// With the query.
+    #[prost(string, tag = "4")]
+    pub path: ::prost::alloc::string::String,
+    /// Each is "NAME: VALUE".
+    #[prost(string, repeated, tag = "5")]
+    pub headers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The caller's IP address; empty for that of its workload.
+    #[prost(string, tag = "6")]
+    pub address: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExplainResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub steps: ::prost::alloc::vec::Vec<ExplainStep>,
+}
+/// One decision on the path of a call.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExplainStep {
+    #[prost(enumeration = "explain_step::Stage", tag = "1")]
+    pub stage: i32,
+    #[prost(enumeration = "explain_step::Outcome", tag = "2")]
+    pub outcome: i32,
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+    /// The resources that decided, for example "VirtualService default/reviews"; may be empty.
+    #[prost(string, tag = "4")]
+    pub resource: ::prost::alloc::string::String,
+    /// What to do about a failure.
+    #[prost(string, tag = "5")]
+    pub fix: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `ExplainStep`.
+pub mod explain_step {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Stage {
+        Name = 0,
+        Route = 1,
+        Destination = 2,
+        Endpoints = 3,
+        Tls = 4,
+        Authentication = 5,
+        Authorization = 6,
+        Limits = 7,
+    }
+    impl Stage {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Name => "NAME",
+                Self::Route => "ROUTE",
+                Self::Destination => "DESTINATION",
+                Self::Endpoints => "ENDPOINTS",
+                Self::Tls => "TLS",
+                Self::Authentication => "AUTHENTICATION",
+                Self::Authorization => "AUTHORIZATION",
+                Self::Limits => "LIMITS",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "NAME" => Some(Self::Name),
+                "ROUTE" => Some(Self::Route),
+                "DESTINATION" => Some(Self::Destination),
+                "ENDPOINTS" => Some(Self::Endpoints),
+                "TLS" => Some(Self::Tls),
+                "AUTHENTICATION" => Some(Self::Authentication),
+                "AUTHORIZATION" => Some(Self::Authorization),
+                "LIMITS" => Some(Self::Limits),
+                _ => None,
+            }
+        }
+    }
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Outcome {
+        Ok = 0,
+        /// The call succeeds, but something needs attention.
+        Warning = 1,
+        /// It depends on what the control plane cannot know, such as the response of an ext_authz provider.
+        Undecided = 2,
+        Failed = 3,
+    }
+    impl Outcome {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Ok => "OK",
+                Self::Warning => "WARNING",
+                Self::Undecided => "UNDECIDED",
+                Self::Failed => "FAILED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "OK" => Some(Self::Ok),
+                "WARNING" => Some(Self::Warning),
+                "UNDECIDED" => Some(Self::Undecided),
+                "FAILED" => Some(Self::Failed),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub sources: ::prost::alloc::vec::Vec<Source>,
+    /// The namespace of resources without one; empty means "default".
+    #[prost(string, tag = "2")]
+    pub default_namespace: ::prost::alloc::string::String,
+    /// Plans the deletion of these resources.
+    #[prost(bool, tag = "3")]
+    pub delete: bool,
+    /// Replays the calls of this many seconds before now.
+    #[prost(uint32, tag = "4")]
+    pub seconds: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PlanResponse {
+    /// The result of the dry run. With errors, all other fields are empty.
+    #[prost(message, optional, tag = "1")]
+    pub result: ::core::option::Option<ApplyResponse>,
+    #[prost(message, repeated, tag = "2")]
+    pub diffs: ::prost::alloc::vec::Vec<ResourceDiff>,
+    /// The node IDs of the connected proxies whose xDS would change.
+    #[prost(string, repeated, tag = "3")]
+    pub changed_proxies: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of connected proxies.
+    #[prost(uint32, tag = "4")]
+    pub proxies: u32,
+    #[prost(message, repeated, tag = "5")]
+    pub calls: ::prost::alloc::vec::Vec<AffectedCall>,
+    /// The distinct calls that were replayed. Both proxies of a call report it.
+    #[prost(uint32, tag = "6")]
+    pub replayed: u32,
+    /// Why observed calls may be missing, for example because a member does not respond.
+    #[prost(string, repeated, tag = "7")]
+    pub gaps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Observed calls that a change affects, or may affect.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AffectedCall {
+    #[prost(enumeration = "affected_call::Effect", tag = "1")]
+    pub effect: i32,
+    #[prost(string, tag = "2")]
+    pub from: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub to: ::prost::alloc::string::String,
+    /// For example "GET /orders/7", "TCP", or "HTTP" without a recorded path.
+    #[prost(string, tag = "4")]
+    pub request: ::prost::alloc::string::String,
+    /// Requests or connections.
+    #[prost(uint64, tag = "5")]
+    pub count: u64,
+    #[prost(string, tag = "6")]
+    pub reason: ::prost::alloc::string::String,
+    /// The resources that decide; may be empty.
+    #[prost(string, tag = "7")]
+    pub resource: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `AffectedCall`.
+pub mod affected_call {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Effect {
+        Denied = 0,
+        /// They lose their route, their endpoints or their transport.
+        Fails = 1,
+        Rerouted = 2,
+        NotEvaluated = 3,
+    }
+    impl Effect {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Denied => "DENIED",
+                Self::Fails => "FAILS",
+                Self::Rerouted => "REROUTED",
+                Self::NotEvaluated => "NOT_EVALUATED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "DENIED" => Some(Self::Denied),
+                "FAILS" => Some(Self::Fails),
+                "REROUTED" => Some(Self::Rerouted),
+                "NOT_EVALUATED" => Some(Self::NotEvaluated),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SuggestRequest {
+    /// Only for the workloads of this namespace; empty means all.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Only for the Service with this name in `namespace`.
+    #[prost(string, tag = "2")]
+    pub service: ::prost::alloc::string::String,
+    /// Uses the calls of this many seconds before now.
+    #[prost(uint32, tag = "3")]
+    pub seconds: u32,
+    /// Also restricts methods and paths.
+    #[prost(bool, tag = "4")]
+    pub paths: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SuggestResponse {
+    /// YAML documents with comments.
+    #[prost(string, tag = "1")]
+    pub yaml: ::prost::alloc::string::String,
+}
+/// Requests or connections that one proxy has seen, and that differ only in the IDs in their paths.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedCall {
+    /// The proxy's workload was called. Otherwise the proxy is the caller's sidecar, or a gateway.
+    #[prost(bool, tag = "1")]
+    pub inbound: bool,
+    /// The client's SPIFFE ID, by mutual TLS; empty without one.
+    #[prost(string, tag = "2")]
+    pub principal: ::prost::alloc::string::String,
+    /// The port of the listener; 0 if unknown.
+    #[prost(uint32, tag = "3")]
+    pub port: u32,
+    /// The proxy terminated TLS.
+    #[prost(bool, tag = "4")]
+    pub tls: bool,
+    #[prost(string, tag = "5")]
+    pub server_name: ::prost::alloc::string::String,
+    /// The xDS cluster that the proxy chose; may be empty.
+    #[prost(string, tag = "6")]
+    pub cluster: ::prost::alloc::string::String,
+    /// HOST:PORT of a captured connection's original destination.
+    #[prost(string, tag = "7")]
+    pub destination: ::prost::alloc::string::String,
+    /// The rest of a request. An HTTP call without a method stands for the requests beyond the limit of its edge.
+    #[prost(bool, tag = "8")]
+    pub http: bool,
+    #[prost(string, tag = "9")]
+    pub method: ::prost::alloc::string::String,
+    #[prost(string, tag = "10")]
+    pub authority: ::prost::alloc::string::String,
+    /// One real example, without the query.
+    #[prost(string, tag = "11")]
+    pub path: ::prost::alloc::string::String,
+    /// The proxy denied it, or had no route.
+    #[prost(bool, tag = "12")]
+    pub rejected: bool,
+    /// Those that began since the last report. 0: an earlier one is still open.
+    #[prost(uint64, tag = "13")]
+    pub count: u64,
+}
+/// The calls of a time range.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CallsResponse {
+    /// The connected proxies, and those that have reported calls.
+    #[prost(message, repeated, tag = "1")]
+    pub proxies: ::prost::alloc::vec::Vec<ProxyCalls>,
+    /// Calls that were not recorded, because there were too many distinct ones.
+    #[prost(uint64, tag = "2")]
+    pub dropped: u64,
+    /// How long the member has been recording, in seconds.
+    #[prost(uint64, tag = "3")]
+    pub recorded_seconds: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProxyCalls {
+    #[prost(message, optional, tag = "1")]
+    pub proxy: ::core::option::Option<ProxyProperties>,
+    #[prost(bool, tag = "2")]
+    pub connected: bool,
+    /// Also those of other replicas of its workload.
+    #[prost(message, repeated, tag = "3")]
+    pub calls: ::prost::alloc::vec::Vec<ReportedCall>,
+}
+/// What the configuration of a proxy depends on, as its member has verified it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProxyProperties {
+    /// The ID of the xDS node.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub gateway: bool,
+    #[prost(bool, tag = "3")]
+    pub envoy: bool,
+    #[prost(bool, tag = "4")]
+    pub pod: bool,
+    #[prost(string, tag = "5")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "6")]
+    pub service_account: ::prost::alloc::string::String,
+    #[prost(map = "string, string", tag = "7")]
+    pub labels: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The named ports of its pod.
+    #[prost(map = "string, uint32", tag = "8")]
+    pub pod_ports: ::std::collections::HashMap<::prost::alloc::string::String, u32>,
+    /// 0 without an HTTP proxy.
+    #[prost(uint32, tag = "9")]
+    pub http_proxy_port: u32,
+    #[prost(message, repeated, tag = "10")]
+    pub inbound: ::prost::alloc::vec::Vec<ProxyPort>,
+    #[prost(message, repeated, tag = "11")]
+    pub tcp_outbound: ::prost::alloc::vec::Vec<ProxyPort>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProxyPort {
+    /// The name of an inbound port, or the host of an outbound one.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub protocol: ::prost::alloc::string::String,
+    /// The port of the listener.
+    #[prost(uint32, tag = "3")]
+    pub port: u32,
+    /// The port of the application, or of the service.
+    #[prost(uint32, tag = "4")]
+    pub target_port: u32,
+}
+/// Generated client implementations.
+pub mod explain_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct ExplainClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> ExplainClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ExplainClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ExplainClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Follows one call from its name to the callee's policies. Callers need the role viewer.
+        pub async fn explain(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExplainRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExplainResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Explain/Explain",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Explain", "Explain"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Validates a change as a dry run does, and replays the observed calls against it. Callers need the role editor.
+        pub async fn plan(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlanRequest>,
+        ) -> std::result::Result<tonic::Response<super::PlanResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Explain/Plan",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Explain", "Plan"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Writes AuthorizationPolicies that allow the observed calls. Callers need the role viewer.
+        pub async fn suggest_policies(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SuggestRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SuggestResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Explain/SuggestPolicies",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Explain", "SuggestPolicies"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod explain_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ExplainServer.
+    #[async_trait]
+    pub trait Explain: std::marker::Send + std::marker::Sync + 'static {
+        /// Follows one call from its name to the callee's policies. Callers need the role viewer.
+        async fn explain(
+            &self,
+            request: tonic::Request<super::ExplainRequest>,
+        ) -> std::result::Result<tonic::Response<super::ExplainResponse>, tonic::Status>;
+        /// Validates a change as a dry run does, and replays the observed calls against it. Callers need the role editor.
+        async fn plan(
+            &self,
+            request: tonic::Request<super::PlanRequest>,
+        ) -> std::result::Result<tonic::Response<super::PlanResponse>, tonic::Status>;
+        /// Writes AuthorizationPolicies that allow the observed calls. Callers need the role viewer.
+        async fn suggest_policies(
+            &self,
+            request: tonic::Request<super::SuggestRequest>,
+        ) -> std::result::Result<tonic::Response<super::SuggestResponse>, tonic::Status>;
+    }
+    #[derive(Debug)]
+    pub struct ExplainServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ExplainServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ExplainServer<T>
+    where
+        T: Explain,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/meshstore.mesh.v1.Explain/Explain" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExplainSvc<T: Explain>(pub Arc<T>);
+                    impl<T: Explain> tonic::server::UnaryService<super::ExplainRequest>
+                    for ExplainSvc<T> {
+                        type Response = super::ExplainResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExplainRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Explain>::explain(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExplainSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Explain/Plan" => {
+                    #[allow(non_camel_case_types)]
+                    struct PlanSvc<T: Explain>(pub Arc<T>);
+                    impl<T: Explain> tonic::server::UnaryService<super::PlanRequest>
+                    for PlanSvc<T> {
+                        type Response = super::PlanResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PlanRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Explain>::plan(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PlanSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Explain/SuggestPolicies" => {
+                    #[allow(non_camel_case_types)]
+                    struct SuggestPoliciesSvc<T: Explain>(pub Arc<T>);
+                    impl<T: Explain> tonic::server::UnaryService<super::SuggestRequest>
+                    for SuggestPoliciesSvc<T> {
+                        type Response = super::SuggestResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SuggestRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Explain>::suggest_policies(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SuggestPoliciesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ExplainServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "meshstore.mesh.v1.Explain";
+    impl<T> tonic::server::NamedService for ExplainServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProxyReport {
     /// The ID of the xDS node.
@@ -2544,6 +3228,12 @@ pub struct ProxyReport {
     /// Endpoints that the proxy does not use now: ejected by outlier detection, unreachable, or failing health checks.
     #[prost(message, repeated, tag = "8")]
     pub unhealthy: ::prost::alloc::vec::Vec<UnhealthyEndpoint>,
+    /// The distinct calls since the last report.
+    #[prost(message, repeated, tag = "9")]
+    pub calls: ::prost::alloc::vec::Vec<ReportedCall>,
+    /// Calls that the proxy could not record.
+    #[prost(uint64, tag = "10")]
+    pub dropped_calls: u64,
 }
 /// An endpoint that gets no requests from a proxy.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3160,6 +3850,28 @@ pub mod observe_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "Traffic"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the distinct calls that the proxies of the responding member have reported. Callers need the same certificates.
+        pub async fn calls(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ObserveRequest>,
+        ) -> std::result::Result<tonic::Response<super::CallsResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Observe/Calls",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "Calls"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns all services with their traffic and health. Callers need the same certificates.
         pub async fn services(
             &mut self,
@@ -3314,6 +4026,11 @@ pub mod observe_server {
             &self,
             request: tonic::Request<super::ObserveRequest>,
         ) -> std::result::Result<tonic::Response<super::TrafficResponse>, tonic::Status>;
+        /// Returns the distinct calls that the proxies of the responding member have reported. Callers need the same certificates.
+        async fn calls(
+            &self,
+            request: tonic::Request<super::ObserveRequest>,
+        ) -> std::result::Result<tonic::Response<super::CallsResponse>, tonic::Status>;
         /// Returns all services with their traffic and health. Callers need the same certificates.
         async fn services(
             &self,
@@ -3555,6 +4272,49 @@ pub mod observe_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TrafficSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Observe/Calls" => {
+                    #[allow(non_camel_case_types)]
+                    struct CallsSvc<T: Observe>(pub Arc<T>);
+                    impl<T: Observe> tonic::server::UnaryService<super::ObserveRequest>
+                    for CallsSvc<T> {
+                        type Response = super::CallsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ObserveRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Observe>::calls(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CallsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
