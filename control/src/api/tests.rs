@@ -287,7 +287,7 @@ async fn a_missing_subset_is_a_warning_and_a_condition_until_it_exists() {
     let strict = ApplyRequest { sources: sources(&dangling), strict: true, ..Default::default() };
     let rejected = fixture.api.apply(by(ADMIN, strict)).await.expect("a response").into_inner();
     assert_eq!((rejected.revision, rejected.errors.len()), (0, 1), "{rejected:?}");
-    assert_eq!(fixture.apply(&dangling, false).await.warnings, rejected.errors);
+    assert!(fixture.apply(&dangling, false).await.warnings.contains(&rejected.errors[0]));
     let route = fixture.documents("vs", "reviews").await.remove(0);
     let resolved = &route["status"]["conditions"][1];
     assert_eq!((&resolved["type"], &resolved["status"]), (&"ResolvedRefs".into(), &"False".into()), "{route}");

@@ -89,7 +89,12 @@ fn each_resource_is_checked_by_itself() {
             "spec.http[0].headers.request.set.x",
             "do not support %y%",
         ),
-        ("  http:\n  - redirect: {redirectCode: 200}\n", 7, "spec.http[0].redirect.redirectCode", "must be 301"),
+        (
+            "  http:\n  - redirect: {uri: /, redirectCode: 200}\n",
+            7,
+            "spec.http[0].redirect.redirectCode",
+            "must be 301",
+        ),
         (
             "  http:\n  - redirect: {uri: /x}\n    rewrite: {uri: /}\n",
             8,

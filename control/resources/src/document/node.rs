@@ -135,7 +135,7 @@ impl Node {
                 }
                 let mut is_last = winners.iter().enumerate().map(|(at, winner)| at == *winner);
                 entries.retain(|_| is_last.next() == Some(true));
-                entries.iter_mut().for_each(|entry| entry.node.remove_duplicates_into(findings));
+                for entry in entries { entry.node.remove_duplicates_into(findings); }
             }
             _ => {}
         }
