@@ -216,7 +216,8 @@ async fn a_jwks_is_fetched_once_and_outlives_its_issuer() {
     let inbound = free_port();
     let late = free_port();
     let flags = |inbound| [format!("--inbound=http={inbound}:{}", app.port()), "--health=none".to_owned()];
-    start_proxy(&mut mesh, "sidecar", "early", None, &flags(inbound)).await;
+    let early = [&flags(inbound)[..], &["--labels=app=early".to_owned()]].concat();
+    start_proxy(&mut mesh, "sidecar", "early", None, &early).await;
     let is_withdrawn = Arc::new(AtomicBool::new(false));
     let (issuer, serving) = start_issuer(is_withdrawn.clone()).await;
     let policy = format!(
