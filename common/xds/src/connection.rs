@@ -13,6 +13,17 @@ pub enum Direction {
     Outbound,
 }
 
+/// How much of a call is known, when it is replayed from a report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Known {
+    /// Only the client's identity, the port and the SNI.
+    Connection,
+    /// Also the method, the authority and the path. Not the query, other headers, or IP addresses.
+    RequestLine,
+    /// All of it.
+    Everything,
+}
+
 /// The properties of a downstream connection that are known before any request.
 #[derive(Clone, Debug)]
 pub struct ConnectionInfo {

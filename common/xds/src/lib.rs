@@ -65,7 +65,7 @@ pub use cluster::{
     HealthCheckConfig, HostPort, HttpCheck, Keepalive, LoadBalancerConfig, Locality, OutlierDetection, Protocol,
     Refresh, RetryBudget, Service, TcpTimeouts, Thresholds, Workload, endpoints, hash_of_ip, xxhash,
 };
-pub use connection::{ConnectionInfo, Direction};
+pub use connection::{ConnectionInfo, Direction, Known};
 pub use edge_tls::{ClientValidation, EdgeTls, SecretFiles, SecretSource};
 pub use ext_authz::{
     Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, CacheEntries, CacheEntry, CacheKey,
@@ -98,5 +98,5 @@ pub use route::{Route, RouteTable};
 pub use secret::{MeshRoots, Secret, SecretContent};
 pub use tls_context::{DownstreamTls, TlsOrigination, Transport};
 pub use tracing::{SpanTarget, Tracing};
-pub use verdict::{Known, Verdict, connection_verdict, request_verdict};
+pub use verdict::{Verdict, connection_verdict, request_verdict};
 pub use wire::{XdsError, unpack};

@@ -10,19 +10,8 @@ use types::rate::Charge;
 
 use crate::{
     Admission, AuditedRules, ConnectionInfo, Decision, DryRun, ExtAuthzCheck, FilterChain, FilterRequest, FilterState,
-    HttpConfig, LocalReply, RequestView, ResponseFlags, Route, RouteTable, http_filters::MatchedRules,
+    HttpConfig, Known, LocalReply, RequestView, ResponseFlags, Route, RouteTable, http_filters::MatchedRules,
 };
-
-/// How much of a call is known.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Known {
-    /// Only the client's identity, the port and the SNI.
-    Connection,
-    /// Also the method, the authority and the path. Not the query, other headers, or IP addresses.
-    RequestLine,
-    /// All of it.
-    Everything,
-}
 
 /// What a proxy decides about a request or a connection.
 #[derive(Debug, Default)]

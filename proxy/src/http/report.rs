@@ -202,7 +202,9 @@ impl Report {
     pub(crate) fn count_call(&mut self, head: &Parts, cluster: &str, is_rejected: bool) {
         let HttpConnection { shared, worker, config, downstream, .. } = &*self.connection;
         let request = Some(RequestView::new(head, &downstream.info));
-        let call = Call { direction: config.direction, downstream, cluster, request, is_rejected };
+        let destination = downstream.destination.as_ref().map(|to| &*to.authority);
+        let call =
+            Call { direction: config.direction, info: &downstream.info, destination, cluster, request, is_rejected };
         self.call = shared.telemetry.calls[*worker].begin(call);
     }
 

@@ -83,7 +83,8 @@ impl<'a> Report<'a> {
         telemetry.tcp_opened(self.worker, self.key);
         self.call = telemetry.calls[self.worker].begin(Call {
             direction: self.config.direction,
-            downstream: self.downstream,
+            info: &self.downstream.info,
+            destination: self.downstream.destination.as_ref().map(|to| &*to.authority),
             cluster: self.cluster,
             request: None,
             is_rejected: attempt.cluster.is_none(),

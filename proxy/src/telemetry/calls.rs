@@ -12,9 +12,7 @@ use std::{
 
 use parking_lot::Mutex;
 use proto::mesh::ReportedCall;
-use xds::{Direction, RequestView};
-
-use crate::downstream::Downstream;
+use xds::{ConnectionInfo, Direction, RequestView};
 
 /// The slots of one worker, and how many of them a call may use.
 const SLOTS: usize = 2048;
@@ -28,7 +26,9 @@ const IDLE_REPORTS_MAX: u32 = 10;
 #[derive(Clone, Copy)]
 pub(crate) struct Call<'a> {
     pub(crate) direction: Direction,
-    pub(crate) downstream: &'a Downstream,
+    pub(crate) info: &'a ConnectionInfo,
+    /// `HOST:PORT` of a captured connection's original destination.
+    pub(crate) destination: Option<&'a str>,
     pub(crate) cluster: &'a str,
     /// `None` for TCP.
     pub(crate) request: Option<RequestView<'a>>,
@@ -79,12 +79,12 @@ impl Default for CallTable {
 impl CallTable {
     /// Counts a call. `None` if the table is full.
     pub(crate) fn begin(&self, call: Call<'_>) -> Option<OpenCall> {
-        let Downstream { info, destination, .. } = call.downstream;
+        let Call { info, destination, .. } = call;
         let mut hasher = self.hasher.build_hasher();
         (call.direction, &info.peer_identity, info.tls, call.cluster, call.is_rejected).hash(&mut hasher);
         (call.request.is_some(), info.local_address.port()).hash(&mut hasher);
         let edge = hasher.finish() | 1;
-        (&info.server_name, destination.as_ref().map(|to| &to.authority)).hash(&mut hasher);
+        (&info.server_name, destination).hash(&mut hasher);
         if let Some(request) = call.request {
             (request.method, request.authority).hash(&mut hasher);
             ReportedCall::segments(request.path).for_each(|segment| segment.hash(&mut hasher));
@@ -160,7 +160,7 @@ impl CallTable {
 }
 
 fn describe(call: Call<'_>, has_details: bool) -> ReportedCall {
-    let Downstream { info, destination, .. } = call.downstream;
+    let Call { info, destination, .. } = call;
     let mut described = ReportedCall {
         inbound: call.direction == Direction::Inbound,
         principal: info.peer_identity.as_deref().unwrap_or_default().to_owned(),
@@ -172,8 +172,8 @@ fn describe(call: Call<'_>, has_details: bool) -> ReportedCall {
         ..ReportedCall::default()
     };
     if has_details {
-        described.server_name = info.server_name.as_deref().unwrap_or_default().to_owned();
-        described.destination = destination.as_ref().map(|to| to.authority.to_string()).unwrap_or_default();
+        info.server_name.as_deref().unwrap_or_default().clone_into(&mut described.server_name);
+        destination.unwrap_or_default().clone_into(&mut described.destination);
         if let Some(request) = call.request {
             described.method = request.method.to_string();
             request.authority.clone_into(&mut described.authority);
@@ -185,25 +185,17 @@ fn describe(call: Call<'_>, has_details: bool) -> ReportedCall {
 
 #[cfg(test)]
 mod tests {
-    use xds::ConnectionInfo;
-
     use super::*;
 
     fn begin(table: &CallTable, path: &str) -> Option<OpenCall> {
         let address = ([127, 0, 0, 1], 80).into();
-        let downstream = Downstream {
-            info: ConnectionInfo::plaintext(address, address),
-            client_cert: None,
-            is_gateway: false,
-            labels: crate::telemetry::PeerLabelsId::UNKNOWN,
-            peer_metadata: std::sync::Arc::default(),
-            destination: None,
-        };
+        let info = ConnectionInfo::plaintext(address, address);
         let (head, ()) = http::Request::get(path).body(()).unwrap().into_parts();
-        let request = Some(RequestView::new(&head, &downstream.info));
+        let request = Some(RequestView::new(&head, &info));
         table.begin(Call {
             direction: Direction::Inbound,
-            downstream: &downstream,
+            info: &info,
+            destination: None,
             cluster: "a",
             request,
             is_rejected: false,

@@ -49,9 +49,11 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.member.v1.Peers", "ListMembers Hash Renew LeaseTimeToLive", ""),
     ("meshstore.mesh.v1.Hosts", "ListHosts DrainHost RemoveHost", "a"),
     ("meshstore.mesh.v1.Mesh", "Apply Delete", "ea"),
-    ("meshstore.mesh.v1.Mesh", "Get Check", "vea"),
+    ("meshstore.mesh.v1.Mesh", "Get", "vea"),
+    ("meshstore.mesh.v1.Explain", "Explain SuggestPolicies", "vea"),
+    ("meshstore.mesh.v1.Explain", "Plan", "ea"),
     ("meshstore.mesh.v1.Observe", "Report LogRequests", "wa"),
-    ("meshstore.mesh.v1.Observe", "Proxies Traffic Services Tap SignIn Objectives", "vea"),
+    ("meshstore.mesh.v1.Observe", "Proxies Traffic Calls Services Tap SignIn Objectives", "vea"),
     ("meshstore.mesh.v1.Workloads", "Register RegistrationEntries Probes AwaitProxies AwaitTermination", "wa"),
     ("meshstore.mesh.v1.Workloads", "Servers", "wha"),
     ("meshstore.ratelimit.v1.RateLimits", "LeaseTokens ReportUsage", "wa"),
@@ -87,7 +89,7 @@ fn methods() -> impl Iterator<Item = (String, &'static str)> {
 #[test]
 fn every_method_and_path_has_a_row() {
     let listed: BTreeSet<_> = methods().map(|(path, _)| path).collect();
-    for file in ["authz", "ca", "federation", "member", "mesh", "observe", "ratelimit"] {
+    for file in ["authz", "ca", "explain", "federation", "member", "mesh", "observe", "ratelimit"] {
         let text = fs::read_to_string(repository().join(format!("proto/proto/meshstore/{file}.proto"))).unwrap();
         let mut package = "";
         let mut service = "";
