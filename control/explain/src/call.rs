@@ -259,7 +259,7 @@ impl Walk<'_> {
             let Some(port) = host.target_port(port, entry) else { continue };
             count += 1;
             let callee = self.proxies.of_workload(name, &host.id().namespace, entry, port);
-            if entry.labels.contains_key(TLS_MODE_LABEL) && seen.insert(replica_key(&callee)) {
+            if self.proxies.has_proxy(entry, port) && seen.insert(replica_key(&callee)) {
                 let client = Client::plaintext(self.address);
                 self.connect_to(&self.proxies.xds(&callee), (port, Direction::Inbound), &client, request);
             }

@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
 };
 
-use config::{Proxy, Role, ServiceHost, TLS_MODE_LABEL};
+use config::{Proxy, Role, ServiceHost};
 use http::request::Parts;
 use proto::mesh::{
     ProxyProperties,
@@ -147,7 +147,7 @@ impl Walk<'_> {
         for endpoint in endpoints {
             let transport = to.cluster.transport_of(&endpoint.transport_labels);
             let port = endpoint.address.port();
-            match workloads.get(&endpoint.address).filter(|(_, entry)| entry.labels.contains_key(TLS_MODE_LABEL)) {
+            match workloads.get(&endpoint.address).filter(|(_, entry)| self.proxies.has_proxy(entry, port)) {
                 _ if endpoint.is_remote_gateway() => {
                     if others.insert("remote") {
                         let text = "another cluster has endpoints, and its own policies decide there".to_owned();

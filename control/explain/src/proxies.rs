@@ -7,7 +7,7 @@ use proto::{
     envoy::config::route::v3::{RouteConfiguration, VirtualHost},
     mesh::{ObservedProxy, ProxyCalls, ProxyProperties},
 };
-use resources::kinds::workload_entry::{WorkloadEntry, is_internal_label};
+use resources::kinds::workload_entry::{TLS_MODE_LABEL, WorkloadEntry, is_internal_label};
 use types::{SpiffeId, TrustDomain};
 use xds::{ClusterConfig, Direction, Discovery, EndpointConfig, ListenerConfig, RouteTable, XdsError, unpack};
 
@@ -75,6 +75,15 @@ impl<'a> Proxies<'a> {
         let virtual_hosts = wire.virtual_hosts.iter().map(|host| (host.name.clone(), Rc::new(host.clone()))).collect();
         let table = Table { routes: RouteTable::compile(wire, None)?, virtual_hosts, _resource: resource.clone() };
         Ok(tables.entry(Arc::as_ptr(resource)).or_insert(Rc::new(table)).clone())
+    }
+
+    /// Whether a proxy is in front of a port of a workload. An entry that was written by hand may lack the label that says so.
+    pub(crate) fn has_proxy(&self, entry: &WorkloadEntry, port: u16) -> bool {
+        let listens = |proxy: &Proxy| {
+            proxy.id.split('~').nth(1) == Some(&entry.address)
+                && ProxyProperties::from(proxy).inbound.iter().any(|one| one.port == u32::from(port))
+        };
+        entry.labels.contains_key(TLS_MODE_LABEL) || self.connected.iter().any(listens)
     }
 
     /// The proxy in front of a port of a workload: the connected one, or else what the workload's entry shows of it.

@@ -326,13 +326,18 @@ async fn reading_one_resource_reads_no_other() {
     assert_eq!(fixture.store.values_read() - before, 2, "the resource, and the revision of the last change");
 }
 
+/// Only a sidecar enforces policies, and `details` has none.
+fn bookinfo_with_sidecars() -> String {
+    BOOKINFO.replace("{app: details, version: v1}", "{app: details, version: v1, security.istio.io/tlsMode: istio}")
+}
+
 const DENY_ADMIN: &str = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: no-admin}, \
     spec: {selector: {matchLabels: {app: details}}, action: DENY, rules: [{to: [{operation: {paths: [/admin]}}]}]}}";
 
 #[tokio::test]
 async fn an_unreadable_policy_denies_and_can_be_listed_replaced_and_deleted() {
     let fixture = Fixture::new();
-    fixture.apply(BOOKINFO, false).await;
+    fixture.apply(&bookinfo_with_sidecars(), false).await;
     fixture.apply(DENY_ADMIN, false).await;
     let key = "/mesh/config/security.istio.io/AuthorizationPolicy/default/no-admin";
     let (json, _) = fixture.store.get(key).expect("stored");
@@ -370,7 +375,7 @@ async fn what_policies_depend_on_denies_too_if_it_is_unreadable() {
         ("networking.istio.io/WorkloadGroup/default/x", "{}", "workloadgroup"),
     ] {
         let fixture = Fixture::new();
-        fixture.apply(BOOKINFO, false).await;
+        fixture.apply(&bookinfo_with_sidecars(), false).await;
         fixture.put_raw(&format!("/mesh/config/{key}"), value).await;
         assert!(!fixture.allows("details", "/").await, "{key}");
         let mut found = fixture
