@@ -135,7 +135,9 @@ impl Node {
                 }
                 let mut is_last = winners.iter().enumerate().map(|(at, winner)| at == *winner);
                 entries.retain(|_| is_last.next() == Some(true));
-                for entry in entries { entry.node.remove_duplicates_into(findings); }
+                for entry in entries {
+                    entry.node.remove_duplicates_into(findings);
+                }
             }
             _ => {}
         }
