@@ -214,7 +214,7 @@ impl Walk<'_> {
             });
             return match own.and_then(|own| u16::try_from(own.port).ok()) {
                 Some(port) => {
-                    self.connect_to(xds, (port, Direction::Outbound), &Client::plaintext(self.address), request)
+                    self.connect_to(xds, (port, Direction::Outbound), &Client::plaintext(self.address), request);
                 }
                 None => self.through_sidecar(xds, &authority(&target.name, target.port), request),
             };

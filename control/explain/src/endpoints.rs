@@ -147,13 +147,14 @@ impl Walk<'_> {
         for endpoint in endpoints {
             let transport = to.cluster.transport_of(&endpoint.transport_labels);
             let port = endpoint.address.port();
-            match workloads.get(&endpoint.address).filter(|(_, entry)| self.proxies.has_proxy(entry, port)) {
-                _ if endpoint.is_remote_gateway() => {
-                    if others.insert("remote") {
-                        let text = "another cluster has endpoints, and its own policies decide there".to_owned();
-                        self.step(Stage::Authorization, Outcome::Undecided, text, String::new());
-                    }
+            if endpoint.is_remote_gateway() {
+                if others.insert("remote") {
+                    let text = "another cluster has endpoints, and its own policies decide there".to_owned();
+                    self.step(Stage::Authorization, Outcome::Undecided, text, String::new());
                 }
+                continue;
+            }
+            match workloads.get(&endpoint.address).filter(|(_, entry)| self.proxies.has_proxy(entry, port)) {
                 Some((name, entry)) => {
                     let callee = self.proxies.of_workload(name, &to.host.id().namespace, entry, port);
                     if replicas.insert(replica_key(&callee)) {

@@ -355,7 +355,7 @@ impl<'a> Walk<'a> {
                 self.split(xds, &clusters.collect::<Vec<_>>(), "");
             }
             (TerminalFilter::Http(config), Some(head)) => {
-                self.serve_http(xds, (resource, config), connection, head.clone())
+                self.serve_http(xds, (resource, config), connection, head.clone());
             }
             (TerminalFilter::Http(_), None) => {
                 let name = display_name(&xds.proxy);

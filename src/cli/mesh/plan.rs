@@ -128,10 +128,10 @@ fn print(plan: &PlanResponse, out: &mut dyn Write) -> io::Result<()> {
         names.splice(NAMED_PROXIES_MAX.., ["…".to_owned()]);
     }
     let names = if names.is_empty() { String::new() } else { format!(": {}", names.join(", ")) };
-    let changed = plan.changed_proxies.len();
+    let reached = plan.changed_proxies.len();
     writeln!(
         out,
-        "{changes}\n{changed} of {} proxies would get new configuration{}\n",
+        "{changes}\n{reached} of {} proxies would get new configuration{}\n",
         plan.proxies,
         printable(&names)
     )?;

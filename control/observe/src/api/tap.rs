@@ -23,7 +23,7 @@ pub(super) struct TapParameters {
 
 pub(super) async fn tap(
     State(shared): State<Arc<ObserveState>>,
-    Extension(SignedIn { user, session }): Extension<SignedIn>,
+    Extension(SignedIn { user, session, .. }): Extension<SignedIn>,
     parameters: Result<Query<TapParameters>, QueryRejection>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ApiError> {
     let Query(TapParameters { service, failed }) = parameters?;

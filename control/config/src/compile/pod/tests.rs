@@ -52,10 +52,10 @@ fn each_port_has_its_protocol_and_mode() {
 fn a_policy_may_name_a_port_without_a_service() {
     let policy = security("AuthorizationPolicy", "action: DENY, rules: [{to: [{operation: {ports: ['7000']}}]}]");
     let listener = inbound(&Compiled::new(mesh(&policy), &trust_domain(), None).for_proxy(&pod(), None));
-    let listener = xds::ListenerConfig::compile(listener).expect("valid");
+    let listener = ListenerConfig::compile(listener).expect("valid");
     let verdict = |port| {
         let address = SocketAddr::from(([10, 244, 0, 7], port));
-        let chain = listener.for_port(port).chain(&xds::InspectedConnection::default()).expect("a chain for TCP");
+        let chain = listener.for_port(port).chain(&InspectedConnection::default()).expect("a chain for TCP");
         xds::connection_verdict(chain, &ConnectionInfo::plaintext(address, address), xds::Known::Everything)
             .reply
             .is_some()
