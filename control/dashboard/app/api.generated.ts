@@ -260,7 +260,7 @@ export type ApiUsageRow = { day: string, namespace: string, client: string, prod
  */
 export type Session = { member: string, release: string,
 /**
- * Whether it may roll back: an editor or administrator has signed in by a link.
+ * Whether the request may roll back: its user is at least an editor, and it has the header `x-write-token` of the response to `POST`.
  */
 mayWrite: boolean, };
 
@@ -286,6 +286,10 @@ source: string, message: string,
  */
 resources: Array<string>, resourcesCount: number,
 /**
+ * The namespace of all its resources; empty if they have several, or none.
+ */
+namespace: string,
+/**
  * The proxies that run this revision or a later one.
  */
 synced: number, lagging: number, rejecting: number,
@@ -309,7 +313,7 @@ change: string, fields: Array<FieldChange>, };
 export type FieldChange = { field: string, before: string, after: string, };
 
 /**
- * `POST /v1/mesh/rollback` with `{ "to": number, "dryRun"?: boolean, "unchangedSince"?: number, "message"?: string }`.
+ * `POST /v1/mesh/rollback` with `{ "to": number, "namespace"?: string, "dryRun"?: boolean, "unchangedSince"?: number, "message"?: string }`.
  */
 export type RollbackResult = {
 /**

@@ -14,7 +14,9 @@ export function Rollback({ to, namespace }: { to: number; namespace: string }) {
     setFailure("");
     try {
       const request = { method: "POST", headers: { "content-type": "application/json" } };
-      setResult(await fetchJson("/v1/mesh/rollback", { ...request, body: JSON.stringify({ to, namespace, ...fields }) }));
+      setResult(
+        await fetchJson("/v1/mesh/rollback", { ...request, body: JSON.stringify({ to, namespace, ...fields }) }),
+      );
     } catch (error) {
       setFailure(error instanceof Error ? error.message : String(error));
     }
