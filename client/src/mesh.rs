@@ -10,8 +10,10 @@ pub use proto::mesh::{
     ApplyRequest, ApplyResponse, Change, DeleteRequest, DeleteResponse, Diagnostic, DiffRequest, Edge, FieldChange,
     GetRequest, GetResponse, HistoryEntry, HistoryRequest, HistoryResponse, LoggedRequest, LoggedRequests,
     ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, Resource, ResourceDiff,
-    ResourceName, RollbackRequest, RollbackResponse, ServiceState, ServicesResponse, SignInRequest, SignInResponse,
-    Source, TapFilter, TapRequest, Traffic, TrafficPeer, TrafficResponse, TypeStatus, change::Action,
+    ResourceName, RollbackRequest, RollbackResponse, RolloutStatus, RolloutVersion, RolloutsRequest, RolloutsResponse,
+    ServiceState, ServicesResponse, SignInRequest, SignInResponse, Source, TapFilter, TapRequest, Traffic, TrafficPeer,
+    TrafficResponse, TypeStatus, UpdateRolloutRequest, UpdateRolloutResponse, change::Action,
+    update_rollout_request::Action as RolloutAction,
 };
 use proto::mesh::{ObjectivesRequest, mesh_client::MeshClient, observe_client::ObserveClient};
 use tonic::Streaming;
@@ -107,6 +109,25 @@ impl Client {
     /// As for [`Client::mesh_proxies`]. The stream ends with the server's status when the connection is lost.
     pub async fn mesh_tap(&self, request: TapRequest) -> Result<Streaming<LoggedRequests>, ClientError> {
         rpc!(self, Retry::Always, ObserveClient::tap(request))
+    }
+
+    /// Rollouts, with the analysis of their current steps.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn mesh_rollouts(&self, request: RolloutsRequest) -> Result<RolloutsResponse, ClientError> {
+        rpc!(self, Retry::Always, ObserveClient::rollouts(request))
+    }
+
+    /// Pauses, resumes, aborts, promotes or retries a rollout.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] if there is no such rollout, or the action does not apply in its phase.
+    pub async fn mesh_update_rollout(
+        &self,
+        request: UpdateRolloutRequest,
+    ) -> Result<UpdateRolloutResponse, ClientError> {
+        rpc!(self, Retry::IfUnsent, MeshClient::update_rollout(request))
     }
 
     /// The state of all SLOs.

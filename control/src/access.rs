@@ -57,11 +57,11 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
     ("meshstore.mesh.v1.Workloads", &["Servers"], WorkloadsAndHosts),
     ("meshstore.mesh.v1.Observe", &["Proxies", "Traffic", "Services", "Tap", "Objectives"], UsersAndMembers),
     ("meshstore.mesh.v1.Observe", &["Calls"], Members),
-    ("meshstore.mesh.v1.Observe", &["SignIn"], Users(Viewer)),
+    ("meshstore.mesh.v1.Observe", &["SignIn", "Rollouts"], Users(Viewer)),
     ("meshstore.mesh.v1.Explain", &["Explain", "SuggestPolicies"], Users(Viewer)),
     ("meshstore.mesh.v1.Explain", &["Plan"], Users(Editor)),
     ("meshstore.federation.v1.Federation", &["ListPeers"], Users(Viewer)),
-    ("meshstore.mesh.v1.Mesh", &["Apply", "Delete", "Rollback"], Users(Editor)),
+    ("meshstore.mesh.v1.Mesh", &["Apply", "Delete", "Rollback", "UpdateRollout"], Users(Editor)),
     ("meshstore.mesh.v1.Mesh", &["Get", "History", "Diff"], Users(Viewer)),
     (
         "meshstore.federation.v1.Federation",

@@ -1,23 +1,14 @@
-apiVersion: networking.istio.io/v1
-kind: VirtualService
+apiVersion: meshstore.io/v1
+kind: Rollout
 metadata:
   name: reviews
 spec:
-  hosts: [reviews]
-  http:
-  - route:
-    - destination: {host: reviews, subset: v1}
-      weight: 90
-    - destination: {host: reviews, subset: v3}
-      weight: 10
----
-apiVersion: meshstore.io/v1
-kind: Objective
-metadata:
-  name: reviews-rollout
-  namespace: default
-spec:
-  service: reviews
-  availability: {target: 99.9}
-  window: 30d
-  rollback: {virtualService: reviews}
+  stable: v1
+  canary: v2
+  steps:
+  - {weight: 5, duration: 10m}
+  - {weight: 50, duration: 30m}
+  analysis:
+    minRequests: 200
+    maxErrorRateIncrease: 0.5
+    maxLatencyIncrease: 25

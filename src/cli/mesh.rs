@@ -15,6 +15,7 @@ mod policy;
 mod prune;
 mod rejections;
 mod render;
+mod rollout;
 mod slo;
 mod status;
 mod tap;
@@ -22,6 +23,7 @@ mod top;
 mod wait;
 mod watch;
 
+pub(crate) use resources::kinds::CREATED_BY;
 pub(crate) use status::proxy_name;
 
 use self::{kubeconfig::KubernetesMesh, outcome::ChangeResult, wait::WaitFlags};
@@ -306,6 +308,8 @@ pub(crate) enum Mesh {
     History(history::HistoryArgs),
     Diff(history::DiffArgs),
     Rollback(history::RollbackArgs),
+    #[command(subcommand)]
+    Rollout(rollout::Rollout),
     Analyze(analyze::AnalyzeArgs),
     Status(status::StatusArgs),
     Graph(graph::GraphArgs),
@@ -428,6 +432,7 @@ impl Mesh {
             Self::History(arguments) => arguments.run().await,
             Self::Diff(arguments) => arguments.run().await,
             Self::Rollback(arguments) => arguments.run().await,
+            Self::Rollout(command) => command.run().await,
             Self::Analyze(arguments) => arguments.run().await,
             Self::Status(arguments) => arguments.run().await,
             Self::Graph(arguments) => arguments.run().await,
@@ -440,9 +445,6 @@ impl Mesh {
         }
     }
 }
-
-/// The annotation of a resource that a command has created, so that `--prune` keeps it. Applying a file over it removes the annotation.
-pub(crate) const CREATED_BY: &str = "meshstore.io/created-by";
 
 /// Applies a resource that a command has made. `name`: how errors call it. Returns the warnings.
 pub(crate) async fn apply_one(

@@ -43,6 +43,7 @@ mod memory;
 mod observe;
 mod plan;
 mod rate_limits;
+mod rollouts;
 mod run;
 mod samples;
 mod security;

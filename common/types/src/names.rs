@@ -85,6 +85,12 @@ pub fn service_of_host(host: &str) -> Option<(&str, &str)> {
     host.split_once(".svc.")?.0.rsplit_once('.')
 }
 
+/// Followed by an address, the problem that a proxy reports about a listener that it cannot bind.
+pub const CANNOT_LISTEN: &str = "cannot listen on";
+
+/// Followed by a version, the subset of a cluster of a `Rollout`. No `DestinationRule` can name a subset so.
+pub const VERSION_SUBSET_PREFIX: &str = "version=";
+
 /// The name of an xDS cluster of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum ClusterName<'a> {

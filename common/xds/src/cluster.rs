@@ -36,6 +36,7 @@ use self::{
 };
 use super::{
     ProxyProtocol,
+    peer::{Service, Workload},
     tls_context::{self, Transport},
     wire::{
         ErrorContext, XdsError, metadata_strings, number, optional_duration, reject_unread_fields, socket_address,
@@ -126,17 +127,6 @@ pub struct Keepalive {
     pub interval: Option<Duration>,
 }
 
-/// The service of a cluster, as telemetry labels it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Service {
-    /// The FQDN.
-    pub host: String,
-    /// The name of the Service.
-    pub name: String,
-    /// The namespace of the Service.
-    pub namespace: String,
-}
-
 /// One endpoint. `A` is the type of its address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndpointConfig<A = SocketAddr> {
@@ -191,21 +181,6 @@ pub struct Locality {
     pub index: usize,
     /// For locality weighted load balancing; 0 if none is given.
     pub weight: u32,
-}
-
-/// The workload of an endpoint, as telemetry labels it. Empty fields are unknown.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Workload {
-    /// The workload's name.
-    pub name: String,
-    /// Its namespace.
-    pub namespace: String,
-    /// Its label `app`.
-    pub app: String,
-    /// Its label `version`.
-    pub version: String,
-    /// The cluster of the mesh that it runs in.
-    pub cluster: String,
 }
 
 impl ClusterConfig {

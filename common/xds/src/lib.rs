@@ -63,7 +63,7 @@ pub use client_certificate::ClientCertificate;
 pub use cluster::{
     Algorithm, CheckMethod, ClusterConfig, ConsistentHash, Discovery, Dns, DnsType, EndpointConfig, EndpointId, Family,
     HealthCheckConfig, HostPort, HttpCheck, Keepalive, LoadBalancerConfig, Locality, OutlierDetection, Protocol,
-    Refresh, RetryBudget, Service, TcpTimeouts, Thresholds, Workload, endpoints, hash_of_ip, xxhash,
+    Refresh, RetryBudget, TcpTimeouts, Thresholds, endpoints, hash_of_ip, xxhash,
 };
 pub use connection::{ConnectionInfo, Direction, Known};
 pub use edge_tls::{ClientValidation, EdgeTls, SecretFiles, SecretSource};
@@ -87,7 +87,7 @@ pub use matcher::{RequestView, X_FORWARDED_PROTO};
 pub use metrics::{Labels, Metric, MetricOverrides};
 pub use network_filters::{Admission, FilterState};
 pub use normalize::{EscapedSlashes, Malformed, OriginalPath, PathRules, RequestRules, URI_BYTES_MAX, normalize};
-pub use peer::PeerLabels;
+pub use peer::{PeerLabels, Service, Workload};
 pub use proxy_headers::GatewayHeaders;
 pub use proxy_protocol::ProxyProtocol;
 pub use rate_limits::{LimitAttribute, RateLimits, bucket_key, is_route};

@@ -326,6 +326,11 @@ impl Fraction {
         Self((percent.clamp(0.0, 100.0) * f64::from(Self::WHOLE / 100)).round() as u32)
     }
 
+    /// From 0 to 100.
+    pub fn as_percent(self) -> f64 {
+        f64::from(self.0) / f64::from(Self::WHOLE / 100)
+    }
+
     /// Decides at random whether one request belongs to the fraction.
     pub fn sample(self) -> bool {
         self.includes(&mut None)

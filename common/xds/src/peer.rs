@@ -2,8 +2,6 @@
 
 use types::SpiffeId;
 
-use super::{Service, Workload};
-
 /// A client or an endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct PeerLabels {
@@ -28,6 +26,32 @@ impl PeerLabels {
             mutual_tls: identity.is_some(),
         }
     }
+}
+
+/// The service of a cluster, as telemetry labels it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Service {
+    /// The FQDN.
+    pub host: String,
+    /// The name of the Service.
+    pub name: String,
+    /// The namespace of the Service.
+    pub namespace: String,
+}
+
+/// The workload of an endpoint, as telemetry labels it. Empty fields are unknown.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Workload {
+    /// The workload's name.
+    pub name: String,
+    /// Its namespace.
+    pub namespace: String,
+    /// Its label `app`.
+    pub app: String,
+    /// Its label `version`.
+    pub version: String,
+    /// The cluster of the mesh that it runs in.
+    pub cluster: String,
 }
 
 impl Workload {

@@ -32,7 +32,7 @@ pub use compile::{
 };
 pub use describe::{
     DestinationDescription, EndpointDescription, FoundResource, MeshDescription, PortDescription, ResourceDescription,
-    ServiceDescription, SplitDescription,
+    RolloutDescription, ServiceDescription, SplitDescription,
 };
 pub use lookup::ServiceHost;
 pub use mesh::acme::{AcmeRequest, acme_requests};

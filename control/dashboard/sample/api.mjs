@@ -227,7 +227,6 @@ const objectives = [
       { windowSeconds: 21600, rate: 2.2 },
     ],
     state: "fast burn",
-    rollback: "the VirtualService reviews was rolled back",
   },
   {
     namespace: "default",

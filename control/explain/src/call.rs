@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use config::{Compiled, Proxy, Role, ServiceHost, TLS_MODE_LABEL};
 use http::{HeaderName, HeaderValue, header::HOST, request::Parts};
 use proto::mesh::{
-    ExplainRequest, ExplainStep, ObservedProxy, ProxyCalls, ProxyProperties,
+    ExplainRequest, ExplainStep, ObservedProxy, ProxyCalls, ProxyProperties, ReportedCall,
     explain_step::{Outcome, Stage},
 };
 use resources::{
@@ -22,6 +22,8 @@ use crate::{
 
 /// The most versions of a caller that are followed.
 const CALLERS_MAX: usize = 8;
+/// As the method of a request, a connection without HTTP.
+const TCP: &str = "TCP";
 
 /// Why a call cannot be explained.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -47,7 +49,8 @@ pub fn explain(
     let address = address.map(|text| text.parse().map_err(|_| malformed(text, "an IP address"))).transpose()?;
     if request.from.is_empty() {
         walk.address = address.unwrap_or(walk.address);
-        let target = Target::parse(compiled, request, "default")?;
+        let target = Target::parse(compiled, request, "default", reported)?;
+        walk.state_assumption(&target);
         walk.call_from_outside(&target, &request.to);
         return Ok(walk.explanation.steps);
     }
@@ -67,7 +70,8 @@ pub fn explain(
     for caller in callers.iter().take(CALLERS_MAX) {
         let own = caller.id.split('~').nth(1).and_then(|own| own.parse().ok());
         walk.address = address.or(own).unwrap_or(walk.address);
-        let target = Target::parse(compiled, request, &caller.namespace)?;
+        let target = Target::parse(compiled, request, &caller.namespace, reported)?;
+        walk.state_assumption(&target);
         walk.call_from(&proxies.xds(caller), &target);
     }
     Ok(walk.explanation.steps)
@@ -79,10 +83,20 @@ struct Target<'a> {
     port: Option<u16>,
     host: Option<ServiceHost<'a>>,
     request: Option<Parts>,
+    /// Neither the user nor the port says whether it is HTTP.
+    is_protocol_assumed: bool,
 }
 
 impl<'a> Target<'a> {
-    fn parse(compiled: &'a Compiled, call: &ExplainRequest, namespace: &str) -> Result<Self, ExplainError> {
+    fn parse(
+        compiled: &'a Compiled,
+        call: &ExplainRequest,
+        namespace: &str,
+        reported: &[ProxyCalls],
+    ) -> Result<Self, ExplainError> {
+        if call.to.contains("://") {
+            return Err(malformed(&call.to, "HOST or HOST:PORT; give a path as a request, such as 'GET /a'"));
+        }
         let to = call.to.to_ascii_lowercase();
         let name = without_port(&to);
         let port =
@@ -92,18 +106,25 @@ impl<'a> Target<'a> {
             .map_or(name.to_owned(), |(namespace, name)| compiled.snapshot.domain.fqdn(name, namespace));
         let host = compiled.find_host(&name, namespace);
         let ports = host.map(ServiceHost::ports).unwrap_or_default();
-        let is_http = |protocol: Protocol| protocol.is_http() && protocol != Protocol::Unknown;
+        let protocol_of = |port| ports.iter().find(|(own, _)| *own == port).map(|(_, protocol)| *protocol);
+        // The proxies detect the protocol of an undeclared port, and the routes for HTTP then apply.
+        let is_http = |port| match protocol_of(port) {
+            Some(Protocol::Unknown) => host.is_some_and(|host| !has_only_tcp_calls(host.name(), port, reported)),
+            protocol => protocol.is_some_and(Protocol::is_http),
+        };
         let (port, is_http) = match (port, &ports[..]) {
-            (Some(port), _) => (Some(port), ports.iter().any(|(own, protocol)| *own == port && is_http(*protocol))),
-            (None, [(only, protocol)]) => (Some(*only), is_http(*protocol)),
+            (Some(port), _) | (None, &[(port, _)]) => (Some(port), is_http(port)),
+            (None, _) if call.method == TCP => return Err(ExplainError::NoPort(call.to.clone())),
             (None, []) => (None, true),
             (None, _) if call.method.is_empty() => return Err(ExplainError::NoPort(call.to.clone())),
             (None, _) => (None, true),
         };
         let authority =
             if to.ends_with(&format!(":{}", port.unwrap_or_default())) { authority(&name, port) } else { name.clone() };
-        let request = (is_http || !call.method.is_empty()).then(|| request(call, &authority)).transpose()?;
-        Ok(Self { name, port, host, request })
+        let is_http = if call.method.is_empty() { is_http } else { call.method != TCP };
+        let request = is_http.then(|| request(call, &authority)).transpose()?;
+        let is_protocol_assumed = call.method.is_empty() && port.and_then(protocol_of) == Some(Protocol::Unknown);
+        Ok(Self { name, port, host, request, is_protocol_assumed })
     }
 
     /// The port of its host that it means.
@@ -112,6 +133,13 @@ impl<'a> Target<'a> {
         let mut http = ports.iter().filter(|(_, protocol)| protocol.is_http()).map(|(port, _)| *port);
         self.port.or_else(|| http.clone().find(|port| *port == 80)).or_else(|| http.next())
     }
+}
+
+/// Whether a port has been called, and never by HTTP.
+fn has_only_tcp_calls(host: &str, port: u16, reported: &[ProxyCalls]) -> bool {
+    let is_to_port = |call: &&ReportedCall| matches!(ClusterName::parse(&call.cluster), Some(ClusterName::Outbound { port: own, host: name, .. }) if own == port && name == host);
+    let mut calls = reported.iter().flat_map(|proxy| &proxy.calls).filter(is_to_port).peekable();
+    calls.peek().is_some() && calls.all(|call| !call.http || call.method == "CONNECT")
 }
 
 fn authority(name: &str, port: Option<u16>) -> String {
@@ -189,6 +217,16 @@ fn of_account(text: &str) -> Proxy {
 }
 
 impl Walk<'_> {
+    fn state_assumption(&mut self, target: &Target<'_>) {
+        if target.is_protocol_assumed {
+            let text = match target.request {
+                Some(_) => "the port declares no protocol: assuming GET /; for a connection without HTTP, add TCP",
+                None => "the port declares no protocol: assuming TCP, as in its observed calls",
+            };
+            self.step(Stage::Name, Outcome::Ok, text.to_owned(), String::new());
+        }
+    }
+
     fn call_from(&mut self, xds: &ProxyXds, target: &Target<'_>) {
         let request = target.request.as_ref();
         let name = display_name(&xds.proxy);

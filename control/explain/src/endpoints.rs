@@ -16,7 +16,7 @@ use resources::{
     kinds::{destination_rule::DestinationRule, workload_entry::WorkloadEntry},
     selects,
 };
-use types::names::{ClusterName, PASSTHROUGH_CLUSTER};
+use types::names::{ClusterName, PASSTHROUGH_CLUSTER, VERSION_SUBSET_PREFIX};
 use xds::{ClusterConfig, Direction, Discovery, EndpointConfig, Transport};
 
 use crate::{
@@ -82,7 +82,9 @@ impl Walk<'_> {
             rules: compiled.destination_rules_of(host, &xds.proxy),
         };
         let rules = destination.rules.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        self.step(Stage::Destination, Outcome::Ok, text, rules.clone());
+        let rollout = Id { kind: Kind::Rollout, ..host.id().clone() };
+        let decided_by = if subset.starts_with(VERSION_SUBSET_PREFIX) { rollout.to_string() } else { rules.clone() };
+        self.step(Stage::Destination, Outcome::Ok, text, decided_by);
         let thresholds = &cluster.thresholds;
         let limits = [
             (thresholds.connections, "connections"),
@@ -117,7 +119,7 @@ impl Walk<'_> {
         let problem = |endpoint: &EndpointConfig| {
             let address = endpoint.address.to_string();
             let reported = avoided.iter().find(|one| one.address == address).map(|one| one.reason.as_str());
-            Some(format!("{address} is {}", reported.or((!endpoint.healthy).then_some("not ready"))?))
+            Some(format!("{address}: {}", reported.or((!endpoint.healthy).then_some("not ready"))?))
         };
         let unhealthy: Vec<_> = endpoints.iter().filter_map(problem).collect();
         let healthy = endpoints.len() - unhealthy.len();
@@ -317,7 +319,10 @@ impl Walk<'_> {
 pub(crate) fn cluster_text(name: &str) -> String {
     match ClusterName::parse(name) {
         Some(ClusterName::Outbound { port, subset: "", host }) => format!("{host}:{port}"),
-        Some(ClusterName::Outbound { port, subset, host }) => format!("{host}:{port} subset {subset}"),
+        Some(ClusterName::Outbound { port, subset, host }) => match subset.strip_prefix(VERSION_SUBSET_PREFIX) {
+            Some(version) => format!("{host}:{port} version {version}"),
+            None => format!("{host}:{port} subset {subset}"),
+        },
         _ => name.to_owned(),
     }
 }

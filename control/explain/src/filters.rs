@@ -2,7 +2,14 @@
 
 use config::Role;
 use proto::mesh::explain_step::{Outcome, Stage};
-use resources::{ROOT_NAMESPACE, kinds::peer_authentication::PeerAuthentication, selects};
+use resources::{
+    Id, Kind, ROOT_NAMESPACE,
+    kinds::{
+        authorization_policy::{AuthorizationPolicy, Source},
+        peer_authentication::PeerAuthentication,
+    },
+    selects,
+};
 use xds::{ConnectionInfo, Verdict};
 
 use crate::{
@@ -75,6 +82,16 @@ impl Walk<'_> {
         let (text, resource, fix) = if details == UNMATCHED {
             let policies = self.proxies.compiled.allow_policies_of(&xds.proxy);
             let fix = match connection.peer_identity.as_deref() {
+                _ if self.any_source(&policies, |source| !source.request_principals.is_empty()) => {
+                    "a rule requires a JWT: give a matching one by --token, or add a rule for this caller".to_owned()
+                }
+                _ if self.any_source(&policies, |source| {
+                    !source.ip_blocks.is_empty() || !source.remote_ip_blocks.is_empty()
+                }) =>
+                {
+                    "a rule requires a source address: give the caller's by --ip, or add a rule for this caller"
+                        .to_owned()
+                }
                 Some(id) => format!("add an ALLOW rule for the principal {}", id.trim_start_matches("spiffe://")),
                 None if xds.proxy.role == Role::Gateway => {
                     "a default deny also closes gateways: add an ALLOW policy that selects this one".to_owned()
@@ -99,6 +116,16 @@ impl Walk<'_> {
             )
         };
         self.fail(Stage::Authorization, &name, text, resource, fix);
+    }
+
+    /// Whether a rule of these policies, each `NAMESPACE/NAME`, has such a source.
+    fn any_source(&self, policies: &[String], is_such: impl Fn(&Source) -> bool) -> bool {
+        let ids = policies.iter().filter_map(|policy| policy.split_once('/'));
+        let stored = ids.filter_map(|(namespace, name)| {
+            self.proxies.compiled.snapshot.get(&Id::new(Kind::AuthorizationPolicy, namespace, name))
+        });
+        let rules = stored.filter_map(|stored| stored.spec::<AuthorizationPolicy>()).flat_map(|policy| &policy.rules);
+        rules.flat_map(|rule| rule.from.iter().flatten()).filter_map(|from| from.source.as_ref()).any(is_such)
     }
 
     /// The policies that apply to a proxy, the most specific first.

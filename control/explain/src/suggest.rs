@@ -138,7 +138,11 @@ impl Callee {
             }
         } else {
             let segments: Vec<_> = ReportedCall::segments(&call.path).map(|segment| segment.unwrap_or("{*}")).collect();
-            operations.paths.entry(call.method.clone()).or_default().insert(segments.join("/"));
+            let path = segments.join("/");
+            if with_paths && path.contains("{*}") {
+                self.notes.insert("{*} stands for an ID, but matches any segment: /{*} also allows /admin.".to_owned());
+            }
+            operations.paths.entry(call.method.clone()).or_default().insert(path);
         }
     }
 

@@ -303,3 +303,58 @@ fn a_caller_cannot_put_a_wildcard_into_a_policy() {
     let yaml = suggest(&compile(""), &SuggestRequest { paths: true, ..Default::default() }, &reported, &[]);
     assert!(!failure(&yaml, "shop orders GET /admin").is_empty(), "{yaml}");
 }
+
+#[test]
+fn an_undeclared_port_has_the_routes_of_http() {
+    let broken = routes("{route: [{destination: {host: orders, subset: v3}}]}");
+    assert!(failure(&broken, "shop orders:7000").contains("defines the subset v3"));
+    assert_eq!(failure(&broken, "shop orders:7000 TCP"), "");
+}
+
+#[test]
+fn a_denial_names_the_credential_that_a_rule_requires() {
+    for (source, flag) in [("requestPrincipals: ['*']", "--token"), ("ipBlocks: [192.0.2.0/24]", "--ip")] {
+        let found = failure(&policy(&format!("rules: [{{from: [{{source: {{{source}}}}}]}}]")), "shop orders:80");
+        assert!(found.contains(flag), "{found}");
+    }
+}
+
+#[test]
+fn a_service_that_the_sidecar_does_not_import_has_no_address() {
+    let hiding = istio("Sidecar", "default", "egress: [{hosts: ['istio-system/*']}]");
+    assert!(failure(&hiding, "shop orders.default:80").contains("does not import"));
+}
+
+#[test]
+fn a_plan_finds_an_injected_abort_and_a_gateway_that_loses_its_tls() {
+    let effects = |change: &str, reported: &[ProxyCalls]| {
+        let impact = plan(&compile(""), &compile(change), reported, &|| false);
+        impact.calls.into_iter().map(|call| (call.effect(), call.reason)).collect::<Vec<_>>()
+    };
+    let aborting =
+        routes("{fault: {abort: {httpStatus: 503, percentage: {value: 10}}}, route: [{destination: {host: orders}}]}");
+    let found = effects(&aborting, &reported());
+    assert!(
+        found.iter().any(|(effect, reason)| *effect == Effect::Fails && reason.contains("aborts 10 %")),
+        "{found:?}"
+    );
+
+    let passthrough = "selector: {istio: ingress}, servers: [{port: {number: 8080, name: tls, protocol: TLS}, hosts: ['*'], tls: {mode: PASSTHROUGH}}]";
+    let to_orders = "hosts: [shop.example], gateways: [edge], tls: [{match: [{sniHosts: [shop.example]}], route: [{destination: {host: orders, port: {number: 5432}}}]}]";
+    let with_tls = compile(&(istio("Gateway", "edge", passthrough) + &istio("VirtualService", "edge", to_orders)));
+    let mut reported = reported();
+    reported[1].calls[0].server_name = "shop.example".to_owned();
+    let impact = plan(&with_tls, &compile(""), &reported, &|| false);
+    assert!(impact.calls.iter().any(|call| call.reason.contains("expects plaintext HTTP")), "{impact:?}");
+}
+
+#[test]
+fn a_rollout_decides_the_version() {
+    let rollout =
+        "---\n{apiVersion: meshstore.io/v1, kind: Rollout, metadata: {name: orders}, spec: {stable: v1, canary: v2}}\n";
+    let steps = steps(rollout, "shop orders:80").unwrap();
+    assert!(
+        steps.iter().any(|step| step.text.ends_with(":80 version v1") && step.resource == "Rollout default/orders"),
+        "{steps:#?}"
+    );
+}

@@ -16,10 +16,10 @@ use proto::{
         explain_step::{Outcome, Stage},
     },
 };
-use resources::{did_you_mean, kinds::service::Service};
+use resources::{Kind, did_you_mean, kinds::service::Service};
 use types::{
     SpiffeId,
-    names::{BLOCK_ALL_ROUTE, ClusterName, HTTP_PROXY_ROUTES, OTHER_PORTS_HOST},
+    names::{BLOCK_ALL_ROUTE, CANNOT_LISTEN, ClusterName, HTTP_PROXY_ROUTES, OTHER_PORTS_HOST},
 };
 use xds::{
     Action, ConnectionInfo, Direction, DownstreamTls, FilterChain, Forward, HttpConfig, InspectedConnection, Known,
@@ -164,7 +164,9 @@ impl<'a> Walk<'a> {
         let is_unknown = table.virtual_hosts.get(virtual_host).is_none_or(|host| host.domains == ["*"]);
         // No DNS server outside the mesh knows a single label.
         let is_short = !name.contains(['.', ':']) && name != "localhost" && self.known == Known::Everything;
-        if !(is_blocked || is_unknown && is_short) {
+        // Nor does it know a Service that the sidecar does not import, unless it is the DNS server of Kubernetes.
+        let is_hidden = xds.proxy.pod.is_none() && host.is_some_and(|host| host.id().kind == Kind::Service);
+        if !(is_blocked || is_unknown && (is_short || is_hidden)) {
             let text = match host {
                 _ if is_unknown && host.is_none() => format!("{authority} is not in the service registry"),
                 _ if is_unknown => format!("{authority} is not among the hosts and ports of this sidecar"),
@@ -267,6 +269,12 @@ impl<'a> Walk<'a> {
             let fix = "check the targetPort of the Service, and the ports of the workload or the Gateway".to_owned();
             return self.fail(Stage::Endpoints, &name, text, String::new(), fix);
         };
+        let mut problems = self.proxies.state(&xds.proxy).into_iter().flat_map(|state| &state.problems);
+        let failed_bind = format!("{CANNOT_LISTEN} {}:", listener.address);
+        if let Some(problem) = problems.find(|problem| problem.starts_with(&failed_bind)) {
+            let text = format!("the proxy of {name} {problem}");
+            return self.fail(Stage::Endpoints, &name, text, String::new(), "free the port, or use another".to_owned());
+        }
         let chain = client.chain(listener.for_port(port.0), request.is_some());
         let is_own = xds.proxy.role == Role::Sidecar && port.1 == Direction::Outbound;
         let Some(chain) = chain.filter(|_| is_own).or_else(|| self.handshake(xds, chain, client)) else { return };
@@ -303,6 +311,14 @@ impl<'a> Walk<'a> {
                 }
                 None => (Outcome::Ok, format!("{name} terminates TLS")),
             }),
+            (Some(None), None)
+                if client.uses_tls && is_gateway && chain.is_some_and(|chain| chain.http().is_some()) =>
+            {
+                Err((
+                    format!("the gateway {name} expects plaintext HTTP on this port, and the caller uses TLS"),
+                    "give the server of the Gateway the protocol HTTPS",
+                ))
+            }
             (Some(None), None) if client.uses_tls => Ok((Outcome::Ok, format!("{name} passes TLS through"))),
             (Some(None), None) => Ok((Outcome::Ok, format!("{name} accepts plaintext, so the caller has no identity"))),
             _ if is_gateway => Err((
@@ -427,6 +443,14 @@ impl<'a> Walk<'a> {
         let source = route.source.as_deref().map(str::to_owned);
         let resource = source.or_else(|| of_host().filter(|_| head.is_none())).unwrap_or_default();
         let label = if route.name.is_empty() { "a route".to_owned() } else { format!("the route {:?}", route.name) };
+        if let Some((fraction, reply)) = route.filters.injected_abort().filter(|_| head.is_some()) {
+            let status = reply
+                .grpc_status
+                .map_or_else(|| format!("status {}", reply.status.as_u16()), |code| format!("gRPC status {code}"));
+            let text = format!("{label} of {name} aborts {} % of the requests with {status}", fraction.as_percent());
+            self.explanation.is_routed = true;
+            self.fail(Stage::Route, &format!("{name} fault"), text, resource.clone(), "remove its fault".to_owned());
+        }
         let status = match &route.action {
             Action::Forward(forward) => {
                 let clusters = forward_to(route, forward, head.as_ref(), tunnelled);

@@ -16,13 +16,17 @@ use crate::{
     report::unix_time,
 };
 
+/// Our proxies try to reconnect every second.
+const RECONNECT_TIME: Duration = Duration::from_secs(5);
+
 impl ObserveState {
     /// This member. Without a leader it delivers no changes.
     fn this_member(&self) -> ObservedMember {
         let problem =
             if self.directory.has_leader() { "" } else { "has no leader: its proxies fail over to another member" };
         let ServerEntry { name, address } = self.own_server.server.clone();
-        ObservedMember { name, address, problem: problem.to_owned(), urls: self.dashboard.urls.clone() }
+        let starting = self.started.elapsed() < RECONNECT_TIME;
+        ObservedMember { name, address, problem: problem.to_owned(), urls: self.dashboard.urls.clone(), starting }
     }
 
     pub(crate) fn other_members(&self) -> Vec<ServerEntry> {
@@ -51,7 +55,7 @@ impl ObserveState {
         {
             if let Some(response) = response {
                 if let Some(responder) = response.members.into_iter().next() {
-                    (member.problem, member.urls) = (responder.problem, responder.urls);
+                    member = ObservedMember { name: member.name, address: member.address, ..responder };
                 }
                 revisions.extend(response.revisions);
                 all.proxies.extend(response.proxies);

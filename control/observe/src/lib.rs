@@ -29,11 +29,16 @@ mod objectives;
 mod proxies;
 mod report;
 mod requests;
+mod rollouts;
 mod series;
 mod service;
 mod sessions;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use config::{MeshDescription, TelemetrySettings};
 use control::{Cipher, ConnectedProxies, Directory, OwnServer, StreamLimiter};
@@ -48,6 +53,7 @@ pub use counts::{error_percent, merge, quantile, requests, was_connected};
 pub use explain_service::ExplainService;
 pub use objectives::Clients;
 pub use proxies::{Propagation, ProxyNode, SyncStatus, UnsyncedProxy, proxy_problems};
+pub use rollouts::mean_latency;
 
 use self::{
     api::ResponseCaches,
@@ -159,6 +165,7 @@ pub struct ObserveService(Arc<ObserveState>);
 
 /// The state of one member. All handlers share it.
 struct ObserveState {
+    started: Instant,
     own_server: OwnServer,
     connected: ConnectedProxies,
     directory: Directory,
@@ -195,6 +202,7 @@ pub fn service(config: Config) -> ObserveService {
         backoff_max: limits.backend_backoff_max,
     };
     ObserveService(Arc::new(ObserveState {
+        started: Instant::now(),
         requests: Requests::new(log_streams, envoy_streams, &limits),
         backends: Backends::new(backends),
         objectives: SloStates::default(),

@@ -82,19 +82,17 @@ impl ObserveState {
             !edge.inbound || *served.entry(edge.service.clone()).or_insert_with(may_serve)
         });
         let settings = Arc::clone(&self.settings.borrow());
-        let with_rollback = settings.objectives.values().filter(|objective| objective.rollback.is_some());
-        let with_rollback = with_rollback.map(|objective| objective.host.as_str()).collect();
-        count_edges(&mut self.history.lock(), quota_identity, own, edges, &with_rollback);
+        count_edges(&mut self.history.lock(), quota_identity, own, edges, &settings.rollout_hosts);
     }
 }
 
-/// Adds a proxy's valid edges to the history. `with_rollback`: the services whose SLO can trigger a rollback.
+/// Adds a proxy's valid edges to the history. `rollout_hosts`: the services whose reports can trigger a rollback.
 pub(crate) fn count_edges(
     history: &mut History,
     quota_identity: &SpiffeId,
     own: &TrafficPeer,
     edges: Vec<ReportedEdge>,
-    with_rollback: &BTreeSet<&str>,
+    rollout_hosts: &BTreeSet<String>,
 ) {
     let host = quota_identity.host().map(|_| quota_identity);
     let now = unix_time();
@@ -106,7 +104,7 @@ pub(crate) fn count_edges(
         let peer = truncated(edge.peer.unwrap_or_default());
         let (source, mut destination) = if edge.inbound { (peer, own.clone()) } else { (own.clone(), peer) };
         destination.service = truncate(&edge.service);
-        let reporter_host = host.filter(|_| !edge.inbound && with_rollback.contains(&*destination.service)).cloned();
+        let reporter_host = host.filter(|_| !edge.inbound && rollout_hosts.contains(&destination.service)).cloned();
         let key = EdgeKey { source, destination, mutual_tls: edge.mutual_tls, inbound: edge.inbound, reporter_host };
         history.add(quota_identity, key, &traffic, &edge.responses, now);
     }
@@ -200,7 +198,13 @@ mod tests {
         for host in ["a", "b"] {
             let quota_identity =
                 SpiffeId::parse(&format!("spiffe://mesh/ns/meshstore-hosts/sa/{host}")).expect("valid");
-            count_edges(&mut history, &quota_identity, &TrafficPeer::default(), edges.to_vec(), &["pay"].into());
+            count_edges(
+                &mut history,
+                &quota_identity,
+                &TrafficPeer::default(),
+                edges.to_vec(),
+                &["pay".to_owned()].into(),
+            );
         }
         let counts = |response: TrafficResponse| {
             let mut counts: Vec<_> = response.edges.iter().flat_map(|edge| &edge.traffic).map(requests).collect();

@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 use futures_util::stream::BoxStream;
 use proto::mesh::{
     CallsResponse, LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
-    ReportResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig, TapRequest, TrafficResponse,
+    ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig,
+    TapRequest, TrafficResponse,
     observe_server::{Observe, ObserveServer},
 };
 use tasks::TaskGroup;
@@ -14,7 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     Dashboard, ObserveService, ObserveState, api::ServiceHealth, backends::MetricsSource, objectives,
-    report::ReportingProxy, requests, sessions::SESSION_TTL,
+    report::ReportingProxy, requests, rollouts, sessions::SESSION_TTL,
 };
 
 /// The minimum interval between two reports of a proxy. It sends one per second.
@@ -53,6 +54,10 @@ impl Observe for ObserveService {
             self.0.objectives().await
         };
         Ok(Response::new(ObjectivesResponse { objectives }))
+    }
+
+    async fn rollouts(&self, request: Request<RolloutsRequest>) -> Result<Response<RolloutsResponse>, Status> {
+        Ok(Response::new(self.0.rollouts(request.into_inner()).await?))
     }
 
     async fn report(&self, request: Request<Streaming<ProxyReport>>) -> Result<Response<ReportResponse>, Status> {
@@ -108,12 +113,14 @@ impl ObserveService {
         Dashboard::new(Arc::clone(&self.0))
     }
 
-    /// Sends telemetry to backends and evaluates SLOs, until `tasks` stops. Each of the two is restarted on its own.
+    /// Sends telemetry to backends, evaluates SLOs and runs rollouts, until `tasks` stops. Each of them is restarted on its own.
     pub fn start(&self, tasks: &TaskGroup) {
         let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("telemetry-export", move || export(Arc::clone(&shared)));
         let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("slo-evaluator", move || objectives::run(Arc::clone(&shared)));
+        let shared = Arc::clone(&self.0);
+        tasks.spawn_restarting("rollout-controller", move || rollouts::run(Arc::clone(&shared)));
         let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("audit-export", move || export_audit_log(Arc::clone(&shared)));
     }

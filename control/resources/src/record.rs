@@ -73,8 +73,9 @@ pub enum Author {
     /// A peering handshake, by the name of the other cluster.
     #[serde(rename = "invitation")]
     Peering(String),
-    /// The automatic rollback of an SLO, by `NAMESPACE/NAME` of its `Objective`.
-    Rollback(String),
+    /// The controller of a `Rollout`, by its `NAMESPACE/NAME`. Before that kind, an SLO rolled back routes.
+    #[serde(alias = "rollback")]
+    Rollout(String),
     /// A proxy that registers its workload, by SPIFFE ID.
     Workload(String),
     /// The peering with another cluster, by the name of that cluster.
@@ -107,7 +108,7 @@ impl Author {
     /// The owner of what it writes.
     pub fn owner(&self) -> Owner {
         match self {
-            Self::Administrator(_) | Self::Peering(_) | Self::Rollback(_) => Owner::User,
+            Self::Administrator(_) | Self::Peering(_) | Self::Rollout(_) => Owner::User,
             Self::Workload(_) => Owner::Registration,
             Self::Peer(_) => Owner::Federation,
             Self::Controller(name) => Owner::Controller(name.clone()),

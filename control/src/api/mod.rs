@@ -8,13 +8,15 @@ mod get;
 mod grants;
 mod preview;
 mod revisions;
+mod rollouts;
 mod scope;
 mod wire;
 
 use client::{Client, Get};
 use proto::mesh::{
     ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, DiffRequest, DiffResponse, GetRequest, GetResponse,
-    HistoryRequest, HistoryResponse, ResourceName, RollbackRequest, RollbackResponse, mesh_server::Mesh,
+    HistoryRequest, HistoryResponse, ResourceName, RollbackRequest, RollbackResponse, UpdateRolloutRequest,
+    UpdateRolloutResponse, mesh_server::Mesh,
 };
 use resources::{Author, Diagnostic, Documents, Id, Key, Kind, KindFilter};
 use std::collections::HashSet;
@@ -81,6 +83,15 @@ impl Mesh for MeshApi {
 
     async fn rollback(&self, request: Request<RollbackRequest>) -> Result<Response<RollbackResponse>, Status> {
         self.roll_back_as(&peer::caller(&request)?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn update_rollout(
+        &self,
+        request: Request<UpdateRolloutRequest>,
+    ) -> Result<Response<UpdateRolloutResponse>, Status> {
+        let user = peer::require_role(&request, UserRole::Editor)?;
+        let call = Box::pin(self.clone().update_rollout_as(user.clone(), request.into_inner()));
+        self.admission.run(&user, call).await.map(Response::new)
     }
 
     async fn delete(&self, request: Request<DeleteRequest>) -> Result<Response<DeleteResponse>, Status> {

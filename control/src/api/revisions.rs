@@ -12,7 +12,8 @@ use proto::mesh::{
     ResourceName, RollbackRequest, RollbackResponse,
 };
 use resources::{
-    Diagnostic, KUBERNETES_CONTROLLER, Key, Kind, KindFilter, Owner, Record, Spec, kinds::telemetry_backend::Signal,
+    Diagnostic, KUBERNETES_CONTROLLER, Key, Kind, KindFilter, Owner, Record, Spec,
+    kinds::{CREATED_BY, telemetry_backend::Signal},
 };
 use tonic::Status;
 use types::{Revision, SpiffeId, UserRole};
@@ -118,7 +119,7 @@ impl MeshApi {
     }
 
     async fn roll_back(self, user: SpiffeId, request: RollbackRequest) -> Result<RollbackResponse, Status> {
-        let RollbackRequest { to, filter, unchanged_since, dry_run, message } = request;
+        let RollbackRequest { to, filter, unchanged_since, dry_run, message, strict } = request;
         let to = revision(to)?;
         let filter = ResourceFilter::parse(filter)?;
         let separator = if message.is_empty() { "" } else { ": " };
@@ -127,7 +128,7 @@ impl MeshApi {
         let plan = self.plan_rollback(&index, to, &filter, Revision::new(unchanged_since)).await;
         let RollbackPlan { changes, diffs, errors, skipped } = plan.map_err(|error| status(&error))?;
         let outcome = if errors.is_empty() {
-            self.commit(changes, user, attribution, dry_run, false).await?
+            self.commit(changes, user, attribution, dry_run, strict).await?
         } else {
             Outcome { errors, ..Outcome::default() }
         };
@@ -208,6 +209,14 @@ impl RollbackPlan {
             let message = "not rolled back: a rollback leaves credentials and grants as they are";
             return self.skipped.push(diagnostic(message.to_owned(), ""));
         }
+        if key.id().is_some_and(|id| id.kind == Kind::RolloutState) {
+            let message = "not rolled back: a rollback leaves the progress of a rollout as it is";
+            return self.skipped.push(diagnostic(message.to_owned(), "use 'meshstore mesh rollout abort'"));
+        }
+        if then.is_none() && now.is_some_and(is_service_of_run) {
+            let message = "not rolled back: 'meshstore run' has created it, and would not create it again";
+            return self.skipped.push(diagnostic(message.to_owned(), "delete it if its workloads have stopped"));
+        }
         if now.is_some_and(exports_audit_log) {
             return self.skipped.push(diagnostic("not rolled back: it exports the audit log".to_owned(), ""));
         }
@@ -227,6 +236,11 @@ impl RollbackPlan {
         self.changes.push(change.if_revision(now.map(|record| record.version.modified)));
         self.diffs.push(diff);
     }
+}
+
+fn is_service_of_run(record: &Record) -> bool {
+    let resource = record.content.as_ref();
+    resource.is_ok_and(|resource| resource.id.kind == Kind::Service && resource.annotations.contains_key(CREATED_BY))
 }
 
 fn exports_audit_log(record: &Record) -> bool {

@@ -112,6 +112,7 @@ impl Change {
         let owner = match (current, kind) {
             (Some(record), _) => record.owner(),
             (None, Some(Kind::AcmeCertificate)) => acme(),
+            (None, Some(Kind::RolloutState)) => Owner::User,
             (None, Some(kind)) if kind.is_imported() => Owner::Federation,
             (None, _) => author.owner(),
         };

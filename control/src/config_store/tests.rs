@@ -85,7 +85,7 @@ async fn no_author_overwrites_what_another_owns() {
         ("f", administrator(), controller(), true),
         ("c", administrator(), workload.clone(), false),
         ("d", workload, administrator(), true),
-        ("e", administrator(), Author::Rollback("default/slo".to_owned()), true),
+        ("e", administrator(), Author::Rollout("default/reviews".to_owned()), true),
     ] {
         put(&config_store, &route(name, 200), first.clone(), Mode::PER_OBJECT).await;
         assert_eq!(

@@ -34,7 +34,7 @@ impl From<Author> for Attribution {
     fn from(author: Author) -> Self {
         let source = match &author {
             Author::Administrator(_) => Some("api"),
-            Author::Rollback(_) => Some("rollback"),
+            Author::Rollout(_) => Some("rollout"),
             Author::Peering(_) => Some("federation"),
             Author::Controller(name) => Some(name.as_str()),
             Author::Workload(_) | Author::Peer(_) | Author::Unknown(_) => None,
@@ -105,7 +105,7 @@ impl Attribution {
                 let account = SpiffeId::parse(id).ok().and_then(|id| Some(id.account()?.1.to_string()));
                 account.unwrap_or_else(|| id.clone())
             }
-            Author::Rollback(objective) => format!("objective/{objective}"),
+            Author::Rollout(rollout) => format!("rollout/{rollout}"),
             Author::Peering(name) | Author::Peer(name) => format!("peer/{name}"),
             Author::Controller(name) => name.clone(),
             Author::Unknown(author) => author.to_string(),

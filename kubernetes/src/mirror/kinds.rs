@@ -84,6 +84,7 @@ pub(super) fn access(kind: Kind) -> Access {
         | Kind::ApiClient
         | Kind::ApiKey
         | Kind::Telemetry
+        | Kind::Rollout
         | Kind::Objective => Access::Custom,
         // They make the control plane, or the proxies of all namespaces, connect to an address of their choice.
         Kind::AcmeIssuer | Kind::HealthCheck | Kind::TelemetryBackend => Access::RootNamespace,
@@ -97,6 +98,7 @@ pub(super) fn access(kind: Kind) -> Access {
         | Kind::ServiceImport
         | Kind::PeerState
         | Kind::AcmeCertificate
+        | Kind::RolloutState
         | Kind::Endpoints => Access::Never,
     }
 }

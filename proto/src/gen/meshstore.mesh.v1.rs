@@ -248,6 +248,9 @@ pub struct RollbackRequest {
     /// Why, for the history.
     #[prost(string, tag = "5")]
     pub message: ::prost::alloc::string::String,
+    /// Rejects the rollback if a reference cannot be resolved after it. Otherwise that is a warning.
+    #[prost(bool, tag = "6")]
+    pub strict: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RollbackResponse {
@@ -599,6 +602,80 @@ pub struct RemoveHostResponse {
     #[prost(string, repeated, tag = "3")]
     pub workloads: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateRolloutRequest {
+    /// Empty means "default".
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// The name of the rollout, which is that of its Service.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(enumeration = "update_rollout_request::Action", tag = "3")]
+    pub action: i32,
+    /// Why, for the history.
+    #[prost(string, tag = "4")]
+    pub message: ::prost::alloc::string::String,
+}
+/// Nested message and enum types in `UpdateRolloutRequest`.
+pub mod update_rollout_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Action {
+        Unspecified = 0,
+        Pause = 1,
+        Resume = 2,
+        Abort = 3,
+        Promote = 4,
+        Retry = 5,
+    }
+    impl Action {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "ACTION_UNSPECIFIED",
+                Self::Pause => "ACTION_PAUSE",
+                Self::Resume => "ACTION_RESUME",
+                Self::Abort => "ACTION_ABORT",
+                Self::Promote => "ACTION_PROMOTE",
+                Self::Retry => "ACTION_RETRY",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+                "ACTION_PAUSE" => Some(Self::Pause),
+                "ACTION_RESUME" => Some(Self::Resume),
+                "ACTION_ABORT" => Some(Self::Abort),
+                "ACTION_PROMOTE" => Some(Self::Promote),
+                "ACTION_RETRY" => Some(Self::Retry),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpdateRolloutResponse {
+    /// The revision of the rollout's state.
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    /// For example "v2 is paused at 25 %".
+    #[prost(string, tag = "2")]
+    pub summary: ::prost::alloc::string::String,
+}
 /// Generated client implementations.
 pub mod mesh_client {
     #![allow(
@@ -818,6 +895,31 @@ pub mod mesh_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Mesh", "Rollback"));
             self.inner.unary(req, path, codec).await
         }
+        /// Pauses, resumes, aborts, promotes or retries a rollout. A repeated call changes nothing.
+        pub async fn update_rollout(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UpdateRolloutRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateRolloutResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Mesh/UpdateRollout",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Mesh", "UpdateRollout"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -864,6 +966,14 @@ pub mod mesh_server {
             request: tonic::Request<super::RollbackRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RollbackResponse>,
+            tonic::Status,
+        >;
+        /// Pauses, resumes, aborts, promotes or retries a rollout. A repeated call changes nothing.
+        async fn update_rollout(
+            &self,
+            request: tonic::Request<super::UpdateRolloutRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::UpdateRolloutResponse>,
             tonic::Status,
         >;
     }
@@ -1187,6 +1297,51 @@ pub mod mesh_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RollbackSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Mesh/UpdateRollout" => {
+                    #[allow(non_camel_case_types)]
+                    struct UpdateRolloutSvc<T: Mesh>(pub Arc<T>);
+                    impl<
+                        T: Mesh,
+                    > tonic::server::UnaryService<super::UpdateRolloutRequest>
+                    for UpdateRolloutSvc<T> {
+                        type Response = super::UpdateRolloutResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UpdateRolloutRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mesh>::update_rollout(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = UpdateRolloutSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -3384,6 +3539,9 @@ pub struct ObservedMember {
     /// The URLs of its client port; empty if it did not respond.
     #[prost(string, repeated, tag = "4")]
     pub urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// It has just started, so proxies that it served before may not have reconnected yet.
+    #[prost(bool, tag = "5")]
+    pub starting: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ObservedProxy {
@@ -3467,7 +3625,7 @@ pub struct Edge {
     /// The member that counted; only with `totals`.
     #[prost(string, tag = "8")]
     pub member: ::prost::alloc::string::String,
-    /// The SPIFFE ID of the joined host whose proxies reported it. Only for calls to a service whose SLO has a rollback, and only
+    /// The SPIFFE ID of the joined host whose proxies reported it. Only for calls to a service with a rollout, and only
     /// between members.
     #[prost(string, tag = "9")]
     pub reporter_host: ::prost::alloc::string::String,
@@ -3686,9 +3844,6 @@ pub struct ObjectiveState {
     /// "ok", "slow burn", "fast burn" or "no traffic".
     #[prost(string, tag = "10")]
     pub state: ::prost::alloc::string::String,
-    /// What a rollback did, or would do; empty without one.
-    #[prost(string, tag = "11")]
-    pub rollback: ::prost::alloc::string::String,
 }
 /// How fast the error budget is spent: at 1 it lasts exactly for the window.
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
@@ -3697,6 +3852,60 @@ pub struct BurnRate {
     pub window_seconds: u32,
     #[prost(double, tag = "2")]
     pub rate: f64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RolloutsRequest {
+    /// Empty means all.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Empty means all.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RolloutsResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub rollouts: ::prost::alloc::vec::Vec<RolloutStatus>,
+    /// The revision of the configuration that they were read from.
+    #[prost(int64, tag = "2")]
+    pub revision: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RolloutStatus {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// "Pending", "Progressing", "Paused", "Promoted" or "RolledBack".
+    #[prost(string, tag = "3")]
+    pub phase: ::prost::alloc::string::String,
+    /// The percentage of the traffic that goes to the canary.
+    #[prost(uint32, tag = "4")]
+    pub weight: u32,
+    /// The weights of all steps.
+    #[prost(uint32, repeated, tag = "5")]
+    pub steps: ::prost::alloc::vec::Vec<u32>,
+    /// When the phase or the step began, in seconds of Unix time; 0 before the first step.
+    #[prost(uint64, tag = "6")]
+    pub since: u64,
+    /// Why it is in this phase, or what the step waits for.
+    #[prost(string, tag = "7")]
+    pub message: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "8")]
+    pub stable: ::core::option::Option<RolloutVersion>,
+    #[prost(message, optional, tag = "9")]
+    pub canary: ::core::option::Option<RolloutVersion>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RolloutVersion {
+    /// The label "version".
+    #[prost(string, tag = "1")]
+    pub version: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "2")]
+    pub ready_endpoints: u32,
+    /// The requests of the current step; unset without one.
+    #[prost(message, optional, tag = "3")]
+    pub traffic: ::core::option::Option<Traffic>,
 }
 /// Generated client implementations.
 pub mod observe_client {
@@ -3996,6 +4205,31 @@ pub mod observe_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "Objectives"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns rollouts, with the analysis of their current steps. Callers need the certificate of a user.
+        pub async fn rollouts(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RolloutsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RolloutsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Observe/Rollouts",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "Rollouts"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -4077,6 +4311,14 @@ pub mod observe_server {
             request: tonic::Request<super::ObjectivesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ObjectivesResponse>,
+            tonic::Status,
+        >;
+        /// Returns rollouts, with the analysis of their current steps. Callers need the certificate of a user.
+        async fn rollouts(
+            &self,
+            request: tonic::Request<super::RolloutsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RolloutsResponse>,
             tonic::Status,
         >;
     }
@@ -4540,6 +4782,49 @@ pub mod observe_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ObjectivesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Observe/Rollouts" => {
+                    #[allow(non_camel_case_types)]
+                    struct RolloutsSvc<T: Observe>(pub Arc<T>);
+                    impl<T: Observe> tonic::server::UnaryService<super::RolloutsRequest>
+                    for RolloutsSvc<T> {
+                        type Response = super::RolloutsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RolloutsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Observe>::rollouts(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RolloutsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

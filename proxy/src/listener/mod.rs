@@ -225,7 +225,7 @@ impl Listeners {
         let mut problems: Vec<_> = self
             .failed
             .values()
-            .map(|failed| format!("cannot listen on {}: {}", failed.address, failed.reason))
+            .map(|failed| format!("{} {}: {}", types::names::CANNOT_LISTEN, failed.address, failed.reason))
             .collect();
         problems.sort();
         self.shared.telemetry.problems.set(ProblemSource::Listeners, problems);

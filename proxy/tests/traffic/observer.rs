@@ -6,8 +6,8 @@ use futures_util::{Stream, StreamExt};
 use proto::{
     mesh::{
         CallsResponse, LoggedRequest, LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest,
-        ProxiesResponse, ProxyReport, ReportResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig,
-        TapRequest, TrafficResponse, observe_server::Observe,
+        ProxiesResponse, ProxyReport, ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse,
+        SignInRequest, SignInResponse, TapConfig, TapRequest, TrafficResponse, observe_server::Observe,
     },
     opentelemetry::{
         collector::trace::v1::{
@@ -115,6 +115,10 @@ impl Observe for FakeControlPlane {
     }
 
     async fn objectives(&self, _: Request<ObjectivesRequest>) -> Result<Response<ObjectivesResponse>, Status> {
+        Err(Status::unimplemented("no proxy calls this"))
+    }
+
+    async fn rollouts(&self, _: Request<RolloutsRequest>) -> Result<Response<RolloutsResponse>, Status> {
         Err(Status::unimplemented("no proxy calls this"))
     }
 }

@@ -35,7 +35,7 @@ pub(crate) struct ExplainArgs {
     from: String,
     /// Host as the caller writes it, with an optional port; or a Service or gateway as NAMESPACE/NAME
     to: String,
-    /// Method and path [default: 'GET /' on an HTTP port, else a TCP connection]
+    /// Method and path, or TCP [default: 'GET /', unless the port is for TCP]
     #[arg(value_parser = request_line)]
     request: Option<(String, String)>,
     /// Header of the request, repeatable
@@ -77,10 +77,11 @@ impl ExplainArgs {
 /// Parses `METHOD /PATH`. Policies match methods case-sensitively, so `get` would match none of them.
 fn request_line(text: &str) -> Result<(String, String), &'static str> {
     match text.split_once(' ') {
+        None if text == "TCP" => Ok((text.to_owned(), String::new())),
         Some((method, path)) if !method.is_empty() && method == method.to_uppercase() && path.starts_with('/') => {
             Ok((method.to_owned(), path.to_owned()))
         }
-        _ => Err("write an uppercase method and an absolute path, such as 'GET /ratings/1'"),
+        _ => Err("write an uppercase method and an absolute path, such as 'GET /ratings/1'; or TCP"),
     }
 }
 

@@ -118,6 +118,9 @@ pub(crate) struct RollbackArgs {
     /// The reason, for the history
     #[arg(short, long)]
     message: Option<String>,
+    /// Fail instead of warning if a reference cannot be resolved afterwards
+    #[arg(long)]
+    strict: bool,
     /// Only show what would change
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
@@ -209,13 +212,17 @@ impl RollbackArgs {
             filter: self.resources.filter(),
             unchanged_since: self.unchanged_since.unwrap_or_default(),
             dry_run: self.dry_run,
+            strict: self.strict,
             message: self.message.unwrap_or_default(),
         };
+        let is_filtered = request.filter.as_ref().is_some_and(|filter| !filter.name.is_empty());
         let client = self.admin.client().await?;
         let response = client.mesh_rollback(request).await.map_err(failed)?;
         let applied = ChangeResult::of_apply(response.result.unwrap_or_default(), self.dry_run);
         if applied.changes.is_empty() && applied.errors.is_empty() {
-            writeln!(io::stderr(), "Nothing to roll back to revision {}", self.to)?;
+            let selected =
+                if is_filtered { " among the selected resources: check their names and namespace" } else { "" };
+            writeln!(io::stderr(), "Nothing to roll back to revision {}{selected}", self.to)?;
         }
         let result =
             ChangeResult { verb: ["roll back", "rolled back"], may_be_empty: true, diffs: response.diffs, ..applied };

@@ -61,11 +61,13 @@ impl ChangeResult {
         }
         // An unchanged resource is live when its last change is, so a retried command waits too.
         let resources = self.changes.iter().filter_map(|change| change.resource.as_ref());
+        let opens_ports =
+            resources.clone().any(|resource| ["Gateway", "ListenerSet", "Sidecar"].contains(&&*resource.kind));
         let revision = resources.map(|resource| resource.mod_revision).max();
         if matches!(output, Output::Table | Output::Wide) {
             self.print_lines(&mut io::stdout())?;
         }
-        let waited = wait.wait_for(client, revision).await;
+        let waited = wait.wait_for(client, revision, opens_ports).await;
         let mut document = self.document();
         document["proxies"] = waited.as_ref().map(WaitResult::document).unwrap_or_default();
         output

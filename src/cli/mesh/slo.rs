@@ -40,11 +40,7 @@ fn print(objectives: &[ObjectiveState], output: Output, out: &mut dyn Write) -> 
         }
         let header = ["NAMESPACE", "NAME", "SLO", "SLI", "BUDGET LEFT", "BURN RATE 1H", "STATE"];
         let rows: Vec<_> = objectives.iter().map(row).collect();
-        table::columns(&header, &rows, out)?;
-        for objective in objectives.iter().filter(|objective| !objective.rollback.is_empty()) {
-            writeln!(out, "{}: {}", objective.name, objective.rollback)?;
-        }
-        Ok(())
+        table::columns(&header, &rows, out)
     })
 }
 
@@ -85,7 +81,6 @@ fn document(objective: &ObjectiveState) -> Value {
         "requests": objective.requests,
         "burnRates": rates.collect::<Vec<_>>(),
         "state": objective.state,
-        "rollback": objective.rollback,
     })
 }
 
@@ -104,7 +99,6 @@ mod tests {
             budget_left: 0.5,
             requests: 1000,
             state: "ok".into(),
-            rollback: "rolled back".into(),
             ..ObjectiveState::default()
         };
         let mut out = Vec::new();
@@ -115,6 +109,5 @@ mod tests {
         let expected =
             ["default", "reviews", "reviews: 99 % of requests succeed in a day", "99.500 %", "50.0 %", "-", "ok"];
         assert_eq!(words, expected);
-        assert!(text.ends_with("reviews: rolled back\n"));
     }
 }

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use client::{Client, mesh::ProxiesResponse};
+use client::{Client, ClientError, mesh::ProxiesResponse};
 use observe::{Propagation, UnsyncedProxy};
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -19,6 +19,8 @@ const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// The time that the proxies of an unresponsive member get to reconnect to another one, where they are seen.
 const FAILOVER_TIME: Duration = Duration::from_secs(5);
+/// A proxy acknowledges a listener before it binds it, and sends a report each second.
+const BIND_REPORT_TIME: Duration = Duration::from_millis(1500);
 /// Proxies that are named.
 const NAMED_MAX: usize = 20;
 
@@ -39,6 +41,8 @@ pub(super) struct WaitResult {
     propagation: Propagation,
     /// The members that did not respond.
     member_problems: Vec<String>,
+    /// Proxies may be missing, because a member has just started.
+    is_incomplete: bool,
     elapsed: Duration,
 }
 
@@ -47,8 +51,26 @@ impl WaitFlags {
         self.wait
     }
 
-    /// `None` is the newest revision of the configuration. Fails only if no member responds.
-    pub(super) async fn wait_for(&self, client: &Client, mut revision: Option<i64>) -> Result<WaitResult, Failure> {
+    /// `None` is the newest revision of the configuration. Fails only if no member responds. `opens_ports`: the change may add listeners.
+    pub(super) async fn wait_for(
+        &self,
+        client: &Client,
+        revision: Option<i64>,
+        opens_ports: bool,
+    ) -> Result<WaitResult, Failure> {
+        let mut result = self.wait_for_acknowledgements(client, revision).await?;
+        if opens_ports && result.check().is_ok() {
+            sleep(BIND_REPORT_TIME).await;
+            result.propagation.add_failed_binds(&client.mesh_proxies().await.map_err(unknown)?);
+        }
+        Ok(result)
+    }
+
+    async fn wait_for_acknowledgements(
+        &self,
+        client: &Client,
+        mut revision: Option<i64>,
+    ) -> Result<WaitResult, Failure> {
         let started = Instant::now();
         let mut bar = ProgressBar::new(100);
         let mut interval = INTERVAL_MIN;
@@ -64,8 +86,7 @@ impl WaitFlags {
                 bar.show(&format!("{synced} of {total} proxies"), (100 * synced / total.max(1)) as u64);
             }
             if result.as_ref().is_ok_and(WaitResult::is_final) || started.elapsed() >= self.timeout {
-                let unknown = |error| format!("the change is stored, but the state of the proxies is unknown: {error}");
-                return result.map_err(|error| Failure::error(unknown(error)));
+                return result.map_err(unknown);
             }
             sleep(interval).await;
             interval = INTERVAL_MAX.min(interval * 2);
@@ -73,21 +94,35 @@ impl WaitFlags {
     }
 }
 
+#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
+fn unknown(error: ClientError) -> Failure {
+    Failure::error(format!("the change is stored, but the state of the proxies is unknown: {error}"))
+}
+
 impl WaitResult {
     fn of(status: &ProxiesResponse, revision: i64, elapsed: Duration) -> Self {
         let unresponsive = status.members.iter().filter(|member| !member.problem.is_empty());
         let member_problems = unresponsive.map(member_problem).collect();
-        Self { revision, propagation: Propagation::of(status, revision), member_problems, elapsed }
+        let is_incomplete = status.members.iter().any(|member| member.starting);
+        Self { revision, propagation: Propagation::of(status, revision), member_problems, is_incomplete, elapsed }
     }
 
     fn is_final(&self) -> bool {
-        self.propagation.lagging.is_empty() && (self.member_problems.is_empty() || self.elapsed >= FAILOVER_TIME)
+        !self.is_incomplete
+            && self.propagation.lagging.is_empty()
+            && (self.member_problems.is_empty() || self.elapsed >= FAILOVER_TIME)
     }
 
     pub(super) fn print(&self, stdout: &mut dyn Write) -> io::Result<()> {
         let Propagation { synced, lagging, rejecting } = &self.propagation;
         for problem in &self.member_problems {
             writeln!(io::stderr(), "warning: {problem}, so proxies that still use it are not counted")?;
+        }
+        if self.is_incomplete {
+            writeln!(
+                io::stderr(),
+                "warning: a member has just started, so proxies that have not reconnected are not counted"
+            )?;
         }
         for UnsyncedProxy { name, reason } in rejecting.iter().chain(lagging).take(NAMED_MAX) {
             writeln!(io::stderr(), "{}", printable(&format!("proxy {name}: {reason}")))?;

@@ -1,8 +1,9 @@
 //! TLS at gateways: our proxy and Envoy present the same certificates, and accept the same clients.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use harness::{Mesh, eventually, free_port};
+use futures_util::future::join_all;
+use harness::{Mesh, eventually, free_port, quick_or_long};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     generate_simple_self_signed,
@@ -11,6 +12,7 @@ use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
+    time::interval,
 };
 use tokio_rustls::{
     TlsConnector,
@@ -20,8 +22,12 @@ use tokio_rustls::{
         pki_types::{CertificateDer, PrivateKeyDer, ServerName},
     },
 };
+use tokio_util::sync::CancellationToken;
 
-use super::{envoy_binary, headers::start_proxy};
+use super::{
+    envoy_binary,
+    headers::{start_echo, start_proxy},
+};
 
 /// A certificate with its key.
 struct Certificate {
@@ -181,4 +187,77 @@ async fn the_sni_selects_the_certificate() {
     for (name, stream) in &mut open {
         assert_eq!(status(stream, "shop.example.com").await, Some(200), "{name}");
     }
+}
+
+/// Sends 50 requests a second until `stop`, with a new connection for every 25. Returns their number. Panics if one fails.
+async fn send_steadily(to: SocketAddr, known: &[&Certificate], stop: &CancellationToken) -> usize {
+    let mut ticks = interval(Duration::from_millis(20));
+    let mut sent = 0;
+    while !stop.is_cancelled() {
+        let mut stream = connect(to, "shop.example.com", None, known).await.expect("a handshake");
+        for _ in 0..25 {
+            ticks.tick().await;
+            stream.write_all(b"HEAD / HTTP/1.1\r\nhost: shop.example.com\r\n\r\n").await.expect("an open connection");
+            let mut head = String::new();
+            while !head.ends_with("\r\n\r\n") {
+                head.push(stream.read_u8().await.expect("a response").into());
+            }
+            assert!(head.starts_with("HTTP/1.1 200"), "{to}: {head}");
+            sent += 1;
+            // Envoy drains a listener whose policy has changed.
+            if head.contains("connection: close") {
+                break;
+            }
+        }
+    }
+    sent
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_of_route_policy_and_secret_fails_no_request() {
+    let mut mesh = Mesh::start(&["ours", "envoy"]).await;
+    let backend = start_echo().await.port();
+    let certificates = ["shop.example.com"; 2].map(Certificate::of_server);
+    let file = mesh.path("change.yaml");
+    // Each round routes to a new host, so the gateways have to warm its cluster first.
+    let change = |round: usize| {
+        let secret = certificates[round % 2].secret("shop", None);
+        let host = format!("backend-{round}.example.com");
+        let text = format!(
+            "{secret}\n---\n{{apiVersion: networking.istio.io/v1, kind: ServiceEntry, metadata: {{name: backend}}, spec: {{hosts: [{host}], \
+             resolution: STATIC, ports: [{{number: {backend}, name: http, protocol: HTTP}}], endpoints: [{{address: 127.0.0.1}}]}}}}\n\
+             ---\n{{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {{name: all}}, \
+             spec: {{hosts: ['*'], gateways: [ours, envoy], http: [{{route: [{{destination: {{host: {host}}}}}]}}]}}}}\n\
+             ---\n{{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {{name: paths}}, \
+             spec: {{rules: [{{to: [{{operation: {{paths: [/, /{round}]}}}}]}}]}}}}"
+        );
+        std::fs::write(&file, text).unwrap();
+    };
+    change(0);
+    mesh.mesh(&["apply", "-f", &file]).await.unwrap();
+    let known = certificates.each_ref();
+    let gateways = [("ours", None, free_port()), ("envoy", Some(envoy_binary()), free_port())];
+    for (name, binary, address) in &gateways {
+        mesh.apply_text("gateway.yaml", &gateway(name, *address)).await;
+        let labels = format!("--labels=istio=gateway,gateway={name}");
+        start_proxy(&mut mesh, "gateway", name, binary.as_deref(), &[labels]).await;
+        eventually(&format!("{name} has its routes"), || async {
+            let mut stream = connect(*address, "shop.example.com", None, &known).await?;
+            status(&mut stream, "shop.example.com").await.filter(|status| *status == 200)
+        })
+        .await;
+    }
+
+    // Ten clients are 500 requests a second.
+    let stop = CancellationToken::new();
+    let clients = gateways.iter().cycle().take(10).map(|(_, _, address)| send_steadily(*address, &known, &stop));
+    let changes = async {
+        for round in 1..=quick_or_long(10, 200) {
+            change(round);
+            mesh.mesh(&["apply", "-f", &file, "--wait"]).await.unwrap();
+        }
+        stop.cancel();
+    };
+    let (sent, ()) = tokio::join!(join_all(clients), changes);
+    assert!(sent.iter().all(|count| *count > 0), "{sent:?}");
 }

@@ -1,24 +1,10 @@
-//! SLOs, and a rollout that is bound to one.
+//! SLOs.
 
 use harness::{Mesh, eventually};
 use serde_json::Value;
 
 use super::{two_services, wait_for_ratings};
 use crate::envoy::get;
-
-/// Aborts this percentage of the requests to ratings.
-fn route(aborted_percent: u32) -> String {
-    format!(
-        "apiVersion: networking.istio.io/v1\n\
-         kind: VirtualService\n\
-         metadata: {{name: ratings, namespace: default}}\n\
-         spec:\n\
-         \x20 hosts: [ratings]\n\
-         \x20 http:\n\
-         \x20 - fault: {{abort: {{httpStatus: 500, percentage: {{value: {aborted_percent}}}}}}}\n\
-         \x20   route: [{{destination: {{host: ratings}}}}]\n"
-    )
-}
 
 const SLO: &str = "
 apiVersion: meshstore.io/v1
@@ -28,13 +14,22 @@ spec:
   service: ratings
   availability: {target: 99}
   window: 7d
-  rollback: {virtualService: ratings}
+";
+
+const FAILING_ROUTE: &str = "
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: ratings, namespace: default}
+spec:
+  hosts: [ratings]
+  http:
+  - fault: {abort: {httpStatus: 500, percentage: {value: 100}}}
+    route: [{destination: {host: ratings}}]
 ";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_rollout_that_burns_the_error_budget_is_rolled_back() {
+async fn failing_requests_burn_the_error_budget() {
     let (mut mesh, details) = two_services().await;
-    mesh.apply_text("route.yaml", &route(0)).await;
     mesh.apply_text("objective.yaml", SLO).await;
     let healthy = eventually("requests in the SLO", || async {
         get(details, "ratings:9080", "/ratings/0").await?;
@@ -43,42 +38,16 @@ async fn each_rollout_that_burns_the_error_budget_is_rolled_back() {
     .await;
     assert_eq!((&healthy["state"], &healthy["observedPercent"]), (&"ok".into(), &100.0.into()), "{healthy}");
 
-    mesh.apply_text("route.yaml", &route(100)).await;
+    mesh.apply_text("route.yaml", FAILING_ROUTE).await;
     wait_for_ratings(details, 500).await;
-    let burned = eventually("the rollback", || async {
+    eventually("the fast burn", || async {
         get(details, "ratings:9080", "/ratings/0").await?;
-        let slo = slo(&mesh).await?;
-        slo["rollback"].as_str()?.contains("was rolled back").then_some(slo)
+        (slo(&mesh).await?["state"] == "fast burn").then_some(())
     })
     .await;
-    assert_eq!(burned["state"], "fast burn", "{burned}");
-    wait_for_ratings(details, 200).await;
-
-    // The SLO is still in its fast burn.
-    mesh.apply_text("route.yaml", &route(100)).await;
-    eventually("the second rollback", || async {
-        get(details, "ratings:9080", "/ratings/0").await?;
-        (slo(&mesh).await?["rollback"] != burned["rollback"]).then_some(())
-    })
-    .await;
-    wait_for_ratings(details, 200).await;
 
     mesh.restart_server().await;
-    let after = eventually("the SLO after a restart", || slo(&mesh)).await;
-    assert!(after["rollback"].as_str().unwrap().contains("was rolled back"), "{after}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_change_that_is_applied_with_its_slo_is_rolled_back() {
-    let (mesh, details) = two_services().await;
-    mesh.apply_text("route.yaml", &route(0)).await;
-    mesh.apply_text("rollout.yaml", &format!("{}---{SLO}", route(100))).await;
-    eventually("the rollback", || async {
-        get(details, "ratings:9080", "/ratings/0").await?;
-        slo(&mesh).await?["rollback"].as_str()?.contains("was rolled back").then_some(())
-    })
-    .await;
-    wait_for_ratings(details, 200).await;
+    eventually("the SLO after a restart", || slo(&mesh)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -86,7 +55,7 @@ async fn the_history_is_deleted_with_its_slo() {
     let (mesh, _) = two_services().await;
     let store = client::Client::connect(&client::Config::new([mesh.client_address().to_string()])).unwrap();
     let keys = || async { store.get(client::Get::prefix("/mesh/objectives/")).await.unwrap().count };
-    mesh.apply_text("objective.yaml", &SLO.replace("  rollback: {virtualService: ratings}\n", "")).await;
+    mesh.apply_text("objective.yaml", SLO).await;
     eventually("the stored state", || async { (keys().await > 0).then_some(()) }).await;
     mesh.mesh(&["delete", "objective", "ratings"]).await.unwrap();
     eventually("the history is deleted", || async { (keys().await == 0).then_some(()) }).await;

@@ -61,6 +61,10 @@ fn abort(mut wire: FaultAbort) -> Result<(Fraction, LocalReply), XdsError> {
 }
 
 impl HttpFilter for Fault {
+    fn injected_abort(&self) -> Option<&(Fraction, LocalReply)> {
+        self.abort.as_ref().filter(|(fraction, _)| fraction.as_percent() > 0.0)
+    }
+
     fn request(&self, request: &mut FilterRequest<'_>) -> Decision {
         let view = request.view();
         if !self.headers.iter().all(|header| header.matches(&view)) {

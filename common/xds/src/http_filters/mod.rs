@@ -43,6 +43,7 @@ use proto::{
 use super::{
     AuthzError, AuthzResponse, FilterRequest, Known, LocalReply,
     ext_authz::Authorizer,
+    matcher::Fraction,
     wire::{ErrorContext, XdsError, reject_unread_fields, unpack},
 };
 
@@ -93,6 +94,11 @@ pub trait HttpFilter: Debug + Send + Sync {
 
     /// Its settings for response compression, which is the last change to a response.
     fn compressor(&self) -> Option<&Compressor> {
+        None
+    }
+
+    /// The fraction of the requests that it aborts on purpose, and their response.
+    fn injected_abort(&self) -> Option<&(Fraction, LocalReply)> {
         None
     }
 
@@ -212,6 +218,11 @@ impl HttpFilters {
 }
 
 impl RouteFilters {
+    /// The fraction of the route's requests that a fault aborts, and their response.
+    pub fn injected_abort(&self) -> Option<&(Fraction, LocalReply)> {
+        self.0.values().find_map(|filter| filter.injected_abort())
+    }
+
     /// Parses `typed_per_filter_config`; filters that it does not name keep the configuration of `outer`.
     pub(crate) fn compile(wire: HashMap<String, Any>, outer: &Self) -> Result<Self, XdsError> {
         let mut filters = outer.clone();

@@ -47,6 +47,7 @@ use super::{
     names::{self, outbound_cluster},
     proxy_protocol::send,
     remote::transports,
+    rollouts::RolloutVersion,
     wire::{any, duration, fields, from_ads, list, metadata, structure, text},
 };
 use crate::mesh::{
@@ -71,6 +72,8 @@ pub(super) struct Destination<'a> {
     pub(super) host: &'a Host,
     pub(super) port: &'a Port,
     pub(super) subset: Option<&'a Subset>,
+    /// Narrows the local workloads to a version of the host's rollout.
+    pub(super) version: Option<RolloutVersion<'a>>,
     pub(super) policy: Policy,
     pub(super) caller: &'a Caller,
     /// They say which endpoints accept mutual TLS.
@@ -82,7 +85,8 @@ pub(super) struct Destination<'a> {
 impl Destination<'_> {
     /// The name of its cluster.
     pub(super) fn name(&self) -> String {
-        outbound_cluster(self.port.number, self.subset_name(), &self.host.name)
+        let version = self.version.map(RolloutVersion::subset);
+        outbound_cluster(self.port.number, version.as_deref().unwrap_or(self.subset_name()), &self.host.name)
     }
 
     pub(super) fn subset_name(&self) -> &str {
@@ -126,7 +130,8 @@ pub(super) fn outbound(destination: &Destination<'_>) -> Cluster {
 
 /// Adds what the DNS proxy needs for the records of a Service.
 fn set_dns_records(cluster: &mut Cluster, destination: &Destination<'_>) {
-    let Some(service) = destination.host.stored.spec::<Service>().filter(|_| destination.subset.is_none()) else {
+    let has_all_endpoints = destination.subset.is_none() && destination.version.is_none();
+    let Some(service) = destination.host.stored.spec::<Service>().filter(|_| has_all_endpoints) else {
         return;
     };
     let headless = service.is_headless().then(|| ("headless", text("true")));

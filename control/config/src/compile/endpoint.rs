@@ -31,6 +31,7 @@ use super::{
 use crate::mesh::{
     Host, Port, ResolvedTargetPort,
     mutual_tls::{Policies, mode},
+    rollouts::version_of,
 };
 
 pub use resources::kinds::workload_entry::TLS_MODE_LABEL;
@@ -87,11 +88,13 @@ pub(super) fn add_priorities<'a>(
 
 /// The workloads that serve a destination. Of several with the same address, the first ready one wins.
 fn by_address<'a>(destination: &Destination<'a>) -> BTreeMap<String, (&'a WorkloadEntry, LbEndpoint)> {
-    let Destination { host, port, subset, peer_authentications: policies, .. } = *destination;
+    let Destination { host, port, subset, version, peer_authentications: policies, .. } = *destination;
     let mut found = BTreeMap::new();
     let mut workloads = host.endpoints_at(port);
+    let of_version = version.map(|version| version.selector(host));
     workloads.retain(|(_, workload, _)| {
         subset.is_none_or(|subset| selects(&subset.labels, &workload.labels))
+            && of_version.as_ref().is_none_or(|selects| selects(workload))
             && (host.resolution != Resolution::Static || workload.has_ip())
     });
     workloads.sort_by_key(|(_, workload, _)| !host.is_ready(workload));
@@ -196,7 +199,7 @@ pub(super) fn supports_mtls(workload: &WorkloadEntry) -> bool {
 fn workload_name(id: &Id, workload: &WorkloadEntry) -> String {
     let label = |names: [&str; 2]| names.iter().find_map(|name| workload.labels.get(*name)).map_or("", String::as_str);
     let app = label(["service.istio.io/canonical-name", "app"]);
-    let version = label(["service.istio.io/canonical-revision", "version"]);
+    let version = version_of(workload);
     format!("{};{};{app};{version};", registered_name(id, workload), id.namespace)
 }
 

@@ -228,6 +228,8 @@ impl GatewayPort<'_> {
 
     fn tcp_filters(self, clusters: WeightedClusters, authorization: &Authorization) -> Vec<Filter> {
         let stats = listener::stat_prefix("gateway", self.address(), self.port, Protocol::Tcp);
+        let clusters =
+            super::rollouts::split_clusters(clusters, self.gateways.compiled, &self.gateways.proxy.namespace);
         authorization.tcp(&[self.port], Protocol::Tcp).into_iter().chain([listener::tcp(&stats, clusters)]).collect()
     }
 
@@ -294,7 +296,10 @@ impl GatewayPort<'_> {
             let name = format!("blackhole:{}", self.port);
             virtual_hosts.push(VirtualHost { name, domains: vec!["*".to_owned()], ..Default::default() });
         }
-        listener::with_attempt_count(listener::route_table(name, virtual_hosts), &self.gateways.compiled.snapshot)
+        let Gateways { compiled, proxy, .. } = self.gateways;
+        let table =
+            super::rollouts::split_routes(listener::route_table(name, virtual_hosts), compiled, &proxy.namespace);
+        listener::with_attempt_count(table, &compiled.snapshot)
     }
 
     /// The routes of all virtual services for these servers.

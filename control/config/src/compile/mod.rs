@@ -40,6 +40,7 @@ mod rate_limits;
 pub(crate) mod remote;
 mod resource;
 mod resource_type;
+mod rollouts;
 pub(crate) mod routes;
 mod selection;
 mod tables;

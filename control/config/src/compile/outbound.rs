@@ -72,7 +72,8 @@ pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy, selection: &Selectio
             router.add_undeclared(&mut table, service, name, &hosts);
         }
     }
-    listener::with_attempt_count(table.finish(router.unknown_hosts()), &mesh.snapshot)
+    let table = super::rollouts::split_routes(table.finish(router.unknown_hosts()), mesh, &proxy.namespace);
+    listener::with_attempt_count(table, &mesh.snapshot)
 }
 
 /// The virtual hosts of a route table. A domain belongs to the first host that claims it.

@@ -11,21 +11,20 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use resources::{
-    Kind, Protocol, Stored,
-    kinds::{destination_rule::Subset, gateway_api::GATEWAY_LABEL},
-};
+use resources::{Kind, Protocol, Stored, kinds::gateway_api::GATEWAY_LABEL};
 
 use super::{
     Compiled, EncodedResource, Provenance, ResourceMap,
     cluster::{self, Destination},
     endpoint, named,
     resource::replaced,
+    rollouts::RolloutVersion,
 };
 use crate::mesh::{
     Changes, Host, Mesh, OrderedMap, Read, ReadSet,
     destination_rules::{Caller, MergedRules},
     recording,
+    rollouts::state_of_host,
 };
 
 /// All clusters and endpoints for equal callers.
@@ -244,14 +243,26 @@ fn compile(
     let [destination_rules, now, before] = rules;
     let peer_authentications = &[now.clone(), before.clone()];
     let merged = MergedRules(destination_rules);
-    let subsets: Vec<Option<&Subset>> = std::iter::once(None).chain(merged.subsets().into_iter().map(Some)).collect();
+    let rollout = state_of_host(snapshot, host);
+    let mut parts = vec![(None, None)];
+    parts.extend(merged.subsets().into_iter().map(|subset| (Some(subset), None)));
+    parts.extend(rollout.iter().flat_map(RolloutVersion::both).map(|version| (None, Some(version))));
     let mut clusters = Vec::new();
     let mut endpoints = Vec::new();
     for port in &host.ports {
-        for subset in subsets.iter().copied() {
+        for (subset, version) in parts.iter().copied() {
             let policy = merged.policy(port, subset);
-            let destination =
-                Destination { host, port, subset, policy, caller, peer_authentications, snapshot, trust_domain };
+            let destination = Destination {
+                host,
+                port,
+                subset,
+                version,
+                policy,
+                caller,
+                peer_authentications,
+                snapshot,
+                trust_domain,
+            };
             let cluster = cluster::outbound(&destination);
             clusters.push(EncodedResource::new(&cluster.name, &cluster, snapshot.revision));
             if cluster.eds_cluster_config.is_some() {

@@ -23,6 +23,7 @@ use resources::{
 };
 
 use super::{gateway_api, routes};
+use crate::mesh::rollouts::state_of_host;
 use crate::{
     compile::Compiled,
     mesh::{
@@ -68,6 +69,9 @@ impl<'a> DescribedService<'a> {
             Spec::Sidecar(sidecar) => self.sidecar(stored, sidecar),
             Spec::ProxySettings(settings) => self.proxy_settings(stored, settings),
             Spec::Telemetry(telemetry) => self.telemetry(stored, telemetry),
+            Spec::Rollout(_) => state_of_host(&self.compiled.snapshot, self.host)
+                .filter(|_| stored.fqdn(&stored.id().name) == self.host.name)
+                .map(|state| format!("Rollout from {}: {}.", state.stable, state.summary())),
             Spec::Objective(objective) => self.objective(stored, objective),
             Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
                 self.virtual_service(stored, &gateway_api::to_virtual_service(self.compiled, stored)?)
@@ -85,6 +89,7 @@ impl<'a> DescribedService<'a> {
             | Spec::Secret(_)
             | Spec::AcmeIssuer(_)
             | Spec::AcmeCertificate(_)
+            | Spec::RolloutState(_)
             | Spec::ConfigMap(_)
             | Spec::ClusterPeer(_)
             | Spec::PeerState(_)
@@ -272,10 +277,7 @@ impl<'a> DescribedService<'a> {
 
     fn objective(&self, stored: &Stored, objective: &Objective) -> Option<String> {
         let is_for = stored.fqdn(&objective.service) == self.host.name;
-        let rollback = objective.rollback.as_ref().map(|rollback| {
-            format!(" Otherwise, a change of VirtualService {} is rolled back.", rollback.virtual_service)
-        });
-        is_for.then(|| format!("SLO: {}.{}", objective.summary(), rollback.unwrap_or_default()))
+        is_for.then(|| format!("SLO: {}.", objective.summary()))
     }
 
     /// Whether a policy applies to one of the workloads.

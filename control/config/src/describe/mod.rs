@@ -9,6 +9,7 @@
 
 mod effects;
 mod gateway_api;
+mod rollouts;
 mod routes;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -22,6 +23,8 @@ use crate::{
     mesh::{Host, Port},
 };
 use effects::{DescribedService, services_at};
+
+pub use rollouts::RolloutDescription;
 
 /// Describes the services of the mesh. Clones share the configuration.
 #[derive(Clone, derive_more::Debug)]

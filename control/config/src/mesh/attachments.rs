@@ -7,7 +7,7 @@ use resources::{
     kinds::{gateway::gateway_id, virtual_service::VirtualService},
 };
 
-use super::{ChangedResource, Changes, OrderedMap, Read, Snapshot, gateway_api, hosts::declared_hosts};
+use super::{ChangedResource, Changes, OrderedMap, Read, Snapshot, gateway_api, hosts::declared_hosts, rollouts};
 
 /// Resources by their parent and their own name. The parent need not exist.
 #[derive(Clone, Debug, Default)]
@@ -37,6 +37,9 @@ impl Attachments {
 }
 
 fn parents(stored: &Stored) -> Vec<Id> {
+    if let Some(service) = rollouts::parent(stored.id()) {
+        return vec![service];
+    }
     let Some(service) = stored.spec::<VirtualService>() else { return gateway_api::parents(stored) };
     service.gateways.iter().filter(|name| *name != MESH).map(|name| gateway_id(name, &stored.id().namespace)).collect()
 }

@@ -23,6 +23,7 @@ pub(crate) mod policies;
 mod providers;
 pub(crate) mod proxy_settings;
 mod reads;
+pub(crate) mod rollouts;
 mod service_registry;
 pub(crate) mod sidecars;
 mod snapshot;

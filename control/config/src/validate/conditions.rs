@@ -1,11 +1,18 @@
 //! The conditions in the `status` of stored resources.
 //!
 //! - They are computed when they are read, so they are always those of the current revision, and cost no write.
-//! - Gateway API kinds have the status that their standard defines. An `AcmeCertificate` has `Ready`. All others have `Accepted` and `ResolvedRefs`.
+//! - Gateway API kinds have the status that their standard defines. An `AcmeCertificate` has `Ready`. All others have `Accepted` and `ResolvedRefs`,
+//!   and a `Rollout` also `Promoted`.
 
 use std::collections::{BTreeSet, HashMap};
 
-use resources::{FieldError, Id, Record, Spec, kinds::gateway_api::GROUP};
+use resources::{
+    FieldError, Id, Kind, Record, Spec,
+    kinds::{
+        gateway_api::GROUP,
+        rollout::{Phase, RolloutState},
+    },
+};
 use serde_json::{Value, json};
 
 use super::references::{CheckTarget, References};
@@ -64,10 +71,22 @@ impl<'a> Conditions<'a> {
             return status.unwrap_or_else(|| json!({}));
         }
         let of = |errors: &HashMap<Id, Vec<String>>| errors.get(id).cloned().unwrap_or_default();
-        json!({"conditions": [
+        let mut conditions = vec![
             condition(generation, "Accepted", "Conflicted", &of(&self.conflicts)),
             condition(generation, "ResolvedRefs", "RefNotFound", &of(&self.unresolved)),
-        ]})
+        ];
+        conditions.extend(self.promoted(id, generation));
+        json!({"conditions": conditions})
+    }
+
+    /// The condition `Promoted` of a rollout. Until then, its reason is the phase.
+    fn promoted(&self, id: &Id, generation: i64) -> Option<Value> {
+        let snapshot = &self.compiled.snapshot;
+        let rollout = snapshot.get(id).filter(|_| id.kind == Kind::Rollout)?;
+        let stored = snapshot.get(&RolloutState::id(id)).and_then(|stored| stored.spec());
+        let state = RolloutState::of(rollout.spec()?, rollout.created, stored);
+        let messages = Vec::from_iter((state.phase != Phase::Promoted).then(|| state.summary()));
+        Some(condition(generation, "Promoted", state.phase.name(), &messages))
     }
 }
 

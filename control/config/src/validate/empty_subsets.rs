@@ -1,4 +1,4 @@
-//! Warns of subsets whose labels match none of a host's endpoints.
+//! Warns of subsets whose labels match none of a host's endpoints, and of rollouts that would get no traffic.
 //!
 //! It runs only for the resources of a change. As a check of references, it would run again whenever a workload starts or stops.
 
@@ -8,12 +8,13 @@ use resources::{
     Code, FieldError, Id, Resource, Spec,
     kinds::{
         destination_rule::{DestinationRule, Subset},
+        rollout::Rollout,
         virtual_service::VirtualService,
     },
     selects,
 };
 
-use crate::mesh::{Host, Mesh};
+use crate::mesh::{Host, Mesh, rollouts::version_of};
 
 /// Maximum number of label values that a warning suggests.
 const SUGGESTED_MAX: usize = 5;
@@ -23,8 +24,31 @@ pub(super) fn warnings(resource: &Resource, mesh: &Mesh) -> Vec<FieldError> {
     match &resource.spec {
         Spec::DestinationRule(rule) => defined(&resource.id, rule, mesh),
         Spec::VirtualService(service) => routed(&resource.id, service, mesh),
+        Spec::Rollout(rollout) => of_rollout(&resource.id, rollout, mesh),
         _ => Vec::new(),
     }
+}
+
+fn of_rollout(id: &Id, rollout: &Rollout, mesh: &Mesh) -> Vec<FieldError> {
+    let Some(host) = mesh.resolve(&id.name, id) else { return Vec::new() };
+    let mut found = Vec::new();
+    let versions: BTreeSet<_> = host.endpoints().into_iter().map(|(_, workload)| version_of(workload)).collect();
+    if !versions.is_empty() && !versions.contains(rollout.stable.as_str()) {
+        let present: Vec<_> = versions.iter().take(SUGGESTED_MAX).map(|version| format!("{version:?}")).collect();
+        let message =
+            format!("no instance of {} has the version {}, so the canary gets all traffic", host.name, rollout.stable);
+        found.push(FieldError::new(id, "spec.stable", message, format!("its instances have {}", present.join(", "))));
+    }
+    for (stored, service) in mesh.snapshot.all::<VirtualService>() {
+        let all = service.http.iter().flat_map(|route| &route.route).filter_map(|to| to.destination.as_ref());
+        let own: Vec<_> = all.filter(|to| stored.fqdn(&to.host) == host.name).collect();
+        if !own.is_empty() && own.iter().all(|to| !to.subset.is_empty()) {
+            let message =
+                format!("{} routes only to subsets of {}, which a rollout does not split", stored.id(), host.name);
+            found.push(FieldError::new(id, "metadata.name", message, "remove the subset from its default route"));
+        }
+    }
+    found
 }
 
 fn defined(id: &Id, rule: &DestinationRule, mesh: &Mesh) -> Vec<FieldError> {

@@ -10,6 +10,7 @@ mod gateway_api;
 mod mesh_config;
 mod policies;
 mod rate_limit;
+mod rollout;
 mod services;
 mod telemetry;
 mod virtual_service;
@@ -83,6 +84,7 @@ fn check_resource(stored: &Arc<Stored>, mesh: &Mesh, references: &mut References
             policies::check_targets(settings.scope(), stored.id(), &mesh.snapshot, references);
         }
         Spec::Objective(objective) => telemetry::check_objective(objective, stored, mesh, references),
+        Spec::Rollout(_) => rollout::check(stored.id(), mesh, references),
         Spec::ServiceExport(export) => federation::check_export(export, stored, mesh, references),
         _ if stored.id().kind.group() == GROUP => gateway_api::check(stored, mesh, references),
         _ => {}

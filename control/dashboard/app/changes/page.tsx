@@ -7,6 +7,7 @@ import { Command } from "../parts/command";
 import { LoadingState } from "../parts/loading_state";
 import { Diffs } from "./diffs";
 import { Rollback } from "./rollback";
+import { Rollouts } from "./rollouts";
 
 /** The resources that a closed change names. */
 const NAMED_MAX = 2;
@@ -27,6 +28,7 @@ export function ChangesPage() {
           </button>
         )}
       </header>
+      <Rollouts />
       {value.changes.length === 0 && (
         <div class="note">
           The history has no change. Each one that is applied appears here:
@@ -86,7 +88,7 @@ function Details({ change }: { change: ConfigChange }) {
       ))}
       {error && <p class="note failing">{error.message}</p>}
       {diffs && <Diffs diffs={diffs} />}
-      {session.value?.mayWrite && <Rollback to={change.revision - 1} namespace={change.namespace} />}
+      {session.value?.mayWrite && change.source !== "rollout" && <Rollback to={change.revision - 1} namespace={change.namespace} />}
     </div>
   );
 }

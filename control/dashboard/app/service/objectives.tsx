@@ -40,7 +40,6 @@ function SloView({ objective, withService }: { objective: Objective; withService
         <b>{text}.</b> {budget(objective.budgetLeftPercent)}
         {objective.observedPercent !== null && ` Measured: ${percent(objective.observedPercent)}.`}
       </p>
-      {objective.rollback && <p>Rollback: {objective.rollback}.</p>}
       <p class="soft" title="At a burn rate of 1, the error budget lasts exactly for the SLO's window">
         Burn rate:{" "}
         {objective.burnRates

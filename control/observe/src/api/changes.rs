@@ -1,4 +1,4 @@
-//! The history of the configuration, the diff of a change, and rollbacks.
+//! The history of the configuration, the diff of a change, rollbacks, and rollouts.
 //!
 //! - All sessions read the history as a viewer does, so they share cached responses. Audit events are left out.
 
@@ -21,9 +21,9 @@ use super::{
     access::SignedIn,
     error::ApiError,
     json::ApiQuery,
-    types::{ConfigChange, ConfigChanges, FieldChange, ResourceDiff, RollbackResult},
+    types::{ConfigChange, ConfigChanges, FieldChange, ResourceDiff, RollbackResult, Rollout, RolloutVersion},
 };
-use crate::{ObserveState, Propagation, UnsyncedProxy};
+use crate::{ObserveState, Propagation, UnsyncedProxy, error_percent, mean_latency, requests};
 
 /// The changes in one response.
 const PAGE_SIZE: u32 = 50;
@@ -62,6 +62,34 @@ pub(super) async fn diff(
     shared.response_cache.documents.respond(api_query, compare).await
 }
 
+pub(super) async fn rollouts(
+    State(shared): State<Arc<ObserveState>>,
+    api_query: ApiQuery,
+) -> Result<Response, ApiError> {
+    let list = Box::pin(async {
+        let all = shared.rollouts(mesh::RolloutsRequest::default()).await?.rollouts;
+        Ok(all.into_iter().map(rollout).collect::<Vec<_>>())
+    });
+    shared.response_cache.documents.respond(api_query, list).await
+}
+
+fn rollout(status: mesh::RolloutStatus) -> Rollout {
+    let mesh::RolloutStatus { namespace, name, phase, weight, steps, message, stable, canary, .. } = status;
+    let version = |version: Option<mesh::RolloutVersion>| {
+        let mesh::RolloutVersion { version, ready_endpoints, traffic } = version.unwrap_or_default();
+        let traffic = traffic.unwrap_or_default();
+        let mean_ms = mean_latency(&traffic).map(|mean| mean.as_secs_f64() * 1000.0);
+        RolloutVersion {
+            version,
+            ready_endpoints,
+            requests: requests(&traffic),
+            error_percent: error_percent(&traffic),
+            mean_ms,
+        }
+    };
+    Rollout { namespace, name, phase, weight, steps, message, stable: version(stable), canary: version(canary) }
+}
+
 /// The fields of `RollbackRequest`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -83,7 +111,7 @@ pub(super) async fn roll_back(
     let user =
         signed_in.user.filter(|_| signed_in.may_write).ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, text))?;
     let filter = Some(ResourceName { namespace, ..ResourceName::default() });
-    let request = RollbackRequest { to, filter, unchanged_since, dry_run, message };
+    let request = RollbackRequest { to, filter, unchanged_since, dry_run, message, strict: false };
     let response = Box::pin(shared.clients.mesh_api.roll_back_as(&user, request)).await?;
     let result = response.result.unwrap_or_default();
     let messages = |diagnostics: Vec<mesh::Diagnostic>| {

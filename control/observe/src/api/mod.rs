@@ -91,6 +91,7 @@ impl Dashboard {
             .route("/v1/mesh/changes", get(changes::list))
             .route("/v1/mesh/changes/{revision}", get(changes::diff))
             .route("/v1/mesh/rollback", post(changes::roll_back))
+            .route("/v1/mesh/rollouts", get(changes::rollouts))
             .route("/v1/mesh/tap", get(tap::tap))
             .route("/v1/session", get(handlers::session).delete(access::sign_out))
             .route_layer(middleware::from_fn_with_state(Arc::clone(&shared), access::require_session));

@@ -30,6 +30,5 @@ fn objective(state: ObjectiveState) -> Objective {
         service: state.service,
         description: state.description,
         state: state.state,
-        rollback: Some(state.rollback).filter(|text| !text.is_empty()),
     }
 }

@@ -271,10 +271,6 @@ pub(crate) struct Objective {
     pub(crate) burn_rates: Vec<BurnRate>,
     #[cfg_attr(test, ts(type = r#""ok" | "slow burn" | "fast burn" | "no traffic""#))]
     pub(crate) state: String,
-    /// The outcome of the last automatic rollback; absent without one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, ts(optional))]
-    pub(crate) rollback: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -455,7 +451,7 @@ pub(crate) struct ConfigChange {
     pub(crate) revision: i64,
     pub(crate) time: i64,
     pub(crate) author: String,
-    /// `api`, `rollback`, `federation`, or a controller such as `kubernetes`.
+    /// `api`, `rollback`, `rollout`, `federation`, or a controller such as `kubernetes`.
     pub(crate) source: String,
     pub(crate) message: String,
     /// The first 100, such as `VirtualService shop/reviews created`.
@@ -489,6 +485,38 @@ pub(crate) struct FieldChange {
     pub(crate) field: String,
     pub(crate) before: String,
     pub(crate) after: String,
+}
+
+/// `GET /v1/mesh/rollouts` returns a list of them.
+#[derive(Clone, Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Rollout {
+    pub(crate) namespace: String,
+    /// Also that of its Service.
+    pub(crate) name: String,
+    /// `Pending`, `Progressing`, `Paused`, `Promoted` or `RolledBack`.
+    pub(crate) phase: String,
+    /// The percentage of the traffic that goes to the canary.
+    pub(crate) weight: u32,
+    /// The weights of all steps.
+    pub(crate) steps: Vec<u32>,
+    pub(crate) message: String,
+    pub(crate) stable: RolloutVersion,
+    pub(crate) canary: RolloutVersion,
+}
+
+/// A version of a rollout, with its requests in the current step.
+#[derive(Clone, Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RolloutVersion {
+    pub(crate) version: String,
+    pub(crate) ready_endpoints: u32,
+    pub(crate) requests: u64,
+    /// Null without requests.
+    pub(crate) error_percent: Option<f64>,
+    pub(crate) mean_ms: Option<f64>,
 }
 
 /// `POST /v1/mesh/rollback` with `{ "to": number, "namespace"?: string, "dryRun"?: boolean, "unchangedSince"?: number, "message"?: string }`.
@@ -566,6 +594,8 @@ mod tests {
             declaration::<ResourceDiff>(),
             declaration::<FieldChange>(),
             declaration::<RollbackResult>(),
+            declaration::<Rollout>(),
+            declaration::<RolloutVersion>(),
             declaration::<PeerDescription>(),
         ]
         .concat();

@@ -29,7 +29,7 @@ struct BurnWindows {
 }
 
 /// The state of an SLO in a fast burn.
-pub(super) const FAST: &str = "fast burn";
+const FAST: &str = "fast burn";
 
 const PAIRS: [BurnWindows; 3] = [
     BurnWindows { long: HOUR, short: MINUTE.saturating_mul(5), threshold: 14.4, state: FAST },
@@ -71,7 +71,6 @@ pub(super) fn state(
         requests: total.all,
         burn_rates: burn_rates.collect(),
         state: if total.all == 0 { "no traffic" } else { burns.map_or("ok", |pair| pair.state) }.to_owned(),
-        rollback: String::new(),
     }
 }
 
@@ -79,12 +78,6 @@ pub(super) fn state(
 fn rate(settings: &SloSettings, counts: SliCounts) -> f64 {
     // A target of 100 % leaves no budget. One failed request spends it.
     counts.error_rate() / (1.0 - settings.target).max(f64::EPSILON)
-}
-
-/// Whether these requests by themselves are a fast burn.
-pub(super) fn is_fast(settings: &SloSettings, counts: SliCounts) -> bool {
-    let is_reached = |pair: &BurnWindows| pair.state == FAST && rate(settings, counts) >= pair.threshold;
-    counts.bad() >= BAD_MIN && PAIRS.iter().any(is_reached)
 }
 
 /// For example `5m`, `1h` or `3d`.
@@ -119,13 +112,7 @@ mod tests {
     /// The state of an SLO of 99 %, if these shares of a hundred requests a minute fail: in the last 40 minutes, the
     /// hour before that, and earlier.
     fn with_bad(bad: [u64; 3]) -> ObjectiveState {
-        let settings = SloSettings {
-            host: "orders".into(),
-            sli: Sli::Availability,
-            target: 0.99,
-            window: HOUR * 720,
-            rollback: None,
-        };
+        let settings = SloSettings { host: "orders".into(), sli: Sli::Availability, target: 0.99, window: HOUR * 720 };
         let minutes = (0..360).map(|ago| {
             let bad = bad[match ago {
                 0..40 => 0,

@@ -17,7 +17,7 @@ use tracing::{info, warn};
 use super::{
     Clients, burn,
     record::{self, Record, counted},
-    rollback, sli,
+    sli,
     sums::{MINUTES, RequestSums},
 };
 use crate::{ObserveState, report::unix_time};
@@ -120,14 +120,12 @@ impl SloEvaluator<'_> {
             TrackedSlo { record, sums, saved: Instant::now(), from: (now / 60).saturating_sub(MINUTES) }
         };
         self.count(&mut slo, settings, now).await;
-        let mut state = burn::state(id, settings, &slo.sums, now / 60);
-        let mut changed = record_state(id, &state, &mut slo.record);
-        changed |= rollback::evaluate(self.observe, id, settings, &mut slo.record, now).await;
+        let state = burn::state(id, settings, &slo.sums, now / 60);
+        let changed = record_state(id, &state, &mut slo.record);
         if changed || slo.saved.elapsed() >= SAVE_INTERVAL {
             record::write(&self.clients.store, &self.fence, id, &slo.record, &mut slo.sums).await?;
             slo.saved = Instant::now();
         }
-        state.rollback.clone_from(&slo.record.rollback);
         self.slos.insert(id.clone(), slo);
         Ok(state)
     }

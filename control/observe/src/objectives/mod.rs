@@ -2,7 +2,7 @@
 //!
 //! Owns: the counts of each SLO by hour, in the store under `/mesh/objectives/`.
 //! In:   the SLOs of the configuration, and the traffic of the whole mesh.
-//! Out:  the state of each SLO; a `VirtualService` that is rolled back.
+//! Out:  the state of each SLO.
 //!
 //! - One member evaluates all SLOs. It is elected, and another one takes over within seconds.
 //! - The counts of whole hours survive restarts of all members. Windows of up to six hours are counted from memory.
@@ -10,8 +10,6 @@
 mod burn;
 mod evaluator;
 mod record;
-mod reporters;
-mod rollback;
 mod sli;
 mod sums;
 
@@ -27,12 +25,12 @@ use crate::{
     series::{Sample, Series},
 };
 
-/// What the SLO evaluator needs.
+/// What the SLO evaluator and the rollout controller need.
 #[derive(Clone, Debug)]
 pub struct Clients {
     /// The store. It may write `/mesh/objectives/`.
     pub store: Client,
-    /// The write path of the configuration, for rollbacks.
+    /// The write path of the configuration, for the states of rollouts.
     pub config_store: control::ConfigStore,
     /// The history of the configuration, and the rollbacks of users.
     pub mesh_api: control::MeshApi,

@@ -23,16 +23,6 @@ pub(super) struct Record {
     /// The service and the SLI that the counts are of.
     pub(super) counted: String,
     pub(super) state: String,
-    /// The revision of the `VirtualService` that may be rolled back.
-    pub(super) route_revision: i64,
-    /// When that revision was first seen, in seconds of Unix time; 0 if it is older than the SLO.
-    pub(super) route_changed: u64,
-    /// The same for the revision before it.
-    pub(super) previous_route_changed: u64,
-    /// The last revision for which a rollback was decided.
-    pub(super) decided: i64,
-    /// What the last rollback did, as a message.
-    pub(super) rollback: String,
 }
 
 /// The counts of an hour.
@@ -143,9 +133,7 @@ mod tests {
 
     #[test]
     fn the_stored_identity_is_spelled_out() {
-        let identity = |sli| {
-            counted(&SloSettings { host: "orders".into(), sli, target: 0.99, window: Duration::ZERO, rollback: None })
-        };
+        let identity = |sli| counted(&SloSettings { host: "orders".into(), sli, target: 0.99, window: Duration::ZERO });
         assert_eq!(identity(Sli::Availability), "orders availability");
         assert_eq!(identity(Sli::Latency(Duration::from_millis(300))), "orders latency 300000us");
     }

@@ -102,7 +102,7 @@ mod tests {
 
     fn objective(sli: Sli) -> SloSettings {
         let window = Duration::from_hours(720);
-        SloSettings { host: "orders".into(), sli, target: 0.999, window, rollback: None }
+        SloSettings { host: "orders".into(), sli, target: 0.999, window }
     }
 
     #[test]

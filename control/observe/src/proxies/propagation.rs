@@ -51,6 +51,17 @@ impl Propagation {
         propagation
     }
 
+    /// Counts the synced proxies that cannot bind a listener as rejecting.
+    pub fn add_failed_binds(&mut self, status: &ProxiesResponse) {
+        for proxy in status.proxies.iter().filter(|proxy| !proxy.stopping) {
+            let problem = proxy.problems.iter().find(|problem| problem.starts_with(types::names::CANNOT_LISTEN));
+            if let Some((state, reason)) = proxy.state.as_ref().zip(problem.cloned()) {
+                self.synced = self.synced.saturating_sub(1);
+                self.rejecting.push(UnsyncedProxy { name: ProxyNode::parse(&state.id).full_name(), reason });
+            }
+        }
+    }
+
     /// The number of all proxies.
     pub fn total(&self) -> usize {
         self.synced + self.lagging.len() + self.rejecting.len()

@@ -98,6 +98,8 @@ pub(crate) use scalars;
 scalars! {
     bool => Boolean,
     u32 => Integer,
+    u64 => Integer,
+    i64 => Integer,
     f64 => Number,
     String => String,
     GoDuration => Duration,

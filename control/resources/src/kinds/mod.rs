@@ -51,6 +51,7 @@ mod redaction;
 pub mod registration_entry;
 pub mod request_authentication;
 mod resource;
+pub mod rollout;
 pub mod secret;
 pub mod service;
 pub mod service_entry;
@@ -76,8 +77,8 @@ pub(crate) use names::{Names, OWN_GROUP, SECURITY};
 pub(crate) use other_kinds::other_kind;
 pub(crate) use redaction::redact_document;
 pub use resource::{
-    CREATED_ANNOTATION, CipherError, Creation, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, Metadata, Resource, Stored,
-    UID_ANNOTATION, UnreadableResource,
+    CREATED_ANNOTATION, CREATED_BY, CipherError, Creation, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, Metadata, Resource,
+    Stored, UID_ANNOTATION, UnreadableResource,
 };
 
 /// Everything that the rest of the crate has to know about a kind. The struct of the kind's `spec` implements it.
@@ -103,7 +104,7 @@ pub(crate) trait ConfigKind: Typed + Default + Serialize + DeserializeOwned {
     /// the other kinds are stored first, so that no service appears before its policies.
     const HAS_REFERENCES: bool = true;
 
-    /// Whether the kind's resources come from other clusters or a CA. The mesh API does not change them, and `all` does not list them.
+    /// Whether the kind's resources come from other clusters, a CA or the control plane itself. `all` does not list them.
     const IS_IMPORTED: bool = false;
 
     /// Redacts confidential values.
@@ -134,6 +135,8 @@ table::kinds! {
     virtual_service::VirtualService
     destination_rule::DestinationRule
     health_check::HealthCheck
+    rollout::Rollout
+    rollout::RolloutState
     gateway::Gateway
     gateway_api::GatewayClass
     gateway_api::KubernetesGateway

@@ -1,18 +1,16 @@
 //! `Objective`: a service level objective (SLO).
 //!
-//! Members compare it with the traffic that they see. It can trigger an automatic rollback: if a change of a
-//! `VirtualService` burns the error budget, the members roll it back.
+//! Members compare it with the traffic that they see.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::{ConfigKind, Kind, Names, Stored, check::Check, resource::Id};
+use super::{ConfigKind, Names, Stored, check::Check};
 use crate::document::{GoDuration, field::message};
 
 message! {
-    /// A service level objective (SLO) for availability or latency, with an error budget and optional automatic
-    /// rollback.
+    /// A service level objective (SLO) for availability or latency, with an error budget.
     ///
     /// Set exactly one of `availability` and `latency`.
     Objective {
@@ -24,7 +22,7 @@ message! {
         latency: Option<Latency>,
         /// The rolling window of the SLO, from `1h` to `90d`. Default: `30d`.
         window: Option<Window>,
-        /// Rolls back a route change that burns the error budget. Default: no rollback.
+        /// Not supported anymore: use a `Rollout`. In an SLO that an earlier release has stored, it has no effect.
         rollback: Option<Rollback>,
     }
 }
@@ -49,9 +47,9 @@ message! {
 }
 
 message! {
-    /// Automatic rollback of a `VirtualService` whose last change burns the error budget.
+    /// The automatic rollback of earlier releases.
     Rollback {
-        /// Required. `NAME` in the same namespace, or `NAMESPACE/NAME`.
+        /// The `VirtualService` that was rolled back.
         virtual_service: String,
     }
 }
@@ -107,8 +105,9 @@ impl ConfigKind for Objective {
         {
             check.error("spec.window", "the window must be between 1h and 90d", "");
         }
-        if self.rollback.as_ref().is_some_and(|rollback| rollback.virtual_service.is_empty()) {
-            check.error("spec.rollback.virtualService", "the name of a VirtualService is required", "");
+        if self.rollback.is_some() {
+            let hint = "remove it, and release new versions by a Rollout: 'meshstore mesh rollout start --help'";
+            check.error("spec.rollback", "an SLO does not roll back routes anymore", hint);
         }
     }
 }
@@ -136,13 +135,6 @@ impl Latency {
 }
 
 impl Objective {
-    /// The `VirtualService` that the SLO `id` rolls back, if any.
-    pub fn rollback_id(&self, id: &Id) -> Option<Id> {
-        let name = &self.rollback.as_ref()?.virtual_service;
-        let (namespace, name) = name.split_once('/').unwrap_or((&id.namespace, name));
-        Some(Id { kind: Kind::VirtualService, namespace: namespace.to_owned(), name: name.to_owned() })
-    }
-
     /// The settings for members.
     pub fn settings(&self, stored: &Stored) -> Option<SloSettings> {
         let (sli, target) = match (&self.availability, &self.latency) {
@@ -155,7 +147,6 @@ impl Objective {
             sli,
             target: target / 100.0,
             window: self.window.map_or(WINDOW, |Window(window)| window),
-            rollback: self.rollback_id(stored.id()).map(|id| (id.namespace, id.name)),
         })
     }
 
@@ -186,9 +177,6 @@ pub struct SloSettings {
     pub target: f64,
     /// The rolling window of the target.
     pub window: Duration,
-    /// Namespace and name of a `VirtualService` that is rolled back to its earlier state if a change of it burns the
-    /// error budget.
-    pub rollback: Option<(String, String)>,
 }
 
 /// The service level indicator (SLI): which requests an SLO counts as good.

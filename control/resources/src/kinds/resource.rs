@@ -16,6 +16,8 @@ pub const KEY_PREFIX: &str = "/mesh/config/";
 pub const KUBERNETES_CONTROLLER: &str = "kubernetes";
 /// The annotation of a mirrored resource that has its `metadata.uid`.
 pub const UID_ANNOTATION: &str = "meshstore.io/uid";
+/// The annotation of a resource that a command has created, so that `--prune` keeps it. Applying a file over it removes the annotation.
+pub const CREATED_BY: &str = "meshstore.io/created-by";
 /// The annotation of a mirrored resource that has its `metadata.creationTimestamp`: RFC 3339, in UTC and whole seconds.
 pub const CREATED_ANNOTATION: &str = "meshstore.io/creation-timestamp";
 

@@ -52,6 +52,7 @@ fn clusters_of(gateways: Gateways<'_>, host: &Host) -> Vec<Cluster> {
             host,
             port,
             subset,
+            version: None,
             policy,
             caller,
             peer_authentications,

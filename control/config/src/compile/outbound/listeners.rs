@@ -80,7 +80,8 @@ impl Router<'_> {
         let clusters = attached.or(route.map(|route| route.clusters));
         let clusters = clusters.unwrap_or_else(|| vec![(outbound_cluster(port, "", name), 1)]);
         let stats = listener::stat_prefix("outbound", address.ip(), address.port(), Protocol::Tcp);
-        let filter = listener::tcp(&stats, clusters);
+        let filter =
+            listener::tcp(&stats, crate::compile::rollouts::split_clusters(clusters, self.mesh, &self.proxy.namespace));
         listener::listener(address.ip(), address.port(), TrafficDirection::Outbound, vec![filter])
     }
 }

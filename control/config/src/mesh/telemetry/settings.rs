@@ -1,6 +1,6 @@
 //! The telemetry backends and the SLOs that the configuration declares.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use resources::kinds::{
     Kind,
@@ -19,6 +19,8 @@ pub struct TelemetrySettings {
     pub objectives: BTreeMap<(String, String), SloSettings>,
     /// Namespace and name of all stored SLOs. One that cannot be decoded is not evaluated, but keeps its history.
     pub stored_objectives: Vec<(String, String)>,
+    /// The hosts of the Services that have a rollout, or still the state of one.
+    pub rollout_hosts: BTreeSet<String>,
 }
 
 impl TelemetrySettings {
@@ -38,6 +40,13 @@ impl TelemetrySettings {
             Some(((id.namespace.clone(), id.name.clone()), objective.settings(stored)?))
         });
         let stored_objectives = snapshot.stored_ids(Kind::Objective).map(|id| (id.namespace, id.name)).collect();
-        Self { backends: providers.chain(backends).collect(), objectives: objectives.collect(), stored_objectives }
+        let rollouts = snapshot.stored_ids(Kind::Rollout).chain(snapshot.stored_ids(Kind::RolloutState));
+        let rollout_hosts = rollouts.map(|id| snapshot.domain.fqdn(&id.name, &id.namespace)).collect();
+        Self {
+            backends: providers.chain(backends).collect(),
+            objectives: objectives.collect(),
+            stored_objectives,
+            rollout_hosts,
+        }
     }
 }

@@ -8,7 +8,6 @@ use resources::{
         objective::Objective,
         telemetry::{ProviderRef, Telemetry},
         telemetry_backend::TelemetryBackend,
-        virtual_service::VirtualService,
     },
 };
 
@@ -104,7 +103,7 @@ pub(super) fn check_backends(mesh: &Mesh, references: &mut References) {
     }
 }
 
-/// Checks that the service of an SLO, and the route that it rolls back, exist.
+/// Checks that the service of an SLO exists.
 pub(super) fn check_objective(spec: &Objective, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
     let id = stored.id();
     let host = mesh.snapshot.domain.fqdn(&spec.service, &id.namespace);
@@ -113,13 +112,6 @@ pub(super) fn check_objective(spec: &Objective, stored: &Arc<Stored>, mesh: &Mes
         let suggestion = references.suggest(|| did_you_mean(&host, mesh.registry.names()));
         references.missing(id, "spec.service", message, suggestion);
     }
-    let Some(service) = spec.rollback_id(id) else { return };
-    if mesh.snapshot.get(&service).is_some() {
-        return;
-    }
-    let known = mesh.snapshot.all::<VirtualService>().map(|(stored, _)| &*stored.id().name);
-    let message = format!("there is no VirtualService {}/{}", service.namespace, service.name);
-    references.missing(id, "spec.rollback.virtualService", message, did_you_mean(&service.name, known));
 }
 
 #[cfg(test)]
@@ -136,7 +128,11 @@ mod objective_tests {
     fn an_slo_can_be_missed_and_measured() {
         for (spec, fields) in [
             ("service: reviews, availability: {target: 99.9}, window: 30d", vec![]),
-            ("service: reviews, latency: {threshold: 250ms, target: 99}, rollback: {virtualService: reviews}", vec![]),
+            ("service: reviews, latency: {threshold: 250ms, target: 99}", vec![]),
+            (
+                "service: reviews, availability: {target: 99}, rollback: {virtualService: reviews}",
+                vec!["spec.rollback"],
+            ),
             ("service: books.example.com, availability: {target: 99}, window: 36h", vec![]),
             ("service: reviews", vec!["spec"]),
             ("service: reviews, availability: {target: 100}", vec!["spec.availability.target"]),
@@ -148,9 +144,9 @@ mod objective_tests {
             let found: Vec<_> = found.into_iter().map(|diagnostic| diagnostic.field).collect();
             assert_eq!(found, fields, "{spec}");
         }
-        let early = objective("service: reviws, availability: {target: 99}, rollback: {virtualService: other/reviews}");
+        let early = objective("service: reviws, availability: {target: 99}");
         let missing: Vec<_> = warnings(&mesh(BOOKINFO), &early).into_iter().map(|warning| warning.field).collect();
-        assert_eq!(missing, ["spec.rollback.virtualService", "spec.service"]);
+        assert_eq!(missing, ["spec.service"]);
     }
 
     #[test]

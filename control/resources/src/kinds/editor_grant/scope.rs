@@ -19,7 +19,6 @@ use crate::{
         check::Check,
         destination_rule::{ClientTls, ClientTlsMode, DestinationRule},
         gateway_api::{AttachmentPoint, Backend, BackendValidation, Route},
-        objective::Objective,
         peer_authentication::MutualTlsMode,
         proxy_settings::ProxySettings,
         service_entry::ServiceEntry,
@@ -155,7 +154,7 @@ impl EditorScope {
                 check.error("spec.tracing", "an editor cannot read the environment of proxies", "use a literal");
             }
             Spec::ProxySettings(settings) => proxy_settings(settings, &mut check),
-            Spec::Objective(objective) => self.objective(objective, &mut check),
+            Spec::Objective(objective) => self.host("spec.service", &objective.service, ASK_ADMINISTRATOR, &mut check),
             Spec::HttpRoute(_) | Spec::GrpcRoute(_) | Spec::TlsRoute(_) | Spec::TcpRoute(_) => {
                 let stored = Stored::new(resource.clone(), Revision::FIRST, Revision::FIRST);
                 if let Some(route) = Route::of(&stored) {
@@ -263,17 +262,6 @@ impl EditorScope {
         }
         if alternatives.iter().any(|name| name.uri.is_some()) {
             check.error("spec.validation.subjectAltNames", "an editor cannot name a URI", ASK_ADMINISTRATOR);
-        }
-    }
-
-    fn objective(&self, objective: &Objective, check: &mut Check) {
-        self.host("spec.service", &objective.service, ASK_ADMINISTRATOR, check);
-        if objective.rollback_id(check.id()).is_some_and(|route| !self.has_namespace(&route.namespace)) {
-            check.error(
-                "spec.rollback",
-                "an editor cannot roll back the routes of another namespace",
-                ASK_ADMINISTRATOR,
-            );
         }
     }
 
@@ -391,6 +379,8 @@ fn administrators_only(kind: Kind) -> Option<&'static str> {
         | Kind::ApiClient
         | Kind::ApiKey
         | Kind::Telemetry
+        | Kind::Rollout
+        | Kind::RolloutState
         | Kind::Objective => None,
         Kind::EndpointSlice | Kind::Endpoints | Kind::WorkloadEntry => {
             Some("it can send other namespaces' proxies to any address")

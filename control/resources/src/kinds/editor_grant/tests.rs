@@ -43,7 +43,7 @@ fn an_editor_manages_its_own_services() {
         ("ServiceEntry", "{hosts: [bank.example.com], exportTo: [.]}"),
         ("HTTPRoute", "{parentRefs: [{name: own}], rules: [{backendRefs: [{name: pay, namespace: bank, port: 80}]}]}"),
         ("HTTPRoute", "{parentRefs: [{name: public, namespace: edge}], hostnames: [a.shop.example.com]}"),
-        ("Objective", "{service: web, rollback: {virtualService: web}}"),
+        ("Objective", "{service: web}"),
     ] {
         assert_eq!(rejected_fields(kind, spec), [""; 0], "{kind} {spec}");
     }
@@ -117,7 +117,6 @@ fn an_editor_hijacks_nothing_of_another_namespace() {
             "spec.rules[0]",
         ),
         ("Objective", "{service: pay.bank.svc.cluster.local}", "spec.service"),
-        ("Objective", "{service: web, rollback: {virtualService: bank/pay}}", "spec.rollback"),
     ] {
         assert_eq!(rejected_fields(kind, spec), [field], "{kind} {spec}");
     }

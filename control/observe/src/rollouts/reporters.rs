@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use config::RolloutDescription;
 use proto::mesh::{Edge, TrafficPeer, TrafficResponse};
 use types::SpiffeId;
 
@@ -10,18 +11,18 @@ use crate::{ObserveState, ProxyNode};
 /// The proxies that report about one service. Accounts are `NAMESPACE/SERVICE_ACCOUNT`.
 pub(super) struct Reporters<'a> {
     host: &'a str,
-    /// That of the SLO.
+    /// That of the service.
     namespace: &'a str,
     /// The accounts of the service's endpoints.
     endpoints: BTreeSet<String>,
     /// Only an administrator makes an account a gateway.
-    gateways: BTreeSet<String>,
+    gateways: &'a BTreeSet<String>,
 }
 
 /// The callers that one compromised credential can control.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Scope {
-    /// An account of the SLO's namespace.
+    /// An account of the service's namespace.
     Account(String),
     /// Another namespace, whose editors can create any service account.
     Namespace(String),
@@ -29,19 +30,25 @@ enum Scope {
     Host(String),
 }
 
+/// The accounts of the connected gateways.
+pub(super) async fn gateway_accounts(observe: &ObserveState) -> BTreeSet<String> {
+    let proxies = observe.proxies().await.proxies.into_iter();
+    let connected = proxies.filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state);
+    let gateways = connected.filter(|state| ProxyNode::parse(&state.id).kind == "gateway").filter_map(|state| {
+        let id = SpiffeId::parse(&state.spiffe_id).ok()?;
+        id.account().map(|(namespace, account)| format!("{namespace}/{account}"))
+    });
+    gateways.collect()
+}
+
 impl<'a> Reporters<'a> {
-    pub(super) async fn of(observe: &ObserveState, host: &'a str, namespace: &'a str) -> Self {
-        let proxies = observe.proxies().await.proxies.into_iter();
-        let connected = proxies.filter(|proxy| proxy.disconnected_seconds == 0).filter_map(|proxy| proxy.state);
-        let gateways = connected.filter(|state| ProxyNode::parse(&state.id).kind == "gateway").filter_map(|state| {
-            let id = SpiffeId::parse(&state.spiffe_id).ok()?;
-            id.account().map(|(namespace, account)| format!("{namespace}/{account}"))
-        });
-        Self { host, namespace, endpoints: observe.description.service_accounts(host), gateways: gateways.collect() }
+    pub(super) fn new(observe: &ObserveState, rollout: &'a RolloutDescription, gateways: &'a BTreeSet<String>) -> Self {
+        let host = &rollout.host;
+        Self { host, namespace: &rollout.id.namespace, endpoints: observe.description.service_accounts(host), gateways }
     }
 
     /// Whether `is_regression` holds for the confirmed reports, and also without the calls that any one [`Scope`] reports.
-    /// The exception is a caller of the SLO's namespace that is the service's only one: the route affects no other.
+    /// The exception is a caller of the service's namespace that is the service's only one: the route affects no other.
     pub(super) fn agree(&self, reports: TrafficResponse, is_regression: impl Fn(TrafficResponse) -> bool) -> bool {
         let callers: BTreeSet<_> = reports.edges.iter().filter(|edge| self.is_callee(edge)).map(caller).collect();
         let reports = self.confirmed(reports);
@@ -74,8 +81,8 @@ impl<'a> Reporters<'a> {
     }
 
     /// Keeps the reports of the service's sidecars, of gateways, and of the callers that the service has served. If it has served
-    /// none, the callers in the SLO's namespace count.
-    fn confirmed(&self, mut reports: TrafficResponse) -> TrafficResponse {
+    /// none, the callers in the service's namespace count.
+    pub(super) fn confirmed(&self, mut reports: TrafficResponse) -> TrafficResponse {
         reports.edges.retain(|edge| self.is_callee(edge));
         reports.edges.retain(|edge| !edge.inbound || self.endpoints.contains(&account(edge.destination.as_ref())));
         let inbound = || reports.edges.iter().filter(|edge| edge.inbound);
@@ -145,7 +152,8 @@ mod tests {
     #[test]
     fn no_caller_triggers_a_rollback_alone() {
         let endpoints = ["bank/pay".to_owned()].into();
-        let reporters = Reporters { host: HOST, namespace: "bank", endpoints, gateways: ["edge/in".to_owned()].into() };
+        let gateways = &["edge/in".to_owned()].into();
+        let reporters = Reporters { host: HOST, namespace: "bank", endpoints, gateways };
         let has_errors = |reports: TrafficResponse| {
             let edges = deduplicate(reports.edges, &reports.reporting.into_iter().collect());
             edges.iter().filter_map(|edge| edge.traffic.as_ref()).any(|traffic| traffic.server_errors > 0)

@@ -1,0 +1,224 @@
+//! Splits the traffic of a Service between the two versions of its `Rollout`.
+//!
+//! - Each version has a cluster, in every phase. So a step changes only routes, and both clusters are warm before it.
+//! - A cluster is named after its version, not its role. Otherwise the next rollout would replace the endpoints of the canary
+//!   before the routes, and briefly send it all traffic.
+//! - It applies to the finished routes, so that it covers every kind of route. One that names a subset stays as it is.
+
+use proto::envoy::config::route::v3::{
+    RouteConfiguration, WeightedCluster, route::Action, route_action::ClusterSpecifier, weighted_cluster::ClusterWeight,
+};
+use resources::kinds::{rollout::RolloutState, workload_entry::WorkloadEntry};
+use types::names::{ClusterName, VERSION_SUBSET_PREFIX};
+
+use super::{names::outbound_cluster, routes::WeightedClusters, wire::number};
+use crate::mesh::{
+    Host, Mesh,
+    rollouts::{ready_endpoints, state_of_host, version_of},
+};
+
+/// One of the two versions of a rollout.
+#[derive(Clone, Copy)]
+pub(super) struct RolloutVersion<'a> {
+    own: &'a str,
+    other: &'a str,
+}
+
+impl<'a> RolloutVersion<'a> {
+    pub(super) fn both(RolloutState { stable, canary, .. }: &'a RolloutState) -> [Self; 2] {
+        [Self { own: stable, other: canary }, Self { own: canary, other: stable }]
+    }
+
+    /// The subset in the name of its cluster.
+    pub(super) fn subset(self) -> String {
+        format!("{VERSION_SUBSET_PREFIX}{}", self.own)
+    }
+
+    /// Selects its workloads. While none is ready, those of the other version serve, and without those all: a rollout never
+    /// takes a service down.
+    pub(super) fn selector(self, host: &Host) -> impl Fn(&WorkloadEntry) -> bool + use<'a> {
+        let serving = [self.own, self.other].into_iter().find(|version| ready_endpoints(host, version) > 0);
+        move |workload| serving.is_none_or(|version| version_of(workload) == version)
+    }
+}
+
+/// Splits the destinations of all routes of a table.
+pub(super) fn split_routes(mut table: RouteConfiguration, mesh: &Mesh, namespace: &str) -> RouteConfiguration {
+    for route in table.virtual_hosts.iter_mut().flat_map(|host| &mut host.routes) {
+        let Some(Action::Route(action)) = &mut route.action else { continue };
+        let Some(specifier) = &mut action.cluster_specifier else { continue };
+        match specifier {
+            ClusterSpecifier::Cluster(name) => match split(&[(name.as_str(), 1)], mesh, namespace).as_deref() {
+                None => {}
+                Some([only]) => name.clone_from(&only.cluster),
+                Some(shares) => {
+                    let clusters = shares.iter().map(|share| share.weighted(ClusterWeight::default())).collect();
+                    *specifier = ClusterSpecifier::WeightedClusters(WeightedCluster { clusters, ..Default::default() });
+                }
+            },
+            ClusterSpecifier::WeightedClusters(WeightedCluster { clusters, .. }) => {
+                let weights: Vec<_> = clusters
+                    .iter()
+                    .map(|one| (one.name.as_str(), one.weight.map_or(0, |weight| weight.value)))
+                    .collect();
+                if let Some(shares) = split(&weights, mesh, namespace) {
+                    *clusters = shares.iter().map(|share| share.weighted(clusters[share.index].clone())).collect();
+                }
+            }
+            _ => {}
+        }
+    }
+    table
+}
+
+/// Splits the destinations of a TCP proxy.
+pub(super) fn split_clusters(clusters: WeightedClusters, mesh: &Mesh, namespace: &str) -> WeightedClusters {
+    let weights: Vec<_> = clusters.iter().map(|(name, weight)| (name.as_str(), *weight)).collect();
+    let Some(shares) = split(&weights, mesh, namespace) else { return clusters };
+    shares.into_iter().map(|share| (share.cluster, share.weight)).collect()
+}
+
+/// A part of a destination's traffic.
+struct Share {
+    /// Of the destination.
+    index: usize,
+    cluster: String,
+    weight: u32,
+}
+
+impl Share {
+    fn weighted(&self, destination: ClusterWeight) -> ClusterWeight {
+        ClusterWeight { name: self.cluster.clone(), weight: number(self.weight), ..destination }
+    }
+}
+
+/// `None` if no destination has a rollout. `namespace`: that of the proxy.
+fn split(destinations: &[(&str, u32)], mesh: &Mesh, namespace: &str) -> Option<Vec<Share>> {
+    let versions: Vec<_> = destinations.iter().map(|(cluster, _)| versions(cluster, mesh, namespace)).collect();
+    if versions.iter().all(Option::is_none) {
+        return None;
+    }
+    // Envoy limits the sum of the weights to 32 bits. Weights near that are precise enough without the factor of 100.
+    let total: u64 = destinations.iter().map(|(_, weight)| u64::from(*weight)).sum();
+    let divisor = if total * 100 > u32::MAX.into() { 100 } else { 1 };
+    let mut shares = Vec::new();
+    for (index, ((cluster, weight), versions)) in destinations.iter().zip(versions).enumerate() {
+        for (cluster, percent) in versions.unwrap_or_else(|| vec![((*cluster).to_owned(), 100)]) {
+            let weight = u32::try_from(u64::from(*weight) * u64::from(percent) / divisor).unwrap_or(u32::MAX);
+            shares.extend((weight > 0).then_some(Share { index, cluster, weight }));
+        }
+    }
+    Some(shares)
+}
+
+/// The clusters that replace one, with their percentages.
+fn versions(cluster: &str, mesh: &Mesh, namespace: &str) -> Option<WeightedClusters> {
+    let ClusterName::Outbound { port, subset: "", host } = ClusterName::parse(cluster)? else { return None };
+    let state = state_of_host(&mesh.snapshot, mesh.registry.find(host, namespace)?)?;
+    let canary = state.weight.min(100);
+    let both = RolloutVersion::both(&state).into_iter().zip([100 - canary, canary]);
+    Some(both.map(|(version, percent)| (outbound_cluster(port, &version.subset(), host), percent)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+    use proto::envoy::config::endpoint::v3::ClusterLoadAssignment;
+
+    use super::*;
+    use crate::{
+        Compiled, ResourceType, Snapshot,
+        compile::{outbound::http_proxy_routes, selection::Selection},
+        testing::{errors, istio, mesh, sidecar, trust_domain, warnings, with},
+    };
+
+    const SERVICE: &str = "---\n{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{name: http, port: 80}]}}\n";
+
+    fn rollout(spec: &str) -> String {
+        format!("---\n{{apiVersion: meshstore.io/v1, kind: Rollout, metadata: {{name: web}}, spec: {{{spec}}}}}\n")
+    }
+
+    /// A rollout from v1 to v2 at a weight, with one workload of each of `versions`.
+    fn at_weight(weight: u32, versions: &[u8], more: &str) -> Snapshot {
+        let workload = |n: &u8| {
+            istio(
+                "WorkloadEntry",
+                &format!("w{n}"),
+                &format!("address: 10.0.0.{n}, labels: {{app: web, version: v{n}}}"),
+            )
+        };
+        let workloads: String = versions.iter().map(workload).collect();
+        let snapshot = mesh(&[SERVICE, &workloads, more, &rollout("stable: v1, canary: v2")].concat());
+        let spec = format!("rolloutRevision: {}, stable: v1, canary: v2, weight: {weight}", snapshot.revision);
+        with(&snapshot, &rollout(&spec).replace("Rollout", "RolloutState"))
+    }
+
+    /// The subsets and weights of the first route of the Service.
+    fn shares(snapshot: Snapshot) -> Vec<(String, u32)> {
+        let table = http_proxy_routes(&Mesh::new(snapshot, None), &sidecar("shop"), &Selection::All);
+        let Some(Action::Route(action)) = &table.virtual_hosts[0].routes[0].action else { panic!("{table:?}") };
+        let subset = |name: &str| name.split('|').nth(2).unwrap().to_owned();
+        match action.cluster_specifier.as_ref().unwrap() {
+            ClusterSpecifier::WeightedClusters(all) => {
+                all.clusters.iter().map(|one| (subset(&one.name), one.weight.unwrap().value)).collect()
+            }
+            ClusterSpecifier::Cluster(name) => vec![(subset(name), 1)],
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn destinations_without_a_subset_are_split() {
+        let weighted = |first: u32, second: u32| {
+            let to = format!(
+                "[{{destination: {{host: web}}, weight: {first}}}, {{destination: {{host: web, subset: a}}, weight: {second}}}]"
+            );
+            istio("VirtualService", "web", &format!("hosts: [web], http: [{{route: {to}}}]"))
+        };
+        let cases: [(_, _, &[_]); 5] = [
+            (0, String::new(), &[("version=v1", 1)]),
+            (10, String::new(), &[("version=v1", 90), ("version=v2", 10)]),
+            (100, String::new(), &[("version=v2", 1)]),
+            (10, weighted(3, 1), &[("version=v1", 270), ("version=v2", 30), ("a", 100)]),
+            (10, weighted(2_000_000_000, 1), &[("version=v1", 1_800_000_000), ("version=v2", 200_000_000), ("a", 1)]),
+        ];
+        for (weight, route, expected) in cases {
+            let found = shares(at_weight(weight, &[1, 2], &route));
+            assert!(
+                found.iter().map(|(subset, weight)| (&**subset, *weight)).eq(expected.iter().copied()),
+                "{found:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_version_without_endpoints_is_served_by_the_others() {
+        let cases: [(&[u8], &[u8]); 3] = [(&[1, 2, 3], &[2]), (&[1, 3], &[1]), (&[3, 4], &[3, 4])];
+        for (running, expected) in cases {
+            let config =
+                Compiled::new(at_weight(10, running, ""), &trust_domain(), None).for_proxy(&sidecar("shop"), None);
+            let endpoints = config.resources(ResourceType::Endpoints);
+            let canary = endpoints.get("outbound|80|version=v2|web.default.svc.cluster.local").unwrap();
+            let found = format!("{:?}", ClusterLoadAssignment::decode(&canary.body.value[..]).unwrap());
+            assert_eq!((1..=4).filter(|n| found.contains(&format!("10.0.0.{n}"))).collect::<Vec<u8>>(), expected);
+        }
+    }
+
+    #[test]
+    fn mistakes_are_named_by_their_field() {
+        let running = at_weight(0, &[1], "");
+        for (spec, field) in [
+            ("stable: v1", "spec.canary"),
+            ("stable: v1, canary: v1", "spec.canary"),
+            ("stable: 'a|b', canary: v2", "spec.stable"),
+            ("stable: v1, canary: v2, steps: [{weight: 100}]", "spec.steps[0].weight"),
+            ("stable: v1, canary: v2, steps: [{weight: 50}, {weight: 10}]", "spec.steps[1].weight"),
+            ("stable: v1, canary: v2, steps: [{weight: 50, duration: 1s}]", "spec.steps[0].duration"),
+            ("stable: v1, canary: v2, analysis: {minRequests: 0}", "spec.analysis.minRequests"),
+        ] {
+            assert_eq!(errors(&running, &rollout(spec)).iter().map(|error| &error.field).collect::<Vec<_>>(), [field]);
+        }
+        assert_eq!(warnings(&running, &rollout("stable: v0, canary: v2"))[0].field, "spec.stable");
+        assert_eq!(warnings(&mesh(""), &rollout("stable: v1, canary: v2"))[0].field, "metadata.name");
+    }
+}

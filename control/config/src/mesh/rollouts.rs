@@ -1,0 +1,40 @@
+//! The rollout of a Service, and the workloads of its versions.
+
+use resources::{
+    Id, Kind, Resolution, Stored,
+    kinds::{
+        rollout::{Rollout, RolloutState},
+        workload_entry::WorkloadEntry,
+    },
+};
+
+use super::{Host, Snapshot};
+
+/// The state of the rollout of a host, if it has one.
+pub(crate) fn state_of_host(snapshot: &Snapshot, host: &Host) -> Option<RolloutState> {
+    let attached = if has_versions(host) { snapshot.attached_to_host(host) } else { Vec::new() };
+    let (rollout, created) = attached.iter().find_map(|stored| Some((stored.spec::<Rollout>()?, stored.created)))?;
+    Some(RolloutState::of(rollout, created, attached.into_iter().find_map(Stored::spec)))
+}
+
+/// Whether a host is a Service whose endpoints the proxies choose.
+pub(crate) fn has_versions(host: &Host) -> bool {
+    host.is_service() && host.resolution == Resolution::Static
+}
+
+/// The Service that a `Rollout` or `RolloutState` attaches to.
+pub(super) fn parent(id: &Id) -> Option<Id> {
+    matches!(id.kind, Kind::Rollout | Kind::RolloutState).then(|| Id { kind: Kind::Service, ..id.clone() })
+}
+
+/// The version of a workload, as Istio's telemetry has it. Empty without one.
+pub(crate) fn version_of(workload: &WorkloadEntry) -> &str {
+    let names = ["service.istio.io/canonical-revision", "version"];
+    names.iter().find_map(|name| workload.labels.get(*name)).map_or("", String::as_str)
+}
+
+/// The number of a host's ready endpoints that have a version.
+pub(crate) fn ready_endpoints(host: &Host, version: &str) -> usize {
+    let endpoints = host.endpoints().into_iter();
+    endpoints.filter(|(_, workload)| version_of(workload) == version && host.is_ready(workload)).count()
+}

@@ -1,0 +1,249 @@
+//! Compares the canary of a rollout with the stable version.
+//!
+//! - Both are compared over the same time, so an outage of a dependency counts against neither.
+//! - There are three verdicts, because a few requests prove little. The canary is worse only if the excess is statistically
+//!   significant, and good only if it is within the thresholds. In between, the step goes on and collects more requests.
+
+use std::time::Duration;
+
+use config::RolloutDescription;
+use proto::mesh::{Traffic, TrafficResponse};
+use resources::kinds::rollout::Thresholds;
+use types::DurationHistogram;
+
+use crate::{
+    counts::{quantile, requests, sum},
+    edges::deduplicate,
+    series::number,
+};
+
+/// The standard deviations from which a difference is significant. It is high because each step is tested many times.
+const Z: f64 = 3.0;
+/// The latency percentile that is compared, besides the mean.
+const TAIL: f64 = 0.95;
+/// A smaller difference of latencies is scheduling noise, whatever its percentage.
+const LATENCY_NOISE: Duration = Duration::from_millis(10);
+/// The normal approximation of a mean needs this many requests.
+const MEAN_REQUESTS_MIN: u64 = 30;
+
+/// The result of a comparison, with its reason. Later variants take precedence.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Verdict {
+    Good,
+    Undecided(String),
+    Worse(String),
+}
+
+/// The requests that the two versions have served.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Sample {
+    pub(super) stable: Traffic,
+    pub(super) canary: Traffic,
+}
+
+impl Sample {
+    pub(super) fn of(reports: TrafficResponse, rollout: &RolloutDescription) -> Self {
+        let edges = deduplicate(reports.edges, &reports.reporting.into_iter().collect());
+        let of_version = |version: &str| {
+            sum(edges.iter().filter_map(|edge| {
+                let callee = edge.destination.as_ref()?;
+                edge.traffic.as_ref().filter(|_| callee.service == rollout.host && callee.version == version)
+            }))
+        };
+        let mut sample = Self { stable: of_version(&rollout.spec.stable), canary: of_version(&rollout.spec.canary) };
+        sample.add_unattributed(failures(&of_version("")), rollout.state.weight);
+        sample
+    }
+
+    /// A request that finds no healthy endpoint has no version. Such failures count against a canary that has served less than half
+    /// of its share, up to the shortfall. Injected faults have no version either, but take from both versions alike.
+    fn add_unattributed(&mut self, failures: u64, weight: u32) {
+        let weight = u64::from(weight.min(99));
+        let expected = requests(&self.stable).saturating_mul(weight) / (100 - weight);
+        let served = requests(&self.canary);
+        if served < expected / 2 {
+            self.canary.no_response += failures.min(expected - served);
+        }
+    }
+
+    /// `has_baseline`: the stable version has endpoints. Otherwise the canary is compared with one that never fails.
+    pub(super) fn verdict(&self, thresholds: &Thresholds, has_baseline: bool) -> Verdict {
+        let stable =
+            if has_baseline { Proportion::new(failures(&self.stable), &self.stable) } else { Proportion::ZERO };
+        let canary = Proportion::new(failures(&self.canary), &self.canary);
+        let errors = canary.verdict(stable, thresholds.error_rate_increase, || {
+            format!("its error rate is {:.1} %, against {:.1} %", canary.value * 100.0, stable.value * 100.0)
+        });
+        let verdict = errors.max(self.tail_latency(thresholds)).max(self.mean_latency(thresholds));
+        let lacking = [(&self.canary, "it", true), (&self.stable, "the stable version", has_baseline)]
+            .into_iter()
+            .find(|(traffic, _, is_needed)| *is_needed && requests(traffic) < thresholds.min_requests);
+        match lacking {
+            Some((traffic, subject, _)) if !matches!(verdict, Verdict::Worse(_)) => Verdict::Undecided(format!(
+                "{subject} has {} of {} requests",
+                requests(traffic),
+                thresholds.min_requests
+            )),
+            _ => verdict,
+        }
+    }
+
+    /// The limit is rounded up to a bucket boundary of the histogram. Interpolation would make 51 ms look much slower than 49 ms.
+    fn tail_latency(&self, thresholds: &Thresholds) -> Verdict {
+        let Some(stable) = quantile(&self.stable.durations, TAIL) else { return Verdict::Good };
+        let limit = latency_limit(stable, thresholds);
+        let Some(bucket) = DurationHistogram::MESH.iter().position(|bound| *bound >= limit) else {
+            return Verdict::Good;
+        };
+        let slow = |traffic: &Traffic| Proportion::new(traffic.durations.iter().skip(bucket + 1).sum(), traffic);
+        slow(&self.canary).verdict(slow(&self.stable), 1.0 - TAIL, || {
+            let canary = quantile(&self.canary.durations, TAIL).unwrap_or_default();
+            format!("its p95 latency is {canary:.0?}, against {stable:.0?}")
+        })
+    }
+
+    /// The mean is exact, so it also shows a regression within one bucket. Source: Welch's t-test.
+    fn mean_latency(&self, thresholds: &Thresholds) -> Verdict {
+        let Some((stable, canary)) = mean_latency(&self.stable).zip(mean_latency(&self.canary)) else {
+            return Verdict::Good;
+        };
+        let Some(excess) = canary.checked_sub(latency_limit(stable, thresholds)) else { return Verdict::Good };
+        let error = variance_of_mean(&self.canary)
+            .sqrt()
+            .hypot(thresholds.latency_factor * variance_of_mean(&self.stable).sqrt());
+        let is_significant =
+            timed(&self.canary).min(timed(&self.stable)) >= MEAN_REQUESTS_MIN && excess.as_secs_f64() > Z * error;
+        let reason = format!("its mean latency is {canary:.0?}, against {stable:.0?}");
+        if is_significant { Verdict::Worse(reason) } else { Verdict::Undecided(reason) }
+    }
+}
+
+/// The mean duration of the requests; `None` without any.
+pub fn mean_latency(traffic: &Traffic) -> Option<Duration> {
+    traffic.duration_micros.checked_div(timed(traffic)).map(Duration::from_micros)
+}
+
+fn latency_limit(stable: Duration, thresholds: &Thresholds) -> Duration {
+    let scaled = Duration::try_from_secs_f64(stable.as_secs_f64() * thresholds.latency_factor).unwrap_or(Duration::MAX);
+    scaled.max(stable.saturating_add(LATENCY_NOISE))
+}
+
+fn failures(traffic: &Traffic) -> u64 {
+    traffic.server_errors.saturating_add(traffic.no_response)
+}
+
+/// The requests in the histogram.
+fn timed(traffic: &Traffic) -> u64 {
+    traffic.durations.iter().sum()
+}
+
+/// In seconds squared. Each request counts with the upper bound of its bucket, which overestimates it.
+fn variance_of_mean(traffic: &Traffic) -> f64 {
+    let bounds = DurationHistogram::MESH.iter().chain(DurationHistogram::MESH.last()).map(Duration::as_secs_f64);
+    let buckets = bounds.zip(traffic.durations.iter().copied().map(number));
+    let count = number(timed(traffic).max(1));
+    let mean = buckets.clone().map(|(bound, requests)| bound * requests).sum::<f64>() / count;
+    buckets.map(|(bound, requests)| (bound - mean).powi(2) * requests).sum::<f64>() / count / count
+}
+
+/// A share of requests from 0 to 1, with its confidence interval.
+#[derive(Clone, Copy)]
+struct Proportion {
+    value: f64,
+    lower: f64,
+    upper: f64,
+}
+
+impl Proportion {
+    const ZERO: Self = Self { value: 0.0, lower: 0.0, upper: 0.0 };
+
+    /// Source: the Wilson score interval, which also holds for few requests and for shares near 0.
+    fn new(part: u64, traffic: &Traffic) -> Self {
+        let all = number(requests(traffic).max(part));
+        let value = number(part) / all.max(1.0);
+        let center = (number(part) + Z * Z / 2.0) / (all + Z * Z);
+        let radius = Z * (all * value * (1.0 - value) + Z * Z / 4.0).sqrt() / (all + Z * Z);
+        Self { value, lower: center - radius, upper: center + radius }
+    }
+
+    /// Whether it exceeds `baseline` by more than `tolerance`. Source: Newcombe's interval for the difference of two proportions.
+    fn verdict(self, baseline: Self, tolerance: f64, reason: impl FnOnce() -> String) -> Verdict {
+        let excess = self.value - baseline.value - tolerance;
+        if excess <= 0.0 {
+            return Verdict::Good;
+        }
+        let is_significant = excess > (self.value - self.lower).hypot(baseline.upper - baseline.value);
+        if is_significant { Verdict::Worse(reason()) } else { Verdict::Undecided(reason()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use resources::kinds::rollout::Rollout;
+
+    use super::*;
+
+    /// `parts`: requests, how many of them fail, and their latency in milliseconds.
+    fn traffic(parts: &[(u64, u64, u64)]) -> Traffic {
+        let mut traffic = Traffic { durations: vec![0; 20], ..Traffic::default() };
+        for (all, failed, millis) in parts {
+            traffic.succeeded += all - failed;
+            traffic.server_errors += failed;
+            traffic.duration_micros += all * millis * 1000;
+            traffic.durations[DurationHistogram::MESH.partition_point(|bound| bound.as_millis() < (*millis).into())] +=
+                all;
+        }
+        traffic
+    }
+
+    fn outcome(sample: &Sample, has_baseline: bool) -> &'static str {
+        match sample.verdict(&Rollout::default().thresholds(), has_baseline) {
+            Verdict::Good => "good",
+            Verdict::Undecided(_) => "undecided",
+            Verdict::Worse(_) => "worse",
+        }
+    }
+
+    #[test]
+    fn a_canary_is_worse_only_if_that_is_significant() {
+        let cases: &[(&str, &[_], &[_], &str)] = &[
+            ("equal", &[(900, 0, 20)], &[(100, 0, 20)], "good"),
+            ("no traffic", &[], &[], "undecided"),
+            ("too few requests", &[(900, 0, 20)], &[(49, 0, 20)], "undecided"),
+            ("no requests to compare with", &[], &[(100, 100, 20)], "undecided"),
+            ("broken, seen before minRequests", &[(50, 0, 20)], &[(5, 5, 20)], "worse"),
+            ("one failure in fifty", &[(450, 0, 20)], &[(50, 1, 20)], "undecided"),
+            ("the same failure, later", &[(1800, 0, 20)], &[(200, 1, 20)], "good"),
+            ("three percent fail", &[(9000, 0, 20)], &[(1000, 30, 20)], "worse"),
+            ("a dependency is down", &[(900, 900, 20)], &[(100, 100, 20)], "good"),
+            ("it fixes an outage", &[(900, 450, 20)], &[(100, 0, 20)], "good"),
+            ("across a bucket boundary", &[(900, 0, 49)], &[(100, 0, 51)], "good"),
+            ("twice as slow within a bucket", &[(900, 0, 110)], &[(100, 0, 240)], "worse"),
+            ("three times as slow, by 2 ms", &[(900, 0, 1)], &[(100, 0, 3)], "good"),
+            ("a slow tail", &[(900, 0, 200)], &[(80, 0, 100), (20, 0, 600)], "worse"),
+            ("one cold start", &[(900, 0, 20)], &[(99, 0, 20), (1, 0, 3000)], "undecided"),
+        ];
+        for (name, stable, canary, expected) in cases {
+            assert_eq!(
+                outcome(&Sample { stable: traffic(stable), canary: traffic(canary) }, true),
+                *expected,
+                "{name}"
+            );
+        }
+    }
+
+    #[test]
+    fn without_a_stable_version_the_canary_counts_by_itself() {
+        let alone = |failed| Sample { canary: traffic(&[(100, failed, 20)]), ..Sample::default() };
+        assert_eq!([0, 50].map(|failed| outcome(&alone(failed), false)), ["good", "worse"]);
+    }
+
+    #[test]
+    fn failures_without_an_endpoint_count_against_a_canary_that_lacks_its_share() {
+        for (canary, expected) in [(0, "worse"), (95, "good")] {
+            let mut sample = Sample { stable: traffic(&[(900, 0, 20)]), canary: traffic(&[(canary, 0, 20)]) };
+            sample.add_unattributed(100, 10);
+            assert_eq!(outcome(&sample, true), expected);
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Progressive rollouts: analyzes each canary, and advances or rolls it back.
+//!
+//! Owns: the `RolloutState`s, apart from the actions of users.
+//! In:   the rollouts of the configuration, and the traffic of the whole mesh.
+//! Out:  commits of states, which the compiler turns into routes; the status of each rollout.
+//!
+//! - All progress is in the store. So any member can report it, and can take over from the controller.
+//! - Any workload can report calls that it has never made. No single caller can roll a canary back at once, or hide
+//!   the failures that the canary's own sidecars report.
+
+mod analysis;
+mod controller;
+mod reporters;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use config::RolloutDescription;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use proto::mesh::{
+    ObserveRequest, RolloutStatus, RolloutVersion, RolloutsRequest, RolloutsResponse, Traffic, TrafficResponse,
+};
+use resources::kinds::rollout::{Phase, RolloutState};
+use tonic::Status;
+use types::format_duration;
+
+use self::{
+    analysis::{Sample, Verdict},
+    reporters::{Reporters, gateway_accounts},
+};
+use crate::{
+    ObserveState,
+    history::{MINUTE, SHORT},
+    report::unix_time,
+};
+
+pub use analysis::mean_latency;
+pub(crate) use controller::run;
+
+/// The rollouts whose traffic is queried at the same time.
+const CONCURRENT_QUERIES: usize = 8;
+
+/// Whether both versions get traffic.
+fn is_analyzed(state: &RolloutState) -> bool {
+    matches!(state.phase, Phase::Progressing | Phase::Paused) && state.weight > 0
+}
+
+impl ObserveState {
+    /// The status of the rollouts that a request names.
+    pub(crate) async fn rollouts(&self, request: RolloutsRequest) -> Result<RolloutsResponse, Status> {
+        // Read first, so that the rollouts are at least as new.
+        let revision = self.clients.config_store.snapshot().map_or(0, |snapshot| snapshot.revision.get());
+        let matches = |wanted: &str, own: &str| wanted.is_empty() || wanted == own;
+        let mut rollouts = self.description.rollouts();
+        rollouts.retain(|one| matches(&request.namespace, &one.id.namespace) && matches(&request.name, &one.id.name));
+        let needs_reports = rollouts.iter().any(|rollout| is_analyzed(&rollout.state));
+        let gateways = &if needs_reports { gateway_accounts(self).await } else { BTreeSet::new() };
+        let now = unix_time().as_secs();
+        let analyzed = stream::iter(rollouts).map(|rollout| async move {
+            self.analyze(&rollout, gateways, now).await.map(|(sample, verdict)| status(rollout, sample, verdict, now))
+        });
+        Ok(RolloutsResponse { rollouts: analyzed.buffered(CONCURRENT_QUERIES).try_collect().await?, revision })
+    }
+
+    /// The requests of the current step, and the verdict about them. `now`: seconds of Unix time.
+    async fn analyze(
+        &self,
+        rollout: &RolloutDescription,
+        gateways: &BTreeSet<String>,
+        now: u64,
+    ) -> Result<(Sample, Verdict), Status> {
+        // Only whole buckets after the start count, since the one before may have the failures of an earlier attempt.
+        let seconds = now.next_multiple_of(SHORT).saturating_sub(rollout.state.since.next_multiple_of(SHORT));
+        if !is_analyzed(&rollout.state) || seconds == 0 {
+            return Ok((Sample::default(), Verdict::Undecided("it has no requests yet".to_owned())));
+        }
+        let reporters = Reporters::new(self, rollout, gateways);
+        let (sample, mut verdict) = compare(rollout, &reporters, self.reports_of(rollout, seconds, now).await?);
+        // The average of a long step would hide failures that have just begun.
+        if seconds > MINUTE
+            && let (_, recent @ Verdict::Worse(_)) =
+                compare(rollout, &reporters, self.reports_of(rollout, MINUTE, now).await?)
+        {
+            verdict = recent;
+        }
+        if rollout.canary_endpoints == 0 && !matches!(verdict, Verdict::Worse(_)) {
+            verdict = Verdict::Undecided("it has no ready endpoint".to_owned());
+        }
+        Ok((sample, verdict))
+    }
+
+    async fn reports_of(
+        &self,
+        rollout: &RolloutDescription,
+        seconds: u64,
+        now: u64,
+    ) -> Result<TrafficResponse, Status> {
+        let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
+        let until = i64::try_from(now).unwrap_or(i64::MAX);
+        self.all_reports(ObserveRequest { service: rollout.host.clone(), seconds, until, ..ObserveRequest::default() })
+            .await
+    }
+}
+
+fn compare(rollout: &RolloutDescription, reporters: &Reporters<'_>, reports: TrafficResponse) -> (Sample, Verdict) {
+    let thresholds = rollout.spec.thresholds();
+    let judge = |reports| {
+        let sample = Sample::of(reports, rollout);
+        let verdict = sample.verdict(&thresholds, rollout.stable_endpoints > 0);
+        (sample, verdict)
+    };
+    let confirmed = reporters.confirmed(reports.clone());
+    let inbound = confirmed.edges.iter().filter(|edge| edge.inbound).cloned().collect();
+    if let by_sidecars @ (_, Verdict::Worse(_)) =
+        judge(TrafficResponse { edges: inbound, ..TrafficResponse::default() })
+    {
+        return by_sidecars;
+    }
+    match judge(confirmed) {
+        (sample, Verdict::Worse(reason))
+            if !reporters.agree(reports, |some| matches!(judge(some).1, Verdict::Worse(_))) =>
+        {
+            (sample, Verdict::Undecided(format!("{reason}, but only by the reports of one caller")))
+        }
+        judged => judged,
+    }
+}
+
+fn status(rollout: RolloutDescription, sample: Sample, verdict: Verdict, now: u64) -> RolloutStatus {
+    let RolloutDescription { id, spec, state, stable_endpoints, canary_endpoints, .. } = rollout;
+    let elapsed = Duration::from_secs(now.saturating_sub(state.since));
+    let left = spec.step_duration(state.weight).saturating_sub(elapsed);
+    let detail = match (state.phase, verdict) {
+        (Phase::Pending, _) if canary_endpoints == 0 => "it has no ready endpoint".to_owned(),
+        (Phase::Progressing, Verdict::Good) => format!("it is healthy, and the step ends in {}", format_duration(left)),
+        (Phase::Progressing, Verdict::Undecided(reason) | Verdict::Worse(reason)) => reason,
+        _ => state.reason.clone(),
+    };
+    let has_traffic = is_analyzed(&state);
+    let version = |version, endpoints: usize, traffic: Traffic| RolloutVersion {
+        version,
+        ready_endpoints: u32::try_from(endpoints).unwrap_or(u32::MAX),
+        traffic: has_traffic.then_some(traffic),
+    };
+    RolloutStatus {
+        namespace: id.namespace,
+        name: id.name,
+        phase: state.phase.name().to_owned(),
+        weight: state.weight,
+        steps: spec.weights(),
+        since: state.since,
+        stable: Some(version(spec.stable, stable_endpoints, sample.stable)),
+        canary: Some(version(spec.canary, canary_endpoints, sample.canary)),
+        message: RolloutState { reason: detail, ..state }.summary(),
+    }
+}
