@@ -176,11 +176,7 @@ description: string, targetPercent: number, observedPercent: number | null,
 /**
  * Percent of the error budget; below 0 when it is exceeded.
  */
-budgetLeftPercent: number, burnRates: Array<BurnRate>, state: "ok" | "slow burn" | "fast burn" | "no traffic",
-/**
- * The outcome of the last automatic rollback; absent without one.
- */
-rollback?: string, };
+budgetLeftPercent: number, burnRates: Array<BurnRate>, state: "ok" | "slow burn" | "fast burn" | "no traffic", };
 
 export type BurnRate = { windowSeconds: number, rate: number, };
 
@@ -278,7 +274,7 @@ more: boolean, };
  */
 export type ConfigChange = { revision: number, time: number, author: string,
 /**
- * `api`, `rollback`, `federation`, or a controller such as `kubernetes`.
+ * `api`, `rollback`, `rollout`, `federation`, or a controller such as `kubernetes`.
  */
 source: string, message: string,
 /**
@@ -328,6 +324,36 @@ readRevision: number, diffs: Array<ResourceDiff>,
  * If there are any, nothing was stored.
  */
 errors: Array<string>, warnings: Array<string>, };
+
+/**
+ * `GET /v1/mesh/rollouts` returns a list of them.
+ */
+export type Rollout = { namespace: string,
+/**
+ * Also that of its Service.
+ */
+name: string,
+/**
+ * `Pending`, `Progressing`, `Paused`, `Promoted` or `RolledBack`.
+ */
+phase: string,
+/**
+ * The percentage of the traffic that goes to the canary.
+ */
+weight: number,
+/**
+ * The weights of all steps.
+ */
+steps: Array<number>, message: string, stable: RolloutVersion, canary: RolloutVersion, };
+
+/**
+ * A version of a rollout, with its requests in the current step.
+ */
+export type RolloutVersion = { version: string, readyEndpoints: number, requests: number,
+/**
+ * Null without requests.
+ */
+errorPercent: number | null, meanMs: number | null, };
 
 /**
  * A peer, as the command line and the dashboard show it.

@@ -88,7 +88,9 @@ function Details({ change }: { change: ConfigChange }) {
       ))}
       {error && <p class="note failing">{error.message}</p>}
       {diffs && <Diffs diffs={diffs} />}
-      {session.value?.mayWrite && change.source !== "rollout" && <Rollback to={change.revision - 1} namespace={change.namespace} />}
+      {session.value?.mayWrite && change.source !== "rollout" && (
+        <Rollback to={change.revision - 1} namespace={change.namespace} />
+      )}
     </div>
   );
 }

@@ -429,6 +429,45 @@ spec:
       type: date
       jsonPath: .metadata.creationTimestamp
 {{ end -}}
+{{ $known := lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" "rollouts.meshstore.io" -}}
+{{ if or (not $known) (eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $known) .Release.Name) -}}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: rollouts.meshstore.io
+  annotations:
+    helm.sh/resource-policy: keep
+spec:
+  group: meshstore.io
+  scope: Namespaced
+  names:
+    kind: Rollout
+    plural: rollouts
+    shortNames: []
+    categories:
+    - meshstore
+  versions:
+  - name: v1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        x-kubernetes-preserve-unknown-fields: true
+    subresources:
+      status: {}
+    additionalPrinterColumns:
+    - name: Accepted
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Accepted")].status
+    - name: Programmed
+      type: string
+      jsonPath: .status.conditions[?(@.type=="Programmed")].status
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+{{ end -}}
 {{ $known := lookup "apiextensions.k8s.io/v1" "CustomResourceDefinition" "" "gateways.networking.istio.io" -}}
 {{ if or (not $known) (eq (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $known) .Release.Name) -}}
 ---

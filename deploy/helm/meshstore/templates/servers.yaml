@@ -129,6 +129,7 @@ rules:
   - meshstore.io
   resources:
   - healthchecks
+  - rollouts
   - acmeissuers
   - proxysettings
   - ratelimits
@@ -145,6 +146,7 @@ rules:
   - meshstore.io
   resources:
   - healthchecks/status
+  - rollouts/status
   - acmeissuers/status
   - proxysettings/status
   - ratelimits/status

@@ -319,6 +319,7 @@ webhooks:
     - "*"
     resources:
     - healthchecks
+    - rollouts
     - acmeissuers
     - proxysettings
     - ratelimits
@@ -651,6 +652,7 @@ webhooks:
     - "*"
     resources:
     - healthchecks
+    - rollouts
     - acmeissuers
     - proxysettings
     - ratelimits
