@@ -79,6 +79,9 @@ async fn a_rollback_overwrites_no_unseen_change_and_restores_no_access() {
     let seen = apply(&mesh, &route("2s")).await;
     apply(&mesh, &route("3s")).await;
     mesh.command("host", &["remove", "vm", "--reason", "stolen"]).await.unwrap();
+    let of_run = "{apiVersion: v1, kind: Service, metadata: {name: new, annotations: {meshstore.io/created-by: meshstore run}}, \
+                  spec: {selector: {app: new}, ports: [{port: 80}]}}";
+    apply(&mesh, of_run).await;
 
     let refused = mesh.mesh(&["rollback", "--to", &good, "--unchanged-since", &seen]).await.unwrap_err();
     assert!(refused.contains("changed meanwhile"), "{refused}");
@@ -86,6 +89,7 @@ async fn a_rollback_overwrites_no_unseen_change_and_restores_no_access() {
     assert_eq!(result["changes"].as_array().unwrap().len(), 1, "{result}");
     assert!(result["warnings"].to_string().contains("HostGrant default/vm"), "{result}");
     mesh.mesh(&["get", "hostgrant", "vm"]).await.unwrap_err();
+    mesh.mesh(&["get", "service", "new"]).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -164,4 +168,27 @@ async fn wait_names_a_paused_proxy_and_an_envoy_that_rejects() {
     let rejected = apply(&gateway, "1m").await.unwrap_err();
     assert!(rejected.contains("proxy default/edge-gateway: rejected") && rejected.contains("/missing"), "{rejected}");
     assert!(mesh.mesh(&["rollback", "--to", &good, "--wait"]).await.unwrap().contains(&everywhere));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wait_outlasts_a_restart_and_names_a_port_in_use() {
+    let mut mesh = Mesh::start(&[]).await;
+    start_proxy(&mut mesh, "gateway", "edge", None, &["--labels=istio=ingressgateway".to_owned()]).await;
+    eventually("the gateway", || async { mesh.mesh(&["status"]).await.ok()?.contains("synced").then_some(()) }).await;
+    mesh.restart_server().await;
+    let file = mesh.path("change.yaml");
+    fs::write(&file, route("1s")).unwrap();
+    assert!(mesh.mesh(&["apply", "-f", &file, "--wait"]).await.unwrap().contains("live on 1 of 1"));
+
+    let taken = std::net::TcpListener::bind(("0.0.0.0", free_port().port())).unwrap();
+    let gateway = format!(
+        "{{apiVersion: networking.istio.io/v1, kind: Gateway, metadata: {{name: edge}}, spec: {{selector: {{istio: ingressgateway}}, \
+         servers: [{{hosts: ['*'], port: {{number: {}, name: http, protocol: HTTP}}}}]}}}}",
+        taken.local_addr().unwrap().port()
+    );
+    fs::write(&file, gateway).unwrap();
+    eventually("the failure", || async {
+        mesh.mesh(&["apply", "-f", &file, "--wait"]).await.err().filter(|error| error.contains("cannot listen on"))
+    })
+    .await;
 }

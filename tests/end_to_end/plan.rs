@@ -106,9 +106,12 @@ async fn plan_and_explain_agree_with_real_traffic() {
         shop.expect_failures(expected).await;
         for call in CALLS {
             let to: &[&str] = if call == "TCP" { &["orders:5432"] } else { &["orders", call] };
-            let output = mesh.mesh_output(&[&["explain", "shop"], to].concat()).await;
-            let printed = String::from_utf8_lossy(&output.stdout);
-            assert_eq!(output.status.success(), !expected.contains(&call), "{call} for {text}\n{printed}");
+            // The health of endpoints is from the proxies' last reports, which may be of the change before.
+            eventually(&format!("explain agrees about {call} for {text}"), || async {
+                let output = mesh.mesh_output(&[&["explain", "shop"], to].concat()).await;
+                (output.status.success() != expected.contains(&call)).then_some(())
+            })
+            .await;
         }
         mesh.mesh(&["delete", "-f", &file]).await.unwrap();
         shop.expect_failures(&[]).await;

@@ -189,14 +189,17 @@ fn merge(findings: Vec<(Option<SpiffeId>, &ReportedCall, AffectedCall)>) -> Vec<
         let segments: Vec<_> = ReportedCall::segments(&call.path).map(Option::unwrap_or_default).collect();
         (call.method.replace("CONNECT", ""), segments.join("/"))
     };
-    let of_callers: BTreeSet<_> = findings
-        .iter()
-        .filter_map(|(caller, call, one)| Some((caller.as_ref()?.to_string(), shape(call), one.reason.clone())))
-        .collect();
+    // The reason of a denial or a failure names one callee. The authority also covers its other versions.
+    let keys = |caller: String, call: &ReportedCall, one: &AffectedCall| {
+        let names = [one.reason.clone(), call.authority.clone()].into_iter().filter(|name| !name.is_empty());
+        names.map(|name| (caller.clone(), shape(call), one.effect, name)).collect::<Vec<_>>()
+    };
+    let of_callers =
+        findings.iter().filter_map(|(caller, call, one)| Some(keys(caller.as_ref()?.to_string(), call, one)));
+    let of_callers: BTreeSet<_> = of_callers.flatten().collect();
     let mut merged = BTreeMap::<_, AffectedCall>::new();
     for (_, call, one) in findings {
-        // The reason of a denial or a failure names the callee. That of an unevaluated call does not.
-        let is_duplicate = || of_callers.contains(&(call.principal.clone(), shape(call), one.reason.clone()));
+        let is_duplicate = || keys(call.principal.clone(), call, &one).iter().any(|key| of_callers.contains(key));
         if call.inbound && one.effect() != Effect::NotEvaluated && is_duplicate() {
             continue;
         }

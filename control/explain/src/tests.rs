@@ -199,7 +199,7 @@ fn each_port_gets_the_verdict_of_its_listener() {
         (by_namespace.clone(), [true, true, true]),
         (by_namespace + &security("PeerAuthentication", "a", "mtls: {mode: DISABLE}"), [false, false, false]),
     ] {
-        let found = [80, 5432, 7000].map(|port| failure(&change, &format!("shop orders:{port}")).is_empty());
+        let found = ["80", "5432", "7000 TCP"].map(|port| failure(&change, &format!("shop orders:{port}")).is_empty());
         assert_eq!(found, expected, "{change}");
     }
 }

@@ -209,7 +209,7 @@ impl RollbackPlan {
             let message = "not rolled back: a rollback leaves credentials and grants as they are";
             return self.skipped.push(diagnostic(message.to_owned(), ""));
         }
-        if key.id().is_some_and(|id| id.kind == Kind::RolloutState) {
+        if key.id().is_some_and(|id| id.kind == Kind::RolloutState) || restarts_rollout(now, then.as_ref()) {
             let message = "not rolled back: a rollback leaves the progress of a rollout as it is";
             return self.skipped.push(diagnostic(message.to_owned(), "use 'meshstore mesh rollout abort'"));
         }
@@ -236,6 +236,15 @@ impl RollbackPlan {
         self.changes.push(change.if_revision(now.map(|record| record.version.modified)));
         self.diffs.push(diff);
     }
+}
+
+/// Restoring other versions would start their rollout again, and a deletion would give traffic to a rolled back canary.
+fn restarts_rollout(now: Option<&Record>, then: Option<&Record>) -> bool {
+    let versions = |record: Option<&Record>| match &record?.content.as_ref().ok()?.spec {
+        Spec::Rollout(rollout) => Some((rollout.stable.clone(), rollout.canary.clone())),
+        _ => None,
+    };
+    versions(now).is_some_and(|now| Some(now) != versions(then))
 }
 
 fn is_service_of_run(record: &Record) -> bool {

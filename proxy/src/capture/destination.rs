@@ -4,7 +4,9 @@ use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 
 use http::{Method, Request, header::HOST};
 use tokio::time::{sleep, timeout};
-use types::names::{ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE, DEFAULT_ROUTE, PASSTHROUGH_CLUSTER};
+use types::names::{
+    ALLOW_ANY_ROUTE, BLOCK_ALL_ROUTE, ClusterName, DEFAULT_ROUTE, PASSTHROUGH_CLUSTER, VERSION_SUBSET_PREFIX,
+};
 use xds::{Action, ConnectionInfo, RequestView, Route, Routes};
 
 use super::CaptureState;
@@ -121,8 +123,7 @@ impl CapturedRoutes<'_> {
         let port = snapshot.services().port(destination.host(), destination.port)?;
         let table = snapshot.route_table(self.routes, &destination.authority);
         let is_default = |route: &Route| {
-            let is_own =
-                matches!(&route.action, Action::Forward(to) if to.pick_cluster().cluster == port.cluster.config.name);
+            let is_own = matches!(&route.action, Action::Forward(to) if is_whole_port(&to.pick_cluster().cluster, &port.cluster.config.name));
             is_own && &*route.name == DEFAULT_ROUTE
         };
         let is_direct = destination.is_instance()
@@ -160,7 +161,10 @@ impl CapturedRoutes<'_> {
     async fn connect_needs_server(self, destination: &Destination) -> bool {
         let Some(direct) = self.direct_cluster(destination) else { return false };
         self.state.has_network_namespace()
-            && self.routed_cluster(destination).await.is_ok_and(|routed| routed.config.name == direct.config.name)
+            && self
+                .routed_cluster(destination)
+                .await
+                .is_ok_and(|routed| is_whole_port(&routed.config.name, &direct.config.name))
     }
 
     /// Whether the mesh has routes of its own for requests or connections to this host and port.
@@ -281,6 +285,17 @@ pub(crate) async fn original_dst_cluster(
     };
     // The application's own listener is on loopback, which it cannot reach this way.
     shared.dynamic_forward_proxy.cluster(&cluster.config, family, &authority, (Ipv4Addr::UNSPECIFIED, 0).into()).await
+}
+
+/// Whether a route to the cluster `routed` stands for `port`, the cluster with all endpoints. The cluster of a rollout's version does: it
+/// has endpoints as long as any version has.
+pub(super) fn is_whole_port(routed: &str, port: &str) -> bool {
+    match ClusterName::parse(routed) {
+        Some(ClusterName::Outbound { port: number, subset, host }) if subset.starts_with(VERSION_SUBSET_PREFIX) => {
+            ClusterName::parse(port) == Some(ClusterName::Outbound { port: number, subset: "", host })
+        }
+        _ => routed == port,
+    }
 }
 
 #[cfg(test)]

@@ -146,7 +146,9 @@ async fn attempt_early(routes: CapturedRoutes<'_>, destination: &Destination) ->
         Err(failure) => return Some(routes.connect_to(Err(failure), destination).await),
     };
     // A TCP route has another destination than the requests would have.
-    if may_be_http && routes.direct_cluster(destination)?.config.name != cluster.config.name {
+    if may_be_http
+        && !super::destination::is_whole_port(&cluster.config.name, &routes.direct_cluster(destination)?.config.name)
+    {
         return None;
     }
     let instance = destination.instance_in(&cluster.config.name).map(|instance| cluster.instance(instance));

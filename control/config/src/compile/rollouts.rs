@@ -1,6 +1,6 @@
 //! Splits the traffic of a Service between the two versions of its `Rollout`.
 //!
-//! - Each version has a cluster, in every phase. So a step changes only routes, and both clusters are warm before it.
+//! - Each version has a cluster, in every phase. So a step changes only weights, and both clusters are warm before it.
 //! - A cluster is named after its version, not its role. Otherwise the next rollout would replace the endpoints of the canary
 //!   before the routes, and briefly send it all traffic.
 //! - It applies to the finished routes, so that it covers every kind of route. One that names a subset stays as it is.
@@ -21,12 +21,13 @@ use crate::mesh::{
 #[derive(Clone, Copy)]
 pub(super) struct RolloutVersion<'a> {
     own: &'a str,
-    other: &'a str,
+    stable: &'a str,
+    canary: &'a str,
 }
 
 impl<'a> RolloutVersion<'a> {
     pub(super) fn both(RolloutState { stable, canary, .. }: &'a RolloutState) -> [Self; 2] {
-        [Self { own: stable, other: canary }, Self { own: canary, other: stable }]
+        [stable, canary].map(|own| Self { own, stable, canary })
     }
 
     /// The subset in the name of its cluster.
@@ -34,11 +35,19 @@ impl<'a> RolloutVersion<'a> {
         format!("{VERSION_SUBSET_PREFIX}{}", self.own)
     }
 
-    /// Selects its workloads. While none is ready, those of the other version serve, and without those all: a rollout never
-    /// takes a service down.
+    /// Selects its workloads. While none is ready, the stable version serves, then any but the canary, and the canary last. So a
+    /// rollout never takes a service down, and a wrong `stable` does not promote the canary.
     pub(super) fn selector(self, host: &Host) -> impl Fn(&WorkloadEntry) -> bool + use<'a> {
-        let serving = [self.own, self.other].into_iter().find(|version| ready_endpoints(host, version) > 0);
-        move |workload| serving.is_none_or(|version| version_of(workload) == version)
+        let serving = [self.own, self.stable].into_iter().find(|version| ready_endpoints(host, version) > 0);
+        let has_others = serving.is_none()
+            && host
+                .endpoints()
+                .iter()
+                .any(|(_, workload)| version_of(workload) != self.canary && host.is_ready(workload));
+        move |workload| match serving {
+            Some(version) => version_of(workload) == version,
+            None => !has_others || version_of(workload) != self.canary,
+        }
     }
 }
 
@@ -193,13 +202,20 @@ mod tests {
 
     #[test]
     fn a_version_without_endpoints_is_served_by_the_others() {
-        let cases: [(&[u8], &[u8]); 3] = [(&[1, 2, 3], &[2]), (&[1, 3], &[1]), (&[3, 4], &[3, 4])];
-        for (running, expected) in cases {
+        let cases: [(&[u8], &str, &[u8]); 5] = [
+            (&[1, 2, 3], "v2", &[2]),
+            (&[1, 3], "v2", &[1]),
+            (&[3, 4], "v2", &[3, 4]),
+            (&[2, 3], "v1", &[3]),
+            (&[2], "v1", &[2]),
+        ];
+        for (running, version, expected) in cases {
             let config =
                 Compiled::new(at_weight(10, running, ""), &trust_domain(), None).for_proxy(&sidecar("shop"), None);
             let endpoints = config.resources(ResourceType::Endpoints);
-            let canary = endpoints.get("outbound|80|version=v2|web.default.svc.cluster.local").unwrap();
-            let found = format!("{:?}", ClusterLoadAssignment::decode(&canary.body.value[..]).unwrap());
+            let cluster =
+                endpoints.get(&format!("outbound|80|version={version}|web.default.svc.cluster.local")).unwrap();
+            let found = format!("{:?}", ClusterLoadAssignment::decode(&cluster.body.value[..]).unwrap());
             assert_eq!((1..=4).filter(|n| found.contains(&format!("10.0.0.{n}"))).collect::<Vec<u8>>(), expected);
         }
     }

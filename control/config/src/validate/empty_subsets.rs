@@ -35,8 +35,10 @@ fn of_rollout(id: &Id, rollout: &Rollout, mesh: &Mesh) -> Vec<FieldError> {
     let versions: BTreeSet<_> = host.endpoints().into_iter().map(|(_, workload)| version_of(workload)).collect();
     if !versions.is_empty() && !versions.contains(rollout.stable.as_str()) {
         let present: Vec<_> = versions.iter().take(SUGGESTED_MAX).map(|version| format!("{version:?}")).collect();
-        let message =
-            format!("no instance of {} has the version {}, so the canary gets all traffic", host.name, rollout.stable);
+        let message = format!(
+            "no instance of {} has the version {}, so other versions get its traffic",
+            host.name, rollout.stable
+        );
         found.push(FieldError::new(id, "spec.stable", message, format!("its instances have {}", present.join(", "))));
     }
     for (stored, service) in mesh.snapshot.all::<VirtualService>() {

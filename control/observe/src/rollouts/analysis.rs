@@ -19,6 +19,8 @@ use crate::{
 
 /// The standard deviations from which a difference is significant. It is high because each step is tested many times.
 const Z: f64 = 3.0;
+/// The tolerated difference of the shares of 4xx responses. It is wide, since callers cause most of them.
+const CLIENT_ERROR_INCREASE: f64 = 0.1;
 /// The latency percentile that is compared, besides the mean.
 const TAIL: f64 = 0.95;
 /// A smaller difference of latencies is scheduling noise, whatever its percentage.
@@ -42,7 +44,8 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    pub(super) fn of(reports: TrafficResponse, rollout: &RolloutDescription) -> Self {
+    /// `is_all_split`: no route names a subset, so the weight says how many requests the canary should have.
+    pub(super) fn of(reports: TrafficResponse, rollout: &RolloutDescription, is_all_split: bool) -> Self {
         let edges = deduplicate(reports.edges, &reports.reporting.into_iter().collect());
         let of_version = |version: &str| {
             sum(edges.iter().filter_map(|edge| {
@@ -51,7 +54,9 @@ impl Sample {
             }))
         };
         let mut sample = Self { stable: of_version(&rollout.spec.stable), canary: of_version(&rollout.spec.canary) };
-        sample.add_unattributed(failures(&of_version("")), rollout.state.weight);
+        if is_all_split {
+            sample.add_unattributed(failures(&of_version("")), rollout.state.weight);
+        }
         sample
     }
 
@@ -74,7 +79,8 @@ impl Sample {
         let errors = canary.verdict(stable, thresholds.error_rate_increase, || {
             format!("its error rate is {:.1} %, against {:.1} %", canary.value * 100.0, stable.value * 100.0)
         });
-        let verdict = errors.max(self.tail_latency(thresholds)).max(self.mean_latency(thresholds));
+        let verdict =
+            errors.max(self.client_errors()).max(self.tail_latency(thresholds)).max(self.mean_latency(thresholds));
         let lacking = [(&self.canary, "it", true), (&self.stable, "the stable version", has_baseline)]
             .into_iter()
             .find(|(traffic, _, is_needed)| *is_needed && requests(traffic) < thresholds.min_requests);
@@ -86,6 +92,15 @@ impl Sample {
             )),
             _ => verdict,
         }
+    }
+
+    /// A canary with a wrong path or audience responds fast and without a server error.
+    fn client_errors(&self) -> Verdict {
+        let [stable, canary] =
+            [&self.stable, &self.canary].map(|traffic| Proportion::new(traffic.client_errors, traffic));
+        canary.verdict(stable, CLIENT_ERROR_INCREASE, || {
+            format!("{:.1} % of its responses are 4xx, against {:.1} %", canary.value * 100.0, stable.value * 100.0)
+        })
     }
 
     /// The limit is rounded up to a bucket boundary of the histogram. Interpolation would make 51 ms look much slower than 49 ms.
@@ -137,7 +152,7 @@ fn timed(traffic: &Traffic) -> u64 {
     traffic.durations.iter().sum()
 }
 
-/// In seconds squared. Each request counts with the upper bound of its bucket, which overestimates it.
+/// In seconds squared. An estimate: each request counts with the upper bound of its bucket.
 fn variance_of_mean(traffic: &Traffic) -> f64 {
     let bounds = DurationHistogram::MESH.iter().chain(DurationHistogram::MESH.last()).map(Duration::as_secs_f64);
     let buckets = bounds.zip(traffic.durations.iter().copied().map(number));
@@ -230,6 +245,12 @@ mod tests {
                 "{name}"
             );
         }
+    }
+
+    #[test]
+    fn a_canary_that_responds_with_client_errors_is_worse() {
+        let canary = Traffic { succeeded: 0, client_errors: 100, ..traffic(&[(100, 0, 1)]) };
+        assert_eq!(outcome(&Sample { stable: traffic(&[(900, 0, 20)]), canary }, true), "worse");
     }
 
     #[test]

@@ -68,17 +68,21 @@ impl ObserveState {
         gateways: &BTreeSet<String>,
         now: u64,
     ) -> Result<(Sample, Verdict), Status> {
-        // Only whole buckets after the start count, since the one before may have the failures of an earlier attempt.
+        // Only whole buckets after the start count, since the one before may have the failures of an earlier attempt. After
+        // 15 minutes the buckets are whole minutes, and those failures a small share.
         let seconds = now.next_multiple_of(SHORT).saturating_sub(rollout.state.since.next_multiple_of(SHORT));
         if !is_analyzed(&rollout.state) || seconds == 0 {
             return Ok((Sample::default(), Verdict::Undecided("it has no requests yet".to_owned())));
         }
         let reporters = Reporters::new(self, rollout, gateways);
-        let (sample, mut verdict) = compare(rollout, &reporters, self.reports_of(rollout, seconds, now).await?);
+        let mut routed = self.description.splits(&rollout.host).into_iter().flat_map(|split| split.destinations);
+        let is_all_split = routed.all(|to| to.host != rollout.host || to.subset.is_empty());
+        let (sample, mut verdict) =
+            compare(rollout, &reporters, self.reports_of(rollout, seconds, now).await?, is_all_split);
         // The average of a long step would hide failures that have just begun.
         if seconds > MINUTE
             && let (_, recent @ Verdict::Worse(_)) =
-                compare(rollout, &reporters, self.reports_of(rollout, MINUTE, now).await?)
+                compare(rollout, &reporters, self.reports_of(rollout, MINUTE, now).await?, is_all_split)
         {
             verdict = recent;
         }
@@ -101,10 +105,15 @@ impl ObserveState {
     }
 }
 
-fn compare(rollout: &RolloutDescription, reporters: &Reporters<'_>, reports: TrafficResponse) -> (Sample, Verdict) {
+fn compare(
+    rollout: &RolloutDescription,
+    reporters: &Reporters<'_>,
+    reports: TrafficResponse,
+    is_all_split: bool,
+) -> (Sample, Verdict) {
     let thresholds = rollout.spec.thresholds();
     let judge = |reports| {
-        let sample = Sample::of(reports, rollout);
+        let sample = Sample::of(reports, rollout, is_all_split);
         let verdict = sample.verdict(&thresholds, rollout.stable_endpoints > 0);
         (sample, verdict)
     };
@@ -115,11 +124,13 @@ fn compare(rollout: &RolloutDescription, reporters: &Reporters<'_>, reports: Tra
     {
         return by_sidecars;
     }
-    match judge(confirmed) {
+    // Without mTLS at the service no caller can be confirmed. All then count, but a rollback at once still needs `agree`.
+    let has_identities = confirmed.edges.iter().any(|edge| edge.inbound && edge.mutual_tls);
+    match judge(if has_identities { confirmed } else { reports.clone() }) {
         (sample, Verdict::Worse(reason))
             if !reporters.agree(reports, |some| matches!(judge(some).1, Verdict::Worse(_))) =>
         {
-            (sample, Verdict::Undecided(format!("{reason}, but only by the reports of one caller")))
+            (sample, Verdict::Undecided(format!("{reason}, but only by unconfirmed reports")))
         }
         judged => judged,
     }

@@ -80,12 +80,18 @@ pub(super) async fn wait_for_end(
     output: Output,
 ) -> Result<(), Failure> {
     let mut responded = Instant::now();
+    let mut awaited: Option<String> = None;
     let mut printed: Option<(RolloutStatus, Instant)> = None;
     loop {
         match client.mesh_rollouts(request.clone()).await {
             Ok(mut response) if response.revision >= revision => {
                 responded = Instant::now();
                 let rollout = response.rollouts.pop().ok_or_else(|| not_found(&request))?;
+                let canary = rollout.canary.clone().unwrap_or_default().version;
+                let awaited = awaited.get_or_insert_with(|| canary.clone());
+                if *awaited != canary {
+                    return Err(Failure::error(format!("the rollout of {awaited} was replaced by one of {canary}")));
+                }
                 let is_rolled_back = rollout.phase == Phase::RolledBack.name();
                 if is_rolled_back || rollout.phase == Phase::Promoted.name() {
                     output.print(&document(&rollout), &mut io::stdout(), |out| {
