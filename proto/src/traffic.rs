@@ -3,16 +3,22 @@
 use crate::mesh::{LoggedRequest, ReportedCall, TapFilter, Traffic, TrafficPeer};
 
 impl Traffic {
-    /// The counter of this response's status class. 0 stands for no response.
-    pub fn class_mut(&mut self, status: u32, grpc_status: Option<u32>) -> &mut u64 {
+    /// The counter of this response's status class. 0 stands for no response. `flags`: Envoy's response flags, as text.
+    pub fn class_mut(&mut self, status: u32, grpc_status: Option<u32>, flags: &str) -> &mut u64 {
         match (status, grpc_status) {
             (0, _) => &mut self.no_response,
             (500.., _) => &mut self.server_errors,
             (400.., _) => &mut self.client_errors,
             (_, Some(1..)) => &mut self.server_errors,
+            (200.., None) if is_reset_by_upstream(flags) => &mut self.server_errors,
             _ => &mut self.succeeded,
         }
     }
+}
+
+/// Whether the upstream has failed or timed out. After the status has been sent, only the response flags show that.
+fn is_reset_by_upstream(flags: &str) -> bool {
+    flags.split(',').any(|flag| matches!(flag, "UC" | "UR" | "UPE" | "UT"))
 }
 
 impl ReportedCall {
@@ -53,18 +59,36 @@ impl TapFilter {
     }
 }
 
-/// Without a response, with a status from 400, or with a gRPC status other than OK. A TCP connection has no status: its flags
+/// Without a complete response, with a status from 400, or with a gRPC status other than OK. A TCP connection has no status: its flags
 /// say whether it failed.
 fn has_failed(request: &LoggedRequest) -> bool {
     if request.protocol == "TCP" {
         return !matches!(request.response_flags.as_str(), "" | "-");
     }
-    !(100..400).contains(&request.response_code) || request.grpc_status.is_some_and(|status| status != 0)
+    let mut traffic = Traffic::default();
+    *traffic.class_mut(request.response_code, request.grpc_status, &request.response_flags) = 1;
+    traffic.succeeded == 0
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_truncated_response_is_a_server_error() {
+        for (status, grpc_status, flags, is_error) in [
+            (200, None, "UC", true),
+            (200, None, "DI,UT", true),
+            (200, None, "URX", false),
+            (200, None, "DC", false),
+            (200, Some(0), "UR", false),
+            (101, None, "UC", false),
+        ] {
+            let mut traffic = Traffic::default();
+            *traffic.class_mut(status, grpc_status, flags) = 1;
+            assert_eq!(traffic.server_errors == 1, is_error, "{status} {flags}");
+        }
+    }
 
     #[test]
     fn all_given_fields_have_to_match() {

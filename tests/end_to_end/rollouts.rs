@@ -156,6 +156,13 @@ async fn bad_rollouts_are_rolled_back_and_a_good_one_is_promoted_while_members_d
     site.run("mesh rollout start web --to v2 --steps 50,60,70,80 --step-duration 5s").await.unwrap();
     served_by(callers, &["v1", "v2"]).await;
     site.wait_for("Paused", 50).await;
+    eventually("both versions have a mean latency", || async {
+        let status = site.wait_for("Paused", 50).await;
+        ["stable", "canary"].iter().all(|version| status[version]["meanMs"].as_f64() > Some(0.0)).then_some(())
+    })
+    .await;
+    let waited = site.run("mesh rollout status web --wait --timeout 1s").await.unwrap_err();
+    assert!(waited.contains("has not ended in 1s"), "{waited}");
 
     // One of the members is the controller, and each has to be replaced in the middle of a step.
     for (at, weight) in [60, 70, 80].into_iter().enumerate() {

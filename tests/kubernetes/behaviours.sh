@@ -25,6 +25,7 @@ BEHAVIOURS=(
   "14 gateway_lifecycle"
   "15 virtual_machine"
   "18 named_secrets"
+  "19 progressive_rollout"
   "11 one_owner"
   "12 outages"
   "17 webhook_availability"

@@ -6,6 +6,8 @@
 //!
 //! - A resource is never sent before the resources it refers to, and these are removed last ("make before break"). If the
 //!   client rejected listeners or routes, it keeps everything that its old configuration refers to.
+//! - Listeners and routes wait for the ACK of new clusters. Envoy applies a route at once, and responds with 503 while its
+//!   cluster warms, but delays that ACK until the cluster is warm.
 //! - A resource is sent again only when its content changes or the client subscribes again, also after a NACK.
 //! - After a changed cluster its endpoints are always sent again. Envoy waits for them while the cluster warms, and
 //!   with delta xDS does not request them.
@@ -127,12 +129,14 @@ pub(super) struct Session {
     /// The nonce of the last response with the trust bundle, and its version.
     roots_sent: Option<(String, Revision)>,
     roots_acknowledged: Option<Revision>,
+    /// The nonce of the last response with a new cluster.
+    warming: Option<String>,
 }
 
 impl Session {
     pub(super) fn new(protocol: Protocol, config: Arc<ProxyConfig>) -> Self {
         let subscriptions = ResourceType::all().map(|resource_type| (resource_type, Subscription::default())).collect();
-        Self { protocol, config, subscriptions, nonces: 0, roots_sent: None, roots_acknowledged: None }
+        Self { protocol, config, subscriptions, nonces: 0, roots_sent: None, roots_acknowledged: None, warming: None }
     }
 
     /// The configuration that the client should have.
@@ -186,6 +190,17 @@ impl Session {
         self.subscriptions.values().map(|subscription| subscription.missing_bytes).sum()
     }
 
+    /// Whether listeners and routes wait for the client to warm new clusters.
+    pub(super) fn is_warming(&self) -> bool {
+        let unacked = &self.subscriptions[&ResourceType::Cluster].unacked;
+        self.warming.as_ref().is_some_and(|nonce| unacked.iter().any(|response| response.nonce == *nonce))
+    }
+
+    /// Stops waiting for the clusters that have been sent.
+    pub(super) fn end_warming(&mut self) {
+        self.warming = None;
+    }
+
     /// The next response, if there is one to send now.
     pub(super) fn next(&mut self) -> Option<Response> {
         if let Some(response) =
@@ -194,7 +209,8 @@ impl Session {
             return Some(response);
         }
         // If some of these could not be sent yet, neither can the resources that refer to them.
-        if ResourceType::of_stage(Stage::Referenced).any(|resource_type| self.subscriptions[&resource_type].is_full()) {
+        let is_full = |resource_type| self.subscriptions[&resource_type].is_full();
+        if self.is_warming() || ResourceType::of_stage(Stage::Referenced).any(is_full) {
             return None;
         }
         let additions =
@@ -231,6 +247,7 @@ impl Session {
         } else if protocol == Protocol::Delta {
             truncate(&mut changed);
         }
+        let has_new = changed.iter().any(|resource| !subscription.client_resources.contains_key(&resource.name));
         subscription.mark_sent(&changed);
         subscription.reported_missing.extend(missing.iter().cloned());
         if resource_type == ResourceType::Cluster {
@@ -243,7 +260,11 @@ impl Session {
         } else {
             changed
         };
-        Some(self.response(resource_type, resources, missing))
+        let response = self.response(resource_type, resources, missing);
+        if resource_type == ResourceType::Cluster && has_new {
+            self.warming = Some(response.nonce.clone());
+        }
+        Some(response)
     }
 
     /// Envoy uses a changed cluster only after it has received the cluster's endpoints again.

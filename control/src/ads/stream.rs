@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
 use config::{Compiled, Proxy, ResourceType, Role, hardened_for_envoy, with_connection_checks, with_secrets_from};
-use futures_util::{Stream, stream};
+use futures_util::{Stream, future::OptionFuture, stream};
 use prost::Message;
 use proto::envoy::config::core::v3::Node;
 use tokio::{
@@ -44,6 +44,9 @@ const BYTES_PER_UNKNOWN_NAME: usize = 4096;
 /// Unmatched subscriptions per stream that do not count against its account's limit. The built-in sidecar keeps no more.
 const UNKNOWN_NAMES_FREE: usize = 32;
 
+/// How long listeners and routes wait for new clusters to warm. One whose DNS server does not respond must not delay a policy.
+const WARMING_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// How long the stream of a pod waits until the kubelet has reported its address, and the pod is mirrored.
 const POD_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -70,6 +73,7 @@ pub(super) fn responses<F: XdsVariant>(
         config,
         state: None,
         certificate: None,
+        warming_deadline: None,
         unsupported: VecDeque::new(),
         unsupported_count: 0,
     };
@@ -93,6 +97,8 @@ struct Connection<F: XdsVariant> {
     state: Option<(Proxy, Session)>,
     /// Set by the first request, if there is a ledger.
     certificate: Option<IssuedCertificate>,
+    /// Set while the session waits for new clusters. Further ones do not extend it.
+    warming_deadline: Option<Instant>,
     /// Responses to requests for unsupported types.
     unsupported: VecDeque<F::Response>,
     unsupported_count: u64,
@@ -106,6 +112,7 @@ impl<F: XdsVariant> Connection<F> {
                 return Ok(Some(response));
             }
             let has_proxy = self.state.is_some();
+            let warming = OptionFuture::from(self.warming_deadline.map(sleep_until));
             let request = async {
                 sleep_until(self.next_request).await;
                 self.requests.message().await
@@ -122,6 +129,7 @@ impl<F: XdsVariant> Connection<F> {
                     self.recompile()?;
                 }
                 Ok(()) = self.trust_bundle.changed(), if has_proxy => self.replace_trust_bundle(),
+                Some(()) = warming => self.state.iter_mut().for_each(|(_, session)| session.end_warming()),
             }
         }
     }
@@ -137,6 +145,8 @@ impl<F: XdsVariant> Connection<F> {
         }
         let (proxy, session) = self.state.as_mut()?;
         let response = session.next();
+        self.warming_deadline =
+            session.is_warming().then(|| self.warming_deadline.unwrap_or_else(|| Instant::now() + WARMING_TIMEOUT));
         self.entry.update(session.progress(), session.roots());
         let mut response = response?;
         if let Some(directory) = &proxy.secrets_dir {

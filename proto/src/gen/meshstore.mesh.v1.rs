@@ -3471,7 +3471,7 @@ pub struct Traffic {
     /// Responses from 400 to 499.
     #[prost(uint64, tag = "2")]
     pub client_errors: u64,
-    /// Responses from 500, and calls with a gRPC status other than OK.
+    /// Responses from 500, calls with a gRPC status other than OK, and responses that the upstream has truncated.
     #[prost(uint64, tag = "3")]
     pub server_errors: u64,
     /// Requests without a response.

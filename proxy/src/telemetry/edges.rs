@@ -57,7 +57,7 @@ impl Telemetry {
             for (key, counts) in shard.requests() {
                 let Totals { traffic, responses } =
                     totals.entry((key.direction, key.source, key.destination)).or_default();
-                *traffic.class_mut(key.status.into(), key.grpc_status) += counts.duration.count();
+                *traffic.class_mut(key.status.into(), key.grpc_status, &key.flags.text()) += counts.duration.count();
                 let response = (key.protocol, key.status, key.grpc_status, key.flags);
                 *responses.entry(response).or_default() += counts.duration.count();
                 counts.duration.add_to(&mut traffic.durations);

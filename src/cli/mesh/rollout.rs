@@ -79,6 +79,9 @@ pub(crate) struct StartArgs {
     /// Return only when the canary is promoted; fail if it is rolled back
     #[arg(long)]
     wait: bool,
+    /// Fail if --wait takes longer; the rollout goes on [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "wait")]
+    timeout: Option<Duration>,
     #[command(flatten)]
     common: ActionArgs,
 }
@@ -138,7 +141,7 @@ impl StartArgs {
         if matches!(output, Output::Table | Output::Wide) {
             result.print(output)?;
         }
-        status::wait_for_end(&client, self.common.request(), revision, output).await
+        status::wait_for_end(&client, self.common.request(), revision, self.timeout, output).await
     }
 
     /// The stored Rollout, or a new one without a spec.

@@ -74,6 +74,7 @@ const PATHS: &[(&str, &str)] = &[
     ("/v1/mesh/graph", "vea"),
     // It takes only POST. `dashboard_api.rs` checks which sessions may send that.
     ("/v1/mesh/rollback", "lrvea"),
+    ("/v1/mesh/rollouts", "vea"),
     ("/v1/mesh/search", "vea"),
     ("/v1/mesh/services", "vea"),
     ("/v1/mesh/services/{namespace}/{name}", "vea"),

@@ -135,6 +135,29 @@ rolling_updates() {
   done
 }
 
+# A Rollout from kubectl promotes a canary without a lost request, and an abort sends the traffic back.
+progressive_rollout() {
+  local version
+  served_only_by() { # VERSION
+    k exec client -c app -- sh -c "[ \$(curl -sS -m 10 'http://canary/?[1-30]' | grep -c Hostname=canary-$1) = 30 ]"
+  }
+  apply < <(manifest rollout)
+  for version in v1 v2; do
+    apply <<EOF
+{apiVersion: v1, kind: Pod, metadata: {name: canary-$version, labels: {app: canary, version: $version}},
+ spec: {containers: [{name: app, image: "$TOOLS_IMAGE", readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1}}]}}
+EOF
+    wait_for Ready pod/canary-$version
+    [ $version = v2 ] || { eventually served_only_by v1; start_load client canary "curl -fsS -m 10 --fail-early 'http://canary/?[1-10]'"; }
+  done
+  wait_for Promoted rollouts.meshstore.io/canary
+  eventually served_only_by v2
+  check "v2 is rolled back" cli mesh rollout abort canary -n "$NAMESPACE"
+  wait_for Promoted=false rollouts.meshstore.io/canary
+  eventually served_only_by v1
+  stop_load client canary
+}
+
 # Only a current token of this cluster, for the mesh's audience, gets a certificate. Labels come from the API server.
 tokens() {
   needs_own_cluster

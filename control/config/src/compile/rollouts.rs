@@ -235,6 +235,11 @@ mod tests {
             assert_eq!(errors(&running, &rollout(spec)).iter().map(|error| &error.field).collect::<Vec<_>>(), [field]);
         }
         assert_eq!(warnings(&running, &rollout("stable: v0, canary: v2"))[0].field, "spec.stable");
+        let promoted =
+            rollout("stable: v1, canary: v2, phase: Promoted, weight: 100").replace("Rollout", "RolloutState");
+        let promoted = with(&at_weight(0, &[1, 2], ""), &promoted);
+        assert_eq!(warnings(&promoted, &rollout("stable: v1, canary: v3"))[0].suggestion, "set it to v2");
+        assert_eq!(warnings(&promoted, &rollout("stable: v2, canary: v3")), []);
         assert_eq!(warnings(&mesh(""), &rollout("stable: v1, canary: v2"))[0].field, "metadata.name");
     }
 }

@@ -8,7 +8,7 @@ use resources::{
     Code, FieldError, Id, Resource, Spec,
     kinds::{
         destination_rule::{DestinationRule, Subset},
-        rollout::Rollout,
+        rollout::{Phase, Rollout, RolloutState},
         virtual_service::VirtualService,
     },
     selects,
@@ -40,6 +40,14 @@ fn of_rollout(id: &Id, rollout: &Rollout, mesh: &Mesh) -> Vec<FieldError> {
             host.name, rollout.stable
         );
         found.push(FieldError::new(id, "spec.stable", message, format!("its instances have {}", present.join(", "))));
+    }
+    if let Some(last) = mesh.snapshot.get(&RolloutState::id(id)).and_then(|stored| stored.spec::<RolloutState>())
+        && last.phase == Phase::Promoted
+        && last.stable == rollout.stable
+        && last.canary != rollout.canary
+    {
+        let message = format!("{} is promoted, and this sends its traffic back to {}", last.canary, last.stable);
+        found.push(FieldError::new(id, "spec.stable", message, format!("set it to {}", last.canary)));
     }
     for (stored, service) in mesh.snapshot.all::<VirtualService>() {
         let all = service.http.iter().flat_map(|route| &route.route).filter_map(|to| to.destination.as_ref());

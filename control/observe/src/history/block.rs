@@ -12,8 +12,8 @@ use types::DurationHistogram;
 /// The ID of an edge. It is never reused.
 pub(super) type EdgeId = u64;
 
-/// The counts that are kept besides the durations.
-const SCALAR_COUNTERS: usize = 8;
+/// The counts that are kept besides the histogram of durations.
+const SCALAR_COUNTERS: usize = 9;
 
 /// The traffic in one time bucket.
 #[derive(Debug)]
@@ -88,9 +88,9 @@ impl Packed<'_> {
 fn pack(traffic: &Traffic, bytes: &mut Vec<u8>) {
     let Traffic { succeeded, client_errors, server_errors, no_response, request_bytes, response_bytes, .. } = traffic;
     let classes = [succeeded, client_errors, server_errors, no_response, request_bytes, response_bytes];
-    let connections = [&traffic.connections, &traffic.closed_connections];
+    let others = [&traffic.connections, &traffic.closed_connections, &traffic.duration_micros];
     let durations = traffic.durations.iter().take(DurationHistogram::MESH.len() + 1);
-    let counts = classes.into_iter().chain(connections).chain(durations).enumerate().filter(|(_, count)| **count > 0);
+    let counts = classes.into_iter().chain(others).chain(durations).enumerate().filter(|(_, count)| **count > 0);
     encode_varint(counts.clone().fold(0, |present, (index, _)| present | 1 << index), bytes);
     counts.for_each(|(_, count)| encode_varint(*count, bytes));
 }
@@ -99,8 +99,8 @@ fn pack(traffic: &Traffic, bytes: &mut Vec<u8>) {
 fn class(traffic: &mut Traffic, index: usize) -> Option<&mut u64> {
     let Traffic { succeeded, client_errors, server_errors, no_response, request_bytes, response_bytes, .. } = traffic;
     let classes = [succeeded, client_errors, server_errors, no_response, request_bytes, response_bytes];
-    let connections = [&mut traffic.connections, &mut traffic.closed_connections];
-    classes.into_iter().chain(connections).nth(index)
+    let others = [&mut traffic.connections, &mut traffic.closed_connections, &mut traffic.duration_micros];
+    classes.into_iter().chain(others).nth(index)
 }
 
 #[cfg(test)]
@@ -117,6 +117,7 @@ mod tests {
             response_bytes: 1 << 40,
             connections: 3,
             closed_connections: u64::MAX,
+            duration_micros: 3_600_900_000,
             durations,
             ..Traffic::default()
         };

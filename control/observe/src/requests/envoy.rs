@@ -131,7 +131,7 @@ fn traffic(request: &LoggedRequest) -> Traffic {
         (traffic.connections, traffic.closed_connections) = (1, 1);
         return traffic;
     }
-    *traffic.class_mut(request.response_code, request.grpc_status) = 1;
+    *traffic.class_mut(request.response_code, request.grpc_status, &request.response_flags) = 1;
     let duration = Duration::from_micros(request.duration_micros);
     traffic.durations = one_in(DurationHistogram::MESH.iter().take_while(|bound| **bound < duration).count());
     traffic.duration_micros = request.duration_micros;

@@ -55,7 +55,8 @@ impl RolloutController<'_> {
             let results: Vec<_> = stream::iter(evaluations).buffer_unordered(CONCURRENT_QUERIES).collect().await;
             results.into_iter().collect::<Result<(), _>>()?;
             for (id, revision) in self.observe.description.orphaned_rollout_states() {
-                self.commit(&id, Change::delete(&id).if_revision(Some(revision)), "its rollout is deleted").await?;
+                let message = format!("the rollout of {} is deleted", id.name);
+                self.commit(&id, Change::delete(&id).if_revision(Some(revision)), &message).await?;
             }
             sleep(INTERVAL).await;
         }

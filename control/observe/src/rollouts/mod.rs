@@ -147,6 +147,9 @@ fn status(rollout: RolloutDescription, sample: Sample, verdict: Verdict, now: u6
         _ => state.reason.clone(),
     };
     let has_traffic = is_analyzed(&state);
+    let (serving, ready) =
+        if state.weight < 100 { (&spec.stable, stable_endpoints) } else { (&spec.canary, canary_endpoints) };
+    let fallback = format!("; {serving} has no ready endpoint, so any other version gets its traffic");
     let version = |version, endpoints: usize, traffic: Traffic| RolloutVersion {
         version,
         ready_endpoints: u32::try_from(endpoints).unwrap_or(u32::MAX),
@@ -161,6 +164,6 @@ fn status(rollout: RolloutDescription, sample: Sample, verdict: Verdict, now: u6
         since: state.since,
         stable: Some(version(spec.stable, stable_endpoints, sample.stable)),
         canary: Some(version(spec.canary, canary_endpoints, sample.canary)),
-        message: RolloutState { reason: detail, ..state }.summary(),
+        message: RolloutState { reason: detail, ..state }.summary() + if ready == 0 { &fallback } else { "" },
     }
 }

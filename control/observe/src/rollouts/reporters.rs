@@ -136,7 +136,7 @@ mod tests {
         };
         let words: Vec<_> = text.split(' ').collect();
         let mut traffic = Traffic::default();
-        *traffic.class_mut(words[1].parse().expect("a status"), None) = 10;
+        *traffic.class_mut(words[1].parse().expect("a status"), None, "-") = 10;
         let (caller, host) = words[0].split_once('@').unwrap_or((words[0], ""));
         Edge {
             source: Some(peer(caller)),

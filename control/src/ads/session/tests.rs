@@ -164,6 +164,27 @@ fn endpoints_do_not_wait_for_the_acknowledgement_of_their_cluster() {
 }
 
 #[test]
+fn a_route_waits_until_its_new_cluster_is_warm() {
+    for (protocol, is_acked) in BOTH.into_iter().flat_map(|protocol| [(protocol, true), (protocol, false)]) {
+        let mut fixture = Fixture::new(protocol);
+        fixture.start();
+        fixture.apply("{apiVersion: v1, kind: Service, metadata: {name: c}, spec: {ports: [{name: http, port: 80}]}}");
+        let cluster = fixture.session.next().expect("the cluster");
+        assert!(fixture.session.next().is_none() && fixture.session.is_warming());
+        assert_ne!(fixture.progress(ResourceType::Route).acknowledged, Some(fixture.snapshot.revision));
+        fixture.subscribe(ResourceType::Endpoints, &[A, B, "outbound|80||c.default.svc.cluster.local"]);
+        assert_eq!(fixture.session.next().expect("its endpoints").resource_type, ResourceType::Endpoints);
+        assert!(fixture.session.next().is_none());
+        if is_acked {
+            fixture.acknowledge(&cluster, None);
+        } else {
+            fixture.session.end_warming();
+        }
+        assert_eq!(fixture.session.next().expect("the route").resource_type, ResourceType::Route);
+    }
+}
+
+#[test]
 fn a_changed_route_sends_only_routes() {
     for protocol in BOTH {
         let mut fixture = Fixture::new(protocol);

@@ -13,10 +13,11 @@ use observe::{error_percent, mean_latency, quantile, requests};
 use resources::kinds::rollout::Phase;
 use serde_json::{Value, json};
 use tokio::time::sleep;
-use types::printable;
+use types::{format_duration, printable};
 
 use crate::cli::{
     document::Output,
+    duration,
     failure::{Exit, Failure},
     mesh::{AdminFlags, failed},
     output::table,
@@ -47,6 +48,9 @@ pub(crate) struct StatusArgs {
     /// Return only when the canary is promoted; fail if it is rolled back
     #[arg(long, requires = "service")]
     wait: bool,
+    /// Fail if --wait takes longer; the rollout goes on [default: no limit]
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "wait")]
+    timeout: Option<Duration>,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
@@ -65,7 +69,7 @@ impl StatusArgs {
             return self.output.print(&rollouts.iter().map(document).collect(), out, |out| print_all(&rollouts, out));
         }
         if self.wait {
-            return wait_for_end(&client, request, 0, self.output).await;
+            return wait_for_end(&client, request, 0, self.timeout, self.output).await;
         }
         let rollout = rollouts.first().ok_or_else(|| not_found(&request))?;
         self.output.print(&document(rollout), out, |out| print_one(rollout, out))
@@ -77,9 +81,11 @@ pub(super) async fn wait_for_end(
     client: &Client,
     request: RolloutsRequest,
     revision: i64,
+    timeout: Option<Duration>,
     output: Output,
 ) -> Result<(), Failure> {
-    let mut responded = Instant::now();
+    let started = Instant::now();
+    let mut responded = started;
     let mut awaited: Option<String> = None;
     let mut printed: Option<(RolloutStatus, Instant)> = None;
     loop {
@@ -110,6 +116,12 @@ pub(super) async fn wait_for_end(
             }
             Err(error) if responded.elapsed() >= OUTAGE_MAX => return Err(failed(error)),
             _ => {}
+        }
+        if let Some(timeout) = timeout.filter(|timeout| started.elapsed() >= *timeout) {
+            let RolloutsRequest { namespace, name } = request;
+            let failure = Failure::error(format!("the rollout has not ended in {}", format_duration(timeout)));
+            return Err(failure
+                .hint(format!("it goes on; to stop it, use 'meshstore mesh rollout abort {name} -n {namespace}'")));
         }
         sleep(INTERVAL).await;
     }
