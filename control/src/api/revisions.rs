@@ -238,13 +238,13 @@ impl RollbackPlan {
     }
 }
 
-/// Restoring other versions would start their rollout again, and a deletion would give traffic to a rolled back canary.
+/// Restoring a rollout or its versions would start it again, and a deletion would give traffic to a rolled back canary.
 fn restarts_rollout(now: Option<&Record>, then: Option<&Record>) -> bool {
     let versions = |record: Option<&Record>| match &record?.content.as_ref().ok()?.spec {
         Spec::Rollout(rollout) => Some((rollout.stable.clone(), rollout.canary.clone())),
         _ => None,
     };
-    versions(now).is_some_and(|now| Some(now) != versions(then))
+    versions(now) != versions(then)
 }
 
 fn is_service_of_run(record: &Record) -> bool {

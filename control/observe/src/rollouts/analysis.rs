@@ -94,13 +94,15 @@ impl Sample {
         }
     }
 
-    /// A canary with a wrong path or audience responds fast and without a server error.
+    /// A canary with a wrong path or audience responds fast and without a server error. Any caller can cause such responses at the
+    /// instance of its choice, so they only keep the step from passing.
     fn client_errors(&self) -> Verdict {
         let [stable, canary] =
             [&self.stable, &self.canary].map(|traffic| Proportion::new(traffic.client_errors, traffic));
-        canary.verdict(stable, CLIENT_ERROR_INCREASE, || {
+        let verdict = canary.verdict(stable, CLIENT_ERROR_INCREASE, || {
             format!("{:.1} % of its responses are 4xx, against {:.1} %", canary.value * 100.0, stable.value * 100.0)
-        })
+        });
+        if let Verdict::Worse(reason) = verdict { Verdict::Undecided(reason) } else { verdict }
     }
 
     /// The limit is rounded up to a bucket boundary of the histogram. Interpolation would make 51 ms look much slower than 49 ms.
@@ -248,9 +250,9 @@ mod tests {
     }
 
     #[test]
-    fn a_canary_that_responds_with_client_errors_is_worse() {
+    fn a_canary_that_responds_with_client_errors_does_not_pass() {
         let canary = Traffic { succeeded: 0, client_errors: 100, ..traffic(&[(100, 0, 1)]) };
-        assert_eq!(outcome(&Sample { stable: traffic(&[(900, 0, 20)]), canary }, true), "worse");
+        assert_eq!(outcome(&Sample { stable: traffic(&[(900, 0, 20)]), canary }, true), "undecided");
     }
 
     #[test]

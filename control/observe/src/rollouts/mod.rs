@@ -124,16 +124,21 @@ fn compare(
     {
         return by_sidecars;
     }
-    // Without mTLS at the service no caller can be confirmed. All then count, but a rollback at once still needs `agree`.
     let has_identities = confirmed.edges.iter().any(|edge| edge.inbound && edge.mutual_tls);
-    match judge(if has_identities { confirmed } else { reports.clone() }) {
-        (sample, Verdict::Worse(reason))
-            if !reporters.agree(reports, |some| matches!(judge(some).1, Verdict::Worse(_))) =>
-        {
-            (sample, Verdict::Undecided(format!("{reason}, but only by unconfirmed reports")))
+    let unconfirmed = |reason| Verdict::Undecided(format!("{reason}, but only by unconfirmed reports"));
+    let (sample, verdict) = judge(confirmed);
+    let verdict = match verdict {
+        Verdict::Worse(reason) if !reporters.agree(reports.clone(), |some| matches!(judge(some).1, Verdict::Worse(_))) => {
+            unconfirmed(reason)
         }
-        judged => judged,
-    }
+        // Without mTLS at the service no caller can be confirmed. Their reports can then hold a step, but not pass it.
+        Verdict::Good if !has_identities => match judge(reports).1 {
+            Verdict::Good => Verdict::Good,
+            Verdict::Undecided(reason) | Verdict::Worse(reason) => unconfirmed(reason),
+        },
+        verdict => verdict,
+    };
+    (sample, verdict)
 }
 
 fn status(rollout: RolloutDescription, sample: Sample, verdict: Verdict, now: u64) -> RolloutStatus {

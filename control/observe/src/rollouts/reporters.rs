@@ -94,7 +94,8 @@ impl<'a> Reporters<'a> {
         let has_sidecars = inbound().next().is_some();
         reports.edges.retain(|edge| {
             let caller = caller(edge);
-            edge.inbound
+            // Denied requests would dilute the sample of the version that their caller chooses.
+            (edge.inbound && (!edge.mutual_tls || is_served(&edge)))
                 || served.contains(&caller)
                 || self.gateways.contains(&caller)
                 || (!has_sidecars && self.is_of_own_namespace(&caller))
