@@ -8,14 +8,14 @@ use crate::{
 };
 pub use proto::mesh::{
     ApplyRequest, ApplyResponse, Change, DeleteRequest, DeleteResponse, Diagnostic, DiffRequest, Edge, FieldChange,
-    GetRequest, GetResponse, HistoryEntry, HistoryRequest, HistoryResponse, LoggedRequest, LoggedRequests,
+    GetRequest, GetResponse, HistoryEntry, HistoryRequest, HistoryResponse, Incident, LoggedRequest, LoggedRequests,
     ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, Resource, ResourceDiff,
     ResourceName, RollbackRequest, RollbackResponse, RolloutStatus, RolloutVersion, RolloutsRequest, RolloutsResponse,
-    ServiceState, ServicesResponse, SignInRequest, SignInResponse, Source, TapFilter, TapRequest, Traffic, TrafficPeer,
+    RecordedRequestsRequest, TraceSpan, ServiceState, ServicesResponse, SignInRequest, SignInResponse, Source, TapFilter, TapRequest, Traffic, TrafficPeer,
     TrafficResponse, TypeStatus, UpdateRolloutRequest, UpdateRolloutResponse, change::Action,
     update_rollout_request::Action as RolloutAction,
 };
-use proto::mesh::{ObjectivesRequest, mesh_client::MeshClient, observe_client::ObserveClient};
+use proto::mesh::{ObjectivesRequest, TraceRequest, mesh_client::MeshClient, observe_client::ObserveClient};
 use tonic::Streaming;
 
 impl Client {
@@ -109,6 +109,23 @@ impl Client {
     /// As for [`Client::mesh_proxies`]. The stream ends with the server's status when the connection is lost.
     pub async fn mesh_tap(&self, request: TapRequest) -> Result<Streaming<LoggedRequests>, ClientError> {
         rpc!(self, Retry::Always, ObserveClient::tap(request))
+    }
+
+    /// Failed and slow requests that the flight recorder has kept.
+    ///
+    /// # Errors
+    /// As for [`Client::mesh_proxies`].
+    pub async fn mesh_requests(&self, request: RecordedRequestsRequest) -> Result<Vec<LoggedRequest>, ClientError> {
+        rpc!(self, Retry::Always, ObserveClient::recorded_requests(request)).map(|response| response.requests)
+    }
+
+    /// The spans of a trace, each after its parent. Empty if the members have none.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] unless `trace_id` has 32 hexadecimal digits.
+    pub async fn mesh_trace(&self, trace_id: String) -> Result<Vec<TraceSpan>, ClientError> {
+        let request = TraceRequest { trace_id, local_only: false };
+        rpc!(self, Retry::Always, ObserveClient::trace(request)).map(|response| response.spans)
     }
 
     /// Rollouts, with the analysis of their current steps.

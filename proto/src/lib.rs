@@ -11,6 +11,8 @@
 mod audit;
 mod change;
 mod traffic;
+
+pub use traffic::{add_latency, is_denial, latency_bucket};
 mod type_names;
 
 pub use audit::{AuditEvent, audited};

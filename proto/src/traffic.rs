@@ -1,15 +1,78 @@
 //! How requests are selected and classified. Proxies and members must agree on it.
 
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use hdrhistogram::Histogram;
+
 use crate::mesh::{LoggedRequest, ReportedCall, TapFilter, Traffic, TrafficPeer};
 
+/// Longer requests count as this long: about 38 hours.
+const LATENCY_MICROS_MAX: u64 = 1 << 37;
+/// Defines the buckets. With one significant digit, the middle of a bucket is within 3.2 % of all its values. It records
+/// nothing, because the counts are sparse: an edge uses few of the 550 buckets.
+static LATENCY_BUCKETS: LazyLock<Histogram<u8>> = LazyLock::new(|| Histogram::new(1).expect("the precision is valid"));
+
+/// The key in [`Traffic::latencies`] of a duration in microseconds.
+pub fn latency_bucket(micros: u64) -> u64 {
+    LATENCY_BUCKETS.median_equivalent(micros.min(LATENCY_MICROS_MAX))
+}
+
+/// Adds `count` requests that took `micros` to the [`Traffic::latencies`].
+pub fn add_latency(latencies: &mut BTreeMap<u64, u64>, micros: u64, count: u64) {
+    let sum = latencies.entry(latency_bucket(micros)).or_default();
+    *sum = sum.saturating_add(count);
+}
+
+/// The fields of a [`Traffic`] of one kind, as an array of references. The order is that of the stored history: only append.
+#[macro_export]
+macro_rules! traffic_fields {
+    (counters: $($access:tt)+) => {
+        [
+            $($access)+.succeeded, $($access)+.client_errors, $($access)+.server_errors, $($access)+.no_response,
+            $($access)+.request_bytes, $($access)+.response_bytes, $($access)+.duration_micros, $($access)+.retried_attempts,
+            $($access)+.denied_requests, $($access)+.connections, $($access)+.closed_connections, $($access)+.failed_connections,
+            $($access)+.denied_connections, $($access)+.tcp_received_bytes, $($access)+.tcp_sent_bytes,
+        ]
+    };
+    (gauges: $($access:tt)+) => {
+        [$($access)+.open_connections, $($access)+.active_requests, $($access)+.waiting_requests, $($access)+.longest_wait_micros]
+    };
+    (maps: $($access:tt)+) => {
+        [$($access)+.latencies, $($access)+.statuses, $($access)+.grpc_statuses]
+    };
+    (histograms: $($access:tt)+) => {
+        [$($access)+.durations, $($access)+.request_sizes, $($access)+.response_sizes]
+    };
+}
+
 impl Traffic {
+    /// Adds the traffic of another edge in the same time.
+    pub fn add(&mut self, more: &Self) {
+        let add = |(sum, more): (&mut u64, &u64)| *sum = sum.saturating_add(*more);
+        let longest_wait = self.longest_wait_micros.max(more.longest_wait_micros);
+        traffic_fields!(counters: &mut self).into_iter().zip(traffic_fields!(counters: &more)).for_each(add);
+        traffic_fields!(gauges: &mut self).into_iter().zip(traffic_fields!(gauges: &more)).for_each(add);
+        self.longest_wait_micros = longest_wait;
+        for (sums, more) in traffic_fields!(maps: &mut self).into_iter().zip(traffic_fields!(maps: &more)) {
+            for (key, count) in more {
+                add((sums.entry(*key).or_default(), count));
+            }
+        }
+        for (sums, more) in traffic_fields!(histograms: &mut self).into_iter().zip(traffic_fields!(histograms: &more)) {
+            sums.resize(sums.len().max(more.len()), 0);
+            sums.iter_mut().zip(more).for_each(add);
+        }
+    }
+
     /// The counter of this response's status class. 0 stands for no response. `flags`: Envoy's response flags, as text.
     pub fn class_mut(&mut self, status: u32, grpc_status: Option<u32>, flags: &str) -> &mut u64 {
         match (status, grpc_status) {
             (0, _) => &mut self.no_response,
             (500.., _) => &mut self.server_errors,
             (400.., _) => &mut self.client_errors,
-            (_, Some(1..)) => &mut self.server_errors,
+            // Source: OpenTelemetry's semantic conventions for the spans of gRPC servers.
+            (_, Some(2 | 4 | 12..=15 | 17..)) => &mut self.server_errors,
+            (_, Some(1..)) => &mut self.client_errors,
             (200.., None) if is_reset_by_upstream(flags) => &mut self.server_errors,
             _ => &mut self.succeeded,
         }
@@ -55,24 +118,69 @@ impl TapFilter {
             && (workload.is_empty() || is_of(&request.source) || is_of(&request.destination))
             && (method.is_empty() || request.method.eq_ignore_ascii_case(method))
             && request.path.starts_with(path_prefix.as_str())
-            && (!failed || has_failed(request))
+            && (!failed || request.has_failed())
     }
 }
 
-/// Without a complete response, with a status from 400, or with a gRPC status other than OK. A TCP connection has no status: its flags
-/// say whether it failed.
-fn has_failed(request: &LoggedRequest) -> bool {
-    if request.protocol == "TCP" {
-        return !matches!(request.response_flags.as_str(), "" | "-");
+impl LoggedRequest {
+    /// Without a complete response, with a status from 400, or with a gRPC status other than OK. A TCP connection has no status: its
+    /// flags say whether it failed.
+    pub fn has_failed(&self) -> bool {
+        if self.protocol == "TCP" {
+            return !matches!(self.response_flags.as_str(), "" | "-");
+        }
+        let mut traffic = Traffic::default();
+        *traffic.class_mut(self.response_code, self.grpc_status, &self.response_flags) = 1;
+        traffic.succeeded == 0
     }
-    let mut traffic = Traffic::default();
-    *traffic.class_mut(request.response_code, request.grpc_status, &request.response_flags) = 1;
-    traffic.succeeded == 0
+
+    /// Whether the destination's proxy has denied it.
+    pub fn is_denied(&self) -> bool {
+        self.inbound && is_denial(&self.details)
+    }
+
+    /// Removes what may be confidential: the query, the user in the authority, and the user agent.
+    pub fn redact(&mut self) {
+        self.path.truncate(self.path.find(['?', '#']).unwrap_or(self.path.len()));
+        // A request to an HTTP proxy has a URL in place of the path.
+        if let Some(at) = self.path.find("://").filter(|_| !self.path.starts_with('/')) {
+            let path = self.path[at + 3..].find('/').map_or(self.path.len(), |start| at + 3 + start);
+            self.path.drain(..path);
+        }
+        self.authority.drain(..self.authority.rfind('@').map_or(0, |at| at + 1));
+        self.user_agent.clear();
+    }
+}
+
+/// Whether Envoy's response code details are those of an authorization policy.
+pub fn is_denial(details: &str) -> bool {
+    details.starts_with("rbac_access_denied") || details.starts_with("ext_authz_denied")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_latency_is_counted_within_four_percent() {
+        for micros in (0..37_000).map(|step| 1 + (1 << (step / 1000)) * (1000 + step % 1000) / 1000) {
+            let mut latencies = BTreeMap::new();
+            add_latency(&mut latencies, micros, 1);
+            let counted = *latencies.keys().next().expect("a bucket");
+            assert!(counted.abs_diff(micros) * 25 <= micros, "{micros} is counted as {counted}");
+            add_latency(&mut latencies, counted, 1);
+            assert_eq!(latencies.len(), 1, "a member puts {counted} into the same bucket again");
+        }
+    }
+
+    #[test]
+    fn a_redacted_request_has_no_query_and_no_user() {
+        for (path, expected) in [("/a?key=1", "/a"), ("http://me:secret@shop/a://b?c", "/a://b"), ("/a://b", "/a://b")] {
+            let mut request = LoggedRequest { path: path.into(), authority: "me:secret@shop".into(), ..Default::default() };
+            request.redact();
+            assert_eq!((&*request.path, &*request.authority), (expected, "shop"));
+        }
+    }
 
     #[test]
     fn a_truncated_response_is_a_server_error() {
@@ -82,6 +190,8 @@ mod tests {
             (200, None, "URX", false),
             (200, None, "DC", false),
             (200, Some(0), "UR", false),
+            (200, Some(5), "-", false),
+            (200, Some(14), "-", true),
             (101, None, "UC", false),
         ] {
             let mut traffic = Traffic::default();

@@ -41,6 +41,8 @@ fn checked_in_code_is_fresh() -> Result<(), Box<dyn Error>> {
     let builder = tonic_prost_build::configure().build_transport(false);
     // The digest of an exported service is that of its encoding, which must not depend on the order of a hash map.
     let builder = builder.btree_map(".meshstore.federation.v1.ExportedInstance.labels");
+    // Quantiles are read from the buckets in order.
+    let builder = builder.btree_map(".meshstore.mesh.v1.Traffic");
     builder.bytes(".").boxed(offer).out_dir(generated.path()).compile_fds(descriptors)?;
     let mut etcd = protox::Compiler::new([root.join("proto")])?;
     let etcd = etcd.include_source_info(false).include_imports(true).open_files(ETCD_FILES)?.file_descriptor_set();

@@ -19,8 +19,8 @@ use crate::worker::ProxyShared;
 
 /// Time between two reports.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Edges in one message. More are sent in further messages.
-const EDGES_MAX: usize = 1_000;
+/// Fields of the edges in one message, by which members limit it. More are sent in further messages.
+const EDGE_FIELDS_MAX: usize = 15_000;
 /// Calls in one message. With the longest texts, they and the edges stay below the size that members accept.
 const CALLS_MAX: usize = 300;
 /// Maximum number of unhealthy endpoints in a report.
@@ -148,19 +148,32 @@ impl ProxyShared {
             unhealthy: self.unhealthy(),
             calls: Vec::new(),
             dropped_calls: 0,
+            recorded: Vec::new(),
+            continued: false,
         };
         let edges = self.telemetry.traffic_since_last();
         let (calls, mut dropped_calls) = self.telemetry.calls_since_last();
-        let count = edges.len().div_ceil(EDGES_MAX).max(calls.len().div_ceil(CALLS_MAX)).max(1);
+        let mut recorded = self.telemetry.recorded_since_last();
         let mut edges = edges.into_iter();
         let mut calls = calls.into_iter();
-        let next = |_| ProxyReport {
-            edges: edges.by_ref().take(EDGES_MAX).collect(),
-            calls: calls.by_ref().take(CALLS_MAX).collect(),
-            dropped_calls: std::mem::take(&mut dropped_calls),
-            ..state.clone()
-        };
-        (0..count).map(next).collect()
+        let mut messages = VecDeque::new();
+        while messages.is_empty() || edges.len() + calls.len() > 0 {
+            let mut fields = 0;
+            let fitting = edges.as_slice().iter().take_while(|edge| {
+                fields += 30 + 6 * edge.responses.len() + 3 * edge.traffic.as_ref().map_or(0, |traffic| traffic.latencies.len());
+                fields <= EDGE_FIELDS_MAX
+            });
+            let fitting = fitting.count().max(1);
+            messages.push_back(ProxyReport {
+                edges: edges.by_ref().take(fitting).collect(),
+                calls: calls.by_ref().take(CALLS_MAX).collect(),
+                dropped_calls: std::mem::take(&mut dropped_calls),
+                recorded: std::mem::take(&mut recorded),
+                continued: !messages.is_empty(),
+                ..state.clone()
+            });
+        }
+        messages
     }
 
     /// Endpoints of other workloads that get no requests now. One that serves several clusters is named once.

@@ -302,7 +302,6 @@ fn own_workload(config: &Config) -> Workload {
         namespace: config.namespace.to_string(),
         app: label("app"),
         version: label("version"),
-        cluster: String::new(),
     }
 }
 

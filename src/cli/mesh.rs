@@ -15,6 +15,7 @@ mod policy;
 mod prune;
 mod rejections;
 mod render;
+mod requests;
 mod rollout;
 mod slo;
 mod status;
@@ -315,6 +316,8 @@ pub(crate) enum Mesh {
     Graph(graph::GraphArgs),
     Top(top::TopArgs),
     Tap(tap::TapArgs),
+    Requests(requests::RequestsArgs),
+    Trace(requests::TraceArgs),
     #[command(alias = "objectives")]
     Slo(slo::SloArgs),
     Explain(explain::ExplainArgs),
@@ -438,6 +441,8 @@ impl Mesh {
             Self::Graph(arguments) => arguments.run().await,
             Self::Top(arguments) => arguments.run().await,
             Self::Tap(arguments) => arguments.run().await,
+            Self::Requests(arguments) => arguments.run().await,
+            Self::Trace(arguments) => arguments.run().await,
             Self::Slo(arguments) => arguments.run().await,
             Self::Explain(arguments) => arguments.run().await,
             Self::Plan(arguments) => arguments.run().await,

@@ -21,6 +21,10 @@ pub const PASSTHROUGH_CLUSTER: &str = "PassthroughCluster";
 pub const BLACK_HOLE_CLUSTER: &str = "BlackHoleCluster";
 /// With a host, the missing xDS cluster of a TCP route's backend that the route may no longer use.
 pub const REVOKED_BACKEND_PREFIX: &str = "RevokedBackend|";
+/// The field of a route's [`DISCOVERY_METADATA`] with the index of its entry in the `http` of a `VirtualService`.
+pub const ENTRY_KEY: &str = "entry";
+/// The characters of the random suffixes of instances' names. Source: `rand.String` of Kubernetes.
+pub const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 /// The field of a route's [`DISCOVERY_METADATA`] with the hosts of backends that its rule may no longer use, separated by commas.
 pub const REVOKED_BACKENDS_KEY: &str = "revoked_backends";
 /// The SDS secret with the roots of the mesh and the revocation lists.
@@ -170,6 +174,23 @@ pub fn api_shard(namespace: &str, first_byte: u8) -> String {
     format!("{API_SHARD_PREFIX}{namespace}:{}", first_byte % API_SHARDS)
 }
 
+/// The name that the instances of a workload share. It lacks the random suffix of a pod or of `meshstore run`, and the one
+/// that a `Deployment` or `CronJob` puts before that.
+pub fn workload_name(instance: &str) -> &str {
+    let is_random = |suffix: &str| suffix.bytes().all(|byte| SUFFIX_ALPHABET.contains(&byte));
+    let Some((owner, _)) = instance.rsplit_once('-').filter(|(_, suffix)| suffix.len() == 5 && is_random(suffix)) else {
+        return instance;
+    };
+    let is_generated = |suffix: &str| is_random(suffix) || suffix.bytes().all(|byte| byte.is_ascii_digit());
+    let generated = owner.rsplit_once('-').filter(|(_, suffix)| (6..=10).contains(&suffix.len()) && is_generated(suffix));
+    generated.map_or(owner, |(workload, _)| workload)
+}
+
+/// How traffic is labelled with an entry of a `VirtualService`. `source`: for example `VirtualService default/reviews`.
+pub fn route_label(source: &str, entry: impl std::fmt::Display) -> String {
+    format!("{source} http[{entry}]")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -184,6 +205,20 @@ mod tests {
         }
         for other in [PASSTHROUGH_CLUSTER, "", "outbound|80|", "outbound|x||a", "sideways|80||a"] {
             assert_eq!(ClusterName::parse(other), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn instances_of_a_workload_share_its_name() {
+        for (instance, workload) in [
+            ("reviews-v1-7d4b9c8f6d-x7k2p", "reviews-v1"),
+            ("backup-29471040-b2n5q", "backup"),
+            ("nightly-x7k2p", "nightly"),
+            ("shop-orders-x7k2p", "shop-orders"),
+            ("db-0", "db-0"),
+            ("web-admin", "web-admin"),
+        ] {
+            assert_eq!(workload_name(instance), workload);
         }
     }
 }

@@ -475,6 +475,6 @@ impl Workload {
     fn parse(text: Option<&str>) -> Self {
         let mut parts = text.unwrap_or_default().split(';').map(str::to_owned);
         let mut next = || parts.next().unwrap_or_default();
-        Self { name: next(), namespace: next(), app: next(), version: next(), cluster: next() }
+        Self { name: next(), namespace: next(), app: next(), version: next() }
     }
 }

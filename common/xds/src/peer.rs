@@ -26,6 +26,11 @@ impl PeerLabels {
             mutual_tls: identity.is_some(),
         }
     }
+
+    /// The name of its cluster: the trust domain of its certificate. Empty without one.
+    pub fn cluster(&self) -> &str {
+        self.principal.split('/').nth(2).unwrap_or_default()
+    }
 }
 
 /// The service of a cluster, as telemetry labels it.
@@ -42,7 +47,7 @@ pub struct Service {
 /// The workload of an endpoint, as telemetry labels it. Empty fields are unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Workload {
-    /// The workload's name.
+    /// The name of the instance.
     pub name: String,
     /// Its namespace.
     pub namespace: String,
@@ -50,14 +55,17 @@ pub struct Workload {
     pub app: String,
     /// Its label `version`.
     pub version: String,
-    /// The cluster of the mesh that it runs in.
-    pub cluster: String,
 }
 
 impl Workload {
+    /// The name that it shares with the other instances of its workload, and keeps over restarts.
+    pub fn workload_name(&self) -> &str {
+        types::names::workload_name(&self.name)
+    }
+
     /// Istio's canonical service of a workload. It is that of the workload if it has no label for it.
     pub fn canonical_service(&self) -> &str {
-        if self.app.is_empty() { &self.name } else { &self.app }
+        if self.app.is_empty() { self.workload_name() } else { &self.app }
     }
 
     /// Istio's canonical revision: the workload's version.

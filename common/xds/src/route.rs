@@ -23,7 +23,7 @@ use proto::envoy::config::{
         VirtualHost as WireHost, route::Action as WireAction, virtual_host::TlsRequirementType,
     },
 };
-use types::names::{ALLOW_ANY_ROUTE, DISCOVERY_METADATA, REVOKED_BACKENDS_KEY};
+use types::names::{ALLOW_ANY_ROUTE, DISCOVERY_METADATA, ENTRY_KEY, REVOKED_BACKENDS_KEY, route_label};
 
 use super::{
     action::{self, Action, DirectResponse},
@@ -81,6 +81,8 @@ pub struct Route {
     pub name: Arc<str>,
     /// The resource that it was made of, such as `VirtualService default/reviews`.
     pub source: Option<Box<str>>,
+    /// What its traffic is counted as. Empty for the route of a port that has no other.
+    pub label: Arc<str>,
     /// What the proxy does with a request.
     pub action: Action,
     /// Request header mutations.
@@ -371,11 +373,19 @@ fn compile_route(
         None => return Err(XdsError::Missing("action")),
     };
     let (request, response) = take_mutations!(wire);
-    let revoked = metadata_strings(wire.metadata.as_ref(), DISCOVERY_METADATA).remove(REVOKED_BACKENDS_KEY);
+    let mut metadata = metadata_strings(wire.metadata.as_ref(), DISCOVERY_METADATA);
+    let revoked = metadata.remove(REVOKED_BACKENDS_KEY);
+    let source = source_resource(wire.metadata.as_ref());
+    let label = match (&source, metadata.remove(ENTRY_KEY)) {
+        (Some(source), Some(entry)) => route_label(source, entry),
+        (Some(_), None) => wire.name.clone(),
+        (None, _) => String::new(),
+    };
     let route = Route {
         revoked_hosts: revoked.iter().flat_map(|all| all.split(',')).map(str::to_owned).collect(),
         name: mem::take(&mut wire.name).into(),
-        source: source_resource(wire.metadata.as_ref()).map(Into::into),
+        source: source.map(Into::into),
+        label: label.into(),
         depends_on_path: matches!(&action, Action::Forward(forward) if forward.path.is_some()),
         action,
         request: request.then(&outer.request),

@@ -6,8 +6,9 @@ use control::ServerEntry;
 use proto::mesh::{
     ObserveRequest, ObservedMember, ProxiesResponse, TrafficPeer, TrafficResponse, observe_client::ObserveClient,
 };
+use tokio::time::timeout;
 use tonic::{Status, transport::Channel};
-use types::Revision;
+use types::{Revision, names::workload_name};
 
 use crate::{
     ObserveState, edges,
@@ -26,7 +27,21 @@ impl ObserveState {
             if self.directory.has_leader() { "" } else { "has no leader: its proxies fail over to another member" };
         let ServerEntry { name, address } = self.own_server.server.clone();
         let starting = self.started.elapsed() < RECONNECT_TIME;
-        ObservedMember { name, address, problem: problem.to_owned(), urls: self.dashboard.urls.clone(), starting }
+        ObservedMember { name, address, problem: problem.to_owned(), urls: self.dashboard.urls.clone(), starting, ..ObservedMember::default() }
+    }
+
+    /// The same with its state in the Raft group.
+    async fn this_member_in_raft(&self) -> ObservedMember {
+        let member = self.this_member();
+        let status = timeout(self.limits.member_query_timeout / 4, Box::pin(self.clients.store.status())).await;
+        let Ok(Ok(status)) = status else { return member };
+        let role = match (status.leader == status.header.member_id, status.is_learner) {
+            (true, _) => "leader",
+            (_, true) => "learner",
+            _ => "follower",
+        };
+        let database_bytes = u64::try_from(status.db_size_bytes).unwrap_or_default();
+        ObservedMember { role: role.to_owned(), applied_index: status.raft_applied_index, database_bytes, ..member }
     }
 
     pub(crate) fn other_members(&self) -> Vec<ServerEntry> {
@@ -35,7 +50,8 @@ impl ObserveState {
     }
 
     /// The proxies of this member.
-    pub(crate) fn own_proxies(&self) -> ProxiesResponse {
+    pub(crate) async fn own_proxies(&self) -> ProxiesResponse {
+        let members = vec![self.this_member_in_raft().await];
         let connected = self.connected.list();
         let proxies = self.reports.lock().observed_proxies(
             connected,
@@ -43,12 +59,12 @@ impl ObserveState {
             self.limits.disconnected_proxy_retention,
         );
         let revisions = self.connected.revisions().into_iter().map(Revision::get).collect();
-        ProxiesResponse { revisions, members: vec![self.this_member()], proxies, backends: self.backends.states() }
+        ProxiesResponse { revisions, members, proxies, backends: self.backends.states() }
     }
 
     /// The proxies of all members.
     pub(crate) async fn proxies(&self) -> ProxiesResponse {
-        let mut all = self.own_proxies();
+        let mut all = self.own_proxies().await;
         let send = |mut client: ObserveClient<Channel>, request| async move { client.proxies(request).await };
         let mut revisions: BTreeSet<_> = all.revisions.drain(..).collect();
         for (mut member, response) in self.others.fan_out(self.other_members(), &ObserveRequest::default(), send).await
@@ -76,7 +92,7 @@ impl ObserveState {
         reporting.extend(self.requests.envoys.names());
         let callers = if request.service.is_empty() { Vec::new() } else { self.workloads_of(&request.service) };
         let is_wanted = |edge: &EdgeKey| {
-            if request.inbound_plaintext && (!edge.inbound || edge.mutual_tls) {
+            if request.by_route == edge.route.is_empty() || (request.inbound_plaintext && (!edge.inbound || edge.mutual_tls)) {
                 return false;
             }
             request.service.is_empty()
@@ -89,10 +105,12 @@ impl ObserveState {
             return Ok(TrafficResponse { members, reporting, ..totals });
         }
         let now = unix_time();
-        let extract = self.history.lock().extract(range(&request, now), now, is_wanted);
+        let range = range(&request, now);
+        let extract = self.history.lock().extract(range, now, is_wanted);
         // Aggregating hours of a large mesh is slow.
         let summed = tokio::task::spawn_blocking(move || extract.sum()).await;
-        let traffic = summed.map_err(|error| Status::internal(format!("cannot aggregate the traffic: {error}")))?;
+        let mut traffic = summed.map_err(|error| Status::internal(format!("cannot aggregate the traffic: {error}")))?;
+        self.requests.recorder.lock().add_reasons(&mut traffic.edges, range);
         Ok(TrafficResponse { members, reporting, ..traffic })
     }
 
@@ -132,7 +150,7 @@ impl ObserveState {
         let services = self.description.services();
         let service = services.iter().find(|service| service.host == host);
         let described = service.into_iter().flat_map(|service| {
-            service.endpoints.iter().map(|endpoint| (service.namespace.clone(), endpoint.workload.clone()))
+            service.endpoints.iter().map(|endpoint| (service.namespace.clone(), workload_name(&endpoint.workload).to_owned()))
         });
         let by_app = types::names::service_of_host(host);
         let by_app = by_app.map(|(name, namespace)| (namespace.to_owned(), name.to_owned()));

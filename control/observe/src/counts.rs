@@ -3,62 +3,43 @@
 use std::time::Duration;
 
 use proto::mesh::Traffic;
-use types::DurationHistogram;
 
-/// The latency at a quantile from 0 to 1. `durations`: the counts of [`Traffic`]. Within a bucket it is linearly
-/// interpolated.
-#[expect(clippy::cast_precision_loss, reason = "an estimate")]
-pub fn quantile(durations: &[u64], fraction: f64) -> Option<Duration> {
-    let rank = durations.iter().sum::<u64>() as f64 * fraction;
+use crate::series::number;
+
+/// The standard deviations from which a difference is significant. It is high because each comparison is repeated many times.
+pub(crate) const Z: f64 = 3.0;
+
+/// The latency at a quantile from 0 to 1, within 3.2 %. `None` without requests.
+pub fn quantile(traffic: &Traffic, fraction: f64) -> Option<Duration> {
+    let rank = number(timed(traffic)) * fraction;
     let mut below = 0.0;
-    let mut lower = Duration::ZERO;
-    for (index, count) in durations.iter().enumerate().filter(|(_, count)| **count > 0) {
-        lower = index
-            .checked_sub(1)
-            .and_then(|before| DurationHistogram::MESH.get(before))
-            .copied()
-            .unwrap_or(Duration::ZERO);
-        let Some(upper) = DurationHistogram::MESH.get(index) else { break };
-        if below + *count as f64 >= rank {
-            let part = ((rank - below) / *count as f64).clamp(0.0, 1.0);
-            return Some(lower + upper.saturating_sub(lower).mul_f64(part));
-        }
-        below += *count as f64;
-    }
-    (rank > 0.0).then_some(lower)
+    let (micros, _) = traffic.latencies.iter().find(|(_, count)| {
+        below += number(**count);
+        below >= rank
+    })?;
+    Some(Duration::from_micros(*micros))
 }
 
-/// Adds `more` to `counts`.
-pub fn merge(counts: &mut Traffic, more: &Traffic) {
-    for (count, more) in [
-        (&mut counts.succeeded, more.succeeded),
-        (&mut counts.client_errors, more.client_errors),
-        (&mut counts.server_errors, more.server_errors),
-        (&mut counts.no_response, more.no_response),
-        (&mut counts.request_bytes, more.request_bytes),
-        (&mut counts.response_bytes, more.response_bytes),
-        (&mut counts.connections, more.connections),
-        (&mut counts.closed_connections, more.closed_connections),
-        (&mut counts.duration_micros, more.duration_micros),
-    ] {
-        *count = count.saturating_add(more);
-    }
-    for (counts, more) in [
-        (&mut counts.durations, &more.durations),
-        (&mut counts.request_sizes, &more.request_sizes),
-        (&mut counts.response_sizes, &more.response_sizes),
-    ] {
-        if counts.len() < more.len() {
-            counts.resize(more.len(), 0);
-        }
-        counts.iter_mut().zip(more).for_each(|(count, more)| *count = count.saturating_add(*more));
-    }
+/// The mean duration of the requests; `None` without any.
+pub fn mean_latency(traffic: &Traffic) -> Option<Duration> {
+    traffic.duration_micros.checked_div(timed(traffic)).map(Duration::from_micros)
+}
+
+/// The requests in the histogram.
+pub(crate) fn timed(traffic: &Traffic) -> u64 {
+    traffic.latencies.values().copied().fold(0, u64::saturating_add)
+}
+
+/// The requests that took longer than `limit`. Those in its own bucket do not count.
+pub(crate) fn slower_than(traffic: &Traffic, limit: Duration) -> u64 {
+    let bucket = proto::latency_bucket(u64::try_from(limit.as_micros()).unwrap_or(u64::MAX));
+    traffic.latencies.range(bucket + 1..).map(|(_, count)| *count).fold(0, u64::saturating_add)
 }
 
 /// All counts together.
 pub(crate) fn sum<'a>(all: impl Iterator<Item = &'a Traffic>) -> Traffic {
     let mut total = Traffic::default();
-    all.for_each(|traffic| merge(&mut total, traffic));
+    all.for_each(|traffic| total.add(traffic));
     total
 }
 
@@ -68,16 +49,71 @@ pub fn requests(traffic: &Traffic) -> u64 {
     [*client_errors, *server_errors, *no_response].into_iter().fold(*succeeded, u64::saturating_add)
 }
 
-/// The percentage of requests without a response, or with a server error. `None` without requests.
-#[expect(clippy::cast_precision_loss, reason = "a percentage for display")]
+/// The requests without a response, or with a server error.
+pub(crate) fn failures(traffic: &Traffic) -> u64 {
+    traffic.server_errors.saturating_add(traffic.no_response)
+}
+
+/// The connections that reached no endpoint, or were denied.
+pub fn refused_connections(traffic: &Traffic) -> u64 {
+    traffic.failed_connections.saturating_add(traffic.denied_connections).min(traffic.connections)
+}
+
+/// The percentage of requests without a response or with a server error, and of refused connections. `None` without both.
 pub fn error_percent(traffic: &Traffic) -> Option<f64> {
-    let all = requests(traffic);
-    (all > 0).then(|| 100.0 * traffic.server_errors.saturating_add(traffic.no_response) as f64 / all as f64)
+    let all = requests(traffic).saturating_add(traffic.connections);
+    (all > 0).then(|| 100.0 * number(failures(traffic).saturating_add(refused_connections(traffic))) / number(all))
+}
+
+/// Whether any request or connection has ended, or is open.
+pub(crate) fn is_used(traffic: &Traffic) -> bool {
+    [requests(traffic), traffic.connections, traffic.open_connections, traffic.active_requests] != [0; 4]
 }
 
 /// Whether a connection to the peer was established.
 pub fn was_connected(traffic: &Traffic) -> bool {
-    traffic.succeeded > 0 || traffic.client_errors > 0 || traffic.connections > 0
+    let connections = traffic.connections > traffic.failed_connections || traffic.open_connections > 0;
+    traffic.succeeded > 0 || traffic.client_errors > 0 || connections
+}
+
+/// A share of requests from 0 to 1, with its confidence interval.
+#[derive(Clone, Copy)]
+pub(crate) struct Proportion {
+    pub(crate) value: f64,
+    lower: f64,
+    upper: f64,
+}
+
+impl Proportion {
+    pub(crate) const ZERO: Self = Self { value: 0.0, lower: 0.0, upper: 0.0 };
+
+    /// Source: the Wilson score interval, which also holds for few requests and for shares near 0.
+    pub(crate) fn new(part: u64, traffic: &Traffic) -> Self {
+        let all = number(requests(traffic).max(part));
+        let value = number(part) / all.max(1.0);
+        let center = (number(part) + Z * Z / 2.0) / (all + Z * Z);
+        let radius = Z * (all * value * (1.0 - value) + Z * Z / 4.0).sqrt() / (all + Z * Z);
+        Self { value, lower: center - radius, upper: center + radius }
+    }
+
+    /// Whether it significantly exceeds `baseline` by more than `tolerance`. Source: Newcombe's interval for the difference of two
+    /// proportions.
+    pub(crate) fn exceeds(self, baseline: Self, tolerance: f64) -> bool {
+        self.value - baseline.value - tolerance > (self.value - self.lower).hypot(baseline.upper - baseline.value)
+    }
+}
+
+/// Traffic of `parts`: requests, how many of them fail, and their latency in milliseconds.
+#[cfg(test)]
+pub(crate) fn traffic(parts: &[(u64, u64, u64)]) -> Traffic {
+    let mut traffic = Traffic::default();
+    for (all, failed, millis) in parts {
+        traffic.succeeded += all - failed;
+        traffic.server_errors += failed;
+        traffic.duration_micros += all * millis * 1000;
+        proto::add_latency(&mut traffic.latencies, millis * 1000, *all);
+    }
+    traffic
 }
 
 #[cfg(test)]
@@ -85,20 +121,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn histograms_of_different_lengths_add_up() {
-        let mut counts = Traffic { durations: vec![1], ..Traffic::default() };
-        merge(&mut counts, &Traffic { durations: vec![1, 2], response_bytes: 7, ..Traffic::default() });
-        assert_eq!((counts.durations, counts.response_bytes), (vec![2, 2], 7));
+    fn quantiles_are_within_five_percent() {
+        assert_eq!(quantile(&Traffic::default(), 0.5), None);
+        for (p50, p99) in [(22, 603), (112, 118), (262, 266), (1102, 1108)] {
+            let traffic = traffic(&[(980, 0, p50), (20, 0, p99)]);
+            for (fraction, truth) in [(0.5, p50), (0.99, p99)] {
+                let found = quantile(&traffic, fraction).expect("there are requests").as_secs_f64() * 1000.0;
+                assert!((found / number(truth) - 1.0).abs() < 0.05, "{truth} ms is shown as {found}");
+            }
+        }
     }
 
     #[test]
-    fn quantiles_are_interpolated_within_buckets() {
-        let ms = |durations: &[u64], fraction| quantile(durations, fraction).map(|span| span.as_secs_f64() * 1000.0);
-        assert_eq!(ms(&[], 0.5), None);
-        assert_eq!(ms(&[0, 0, 10], 0.5), Some(3.0), "half way from 1 to 5 ms");
-        assert_eq!(ms(&[10, 10], 0.5), Some(0.5));
-        let mut slow = vec![0; 20];
-        slow[19] = 1;
-        assert_eq!(ms(&slow, 0.99), Some(3_600_000.0), "the last bucket has no upper bound");
+    fn a_denied_connection_is_an_error() {
+        let traffic = Traffic { connections: 4, failed_connections: 1, denied_connections: 2, ..Traffic::default() };
+        assert_eq!(error_percent(&traffic), Some(75.0));
     }
 }

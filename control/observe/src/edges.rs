@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proto::mesh::{Edge, TrafficPeer};
+use proto::mesh::{Edge, Traffic, TrafficPeer};
 
 use crate::{
-    counts::{merge, requests},
+    counts::{requests},
     history::merge_steps,
 };
 
@@ -13,8 +13,8 @@ use crate::{
 /// source proxy reports the same traffic. `reporting`: the service accounts whose proxies report.
 pub(crate) fn deduplicate(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<Edge> {
     let reported = source_reported_counts(&all);
-    let mut edges: Vec<_> =
-        all.into_iter().filter(|edge| !edge.inbound || !is_reported(edge, reporting, &reported)).collect();
+    let once = |edge: Edge| if edge.inbound && is_reported(&edge, reporting, &reported) { denials(edge) } else { Some(edge) };
+    let mut edges: Vec<_> = all.into_iter().filter_map(once).collect();
     for edge in &mut edges {
         edge.reporter_host.clear();
     }
@@ -22,7 +22,10 @@ pub(crate) fn deduplicate(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<E
     edges.dedup_by(|later, earlier| {
         let same = sort_key(later) == sort_key(earlier);
         if same {
-            merge(earlier.traffic.get_or_insert_default(), &later.traffic.take().unwrap_or_default());
+            earlier.traffic.get_or_insert_default().add(&later.traffic.take().unwrap_or_default());
+            if earlier.reason.is_empty() {
+                earlier.reason = std::mem::take(&mut later.reason);
+            }
             merge_steps(&mut earlier.steps, std::mem::take(&mut later.steps));
         }
         same
@@ -30,14 +33,23 @@ pub(crate) fn deduplicate(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<E
     edges
 }
 
+/// What only the destination's proxy knows of an edge: its caller sees a 403, or a closed connection.
+fn denials(mut edge: Edge) -> Option<Edge> {
+    for traffic in edge.steps.iter_mut().map(|step| &mut step.traffic).chain([&mut edge.traffic]).flatten() {
+        let Traffic { denied_requests, denied_connections, .. } = *traffic;
+        *traffic = Traffic { denied_requests, denied_connections, ..Traffic::default() };
+    }
+    edge.traffic.as_ref().is_some_and(|traffic| *traffic != Traffic::default()).then_some(edge)
+}
+
 /// The key by which edges are sorted and merged.
 fn sort_key(edge: &Edge) -> impl Ord + use<> {
     let traffic_peer = |traffic_peer: &Option<TrafficPeer>| {
-        let TrafficPeer { namespace, service_account, app, version, service, workload } =
+        let TrafficPeer { namespace, service_account, app, version, service, workload, cluster } =
             traffic_peer.clone().unwrap_or_default();
-        (service, app, version, namespace, service_account, workload)
+        (service, app, version, namespace, service_account, workload, cluster)
     };
-    (traffic_peer(&edge.source), traffic_peer(&edge.destination), edge.mutual_tls, edge.inbound)
+    (traffic_peer(&edge.source), traffic_peer(&edge.destination), edge.mutual_tls, edge.inbound, edge.route.clone())
 }
 
 /// The source service account, which is empty for plaintext traffic, and the destination service.
@@ -61,21 +73,23 @@ fn is_reported(edge: &Edge, reporting: &BTreeSet<String>, reported: &BTreeMap<Ac
 
 fn account_and_service(edge: &Edge) -> AccountAndService {
     let source = edge.source.clone().filter(|_| edge.mutual_tls);
-    let account = source.map(|source| format!("{}/{}", source.namespace, source.service_account));
+    // The same account in another cluster reports there.
+    let account = source.map(|TrafficPeer { namespace, service_account, cluster, .. }| match cluster.as_str() {
+        "" => format!("{namespace}/{service_account}"),
+        _ => format!("{cluster}/{namespace}/{service_account}"),
+    });
     let service = edge.destination.as_ref().map(|traffic_peer| traffic_peer.service.clone());
     (account.unwrap_or_default(), service.unwrap_or_default())
 }
 
-/// Requests with a response, and connections.
+/// Requests and connections, open ones too.
 fn request_and_connection_count(edge: &Edge) -> u64 {
-    let traffic = edge.traffic.clone().unwrap_or_default();
-    requests(&traffic) - traffic.no_response + traffic.connections
+    let count = |traffic: &Traffic| requests(traffic) + traffic.connections + traffic.open_connections + traffic.active_requests;
+    edge.traffic.as_ref().map_or(0, count)
 }
 
 #[cfg(test)]
 mod tests {
-    use proto::mesh::Traffic;
-
     use super::*;
 
     fn traffic_peer(app: &str) -> TrafficPeer {
@@ -104,6 +118,23 @@ mod tests {
         let all = vec![edge("shop", false, 9), edge("shop", true, 10)];
         let found = deduplicate(all, &BTreeSet::new());
         assert_eq!(found.iter().map(|edge| edge.inbound).collect::<Vec<_>>(), [false]);
+    }
+
+    #[test]
+    fn requests_without_a_response_count_once_after_their_source_has_exited() {
+        let hung = |inbound| Edge { traffic: Some(Traffic { no_response: 20, ..Traffic::default() }), ..edge("shop", inbound, 0) };
+        assert_eq!(deduplicate(vec![hung(false), hung(true)], &BTreeSet::new()).len(), 1);
+    }
+
+    #[test]
+    fn denials_and_callers_of_other_clusters_are_taken_from_the_destination() {
+        let mut denied = edge("shop", true, 5);
+        denied.traffic.as_mut().expect("set").denied_requests = 2;
+        let mut remote = edge("shop", true, 7);
+        remote.source.as_mut().expect("set").cluster = "east.example".to_owned();
+        let found = deduplicate(vec![edge("shop", false, 5), denied, remote], &["default/shop".to_owned()].into());
+        let total = crate::counts::sum(found.iter().filter_map(|edge| edge.traffic.as_ref()));
+        assert_eq!((total.succeeded, total.denied_requests), (12, 2));
     }
 
     #[test]

@@ -49,11 +49,10 @@ use tokio_util::sync::CancellationToken;
 use types::TrustDomain;
 
 pub use api::{Dashboard, PeerDescription, is_dashboard_path};
-pub use counts::{error_percent, merge, quantile, requests, was_connected};
+pub use counts::{error_percent, mean_latency, quantile, refused_connections, requests, was_connected};
 pub use explain_service::ExplainService;
 pub use objectives::Clients;
 pub use proxies::{Propagation, ProxyNode, SyncStatus, UnsyncedProxy, proxy_problems};
-pub use rollouts::mean_latency;
 
 use self::{
     api::ResponseCaches,
@@ -89,6 +88,8 @@ types::limits! {
         pub plan_timeout: Duration = Duration::from_secs(20),
         /// Memory for the traffic history of the last hours; the oldest is dropped first.
         pub history_bytes_max: usize = 64 << 20,
+        /// Memory of the flight recorder for requests, and as much again for their traces.
+        pub recorder_bytes_max: usize = 32 << 20,
         /// Maximum size of a proxy's message with access log entries or spans.
         pub telemetry_bytes_max: usize = 4 << 20,
         /// Bytes that the proxies of one service account or joined host send to a backend in a minute, as encoded spans and access logs.

@@ -9,7 +9,7 @@ use prost::Message;
 use proto::mesh::{ProxyReport, ReportedEdge, Responses, Traffic, TrafficPeer};
 
 use crate::{
-    api::{Catalog, Selection, draw},
+    api::{Catalog, Diagnosis, Selection, draw},
     history::{Capacity, EdgeKey, History, QueryRange},
 };
 
@@ -34,6 +34,7 @@ fn report(proxy: usize, second: u32) -> Vec<u8> {
                 request_sizes: durations.clone(),
                 response_sizes: durations.clone(),
                 durations,
+                latencies: (0..count.min(8)).map(|bucket| (3000 + 500 * bucket, count / count.min(8))).collect(),
                 request_bytes: count * 700,
                 response_bytes: count * 9000,
                 ..Traffic::default()
@@ -120,7 +121,7 @@ fn two_hundred_proxies_with_ten_thousand_edges() {
 
     let started = cpu();
     let catalog = Catalog::new(services(), &traffic.edges, &[]);
-    let graph = draw(&catalog, &traffic.edges, &Selection::default(), traffic.seconds);
+    let graph = draw(&catalog, &Diagnosis::of_edges(&catalog, &traffic.edges), &traffic.edges, &Selection::default(), traffic.seconds);
     let json = serde_json::to_vec(&graph).expect("it is JSON").len();
     println!("the graph of {} nodes, {} KiB of JSON: {:?}", graph.0.len(), json >> 10, cpu().saturating_sub(started));
 

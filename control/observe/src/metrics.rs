@@ -12,7 +12,7 @@ use types::{
 
 use crate::{
     ObserveState,
-    counts::{requests, was_connected},
+    counts::was_connected,
     series::{Histogram, Sample, Series, number},
 };
 
@@ -59,10 +59,10 @@ const FAMILIES: [Family; 8] = [
         tcp(traffic, traffic.closed_connections)
     }),
     ("istio_tcp_received_bytes_total", "Bytes received over TCP connections.", |_, traffic| {
-        tcp(traffic, traffic.request_bytes)
+        tcp(traffic, traffic.tcp_received_bytes)
     }),
     ("istio_tcp_sent_bytes_total", "Bytes sent over TCP connections.", |_, traffic| {
-        tcp(traffic, traffic.response_bytes)
+        tcp(traffic, traffic.tcp_sent_bytes)
     }),
 ];
 
@@ -94,9 +94,9 @@ fn histogram(edge: &Edge, counts: &[u64], sum: f64) -> Vec<(Labels, Sample)> {
     vec![(vec![(istio_labels::PROTOCOL, protocol(grpc))], Sample::Histogram(Histogram { bounds, counts, sum }))]
 }
 
-/// The bytes of requests and connections are not counted separately, so connections count only without requests.
+/// Nothing for an edge without connections.
 fn tcp(traffic: &Traffic, count: u64) -> Vec<(Labels, Sample)> {
-    if traffic.connections == 0 || requests(traffic) > 0 {
+    if traffic.connections == 0 && traffic.open_connections == 0 {
         return Vec::new();
     }
     let labels = vec![(istio_labels::PROTOCOL, "tcp".to_owned()), (istio_labels::RESPONSE_FLAGS, "-".to_owned())];
@@ -126,10 +126,12 @@ fn labels(edge: &Edge, domain: &TrustDomain) -> Labels {
 }
 
 fn peer_labels(labels: &mut Labels, names: [&'static str; 8], peer: &TrafficPeer, domain: &TrustDomain) {
-    let TrafficPeer { namespace, service_account, app, version, workload, .. } = peer;
+    let TrafficPeer { namespace, service_account, app, version, workload, cluster, .. } = peer;
+    let is_known = !service_account.is_empty() || !workload.is_empty();
+    let cluster = if cluster.is_empty() && is_known { domain.as_str() } else { cluster };
     let principal = match service_account.as_str() {
         "" => UNKNOWN.to_owned(),
-        account => format!("spiffe://{domain}/ns/{namespace}/sa/{account}"),
+        account => format!("spiffe://{cluster}/ns/{namespace}/sa/{account}"),
     };
     let revision = if version.is_empty() && !workload.is_empty() { "latest".to_owned() } else { or_unknown(version) };
     let values = [
@@ -140,6 +142,7 @@ fn peer_labels(labels: &mut Labels, names: [&'static str; 8], peer: &TrafficPeer
         or_unknown(version),
         or_unknown(if app.is_empty() { workload } else { app }),
         revision,
+        or_unknown(cluster),
     ];
     labels.extend(names.into_iter().zip(values));
 }

@@ -10,12 +10,12 @@ use std::{
 };
 
 use control::OpenStream;
-use proto::mesh::{ProxyReport, ReportedEdge, TrafficPeer};
-use types::{DurationHistogram, SpiffeId, names::service_of_host};
+use proto::{mesh::{ProxyReport, ReportedEdge, Responses, Traffic, TrafficPeer}, traffic_fields};
+use types::{DurationHistogram, SpiffeId, TrustDomain, names::{service_of_host, workload_name}};
 
 use crate::{
     ObserveState,
-    history::{EdgeKey, History, sum_of_counts},
+    history::{EdgeKey, History, SHORT, sum_of_counts},
     proxies::ProxyKey,
 };
 
@@ -34,12 +34,14 @@ pub(crate) struct ReportingProxy {
     proxy: Option<Arc<config::Proxy>>,
     /// The address from which the proxy connects.
     address: Option<IpAddr>,
+    /// The last time bucket that has its gauges, and whether the current report is the one that they are from.
+    sampled: (u64, bool),
 }
 
 impl ReportingProxy {
     pub(crate) fn new(shared: Arc<ObserveState>, address: Option<IpAddr>) -> Self {
         let stream = shared.reports.lock().new_stream();
-        Self { shared, stream, key: None, proxy: None, address }
+        Self { shared, stream, key: None, proxy: None, address, sampled: (0, false) }
     }
 
     pub(crate) fn receive(&mut self, stream: &OpenStream, mut report: ProxyReport) {
@@ -65,6 +67,16 @@ impl ReportingProxy {
         }
         calls.add_dropped(report.dropped_calls.min(COUNTS_MAX), now);
         drop(calls);
+        // A bucket is the sum of all proxies, so each may add its gauges only once.
+        if !report.continued {
+            self.sampled = (now / SHORT, self.sampled.0 != now / SHORT);
+        }
+        if !self.sampled.1 {
+            for traffic in report.edges.iter_mut().filter_map(|edge| edge.traffic.as_mut()) {
+                traffic_fields!(gauges: &mut traffic).into_iter().for_each(|gauge| *gauge = 0);
+            }
+        }
+        self.shared.record_reported(stream, report.recorded);
         self.shared.add_edges(
             stream.quota_identity(),
             &own_peer(account, report.workload.unwrap_or_default()),
@@ -97,17 +109,50 @@ pub(crate) fn count_edges(
     let host = quota_identity.host().map(|_| quota_identity);
     let now = unix_time();
     for edge in plausible(own, edges) {
-        let Some(mut traffic) = edge.traffic else { continue };
-        for counts in [&mut traffic.durations, &mut traffic.request_sizes, &mut traffic.response_sizes] {
-            counts.truncate(DurationHistogram::MESH.len() + 1);
-        }
-        let peer = truncated(edge.peer.unwrap_or_default());
-        let (source, mut destination) = if edge.inbound { (peer, own.clone()) } else { (own.clone(), peer) };
+        let Some(traffic) = edge.traffic.filter(|traffic| *traffic != Traffic::default()) else { continue };
+        let peer = localized(truncated(edge.peer.unwrap_or_default()), quota_identity.trust_domain());
+        let (mut source, mut destination) = if edge.inbound { (peer, own.clone()) } else { (own.clone(), peer) };
+        // Each run of a job would be a new edge.
+        source.workload = workload_name(&source.workload).to_owned();
         destination.service = truncate(&edge.service);
+        let route = truncate(&edge.route);
+        if !route.is_empty() {
+            destination.workload.clear();
+            destination.service_account.clear();
+        }
         let reporter_host = host.filter(|_| !edge.inbound && rollout_hosts.contains(&destination.service)).cloned();
-        let key = EdgeKey { source, destination, mutual_tls: edge.mutual_tls, inbound: edge.inbound, reporter_host };
-        history.add(quota_identity, key, &traffic, &edge.responses, now);
+        let key = EdgeKey { source, destination, mutual_tls: edge.mutual_tls, inbound: edge.inbound, reporter_host, route };
+        history.add(quota_identity, key, &bounded(traffic, &edge.responses), &edge.responses, now);
     }
+}
+
+/// Limits the keys of the histograms to the valid ones, and adds the statuses.
+fn bounded(mut traffic: Traffic, responses: &[Responses]) -> Traffic {
+    for counts in traffic_fields!(histograms: &mut traffic) {
+        counts.truncate(DurationHistogram::MESH.len() + 1);
+    }
+    let [latencies, ..] = traffic_fields!(maps: &mut traffic).map(std::mem::take);
+    for (micros, count) in latencies.into_iter().filter(|(_, count)| *count > 0) {
+        proto::add_latency(&mut traffic.latencies, micros, count);
+    }
+    for response in responses {
+        let (statuses, status) = if response.grpc && response.code == 200 {
+            // 2 is UNKNOWN.
+            (&mut traffic.grpc_statuses, if response.grpc_status <= 16 { response.grpc_status } else { 2 })
+        } else {
+            (&mut traffic.statuses, response.code.min(599))
+        };
+        *statuses.entry(status.into()).or_default() += response.count;
+    }
+    traffic
+}
+
+/// Without the name of the own cluster.
+pub(crate) fn localized(mut peer: TrafficPeer, own: &TrustDomain) -> TrafficPeer {
+    if peer.cluster == own.as_str() {
+        peer.cluster.clear();
+    }
+    peer
 }
 
 /// Whether this address may be a Prometheus scrape target. Otherwise a workload could make it scrape any host.
@@ -147,11 +192,11 @@ pub(crate) fn own_peer(account: &SpiffeId, workload: TrafficPeer) -> TrafficPeer
     let account = account.account();
     let (namespace, service_account) =
         account.map(|(namespace, account)| (namespace.to_string(), account.to_string())).unwrap_or_default();
-    TrafficPeer { namespace, service_account, service: String::new(), ..truncated(workload) }
+    TrafficPeer { namespace, service_account, service: String::new(), cluster: String::new(), ..truncated(workload) }
 }
 
 pub(crate) fn truncated(traffic_peer: TrafficPeer) -> TrafficPeer {
-    let TrafficPeer { namespace, service_account, app, version, service, workload } = traffic_peer;
+    let TrafficPeer { namespace, service_account, app, version, service, workload, cluster } = traffic_peer;
     TrafficPeer {
         namespace: truncate(&namespace),
         service_account: truncate(&service_account),
@@ -159,6 +204,7 @@ pub(crate) fn truncated(traffic_peer: TrafficPeer) -> TrafficPeer {
         version: truncate(&version),
         service: truncate(&service),
         workload: truncate(&workload),
+        cluster: truncate(&cluster),
     }
 }
 

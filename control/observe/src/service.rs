@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::stream::BoxStream;
 use proto::mesh::{
     CallsResponse, LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
-    ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig,
+    RecordedRequestsRequest, TraceRequest, TraceResponse, ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig,
     TapRequest, TrafficResponse,
     observe_server::{Observe, ObserveServer},
 };
@@ -36,6 +36,17 @@ impl Observe for ObserveService {
     async fn tap(&self, request: Request<TapRequest>) -> Result<Response<Self::TapStream>, Status> {
         let user = control::caller(&request)?;
         requests::tap_as(&self.0, request.into_inner(), Some(user), None).await.map(Response::new)
+    }
+
+    async fn recorded_requests(&self, request: Request<RecordedRequestsRequest>) -> Result<Response<LoggedRequests>, Status> {
+        let user = control::caller(&request)?;
+        let requests = self.0.recorded_requests(request.into_inner(), Some(&user)).await?;
+        Ok(Response::new(LoggedRequests { requests, dropped: 0 }))
+    }
+
+    async fn trace(&self, request: Request<TraceRequest>) -> Result<Response<TraceResponse>, Status> {
+        let user = control::caller(&request)?;
+        Ok(Response::new(TraceResponse { spans: self.0.trace(request.into_inner(), Some(&user)).await? }))
     }
 
     async fn sign_in(&self, request: Request<SignInRequest>) -> Result<Response<SignInResponse>, Status> {
@@ -79,7 +90,7 @@ impl Observe for ObserveService {
 
     async fn proxies(&self, request: Request<ObserveRequest>) -> Result<Response<ProxiesResponse>, Status> {
         let local_only = request.into_inner().local_only;
-        Ok(Response::new(if local_only { self.0.own_proxies() } else { self.all_proxies().await }))
+        Ok(Response::new(if local_only { self.0.own_proxies().await } else { self.all_proxies().await }))
     }
 
     async fn traffic(&self, request: Request<ObserveRequest>) -> Result<Response<TrafficResponse>, Status> {
@@ -97,8 +108,9 @@ impl Observe for ObserveService {
         let ObserveRequest { until, seconds, .. } = request.into_inner();
         let view = self.0.view((u64::try_from(until).unwrap_or_default(), seconds)).await?;
         let services = view.services().into_iter().map(ServiceHealth::state).collect();
+        let incidents = view.diagnosis.incidents.iter().map(Into::into).collect();
         let TrafficResponse { members, seconds, .. } = &view.traffic;
-        Ok(Response::new(ServicesResponse { services, members: members.clone(), seconds: *seconds }))
+        Ok(Response::new(ServicesResponse { services, members: members.clone(), seconds: *seconds, incidents }))
     }
 }
 

@@ -57,6 +57,8 @@ pub(crate) struct AttemptStats {
     pub(crate) endpoint: Option<EndpointId>,
     pub(crate) upstream: Option<SocketAddr>,
     pub(crate) labels: Option<PeerLabelsId>,
+    /// The endpoints of the attempts before the last.
+    pub(crate) retried: Vec<PeerLabelsId>,
     /// From the start of the last attempt to its response's head.
     pub(crate) upstream_time: Option<Duration>,
     /// Only of a request whose trace is sampled.
@@ -136,8 +138,18 @@ impl Exchange {
         failure
     }
 
+    /// Attributes the last attempt to its endpoint, if it got no response.
+    pub(crate) fn label_attempt(&mut self) {
+        if let (Ok(cluster), Some(id), None) = (&self.cluster, self.stats.endpoint, self.stats.labels) {
+            let endpoint = cluster.balancer.endpoints().find(|endpoint| endpoint.id() == id);
+            self.stats.labels = endpoint.map(|endpoint| endpoint.unverified_labels());
+        }
+    }
+
     /// Records the start of an attempt and returns its time, for [`AttemptStats::upstream_time`].
     pub(crate) fn begin_attempt(&mut self, endpoint: EndpointId) -> Instant {
+        self.label_attempt();
+        self.stats.retried.extend(self.stats.labels.take());
         self.stats.attempts += 1;
         self.stats.endpoint = Some(endpoint);
         self.stats.upstream = Some(endpoint.address);

@@ -335,7 +335,7 @@ fn choose_cluster<'a>(
         .map_or(&cluster_entry.cluster, |to| to.cluster(&cluster_entry.cluster));
     let cluster = snapshot.clusters.get(name).cloned().ok_or(forward.cluster_not_found_status);
     let service = cluster.as_ref().map(|cluster| cluster.labels).unwrap_or_default();
-    report.routed(&route.name, name, service);
+    report.routed(route, name, service);
     Some(Destination { forward, cluster_entry, cluster })
 }
 
@@ -445,6 +445,7 @@ async fn forward(
     let started = Instant::now();
     let outcome = layers::stack().handle(&mut exchange).await;
     let is_sent = exchange.stats.attempts > 0;
+    exchange.label_attempt();
     report.attempted(exchange.stats);
     let client_error = exchange.body_stats.as_ref().and_then(|body_stats| body_stats.client_error());
     let mut response = outcome.map_err(|failure| client_error.map_or(failure, Failure::Body))?;

@@ -1,10 +1,10 @@
 //! Records a request in metrics, logs and traces, when it has completed.
 
-use std::{sync::Arc, time::Instant};
+use std::{net::SocketAddr, sync::Arc, time::{Instant, SystemTime}};
 
-use http::{Extensions, HeaderMap, Method, Request, StatusCode, Uri, Version, header, request::Parts};
+use http::{Extensions, HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, Version, header, request::Parts};
 use types::rate::ApiCall;
-use xds::{AuditedRules, DryRun, HttpRecord, Record, RequestView, ResponseFlags, is_grpc};
+use xds::{AuditedRules, DryRun, HttpRecord, Record, RequestView, ResponseFlags, Route, is_grpc};
 
 use super::{
     connection::HttpConnection,
@@ -16,10 +16,13 @@ use super::{
 use crate::{
     body::{BodyStats, GrpcMessages},
     telemetry::{
-        Call, ClientSpans, OpenCall, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId, Telemetry, Trace,
+        ActiveRequest, Call, ClientSpans, OpenCall, OpenId, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, StreamKey, TagsId, Telemetry, Trace,
         trace_of,
     },
 };
+
+/// The gRPC status of an unknown method.
+const UNIMPLEMENTED: u32 = 12;
 
 /// Collects the data of a request and records it when dropped, so that a request whose client disconnects is recorded
 /// too.
@@ -46,6 +49,22 @@ pub(crate) struct Report {
     /// Only for a gRPC call of an API client, whose status comes at the end of the response.
     api_call: Option<Box<ApiCall>>,
     call: Option<OpenCall>,
+    /// Set once it has a destination.
+    open: Option<OpenId>,
+    summary: Summary,
+}
+
+/// What the flight recorder needs of a request. Unlike a [`Record`], it allocates nothing.
+#[derive(Default)]
+struct Summary {
+    method: Method,
+    uri: Uri,
+    version: Version,
+    request_id: Option<HeaderValue>,
+    route: Option<Arc<str>>,
+    upstream: Option<SocketAddr>,
+    attempts: u32,
+    details: Option<String>,
 }
 
 impl Report {
@@ -74,6 +93,8 @@ impl Report {
             sent: None,
             api_call: None,
             call: None,
+            open: None,
+            summary: Summary::default(),
         };
         if connection.config.records_requests() || report.telemetry().records_all() {
             report.record(request.method(), request.uri(), request.version(), request.headers());
@@ -91,7 +112,7 @@ impl Report {
 
     fn record(&mut self, method: &Method, uri: &Uri, version: Version, headers: &HeaderMap) {
         let text = |name| {
-            let value = headers.get(name).map(|value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()));
+            let value = headers.get(name).map(|value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()));
             value.unwrap_or_default().into_owned()
         };
         let http = HttpRecord {
@@ -120,6 +141,9 @@ impl Report {
     /// Records the request after normalization, when it has an ID, and begins or continues its trace.
     pub(crate) fn accepted(&mut self, head: &mut Parts, body_stats: Option<&Arc<BodyStats>>) {
         self.body_stats = body_stats.cloned();
+        let Summary { method, uri, version, request_id, .. } = &mut self.summary;
+        (*method, *uri, *version) = (head.method.clone(), head.uri.clone(), head.version);
+        *request_id = head.headers.get(&X_REQUEST_ID).cloned();
         self.trace = Trace::begin(&self.connection.config, &mut head.headers).map(Box::new);
         if self.trace.is_some() && self.record.is_none() {
             self.record(&head.method, &head.uri, head.version, &head.headers);
@@ -188,13 +212,32 @@ impl Report {
     }
 
     /// Records the route and the cluster.
-    pub(crate) fn routed(&mut self, route: &str, cluster: &str, destination: PeerLabelsId) {
+    pub(crate) fn routed(&mut self, route: &Route, cluster: &str, destination: PeerLabelsId) {
         self.destination = destination;
+        self.summary.route = (!route.label.is_empty()).then(|| route.label.clone());
+        if self.open.is_none() {
+            let active = ActiveRequest::new(self.stream_key(), self.started, self.body_stats.clone());
+            let open = self.telemetry().shard(self.connection.worker).request_began(active);
+            self.open = Some(open);
+        }
         if let Some(record) = &mut self.record {
             cluster.clone_into(&mut record.cluster);
         }
         if let Some(http) = self.http() {
-            route.clone_into(&mut http.route);
+            (*route.name).clone_into(&mut http.route);
+        }
+    }
+
+    fn stream_key(&self) -> StreamKey {
+        let HttpConnection { config, tags, .. } = &*self.connection;
+        StreamKey { direction: config.direction, source: self.source, destination: self.destination, tags: *tags }
+    }
+
+    /// Shows scrapes and reports that the response has begun, and its gRPC messages so far.
+    fn update_active(&self) {
+        if let Some(open) = &self.open {
+            let messages = self.grpc.then(|| self.messages_sent.count());
+            self.telemetry().shard(self.connection.worker).request_responds(open, self.stream_key(), messages);
         }
     }
 
@@ -213,6 +256,10 @@ impl Report {
         self.flags.add(stats.flags);
         self.destination = stats.labels.unwrap_or(self.destination);
         self.sent = stats.spans;
+        (self.summary.upstream, self.summary.attempts) = (stats.upstream, stats.attempts);
+        for destination in stats.retried {
+            self.telemetry().shard(self.connection.worker).retried(StreamKey { destination, ..self.stream_key() });
+        }
         if let Some(record) = &mut self.record {
             (record.upstream, record.attempts) = (stats.upstream, stats.attempts);
         }
@@ -223,6 +270,7 @@ impl Report {
 
     /// Records why the request was rejected.
     pub(crate) fn set_response_code_details(&mut self, details: Option<&str>) {
+        self.summary.details = details.map(str::to_owned);
         if let Some(http) = self.http() {
             http.details = details.map(str::to_owned);
         }
@@ -256,6 +304,7 @@ impl Report {
     pub(crate) fn responded(&mut self, status: StatusCode, headers: &HeaderMap) {
         self.status = status.as_u16();
         self.grpc_status(headers);
+        self.update_active();
         let elapsed = self.started.elapsed();
         if let Some(http) = self.http() {
             (http.response_time, http.response_headers) = (Some(elapsed), headers.clone());
@@ -281,6 +330,7 @@ impl Report {
         self.bytes_sent += data.len() as u64;
         if self.grpc {
             self.messages_sent.read(data);
+            self.update_active();
         }
     }
 
@@ -334,8 +384,20 @@ impl Drop for Report {
             grpc_status: self.grpc_status,
             flags: self.flags,
             tags: self.tags(record.as_ref()),
+            is_denied: self.summary.details.as_deref().is_some_and(proto::is_denial),
+            routes: [0; 2],
         };
-        self.telemetry().request(self.connection.worker, key, &request_stats);
+        let route = self.summary.route.as_deref().unwrap_or_default();
+        // Any client can make up methods, but only those that exist are worth a label.
+        let exists = self.grpc_status.is_some_and(|status| status != UNIMPLEMENTED) && self.summary.attempts > 0;
+        let method = if exists { self.summary.uri.path() } else { "" };
+        let open = self.open.take();
+        if self.telemetry().shard(self.connection.worker).request(open, key, [route, method], &request_stats) {
+            match &record {
+                Some(record) => self.telemetry().record(record),
+                None => self.telemetry().record(&self.finish(self.summarized(), &request_stats)),
+            }
+        }
         if let Some(record) = record {
             self.publish(&record);
         }
@@ -343,6 +405,25 @@ impl Drop for Report {
 }
 
 impl Report {
+    /// A record from the summary.
+    fn summarized(&self) -> Record {
+        let Summary { method, uri, version, request_id, route, upstream, attempts, details } = &self.summary;
+        let http = HttpRecord {
+            method: method.to_string(),
+            path: uri.path().to_owned(),
+            version: *version,
+            grpc: self.grpc,
+            request_id: request_id.as_ref().and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned(),
+            route: route.as_deref().unwrap_or_default().to_owned(),
+            details: details.clone(),
+            ..HttpRecord::default()
+        };
+        let HttpConnection { config, downstream, .. } = &*self.connection;
+        let begun = Record::begin(config.direction, downstream.info.clone(), Some(http));
+        let started = SystemTime::now() - self.started.elapsed();
+        Record { started, upstream: *upstream, attempts: *attempts, ..begun }
+    }
+
     fn request_stats(&self) -> RequestStats {
         RequestStats {
             duration: self.started.elapsed(),

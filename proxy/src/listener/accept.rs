@@ -31,7 +31,7 @@ use super::{
     proxy_protocol,
     serve::ActiveConnection,
 };
-use crate::{
+use crate::{telemetry::peer_metadata, 
     capture::{CaptureState, redirected_from},
     downstream::Downstream,
     reauthentication::{self, BindingGuard, ChannelBinding, PeerCertificate},
@@ -158,7 +158,7 @@ impl AcceptLoop {
         {
             let rejection = CloseReason::PlainText(address.ip().to_canonical());
             let client = self.downstream((address, local), &Io::Plain(stream), None, None);
-            self.rejections.report(&self.shared, config, &client, rejection.to_string());
+            self.rejections.report(&self.shared, self.worker, config, &client, rejection.to_string());
             return Err(rejection);
         }
         let chain = chain.ok_or(CloseReason::NoChain)?.clone();
@@ -168,7 +168,7 @@ impl AcceptLoop {
             .and_then(|captured| Some(captured.destination(&self.shared, captured.original_dst(&stream)?)));
         // Boxed, so that the future of every connection does not grow by the handshake.
         let secured = Box::pin(self.secure(&generation, &chain, stream)).await?;
-        let Some(SecuredConnection { io, identity, certificate, binding, server_name }) = secured else {
+        let Some(SecuredConnection { io, identity, certificate, binding, server_name, metadata }) = secured else {
             return Ok(());
         };
         if self.removed.is_cancelled() {
@@ -183,6 +183,7 @@ impl AcceptLoop {
         }
         let mut downstream =
             Downstream { destination, ..self.downstream((address, local), &io, identity.as_ref(), server_name) };
+        downstream.labels = downstream.labels_of(metadata, &self.shared.telemetry);
         self.set_client_principals(&chain, &io, &mut downstream.info);
         let drain = self.closed.child_token();
         let http_drain = drain.child_token();
@@ -302,12 +303,13 @@ impl AcceptLoop {
                 certificate: None,
                 binding: None,
                 server_name: None,
+                metadata: None,
             }));
         };
         let ProxyShared { credentials, bindings, limits, .. } = &*self.shared;
         let server = generation.tls.get(context).ok_or(CloseReason::NoChain)?;
         let handshake = timeout(limits.tls_handshake_timeout, server.accept(stream)).await;
-        let stream = handshake.map_err(|_| CloseReason::TlsTimeout)??;
+        let mut stream = handshake.map_err(|_| CloseReason::TlsTimeout)??;
         let (_, session) = stream.get_ref();
         // Certificates of other CAs prove no identity in the mesh.
         let is_in_mesh = context.peers().is_some();
@@ -325,8 +327,14 @@ impl AcceptLoop {
         let certificate = verified.and_then(|chain| PeerCertificate::new(chain, is_in_mesh.then_some(credentials)));
         let binding = identity.clone().and_then(|identity| Some(bindings.add(ChannelBinding::of(session)?, identity)));
         let server_name = session.server_name().map(Into::into);
+        let metadata = if is_in_mesh && session.alpn_protocol() == Some(peer_metadata::ALPN) {
+            let received = timeout(limits.tls_handshake_timeout, peer_metadata::receive(&mut stream)).await;
+            received.map_err(|_| CloseReason::TlsTimeout)??
+        } else {
+            None
+        };
         let io = Io::Tls(Box::new(Revocable::new(stream.into(), None)));
-        Ok(Some(SecuredConnection { io, identity, certificate, binding, server_name }))
+        Ok(Some(SecuredConnection { io, identity, certificate, binding, server_name, metadata }))
     }
 
     /// Lets policies match the client certificate that a gateway has verified. An ID of the mesh's own trust domain counts only
@@ -377,6 +385,8 @@ struct SecuredConnection<'a> {
     binding: Option<BindingGuard<'a>>,
     /// The client's SNI.
     server_name: Option<Arc<str>>,
+    /// The peer metadata of a client that sends no HTTP.
+    metadata: Option<::http::HeaderValue>,
 }
 
 /// Whether a gateway's chain verifies the certificates of clients outside the mesh.

@@ -1,4 +1,4 @@
-//! Shows rejected connections in `meshstore mesh tap`. Their callers see only a closed connection.
+//! Counts rejected connections, and shows them in `meshstore mesh tap`. Their callers see only a closed connection.
 
 use std::{
     net::IpAddr,
@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use types::RateLimiter;
 use xds::{ListenerConfig, Record, ResponseFlags};
 
-use crate::{downstream::Downstream, worker::ProxyShared};
+use crate::{downstream::Downstream, telemetry::{TagsId, TcpKey}, worker::ProxyShared};
 
 /// Rejections of one address that are shown within [`PERIOD`], for each listener and worker.
 const SHOWN_MAX: u64 = 5;
@@ -26,20 +26,36 @@ impl Default for RejectionReporter {
 }
 
 impl RejectionReporter {
-    pub(super) fn report(&self, shared: &ProxyShared, config: &ListenerConfig, client: &Downstream, reason: String) {
+    pub(super) fn report(
+        &self,
+        shared: &ProxyShared,
+        worker: usize,
+        config: &ListenerConfig,
+        client: &Downstream,
+        reason: String,
+    ) {
         let telemetry = &shared.telemetry;
-        if !telemetry.records_all() || self.0.lock().take(&client.info.peer_address.ip(), 1, Instant::now()).is_err() {
-            return;
-        }
         let snapshot = shared.snapshot.load();
         let cluster = config.workload_cluster().and_then(|name| snapshot.clusters.get(name));
-        let service = cluster.map(|cluster| cluster.labels).unwrap_or_default();
-        let (source, destination) = telemetry.source_and_destination(config.direction, client.labels, service);
-        let begun = Record::begin(config.direction, client.info.clone(), None);
+        let destination = cluster.map(|cluster| cluster.labels).unwrap_or_default();
         // The flag is Envoy's for a connection without a filter chain. A tap counts only flagged connections as failed.
-        telemetry.log(
-            &Record { source, destination, flags: ResponseFlags::NO_ROUTE, rejection: Some(reason), ..begun },
-            &[],
-        );
+        let flags = ResponseFlags::NO_ROUTE;
+        let direction = config.direction;
+        let key = TcpKey { direction, source: client.labels, destination, flags, tags: TagsId::default(), is_denied: true };
+        let is_recorded = telemetry.shard(worker).tcp_denied(key);
+        let is_shown =
+            telemetry.records_all() && self.0.lock().take(&client.info.peer_address.ip(), 1, Instant::now()).is_ok();
+        if !is_recorded && !is_shown {
+            return;
+        }
+        let (source, destination) = telemetry.source_and_destination(direction, client.labels, destination);
+        let begun = Record::begin(direction, client.info.clone(), None);
+        let record = Record { source, destination, flags, rejection: Some(reason), ..begun };
+        if is_recorded {
+            telemetry.record(&record);
+        }
+        if is_shown {
+            telemetry.log(&record, &[]);
+        }
     }
 }

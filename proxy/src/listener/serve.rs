@@ -321,7 +321,7 @@ impl ActiveConnection<'_> {
             if !is_admitted {
                 let reason = limited.map(|denial| denial.details()).or_else(|| filter_state.denial());
                 let reason = reason.unwrap_or_else(|| "ext_authz_denied".to_owned());
-                rejections.report(shared, self.config(), &self.downstream, reason);
+                rejections.report(shared, *worker, self.config(), &self.downstream, reason);
                 return Err(CloseReason::Denied);
             }
         }

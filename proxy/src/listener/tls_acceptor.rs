@@ -21,13 +21,13 @@ use tokio_rustls::{
 use xds::{ClientCertificate, ClientValidation, DownstreamTls, EdgeTls, SecretContent};
 
 use super::current_secret::CurrentSecret;
-use crate::{reauthentication, worker::ProxyShared};
+use crate::{reauthentication, telemetry::peer_metadata, worker::ProxyShared};
 
 /// The server side of one TLS context.
 pub(super) struct TlsServer {
     config: Arc<ServerConfig>,
-    /// Only with the mesh's mTLS.
-    reauthentication: Option<Arc<ServerConfig>>,
+    /// Only with the mesh's mTLS: one for each protocol between our proxies, by precedence.
+    internal: Vec<Arc<ServerConfig>>,
     /// Only if it validates the certificates of clients outside the mesh.
     clients: Option<Arc<EdgeClientVerifier>>,
 }
@@ -47,21 +47,22 @@ impl TlsServer {
                 };
                 let auth = if *require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
                 let alpn: Vec<&[u8]> = alpn.iter().map(Vec::as_slice).collect();
-                let reauthentication = Some(config(ClientAuth::Required, &[reauthentication::ALPN]));
-                Self { config: config(auth, &alpn), reauthentication, clients }
+                let internal = [reauthentication::ALPN, peer_metadata::ALPN].map(|one| config(ClientAuth::Required, &[one]));
+                Self { config: config(auth, &alpn), internal: internal.into(), clients }
             }
             DownstreamTls::Edge(edge) => {
-                Self { config: Arc::new(edge_config(edge, clients.clone(), shared)), reauthentication: None, clients }
+                Self { config: Arc::new(edge_config(edge, clients.clone(), shared)), internal: Vec::new(), clients }
             }
         }
     }
 
-    /// Performs the handshake. Reauthentication has a configuration of its own: a server with any ALPN protocol rejects the clients that offer only others.
+    /// Performs the handshake. Internal protocols have configurations of their own: a server with any ALPN protocol rejects the clients that offer only others.
     pub(super) async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         let start = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
-        let is_offered =
-            start.client_hello().alpn().is_some_and(|mut all| all.any(|one| one == reauthentication::ALPN));
-        let config = self.reauthentication.as_ref().filter(|_| is_offered).unwrap_or(&self.config);
+        let is_offered = |config: &&Arc<ServerConfig>| {
+            start.client_hello().alpn().is_some_and(|mut all| all.any(|one| one == config.alpn_protocols[0]))
+        };
+        let config = self.internal.iter().find(is_offered).unwrap_or(&self.config);
         start.into_stream(config.clone()).await
     }
 

@@ -4,7 +4,6 @@
 //! - A reset of one side resets the other. So does a policy or a revocation that terminates the connection.
 //! - A connection without traffic for the idle timeout is closed.
 
-mod byte_counters;
 mod relayed;
 mod report;
 pub(crate) mod request_line;
@@ -21,12 +20,10 @@ use self::{relayed::RelayedStream, report::Report};
 use crate::{
     downstream::{Downstream, Instance},
     resolve::{HostFailure, is_own},
-    telemetry::PeerLabelsId,
+    telemetry::{ByteCounters, PeerLabelsId},
     upstream::{Cluster, ConnectFailure, InFlightGuard, Permit, Resource},
     worker::ProxyShared,
 };
-
-pub(crate) use self::byte_counters::ByteCounters;
 
 /// Addresses of a DNS name, or workloads of a service, that one connection tries.
 const ADDRESSES_TRIED_MAX: usize = 4;

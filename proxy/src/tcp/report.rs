@@ -2,15 +2,16 @@
 
 use std::{
     net::SocketAddr,
+    sync::Arc,
     time::{Instant, SystemTime},
 };
 
 use xds::{Record, ResponseFlags, TcpConfig};
 
-use super::{Attempt, byte_counters::ByteCounters};
+use super::Attempt;
 use crate::{
     downstream::Downstream,
-    telemetry::{Call, OpenCall, PeerLabelsId, TagsId, TcpKey},
+    telemetry::{ByteCounters, Call, OpenCall, OpenId, PeerLabelsId, TagsId, TcpKey},
     worker::ProxyShared,
 };
 
@@ -24,8 +25,8 @@ pub(super) struct Report<'a> {
     started: (SystemTime, Instant),
     key: TcpKey,
     upstream: Option<SocketAddr>,
-    pub(super) counters: ByteCounters,
-    is_open: bool,
+    pub(super) counters: Arc<ByteCounters>,
+    open: Option<OpenId>,
     call: Option<OpenCall>,
 }
 
@@ -45,6 +46,7 @@ impl<'a> Report<'a> {
             destination,
             flags: ResponseFlags::default(),
             tags: TagsId::default(),
+            is_denied: false,
         };
         let started = (SystemTime::now(), Instant::now());
         Self {
@@ -56,8 +58,8 @@ impl<'a> Report<'a> {
             started,
             key,
             upstream: None,
-            counters: ByteCounters::default(),
-            is_open: false,
+            counters: Arc::default(),
+            open: None,
             call: None,
         }
     }
@@ -75,12 +77,11 @@ impl<'a> Report<'a> {
                 tracing::debug!(cluster = self.cluster, %peer, ?destination, %error, "connection not forwarded");
             }
         }
-        self.is_open = true;
         let telemetry = &self.shared.telemetry;
         if let Some(overrides) = &self.config.metrics {
             self.key.tags = telemetry.tags(overrides, Some(&self.record()));
         }
-        telemetry.tcp_opened(self.worker, self.key);
+        self.open = Some(telemetry.shard(self.worker).tcp_opened(self.key, self.counters.clone()));
         self.call = telemetry.calls[self.worker].begin(Call {
             direction: self.config.direction,
             info: &self.downstream.info,
@@ -115,9 +116,8 @@ impl Drop for Report<'_> {
     fn drop(&mut self) {
         let telemetry = &self.shared.telemetry;
         telemetry.calls[self.worker].end(&mut self.call);
-        if self.is_open {
-            let (received, sent) = self.counters.bytes();
-            telemetry.tcp_closed(self.worker, self.key, received, sent);
+        if self.open.take().is_some_and(|open| telemetry.shard(self.worker).tcp_closed(open)) {
+            telemetry.record(&self.record());
         }
         if !self.config.logs.is_empty() || telemetry.records_all() {
             telemetry.log(&self.record(), &self.config.logs);

@@ -1,43 +1,54 @@
 //! The traffic between this proxy's workload and others, for reports.
 //!
-//! - It is read from the counters of the metrics, so that requests cost nothing more.
+//! - It is read from the counters of the metrics, so that requests cost little more.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use proto::mesh::{ReportedEdge, Responses, Traffic, TrafficPeer};
-use xds::{Direction, PeerLabels, ResponseFlags};
+use xds::{Direction, PeerLabels};
 
-use super::{PeerLabelsId, Telemetry, metrics::RequestProtocol};
+use super::{PeerLabelsId, Telemetry};
 
-/// The direction, source and destination of an edge, by the IDs of their labels.
-type EdgeKey = (Direction, PeerLabelsId, PeerLabelsId);
-/// The properties by which the responses of an edge are distinguished.
-type ResponseKey = (RequestProtocol, u16, Option<u32>, ResponseFlags);
+/// An edge, by the IDs of its labels.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct EdgeKey {
+    pub(super) direction: Direction,
+    pub(super) source: PeerLabelsId,
+    pub(super) destination: PeerLabelsId,
+    /// A route, or a gRPC method.
+    pub(super) route: Option<Arc<str>>,
+}
 
-/// The counts of each edge when it was last reported.
+impl EdgeKey {
+    pub(super) fn new(direction: Direction, source: PeerLabelsId, destination: PeerLabelsId) -> Self {
+        Self { direction, source, destination, route: None }
+    }
+}
+
+/// The edges of one report.
 #[derive(Default)]
-pub(super) struct LastReported(HashMap<EdgeKey, Totals>);
+pub(super) struct Edges(HashMap<EdgeKey, (Traffic, Vec<Responses>)>);
 
-/// The cumulative counters of one edge.
-#[derive(Clone, Default, PartialEq)]
-struct Totals {
-    traffic: Traffic,
-    responses: HashMap<ResponseKey, u64>,
+impl Edges {
+    pub(super) fn traffic(&mut self, key: EdgeKey) -> &mut Traffic {
+        &mut self.0.entry(key).or_default().0
+    }
+
+    pub(super) fn add(&mut self, key: EdgeKey, traffic: &Traffic, responses: Responses) {
+        let edge = self.0.entry(key).or_default();
+        edge.0.add(traffic);
+        edge.1.push(responses);
+    }
 }
 
 impl Telemetry {
-    /// The edges with traffic since the last call.
+    /// The edges with traffic since the last call, or with something open.
     pub(crate) fn traffic_since_last(&self) -> Vec<ReportedEdge> {
-        let totals = self.edge_totals();
-        let mut last = self.last_reported.lock();
-        let changed = totals.iter().filter(|(edge_key, now)| last.0.get(edge_key) != Some(now));
-        let edges = changed.map(|(edge_key, now)| match last.0.get(edge_key) {
-            Some(before) => self.edge(*edge_key, now.since(before)),
-            None => self.edge(*edge_key, now.clone()),
-        });
-        let edges = edges.collect();
-        last.0 = totals;
-        edges
+        let mut edges = Edges::default();
+        for shard in &self.shards {
+            shard.lock().report(&mut edges, Instant::now());
+        }
+        edges.0.into_iter().map(|(key, (traffic, responses))| self.edge(&key, traffic, responses)).collect()
     }
 
     /// The names of the proxy's own workload.
@@ -50,90 +61,20 @@ impl Telemetry {
         })
     }
 
-    fn edge_totals(&self) -> HashMap<EdgeKey, Totals> {
-        let mut totals = HashMap::<EdgeKey, Totals>::new();
-        for shard in &self.shards {
-            let shard = shard.lock();
-            for (key, counts) in shard.requests() {
-                let Totals { traffic, responses } =
-                    totals.entry((key.direction, key.source, key.destination)).or_default();
-                *traffic.class_mut(key.status.into(), key.grpc_status, &key.flags.text()) += counts.duration.count();
-                let response = (key.protocol, key.status, key.grpc_status, key.flags);
-                *responses.entry(response).or_default() += counts.duration.count();
-                counts.duration.add_to(&mut traffic.durations);
-                traffic.duration_micros += counts.duration.total_micros();
-                counts.received.add_to(&mut traffic.request_sizes);
-                counts.sent.add_to(&mut traffic.response_sizes);
-                traffic.request_bytes += counts.received.total();
-                traffic.response_bytes += counts.sent.total();
-            }
-            for (key, counts) in shard.connections() {
-                let Totals { traffic, .. } = totals.entry((key.direction, key.source, key.destination)).or_default();
-                traffic.connections += counts.opened;
-                traffic.closed_connections += counts.closed;
-                traffic.request_bytes += counts.received;
-                traffic.response_bytes += counts.sent;
-            }
-        }
-        totals
-    }
-
-    fn edge(&self, (direction, source, destination): EdgeKey, totals: Totals) -> ReportedEdge {
-        let source = self.peer(source);
-        let destination = self.peer(destination);
-        let inbound = direction == Direction::Inbound;
-        let peer = if inbound { source } else { destination.clone() };
+    fn edge(&self, key: &EdgeKey, traffic: Traffic, responses: Vec<Responses>) -> ReportedEdge {
+        let destination = self.peer(key.destination);
+        let inbound = key.direction == Direction::Inbound;
+        let peer = if inbound { self.peer(key.source) } else { destination.clone() };
         ReportedEdge {
             inbound,
             service: destination.service.host.clone(),
             mutual_tls: peer.mutual_tls,
             peer: Some(traffic_peer(&peer)),
-            traffic: Some(totals.traffic),
-            responses: totals.responses.into_iter().map(responses).collect(),
+            traffic: Some(traffic),
+            responses,
+            route: key.route.as_deref().unwrap_or_default().to_owned(),
         }
     }
-}
-
-fn responses(((protocol, status, grpc_status, flags), count): (ResponseKey, u64)) -> Responses {
-    Responses {
-        code: status.into(),
-        grpc: protocol == RequestProtocol::Grpc,
-        grpc_status: grpc_status.unwrap_or_default(),
-        flags: flags.text(),
-        count,
-    }
-}
-
-impl Totals {
-    /// The delta since `before`.
-    fn since(&self, before: &Self) -> Self {
-        let now = &self.traffic;
-        let old = &before.traffic;
-        let traffic = Traffic {
-            succeeded: now.succeeded - old.succeeded,
-            client_errors: now.client_errors - old.client_errors,
-            server_errors: now.server_errors - old.server_errors,
-            no_response: now.no_response - old.no_response,
-            durations: delta(&now.durations, &old.durations),
-            duration_micros: now.duration_micros - old.duration_micros,
-            request_bytes: now.request_bytes - old.request_bytes,
-            response_bytes: now.response_bytes - old.response_bytes,
-            connections: now.connections - old.connections,
-            closed_connections: now.closed_connections - old.closed_connections,
-            request_sizes: delta(&now.request_sizes, &old.request_sizes),
-            response_sizes: delta(&now.response_sizes, &old.response_sizes),
-        };
-        let more = |(key, count): (&ResponseKey, &u64)| {
-            let more = count - before.responses.get(key).copied().unwrap_or_default();
-            (more > 0).then_some((*key, more))
-        };
-        Self { traffic, responses: self.responses.iter().filter_map(more).collect() }
-    }
-}
-
-fn delta(now: &[u64], before: &[u64]) -> Vec<u64> {
-    let before = before.iter().copied().chain(std::iter::repeat(0));
-    now.iter().zip(before).map(|(now, before)| now - before).collect()
 }
 
 /// The names of a workload. The service account is that of its certificate.
@@ -144,10 +85,11 @@ pub(super) fn traffic_peer(labels: &PeerLabels) -> TrafficPeer {
     TrafficPeer {
         namespace: account.map_or_else(|| workload.namespace.clone(), |(namespace, _)| namespace.to_string()),
         service_account: account.map(|(_, account)| account.to_string()).unwrap_or_default(),
-        app: if workload.app.is_empty() { workload.name.clone() } else { workload.app.clone() },
+        app: if workload.app.is_empty() { workload.workload_name().to_owned() } else { workload.app.clone() },
         version: workload.version.clone(),
         service: String::new(),
         workload: workload.name.clone(),
+        cluster: labels.cluster().to_owned(),
     }
 }
 
@@ -155,10 +97,10 @@ pub(super) fn traffic_peer(labels: &PeerLabels) -> TrafficPeer {
 mod tests {
     use std::time::Duration;
 
-    use xds::{Service, Workload};
+    use xds::{ResponseFlags, Service, Workload};
 
     use super::*;
-    use crate::telemetry::{LocalWorkload, RequestKey, RequestStats, TagsId, TcpKey};
+    use crate::telemetry::{LocalWorkload, RequestKey, RequestProtocol, RequestStats, TagsId, TcpKey};
     use agent::Config;
 
     fn orders() -> PeerLabels {
@@ -183,10 +125,11 @@ mod tests {
                 status,
                 grpc_status,
                 flags: ResponseFlags::default(),
-                tags: TagsId::default(),
+                tags: TagsId::default(), is_denied: false, routes: [0; 2],
             };
             let duration = Duration::from_millis(3);
-            telemetry.request(0, key, &RequestStats { duration, received: 10, sent: 20, ..RequestStats::default() });
+            let stats = RequestStats { duration, received: 10, sent: 20, ..RequestStats::default() };
+            telemetry.shard(0).request(None, key, ["", ""], &stats);
         };
         for (status, grpc_status) in [(200, None), (404, None), (503, None), (0, None), (200, Some(13)), (200, Some(0))]
         {
@@ -217,19 +160,19 @@ mod tests {
     }
 
     #[test]
-    fn connections_are_reported_when_they_open_and_when_they_close() {
+    fn connections_are_reported_until_they_close() {
         let telemetry = Telemetry::new(LocalWorkload::default(), &Config::default()).expect("there is no log");
         let destination = telemetry.peer_labels(orders());
         let direction = Direction::Outbound;
         let source = PeerLabelsId::UNKNOWN;
-        let key = TcpKey { direction, source, destination, flags: ResponseFlags::default(), tags: TagsId::default() };
+        let key = TcpKey { direction, source, destination, flags: ResponseFlags::default(), tags: TagsId::default(), is_denied: false };
         let reported = || {
             let traffic = telemetry.traffic_since_last().pop()?.traffic?;
-            Some((traffic.connections, traffic.closed_connections))
+            Some((traffic.connections, traffic.open_connections, traffic.closed_connections))
         };
-        telemetry.tcp_opened(0, key);
-        assert_eq!(reported(), Some((1, 0)));
-        telemetry.tcp_closed(0, key, 1, 2);
-        assert_eq!((reported(), reported()), (Some((0, 1)), None));
+        let open = telemetry.shard(0).tcp_opened(key, Arc::default());
+        assert_eq!((reported(), reported()), (Some((1, 1, 0)), Some((0, 1, 0))));
+        telemetry.shard(0).tcp_closed(open);
+        assert_eq!((reported(), reported()), (Some((0, 0, 1)), None));
     }
 }

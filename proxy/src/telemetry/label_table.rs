@@ -1,34 +1,34 @@
 //! Interns label sets as IDs.
 
-use std::{collections::HashMap, hash::Hash, sync::Arc};
+use std::{borrow::Borrow, collections::HashMap, hash::Hash, sync::Arc};
 
 /// Label sets with their IDs. Equal ones share an ID.
-pub(super) struct LabelTable<T> {
+pub(super) struct LabelTable<T: ?Sized> {
     ids: HashMap<Arc<T>, u32>,
     all: Vec<Arc<T>>,
     max: usize,
 }
 
-impl<T: Eq + Hash> LabelTable<T> {
+impl<T: Eq + Hash + ?Sized> LabelTable<T> {
     /// A table with a first set, whose ID is 0.
-    pub(super) fn new(first: T, max: usize) -> Self {
-        let first = Arc::new(first);
+    pub(super) fn new(first: impl Into<Arc<T>>, max: usize) -> Self {
+        let first = first.into();
         Self { ids: HashMap::from([(first.clone(), 0)]), all: vec![first], max }
     }
 
     /// `None` if the table is full.
-    pub(super) fn intern(&mut self, labels: T) -> Option<u32> {
+    pub(super) fn intern(&mut self, labels: impl Borrow<T> + Into<Arc<T>>) -> Option<u32> {
         let has_capacity = self.all.len() < self.max;
-        self.ids.get(&labels).copied().or_else(|| has_capacity.then(|| self.intern_unbounded(labels)))
+        self.ids.get::<T>(labels.borrow()).copied().or_else(|| has_capacity.then(|| self.intern_unbounded(labels)))
     }
 
     /// For the few sets that must have an ID.
-    pub(super) fn intern_unbounded(&mut self, labels: T) -> u32 {
+    pub(super) fn intern_unbounded(&mut self, labels: impl Into<Arc<T>>) -> u32 {
+        let labels = labels.into();
         if let Some(id) = self.ids.get(&labels) {
             return *id;
         }
         let id = u32::try_from(self.all.len()).unwrap_or(u32::MAX);
-        let labels = Arc::new(labels);
         self.all.push(labels.clone());
         self.ids.insert(labels, id);
         id

@@ -8,9 +8,10 @@
 //! - Each worker counts in a shard of its own. A scrape merges the shards. Only the worker and the scrape lock a shard.
 //! - Label cardinality is bounded. Beyond the bound, the labels are `unknown`.
 //! - Logging a request or sending a span never waits. If a queue is full, the line or span is dropped and counted.
-//! - A request that is neither logged nor tapped nor traced is only counted.
+//! - A request that is neither logged nor tapped nor traced is only counted, unless it has failed or is the slowest of its kind.
 
 mod access_log;
+mod byte_counters;
 mod calls;
 mod dns_failures;
 mod edges;
@@ -34,7 +35,7 @@ use std::{
 
 use agent::{Config, Problems};
 use http::HeaderValue;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
 use proto::{
     mesh::{LoggedRequest, ReportedCall},
@@ -45,13 +46,14 @@ use tokio::sync::Notify;
 use xds::{LogConfig, LogSink, PeerLabels, Record, SpanTarget, Workload};
 
 use self::{
-    access_log::LogFiles, dns_failures::DnsFailures, edges::LastReported, export_queue::ExportQueue,
+    access_log::LogFiles, dns_failures::DnsFailures, export_queue::ExportQueue,
     label_table::LabelTable, metrics::Shard, tags::Tags, taps::Taps,
 };
 
+pub(crate) use byte_counters::ByteCounters;
 pub(crate) use calls::{Call, CallTable, OpenCall};
 pub(crate) use dns_failures::DnsFailure;
-pub(crate) use metrics::{Gauges, RequestKey, RequestProtocol, RequestStats, TcpKey};
+pub(crate) use metrics::{ActiveRequest, Gauges, OpenId, RequestKey, RequestProtocol, RequestStats, StreamKey, TcpKey};
 pub(crate) use peer_labels::{LocalWorkload, PeerLabelsId};
 pub(crate) use tags::TagsId;
 pub(crate) use trace::{ClientSpans, Trace, trace_of};
@@ -74,7 +76,8 @@ pub(crate) struct Telemetry {
     spans: ExportQueue<(Arc<SpanTarget>, Span)>,
 
     pub(crate) dns_failures: DnsFailures,
-    last_reported: Mutex<LastReported>,
+    /// For the flight recorder, until the next report.
+    recorded: Mutex<Vec<LoggedRequest>>,
     pub(crate) problems: Problems,
     pub(crate) gauges: Arc<Gauges>,
     /// The state of its tasks is a part of the metrics, of readiness and of the reports.
@@ -98,7 +101,7 @@ impl Telemetry {
             log_entries: ExportQueue::new(limits.logged_requests_queue, LoggedRequest::encoded_len),
             spans: ExportQueue::new(limits.spans_queue, |(_, span)| span.encoded_len()),
             dns_failures: DnsFailures::default(),
-            last_reported: Mutex::default(),
+            recorded: Mutex::default(),
             problems: Problems::default(),
             gauges: Arc::default(),
             supervisor: config.supervisor.clone(),
@@ -124,9 +127,9 @@ impl Telemetry {
         Some(self.peer_labels(labels))
     }
 
-    /// Counts a request.
-    pub(crate) fn request(&self, worker: usize, key: RequestKey, request_stats: &RequestStats) {
-        self.shards[worker].lock().request(key, request_stats);
+    /// The counts of a worker.
+    pub(crate) fn shard(&self, worker: usize) -> MutexGuard<'_, Shard> {
+        self.shards[worker].lock()
     }
 
     /// The distinct calls since the last report, and the number of calls that were not recorded.
@@ -134,20 +137,6 @@ impl Telemetry {
         let mut calls = Vec::new();
         let dropped = self.calls.iter().map(|table| table.report(&mut calls)).sum();
         (calls, dropped)
-    }
-
-    /// Counts an opened TCP connection.
-    pub(crate) fn tcp_opened(&self, worker: usize, key: TcpKey) {
-        self.shards[worker].lock().tcp(key, |counts| counts.opened += 1);
-    }
-
-    /// Counts a closed TCP connection, and the bytes from its client and its endpoint.
-    pub(crate) fn tcp_closed(&self, worker: usize, key: TcpKey, received: u64, sent: u64) {
-        self.shards[worker].lock().tcp(key, |counts| {
-            counts.closed += 1;
-            counts.received += received;
-            counts.sent += sent;
-        });
     }
 
     /// Whether requests are recorded although their listener has no log.

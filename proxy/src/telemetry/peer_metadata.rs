@@ -3,11 +3,16 @@
 //!
 //! - A proxy sends the header only by mutual TLS, and removes it before the workload sees the request.
 //! - The namespace is taken from the caller's certificate, not from the header.
+//! - A connection without HTTP begins with the header's value, if both sides have agreed on [`ALPN`]. Unlike Istio's
+//!   `istio-peer-exchange` it goes one way, so no client waits for it.
+
+use std::io;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use prost::Message;
 use proto::google::protobuf::{Struct, Value, value::Kind};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use xds::Workload;
 
 static METADATA: HeaderName = HeaderName::from_static("x-envoy-peer-metadata");
@@ -15,6 +20,27 @@ static METADATA: HeaderName = HeaderName::from_static("x-envoy-peer-metadata");
 static METADATA_ID: HeaderName = HeaderName::from_static("x-envoy-peer-metadata-id");
 /// Longest header that is parsed, bytes.
 const BYTES_MAX: usize = 8 << 10;
+/// The ALPN protocol of a connection that begins with the metadata.
+pub(crate) const ALPN: &[u8] = b"meshstore-peer-metadata/1";
+
+/// Writes the length in two bytes, and the metadata.
+pub(crate) async fn send(stream: &mut (impl AsyncWrite + Unpin), metadata: &HeaderValue) -> io::Result<()> {
+    let metadata = Some(metadata.as_bytes()).filter(|bytes| bytes.len() <= BYTES_MAX).unwrap_or_default();
+    let length = u16::try_from(metadata.len()).unwrap_or_default();
+    stream.write_all(&[&length.to_be_bytes(), metadata].concat()).await?;
+    stream.flush().await
+}
+
+/// Reads what [`send`] has written, and nothing more.
+pub(crate) async fn receive(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<HeaderValue>> {
+    let length = usize::from(stream.read_u16().await?);
+    if length > BYTES_MAX {
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer metadata is too long"));
+    }
+    let mut metadata = vec![0; length];
+    stream.read_exact(&mut metadata).await?;
+    Ok(HeaderValue::from_bytes(&metadata).ok())
+}
 
 /// Removes the header from a request and returns it.
 pub(crate) fn take(headers: &mut HeaderMap) -> Option<HeaderValue> {
@@ -39,8 +65,7 @@ pub(super) fn encode(workload: &Workload) -> Option<HeaderValue> {
         fields: fields(&[
             ("NAME", &workload.name),
             ("NAMESPACE", &workload.namespace),
-            ("WORKLOAD_NAME", &workload.name),
-            ("CLUSTER_ID", &workload.cluster),
+            ("WORKLOAD_NAME", workload.workload_name()),
         ]),
     };
     message.fields.insert("LABELS".to_owned(), Value { kind: Some(Kind::StructValue(Struct { fields: labels })) });
@@ -67,13 +92,23 @@ pub(super) fn decode(metadata: &HeaderValue) -> Option<Workload> {
         namespace: text(&message, &["NAMESPACE"]),
         app: text(&labels, &["service.istio.io/canonical-name", "app"]),
         version: text(&labels, &["service.istio.io/canonical-revision", "version"]),
-        cluster: text(&message, &["CLUSTER_ID"]),
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_connection_continues_after_its_metadata() {
+        let mut sent = Vec::new();
+        send(&mut sent, &HeaderValue::from_static("abc")).await.expect("written");
+        sent.extend(b"ping");
+        let mut stream = &sent[..];
+        assert_eq!(receive(&mut stream).await.expect("read"), Some(HeaderValue::from_static("abc")));
+        assert_eq!(stream, b"ping");
+        assert!(receive(&mut &vec![0xff; 70_000][..]).await.is_err());
+    }
 
     #[test]
     fn a_workload_round_trips() {
@@ -83,7 +118,6 @@ mod tests {
             namespace: text("shop"),
             app: text("web"),
             version: text("v1"),
-            cluster: text(""),
         };
         let header = encode(&workload).expect("text");
         assert_eq!(decode(&header), Some(workload));

@@ -7,7 +7,7 @@ use std::{
 
 use agent::{Config, ServerConnection, ServerConnections, node};
 use futures_util::{Stream, stream};
-use proto::mesh::{LoggedRequest, LoggedRequests, TapConfig, TrafficPeer, observe_client::ObserveClient};
+use proto::mesh::{LoggedRequest, LoggedRequests, ReportedCall, TapConfig, TrafficPeer, observe_client::ObserveClient};
 use tonic::{Request, Status, metadata::MetadataValue};
 use xds::{Direction, HttpRecord, PeerLabels, Record};
 
@@ -15,6 +15,8 @@ use super::{Telemetry, edges::traffic_peer};
 
 /// Backoff after a stream that ended.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Entries for the flight recorder in one report.
+const RECORDED_MAX: usize = 100;
 
 impl Telemetry {
     /// Streams access log entries to the member that the proxy is connected to, and receives its tap configuration.
@@ -48,6 +50,26 @@ impl Telemetry {
             self.taps.set(config);
         }
         Ok(())
+    }
+
+    /// Keeps a request or connection for the flight recorder.
+    pub(crate) fn record(&self, record: &Record) {
+        let mut request = log_entry(record);
+        request.redact();
+        for text in [&mut request.method, &mut request.authority, &mut request.path, &mut request.request_id] {
+            text.truncate(text.floor_char_boundary(ReportedCall::TEXT_BYTES_MAX));
+        }
+        let mut recorded = self.recorded.lock();
+        // Without a member nothing takes them, and the newest matter most.
+        if recorded.len() == RECORDED_MAX {
+            recorded.drain(..RECORDED_MAX / 2);
+        }
+        recorded.push(request);
+    }
+
+    /// The entries for the flight recorder since the last call.
+    pub(crate) fn recorded_since_last(&self) -> Vec<LoggedRequest> {
+        std::mem::take(&mut self.recorded.lock())
     }
 
     /// Queues an access log entry for those backends, and for open taps.
@@ -109,6 +131,7 @@ fn with_http(connection: LoggedRequest, http: &HttpRecord) -> LoggedRequest {
         route: http.route.clone(),
         request_id: http.request_id.clone(),
         trace_id: http.trace_id.clone(),
+        span_id: http.span_id.clone(),
         user_agent: http.user_agent.clone(),
         ..connection
     }

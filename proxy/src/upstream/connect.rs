@@ -24,7 +24,7 @@ use super::{
     pool::HttpVersion,
     proxy_protocol,
 };
-use crate::reauthentication::{self, ChannelBinding, OutboundBinding, PeerCertificate, ROTATION_INTERVAL};
+use crate::{reauthentication::{self, ChannelBinding, OutboundBinding, PeerCertificate, ROTATION_INTERVAL}, telemetry::peer_metadata};
 
 /// If connecting takes longer than this, other requests prefer other endpoints.
 const SLOW_CONNECT: Duration = Duration::from_secs(1);
@@ -145,8 +145,12 @@ impl Endpoint {
         };
         let credentials = &self.connector.credentials;
         let own = credentials.svid();
-        let tls = connector.with_alpn(alpn(connector, http)).connect(name.clone(), tcp).await;
-        let tls = tls.map_err(ConnectFailure::Tls)?;
+        let mut offered = alpn(connector, http);
+        let settings = &self.connector.settings;
+        let is_mesh_tcp = offered.is_empty() && settings.is_proxy && matches!(settings.transport, Transport::Tls(_));
+        let metadata = self.telemetry.own_metadata().filter(|_| is_mesh_tcp);
+        offered.extend(metadata.map(|_| peer_metadata::ALPN.to_vec()));
+        let mut tls = connector.with_alpn(offered).connect(name.clone(), tcp).await.map_err(ConnectFailure::Tls)?;
         if let Transport::Origination(_) = self.connector.settings.transport {
             return Ok(Connected {
                 io: Io::Tls(Box::new(Revocable::new(tls.into(), None))),
@@ -179,6 +183,9 @@ impl Endpoint {
         // The binding watches the CA, which reauthentication can change.
         let revocation =
             if bound.is_some() { credentials.watch_crl(presented) } else { credentials.watch_revocation(presented) };
+        if let Some(metadata) = metadata.filter(|_| tls.get_ref().1.alpn_protocol() == Some(peer_metadata::ALPN)) {
+            peer_metadata::send(&mut tls, metadata).await?;
+        }
         let stream = Revocable::new(tls.into(), revocation);
         let stream = if let Some(bound) = bound {
             let connector = self.connector.clone();

@@ -156,6 +156,16 @@ impl Endpoint {
         })
     }
 
+    /// The same after an attempt without a response, when its identity is not known.
+    pub(crate) fn unverified_labels(&self) -> PeerLabelsId {
+        self.telemetry.peer_labels(PeerLabels {
+            workload: self.workload.clone(),
+            service: self.service.clone(),
+            mutual_tls: matches!(self.connector.settings.transport, xds::Transport::Tls(_)),
+            principal: String::new(),
+        })
+    }
+
     /// Counts one more request or connection, until the guard is dropped.
     pub(crate) fn track_in_flight(self: &Arc<Self>) -> InFlightGuard {
         self.active.fetch_add(1, Relaxed);

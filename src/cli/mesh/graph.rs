@@ -57,6 +57,8 @@ impl GraphArgs {
 struct Row {
     traffic: Traffic,
     seconds: f64,
+    /// Why the last request or connection has failed.
+    reason: String,
 }
 
 impl Row {
@@ -69,13 +71,19 @@ impl Row {
         if self.seconds > 0.0 { count as f64 / self.seconds } else { 0.0 }
     }
 
-    /// The ratio of requests without a response or with a 5xx status, in percent.
+    /// The ratio of requests without a response or with a 5xx status, and of refused connections, in percent.
     fn errors(&self) -> f64 {
         observe::error_percent(&self.traffic).unwrap_or_default()
     }
 
+    /// From the callers and to them, in requests and in TCP connections.
+    fn bytes(&self) -> (u64, u64) {
+        let Traffic { request_bytes, response_bytes, tcp_received_bytes, tcp_sent_bytes, .. } = self.traffic;
+        (request_bytes.saturating_add(tcp_received_bytes), response_bytes.saturating_add(tcp_sent_bytes))
+    }
+
     fn quantile(&self, fraction: f64) -> Option<Duration> {
-        observe::quantile(&self.traffic.durations, fraction)
+        observe::quantile(&self.traffic, fraction)
     }
 }
 
@@ -95,8 +103,12 @@ fn rows(response: &TrafficResponse) -> BTreeMap<EdgeKey, Row> {
             false => "-",
         };
         let row = rows.entry((caller(&source), callee(&destination), tls)).or_default();
-        observe::merge(&mut row.traffic, traffic);
+        row.traffic.add(traffic);
         row.seconds = response.seconds;
+        // Only the destination's proxy knows the policy.
+        if !edge.reason.is_empty() && (edge.inbound || row.reason.is_empty()) {
+            row.reason.clone_from(&edge.reason);
+        }
     }
     rows
 }
@@ -104,7 +116,7 @@ fn rows(response: &TrafficResponse) -> BTreeMap<EdgeKey, Row> {
 /// The app, or the service account of a caller that reports no telemetry.
 fn caller(peer: &TrafficPeer) -> String {
     match [&peer.app, &peer.service_account].into_iter().find(|name| !name.is_empty()) {
-        Some(name) => in_namespace(name, &peer.namespace),
+        Some(name) => in_cluster(in_namespace(name, &peer.namespace), peer),
         None => "(no proxy)".to_owned(),
     }
 }
@@ -118,7 +130,11 @@ pub(super) fn callee(peer: &TrafficPeer) -> String {
         None if !peer.app.is_empty() => in_namespace(&peer.app, &peer.namespace),
         None => "(no service)".to_owned(),
     };
-    if peer.version.is_empty() { name } else { format!("{name} {}", peer.version) }
+    in_cluster(if peer.version.is_empty() { name } else { format!("{name} {}", peer.version) }, peer)
+}
+
+fn in_cluster(name: String, peer: &TrafficPeer) -> String {
+    if peer.cluster.is_empty() { name } else { format!("{name} in {}", peer.cluster) }
 }
 
 /// The namespace `default` is omitted.
@@ -150,10 +166,17 @@ fn print_table(
     } else {
         let mut header = vec!["FROM", "TO", "REQ/S", "ERRORS", "P50", "P99", "TLS"];
         if wide {
-            header.extend(["REQUESTS", "4XX", "5XX", "NO RESPONSE", "RECEIVED/S", "SENT/S"]);
+            header.extend(["REQUESTS", "4XX", "5XX", "NO RESPONSE", "RETRIED", "OPEN", "RECEIVED/S", "SENT/S"]);
         }
         let cells: Vec<_> = rows.iter().map(|(key, row)| cells(key, row, header.len())).collect();
         table::columns(&header, &cells, out)?;
+        for ((from, to, _), row) in rows {
+            let waiting = Some(row.traffic.waiting_requests).filter(|count| *count > 0);
+            let waiting = waiting.map(|count| format!("requests that wait for a response: {count}"));
+            for note in Some(row.reason.clone()).filter(|reason| !reason.is_empty()).into_iter().chain(waiting) {
+                writeln!(out, "{}", types::printable(&format!("{from} → {to}: {note}")))?;
+            }
+        }
     }
     for member in response.members.iter().filter(|member| !member.problem.is_empty()) {
         writeln!(out, "{}, so calls of its proxies are missing", member_problem(member))?;
@@ -167,10 +190,9 @@ fn print_table(
 fn cells((from, to, tls): &EdgeKey, row: &Row, columns: usize) -> Vec<String> {
     let quantile = |fraction| row.quantile(fraction).map_or_else(|| "-".to_owned(), rounded_duration);
     let traffic = &row.traffic;
-    let (rate, errors) = match row.requests() {
-        0 => (format!("{:.1} TCP", row.rate(traffic.connections)), "-".to_owned()),
-        requests => (format!("{:.1}", row.rate(requests)), format!("{:.1} %", row.errors())),
-    };
+    let is_tcp = row.requests() == 0 && traffic.connections + traffic.open_connections > 0;
+    let rate = if is_tcp { format!("{:.1} TCP", row.rate(traffic.connections)) } else { format!("{:.1}", row.rate(row.requests())) };
+    let errors = observe::error_percent(traffic).map_or_else(|| "-".to_owned(), |percent| format!("{percent:.1} %"));
     #[expect(clippy::cast_possible_truncation, reason = "bytes per second are far below the limit")]
     let bytes = |count| crate::cli::output::size(row.rate(count) as i64);
     let cells = [
@@ -185,8 +207,10 @@ fn cells((from, to, tls): &EdgeKey, row: &Row, columns: usize) -> Vec<String> {
         traffic.client_errors.to_string(),
         traffic.server_errors.to_string(),
         traffic.no_response.to_string(),
-        bytes(traffic.request_bytes),
-        bytes(traffic.response_bytes),
+        traffic.retried_attempts.to_string(),
+        (traffic.open_connections + traffic.active_requests).to_string(),
+        bytes(row.bytes().0),
+        bytes(row.bytes().1),
     ];
     cells.into_iter().take(columns).collect()
 }
@@ -207,8 +231,15 @@ fn document(rows: &BTreeMap<EdgeKey, Row>, response: &TrafficResponse) -> Value 
             "serverErrors": row.traffic.server_errors,
             "noResponse": row.traffic.no_response,
             "connections": row.traffic.connections,
-            "requestBytes": row.traffic.request_bytes,
-            "responseBytes": row.traffic.response_bytes,
+            "refusedConnections": observe::refused_connections(&row.traffic),
+            "openConnections": row.traffic.open_connections,
+            "activeRequests": row.traffic.active_requests,
+            "waitingRequests": row.traffic.waiting_requests,
+            "deniedRequests": row.traffic.denied_requests,
+            "retriedAttempts": row.traffic.retried_attempts,
+            "requestBytes": row.bytes().0,
+            "responseBytes": row.bytes().1,
+            "reason": row.reason,
         })
     };
     let members = response.members.iter().map(|member| json!({"name": member.name, "problem": member.problem}));

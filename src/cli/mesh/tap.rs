@@ -20,6 +20,21 @@ use crate::cli::{
   meshstore mesh tap --method POST --path-prefix /orders/
   meshstore mesh tap -o json | jq -r .path")]
 pub(crate) struct TapArgs {
+    #[command(flatten)]
+    filter: FilterFlags,
+    /// Maximum number of requests per second; more are dropped
+    #[arg(long, value_name = "COUNT", default_value_t = 100)]
+    rate: u32,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+/// Selects requests.
+#[derive(Debug, clap::Args)]
+pub(super) struct FilterFlags {
     /// Only requests to this service, as NAMESPACE/NAME, NAME or host name
     service: Option<String>,
     /// Only requests from or to this workload, or app
@@ -34,30 +49,28 @@ pub(crate) struct TapArgs {
     /// Only requests whose path has this prefix
     #[arg(long, value_name = "PATH")]
     path_prefix: Option<String>,
-    /// Maximum number of requests per second; more are dropped
-    #[arg(long, value_name = "COUNT", default_value_t = 100)]
-    rate: u32,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Output::Table)]
-    output: Output,
-    #[command(flatten)]
-    admin: AdminFlags,
 }
 
-impl TapArgs {
-    pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.admin.reader().await?;
+impl FilterFlags {
+    pub(super) async fn resolve(self, client: &client::Client) -> Result<TapFilter, Failure> {
         let service = match &self.service {
-            Some(service) => host(service, &super::overview(&client).await?.cluster_domain),
+            Some(service) => host(service, &super::overview(client).await?.cluster_domain),
             None => String::new(),
         };
-        let filter = TapFilter {
+        Ok(TapFilter {
             service,
             workload: self.workload.unwrap_or_default(),
             method: self.method.unwrap_or_default(),
             path_prefix: self.path_prefix.unwrap_or_default(),
             failed: self.failed,
-        };
+        })
+    }
+}
+
+impl TapArgs {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        let client = self.admin.reader().await?;
+        let filter = self.filter.resolve(&client).await?;
         let request = TapRequest { filter: Some(filter), rate_max: self.rate, local_only: false };
         let mut requests = client.mesh_tap(request).await.map_err(failed)?;
         loop {
@@ -93,12 +106,13 @@ fn host(service: &str, cluster_domain: &str) -> String {
 }
 
 /// For example `06:31:02.120 productpage → reviews v3 GET /reviews/1 200 3.2 ms`.
-fn line(request: &LoggedRequest) -> String {
+pub(super) fn line(request: &LoggedRequest) -> String {
     let LoggedRequest { method, path, protocol, response_flags, details, .. } = request;
     let what = if method.is_empty() { protocol.clone() } else { format!("{method} {path}") };
     let milliseconds = millis(request.duration_micros);
     let outcome = match (request.response_code, request.grpc_status) {
         (_, Some(status)) if status > 0 => format!("gRPC status {status}"),
+        (0, _) if protocol == "TCP" && (request.has_failed() || request.is_denied()) => "refused".to_owned(),
         (0, _) if protocol == "TCP" => "closed".to_owned(),
         (0, _) => "no response".to_owned(),
         (code, _) => code.to_string(),
@@ -122,7 +136,7 @@ fn clock(micros: i64) -> String {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a time to print")]
-fn millis(micros: u64) -> f64 {
+pub(super) fn millis(micros: u64) -> f64 {
     micros as f64 / 1000.0
 }
 
@@ -134,9 +148,9 @@ fn peer(peer: Option<&TrafficPeer>) -> String {
     if version.is_empty() { name } else { format!("{name} {version}") }
 }
 
-fn document(request: &LoggedRequest) -> Value {
+pub(super) fn document(request: &LoggedRequest) -> Value {
     let side = |peer: Option<&TrafficPeer>| {
-        let TrafficPeer { namespace, service_account, app, version, service, workload } =
+        let TrafficPeer { namespace, service_account, app, version, service, workload, cluster } =
             peer.cloned().unwrap_or_default();
         json!({
             "namespace": namespace,
@@ -145,6 +159,7 @@ fn document(request: &LoggedRequest) -> Value {
             "version": version,
             "service": service,
             "workload": workload,
+            "cluster": cluster,
         })
     };
     json!({

@@ -5,13 +5,13 @@ use std::{
     time::Duration,
 };
 
-use client::mesh::{ServiceState, ServicesResponse, Traffic};
+use client::mesh::{Incident, ServiceState, ServicesResponse, Traffic};
 use serde_json::{Value, json};
 
 use super::{AdminFlags, failed, status::member_problem, watch::Watch};
 use crate::cli::{document::Output, failure::Failure, output::table};
 
-/// Shows the services of the mesh, busiest first: rate, success, latency and endpoints
+/// Shows the cause of each incident, and the services of the mesh, busiest first: health, rate, success and latency
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   meshstore mesh top
@@ -48,6 +48,12 @@ fn print(response: &ServicesResponse, output: Output, out: &mut dyn Write) -> Re
 }
 
 fn print_table(response: &ServicesResponse, out: &mut dyn Write) -> io::Result<()> {
+    for incident in &response.incidents {
+        writeln!(out, "{}", types::printable(&incident.summary))?;
+    }
+    if !response.incidents.is_empty() {
+        writeln!(out)?;
+    }
     if response.services.is_empty() {
         writeln!(out, "There is no service. 'meshstore mesh apply' creates some.")?;
     } else {
@@ -92,8 +98,8 @@ impl ServiceMetrics {
         Self {
             rate: if seconds > 0.0 { all / seconds } else { 0.0 },
             success: observe::error_percent(&traffic).map(|errors| 100.0 - errors),
-            p50: observe::quantile(&traffic.durations, 0.5),
-            p99: observe::quantile(&traffic.durations, 0.99),
+            p50: observe::quantile(&traffic, 0.5),
+            p99: observe::quantile(&traffic, 0.99),
         }
     }
 }
@@ -111,12 +117,20 @@ fn document(response: &ServicesResponse) -> Value {
             "successPercent": metrics.success,
             "p50Ms": milliseconds(metrics.p50),
             "p99Ms": milliseconds(metrics.p99),
+            "activeRequests": counts(service).active_requests,
+            "openConnections": counts(service).open_connections,
             "endpoints": service.endpoints,
         })
+    };
+    let incident = |incident: &Incident| {
+        let Incident { summary, cause, victims, since, revision } = incident;
+        let (since, revision) = (Some(since).filter(|since| **since > 0), Some(revision).filter(|revision| **revision > 0));
+        json!({"summary": summary, "cause": cause, "victims": victims, "since": since, "revision": revision})
     };
     let members = response.members.iter().map(|member| json!({"name": member.name, "problem": member.problem}));
     json!({
         "seconds": response.seconds,
+        "incidents": response.incidents.iter().map(incident).collect::<Vec<_>>(),
         "services": response.services.iter().map(service).collect::<Vec<_>>(),
         "members": members.collect::<Vec<_>>(),
     })

@@ -9,6 +9,7 @@ use proto::envoy::config::{
     core::v3::{Address, HealthStatus, Locality as WireLocality},
     endpoint::v3::{ClusterLoadAssignment, Endpoint, LbEndpoint, LocalityLbEndpoints, lb_endpoint},
 };
+use proto::google::protobuf::Struct;
 use resources::{
     Id, Resolution,
     kinds::{
@@ -169,7 +170,7 @@ fn endpoint(
         entries.push((SOCKET_MATCH, fields([(TLS_MODE_KEY, text(TLS_MODE))])));
     }
     if let Some(id) = id {
-        entries.push(("istio", fields([("workload", text(&workload_name(id, workload)))])));
+        entries.push(telemetry_metadata(registered_name(id, workload), &id.namespace, workload));
     }
     LbEndpoint { metadata: (!entries.is_empty()).then(|| metadata(entries)), ..plain(address, workload.weight) }
 }
@@ -195,12 +196,12 @@ pub(super) fn supports_mtls(workload: &WorkloadEntry) -> bool {
     workload.labels.get(TLS_MODE_LABEL).is_some_and(|mode| mode == TLS_MODE)
 }
 
-/// `NAME;NAMESPACE;APP;VERSION;CLUSTER`: the source of labels in telemetry. The cluster is empty, as there is only one.
-fn workload_name(id: &Id, workload: &WorkloadEntry) -> String {
+/// `NAME;NAMESPACE;APP;VERSION;CLUSTER`: the source of labels in telemetry. The cluster is empty, since the certificate names it.
+pub(super) fn telemetry_metadata(name: &str, namespace: &str, workload: &WorkloadEntry) -> (&'static str, Struct) {
     let label = |names: [&str; 2]| names.iter().find_map(|name| workload.labels.get(*name)).map_or("", String::as_str);
     let app = label(["service.istio.io/canonical-name", "app"]);
     let version = version_of(workload);
-    format!("{};{};{app};{version};", registered_name(id, workload), id.namespace)
+    ("istio", fields([("workload", text(&format!("{name};{namespace};{app};{version};")))]))
 }
 
 /// The name under which a workload registered. The entry of a registered workload is named `NAME.ACCOUNT`.

@@ -145,7 +145,12 @@ pub(super) fn add_endpoints(local: &mut Vec<LocalityLbEndpoints>, destination: &
                 setting.distance(&destination.caller.labels, &workload)
             });
             let localities = priorities.entry((gateway.unreachable, distance)).or_default();
-            let compiled = endpoint_of(&remote.peer, address, server_name.as_deref(), endpoint.weight);
+            let mut compiled = endpoint_of(&remote.peer, address, server_name.as_deref(), endpoint.weight);
+            if let Some(instance) = instance {
+                let workload = WorkloadEntry { labels: instance.labels.clone(), ..WorkloadEntry::default() };
+                let (name, labels) = endpoint::telemetry_metadata("", destination.host.namespace(), &workload);
+                compiled.metadata.get_or_insert_default().filter_metadata.insert(name.to_owned(), labels);
+            }
             localities.entry(Locality::parse(locality)).or_default().push(compiled);
         }
     }

@@ -42,6 +42,7 @@ use resources::{
     },
     selects,
 };
+use types::names::{DISCOVERY_METADATA, ENTRY_KEY};
 
 use super::{
     http_filters::{CORS, FAULT},
@@ -87,15 +88,15 @@ pub(crate) struct Context<'a> {
 /// The routes of a virtual service. Entries after the first catch-all are omitted.
 pub(crate) fn http_routes(entries: &[HttpRoute], context: Context<'_>) -> Vec<Route> {
     let mut routes = Vec::new();
-    for entry in entries {
+    for (index, entry) in entries.iter().enumerate() {
         if let Some(delegate) = &entry.delegate {
             let entries = delegated_entries(delegate, context.snapshot, context.service, entry);
             routes.extend(http_routes(&entries, Context { service: &delegate.id(context.service), ..context }));
         } else if entry.r#match.is_empty() {
-            routes.push(http_route(entry, None, context));
+            routes.push(http_route(entry, index, None, context));
         } else {
             let matches = entry.r#match.iter().filter(|matched| applies(matched, context));
-            routes.extend(matches.map(|matched| http_route(entry, Some(matched), context)));
+            routes.extend(matches.map(|matched| http_route(entry, index, Some(matched), context)));
         }
     }
     if let Some(last) = routes.iter().position(is_catch_all) {
@@ -165,7 +166,7 @@ pub(super) fn is_for_gateway(gateways: &[String], context: Context<'_>) -> bool 
     gateways.is_empty() || gateways.iter().any(|name| gateway_name(name, &context.service.namespace) == context.gateway)
 }
 
-fn http_route(entry: &HttpRoute, matched: Option<&HttpMatch>, context: Context<'_>) -> Route {
+fn http_route(entry: &HttpRoute, index: usize, matched: Option<&HttpMatch>, context: Context<'_>) -> Route {
     let name = entry.route_name(matched);
     let action = if let Some(redirect) = &entry.redirect {
         route::Action::Redirect(redirect_action(redirect, context.port))
@@ -179,7 +180,7 @@ fn http_route(entry: &HttpRoute, matched: Option<&HttpMatch>, context: Context<'
     Route {
         name,
         stat_prefix: matched.map(|matched| matched.stat_prefix.clone()).unwrap_or_default(),
-        metadata: Some(source_metadata(context.service)),
+        metadata: Some(source_metadata(context.service, index)),
         r#match: Some(matched.map_or_else(every_path, route_match)),
         action: Some(action),
         typed_per_filter_config: filter_config(entry),
@@ -198,8 +199,8 @@ fn route_headers(entry: &HttpRoute) -> impl Iterator<Item = &Headers> {
 }
 
 /// Names the source resource of a route, in Istio's format. A proxy that rejects the route puts it into its error
-/// message.
-fn source_metadata(service: &Id) -> Metadata {
+/// message. Most entries of a virtual service have no name, so their traffic is counted by the index.
+fn source_metadata(service: &Id, entry: usize) -> Metadata {
     let Id { kind, namespace, name } = service;
     let path = match kind {
         Kind::VirtualService => {
@@ -207,7 +208,9 @@ fn source_metadata(service: &Id) -> Metadata {
         }
         _ => format!("/apis/{}/namespaces/{namespace}/{}/{name}", kind.api_version(), kind.name()),
     };
-    metadata([("istio", fields([("config", text(&path))]))])
+    let entry = (DISCOVERY_METADATA, fields([(ENTRY_KEY, text(&entry.to_string()))]));
+    let entry = (*kind == Kind::VirtualService).then_some(entry);
+    metadata([("istio", fields([("config", text(&path))]))].into_iter().chain(entry))
 }
 
 fn filter_config(entry: &HttpRoute) -> HashMap<String, Any> {

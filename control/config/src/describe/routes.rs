@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use resources::{
-    Stored, StringMatch,
+    Kind, Stored, StringMatch,
     kinds::virtual_service::{
         Destination, HttpMatch, HttpRoute, L4Match, TcpDestination, TcpRoute, TlsMatch, TlsRoute, VirtualService,
     },
 };
+use types::names::route_label;
 
 use super::{DestinationDescription, SplitDescription, gateway_api};
 use crate::{compile::Compiled, mesh::destination_rules::MergedRules};
@@ -47,9 +48,11 @@ impl Routes<'_> {
         let tcp = service.tcp.iter().enumerate().map(|(index, route)| (tcp_matches(route, index), &route.route));
         let tls = service.tls.iter().map(|route| (tls_matches(route), &route.route));
         let other = tcp.chain(tls).map(|(matches, route)| (matches, self.tcp(route)));
-        let all = http.chain(other).filter(|(_, to)| to.iter().any(|to| to.host == host));
+        let all = http.chain(other).enumerate().filter(|(_, (_, to))| to.iter().any(|to| to.host == host));
         let id = self.stored.id();
-        let split = |(matches, destinations)| SplitDescription {
+        let labelled = if id.kind == Kind::VirtualService { service.http.len() } else { 0 };
+        let split = |(index, (matches, destinations))| SplitDescription {
+            label: if index < labelled { route_label(&id.to_string(), index) } else { String::new() },
             kind: id.kind.name().to_owned(),
             resource: (id.namespace.clone(), id.name.clone()),
             matches,

@@ -10,9 +10,10 @@ use std::{
 
 use config::ServiceDescription;
 use proto::mesh::{Edge, ObservedProxy, Traffic, TrafficPeer};
+use types::names::workload_name;
 
 use super::{
-    health::HealthStatus,
+    health::{HealthStatus, Symptom},
     types::{Health, NodeKind},
 };
 use crate::{counts::requests, proxies::ProxyNode};
@@ -34,6 +35,8 @@ pub(crate) enum NodeKey {
     Version(Name, String),
     /// An external service.
     External(String),
+    /// A service or workload in the cluster with this trust domain.
+    Remote(String, Name),
     /// All services of a namespace.
     Namespace(String),
     /// The nodes that exceed the graph's size, merged into one.
@@ -45,7 +48,7 @@ impl NodeKey {
         match self {
             Self::Client => NodeKind::Client,
             Self::Gateway(_) => NodeKind::Gateway,
-            Self::Service(_) => NodeKind::Service,
+            Self::Service(_) | Self::Remote(..) => NodeKind::Service,
             Self::Version(..) => NodeKind::Version,
             Self::External(_) => NodeKind::External,
             Self::Namespace(_) | Self::More => NodeKind::Namespace,
@@ -59,6 +62,7 @@ impl NodeKey {
             Self::Gateway((namespace, name)) => format!("gateway/{namespace}/{name}"),
             Self::Service((namespace, name)) => format!("service/{namespace}/{name}"),
             Self::Version((namespace, name), version) => format!("version/{namespace}/{name}/{version}"),
+            Self::Remote(cluster, (namespace, name)) => format!("remote/{cluster}/{namespace}/{name}"),
             Self::External(host) => format!("external/{host}"),
             Self::Namespace(namespace) => format!("namespace/{namespace}"),
             Self::More => "more".to_owned(),
@@ -69,7 +73,7 @@ impl NodeKey {
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::Client => "clients",
-            Self::Gateway((_, name)) | Self::Service((_, name)) | Self::External(name) | Self::Namespace(name) => name,
+            Self::Gateway((_, name)) | Self::Service((_, name)) | Self::Remote(_, (_, name)) | Self::External(name) | Self::Namespace(name) => name,
             Self::Version(_, version) => version,
             Self::More => "everything else",
         }
@@ -77,12 +81,17 @@ impl NodeKey {
 
     pub(crate) fn namespace(&self) -> &str {
         match self {
-            Self::Gateway((namespace, _)) | Self::Service((namespace, _)) | Self::Version((namespace, _), _) => {
+            Self::Gateway((namespace, _)) | Self::Service((namespace, _)) | Self::Version((namespace, _), _) | Self::Remote(_, (namespace, _)) => {
                 namespace
             }
             Self::Namespace(namespace) => namespace,
             Self::Client | Self::External(_) | Self::More => "",
         }
+    }
+
+    /// Empty for the own cluster.
+    pub(crate) fn cluster(&self) -> &str {
+        if let Self::Remote(cluster, _) = self { cluster } else { "" }
     }
 
     /// Without the version.
@@ -134,7 +143,7 @@ impl Catalog {
             let node = ProxyNode::parse(id);
             let name = (node.namespace.to_owned(), node.name.to_owned());
             if node.kind == "gateway" {
-                catalog.gateways.insert(name.clone());
+                catalog.gateways.insert((name.0.clone(), workload_name(&name.1).to_owned()));
             }
             reporting.insert(name, proxy);
         }
@@ -173,12 +182,16 @@ impl Catalog {
             problem: proxy.and_then(|proxy| proxy.problems.first().cloned()),
         };
         self.workloads_by_service.entry(service.clone()).or_default().insert(name.to_owned(), known);
-        self.workloads.entry(workload).or_insert_with(|| service.clone());
+        self.workloads.entry((namespace.to_owned(), workload_name(name).to_owned())).or_insert_with(|| service.clone());
     }
 
     /// The nodes of the configuration's services, and of their versions.
     pub(crate) fn declared(&self) -> impl Iterator<Item = NodeKey> {
         self.described.iter().flat_map(|(name, index)| {
+            // An imported service is drawn in its own cluster, once it is called.
+            if self.services[*index].host.rsplit('.').next() == Some("mesh") {
+                return Vec::new();
+            }
             if !self.is_in_mesh(name) {
                 return vec![NodeKey::External(self.services[*index].host.clone())];
             }
@@ -194,7 +207,12 @@ impl Catalog {
     }
 
     pub(crate) fn service_of(&self, workload: &Name) -> Option<&Name> {
-        self.workloads.get(workload)
+        self.workloads.get(&(workload.0.clone(), workload_name(&workload.1).to_owned()))
+    }
+
+    /// `name`: that of the workload, or of one of its instances.
+    pub(crate) fn is_gateway(&self, namespace: &str, name: &str) -> bool {
+        self.gateways.contains(&(namespace.to_owned(), workload_name(name).to_owned()))
     }
 
     /// The workloads of a service that are registered, or were called.
@@ -209,7 +227,7 @@ impl Catalog {
     }
 
     /// The service with this host name; `None` for an external service.
-    fn service_at(&self, host: &str) -> Option<Name> {
+    pub(crate) fn service_at(&self, host: &str) -> Option<Name> {
         if let Some(name) = self.hosts.get(host) {
             return self.is_in_mesh(name).then(|| name.clone());
         }
@@ -229,17 +247,21 @@ impl Catalog {
         let name = |name: &str| (namespace.clone(), name.to_owned());
         let names = [workload, app, service_account].into_iter().find(|name| !name.is_empty());
         let Some(known) = names else { return NodeKey::Client };
-        if self.gateways.contains(&name(known)) {
-            return NodeKey::Gateway(name(known));
-        }
         let app = if app.is_empty() { known } else { app };
-        let service = self.workloads.get(&name(workload)).cloned().unwrap_or_else(|| name(app));
+        if !traffic_peer.cluster.is_empty() {
+            return NodeKey::Remote(traffic_peer.cluster.clone(), name(app));
+        }
+        if self.is_gateway(namespace, known) {
+            return NodeKey::Gateway(name(workload_name(known)));
+        }
+        let service = self.service_of(&name(workload)).cloned().unwrap_or_else(|| name(app));
         if version.is_empty() { NodeKey::Service(service) } else { NodeKey::Version(service, version.clone()) }
     }
 
     pub(crate) fn callee(&self, traffic_peer: &TrafficPeer) -> NodeKey {
-        if self.gateways.contains(&(traffic_peer.namespace.clone(), traffic_peer.workload.clone()))
+        if self.is_gateway(&traffic_peer.namespace, &traffic_peer.workload)
             || traffic_peer.service.is_empty()
+            || !traffic_peer.cluster.is_empty()
         {
             return self.caller(traffic_peer);
         }
@@ -253,24 +275,23 @@ impl Catalog {
         }
     }
 
-    /// The health of a service, or one version of it. `received`: the requests that it received.
-    pub(crate) fn health_status(&self, service: &Name, version: Option<&str>, received: &Traffic) -> HealthStatus {
-        let by_traffic = HealthStatus::of(received);
+    /// The health of the endpoints of a service, or of one version of it. `received`: the requests that it received.
+    pub(crate) fn endpoint_health(&self, service: &Name, version: Option<&str>, received: &Traffic) -> HealthStatus {
         let is_empty =
             self.is_in_mesh(service) && self.description(service).is_some_and(|one| one.endpoints.is_empty());
         if is_empty && version.is_none() && requests(received) + received.connections > 0 {
             let mut known = self.workloads(service);
             let problem = known.find_map(|(name, workload)| Some(format!("{name}: {}", workload.problem.as_ref()?)));
             let reason = problem.unwrap_or_else(|| "it still receives requests, but has no endpoints".to_owned());
-            return HealthStatus::new(Health::Down, reason);
+            return HealthStatus::new(Health::Down, Symptom::Endpoints, reason);
         }
         let of_version = |workload: &KnownWorkload| version.is_none_or(|version| workload.version == version);
         let all: Vec<_> = self.workloads(service).filter(|(_, workload)| of_version(workload)).collect();
         let disconnected: Vec<_> =
             all.iter().filter_map(|(name, workload)| Some((name, workload.disconnected?))).collect();
-        let Some((name, seconds)) = disconnected.first() else { return by_traffic };
+        let Some((name, seconds)) = disconnected.first() else { return HealthStatus::default() };
         let reason = format!("the proxy of {name} has been disconnected for {seconds} s");
         let health = if disconnected.len() == all.len() { Health::Down } else { Health::Degraded };
-        by_traffic.or_worse(HealthStatus::new(health, reason))
+        HealthStatus::new(health, Symptom::Endpoints, reason)
     }
 }

@@ -10,13 +10,14 @@ use proto::mesh::{Edge, Traffic, TrafficPeer};
 
 use super::{
     catalog::{Catalog, Name, NodeKey},
+    diagnosis::Diagnosis,
     health::HealthStatus,
     types::{GraphEdge, GraphNode, Health, NodeKind, TrafficStats},
 };
-use crate::counts::{merge, requests, was_connected};
+use crate::counts::{requests, was_connected};
 
 /// Maximum number of nodes of a graph.
-const NODES_MAX: usize = 150;
+const NODES_MAX: usize = 600;
 
 /// The part of the graph that the user selected.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +32,8 @@ pub(crate) struct Selection {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MergedEdge {
     pub(crate) traffic: Traffic,
+    /// Why a request has failed. That of a destination's proxy takes precedence, which alone knows the policy.
+    pub(crate) reason: String,
     mutual_tls: bool,
     plaintext: bool,
 }
@@ -38,15 +41,22 @@ pub(crate) struct MergedEdge {
 impl MergedEdge {
     pub(crate) fn add(&mut self, edge: &Edge) {
         let traffic = edge.traffic.clone().unwrap_or_default();
+        if !edge.reason.is_empty() && (edge.inbound || self.reason.is_empty()) {
+            self.reason.clone_from(&edge.reason);
+        }
         self.mutual_tls |= edge.mutual_tls;
         self.plaintext |= !edge.mutual_tls && was_connected(&traffic);
-        merge(&mut self.traffic, &traffic);
+        self.traffic.add(&traffic);
     }
 
-    pub(crate) fn merge(&mut self, other: &Self) {
+    pub(crate) fn self.add(other: &Self) {
+        let has_denials = other.traffic.denied_requests + other.traffic.denied_connections > 0;
+        if !other.reason.is_empty() && (has_denials || self.reason.is_empty()) {
+            self.reason.clone_from(&other.reason);
+        }
         self.mutual_tls |= other.mutual_tls;
         self.plaintext |= other.plaintext;
-        merge(&mut self.traffic, &other.traffic);
+        self.traffic.add(&other.traffic);
     }
 
     /// `None` if no connection was made.
@@ -94,6 +104,7 @@ enum Detail {
 /// Draws the graph. `seconds`: the length of the time range.
 pub(crate) fn draw(
     catalog: &Catalog,
+    diagnosis: &Diagnosis,
     edges: &[Edge],
     selection: &Selection,
     seconds: f64,
@@ -111,19 +122,18 @@ pub(crate) fn draw(
         None => node_keys.extend(catalog.declared()),
     }
     let drawing = Drawing::choose(catalog, &node_keys, &merged_edges, selection);
-    drawing.nodes_and_edges(&node_keys, &merged_edges, seconds)
+    drawing.nodes_and_edges(diagnosis, &node_keys, &merged_edges, seconds)
 }
 
 /// The drawn node of each key.
-struct Drawing<'a> {
-    catalog: &'a Catalog,
+struct Drawing {
     drawn: BTreeMap<NodeKey, NodeKey>,
 }
 
-impl<'a> Drawing<'a> {
+impl Drawing {
     /// As much detail as fits into [`NODES_MAX`] nodes.
     fn choose(
-        catalog: &'a Catalog,
+        catalog: &Catalog,
         node_keys: &BTreeSet<NodeKey>,
         merged_edges: &MergedEdges,
         selection: &Selection,
@@ -140,7 +150,7 @@ impl<'a> Drawing<'a> {
             };
             let drawn =
                 node_keys.iter().map(|node_key| (node_key.clone(), reduced(catalog, node_key, detail(node_key))));
-            Self { catalog, drawn: drawn.collect() }
+            Self { drawn: drawn.collect() }
         };
         let mut drawings = levels.into_iter().map(with);
         let fitting = drawings.find(|drawing| drawing.shown().len() <= NODES_MAX);
@@ -173,41 +183,50 @@ impl<'a> Drawing<'a> {
 
     fn nodes_and_edges(
         &self,
+        diagnosis: &Diagnosis,
         node_keys: &BTreeSet<NodeKey>,
         merged_edges: &MergedEdges,
         seconds: f64,
     ) -> (Vec<GraphNode>, Vec<GraphEdge>) {
-        let mut drawn = MergedEdges::new();
+        let mut drawn = BTreeMap::<_, (MergedEdge, HealthStatus)>::new();
         let mut received = BTreeMap::<_, Traffic>::new();
         let mut senders = BTreeSet::new();
         for ((from, to), edge) in merged_edges {
+            let whole = diagnosis.edge(&from.clone().without_version(), &to.clone().without_version());
+            let own = diagnosis.edge(from, to);
+            // The few requests of one version may not prove that they are slow.
+            let status = if whole.is_slow() && !matches!(self.drawn[to], NodeKey::Version(..)) { own.or_worse(whole) } else { own };
             // A service counts what its versions receive.
             let from = &self.drawn[from];
             let at = &self.drawn[to];
             for node in
                 BTreeSet::from([to.clone(), to.clone().without_version(), at.clone(), at.clone().without_version()])
             {
-                merge(received.entry(node).or_default(), &edge.traffic);
+                received.entry(node).or_default().add(&edge.traffic);
             }
             senders.extend([from.clone(), from.clone().without_version()]);
             if from != at {
-                drawn.entry((from.clone(), at.clone())).or_default().merge(edge);
+                let (merged, worst) = drawn.entry((from.clone(), at.clone())).or_default();
+                merged.merge(edge);
+                *worst = std::mem::take(worst).or_worse(status);
             }
         }
         let services = self.services_in(node_keys);
         let nodes = self.shown().into_iter().map(|node_key| {
-            let mut health_status = self.health_status(&node_key, &received, services.get(&node_key));
+            let mut health_status = health_status(diagnosis, &node_key, services.get(&node_key));
             if health_status.health == Health::Idle && senders.contains(&node_key) {
                 health_status.health = Health::Healthy;
             }
             let count = services.get(&node_key).map(BTreeSet::len).filter(|_| node_key.kind() == NodeKind::Namespace);
             node(&node_key, health_status, received.get(&node_key).unwrap_or(&Traffic::default()), count, seconds)
         });
-        let edges = drawn.into_iter().map(|((from, to), edge)| GraphEdge {
+        let edges = drawn.into_iter().map(|((from, to), (edge, status))| GraphEdge {
             from: from.id(),
             to: to.id(),
             mutual_tls: edge.mutual_tls(),
-            health: HealthStatus::of(&edge.traffic).health,
+            health: status.health,
+            slow: status.is_slow(),
+            reason: status.reason,
             stats: TrafficStats::new(&edge.traffic, seconds),
         });
         (nodes.collect(), edges.collect())
@@ -221,29 +240,15 @@ impl<'a> Drawing<'a> {
         }
         services
     }
+}
 
-    /// The health of a node: for a merged node, the worst of its services.
-    fn health_status(
-        &self,
-        node_key: &NodeKey,
-        received: &BTreeMap<NodeKey, Traffic>,
-        parts: Option<&BTreeSet<NodeKey>>,
-    ) -> HealthStatus {
-        let idle = Traffic::default();
-        let traffic = received.get(node_key).unwrap_or(&idle);
-        match node_key {
-            NodeKey::Service(service) => self.catalog.health_status(service, None, traffic),
-            NodeKey::Version(service, version) => self.catalog.health_status(service, Some(version), traffic),
-            NodeKey::Namespace(_) | NodeKey::More => {
-                let statuses = parts.into_iter().flatten().map(|part| {
-                    let HealthStatus { health, reason } = self.health_status(part, received, None);
-                    HealthStatus { health, reason: reason.map(|reason| format!("{}: {reason}", part.name())) }
-                });
-                statuses.fold(HealthStatus::default(), HealthStatus::or_worse)
-            }
-            NodeKey::Client | NodeKey::Gateway(_) | NodeKey::External(_) => HealthStatus::of(traffic),
-        }
+/// The health of a node: for a merged node, the worst of its services.
+fn health_status(diagnosis: &Diagnosis, node_key: &NodeKey, parts: Option<&BTreeSet<NodeKey>>) -> HealthStatus {
+    if node_key.kind() != NodeKind::Namespace {
+        return diagnosis.node(node_key);
     }
+    let statuses = parts.into_iter().flatten().map(|part| diagnosis.node(part).map_reason(|reason| format!("{}: {reason}", part.name())));
+    statuses.fold(HealthStatus::default(), HealthStatus::or_worse)
 }
 
 /// The drawn node of a key at this level of detail. One version alone is the service.
@@ -273,6 +278,8 @@ fn node(
         kind: node_key.kind(),
         name: node_key.name().to_owned(),
         namespace: node_key.namespace().to_owned(),
+        cluster: node_key.cluster().to_owned(),
+        slow: health_status.is_slow(),
         parent,
         services,
         health: health_status.health,

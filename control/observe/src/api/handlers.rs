@@ -57,7 +57,7 @@ pub(super) async fn graph(
     };
     let draw = async {
         let view = shared.view((until, seconds)).await?;
-        let (nodes, edges) = draw(&view.catalog, &view.traffic.edges, &selection, view.traffic.seconds);
+        let (nodes, edges) = draw(&view.catalog, &view.diagnosis, &view.traffic.edges, &selection, view.traffic.seconds);
         let total = sum(view.traffic.edges.iter().filter_map(|edge| edge.traffic.as_ref()));
         Ok(Graph {
             until: if until == 0 { unix_time().as_secs() } else { until },
@@ -65,6 +65,7 @@ pub(super) async fn graph(
             total: TrafficStats::new(&total, view.traffic.seconds),
             nodes,
             edges,
+            incidents: view.diagnosis.incidents.clone(),
             proxies_with_problems: with_problems(&view.proxies),
             proxies: view.proxies.proxies.len(),
             problems: view.problems(),
@@ -96,15 +97,24 @@ pub(super) async fn services(
     shared.response_cache.documents.respond(api_query, list).await
 }
 
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ServiceParameters {
+    until: u64,
+    seconds: Option<u32>,
+    instance: String,
+}
+
 pub(super) async fn service(
     State(shared): State<Arc<ObserveState>>,
     Path(name): Path<(String, String)>,
     api_query: ApiQuery,
-    parameters: Parameters<TimeParameters>,
+    parameters: Parameters<ServiceParameters>,
 ) -> HandlerResult {
-    let time = parameters?.range(900);
+    let Query(ServiceParameters { until, seconds, instance }) = parameters?;
+    let time = TimeParameters { until, seconds };
     let describe = async {
-        let service = shared.service(&name, time).await?;
+        let service = Box::pin(shared.service(&name, &instance, time.range(60), time.range(900))).await?;
         service.ok_or_else(|| {
             let text = format!("there is no service {}/{}, and no requests to it", name.0, name.1);
             ApiError::new(StatusCode::NOT_FOUND, text)

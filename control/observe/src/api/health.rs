@@ -1,39 +1,62 @@
 //! Rates, error ratios and health, computed from counters.
 //!
-//! The thresholds are Kiali's: <https://kiali.io/docs/configuration/health/>
+//! The thresholds of errors are Kiali's: <https://kiali.io/docs/configuration/health/>
 
 use std::time::Duration;
 
 use proto::mesh::Traffic;
+use types::rounded_duration;
 
 use super::types::{Health, TrafficStats};
-use crate::counts::{error_percent, quantile, requests};
+use crate::{
+    counts::{Proportion, error_percent, failures, is_used, quantile, refused_connections, requests, slower_than, timed},
+    series::number,
+};
 
-/// Percent of failed requests from which a service is degraded, and above which it is failing.
+/// Percent of failed requests or refused connections from which a service is degraded, and above which it is failing.
 const ERRORS: [f64; 2] = [1.0, 10.0];
 /// The same for 4xx responses.
 const CLIENT_ERRORS: [f64; 2] = [10.0, 20.0];
+/// The same for attempts that are retried. Callers do not notice those yet.
+const RETRIES: [f64; 2] = [10.0, 100.0];
+/// Fewer retries are those of an instance that has stopped.
+const RETRIES_MIN: u64 = 5;
+
+/// The quantiles of latency that are compared with the past: each with its name, the requests that the past must have to know it, and
+/// the share by which the slow requests must have grown. The median shows a slowdown for longest, since it takes longest to become the past.
+const QUANTILES: [(f64, &str, u64, f64); 3] = [(0.5, "p50", 20, 0.25), (0.9, "p90", 100, 0.1), (0.99, "p99", 1000, 0.03)];
+/// A request is slow if it takes this many times as long as before, and at least [`SLOWER_BY_MIN`] longer.
+const SLOWER_FACTOR: u32 = 3;
+const SLOWER_BY_MIN: Duration = Duration::from_millis(100);
 
 impl TrafficStats {
     /// `seconds`: the length of the time range.
-    #[expect(clippy::cast_precision_loss, reason = "rates and percentages for display")]
     pub(crate) fn new(traffic: &Traffic, seconds: f64) -> Self {
         let seconds = if seconds > 0.0 { seconds } else { 1.0 };
         let all = requests(traffic);
-        let rate = |count: u64| rounded(count as f64 / seconds);
-        let percent = |count: u64| rounded(100.0 * count as f64 / all.max(1) as f64);
-        let milliseconds = |fraction| quantile(&traffic.durations, fraction).map(milliseconds);
+        let rate = |count: u64| rounded(number(count) / seconds);
+        let milliseconds = |fraction| quantile(traffic, fraction).map(milliseconds);
+        let retried = traffic.retried_attempts;
         Self {
             requests_per_second: rate(all),
             error_percent: error_percent(traffic).map_or(0.0, rounded),
-            client_error_percent: percent(traffic.client_errors),
+            client_error_percent: percent(traffic.client_errors, all),
+            denied_percent: percent(traffic.denied_requests + traffic.denied_connections, all + traffic.connections),
+            failed_attempt_percent: percent(failures(traffic) + retried, all + retried),
+            active_requests: traffic.active_requests,
+            waiting_requests: traffic.waiting_requests,
+            open_connections: traffic.open_connections,
             p50_ms: milliseconds(0.5),
             p99_ms: milliseconds(0.99),
             connections_per_second: rate(traffic.connections),
-            request_bytes_per_second: rate(traffic.request_bytes),
-            response_bytes_per_second: rate(traffic.response_bytes),
+            request_bytes_per_second: rate(traffic.request_bytes.saturating_add(traffic.tcp_received_bytes)),
+            response_bytes_per_second: rate(traffic.response_bytes.saturating_add(traffic.tcp_sent_bytes)),
         }
     }
+}
+
+fn percent(part: u64, all: u64) -> f64 {
+    rounded(100.0 * number(part) / number(all.max(part).max(1)))
 }
 
 /// Rounds to three decimal places.
@@ -45,41 +68,63 @@ pub(crate) fn milliseconds(span: Duration) -> f64 {
     rounded(span.as_secs_f64() * 1000.0)
 }
 
+/// What is wrong with a service or an edge.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Symptom {
+    #[default]
+    None,
+    Errors,
+    ClientErrors,
+    Denials,
+    Retries,
+    /// Too many requests take longer than this.
+    Slow(Duration),
+    Waiting,
+    Slo,
+    /// Endpoints are missing or disconnected.
+    Endpoints,
+}
+
 /// Health, with the reason if it is degraded or worse.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HealthStatus {
     pub(crate) health: Health,
     pub(crate) reason: Option<String>,
+    pub(crate) symptom: Symptom,
 }
 
 impl HealthStatus {
-    pub(crate) fn new(health: Health, reason: impl Into<String>) -> Self {
-        Self { health, reason: Some(reason.into()) }
+    pub(crate) fn new(health: Health, symptom: Symptom, reason: impl Into<String>) -> Self {
+        Self { health, reason: Some(reason.into()), symptom }
     }
 
-    /// The health that the requests of a time range show.
+    /// The health that the outcomes in a time range show.
     pub(crate) fn of(traffic: &Traffic) -> Self {
-        let stats = TrafficStats::new(traffic, 1.0);
-        let mostly_no_response = traffic.no_response * 2 > traffic.server_errors + traffic.no_response;
-        let failed = if mostly_no_response { "get no response" } else { "fail" };
+        let all = requests(traffic);
+        let failed = if traffic.no_response > traffic.server_errors { "requests get no response" } else { "requests fail" };
+        let retried = Some(traffic.retried_attempts).filter(|retried| *retried >= RETRIES_MIN).unwrap_or_default();
+        // Of equally bad ones the first counts, so the more specific come first.
         let checks = [
-            (stats.error_percent, ERRORS, failed),
-            (stats.client_error_percent, CLIENT_ERRORS, "fail with a 4xx status"),
+            (traffic.denied_connections, traffic.connections, ERRORS, Symptom::Denials, "connections are denied"),
+            (refused_connections(traffic), traffic.connections, ERRORS, Symptom::Errors, "connections fail"),
+            (failures(traffic), all, ERRORS, Symptom::Errors, failed),
+            (traffic.denied_requests, all, CLIENT_ERRORS, Symptom::Denials, "requests are denied"),
+            (traffic.client_errors, all, CLIENT_ERRORS, Symptom::ClientErrors, "requests fail with a 4xx status"),
+            (retried, all + retried, RETRIES, Symptom::Retries, "attempts fail and are retried"),
         ];
-        let statuses = checks.map(|(percent, [degraded, failing], what)| {
-            let text = || format!("{} of the requests {what}", format_percent(percent));
-            match percent {
-                _ if percent > failing => Self::new(Health::Failing, text()),
-                _ if percent >= degraded => Self::new(Health::Degraded, text()),
-                _ => Self::healthy(requests(traffic) + traffic.connections > 0),
-            }
+        let statuses = checks.into_iter().filter_map(|(part, all, [degraded, failing], symptom, what)| {
+            let percent = Some(percent(part, all)).filter(|percent| *percent >= degraded)?;
+            let health = if percent > failing { Health::Failing } else { Health::Degraded };
+            Some(Self::new(health, symptom, format!("{} of the {what}", format_percent(percent))))
         });
-        let [errors, client_errors] = statuses;
-        errors.or_worse(client_errors)
+        let health = if is_used(traffic) { Health::Healthy } else { Health::Idle };
+        statuses.fold(Self { health, ..Self::default() }, Self::or_worse)
     }
 
-    fn healthy(is_used: bool) -> Self {
-        Self { health: if is_used { Health::Healthy } else { Health::Idle }, reason: None }
+    /// The same, and whether it is slower than in any of several earlier time ranges.
+    pub(crate) fn against(traffic: &Traffic, past: &[&Traffic]) -> Self {
+        let slow = past.iter().find_map(|past| slowdown(traffic, past));
+        Self::of(traffic).or_worse(hang(traffic, past).unwrap_or_default()).or_worse(slow.unwrap_or_default())
     }
 
     /// The worse of both.
@@ -87,6 +132,48 @@ impl HealthStatus {
     pub(crate) fn or_worse(self, other: Self) -> Self {
         if other.health > self.health { other } else { self }
     }
+
+    pub(crate) fn is_unhealthy(&self) -> bool {
+        self.health >= Health::Degraded
+    }
+
+    pub(crate) fn is_slow(&self) -> bool {
+        matches!(self.symptom, Symptom::Slow(_) | Symptom::Waiting)
+    }
+
+    /// The same with another reason, which is made from the own one.
+    #[must_use]
+    pub(crate) fn map_reason(self, change: impl FnOnce(String) -> String) -> Self {
+        Self { reason: self.reason.map(change), ..self }
+    }
+}
+
+fn slowdown(now: &Traffic, past: &Traffic) -> Option<HealthStatus> {
+    QUANTILES.into_iter().filter(|(.., requests_min, _)| timed(past) >= *requests_min).find_map(|(fraction, name, _, growth)| {
+        let before = quantile(past, fraction)?;
+        let limit = (before * SLOWER_FACTOR).max(before + SLOWER_BY_MIN);
+        let slow = |traffic| Proportion::new(slower_than(traffic, limit), traffic);
+        if !slow(now).exceeds(slow(past), growth) {
+            return None;
+        }
+        // At first only a part of the time range is slow, which a higher quantile shows.
+        let (fraction, name, ..) = QUANTILES.into_iter().find(|(own, ..)| *own >= fraction && quantile(now, *own) > Some(limit)).unwrap_or((fraction, name, 0, 0.0));
+        let [now, before] = [quantile(now, fraction)?, quantile(past, fraction)?].map(rounded_duration);
+        Some(HealthStatus::new(Health::Degraded, Symptom::Slow(limit), format!("the {name} latency is {now}, against {before} before")))
+    })
+}
+
+/// Waiting is normal where requests succeed after about as long, as in long polling.
+fn hang(now: &Traffic, past: &[&Traffic]) -> Option<HealthStatus> {
+    let longest = Duration::from_micros(now.longest_wait_micros);
+    let polls = |traffic: &&Traffic| slower_than(traffic, longest / 2) > failures(traffic);
+    if now.waiting_requests == 0 || past.iter().chain([&now]).any(polls) {
+        return None;
+    }
+    let health = if now.waiting_requests * 10 > requests(now) { Health::Failing } else { Health::Degraded };
+    let requests = if now.waiting_requests == 1 { "request waits" } else { "requests wait" };
+    let longest = rounded_duration(Duration::from_secs(longest.as_secs()));
+    Some(HealthStatus::new(health, Symptom::Waiting, format!("{} {requests} for a response, for up to {longest}", now.waiting_requests)))
 }
 
 /// Formats `12 %`.
@@ -101,7 +188,7 @@ mod tests {
     #[test]
     fn the_worst_error_rate_decides() {
         let health_status = |succeeded, client_errors, server_errors, no_response| {
-            let HealthStatus { health, reason } = HealthStatus::of(&Traffic {
+            let HealthStatus { health, reason, .. } = HealthStatus::of(&Traffic {
                 succeeded,
                 client_errors,
                 server_errors,
@@ -126,5 +213,35 @@ mod tests {
                 "{counts:?}"
             );
         }
+    }
+
+    #[test]
+    fn latency_is_compared_with_the_past() {
+        use crate::counts::traffic;
+        let usual: &[_] = &[(2000, 0, 24)];
+        let cases: &[(&str, &[_], &[_], bool)] = &[
+            ("a hundred times as slow", usual, &[(30, 0, 2400)], true),
+            ("for ten seconds of the minute", usual, &[(100, 0, 24), (20, 0, 700)], true),
+            ("a new tail", usual, &[(900, 0, 24), (100, 0, 700)], true),
+            ("one slow request", usual, &[(29, 0, 24), (1, 0, 5000)], false),
+            ("three times as slow, but fast", usual, &[(1000, 0, 90)], false),
+            ("no past", &[(5, 0, 24)], &[(1000, 0, 2400)], false),
+            ("the usual tail", &[(95, 0, 5), (5, 0, 500)], &[(930, 0, 5), (70, 0, 500)], false),
+            ("the median falls on the other mode", &[(51, 0, 5), (49, 0, 500)], &[(45, 0, 5), (55, 0, 500)], false),
+            ("the past has the start of the incident", &[(1200, 0, 24), (800, 0, 700)], &[(200, 0, 700)], true),
+        ];
+        for (name, past, now, is_slow) in cases {
+            assert_eq!(HealthStatus::against(&traffic(now), &[&traffic(past)]).is_slow(), *is_slow, "{name}");
+        }
+    }
+
+    #[test]
+    fn waiting_requests_are_a_hang_unless_they_usually_succeed() {
+        use crate::counts::traffic;
+        let now = Traffic { waiting_requests: 150, longest_wait_micros: 25_000_000, ..Traffic::default() };
+        let reason = |past| HealthStatus::against(&now, &[&traffic(&[past])]).reason;
+        assert_eq!(reason((100, 0, 24)).as_deref(), Some("150 requests wait for a response, for up to 25 s"));
+        assert!(reason((100, 100, 30_000)).is_some(), "those have timed out");
+        assert_eq!(reason((100, 0, 30_000)), None, "long polling");
     }
 }

@@ -10,6 +10,8 @@
 mod access;
 mod catalog;
 mod changes;
+mod diagnosis;
+mod incidents;
 mod error;
 mod graph;
 mod handlers;
@@ -29,7 +31,7 @@ mod types;
 mod usage;
 mod view;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use axum::{
     Router, middleware,
@@ -41,6 +43,7 @@ use tonic::{Status, body::Body};
 use tower::ServiceExt;
 
 use self::{
+    diagnosis::Sums,
     json::BodyCache,
     response_cache::ResponseCache,
     view::{MeshView, TimeRange},
@@ -52,8 +55,12 @@ pub(crate) use service_page::ServiceHealth;
 #[cfg(test)]
 pub(crate) use {
     catalog::Catalog,
+    diagnosis::Diagnosis,
     graph::{Selection, draw},
 };
+
+/// Enough for the present, and for a few users who look at the past.
+const BASELINES_MAX: usize = 50;
 
 /// The responses of the last second.
 #[derive(Debug)]
@@ -61,12 +68,15 @@ pub(crate) struct ResponseCaches {
     views: ResponseCache<TimeRange, Result<Arc<MeshView>, Status>>,
     proxies: ResponseCache<(), Arc<ProxiesResponse>>,
     documents: BodyCache,
+    /// The past that latencies are compared with.
+    baselines: ResponseCache<TimeRange, Option<Arc<Sums>>>,
 }
 
 impl ResponseCaches {
     /// `max`: distinct queries per second.
     pub(crate) fn new(max: usize) -> Self {
-        Self { views: ResponseCache::new(max), proxies: ResponseCache::new(1), documents: BodyCache::new(max) }
+        let baselines = ResponseCache::new(BASELINES_MAX).with_ttl(Duration::from_secs(30));
+        Self { views: ResponseCache::new(max), proxies: ResponseCache::new(1), documents: BodyCache::new(max), baselines }
     }
 }
 
@@ -93,6 +103,8 @@ impl Dashboard {
             .route("/v1/mesh/rollback", post(changes::roll_back))
             .route("/v1/mesh/rollouts", get(changes::rollouts))
             .route("/v1/mesh/tap", get(tap::tap))
+            .route("/v1/mesh/requests", get(tap::recorded))
+            .route("/v1/mesh/traces/{id}", get(tap::trace))
             .route("/v1/session", get(handlers::session).delete(access::sign_out))
             .route_layer(middleware::from_fn_with_state(Arc::clone(&shared), access::require_session));
         let open = Router::new()

@@ -19,6 +19,7 @@ const TTL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct ResponseCache<Q, R> {
     max: usize,
+    ttl: Duration,
     entries: Mutex<HashMap<Q, CachedResponse<R>>>,
 }
 
@@ -30,23 +31,28 @@ struct CachedResponse<R> {
 
 impl<R> CachedResponse<R> {
     /// Whether it may be used, or is being computed.
-    fn is_live(&self) -> bool {
+    fn is_live(&self, ttl: Duration) -> bool {
         let is_computed = self.cell.initialized();
-        if is_computed { self.requested_at.elapsed() < TTL } else { Arc::strong_count(&self.cell) > 1 }
+        if is_computed { self.requested_at.elapsed() < ttl } else { Arc::strong_count(&self.cell) > 1 }
     }
 }
 
 impl<Q: Eq + Hash, R: Clone> ResponseCache<Q, R> {
     /// `max`: distinct queries per second.
     pub(crate) fn new(max: usize) -> Self {
-        Self { max, entries: Mutex::default() }
+        Self { max, ttl: TTL, entries: Mutex::default() }
+    }
+
+    /// The same for responses that change more slowly.
+    pub(crate) fn with_ttl(self, ttl: Duration) -> Self {
+        Self { ttl, ..self }
     }
 
     /// The cached response, or the result of `compute`. `None` if the cache is full.
     pub(crate) async fn get(&self, query: Q, compute: impl Future<Output = R>) -> Option<R> {
         let cell = {
             let mut entries = self.entries.lock();
-            entries.retain(|_, response| response.is_live());
+            entries.retain(|_, response| response.is_live(self.ttl));
             if entries.len() >= self.max && !entries.contains_key(&query) {
                 return None;
             }

@@ -1,13 +1,13 @@
 //! Traffic over time, for charts.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use proto::mesh::{ObserveRequest, Traffic, TrafficResponse};
+use proto::mesh::{Edge, ObserveRequest, Traffic};
 
 use super::{health::milliseconds, types::Series};
 use crate::{
     aggregate::range,
-    counts::{merge, quantile},
+    counts::{quantile, refused_connections},
     report::unix_time,
 };
 
@@ -35,21 +35,24 @@ pub(super) fn steps(request: ObserveRequest) -> (ObserveRequest, Steps) {
     (ObserveRequest { step_seconds, ..request }, Steps { start, length: range.step, count })
 }
 
-/// The requests that a service received.
-pub(super) fn series(traffic: &TrafficResponse, host: &str, steps: Steps) -> Series {
-    let Steps { start, length, count } = steps;
-    let mut sums = vec![Traffic::default(); count];
-    let is_callee = |traffic_peer: &proto::mesh::TrafficPeer| traffic_peer.service == host;
-    let received = traffic.edges.iter().filter(|edge| edge.destination.as_ref().is_some_and(is_callee));
-    for step in received.flat_map(|edge| &edge.steps) {
-        let index = u64::try_from(step.start).ok().and_then(|at| at.checked_sub(start)).map(|after| after / length);
-        let sum = index.and_then(|index| sums.get_mut(usize::try_from(index).ok()?));
-        if let (Some(sum), Some(traffic)) = (sum, &step.traffic) {
-            merge(sum, traffic);
+/// The sum of edges in each step, by its start.
+pub(super) fn by_step<'a>(edges: impl Iterator<Item = &'a Edge>) -> BTreeMap<u64, Traffic> {
+    let mut sums = BTreeMap::<_, Traffic>::new();
+    for step in edges.flat_map(|edge| &edge.steps) {
+        if let (Ok(start), Some(traffic)) = (u64::try_from(step.start), &step.traffic) {
+            sums.entry(start).or_default().add(traffic);
         }
     }
+    sums
+}
+
+/// The sum of edges over time.
+pub(super) fn series<'a>(edges: impl Iterator<Item = &'a Edge>, steps: Steps) -> Series {
+    let Steps { start, length, count } = steps;
+    let mut by_start = by_step(edges);
+    let sums: Vec<_> = (0..count as u64).map(|index| by_start.remove(&(start + index * length)).unwrap_or_default()).collect();
     let counts = |count: fn(&Traffic) -> u64| sums.iter().map(count).collect();
-    let quantiles = |fraction| sums.iter().map(|sum| quantile(&sum.durations, fraction).map(milliseconds)).collect();
+    let quantiles = |fraction| sums.iter().map(|sum| quantile(sum, fraction).map(milliseconds)).collect();
     Series {
         start,
         step_seconds: length,
@@ -59,33 +62,31 @@ pub(super) fn series(traffic: &TrafficResponse, host: &str, steps: Steps) -> Ser
         no_response: counts(|sum| sum.no_response),
         p50_ms: quantiles(0.5),
         p99_ms: quantiles(0.99),
+        retried_attempts: counts(|sum| sum.retried_attempts),
+        connections: counts(|sum| sum.connections),
+        refused_connections: counts(refused_connections),
+        received_bytes: counts(|sum| sum.tcp_received_bytes),
+        sent_bytes: counts(|sum| sum.tcp_sent_bytes),
+        open_connections: counts(|sum| sum.open_connections),
+        waiting_requests: counts(|sum| sum.waiting_requests),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use proto::mesh::{Edge, Step, TrafficPeer};
+    use proto::mesh::Step;
 
     use super::*;
 
     #[test]
     fn steps_without_traffic_are_zero() {
         let step = |start, succeeded| {
-            let traffic = Some(Traffic { succeeded, durations: vec![0, 0, succeeded], ..Traffic::default() });
+            let traffic = Some(Traffic { succeeded, latencies: [(3000, succeeded)].into(), ..Traffic::default() });
             Step { start, traffic }
         };
-        let edge = |service: &str, steps| Edge {
-            destination: Some(TrafficPeer { service: service.to_owned(), ..TrafficPeer::default() }),
-            steps,
-            ..Edge::default()
-        };
-        let edges = vec![
-            edge("orders", vec![step(95, 9), step(100, 1), step(110, 2), step(115, 9)]),
-            edge("orders", vec![step(110, 3)]),
-            edge("other", vec![step(105, 9)]),
-        ];
-        let traffic = TrafficResponse { edges, ..TrafficResponse::default() };
-        let found = series(&traffic, "orders", Steps { start: 100, length: 5, count: 3 });
+        let edges = [vec![step(95, 9), step(100, 1), step(110, 2), step(115, 9)], vec![step(110, 3)]];
+        let edges = edges.map(|steps| Edge { steps, ..Edge::default() });
+        let found = series(edges.iter(), Steps { start: 100, length: 5, count: 3 });
         assert_eq!(found.succeeded, [1, 0, 5]);
         assert_eq!(found.p50_ms, [Some(3.0), None, Some(3.0)]);
     }

@@ -3,24 +3,24 @@
 use std::collections::BTreeMap;
 
 use config::ServiceDescription;
-use proto::mesh::{Edge, ObserveRequest, ProxiesResponse, ServiceState, Traffic, TrafficResponse};
+use proto::mesh::{Edge, ObserveRequest, ProxiesResponse, ServiceState, Traffic};
 use tonic::Status;
 
 use super::{
     catalog::{Catalog, Name, NodeKey},
-    graph::{MergedEdge, MergedEdges, merged_edges},
+    graph::{MergedEdge, merged_edges},
     health::HealthStatus,
-    series::series,
+    series::{series, steps},
     split::splits,
     telemetry,
     types::{
-        AppliedResource, Instance, InstanceState, Neighbour, Port, Service, ServiceSummary, Services, TrafficStats,
+        AppliedResource, Instance, InstanceState, Neighbour, Port, RouteStats, StatusCount, Service, ServiceSummary, Services, TrafficStats,
     },
     view::{MeshView, TimeRange},
 };
 use crate::{
     ObserveState,
-    counts::{merge, sum},
+    counts::{sum},
 };
 
 /// The state of one service.
@@ -32,19 +32,20 @@ pub(crate) struct ServiceHealth {
 }
 
 impl ServiceHealth {
-    fn new(catalog: &Catalog, name: &Name, received: Traffic) -> Self {
+    fn new(MeshView { catalog, diagnosis, .. }: &MeshView, node: &NodeKey, received: Traffic) -> Self {
+        let name = &(node.namespace().to_owned(), node.name().to_owned());
         let described = catalog.description(name).map(|service| service.endpoints.len());
         let called = || catalog.workloads(name).filter(|(_, workload)| workload.disconnected.is_none()).count();
         Self {
             name: name.clone(),
-            health_status: catalog.health_status(name, None, &received),
+            health_status: diagnosis.node(node),
             endpoints: described.unwrap_or_else(called),
             received,
         }
     }
 
     pub(crate) fn state(self) -> ServiceState {
-        let Self { name: (namespace, name), health_status: HealthStatus { health, reason }, endpoints, received } =
+        let Self { name: (namespace, name), health_status: HealthStatus { health, reason, .. }, endpoints, received } =
             self;
         ServiceState {
             namespace,
@@ -57,7 +58,7 @@ impl ServiceHealth {
     }
 
     fn summary(self, seconds: f64) -> ServiceSummary {
-        let Self { name: (namespace, name), health_status: HealthStatus { health, reason }, endpoints, received } =
+        let Self { name: (namespace, name), health_status: HealthStatus { health, reason, .. }, endpoints, received } =
             self;
         ServiceSummary { namespace, name, health, reason, endpoints, stats: TrafficStats::new(&received, seconds) }
     }
@@ -71,10 +72,10 @@ impl MeshView {
         let mut received: BTreeMap<_, _> = declared.collect();
         for ((_, to), edge) in merged_edges(&self.catalog, &self.traffic.edges) {
             if let NodeKey::Service(name) | NodeKey::Version(name, _) = to {
-                merge(received.entry(name).or_default(), &edge.traffic);
+                received.entry(name).or_default().add(&edge.traffic);
             }
         }
-        received.into_iter().map(|(name, traffic)| ServiceHealth::new(&self.catalog, &name, traffic)).collect()
+        received.into_iter().map(|(name, traffic)| ServiceHealth::new(self, &NodeKey::Service(name), traffic)).collect()
     }
 }
 
@@ -84,32 +85,62 @@ pub(super) fn list(view: &MeshView) -> Services {
 }
 
 impl ObserveState {
-    /// One service. Charts show the whole time, everything else its last minute. `None` if nothing is known about it.
-    pub(super) async fn service(&self, name: &Name, (until, seconds): TimeRange) -> Result<Option<Service>, Status> {
-        let view = self.view((until, 0)).await?;
-        let described = view.catalog.description(name);
+    /// One service or gateway, or with `instance` only the requests to that. `None` if nothing is known about it.
+    pub(super) async fn service(
+        &self,
+        name: &Name,
+        instance: &str,
+        tables: TimeRange,
+        charts: TimeRange,
+    ) -> Result<Option<Service>, Status> {
+        let view = self.view(tables).await?;
+        let catalog = &view.catalog;
+        let described = catalog.description(name);
         let host = self.host_of(name);
-        let merged_edges = merged_edges(&view.catalog, &view.traffic.edges);
-        let received = received(&merged_edges, name);
-        let (series, history) = self.history_of(&host, (until, seconds)).await?;
-        let is_known = described.is_some()
-            || merged_edges.keys().any(|(from, to)| [from, to].iter().any(|at| is_service(at, name)));
-        if !is_known && history.edges.is_empty() {
+        let is_gateway = catalog.is_gateway(&name.0, &name.1);
+        let node = if is_gateway { NodeKey::Gateway(name.clone()) } else { NodeKey::Service(name.clone()) };
+        let is_served = |edge: &&Edge| match (&edge.source, &edge.destination) {
+            (Some(source), _) if is_gateway => catalog.caller(source) == node,
+            (_, Some(callee)) => callee.service == host && (instance.is_empty() || callee.workload == instance),
+            _ => false,
+        };
+        let request = |(until, seconds): TimeRange, by_route| ObserveRequest {
+            until: i64::try_from(until).unwrap_or_default(),
+            seconds,
+            service: host.clone(),
+            by_route,
+            ..ObserveRequest::default()
+        };
+        let (in_steps, steps) = steps(request(charts, false));
+        let of_routes = ObserveRequest { step_seconds: in_steps.step_seconds, ..request(tables, true) };
+        let (history, by_route) = tokio::try_join!(self.all_traffic(in_steps), self.all_traffic(of_routes))?;
+        let served: Vec<_> = view.traffic.edges.iter().filter(is_served).cloned().collect();
+        let received = sum(served.iter().filter_map(|edge| edge.traffic.as_ref()));
+        let is_node = |other: &NodeKey| other.clone().without_version() == node;
+        let (served, all) = (merged_edges(catalog, &served), merged_edges(catalog, &view.traffic.edges));
+        if described.is_none() && !is_gateway && history.edges.is_empty() && !all.keys().any(|(from, to)| is_node(from) || is_node(to)) {
             return Ok(None);
         }
+        let callers = if instance.is_empty() { &all } else { &served };
+        let callers = callers.iter().filter(|((_, to), _)| is_node(to)).map(|((from, _), edge)| (from, edge));
+        let callees = all.iter().filter(|((from, _), _)| is_node(from)).map(|((_, to), edge)| (to, edge));
+        let (grpc_methods, routes) = routes(by_route.edges.iter().filter(is_served), view.traffic.seconds);
+        let statuses = statuses(&received);
+        let mut health = ServiceHealth::new(&view, &node, received);
+        if !instance.is_empty() {
+            health.health_status = view.diagnosis.instances.get(&(host.clone(), instance.to_owned())).cloned().unwrap_or_default();
+        }
         Ok(Some(Service {
-            summary: ServiceHealth::new(&view.catalog, name, received).summary(view.traffic.seconds),
+            summary: health.summary(view.traffic.seconds),
             ports: described.map(ports).unwrap_or_default(),
-            series,
-            callers: neighbours(
-                &view,
-                merged_edges.iter().filter(|((_, to), _)| is_service(to, name)).map(|((from, _), edge)| (from, edge)),
-            ),
-            callees: neighbours(
-                &view,
-                merged_edges.iter().filter(|((from, _), _)| is_service(from, name)).map(|((_, to), edge)| (to, edge)),
-            ),
-            splits: splits(&self.description.splits(&host), &host, &history),
+            series: series(history.edges.iter().filter(is_served), steps),
+            callers: neighbours(&view, callers, |caller| view.diagnosis.edge(caller, &node)),
+            callees: neighbours(&view, callees, |callee| view.diagnosis.edge(&node, callee)),
+            is_gateway,
+            routes,
+            grpc_methods,
+            statuses,
+            splits: splits(&self.description.splits(&host), &host, &history, &by_route.edges),
             resources: self.resources(&host),
             instances: instances(&view, name, &host),
             objectives: telemetry::objectives(self, Some(&host)).await,
@@ -127,19 +158,6 @@ impl ObserveState {
         )
     }
 
-    /// The traffic from and to a service, in steps.
-    async fn history_of(
-        &self,
-        host: &str,
-        (until, seconds): TimeRange,
-    ) -> Result<(super::types::Series, TrafficResponse), Status> {
-        let until = i64::try_from(until).unwrap_or_default();
-        let request = ObserveRequest { until, seconds, service: host.to_owned(), ..ObserveRequest::default() };
-        let (request, steps) = super::series::steps(request);
-        let traffic = self.all_traffic(request).await?;
-        Ok((series(&traffic, host, steps), traffic))
-    }
-
     fn resources(&self, host: &str) -> Vec<AppliedResource> {
         let resources = self.description.resources(host).into_iter();
         let resource = |one: config::ResourceDescription| AppliedResource {
@@ -153,12 +171,28 @@ impl ObserveState {
     }
 }
 
-fn is_service(node_key: &NodeKey, service: &Name) -> bool {
-    node_key.service() == Some(service)
+/// The gRPC methods, whose names are paths, and the routes.
+fn routes<'a>(edges: impl Iterator<Item = &'a Edge>, seconds: f64) -> (Vec<RouteStats>, Vec<RouteStats>) {
+    let mut sums = BTreeMap::<_, Traffic>::new();
+    for (route, traffic) in edges.filter_map(|edge| Some((&edge.route, edge.traffic.as_ref()?))) {
+        sums.entry(route).or_default().add(traffic);
+    }
+    let row = |(name, traffic): (&String, Traffic)| RouteStats {
+        name: name.clone(),
+        health: HealthStatus::of(&traffic).health,
+        stats: TrafficStats::new(&traffic, seconds),
+    };
+    sums.into_iter().map(row).partition(|row| row.name.starts_with('/'))
 }
 
-fn received(merged_edges: &MergedEdges, service: &Name) -> Traffic {
-    sum(merged_edges.iter().filter(|((_, to), _)| is_service(to, service)).map(|(_, edge)| &edge.traffic))
+fn statuses(traffic: &Traffic) -> Vec<StatusCount> {
+    let http = traffic.statuses.iter().map(|(status, requests)| match status {
+        0 => ("no response".to_owned(), requests),
+        _ => (status.to_string(), requests),
+    });
+    let name = |status: &u64| format!("gRPC {:?}", tonic::Code::from_i32(i32::try_from(*status).unwrap_or(i32::MAX)));
+    let grpc = traffic.grpc_statuses.iter().map(|(status, requests)| (name(status), requests));
+    http.chain(grpc).map(|(status, requests)| StatusCount { status, requests: *requests }).collect()
 }
 
 fn ports(service: &ServiceDescription) -> Vec<Port> {
@@ -171,7 +205,7 @@ fn ports(service: &ServiceDescription) -> Vec<Port> {
 }
 
 /// The peers of these edges, with all versions of a service in one.
-fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a NodeKey, &'a MergedEdge)>) -> Vec<Neighbour> {
+fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a NodeKey, &'a MergedEdge)>, health: impl Fn(&NodeKey) -> HealthStatus) -> Vec<Neighbour> {
     let mut merged = BTreeMap::<NodeKey, MergedEdge>::new();
     peers.for_each(|(node_key, edge)| merged.entry(node_key.clone().without_version()).or_default().merge(edge));
     let neighbour = |(node_key, edge): (NodeKey, MergedEdge)| Neighbour {
@@ -179,7 +213,9 @@ fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a NodeKey, &'a
         name: node_key.name().to_owned(),
         is_service: node_key.service().is_some(),
         mutual_tls: edge.mutual_tls(),
-        health: HealthStatus::of(&edge.traffic).health,
+        health: health(&node_key).health,
+        slow: health(&node_key).is_slow(),
+        reason: health(&node_key).reason,
         stats: TrafficStats::new(&edge.traffic, view.traffic.seconds),
     };
     merged.into_iter().map(neighbour).collect()
@@ -191,6 +227,7 @@ fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
         let edges = view.traffic.edges.iter().filter(|edge| is_call(edge, host, workload));
         TrafficStats::new(&sum(edges.filter_map(|edge| edge.traffic.as_ref())), view.traffic.seconds)
     };
+    let status_of = |workload: &str| view.diagnosis.instances.get(&(host.to_owned(), workload.to_owned())).cloned().unwrap_or_default();
     let described = view.catalog.description(service).map(|service| service.endpoints.as_slice()).unwrap_or_default();
     let mut instances: Vec<_> = described
         .iter()
@@ -201,7 +238,8 @@ fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
                 version: endpoint.version.clone(),
                 address: endpoint.addresses.join(", "),
                 state,
-                reason,
+                health: status_of(&endpoint.workload).health,
+                reason: reason.or_else(|| status_of(&endpoint.workload).reason),
                 stats: stats_of(&endpoint.workload),
             }
         })
@@ -221,6 +259,7 @@ fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
             } else {
                 InstanceState::Serving
             },
+            health: status_of(name).health,
             reason: workload.disconnected.map(disconnected),
             stats: stats_of(name),
         });

@@ -11,11 +11,15 @@ use crate::counts::requests;
 const WINDOWS: [i64; 3] = [10, 30, 60];
 const REQUESTS_MIN: u64 = 20;
 
-/// The routes to a service. `history`: its traffic in steps.
-pub(super) fn splits(configured: &[SplitDescription], host: &str, history: &TrafficResponse) -> Vec<Split> {
-    let observed = ObservedSplit::latest(host, history);
+/// The routes to a service. `history`: its traffic in steps, and `by_route` the same for each route.
+pub(super) fn splits(configured: &[SplitDescription], host: &str, history: &TrafficResponse, by_route: &[Edge]) -> Vec<Split> {
+    // Envoys report no routes. There the destinations tell them apart, if they differ.
+    let is_labelled = configured.iter().any(|split| by_route.iter().any(|edge| edge.route == split.label));
     let split = |(index, split): (usize, &SplitDescription)| {
-        let others = configured.iter().enumerate().filter(|(other, _)| *other != index);
+        let is_exact = is_labelled && !split.label.is_empty();
+        let edges = if is_exact { by_route } else { &history.edges };
+        let observed = ObservedSplit::latest(host, edges.iter().filter(|edge| !is_exact || edge.route == split.label));
+        let others = configured.iter().enumerate().filter(|(other, _)| *other != index && !is_exact);
         let others: Vec<_> = others.flat_map(|(_, split)| &split.destinations).collect();
         let own = &split.destinations;
         // Traffic to a destination of several routes cannot be attributed to one of them.
@@ -32,6 +36,7 @@ pub(super) fn splits(configured: &[SplitDescription], host: &str, history: &Traf
             kind: split.kind.clone(),
             namespace: split.resource.0.clone(),
             resource: split.resource.1.clone(),
+            route: split.label.clone(),
             matches: split.matches.clone(),
             destinations: own.iter().zip(&counts).map(destination).collect(),
         }
@@ -58,10 +63,10 @@ fn percent(count: u64, all: u64) -> f64 {
 struct ObservedSplit(Vec<(String, u64)>);
 
 impl ObservedSplit {
-    fn latest(host: &str, history: &TrafficResponse) -> Self {
+    fn latest<'a>(host: &str, edges: impl Iterator<Item = &'a Edge>) -> Self {
         let received =
             |edge: &&Edge| edge.destination.as_ref().is_some_and(|traffic_peer| traffic_peer.service == host);
-        let edges: Vec<_> = history.edges.iter().filter(received).collect();
+        let edges: Vec<_> = edges.filter(received).collect();
         let end = edges.iter().filter_map(|edge| Some(edge.steps.last()?.start)).max().unwrap_or_default();
         let mut windows = WINDOWS.into_iter().map(|window| Self::since(end - window, &edges));
         let enough = windows.find(|observed| observed.all() >= REQUESTS_MIN);
@@ -117,7 +122,7 @@ mod tests {
 
     fn shares(routes: &[SplitDescription], edges: Vec<Edge>) -> Vec<Vec<Option<f64>>> {
         let history = TrafficResponse { edges, ..TrafficResponse::default() };
-        let splits = splits(routes, "reviews.a.svc", &history);
+        let splits = splits(routes, "reviews.a.svc", &history, &[]);
         let shares = |split: &Split| split.destinations.iter().map(|one| one.observed_percent).collect();
         splits.iter().map(shares).collect()
     }
@@ -128,6 +133,14 @@ mod tests {
             vec![observed("v1", &[(100, 500), (105, 500), (110, 20)]), observed("v3", &[(110, 80), (115, 100)])];
         let found = shares(&[route(vec![to("v1", 0.0), to("v3", 100.0)])], edges);
         assert_eq!(found, [[Some(10.0), Some(90.0)]]);
+    }
+
+    #[test]
+    fn routes_with_the_same_destination_are_told_apart_by_their_labels() {
+        let labelled = |label: &str| SplitDescription { label: label.to_owned(), ..route(vec![to("v1", 100.0)]) };
+        let by_route = [Edge { route: "first".to_owned(), ..observed("v1", &[(100, 90)]) }];
+        let found = splits(&["first", "second"].map(labelled), "reviews.a.svc", &TrafficResponse::default(), &by_route);
+        assert!(found.iter().map(|split| split.destinations[0].observed_percent).eq([Some(100.0), None]));
     }
 
     #[test]

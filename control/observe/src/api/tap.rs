@@ -1,18 +1,18 @@
-//! Streams the access log entries of completed requests, as server-sent events.
+//! Streams the access log entries of completed requests, as server-sent events, and lists those of the flight recorder.
 
 use std::{convert::Infallible, sync::Arc};
 
 use axum::{
-    Extension,
-    extract::{Query, State, rejection::QueryRejection},
+    Extension, Json,
+    extract::{Path, Query, State, rejection::QueryRejection},
     response::sse::{Event, KeepAlive, Sse},
 };
 use futures_util::{Stream, StreamExt, stream};
-use proto::mesh::{LoggedRequest, LoggedRequests, TapFilter, TapRequest, TrafficPeer};
+use proto::mesh::{LoggedRequest, LoggedRequests, RecordedRequestsRequest, TapFilter, TapRequest, TraceRequest, TrafficPeer};
 use serde::Deserialize;
 
-use super::{access::SignedIn, error::ApiError, types::TappedRequest};
-use crate::{ObserveState, requests};
+use super::{access::SignedIn, error::ApiError, types::{TappedRequest, TraceSpan}};
+use crate::{ObserveState, requests, series::number};
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -27,16 +27,61 @@ pub(super) async fn tap(
     parameters: Result<Query<TapParameters>, QueryRejection>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, ApiError> {
     let Query(TapParameters { service, failed }) = parameters?;
-    let service = service.split_once('/').map(|(namespace, name)| {
-        let name = (namespace.to_owned(), name.to_owned());
-        shared.host_of(&name)
-    });
-    let filter = TapFilter { service: service.unwrap_or_default(), failed, ..TapFilter::default() };
+    let filter = TapFilter { service: host(&shared, &service), failed, ..TapFilter::default() };
     let request = TapRequest { filter: Some(filter), ..TapRequest::default() };
     let tapped = requests::tap_as(&shared, request, user, session).await?;
     let batches = tapped.take_while(|batch| std::future::ready(batch.is_ok())).filter_map(async |batch| batch.ok());
     let events = batches.flat_map(|LoggedRequests { requests, .. }| stream::iter(requests)).map(event);
     Ok(Sse::new(events.map(Ok)).keep_alive(KeepAlive::default()))
+}
+
+/// The host name of `NAMESPACE/NAME`; empty for any other text.
+fn host(shared: &ObserveState, service: &str) -> String {
+    let name = service.split_once('/').map(|(namespace, name)| (namespace.to_owned(), name.to_owned()));
+    name.map(|name| shared.host_of(&name)).unwrap_or_default()
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct RecordedParameters {
+    service: String,
+    workload: String,
+    failed: bool,
+    slowest: bool,
+    id: String,
+    until: i64,
+    seconds: u32,
+}
+
+/// Not cached, since the response depends on the user.
+pub(super) async fn recorded(
+    State(shared): State<Arc<ObserveState>>,
+    Extension(SignedIn { user, .. }): Extension<SignedIn>,
+    parameters: Result<Query<RecordedParameters>, QueryRejection>,
+) -> Result<Json<Vec<TappedRequest>>, ApiError> {
+    let Query(RecordedParameters { service, workload, failed, slowest, id, until, seconds }) = parameters?;
+    let filter = Some(TapFilter { service: host(&shared, &service), workload, failed, ..TapFilter::default() });
+    let query = RecordedRequestsRequest { filter, id, slowest, until, seconds, ..RecordedRequestsRequest::default() };
+    Ok(Json(shared.recorded_requests(query, user.as_ref()).await?.into_iter().map(tapped).collect()))
+}
+
+pub(super) async fn trace(
+    State(shared): State<Arc<ObserveState>>,
+    Extension(SignedIn { user, .. }): Extension<SignedIn>,
+    Path(trace_id): Path<String>,
+) -> Result<Json<Vec<TraceSpan>>, ApiError> {
+    let spans = shared.trace(TraceRequest { trace_id, local_only: false }, user.as_ref()).await?;
+    let first = spans.iter().map(|span| span.start).min().unwrap_or_default();
+    let span = |span: proto::mesh::TraceSpan| TraceSpan {
+        start_ms: number(span.start - first) / 1000.0,
+        duration_ms: number(span.duration_micros) / 1000.0,
+        depth: span.depth,
+        failed: span.failed,
+        service: span.service,
+        name: span.name,
+        message: span.message,
+    };
+    Ok(Json(spans.into_iter().map(span).collect()))
 }
 
 fn event(request: LoggedRequest) -> Event {

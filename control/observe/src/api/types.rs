@@ -11,10 +11,18 @@ use serde::Serialize;
 #[serde(rename_all = "camelCase")]
 pub(crate) struct TrafficStats {
     pub(crate) requests_per_second: f64,
-    /// Percent of requests without a response, with a 5xx status, or with a gRPC status other than OK.
+    /// Percent of requests without a response or with a server error, and of refused TCP connections.
     pub(crate) error_percent: f64,
-    /// Percent of requests with a 4xx status.
+    /// Percent of requests with a 4xx status, or with a gRPC status such as `NOT_FOUND`.
     pub(crate) client_error_percent: f64,
+    /// Percent of requests and connections that the destination's proxy has denied.
+    pub(crate) denied_percent: f64,
+    /// Percent of attempts that have failed, whether or not a retry has followed.
+    pub(crate) failed_attempt_percent: f64,
+    /// The peaks in the time range. A request is waiting if it has had no response for five seconds.
+    pub(crate) active_requests: u64,
+    pub(crate) waiting_requests: u64,
+    pub(crate) open_connections: u64,
     /// Milliseconds; null without requests.
     pub(crate) p50_ms: Option<f64>,
     pub(crate) p99_ms: Option<f64>,
@@ -61,10 +69,42 @@ pub(crate) struct Graph {
     pub(crate) total: TrafficStats,
     pub(crate) nodes: Vec<GraphNode>,
     pub(crate) edges: Vec<GraphEdge>,
+    /// Of the whole mesh, whatever is selected. The one with the most victims first.
+    pub(crate) incidents: Vec<Incident>,
     /// Proxies that are out of sync, reject configuration, or are disconnected.
     pub(crate) proxies_with_problems: usize,
     pub(crate) proxies: usize,
     pub(crate) problems: Vec<MemberProblem>,
+}
+
+/// A service that is unhealthy by itself, and those that suffer from it. Like all health, it is of the last minute if the time range
+/// ends now, and of the whole range otherwise.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct Incident {
+    /// For example "fraud is slow (700 ms of its own); it delays payments and web. It began within 5 s of revision 141."
+    pub(crate) summary: String,
+    pub(crate) cause: Affected,
+    /// The nearest first.
+    pub(crate) victims: Vec<Affected>,
+    /// When it began, if that was in the last 15 minutes.
+    pub(crate) since: Option<u64>,
+    /// The last change in the minute before that.
+    pub(crate) revision: Option<i64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct Affected {
+    /// The ID of its node, which a large graph may have merged into that of its namespace.
+    pub(crate) id: String,
+    pub(crate) kind: NodeKind,
+    pub(crate) name: String,
+    pub(crate) namespace: String,
+    pub(crate) cluster: String,
+    /// "healthy" for a victim whose own callers do not notice.
+    pub(crate) health: Health,
+    pub(crate) reason: Option<String>,
 }
 
 /// "namespace": a whole namespace with all its services. "version": one version of a service. "external": a host outside the
@@ -90,6 +130,10 @@ pub(crate) struct GraphNode {
     /// The display name: "reviews", "v2", "api.example.com".
     pub(crate) name: String,
     pub(crate) namespace: String,
+    /// The trust domain of another cluster; empty for this one. Services of other clusters have no page here.
+    pub(crate) cluster: String,
+    /// It is slower than in its past, or requests wait for it.
+    pub(crate) slow: bool,
     /// The ID of the service node that a version belongs to.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, ts(optional))]
@@ -116,6 +160,9 @@ pub(crate) struct GraphEdge {
     /// null: no connection was made.
     pub(crate) mutual_tls: Option<bool>,
     pub(crate) health: Health,
+    /// Why the health is not "healthy".
+    pub(crate) reason: Option<String>,
+    pub(crate) slow: bool,
     pub(crate) stats: TrafficStats,
 }
 
@@ -139,9 +186,13 @@ pub(crate) struct ServiceSummary {
     pub(crate) stats: TrafficStats,
 }
 
-/// `GET /v1/mesh/services/NAMESPACE/NAME?until=UNIX&seconds=900`
+/// `GET /v1/mesh/services/NAMESPACE/NAME?until=UNIX&seconds=900&instance=NAME`
+///
+/// Also the page of a gateway, with the requests that it forwards. `instance`: only the requests to that one, in `stats`, `series`,
+/// `callers` and `statuses`. Without `seconds`, `series` covers 15 minutes and the rest one.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Service {
     #[serde(flatten)]
     pub(crate) summary: ServiceSummary,
@@ -150,6 +201,11 @@ pub(crate) struct Service {
     pub(crate) series: Series,
     pub(crate) callers: Vec<Neighbour>,
     pub(crate) callees: Vec<Neighbour>,
+    pub(crate) is_gateway: bool,
+    /// Requests that match no route of a resource are in none of them.
+    pub(crate) routes: Vec<RouteStats>,
+    pub(crate) grpc_methods: Vec<RouteStats>,
+    pub(crate) statuses: Vec<StatusCount>,
     pub(crate) splits: Vec<Split>,
     pub(crate) resources: Vec<AppliedResource>,
     pub(crate) instances: Vec<Instance>,
@@ -162,6 +218,23 @@ pub(crate) struct Port {
     pub(crate) name: String,
     pub(crate) number: u16,
     pub(crate) protocol: String,
+}
+
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct RouteStats {
+    /// For example `VirtualService default/reviews http[0]`, or `/shop.Orders/Get`.
+    pub(crate) name: String,
+    pub(crate) health: Health,
+    pub(crate) stats: TrafficStats,
+}
+
+#[derive(Debug, PartialEq, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct StatusCount {
+    /// For example `200`, `no response` or `gRPC NotFound`.
+    pub(crate) status: String,
+    pub(crate) requests: u64,
 }
 
 /// Equal steps; index 0 begins at `start`.
@@ -179,6 +252,15 @@ pub(crate) struct Series {
     /// Milliseconds.
     pub(crate) p50_ms: Vec<Option<f64>>,
     pub(crate) p99_ms: Vec<Option<f64>>,
+    pub(crate) retried_attempts: Vec<u64>,
+    /// TCP connections in each step, and their bytes from and to the clients.
+    pub(crate) connections: Vec<u64>,
+    pub(crate) refused_connections: Vec<u64>,
+    pub(crate) received_bytes: Vec<u64>,
+    pub(crate) sent_bytes: Vec<u64>,
+    /// The peaks in each step.
+    pub(crate) open_connections: Vec<u64>,
+    pub(crate) waiting_requests: Vec<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -191,6 +273,9 @@ pub(crate) struct Neighbour {
     pub(crate) is_service: bool,
     pub(crate) mutual_tls: Option<bool>,
     pub(crate) health: Health,
+    /// Why the health is not "healthy".
+    pub(crate) reason: Option<String>,
+    pub(crate) slow: bool,
     pub(crate) stats: TrafficStats,
 }
 
@@ -202,6 +287,8 @@ pub(crate) struct Split {
     pub(crate) kind: String,
     pub(crate) namespace: String,
     pub(crate) resource: String,
+    /// Its name in `routes`; empty if that is not known.
+    pub(crate) route: String,
     /// For example "all requests", or "header end-user is jason".
     #[serde(rename = "match")]
     pub(crate) matches: String,
@@ -238,7 +325,9 @@ pub(crate) struct Instance {
     /// `IP:PORT`.
     pub(crate) address: String,
     pub(crate) state: InstanceState,
-    /// Why callers send it no requests.
+    /// By its requests.
+    pub(crate) health: Health,
+    /// Why callers send it no requests, or why it is not healthy.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, ts(optional))]
     pub(crate) reason: Option<String>,
@@ -297,9 +386,15 @@ pub(crate) struct MeshStatus {
 
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Member {
     pub(crate) name: String,
     pub(crate) address: String,
+    /// "leader", "follower" or "learner"; empty if it does not respond.
+    pub(crate) role: String,
+    /// Entries of the Raft log by which it is behind the foremost member.
+    pub(crate) lag: Option<u64>,
+    pub(crate) database_bytes: Option<u64>,
     pub(crate) problem: String,
 }
 
@@ -369,6 +464,9 @@ pub(crate) enum SearchResultKind {
 }
 
 /// `GET /v1/mesh/tap?service=NAMESPACE/NAME&failed=true`: the data of each server-sent event.
+///
+/// `GET /v1/mesh/requests?service=NAMESPACE/NAME&workload=NAME&failed=true&slowest=true&id=REQUEST_OR_TRACE_ID&until=UNIX&seconds=900`: a
+/// list of those that the flight recorder has kept. All parameters are optional, but an editor must name a service.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 #[serde(rename_all = "camelCase")]
@@ -399,6 +497,22 @@ pub(crate) struct TappedRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(test, ts(optional))]
     pub(crate) trace_id: Option<String>,
+}
+
+/// `GET /v1/mesh/traces/TRACE_ID`: a list in which each span follows its parent. It is empty if the trace was not sampled, or is too old.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct TraceSpan {
+    pub(crate) service: String,
+    pub(crate) name: String,
+    /// The number of its ancestors.
+    pub(crate) depth: u32,
+    /// Since the start of the first span.
+    pub(crate) start_ms: f64,
+    pub(crate) duration_ms: f64,
+    pub(crate) failed: bool,
+    pub(crate) message: String,
 }
 
 /// `GET /v1/mesh/api-usage?from=2030-01-01&to=2030-01-31&by=day,client,product,operation,status`; with `&csv=true` as CSV.
@@ -562,6 +676,11 @@ mod tests {
             declaration::<Health>(),
             declaration::<MemberProblem>(),
             declaration::<Graph>(),
+            declaration::<Incident>(),
+            declaration::<Affected>(),
+            declaration::<RouteStats>(),
+            declaration::<StatusCount>(),
+            declaration::<TraceSpan>(),
             declaration::<NodeKind>(),
             declaration::<GraphNode>(),
             declaration::<GraphEdge>(),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use proto::mesh::{ObserveRequest, ProxiesResponse, TrafficResponse};
 use tonic::Status;
 
-use super::{catalog::Catalog, types::MemberProblem};
-use crate::ObserveState;
+use super::{catalog::Catalog, diagnosis::{Diagnosis, Sums}, types::MemberProblem};
+use crate::{ObserveState, history::MINUTE, report::unix_time};
 
 /// The mesh in one time range.
 #[derive(Debug)]
@@ -14,6 +14,8 @@ pub(crate) struct MeshView {
     pub(crate) catalog: Catalog,
     pub(crate) traffic: TrafficResponse,
     pub(crate) proxies: Arc<ProxiesResponse>,
+    /// Of the last minute, if the time range ends now: an hour of good requests must not hide that.
+    pub(crate) diagnosis: Diagnosis,
 }
 
 /// The end and the length of a time range, in seconds; 0 for now and for a minute.
@@ -30,9 +32,26 @@ impl ObserveState {
             let traffic = traffic?;
             let proxies = proxies?;
             let catalog = Catalog::new(self.description.services(), &traffic.edges, &proxies.proxies);
-            Ok(Arc::new(MeshView { catalog, traffic, proxies }))
+            let diagnosis = Box::pin(self.diagnose(&catalog, &traffic, (until.unsigned_abs(), seconds))).await?;
+            Ok(Arc::new(MeshView { catalog, traffic, proxies, diagnosis }))
         });
         self.response_cache.views.get((until, seconds), compute).await.unwrap_or_else(too_many)
+    }
+
+    async fn diagnose(&self, catalog: &Catalog, traffic: &TrafficResponse, (until, seconds): TimeRange) -> Result<Diagnosis, Status> {
+        let is_live = until == 0;
+        let earlier = u64::from(seconds).saturating_sub(MINUTE);
+        let sums = if is_live && earlier > 0 {
+            Sums::new(catalog, &self.all_traffic(ObserveRequest::default()).await?.edges)
+        } else {
+            Sums::new(catalog, &traffic.edges)
+        };
+        let now = unix_time().as_secs();
+        let until = if is_live { now } else { until.min(now) };
+        let past = self.baselines(catalog, if is_live { until } else { until.saturating_sub(earlier) }).await;
+        let objectives = if is_live { self.objectives().await } else { Vec::new() };
+        let diagnosis = Diagnosis::new(catalog, &sums, &past, &objectives);
+        Ok(Diagnosis { incidents: self.incidents(&diagnosis, &sums, until).await, ..diagnosis })
     }
 
     /// The proxies of all members, not older than a second.

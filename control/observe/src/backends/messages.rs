@@ -40,7 +40,8 @@ pub(crate) fn logs(requests: &[&LoggedRequest]) -> ExportLogsServiceRequest {
     for request in requests {
         let own = if request.inbound { &request.destination } else { &request.source };
         let TrafficPeer { namespace, workload, app, version, .. } = own.clone().unwrap_or_default();
-        let name = if workload.is_empty() { app } else { workload };
+        // As in spans, so that a backend can join both.
+        let name = format!("{}.{namespace}", if app.is_empty() { types::names::workload_name(&workload) } else { &app });
         by_workload.entry((namespace, name, version)).or_default().push(record(request));
     }
     let resource_logs = by_workload.into_iter().map(|((namespace, name, version), log_records)| {
@@ -71,6 +72,7 @@ fn record(request: &LoggedRequest) -> LogRecord {
         body: Some(AnyValue { value: Some(Value::StringValue(line(request))) }),
         attributes: attributes(request),
         trace_id: trace_id(&request.trace_id).unwrap_or_default(),
+        span_id: const_hex::decode_to_array::<_, 8>(&request.span_id).map(Vec::from).unwrap_or_default(),
         ..LogRecord::default()
     }
 }
@@ -87,10 +89,12 @@ fn attributes(request: &LoggedRequest) -> Vec<KeyValue> {
     let traffic_peer = |traffic_peer: &Option<TrafficPeer>| traffic_peer.clone().unwrap_or_default();
     let source = traffic_peer(&request.source);
     let destination = traffic_peer(&request.destination);
+    let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
     let texts = [
         ("http.request.method", &request.method),
         ("server.address", &request.authority),
-        ("url.path", &request.path),
+        ("url.path", &path.to_owned()),
+        ("url.query", &query.to_owned()),
         ("network.protocol.name", &request.protocol),
         ("user_agent.original", &request.user_agent),
         ("network.peer.address", &request.upstream),

@@ -1,19 +1,19 @@
 //! The counts of all edges in one time bucket, packed.
 //!
 //! For each edge with traffic, in the order of their IDs: the delta to the previous ID, the length of the rest,
-//! a bitmap of the non-zero counts, and those counts. All are varints.
+//! a bitmap of the non-zero counters and gauges, those values, and for each map its length and its entries, with the delta of
+//! each key. All are varints.
 
 use std::collections::BTreeMap;
 
 use prost::encoding::{decode_varint, encode_varint};
-use proto::mesh::Traffic;
-use types::DurationHistogram;
+use proto::{mesh::Traffic, traffic_fields};
 
 /// The ID of an edge. It is never reused.
 pub(super) type EdgeId = u64;
 
-/// The counts that are kept besides the histogram of durations.
-const SCALAR_COUNTERS: usize = 9;
+/// The bit of the first gauge. Those below are for counters.
+const GAUGES_BIT: u32 = 21;
 
 /// The traffic in one time bucket.
 #[derive(Debug)]
@@ -63,65 +63,59 @@ impl Block {
 }
 
 impl Packed<'_> {
-    /// Adds the counts to `traffic`.
+    /// Adds the counts to `traffic`, which is of another time. So gauges keep their peak.
     pub(super) fn add_to(self, traffic: &mut Traffic) {
         let mut rest = self.0;
-        let mut present = decode_varint(&mut rest).unwrap_or_default();
-        if traffic.durations.len() <= DurationHistogram::MESH.len() {
-            traffic.durations.resize(DurationHistogram::MESH.len() + 1, 0);
+        let mut next = || decode_varint(&mut rest).unwrap_or_default();
+        let present = next();
+        for (bit, counter) in (0..).zip(traffic_fields!(counters: &mut traffic)) {
+            if present >> bit & 1 == 1 {
+                *counter = counter.saturating_add(next());
+            }
         }
-        while present != 0 {
-            let index = present.trailing_zeros() as usize;
-            present &= present - 1;
-            let Ok(more) = decode_varint(&mut rest) else { return };
-            let count = match index.checked_sub(SCALAR_COUNTERS) {
-                None => class(traffic, index),
-                Some(bucket) => traffic.durations.get_mut(bucket),
-            };
-            if let Some(count) = count {
-                *count = count.saturating_add(more);
+        for (bit, gauge) in (GAUGES_BIT..).zip(traffic_fields!(gauges: &mut traffic)) {
+            if present >> bit & 1 == 1 {
+                *gauge = next().max(*gauge);
+            }
+        }
+        for map in traffic_fields!(maps: &mut traffic) {
+            let mut key = 0_u64;
+            for _ in 0..next().min(self.0.len() as u64) {
+                key = key.saturating_add(next());
+                let count = map.entry(key).or_default();
+                *count = count.saturating_add(next());
             }
         }
     }
 }
 
 fn pack(traffic: &Traffic, bytes: &mut Vec<u8>) {
-    let Traffic { succeeded, client_errors, server_errors, no_response, request_bytes, response_bytes, .. } = traffic;
-    let classes = [succeeded, client_errors, server_errors, no_response, request_bytes, response_bytes];
-    let others = [&traffic.connections, &traffic.closed_connections, &traffic.duration_micros];
-    let durations = traffic.durations.iter().take(DurationHistogram::MESH.len() + 1);
-    let counts = classes.into_iter().chain(others).chain(durations).enumerate().filter(|(_, count)| **count > 0);
-    encode_varint(counts.clone().fold(0, |present, (index, _)| present | 1 << index), bytes);
-    counts.for_each(|(_, count)| encode_varint(*count, bytes));
-}
-
-/// The count at this position of [`pack`].
-fn class(traffic: &mut Traffic, index: usize) -> Option<&mut u64> {
-    let Traffic { succeeded, client_errors, server_errors, no_response, request_bytes, response_bytes, .. } = traffic;
-    let classes = [succeeded, client_errors, server_errors, no_response, request_bytes, response_bytes];
-    let others = [&mut traffic.connections, &mut traffic.closed_connections, &mut traffic.duration_micros];
-    classes.into_iter().chain(others).nth(index)
+    let counters = (0..).zip(traffic_fields!(counters: &traffic));
+    let values = counters.chain((GAUGES_BIT..).zip(traffic_fields!(gauges: &traffic))).filter(|(_, value)| **value > 0);
+    encode_varint(values.clone().fold(0, |present, (bit, _)| present | 1 << bit), bytes);
+    values.for_each(|(_, value)| encode_varint(*value, bytes));
+    for map in traffic_fields!(maps: &traffic) {
+        encode_varint(map.len() as u64, bytes);
+        let mut last = 0;
+        for (key, count) in map {
+            encode_varint(key - std::mem::replace(&mut last, *key), bytes);
+            encode_varint(*count, bytes);
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::counts::traffic;
 
     #[test]
     fn packed_counts_round_trip_and_are_small() {
-        let mut durations = vec![0; DurationHistogram::MESH.len() + 1];
-        (durations[2], durations[19]) = (300, 1);
-        let busy = Traffic {
-            succeeded: 290,
-            no_response: 11,
-            response_bytes: 1 << 40,
-            connections: 3,
-            closed_connections: u64::MAX,
-            duration_micros: 3_600_900_000,
-            durations,
-            ..Traffic::default()
-        };
-        let quiet = Traffic { succeeded: 1, durations: vec![0, 0, 1], ..Traffic::default() };
+        let mut busy = Traffic { statuses: [(200, 290), (503, 11)].into(), ..traffic(&[(300, 11, 3), (1, 0, 3_600_000)]) };
+        let values = [u64::MAX, 1 << 40].into_iter().chain(1..);
+        traffic_fields!(counters: &mut busy).into_iter().zip(values).for_each(|(counter, value)| *counter = value);
+        traffic_fields!(gauges: &mut busy).into_iter().zip(7..).for_each(|(gauge, value)| *gauge = value);
+        let quiet = Traffic { server_errors: 1, open_connections: 2, ..Traffic::default() };
         let edges = BTreeMap::from([(3, busy.clone()), (700, quiet)]);
         let block = Block::new(60, &edges);
         let found: Vec<_> = block.edges().collect();
@@ -130,7 +124,7 @@ mod tests {
         found[0].1.add_to(&mut sum);
         assert_eq!(sum, busy);
         found[1].1.add_to(&mut sum);
-        assert_eq!((sum.succeeded, sum.durations[2]), (291, 301));
-        assert_eq!(found[1].1.0.len(), 4, "two counts, and a bitmap of two bytes");
+        assert_eq!((sum.server_errors, sum.open_connections), (2, 7), "a gauge keeps its peak");
+        assert_eq!(found[1].1.0.len(), 9, "a bitmap of four bytes, two values, and three empty maps");
     }
 }

@@ -12,7 +12,6 @@ use std::{
 use proto::mesh::Traffic;
 
 use super::block::{Block, EdgeId};
-use crate::counts::merge;
 
 /// Seconds of a short bucket.
 pub(crate) const SHORT: u64 = 5;
@@ -45,7 +44,7 @@ impl TimeBuckets {
     /// Adds traffic to the current bucket. `now`: Unix time.
     pub(super) fn add(&mut self, edge: EdgeId, traffic: &Traffic, now: u64) {
         self.advance(now);
-        merge(self.current.entry(edge).or_default(), traffic);
+        self.current.entry(edge).or_default().add(traffic);
     }
 
     /// Closes the buckets before `now`. If the clock jumped backward, the current bucket continues.

@@ -14,16 +14,16 @@ use std::{
     time::Duration,
 };
 
-use proto::mesh::{Edge, Responses, Step, Traffic, TrafficPeer, TrafficResponse};
+use proto::{mesh::{Edge, Responses, Step, Traffic, TrafficPeer, TrafficResponse}, traffic_fields};
 use tracing::debug;
-use types::SpiffeId;
+use types::{SpiffeId, names::workload_name};
 
 use self::{
     block::{Block, EdgeId},
     buckets::TimeBuckets,
     totals::CumulativeCounters,
 };
-use crate::counts::{merge, requests};
+use crate::counts::{requests};
 
 pub(crate) use buckets::{MINUTE, SHORT, SHORT_RETENTION};
 
@@ -47,6 +47,8 @@ pub(crate) struct EdgeKey {
     pub(crate) inbound: bool,
     /// The joined host of the reporter, where its reports can trigger a rollback. Elsewhere the hosts of a workload share an edge.
     pub(crate) reporter_host: Option<SpiffeId>,
+    /// A route or a gRPC method. Such an edge has no instance, and its requests are also in other edges.
+    pub(crate) route: String,
 }
 
 impl EdgeKey {
@@ -57,6 +59,7 @@ impl EdgeKey {
             mutual_tls: self.mutual_tls,
             inbound: self.inbound,
             reporter_host: self.reporter_host.as_ref().map(ToString::to_string).unwrap_or_default(),
+            route: self.route.clone(),
             ..Edge::default()
         }
     }
@@ -143,9 +146,9 @@ impl History {
         self.last_report = now;
         let id = match self.ids.get(&key).copied() {
             Some(id) => id,
-            None if self.has_capacity(quota_identity, second) => self.insert(quota_identity, key),
+            None if self.has_capacity(quota_identity, &key, second) => self.insert(quota_identity, key),
             None => {
-                self.dropped_edges += 1;
+                self.dropped_edges += u64::from(key.route.is_empty());
                 return;
             }
         };
@@ -181,10 +184,12 @@ impl History {
     }
 
     /// Whether the account may have one more edge. Removes unused edges, if it has to.
-    fn has_capacity(&mut self, account: &SpiffeId, now: u64) -> bool {
+    fn has_capacity(&mut self, account: &SpiffeId, key: &EdgeKey, now: u64) -> bool {
+        // Routes only add detail, so they leave the last quarter to the service graph.
+        let share = |max: usize| if key.route.is_empty() { max } else { max - max / 4 };
         let is_full = |history: &Self| {
             let reported = history.accounts.get(account).copied().unwrap_or_default();
-            history.edges.len() >= history.capacity.edges || reported >= history.capacity.account_edges
+            history.edges.len() >= share(history.capacity.edges) || reported >= share(history.capacity.account_edges)
         };
         // Scanning all edges is expensive, so it happens at most once per bucket.
         if is_full(self) && self.last_eviction + SHORT <= now {
@@ -243,10 +248,12 @@ impl History {
 
     /// The cumulative counters of each edge.
     pub(crate) fn totals(&self, is_wanted: impl Fn(&EdgeKey) -> bool) -> TrafficResponse {
-        // Metrics have no label for the host, so its edges would be duplicate series.
+        // Metrics have no label for the host and the instance, so their edges would be duplicate series.
         let mut sums = HashMap::<EdgeKey, CumulativeCounters>::new();
-        for TrackedEdge { key, totals, .. } in self.edges.values().filter(|tracked| is_wanted(&tracked.key)) {
-            let sum = sums.entry(EdgeKey { reporter_host: None, ..EdgeKey::clone(key) }).or_default();
+        for TrackedEdge { key, totals, .. } in self.edges.values().filter(|tracked| tracked.key.route.is_empty() && is_wanted(&tracked.key)) {
+            let mut key = EdgeKey { reporter_host: None, ..EdgeKey::clone(key) };
+            key.destination.workload = workload_name(&key.destination.workload).to_owned();
+            let sum = sums.entry(key).or_default();
             sum.add(&totals.traffic, &totals.responses());
         }
         let edges = sums.into_iter().map(|(key, totals)| Edge {
@@ -259,10 +266,13 @@ impl History {
 }
 
 pub(crate) fn sum_of_counts(traffic: &Traffic, responses: &[Responses]) -> u64 {
-    let buckets = traffic.durations.iter().chain(&traffic.request_sizes).chain(&traffic.response_sizes);
-    let others =
-        responses.iter().map(|response| &response.count).chain([&traffic.connections, &traffic.closed_connections]);
-    buckets.chain(others).copied().fold(requests(traffic), u64::saturating_add)
+    let buckets = traffic_fields!(histograms: &traffic).into_iter().flatten().chain(traffic.latencies.values());
+    let Traffic { connections, closed_connections, failed_connections, denied_connections, open_connections, .. } = traffic;
+    let Traffic { denied_requests, retried_attempts, active_requests, waiting_requests, .. } = traffic;
+    let of_tcp = [connections, closed_connections, failed_connections, denied_connections, open_connections];
+    let others = of_tcp.into_iter().chain([denied_requests, retried_attempts, active_requests, waiting_requests]);
+    let responses = responses.iter().map(|response| &response.count);
+    buckets.chain(others).chain(responses).copied().fold(requests(traffic), u64::saturating_add)
 }
 
 /// A part of the history.
@@ -317,7 +327,7 @@ pub(crate) fn merge_steps(steps: &mut Vec<Step>, more: Vec<Step>) {
     steps.dedup_by(|later, earlier| {
         let same = later.start == earlier.start;
         if same {
-            merge(earlier.traffic.get_or_insert_default(), &later.traffic.take().unwrap_or_default());
+            earlier.traffic.get_or_insert_default().add(&later.traffic.take().unwrap_or_default());
         }
         same
     });
@@ -341,7 +351,7 @@ mod tests {
     fn key(account: &str, app: &str) -> EdgeKey {
         let source = TrafficPeer { service_account: account.to_owned(), ..TrafficPeer::default() };
         let destination = TrafficPeer { app: app.to_owned(), ..TrafficPeer::default() };
-        EdgeKey { source, destination, mutual_tls: true, inbound: false, reporter_host: None }
+        EdgeKey { source, destination, mutual_tls: true, inbound: false, reporter_host: None, route: String::new() }
     }
 
     fn add(history: &mut History, app: &str, succeeded: u64, now: u64) {

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 
 use proto::mesh::{Responses, Traffic};
 
-use crate::counts::merge;
 
 /// Maximum cardinality of an edge's response labels. Further responses are counted by status class.
 const RESPONSES_MAX: usize = 64;
@@ -28,7 +27,9 @@ pub(super) struct CumulativeCounters {
 
 impl CumulativeCounters {
     pub(super) fn add(&mut self, traffic: &Traffic, responses: &[Responses]) {
-        merge(&mut self.traffic, traffic);
+        self.traffic.add(traffic);
+        // Metrics have Istio's buckets instead.
+        self.traffic.latencies.clear();
         for Responses { code, grpc, grpc_status, flags, count } in responses {
             let flags = flags.chars().take(FLAGS_LENGTH_MAX).collect();
             self.count_response(ResponseLabels { code: *code, grpc: *grpc, grpc_status: *grpc_status, flags }, *count);

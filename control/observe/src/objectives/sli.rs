@@ -1,15 +1,14 @@
 //! The SLI: counts good requests and total requests.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use proto::mesh::{ObserveRequest, Traffic, TrafficResponse};
 use resources::kinds::objective::{Sli, SloSettings};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
-use types::DurationHistogram;
 
 use super::burn::window_text;
-use crate::{ObserveState, counts::requests, edges, series::number};
+use crate::{ObserveState, counts::{requests, slower_than}, edges, series::number};
 
 /// The good requests and all requests of a time range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,25 +62,9 @@ fn counts(traffic: &Traffic, sli: Sli) -> SliCounts {
     let all = requests(traffic);
     let good = match sli {
         Sli::Availability => traffic.succeeded + traffic.client_errors,
-        Sli::Latency(limit) => within(&traffic.durations, limit).min(all.saturating_sub(traffic.no_response)),
+        Sli::Latency(limit) => all.saturating_sub(slower_than(traffic, limit).max(traffic.no_response)),
     };
     SliCounts { good, all }
-}
-
-/// The requests that took at most this time. Within a bucket it is linearly interpolated.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a part of a count")]
-fn within(durations: &[u64], limit: Duration) -> u64 {
-    let mut total = 0;
-    let mut lower = Duration::ZERO;
-    for (count, upper) in durations.iter().zip(DurationHistogram::MESH) {
-        if limit < *upper {
-            let part = limit.saturating_sub(lower).as_secs_f64() / upper.saturating_sub(lower).as_secs_f64();
-            return total + (number(*count) * part).round() as u64;
-        }
-        total += count;
-        lower = *upper;
-    }
-    total
 }
 
 /// For example `99.9 % of requests succeed in 30 days`.
@@ -96,6 +79,8 @@ pub(super) fn text(settings: &SloSettings) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use proto::mesh::{Edge, Step, TrafficPeer};
 
     use super::*;
@@ -119,7 +104,7 @@ mod tests {
             client_errors: 1,
             server_errors: 2,
             no_response: 2,
-            durations: vec![0, 4, 6],
+            latencies: crate::counts::traffic(&[(4, 0, 1), (3, 0, 3), (3, 0, 5)]).latencies,
             ..Default::default()
         };
         assert_eq!(counts(&traffic, Sli::Availability), SliCounts { good: 6, all: 10 });

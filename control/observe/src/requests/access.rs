@@ -1,4 +1,4 @@
-//! Authorization of taps. Access log entries show paths and clients, so an editor sees only those of its own services.
+//! Authorization of taps and of the flight recorder. Access log entries show paths and clients, so an editor sees only those of its own services.
 
 use std::{sync::Arc, time::Duration};
 
@@ -56,11 +56,16 @@ impl TapAccess {
         {
             return Err(Status::unauthenticated("the session has ended"));
         }
-        let Some((UserRole::Editor, name)) = self.user.as_ref().and_then(SpiffeId::user) else { return Ok(()) };
-        let denied = || Status::permission_denied("an editor can tap only a Service of its namespaces: name one");
-        let (_, namespace) = service_of_host(&self.service).ok_or_else(denied)?;
-        let grant = self.shared.clients.config_store.get(&Id::new(Kind::EditorGrant, namespace, name), None).await;
-        let grant = grant.map_err(|error| Status::unavailable(error.to_string()))?;
-        grant.filter(|grant| grant.content.is_ok()).map(drop).ok_or_else(denied)
+        check_service(&self.shared, self.user.as_ref(), &self.service).await
     }
+}
+
+/// Whether `user` may see the requests to a host. An empty one stands for all.
+pub(super) async fn check_service(shared: &ObserveState, user: Option<&SpiffeId>, host: &str) -> Result<(), Status> {
+    let Some((UserRole::Editor, name)) = user.and_then(SpiffeId::user) else { return Ok(()) };
+    let denied = || Status::permission_denied("an editor sees only the requests of a Service of its namespaces: name one");
+    let (_, namespace) = service_of_host(host).ok_or_else(denied)?;
+    let grant = shared.clients.config_store.get(&Id::new(Kind::EditorGrant, namespace, name), None).await;
+    let grant = grant.map_err(|error| Status::unavailable(error.to_string()))?;
+    grant.filter(|grant| grant.content.is_ok()).map(drop).ok_or_else(denied)
 }

@@ -63,6 +63,15 @@ impl RequestCorrelator {
     }
 }
 
+/// Merges the entries of each request that both its proxies have logged.
+pub(super) fn paired(entries: Vec<LoggedRequest>) -> Vec<LoggedRequest> {
+    let now = Instant::now();
+    let mut correlator = RequestCorrelator::default();
+    let mut all: Vec<_> = entries.into_iter().filter_map(|entry| correlator.add(entry, now)).collect();
+    all.extend(correlator.due(now + WAIT));
+    all
+}
+
 /// Whether both entries belong to one request. An application propagates its request's ID, so the called service has to be the same.
 fn is_same(one: &LoggedRequest, other: &LoggedRequest) -> bool {
     let service =
@@ -97,6 +106,7 @@ fn merged_peer(own: Option<TrafficPeer>, other: Option<TrafficPeer>) -> Option<T
         version: first(own.version, other.version),
         service: first(own.service, other.service),
         workload: first(own.workload, other.workload),
+        cluster: own.cluster,
     })
 }
 

@@ -73,8 +73,9 @@ impl ObserveState {
             self.add_edges(
                 stream.quota_identity(),
                 &own_peer(account, own.clone()),
-                requests.iter().map(edge).collect(),
+                requests.iter().flat_map(edges).collect(),
             );
+            self.record(stream.quota_identity(), &requests);
         } else {
             for request in &mut requests {
                 request.providers = vec![log.to_owned()];
@@ -107,6 +108,21 @@ pub(crate) fn logged_requests(
     requests.into_iter().map(|request| sanitized(request, account)).collect()
 }
 
+/// The edge of an entry, and those of its retries and of its gRPC method.
+fn edges(request: &LoggedRequest) -> impl Iterator<Item = ReportedEdge> {
+    const UNIMPLEMENTED: u32 = 12;
+    let exists = request.grpc_status.is_some_and(|status| status != UNIMPLEMENTED) && !request.upstream.is_empty();
+    let route = || request.path.split('?').next().unwrap_or_default().to_owned();
+    // Envoy logs only the last endpoint, so the attempts before count for the service.
+    let retried = (request.attempts > 1).then(|| ReportedEdge {
+        traffic: Some(Traffic { retried_attempts: (request.attempts - 1).into(), ..Traffic::default() }),
+        peer: None,
+        responses: Vec::new(),
+        ..edge(request)
+    });
+    [edge(request)].into_iter().chain(retried).chain(exists.then(|| ReportedEdge { route: route(), ..edge(request) }))
+}
+
 /// Converts one access log entry to traffic counters.
 pub(crate) fn edge(request: &LoggedRequest) -> ReportedEdge {
     let traffic_peer = |traffic_peer: &Option<TrafficPeer>| traffic_peer.clone().unwrap_or_default();
@@ -120,17 +136,27 @@ pub(crate) fn edge(request: &LoggedRequest) -> ReportedEdge {
         mutual_tls: request.mutual_tls,
         traffic: Some(traffic(request)),
         responses: responses(request).into_iter().collect(),
+        route: String::new(),
     }
 }
 
 fn traffic(request: &LoggedRequest) -> Traffic {
     let request_bytes = request.request_bytes;
     let response_bytes = request.response_bytes;
-    let mut traffic = Traffic { request_bytes, response_bytes, ..Traffic::default() };
+    let denied = u64::from(request.is_denied());
     if request.protocol == "TCP" {
-        (traffic.connections, traffic.closed_connections) = (1, 1);
-        return traffic;
+        return Traffic {
+            connections: 1,
+            closed_connections: 1,
+            denied_connections: denied,
+            failed_connections: u64::from(request.has_failed() && denied == 0 && response_bytes == 0),
+            tcp_received_bytes: request_bytes,
+            tcp_sent_bytes: response_bytes,
+            ..Traffic::default()
+        };
     }
+    let mut traffic = Traffic { request_bytes, response_bytes, denied_requests: denied, ..Traffic::default() };
+    proto::add_latency(&mut traffic.latencies, request.duration_micros, 1);
     *traffic.class_mut(request.response_code, request.grpc_status, &request.response_flags) = 1;
     let duration = Duration::from_micros(request.duration_micros);
     traffic.durations = one_in(DurationHistogram::MESH.iter().take_while(|bound| **bound < duration).count());

@@ -134,7 +134,7 @@ fn account(name: &SubjectAltName) -> Option<TrafficPeer> {
     let (namespace, account) = id.account()?;
     let namespace = namespace.to_string();
     let service_account = account.to_string();
-    Some(TrafficPeer { namespace, service_account, ..TrafficPeer::default() })
+    Some(TrafficPeer { namespace, service_account, cluster: id.trust_domain().to_string(), ..TrafficPeer::default() })
 }
 
 /// The workload behind an endpoint. Its account is not known.

@@ -11,7 +11,7 @@ use types::SpiffeId;
 
 use crate::{
     ObserveState,
-    report::{own_peer, truncated},
+    report::{localized, own_peer, truncated},
 };
 
 /// Maximum length of a string field of an entry. Longer ones are truncated.
@@ -79,7 +79,7 @@ pub(super) fn sanitized(mut request: LoggedRequest, reporter: &SpiffeId) -> Logg
     let source = &mut request.source;
     let destination = &mut request.destination;
     let (own, peer) = if request.inbound { (destination, source) } else { (source, destination) };
-    *peer = Some(truncated(peer.take().unwrap_or_default()));
+    *peer = Some(localized(truncated(peer.take().unwrap_or_default()), reporter.trust_domain()));
     let claimed = truncated(own.take().unwrap_or_default());
     *own = Some(TrafficPeer { service: claimed.service.clone(), ..own_peer(reporter, claimed) });
     for text in [
@@ -93,6 +93,7 @@ pub(super) fn sanitized(mut request: LoggedRequest, reporter: &SpiffeId) -> Logg
         &mut request.upstream,
         &mut request.request_id,
         &mut request.trace_id,
+        &mut request.span_id,
         &mut request.user_agent,
     ] {
         if let Some((end, _)) = text.char_indices().nth(TEXT_LENGTH_MAX) {

@@ -1,6 +1,6 @@
 //! Access log entries and spans of proxies.
 //!
-//! Owns: the open taps, and the services that proxies send access log entries and spans to.
+//! Owns: the open taps, the flight recorder, and the services that proxies send access log entries and spans to.
 //! In:   access log entries of our proxies, Envoy's access log service, and OTLP's trace service.
 //! Out:  entries to the open taps; entries and spans to the backends that they name.
 //!
@@ -15,6 +15,8 @@ pub(crate) mod envoy;
 mod envoy_entry;
 mod log;
 mod reasons;
+mod recorder;
+mod traces;
 mod spans;
 mod taps;
 
@@ -28,7 +30,7 @@ use parking_lot::Mutex;
 use types::{RateLimiter, SpiffeId};
 
 pub(crate) use self::{access::tap_as, log::log_requests};
-use self::{envoy::EnvoyAccounts, taps::Taps};
+use self::{envoy::EnvoyAccounts, recorder::Recorder, taps::Taps, traces::Traces};
 use crate::Limits;
 
 /// Service accounts that the rate limiter tracks.
@@ -39,6 +41,8 @@ pub(crate) struct Requests {
     log_streams: StreamLimiter,
     envoy_streams: StreamLimiter,
     taps: Arc<Taps>,
+    pub(crate) recorder: Mutex<Recorder>,
+    traces: Mutex<Traces>,
     /// The accounts whose traffic is known from Envoys.
     pub(crate) envoys: EnvoyAccounts,
     /// Bytes for backends, by account or host.
@@ -52,6 +56,8 @@ impl Requests {
             log_streams,
             envoy_streams,
             taps: Arc::new(Taps::new(limits.taps_max, limits.user_taps_max, limits.tap_rate_max)),
+            recorder: Mutex::new(Recorder::new(limits.recorder_bytes_max)),
+            traces: Mutex::new(Traces::new(limits.recorder_bytes_max)),
             envoys: EnvoyAccounts::default(),
             rates: Mutex::new(rates),
         }

@@ -35,6 +35,20 @@ pub(super) fn explained(mut request: LoggedRequest) -> LoggedRequest {
     request
 }
 
+/// Why a request or connection has failed, in words. `None` if the workload itself has responded with an error.
+pub(super) fn reason(request: &LoggedRequest) -> Option<String> {
+    let Some(rule) = request.details.strip_prefix("rbac_access_denied_matched_policy[") else {
+        return Some(explained(request.clone()).details).filter(|details| !details.is_empty());
+    };
+    // Istio names a rule `ns[NAMESPACE]-policy[NAME]-rule[INDEX]`.
+    let part = |name: &str| Some(rule.split_once(name)?.1.split_once(']')?.0);
+    Some(match part("ns[").zip(part("-policy[")) {
+        Some((namespace, name)) => format!("denied by AuthorizationPolicy {namespace}/{name}"),
+        None if rule == "none]" => "no ALLOW rule of an AuthorizationPolicy matches".to_owned(),
+        None => request.details.clone(),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

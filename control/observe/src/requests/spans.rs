@@ -38,7 +38,11 @@ impl TraceService for ObserveService {
             attributes.retain(|attribute| attribute.key != SENDER);
             attributes.push(string_attribute(SENDER, &account.to_string()));
         }
-        if !self.0.requests.export(&quota_identity, || self.0.backends.trace(names.as_deref(), &spans)) {
+        let export = || {
+            self.0.requests.traces.lock().add(&spans);
+            self.0.backends.trace(names.as_deref(), &spans)
+        };
+        if !self.0.requests.export(&quota_identity, export) {
             let text = format!("the proxies of {quota_identity} send too many spans: try again later");
             return Err(Status::resource_exhausted(text));
         }

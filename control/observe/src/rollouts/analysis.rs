@@ -9,16 +9,13 @@ use std::time::Duration;
 use config::RolloutDescription;
 use proto::mesh::{Traffic, TrafficResponse};
 use resources::kinds::rollout::Thresholds;
-use types::DurationHistogram;
 
 use crate::{
-    counts::{quantile, requests, sum},
+    counts::{Proportion, Z, failures, mean_latency, quantile, requests, slower_than, sum, timed},
     edges::deduplicate,
     series::number,
 };
 
-/// The standard deviations from which a difference is significant. It is high because each step is tested many times.
-const Z: f64 = 3.0;
 /// The tolerated difference of the shares of 4xx responses. It is wide, since callers cause most of them.
 const CLIENT_ERROR_INCREASE: f64 = 0.1;
 /// The latency percentile that is compared, besides the mean.
@@ -105,21 +102,17 @@ impl Sample {
         if let Verdict::Worse(reason) = verdict { Verdict::Undecided(reason) } else { verdict }
     }
 
-    /// The limit is rounded up to a bucket boundary of the histogram. Interpolation would make 51 ms look much slower than 49 ms.
     fn tail_latency(&self, thresholds: &Thresholds) -> Verdict {
-        let Some(stable) = quantile(&self.stable.durations, TAIL) else { return Verdict::Good };
+        let Some(stable) = quantile(&self.stable, TAIL) else { return Verdict::Good };
         let limit = latency_limit(stable, thresholds);
-        let Some(bucket) = DurationHistogram::MESH.iter().position(|bound| *bound >= limit) else {
-            return Verdict::Good;
-        };
-        let slow = |traffic: &Traffic| Proportion::new(traffic.durations.iter().skip(bucket + 1).sum(), traffic);
+        let slow = |traffic: &Traffic| Proportion::new(slower_than(traffic, limit), traffic);
         slow(&self.canary).verdict(slow(&self.stable), 1.0 - TAIL, || {
-            let canary = quantile(&self.canary.durations, TAIL).unwrap_or_default();
+            let canary = quantile(&self.canary, TAIL).unwrap_or_default();
             format!("its p95 latency is {canary:.0?}, against {stable:.0?}")
         })
     }
 
-    /// The mean is exact, so it also shows a regression within one bucket. Source: Welch's t-test.
+    /// Source: Welch's t-test.
     fn mean_latency(&self, thresholds: &Thresholds) -> Verdict {
         let Some((stable, canary)) = mean_latency(&self.stable).zip(mean_latency(&self.canary)) else {
             return Verdict::Good;
@@ -135,62 +128,26 @@ impl Sample {
     }
 }
 
-/// The mean duration of the requests; `None` without any.
-pub fn mean_latency(traffic: &Traffic) -> Option<Duration> {
-    traffic.duration_micros.checked_div(timed(traffic)).map(Duration::from_micros)
-}
-
 fn latency_limit(stable: Duration, thresholds: &Thresholds) -> Duration {
     let scaled = Duration::try_from_secs_f64(stable.as_secs_f64() * thresholds.latency_factor).unwrap_or(Duration::MAX);
     scaled.max(stable.saturating_add(LATENCY_NOISE))
 }
 
-fn failures(traffic: &Traffic) -> u64 {
-    traffic.server_errors.saturating_add(traffic.no_response)
-}
-
-/// The requests in the histogram.
-fn timed(traffic: &Traffic) -> u64 {
-    traffic.durations.iter().sum()
-}
-
-/// In seconds squared. An estimate: each request counts with the upper bound of its bucket.
+/// In seconds squared.
 fn variance_of_mean(traffic: &Traffic) -> f64 {
-    let bounds = DurationHistogram::MESH.iter().chain(DurationHistogram::MESH.last()).map(Duration::as_secs_f64);
-    let buckets = bounds.zip(traffic.durations.iter().copied().map(number));
+    let buckets = traffic.latencies.iter().map(|(micros, count)| (number(*micros) / 1e6, number(*count)));
     let count = number(timed(traffic).max(1));
-    let mean = buckets.clone().map(|(bound, requests)| bound * requests).sum::<f64>() / count;
-    buckets.map(|(bound, requests)| (bound - mean).powi(2) * requests).sum::<f64>() / count / count
-}
-
-/// A share of requests from 0 to 1, with its confidence interval.
-#[derive(Clone, Copy)]
-struct Proportion {
-    value: f64,
-    lower: f64,
-    upper: f64,
+    let mean = buckets.clone().map(|(seconds, requests)| seconds * requests).sum::<f64>() / count;
+    buckets.map(|(seconds, requests)| (seconds - mean).powi(2) * requests).sum::<f64>() / count / count
 }
 
 impl Proportion {
-    const ZERO: Self = Self { value: 0.0, lower: 0.0, upper: 0.0 };
-
-    /// Source: the Wilson score interval, which also holds for few requests and for shares near 0.
-    fn new(part: u64, traffic: &Traffic) -> Self {
-        let all = number(requests(traffic).max(part));
-        let value = number(part) / all.max(1.0);
-        let center = (number(part) + Z * Z / 2.0) / (all + Z * Z);
-        let radius = Z * (all * value * (1.0 - value) + Z * Z / 4.0).sqrt() / (all + Z * Z);
-        Self { value, lower: center - radius, upper: center + radius }
-    }
-
-    /// Whether it exceeds `baseline` by more than `tolerance`. Source: Newcombe's interval for the difference of two proportions.
+    /// Whether it exceeds `baseline` by more than `tolerance`.
     fn verdict(self, baseline: Self, tolerance: f64, reason: impl FnOnce() -> String) -> Verdict {
-        let excess = self.value - baseline.value - tolerance;
-        if excess <= 0.0 {
+        if self.value - baseline.value <= tolerance {
             return Verdict::Good;
         }
-        let is_significant = excess > (self.value - self.lower).hypot(baseline.upper - baseline.value);
-        if is_significant { Verdict::Worse(reason()) } else { Verdict::Undecided(reason()) }
+        if self.exceeds(baseline, tolerance) { Verdict::Worse(reason()) } else { Verdict::Undecided(reason()) }
     }
 }
 
@@ -199,19 +156,7 @@ mod tests {
     use resources::kinds::rollout::Rollout;
 
     use super::*;
-
-    /// `parts`: requests, how many of them fail, and their latency in milliseconds.
-    fn traffic(parts: &[(u64, u64, u64)]) -> Traffic {
-        let mut traffic = Traffic { durations: vec![0; 20], ..Traffic::default() };
-        for (all, failed, millis) in parts {
-            traffic.succeeded += all - failed;
-            traffic.server_errors += failed;
-            traffic.duration_micros += all * millis * 1000;
-            traffic.durations[DurationHistogram::MESH.partition_point(|bound| bound.as_millis() < (*millis).into())] +=
-                all;
-        }
-        traffic
-    }
+    use crate::counts::traffic;
 
     fn outcome(sample: &Sample, has_baseline: bool) -> &'static str {
         match sample.verdict(&Rollout::default().thresholds(), has_baseline) {
@@ -234,8 +179,8 @@ mod tests {
             ("three percent fail", &[(9000, 0, 20)], &[(1000, 30, 20)], "worse"),
             ("a dependency is down", &[(900, 900, 20)], &[(100, 100, 20)], "good"),
             ("it fixes an outage", &[(900, 450, 20)], &[(100, 0, 20)], "good"),
-            ("across a bucket boundary", &[(900, 0, 49)], &[(100, 0, 51)], "good"),
-            ("twice as slow within a bucket", &[(900, 0, 110)], &[(100, 0, 240)], "worse"),
+            ("two milliseconds slower", &[(900, 0, 49)], &[(100, 0, 51)], "good"),
+            ("twice as slow", &[(900, 0, 110)], &[(100, 0, 240)], "worse"),
             ("three times as slow, by 2 ms", &[(900, 0, 1)], &[(100, 0, 3)], "good"),
             ("a slow tail", &[(900, 0, 200)], &[(80, 0, 100), (20, 0, 600)], "worse"),
             ("one cold start", &[(900, 0, 20)], &[(99, 0, 20), (1, 0, 3000)], "undecided"),

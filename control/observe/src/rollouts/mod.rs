@@ -33,7 +33,6 @@ use crate::{
     report::unix_time,
 };
 
-pub use analysis::mean_latency;
 pub(crate) use controller::run;
 
 /// The rollouts whose traffic is queried at the same time.

@@ -39,6 +39,12 @@ impl Histogram {
         self.buckets.iter_mut().zip(other.buckets).for_each(|(own, other)| *own += other);
     }
 
+    /// The values that were added after it was `before`.
+    pub(super) fn since(&self, before: &Self) -> Self {
+        let buckets = std::array::from_fn(|index| self.buckets[index] - before.buckets[index]);
+        Self { sum: self.sum - before.sum, count: self.count - before.count, buckets }
+    }
+
     pub(crate) fn count(&self) -> u64 {
         self.count
     }
@@ -52,7 +58,7 @@ impl Histogram {
     /// The sum of durations, in microseconds.
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a sum of durations")]
     pub(crate) fn total_micros(&self) -> u64 {
-        (self.sum * 1_000.0) as u64
+        (self.sum * 1_000.0).round() as u64
     }
 
     /// Adds the buckets to `counts`. The last one is `+Inf`.

@@ -3,7 +3,7 @@
 use types::istio_labels::{self, UNKNOWN, or_unknown};
 use xds::{Direction, Labels, PeerLabels, Workload};
 
-use super::{RequestKey, RequestProtocol, TcpKey};
+use super::{RequestKey, RequestProtocol, StreamKey, TcpKey};
 use crate::telemetry::{PeerLabelsId, Telemetry};
 
 impl Telemetry {
@@ -28,6 +28,11 @@ impl Telemetry {
         labels.push((istio_labels::PROTOCOL.into(), "tcp".to_owned()));
         labels.push((istio_labels::RESPONSE_FLAGS.into(), key.flags.text()));
         labels
+    }
+
+    /// As in Istio, they lack the response, which a running stream does not have yet.
+    pub(super) fn stream_labels(&self, key: StreamKey) -> Labels {
+        self.peer_label_pairs(key.direction, key.source, key.destination)
     }
 
     /// Source and destination, as seen from this proxy.
@@ -59,14 +64,14 @@ fn security(direction: Direction, peer: &PeerLabels) -> &'static str {
 fn add_peer(labels: &mut Labels, names: [&'static str; 8], peer: &PeerLabels) {
     let workload = &peer.workload;
     let values = [
-        &workload.name,
+        workload.workload_name(),
         &workload.namespace,
         &peer.principal,
         &workload.app,
         &workload.version,
         workload.canonical_service(),
         workload.canonical_revision(),
-        &workload.cluster,
+        peer.cluster(),
     ];
     add(labels, names, values);
 }

@@ -2,14 +2,14 @@
 
 use std::{
     borrow::Cow,
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     sync::Arc,
 };
 
 use types::prometheus::Exposition;
 use xds::{Labels, Metric};
 
-use super::{Counts, Histogram, RequestCounts, RequestKey, RequestProtocol, TcpCounts, TcpKey};
+use super::{Counts, Histogram, RequestCounts, StreamCounts, TcpCounts};
 use crate::telemetry::{Telemetry, tags::Tags};
 
 /// Counts by their labels.
@@ -50,18 +50,31 @@ impl<C: Counts> Series<C> {
 impl Telemetry {
     /// All metrics, in the format of `exposition`.
     pub(crate) fn render(&self, mut exposition: Exposition) -> String {
-        let labelled = |(key, counts): (RequestKey, _)| (self.tags_with(key.tags), self.request_labels(key), counts);
-        let requests = self.requests();
-        let grpc = requests.iter().filter(|(key, _)| key.protocol == RequestProtocol::Grpc);
-        let grpc = Series::new(grpc.map(|(key, counts)| labelled((*key, counts.clone()))));
-        let requests = Series::new(requests.into_iter().map(labelled));
+        let (mut requests, mut streams, mut connections) = (Vec::new(), Vec::new(), Vec::new());
+        for shard in &self.shards {
+            let mut shard = shard.lock();
+            shard.count_open();
+            requests.extend(shard.requests.iter().map(|(key, entry)| (*key, entry.counts.clone())));
+            streams.extend(shard.streams.iter().map(|(key, entry)| (*key, entry.counts)));
+            connections.extend(shard.connections.iter().map(|(key, entry)| (*key, entry.counts)));
+        }
+        let requests = requests.into_iter().map(|(key, counts)| (self.tags_with(key.tags), self.request_labels(key), counts));
+        let requests = Series::new(requests);
         for (metric, name, help, value) in REQUEST_FAMILIES {
             family(&mut exposition, name, help, &requests.of(metric), value);
         }
+        let labelled = |is_used: fn(&StreamCounts) -> bool| {
+            let used = streams.iter().filter(|(_, counts)| is_used(counts));
+            Series::new(used.map(|(key, counts)| (self.tags_with(key.tags), self.stream_labels(*key), *counts)))
+        };
+        let grpc = labelled(|counts| counts.request_messages + counts.response_messages > 0);
         for (metric, name, help, value) in GRPC_FAMILIES {
             family(&mut exposition, name, help, &grpc.of(metric), value);
         }
-        let connections = self.connections().into_iter();
+        for (metric, name, help, value) in ATTEMPT_FAMILIES {
+            family(&mut exposition, name, help, &labelled(|_| true).of(metric), value);
+        }
+        let connections = connections.into_iter();
         let connections =
             Series::new(connections.map(|(key, counts)| (self.tags_with(key.tags), self.tcp_labels(key), counts)));
         for (metric, name, help, value) in TCP_FAMILIES {
@@ -71,27 +84,12 @@ impl Telemetry {
         self.supervisor.write_metrics(&mut exposition);
         exposition.into_text()
     }
-
-    fn requests(&self) -> HashMap<RequestKey, RequestCounts> {
-        let mut merged = HashMap::<_, RequestCounts>::new();
-        for shard in &self.shards {
-            shard.lock().requests().for_each(|(key, counts)| merged.entry(*key).or_default().merge(counts));
-        }
-        merged
-    }
-
-    fn connections(&self) -> HashMap<TcpKey, TcpCounts> {
-        let mut merged = HashMap::<_, TcpCounts>::new();
-        for shard in &self.shards {
-            shard.lock().connections().for_each(|(key, counts)| merged.entry(*key).or_default().merge(counts));
-        }
-        merged
-    }
 }
 
 /// The value of one series.
 enum Sample<'a> {
     Counter(u64),
+    Gauge(u64),
     Histogram(&'a Histogram),
 }
 
@@ -108,7 +106,14 @@ const REQUEST_FAMILIES: [Family<RequestCounts>; 4] = [
     (Metric::RequestSize, "istio_request_bytes", "Request body sizes.", |counts| Sample::Histogram(&counts.received)),
     (Metric::ResponseSize, "istio_response_bytes", "Response body sizes.", |counts| Sample::Histogram(&counts.sent)),
 ];
-const GRPC_FAMILIES: [Family<RequestCounts>; 2] = [
+/// Istio has neither. They follow the overrides of its request count.
+const ATTEMPT_FAMILIES: [Family<StreamCounts>; 2] = [
+    (Metric::RequestCount, "meshstore_requests_active", "Requests in flight.", |counts| Sample::Gauge(counts.active)),
+    (Metric::RequestCount, "meshstore_request_retries_total", "Failed attempts that were retried.", |counts| {
+        Sample::Counter(counts.retried)
+    }),
+];
+const GRPC_FAMILIES: [Family<StreamCounts>; 2] = [
     (Metric::GrpcRequestMessages, "istio_request_messages_total", "Messages in gRPC requests.", |counts| {
         Sample::Counter(counts.request_messages)
     }),
@@ -142,12 +147,13 @@ fn family<C>(
     let mut family = match series.values().next().map(value) {
         None => return,
         Some(Sample::Counter(_)) => exposition.counter(name, help),
+        Some(Sample::Gauge(_)) => exposition.gauge(name, help),
         Some(Sample::Histogram(_)) => exposition.histogram(name, help),
     };
     for (labels, counts) in series {
         let labels: Vec<_> = labels.iter().map(|(name, value)| (&**name, value.as_str())).collect();
         match value(counts) {
-            Sample::Counter(count) => _ = family.with(&labels, count),
+            Sample::Counter(count) | Sample::Gauge(count) => _ = family.with(&labels, count),
             Sample::Histogram(histogram) => histogram.write(&mut family, &labels),
         }
     }

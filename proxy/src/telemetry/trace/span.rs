@@ -61,6 +61,8 @@ impl SpanBuilder<'_> {
         }
         let end = record.started + record.duration;
         let end = attempt.ended.filter(|_| !is_last).unwrap_or(end);
+        // Without a server span, a delay before the first attempt would look like the caller's own work.
+        let begun = if index == 0 && self.trace.server_span_id.is_none() { record.started } else { attempt.begun };
         let status = match &attempt.outcome {
             Ok(status) => {
                 attributes.response_status(*status);
@@ -77,7 +79,7 @@ impl SpanBuilder<'_> {
             parent_span_id: parent(self.trace.client_span_parent()),
             status,
             attributes: attributes.0,
-            ..self.span(attempt.id, attempt.begun, end)
+            ..self.span(attempt.id, begun, end)
         }
     }
 

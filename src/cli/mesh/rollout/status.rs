@@ -159,7 +159,7 @@ fn print_one(rollout: &RolloutStatus, out: &mut dyn Write) -> io::Result<()> {
             traffic.map(|traffic| requests(traffic).to_string()),
             traffic.and_then(error_percent).map(|percent| format!("{percent:.1} %")),
             latency(traffic.and_then(mean_latency)),
-            latency(traffic.and_then(|traffic| quantile(&traffic.durations, 0.95))),
+            latency(traffic.and_then(|traffic| quantile(traffic, 0.95))),
         ];
         let configured = [version.version, format!("{weight} %"), version.ready_endpoints.to_string()];
         configured.into_iter().chain(measured.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))).collect()
@@ -188,7 +188,7 @@ fn document(rollout: &RolloutStatus) -> Value {
             "requests": requests(&traffic),
             "errorPercent": error_percent(&traffic),
             "meanMs": millis(mean_latency(&traffic)),
-            "p95Ms": millis(quantile(&traffic.durations, 0.95)),
+            "p95Ms": millis(quantile(&traffic, 0.95)),
         })
     });
     let RolloutStatus { namespace, name, phase, steps, since, message, .. } = rollout;

@@ -48,7 +48,8 @@ fn succeeded(succeeded: u64) -> Traffic {
 }
 
 fn drawn(services: Vec<ServiceDescription>, edges: &[Edge], selection: &Selection) -> (Vec<GraphNode>, Vec<GraphEdge>) {
-    draw(&Catalog::new(Arc::new(services), edges, &[]), edges, selection, 10.0)
+    let catalog = Catalog::new(Arc::new(services), edges, &[]);
+    draw(&catalog, &Diagnosis::of_edges(&catalog, edges), edges, selection, 10.0)
 }
 
 fn ids(nodes: &[GraphNode]) -> Vec<&str> {

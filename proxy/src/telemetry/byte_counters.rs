@@ -34,7 +34,7 @@ impl ByteCounters {
     }
 
     /// Waits until no byte has passed for `limit`.
-    pub(super) async fn idle(&self, limit: Duration) {
+    pub(crate) async fn idle(&self, limit: Duration) {
         loop {
             let deadline = self.epoch + Duration::from_millis(self.last.load(Relaxed)) + limit;
             if deadline <= Instant::now() {
@@ -45,7 +45,7 @@ impl ByteCounters {
     }
 
     /// Both sides of the connection, which count the bytes that are read from them.
-    pub(super) fn wrap(
+    pub(crate) fn wrap(
         &self,
         client: impl AsyncRead + AsyncWrite + Unpin,
         endpoint: impl AsyncRead + AsyncWrite + Unpin,

@@ -1,0 +1,186 @@
+//! The health of each service and edge. The graph, the lists, `mesh top` and alerts all show this one result.
+//!
+//! - A service is as bad as the worst of: its requests, its endpoints, its SLOs, any one caller, and any one instance. So an average
+//!   hides neither a denied caller nor a bad replica.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use futures_util::future::join_all;
+use proto::mesh::{Edge, ObjectiveState, ObserveRequest, Traffic};
+
+use super::{
+    catalog::{Catalog, Name, NodeKey},
+    graph::{MergedEdges, merged_edges},
+    health::{HealthStatus, Symptom},
+    types::{Health, Incident},
+};
+use crate::{
+    ObserveState,
+    counts::{failures, refused_connections},
+};
+
+/// The earlier time ranges that latencies are compared with: the age of the end, the length, and the multiple that the end is rounded
+/// down to, so that the range can be cached. All in seconds. A slowdown shows until it has become the past in all of them.
+const BASELINES: [(u64, u32, u64); 5] = [(20, 60, 10), (60, 180, 30), (180, 480, 60), (600, 3600, 300), (3600, 18_000, 3600)];
+/// Failures from which one caller or instance degrades its service.
+const FAILURES_MIN: u64 = 5;
+
+/// The traffic of a time range, by version and also by service.
+#[derive(Debug, Default)]
+pub(crate) struct Sums {
+    /// What each node has received.
+    pub(super) nodes: BTreeMap<NodeKey, Traffic>,
+    /// Between services, and between their versions.
+    pub(super) edges: MergedEdges,
+    /// By host name and instance.
+    instances: BTreeMap<(String, String), Traffic>,
+}
+
+impl Sums {
+    pub(super) fn new(catalog: &Catalog, edges: &[Edge]) -> Self {
+        let mut sums = Self::default();
+        let mut of_services = MergedEdges::new();
+        for ((from, to), edge) in merged_edges(catalog, edges) {
+            let services = (from.clone().without_version(), to.clone().without_version());
+            sums.nodes.entry(services.1.clone()).or_default().add(&edge.traffic);
+            if to != services.1 {
+                sums.nodes.entry(to.clone()).or_default().add(&edge.traffic);
+            }
+            of_services.entry(services).or_default().merge(&edge);
+            sums.edges.insert((from, to), edge);
+        }
+        sums.edges.extend(of_services);
+        for (callee, traffic) in edges.iter().filter_map(|edge| edge.destination.as_ref().zip(edge.traffic.as_ref())) {
+            if !callee.workload.is_empty() {
+                sums.instances.entry((callee.service.clone(), callee.workload.clone())).or_default().add(traffic);
+            }
+        }
+        sums
+    }
+
+    /// The edges between whole services.
+    pub(super) fn service_edges(&self) -> impl Iterator<Item = (&NodeKey, &NodeKey, &Traffic)> {
+        let is_version = |node: &NodeKey| matches!(node, NodeKey::Version(..));
+        let whole = self.edges.iter().filter(move |((from, to), _)| !is_version(from) && !is_version(to));
+        whole.map(|((from, to), edge)| (from, to, &edge.traffic))
+    }
+}
+
+/// The health of all nodes and edges in a time range.
+#[derive(Debug, Default)]
+pub(crate) struct Diagnosis {
+    pub(super) nodes: BTreeMap<NodeKey, HealthStatus>,
+    pub(super) edges: BTreeMap<(NodeKey, NodeKey), HealthStatus>,
+    /// By host name and instance.
+    pub(super) instances: BTreeMap<(String, String), HealthStatus>,
+    pub(crate) incidents: Vec<Incident>,
+}
+
+impl Diagnosis {
+    /// Without the incidents.
+    pub(super) fn new(catalog: &Catalog, now: &Sums, past: &[Arc<Sums>], objectives: &[ObjectiveState]) -> Self {
+        let mut diagnosis = Self::default();
+        for (key, edge) in &now.edges {
+            let past: Vec<_> = past.iter().filter_map(|past| Some(&past.edges.get(key)?.traffic)).collect();
+            diagnosis.edges.insert(key.clone(), explained(HealthStatus::against(&edge.traffic, &past), &edge.reason));
+        }
+        for (key, traffic) in &now.instances {
+            let past: Vec<_> = past.iter().filter_map(|past| past.instances.get(key)).collect();
+            diagnosis.instances.insert(key.clone(), HealthStatus::against(traffic, &past));
+        }
+        let idle = Traffic::default();
+        for node in now.nodes.keys().cloned().chain(catalog.declared()) {
+            let received = now.nodes.get(&node).unwrap_or(&idle);
+            let past: Vec<_> = past.iter().filter_map(|past| past.nodes.get(&node)).collect();
+            let endpoints = match &node {
+                NodeKey::Service(service) => catalog.endpoint_health(service, None, received),
+                NodeKey::Version(service, version) => catalog.endpoint_health(service, Some(version), received),
+                _ => HealthStatus::default(),
+            };
+            diagnosis.nodes.insert(node, HealthStatus::against(received, &past).or_worse(endpoints));
+        }
+        diagnosis.add_callers(now);
+        diagnosis.add_instances_and_objectives(catalog, now, objectives);
+        diagnosis
+    }
+
+    /// The health of edges between nodes, without a past.
+    #[cfg(test)]
+    pub(crate) fn of_edges(catalog: &Catalog, edges: &[Edge]) -> Self {
+        Self::new(catalog, &Sums::new(catalog, edges), &[], &[])
+    }
+
+    fn add_callers(&mut self, now: &Sums) {
+        let mut unexplained: BTreeMap<_, _> = self.nodes.iter().map(|(node, status)| (node.clone(), status.symptom)).collect();
+        for ((from, to), edge) in now.edges.iter().filter(|((from, _), _)| !matches!(from, NodeKey::Version(..))) {
+            let status = &self.edges[&(from.clone(), to.clone())];
+            let Some(node) = self.nodes.get_mut(to).filter(|_| status.is_unhealthy()) else { continue };
+            if !edge.reason.is_empty() && node.symptom == status.symptom && unexplained.remove(to) == Some(status.symptom) {
+                *node = explained(std::mem::take(node), &edge.reason);
+            }
+            // Any stranger can be denied, so only a caller with an identity counts.
+            if is_evident(status, &edge.traffic) && (status.symptom != Symptom::Denials || *from != NodeKey::Client) {
+                let status = HealthStatus { health: Health::Degraded, ..status.clone() };
+                *node = std::mem::take(node).or_worse(status.map_reason(|reason| format!("from {}, {reason}", from.name())));
+            }
+        }
+    }
+
+    fn add_instances_and_objectives(&mut self, catalog: &Catalog, now: &Sums, objectives: &[ObjectiveState]) {
+        let mut degrade = |service: Option<Name>, status: HealthStatus| {
+            if let Some(node) = service.and_then(|service| self.nodes.get_mut(&NodeKey::Service(service))) {
+                *node = std::mem::take(node).or_worse(HealthStatus { health: Health::Degraded, ..status });
+            }
+        };
+        for (key @ (host, instance), status) in &self.instances {
+            let service = catalog.service_at(host).filter(|_| is_evident(status, &now.instances[key]) && status.symptom != Symptom::Denials);
+            let is_endpoint = |service: &Name| {
+                catalog.description(service).is_some_and(|one| one.endpoints.iter().any(|one| one.workload == *instance))
+            };
+            degrade(service.filter(is_endpoint), status.clone().map_reason(|reason| format!("at {instance}, {reason}")));
+        }
+        for ObjectiveState { name, service, state, .. } in objectives.iter().filter(|one| one.state.ends_with("burn")) {
+            let reason = format!("the error budget of the SLO {name} is in a {state}");
+            degrade(catalog.service_at(service), HealthStatus::new(Health::Degraded, Symptom::Slo, reason));
+        }
+    }
+
+    pub(crate) fn node(&self, node: &NodeKey) -> HealthStatus {
+        self.nodes.get(node).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn edge(&self, from: &NodeKey, to: &NodeKey) -> HealthStatus {
+        self.edges.get(&(from.clone(), to.clone())).cloned().unwrap_or_default()
+    }
+}
+
+/// Whether a part of a service's traffic is bad enough to count for the whole.
+fn is_evident(status: &HealthStatus, traffic: &Traffic) -> bool {
+    let failed = failures(traffic) + refused_connections(traffic) + traffic.denied_requests;
+    match status.symptom {
+        Symptom::Errors | Symptom::Denials => status.health == Health::Failing && failed >= FAILURES_MIN,
+        Symptom::Retries | Symptom::Slow(_) | Symptom::Waiting => true,
+        Symptom::None | Symptom::ClientErrors | Symptom::Slo | Symptom::Endpoints => false,
+    }
+}
+
+/// Adds what a proxy says about the last failure.
+fn explained(status: HealthStatus, why: &str) -> HealthStatus {
+    let applies = !why.is_empty() && matches!(status.symptom, Symptom::Errors | Symptom::Denials);
+    status.map_reason(|reason| if applies { format!("{reason} ({why})") } else { reason })
+}
+
+impl ObserveState {
+    /// The traffic before a time, in seconds of Unix time. A range that cannot be read is left out.
+    pub(super) async fn baselines(&self, catalog: &Catalog, before: u64) -> Vec<Arc<Sums>> {
+        let ranges = BASELINES.into_iter().map(|(age, seconds, multiple)| (before.saturating_sub(age) / multiple * multiple, seconds));
+        let all = ranges.filter(|(until, _)| *until > 0).map(|(until, seconds)| {
+            let read = Box::pin(async move {
+                let request = ObserveRequest { until: i64::try_from(until).ok()?, seconds, ..ObserveRequest::default() };
+                Some(Arc::new(Sums::new(catalog, &self.all_traffic(request).await.ok()?.edges)))
+            });
+            self.response_cache.baselines.get((until, seconds), read)
+        });
+        join_all(all).await.into_iter().flatten().flatten().collect()
+    }
+}

@@ -1,0 +1,307 @@
+//! Follows failing and slow edges to their end, to tell the cause of an incident from its victims.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use proto::mesh::{self, HistoryRequest, ObserveRequest, Traffic};
+use types::rounded_duration;
+
+use super::{
+    catalog::NodeKey,
+    changes::viewer,
+    diagnosis::{Diagnosis, Sums},
+    health::{HealthStatus, Symptom},
+    series::by_step,
+    types::{Affected, Health, Incident},
+};
+use crate::{
+    ObserveState,
+    counts::{failures, refused_connections, requests, slower_than},
+    history::{MINUTE, SHORT, SHORT_RETENTION},
+    series::number,
+};
+
+/// The incidents that are reported.
+const INCIDENTS_MAX: usize = 20;
+/// Those of them whose start is looked for, which takes a query each.
+const DATED_MAX: usize = 3;
+/// The victims that a summary names.
+const NAMED_MAX: usize = 4;
+
+/// An unhealthy node that no callee explains.
+struct Cause<'a> {
+    node: &'a NodeKey,
+    status: &'a HealthStatus,
+    /// The nearest first.
+    victims: Vec<&'a NodeKey>,
+}
+
+/// Whether an unhealthy edge can be why its source is unhealthy.
+fn explains(edge: Symptom, source: Symptom, received: &Traffic) -> bool {
+    use Symptom::{ClientErrors, Denials, Errors, Retries, Slo, Slow, Waiting};
+    let times_out = received.no_response > 0 || received.statuses.contains_key(&504);
+    match (source, edge) {
+        (Errors | Retries, Slow(_)) => times_out,
+        (Errors | Retries | Slo, Errors | Denials | Waiting)
+        | (Slow(_) | Waiting | Slo, Slow(_) | Waiting)
+        | (ClientErrors, ClientErrors | Denials) => true,
+        _ => false,
+    }
+}
+
+fn causes<'a>(diagnosis: &'a Diagnosis, sums: &'a Sums) -> Vec<Cause<'a>> {
+    let is_unhealthy = |node| diagnosis.nodes.get(node).is_some_and(HealthStatus::is_unhealthy);
+    // For each unhealthy node: its callers with an unhealthy edge, and whether that explains the caller's own health.
+    let mut callers = BTreeMap::<_, Vec<_>>::new();
+    let mut explained = BTreeSet::new();
+    for (from, to, _) in sums.service_edges().filter(|(from, to, _)| from != to && **from != NodeKey::Client && is_unhealthy(to)) {
+        let edge = diagnosis.edge(from, to);
+        if edge.is_unhealthy() {
+            let received = sums.nodes.get(from);
+            // A gateway only forwards.
+            let is_why = matches!(from, NodeKey::Gateway(_))
+                || received.is_some_and(|received| explains(edge.symptom, diagnosis.node(from).symptom, received));
+            explained.extend(is_why.then_some(from));
+            callers.entry(to).or_default().push((from, is_why));
+        }
+    }
+    let mut unhealthy: Vec<_> =
+        diagnosis.nodes.iter().filter(|(node, status)| status.is_unhealthy() && !matches!(node, NodeKey::Version(..))).collect();
+    // In a cycle each is explained by the next, so one that no cause has reached becomes a cause itself.
+    unhealthy.sort_by_key(|(node, _)| explained.contains(node));
+    let mut reached = BTreeSet::new();
+    let mut causes = Vec::new();
+    for (node, status) in unhealthy {
+        if reached.contains(node) && explained.contains(node) {
+            continue;
+        }
+        let mut seen = BTreeSet::from([node]);
+        let mut found = vec![(node, true)];
+        for at in 0.. {
+            let Some((callee, spreads)) = found.get(at).copied() else { break };
+            found.extend(callers.get(callee).filter(|_| spreads).into_iter().flatten().filter(|(caller, _)| seen.insert(caller)));
+        }
+        reached.extend(seen);
+        causes.push(Cause { node, status, victims: found[1..].iter().map(|(victim, _)| *victim).collect() });
+    }
+    causes.sort_by_key(|cause| (Reverse(cause.victims.len()), Reverse(cause.status.health)));
+    causes.truncate(INCIDENTS_MAX);
+    causes
+}
+
+/// With its namespace unless that is `default`, and with its cluster unless that is this one.
+fn name(node: &NodeKey) -> String {
+    let namespace = Some(node.namespace()).filter(|namespace| !["", "default"].contains(namespace));
+    let name = [node.name()].into_iter().chain(namespace).collect::<Vec<_>>().join(".");
+    if node.cluster().is_empty() { name } else { format!("{name} in {}", node.cluster()) }
+}
+
+impl Cause<'_> {
+    /// The mean time of its slow requests, without what it has spent in calls of its own.
+    fn own_time(&self, sums: &Sums, limit: Duration) -> Option<Duration> {
+        let received = sums.nodes.get(self.node)?;
+        let slow = received.latencies.iter().filter(|(micros, _)| Duration::from_micros(**micros) > limit);
+        let total: f64 = slow.clone().map(|(micros, count)| number(*micros) * number(*count)).sum();
+        let calls = sums.service_edges().filter(|(from, to, _)| *from == self.node && from != to);
+        let in_calls: f64 = calls.map(|(.., traffic)| number(traffic.duration_micros)).sum();
+        let own = total / slow.map(|(_, count)| number(*count)).sum::<f64>() - in_calls / number(requests(received));
+        Duration::try_from_secs_f64(own / 1e6).ok()
+    }
+
+    fn summary(&self, sums: &Sums) -> String {
+        let reason = self.status.reason.as_deref().unwrap_or_default();
+        let (state, effect) = match self.status.symptom {
+            Symptom::Slow(limit) => match self.own_time(sums, limit) {
+                Some(own) => (format!("is slow ({} of its own)", rounded_duration(own)), "delays"),
+                None => (format!("is slow: {reason}"), "delays"),
+            },
+            Symptom::Waiting => (format!("hangs: {reason}"), "blocks"),
+            Symptom::Denials => (format!("denies calls: {reason}"), "affects"),
+            _ => (format!("is {}: {reason}", self.status.health), "affects"),
+        };
+        let mut victims: Vec<_> = self.victims.iter().take(NAMED_MAX).map(|victim| name(victim)).collect();
+        victims.extend((self.victims.len() > NAMED_MAX).then(|| format!("{} more", self.victims.len() - NAMED_MAX)));
+        let cause = name(self.node);
+        match victims.split_last() {
+            None => format!("{cause} {state}."),
+            Some((only, [])) => format!("{cause} {state}; it {effect} {only}."),
+            Some((last, others)) => format!("{cause} {state}; it {effect} {} and {last}.", others.join(", ")),
+        }
+    }
+
+    fn incident(&self, diagnosis: &Diagnosis, sums: &Sums) -> Incident {
+        let affected = |node: &NodeKey| {
+            let HealthStatus { health, reason, .. } = diagnosis.node(node);
+            Affected {
+                id: node.id(),
+                kind: node.kind(),
+                name: node.name().to_owned(),
+                namespace: node.namespace().to_owned(),
+                cluster: node.cluster().to_owned(),
+                health: health.max(Health::Healthy),
+                reason,
+            }
+        };
+        let victims = self.victims.iter().map(|victim| affected(victim)).collect();
+        Incident { summary: self.summary(sums), cause: affected(self.node), victims, since: None, revision: None }
+    }
+}
+
+/// The start of the step from which a symptom shows. It maximizes the excess of bad requests from there on, as CUSUM does.
+fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
+    let counts = |traffic: &Traffic| {
+        let all = requests(traffic) + traffic.connections;
+        match symptom {
+            Symptom::Slow(limit) => (slower_than(traffic, limit), all),
+            Symptom::Waiting => (u64::from(traffic.waiting_requests > 0), 1),
+            Symptom::Denials => (traffic.denied_requests + traffic.denied_connections, all),
+            Symptom::ClientErrors => (traffic.client_errors, all),
+            Symptom::Retries => (traffic.retried_attempts, all),
+            Symptom::None | Symptom::Errors | Symptom::Slo | Symptom::Endpoints => {
+                (failures(traffic) + refused_connections(traffic), all)
+            }
+        }
+    };
+    let (last, _) = steps.iter().rfind(|(_, traffic)| counts(traffic).0 > 0)?;
+    let recent = steps.range(last.saturating_sub(MINUTE)..=*last).map(|(_, traffic)| counts(traffic));
+    let (bad, all) = recent.fold((0, 0), |sum, (bad, all)| (sum.0 + bad, sum.1 + all));
+    let tolerated = number(bad) / number(all.max(bad)) / 2.0;
+    let (mut excess, mut best) = (0.0, (0.0, *last));
+    for (start, traffic) in steps.range(..=*last).rev() {
+        let (bad, all) = counts(traffic);
+        excess += number(bad) - tolerated * number(all);
+        if excess > best.0 {
+            best = (excess, *start);
+        }
+    }
+    // A request counts when it ends, or once it has waited for a step.
+    Some(match symptom {
+        Symptom::Waiting => best.1.saturating_sub(2 * SHORT),
+        _ => best.1,
+    })
+}
+
+impl ObserveState {
+    /// The incidents of a time range that ends at `until`, in seconds of Unix time.
+    pub(super) async fn incidents(&self, diagnosis: &Diagnosis, sums: &Sums, until: u64) -> Vec<Incident> {
+        let described = causes(diagnosis, sums).into_iter().enumerate().map(async |(rank, cause)| {
+            let mut incident = cause.incident(diagnosis, sums);
+            if rank < DATED_MAX {
+                self.date(&mut incident, &cause, until).await;
+            }
+            incident
+        });
+        join_all(described.collect::<Vec<_>>()).await
+    }
+
+    /// Adds when it began, and after which change.
+    async fn date(&self, incident: &mut Incident, cause: &Cause<'_>, until: u64) -> Option<()> {
+        let host = if let NodeKey::External(host) = cause.node { host.clone() } else { self.host_of(cause.node.service()?) };
+        let seconds = SHORT_RETENTION - MINUTE;
+        let request = ObserveRequest {
+            until: i64::try_from(until).ok()?,
+            seconds: u32::try_from(seconds).ok()?,
+            step_seconds: 1,
+            service: host.clone(),
+            ..ObserveRequest::default()
+        };
+        let step = crate::aggregate::range(&request, crate::report::unix_time()).step;
+        let edges = self.all_traffic(request).await.ok()?.edges;
+        let steps = by_step(edges.iter().filter(|edge| edge.destination.as_ref().is_some_and(|callee| callee.service == host)));
+        let since = onset(cause.status.symptom, &steps).filter(|since| since + seconds > until + MINUTE)?;
+        incident.since = Some(since);
+        let micros = |seconds: u64| i64::try_from(seconds * 1_000_000).ok();
+        let request = HistoryRequest { since: micros(since.saturating_sub(MINUTE))?, limit: 200, ..HistoryRequest::default() };
+        let history = self.clients.mesh_api.history_for(&viewer(self), request).await.ok()?;
+        let end = micros(since + if cause.status.symptom == Symptom::Waiting { 2 * step } else { step })?;
+        let change = history.entries.into_iter().filter(|entry| entry.time < end).max_by_key(|entry| entry.revision)?;
+        let after = (end - change.time).unsigned_abs().div_ceil(1_000_000);
+        incident.summary = format!("{} It began within {after} s after revision {}.", incident.summary, change.revision);
+        incident.revision = Some(change.revision);
+        Some(())
+    }
+}
+
+impl From<&Incident> for mesh::Incident {
+    fn from(incident: &Incident) -> Self {
+        let name = |one: &Affected| [&one.namespace, &one.name].map(String::as_str).join("/").trim_start_matches('/').to_owned();
+        Self {
+            summary: incident.summary.clone(),
+            cause: name(&incident.cause),
+            victims: incident.victims.iter().map(name).collect(),
+            since: incident.since.unwrap_or_default(),
+            revision: incident.revision.unwrap_or_default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use proto::mesh::{Edge, TrafficPeer};
+
+    use super::*;
+    use crate::{api::catalog::Catalog, counts::traffic};
+
+    fn edge(from: &str, to: &str, traffic: Traffic) -> Edge {
+        let peer = |app: &str| TrafficPeer { namespace: "default".into(), app: app.into(), ..TrafficPeer::default() };
+        let destination = TrafficPeer { service: format!("{to}.default.svc.cluster.local"), ..peer(to) };
+        Edge { source: Some(peer(from)), destination: Some(destination), traffic: Some(traffic), ..Edge::default() }
+    }
+
+    /// `now`: the edges that differ from a past in which web calls checkout, payments and fraud in a chain, and also ads.
+    fn summaries(now: Vec<Edge>) -> Vec<String> {
+        let calls = [("", "web"), ("web", "checkout"), ("web", "ads"), ("checkout", "payments"), ("payments", "fraud"), ("ads", "fraud")];
+        let usual = calls.map(|(from, to)| edge(from, to, traffic(&[(if from == "ads" { 5000 } else { 100 }, 0, 10)])));
+        let is_changed = |old: &Edge| now.iter().any(|new| (&new.source, &new.destination) == (&old.source, &old.destination));
+        let now: Vec<_> = usual.iter().filter(|old| !is_changed(old)).chain(&now).cloned().collect();
+        let catalog = Catalog::new(Arc::default(), &now, &[]);
+        let sums = Sums::new(&catalog, &now);
+        let diagnosis = Diagnosis::new(&catalog, &sums, &[Arc::new(Sums::new(&catalog, &usual))], &[]);
+        causes(&diagnosis, &sums).iter().map(|cause| cause.summary(&sums)).collect()
+    }
+
+    fn chain(traffic: &Traffic) -> Vec<Edge> {
+        [("", "web"), ("web", "checkout"), ("checkout", "payments")].map(|(from, to)| edge(from, to, traffic.clone())).into()
+    }
+
+    #[test]
+    fn the_end_of_slow_edges_is_the_cause() {
+        assert_eq!(summaries(Vec::new()), [""; 0]);
+        let slow = traffic(&[(100, 0, 700)]);
+        let found = summaries([chain(&slow), vec![edge("payments", "fraud", slow)]].concat());
+        assert_eq!(found, ["fraud is slow (705 ms of its own); it delays payments, checkout and web."]);
+    }
+
+    #[test]
+    fn a_policy_that_denies_one_small_caller_is_the_cause() {
+        let denied = Traffic { client_errors: 100, denied_requests: 100, ..Traffic::default() };
+        let denied = Edge { reason: "no ALLOW rule matches".into(), ..edge("payments", "fraud", denied) };
+        assert_eq!(
+            summaries([chain(&traffic(&[(100, 100, 10)])), vec![denied]].concat()),
+            ["fraud denies calls: from payments, 100 % of the requests are denied (no ALLOW rule matches); it affects payments, checkout and web."]
+        );
+    }
+
+    #[test]
+    fn a_slow_callee_does_not_explain_errors_and_a_cycle_has_a_cause() {
+        let failing = || traffic(&[(100, 50, 10)]);
+        let found = summaries(vec![edge("", "web", failing()), edge("web", "ads", traffic(&[(100, 0, 700)]))]);
+        assert!(found[0].starts_with("ads is slow") && found[1].starts_with("web is failing"), "{found:?}");
+        let found = summaries(vec![edge("a", "b", failing()), edge("b", "a", failing())]);
+        assert_eq!(found, ["a is failing: 50 % of the requests fail; it affects b."]);
+    }
+
+    #[test]
+    fn an_incident_begins_after_the_last_good_stretch() {
+        let failed = [0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 4, 5, 0, 6, 5];
+        let steps = (0..).step_by(5).zip(failed).map(|(start, failed)| (start, traffic(&[(10, failed, 1)]))).collect();
+        assert_eq!(onset(Symptom::Errors, &steps), Some(90));
+        assert_eq!(onset(Symptom::Waiting, &steps), None);
+    }
+}

@@ -1,0 +1,308 @@
+//! The flight recorder: the last failed and the slowest requests of each edge.
+//!
+//! - It keeps no query, no header and no credentials.
+//! - When it is full, the account with the most bytes loses its older half. So no workload displaces the requests of others.
+
+use std::{
+    cmp::Reverse,
+    collections::{HashMap, VecDeque},
+    time::Duration,
+};
+
+use control::OpenStream;
+use prost::Message;
+use proto::mesh::{Edge, LoggedRequest, ObserveRequest, RecordedRequestsRequest, TrafficPeer, observe_client::ObserveClient};
+use tonic::Status;
+use types::{SpiffeId, names::workload_name};
+
+use super::{
+    access::check_service,
+    correlator::paired,
+    log::sanitized,
+    reasons::{explained, reason},
+};
+use crate::{
+    ObserveState,
+    counts::failures,
+    history::QueryRange,
+    report::{truncate, unix_time},
+};
+
+/// The failed requests of one edge.
+const FAILED_MAX: usize = 20;
+/// The slowest requests of one edge.
+const SLOWEST_MAX: usize = 10;
+/// After this time, a slow request yields to any newer one. Otherwise one bad hour would fill the list for good.
+const SLOWEST_RETENTION: Duration = Duration::from_hours(1);
+/// The entries of one report. Our proxy sends at most 100.
+const REPORTED_MAX: usize = 200;
+/// The default and the maximum number of requests in a response.
+const LIMIT: (u32, u32) = (50, 500);
+
+/// The source without its instance, the called service, and whether the destination's proxy reports.
+type EdgeKey = (TrafficPeer, String, bool);
+
+fn key(source: Option<&TrafficPeer>, destination: Option<&TrafficPeer>, inbound: bool) -> EdgeKey {
+    let mut source = source.cloned().unwrap_or_default();
+    source.workload = workload_name(&source.workload).to_owned();
+    source.service.clear();
+    (source, destination.map(|peer| peer.service.clone()).unwrap_or_default(), inbound)
+}
+
+#[derive(Default)]
+struct EdgeRequests {
+    /// The oldest first.
+    failed: VecDeque<LoggedRequest>,
+    slowest: Vec<LoggedRequest>,
+}
+
+impl EdgeRequests {
+    fn all(&self) -> impl Iterator<Item = &LoggedRequest> {
+        self.failed.iter().chain(&self.slowest)
+    }
+
+    fn bytes(&self) -> usize {
+        self.all().map(|request| size_of::<LoggedRequest>() + request.encoded_len()).sum()
+    }
+
+    /// Whether a successful request is among the slowest.
+    fn admits(&mut self, request: &LoggedRequest, now: i64) -> bool {
+        if self.slowest.len() < SLOWEST_MAX {
+            return true;
+        }
+        let is_recent = |kept: &LoggedRequest| kept.time >= now - micros(SLOWEST_RETENTION);
+        let rank = |at: &usize| (is_recent(&self.slowest[*at]), self.slowest[*at].duration_micros);
+        let least = (0..SLOWEST_MAX).min_by_key(rank).filter(|at| rank(at) < (true, request.duration_micros));
+        least.map(|at| self.slowest.swap_remove(at)).is_some()
+    }
+}
+
+/// What the proxies of one account or joined host have reported.
+#[derive(Default)]
+struct Reported {
+    edges: HashMap<EdgeKey, EdgeRequests>,
+    bytes: usize,
+}
+
+impl Reported {
+    fn drop_older_half(&mut self) {
+        let mut times: Vec<_> = self.edges.values().flat_map(EdgeRequests::all).map(|request| request.time).collect();
+        times.sort_unstable();
+        let median = times.get(times.len() / 2).copied().unwrap_or_default();
+        self.edges.retain(|_, edge| {
+            edge.failed.retain(|request| request.time > median);
+            edge.slowest.retain(|request| request.time > median);
+            edge.all().next().is_some()
+        });
+        self.bytes = self.edges.values().map(EdgeRequests::bytes).sum();
+    }
+}
+
+/// The requests that this member's proxies have reported.
+pub(crate) struct Recorder {
+    bytes_max: usize,
+    bytes: usize,
+    accounts: HashMap<SpiffeId, Reported>,
+}
+
+impl Recorder {
+    pub(super) fn new(bytes_max: usize) -> Self {
+        Self { bytes_max, bytes: 0, accounts: HashMap::new() }
+    }
+
+    /// Returns whether it keeps the request. `now`: microseconds of Unix time.
+    fn add(&mut self, quota_identity: &SpiffeId, request: &LoggedRequest, now: i64) -> bool {
+        let has_failed = request.has_failed() || request.is_denied();
+        if !has_failed && request.protocol == "TCP" {
+            return false;
+        }
+        let account = self.accounts.entry(quota_identity.clone()).or_default();
+        let edge = account.edges.entry(key(request.source.as_ref(), request.destination.as_ref(), request.inbound)).or_default();
+        let before = edge.bytes();
+        if has_failed {
+            edge.failed.drain(..edge.failed.len().saturating_sub(FAILED_MAX - 1));
+            edge.failed.push_back(kept(request, now));
+        } else if edge.admits(request, now) {
+            edge.slowest.push(kept(request, now));
+        } else {
+            return false;
+        }
+        account.bytes = account.bytes - before + edge.bytes();
+        self.bytes = self.bytes - before + edge.bytes();
+        while self.bytes > self.bytes_max {
+            let Some(largest) = self.accounts.values_mut().max_by_key(|account| account.bytes) else { break };
+            largest.drop_older_half();
+            self.accounts.retain(|_, account| account.bytes > 0);
+            self.bytes = self.accounts.values().map(|account| account.bytes).sum();
+        }
+        true
+    }
+
+    fn edges(&self) -> impl Iterator<Item = (&EdgeKey, &EdgeRequests)> {
+        self.accounts.values().flat_map(|account| &account.edges)
+    }
+
+    /// Gives each edge with failures the reason of its last one in a time range. That of a denial is preferred.
+    pub(crate) fn add_reasons(&self, edges: &mut [Edge], range: QueryRange) {
+        let denied = |edge: &Edge| edge.traffic.as_ref().is_some_and(|traffic| traffic.denied_requests + traffic.denied_connections > 0);
+        let has_failed = |edge: &Edge| {
+            denied(edge) || edge.traffic.as_ref().is_some_and(|traffic| failures(traffic) + traffic.failed_connections > 0)
+        };
+        let mut failing = edges.iter_mut().filter(|edge| has_failed(edge)).peekable();
+        if failing.peek().is_none() {
+            return;
+        }
+        let recorded: HashMap<_, _> = self.edges().filter(|(_, requests)| !requests.failed.is_empty()).collect();
+        let times = micros(Duration::from_secs(range.from))..=micros(range.until);
+        for edge in failing {
+            let requests = recorded.get(&key(edge.source.as_ref(), edge.destination.as_ref(), edge.inbound));
+            let failed = requests.into_iter().flat_map(|requests| &requests.failed);
+            let in_range = failed.filter(|request| request.time <= *times.end() && end(request) >= *times.start());
+            let last = in_range.max_by_key(|request| (denied(edge) && request.is_denied(), request.time));
+            edge.reason = last.and_then(reason).unwrap_or_default();
+        }
+    }
+
+    fn find(&self, query: &RecordedRequestsRequest, now: Duration) -> Vec<LoggedRequest> {
+        let until = u64::try_from(query.until).ok().filter(|until| *until > 0).map_or(now, Duration::from_secs);
+        let from = if query.seconds == 0 { Duration::ZERO } else { until.saturating_sub(Duration::from_secs(query.seconds.into())) };
+        let matches = |request: &&LoggedRequest| {
+            request.time <= micros(until)
+                && end(request) >= micros(from)
+                && (query.id.is_empty() || query.id == request.request_id || query.id == request.trace_id)
+                && query.filter.as_ref().is_none_or(|filter| filter.matches(request))
+        };
+        let mut found: Vec<_> = self.edges().flat_map(|(_, edge)| edge.all()).filter(matches).collect();
+        found.sort_by_key(|request| order(query, request));
+        // Both proxies of a request may have an entry.
+        found.into_iter().take(2 * limit(query)).cloned().collect()
+    }
+}
+
+/// A request as it is stored. A proxy's clock may be ahead, and its texts are untrusted.
+fn kept(request: &LoggedRequest, now: i64) -> LoggedRequest {
+    let mut request = LoggedRequest { time: request.time.min(now), providers: Vec::new(), ..request.clone() };
+    request.redact();
+    let LoggedRequest { method, authority, path, details, route, request_id, .. } = &mut request;
+    for text in [method, authority, path, details, route, request_id] {
+        *text = truncate(text);
+    }
+    request
+}
+
+fn micros(time: Duration) -> i64 {
+    i64::try_from(time.as_micros()).unwrap_or(i64::MAX)
+}
+
+fn end(request: &LoggedRequest) -> i64 {
+    request.time.saturating_add_unsigned(request.duration_micros)
+}
+
+fn order(query: &RecordedRequestsRequest, request: &LoggedRequest) -> Reverse<(u64, i64)> {
+    Reverse((if query.slowest { request.duration_micros } else { 0 }, request.time))
+}
+
+fn limit(query: &RecordedRequestsRequest) -> usize {
+    (if query.limit == 0 { LIMIT.0 } else { query.limit.min(LIMIT.1) }) as usize
+}
+
+impl ObserveState {
+    /// Records the entries of a proxy's report.
+    pub(crate) fn record_reported(&self, stream: &OpenStream, requests: Vec<LoggedRequest>) {
+        let requests = requests.into_iter().take(REPORTED_MAX).map(|request| sanitized(request, stream.spiffe_id()));
+        self.record(stream.quota_identity(), &requests.collect::<Vec<_>>());
+    }
+
+    /// Keeps those requests that have failed or are slow, and their traces.
+    pub(super) fn record(&self, quota_identity: &SpiffeId, requests: &[LoggedRequest]) {
+        let now = micros(unix_time());
+        for request in requests {
+            if self.requests.recorder.lock().add(quota_identity, request, now) {
+                self.requests.traces.lock().keep(&request.trace_id);
+            }
+        }
+    }
+
+    /// The recorded requests of the whole cluster that match. `user` is `None` where the dashboard is open without signing in.
+    pub(crate) async fn recorded_requests(
+        &self,
+        query: RecordedRequestsRequest,
+        user: Option<&SpiffeId>,
+    ) -> Result<Vec<LoggedRequest>, Status> {
+        check_service(self, user, query.filter.as_ref().map_or("", |filter| &filter.service)).await?;
+        let mut all = self.requests.recorder.lock().find(&query, unix_time());
+        if query.local_only {
+            return Ok(all);
+        }
+        let local = &RecordedRequestsRequest { local_only: true, ..query.clone() };
+        let send = |mut client: ObserveClient<_>, _| async move { client.recorded_requests(local.clone()).await };
+        let responses = self.others.fan_out(self.other_members(), &ObserveRequest::default(), send).await;
+        all.extend(responses.into_iter().filter_map(|(_, response)| response).flat_map(|response| response.requests));
+        let mut all = paired(all);
+        all.sort_by_key(|request| order(&query, request));
+        Ok(all.into_iter().take(limit(&query)).map(explained).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::mesh::Traffic;
+
+    use super::*;
+
+    const NOW: Duration = Duration::from_hours(100);
+
+    fn account(name: &str) -> SpiffeId {
+        SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{name}")).expect("valid")
+    }
+
+    fn request(service: &str, response_code: u32, duration_micros: u64, age: Duration) -> LoggedRequest {
+        LoggedRequest {
+            time: micros(NOW.saturating_sub(age)),
+            destination: Some(TrafficPeer { service: service.to_owned(), ..TrafficPeer::default() }),
+            path: "/pay?card=4111".to_owned(),
+            response_code,
+            duration_micros,
+            ..LoggedRequest::default()
+        }
+    }
+
+    #[test]
+    fn it_keeps_the_last_failures_and_the_slowest_of_the_last_hour() {
+        let mut recorder = Recorder::new(1 << 20);
+        let mut add = |request| recorder.add(&account("shop"), &request, micros(NOW));
+        add(request("pay", 200, 9000, Duration::from_hours(2)));
+        for number in 1..=100 {
+            add(request("pay", 200, number, Duration::ZERO));
+            add(request("pay", 503, 0, Duration::from_secs(100 - number)));
+        }
+        let found = recorder.find(&RecordedRequestsRequest { slowest: true, ..Default::default() }, NOW);
+        let (slowest, failed) = found.split_at(SLOWEST_MAX);
+        assert!(slowest.iter().map(|request| request.duration_micros).eq((91..=100).rev()));
+        assert!(failed.iter().map(|request| (micros(NOW) - request.time) / 1_000_000).eq(0..20));
+        assert!(found.iter().all(|request| request.path == "/pay"));
+    }
+
+    #[test]
+    fn a_flood_displaces_only_the_requests_of_its_account() {
+        let mut recorder = Recorder::new(100_000);
+        recorder.add(&account("shop"), &request("pay", 503, 0, Duration::from_mins(5)), micros(NOW));
+        for number in 0..2000 {
+            recorder.add(&account("evil"), &request(&number.to_string(), 503, 0, Duration::ZERO), micros(NOW));
+            assert!(recorder.bytes <= 100_000);
+        }
+        assert!(recorder.edges().any(|((_, service, _), _)| service == "pay"));
+    }
+
+    #[test]
+    fn a_denied_edge_names_its_policy() {
+        let mut recorder = Recorder::new(1 << 20);
+        let details = "rbac_access_denied_matched_policy[ns[bank]-policy[no-shop]-rule[0]]".to_owned();
+        let denied = LoggedRequest { inbound: true, details, ..request("pay", 403, 0, Duration::from_secs(5)) };
+        recorder.add(&account("pay"), &denied, micros(NOW));
+        let traffic = Some(Traffic { denied_requests: 1, ..Traffic::default() });
+        let mut edges = [Edge { inbound: true, destination: denied.destination, traffic, ..Edge::default() }];
+        recorder.add_reasons(&mut edges, QueryRange { from: NOW.as_secs() - 60, until: NOW, step: 0 });
+        assert_eq!(edges[0].reason, "denied by AuthorizationPolicy bank/no-shop");
+    }
+}

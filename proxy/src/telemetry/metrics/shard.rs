@@ -1,0 +1,316 @@
+//! The counts of one worker, and its open requests and connections.
+//!
+//! - What is open counts while it lasts: each scrape and each report first collects its progress.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    hash::Hash,
+    mem,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use proto::mesh::{Responses, Traffic};
+use slab::Slab;
+use xds::{Direction, ResponseFlags};
+
+use super::{RequestCounts, RequestKey, RequestProtocol, RequestStats, StreamCounts, StreamKey, TcpCounts, TcpKey};
+use crate::{
+    body::BodyStats,
+    telemetry::{
+        ByteCounters, PeerLabelsId,
+        edges::{EdgeKey, Edges},
+        label_table::LabelTable,
+    },
+};
+
+/// The cardinality limit of one worker. Beyond it, source and destination are `unknown`.
+const SERIES_MAX: usize = 20_000;
+/// The routes, and the gRPC methods, that a worker tells apart.
+const ROUTES_MAX: usize = 500;
+/// The longest path of a gRPC method that gets a label.
+const ROUTE_BYTES_MAX: usize = 253;
+/// A request without a response counts as waiting after this time.
+const WAITING: Duration = Duration::from_secs(5);
+/// The failures of one kind that the flight recorder gets with one report.
+const RECORDED_FAILURES_MAX: u8 = 10;
+/// The flight recorder gets the slowest request of each kind within this many reports.
+const SLOWEST_REPORTS: u32 = 60;
+
+/// An open request or connection of a shard.
+pub(crate) struct OpenId(usize);
+
+/// A request in flight.
+pub(crate) struct ActiveRequest {
+    key: StreamKey,
+    started: Instant,
+    body: Option<Arc<BodyStats>>,
+    has_response: bool,
+    response_messages: u64,
+    /// The messages of the request and of the response that are counted already.
+    counted: [u64; 2],
+}
+
+impl ActiveRequest {
+    pub(crate) fn new(key: StreamKey, started: Instant, body: Option<Arc<BodyStats>>) -> Self {
+        Self { key, started, body, has_response: false, response_messages: 0, counted: [0; 2] }
+    }
+
+    /// How long it has waited for the server. A server may well wait for the rest of an upload or of a client's stream.
+    fn waited(&self, now: Instant) -> Option<Duration> {
+        let is_waiting = !self.has_response && !self.body.as_ref().is_some_and(|body| body.awaits_client());
+        Some(now.duration_since(self.started)).filter(|age| is_waiting && *age >= WAITING)
+    }
+}
+
+struct OpenConnection {
+    key: TcpKey,
+    bytes: Arc<ByteCounters>,
+    counted: (u64, u64),
+}
+
+impl OpenConnection {
+    fn count_bytes(&mut self, counts: &mut TcpCounts) {
+        let now = self.bytes.bytes();
+        let before = mem::replace(&mut self.counted, now);
+        counts.received += now.0 - before.0;
+        counts.sent += now.1 - before.1;
+    }
+}
+
+/// Cumulative counts, and what has happened since the last report.
+#[derive(Default)]
+pub(super) struct Entry<C> {
+    pub(super) counts: C,
+    reported: C,
+    latencies: BTreeMap<u64, u64>,
+    recorded_failures: u8,
+    slowest: Duration,
+}
+
+impl<C> Entry<C> {
+    fn records_failure(&mut self) -> bool {
+        self.recorded_failures = self.recorded_failures.saturating_add(1);
+        self.recorded_failures <= RECORDED_FAILURES_MAX
+    }
+}
+
+/// The counts of one worker.
+pub(crate) struct Shard {
+    pub(super) requests: HashMap<RequestKey, Entry<RequestCounts>>,
+    pub(super) streams: HashMap<StreamKey, Entry<StreamCounts>>,
+    pub(super) connections: HashMap<TcpKey, Entry<TcpCounts>>,
+    active: Slab<ActiveRequest>,
+    open: Slab<OpenConnection>,
+    /// The labels of routes, and the paths of gRPC methods.
+    routes: [LabelTable<str>; 2],
+    reports: u32,
+}
+
+impl Default for Shard {
+    fn default() -> Self {
+        Self {
+            requests: HashMap::new(),
+            streams: HashMap::new(),
+            connections: HashMap::new(),
+            active: Slab::new(),
+            open: Slab::new(),
+            routes: [(); 2].map(|()| LabelTable::new("", ROUTES_MAX)),
+            reports: 0,
+        }
+    }
+}
+
+/// The entry of `key`, or that of `overflow` if there are too many.
+fn entry<K: Eq + Hash, C: Default>(all: &mut HashMap<K, Entry<C>>, key: K, overflow: K) -> &mut Entry<C> {
+    let is_full = all.len() >= SERIES_MAX && !all.contains_key(&key);
+    all.entry(if is_full { overflow } else { key }).or_default()
+}
+
+fn stream(all: &mut HashMap<StreamKey, Entry<StreamCounts>>, key: StreamKey) -> &mut StreamCounts {
+    let overflow = StreamKey { source: PeerLabelsId::UNKNOWN, destination: PeerLabelsId::UNKNOWN, ..key };
+    &mut entry(all, key, overflow).counts
+}
+
+fn tcp(all: &mut HashMap<TcpKey, Entry<TcpCounts>>, key: TcpKey) -> &mut Entry<TcpCounts> {
+    entry(all, key, TcpKey { source: PeerLabelsId::UNKNOWN, destination: PeerLabelsId::UNKNOWN, ..key })
+}
+
+impl Shard {
+    pub(crate) fn request_began(&mut self, request: ActiveRequest) -> OpenId {
+        OpenId(self.active.insert(request))
+    }
+
+    /// The response has begun. `messages`: those of a gRPC response so far.
+    pub(crate) fn request_responds(&mut self, open: &OpenId, key: StreamKey, messages: Option<u64>) {
+        if let Some(request) = self.active.get_mut(open.0) {
+            (request.key, request.has_response, request.response_messages) = (key, true, messages.unwrap_or_default());
+        }
+    }
+
+    /// Counts an attempt that has failed, and is retried.
+    pub(crate) fn retried(&mut self, key: StreamKey) {
+        stream(&mut self.streams, key).retried += 1;
+    }
+
+    /// Counts a request that has ended. `routes`: the label of its route and the path of its gRPC method, each perhaps empty.
+    /// Returns whether the flight recorder should get it.
+    pub(crate) fn request(
+        &mut self,
+        open: Option<OpenId>,
+        mut key: RequestKey,
+        routes: [&str; 2],
+        stats: &RequestStats,
+    ) -> bool {
+        let counted = open.and_then(|open| self.active.try_remove(open.0)).map_or([0; 2], |request| request.counted);
+        if key.protocol == RequestProtocol::Grpc {
+            let RequestKey { direction, source, destination, tags, .. } = key;
+            let counts = stream(&mut self.streams, StreamKey { direction, source, destination, tags });
+            counts.request_messages += stats.request_messages.saturating_sub(counted[0]);
+            counts.response_messages += stats.response_messages.saturating_sub(counted[1]);
+        }
+        for ((id, table), route) in key.routes.iter_mut().zip(&mut self.routes).zip(routes) {
+            if (1..=ROUTE_BYTES_MAX).contains(&route.len()) {
+                *id = table.intern(route).unwrap_or_default();
+            }
+        }
+        let unknown = PeerLabelsId::UNKNOWN;
+        let entry = entry(&mut self.requests, key, RequestKey { source: unknown, destination: unknown, routes: [0; 2], ..key });
+        entry.counts.duration.observe(stats.duration.as_secs_f64() * 1_000.0);
+        entry.counts.received.observe(bytes(stats.received));
+        entry.counts.sent.observe(bytes(stats.sent));
+        proto::add_latency(&mut entry.latencies, micros(stats.duration), 1);
+        let is_slowest = stats.duration > entry.slowest;
+        entry.slowest = entry.slowest.max(stats.duration);
+        let is_plain_success = (100..400).contains(&key.status)
+            && key.grpc_status.unwrap_or_default() == 0
+            && key.flags == ResponseFlags::default();
+        is_slowest || (!is_plain_success && entry.records_failure())
+    }
+
+    pub(crate) fn tcp_opened(&mut self, key: TcpKey, bytes: Arc<ByteCounters>) -> OpenId {
+        tcp(&mut self.connections, key).counts.opened += 1;
+        OpenId(self.open.insert(OpenConnection { key, bytes, counted: (0, 0) }))
+    }
+
+    /// Returns whether the flight recorder should get the connection.
+    #[expect(clippy::needless_pass_by_value, reason = "the ID is used up")]
+    pub(crate) fn tcp_closed(&mut self, open: OpenId) -> bool {
+        let Some(mut connection) = self.open.try_remove(open.0) else { return false };
+        let entry = tcp(&mut self.connections, connection.key);
+        connection.count_bytes(&mut entry.counts);
+        entry.counts.closed += 1;
+        connection.key.flags != ResponseFlags::default() && entry.records_failure()
+    }
+
+    /// Counts a connection that was closed at once. Returns whether the flight recorder should get it.
+    pub(crate) fn tcp_denied(&mut self, key: TcpKey) -> bool {
+        let entry = tcp(&mut self.connections, key);
+        entry.counts.opened += 1;
+        entry.counts.closed += 1;
+        entry.records_failure()
+    }
+
+    /// Counts the progress of all that is open.
+    pub(super) fn count_open(&mut self) {
+        for (_, connection) in &mut self.open {
+            connection.count_bytes(&mut tcp(&mut self.connections, connection.key).counts);
+        }
+        self.streams.values_mut().for_each(|entry| entry.counts.active = 0);
+        for (_, request) in &mut self.active {
+            let messages = [request.body.as_ref().map_or(0, |body| body.messages()), request.response_messages];
+            let before = mem::replace(&mut request.counted, messages);
+            let counts = stream(&mut self.streams, request.key);
+            counts.request_messages += messages[0].saturating_sub(before[0]);
+            counts.response_messages += messages[1].saturating_sub(before[1]);
+            counts.active += 1;
+        }
+    }
+
+    /// Adds what has happened since the last report, and what is open now.
+    pub(in crate::telemetry) fn report(&mut self, edges: &mut Edges, now: Instant) {
+        self.count_open();
+        self.reports = (self.reports + 1) % SLOWEST_REPORTS;
+        self.report_requests(edges);
+        for (key, entry) in self.streams.iter_mut().filter(|(_, entry)| entry.counts.active > 0 || entry.counts.retried > entry.reported.retried) {
+            let traffic = edges.traffic(EdgeKey::new(key.direction, key.source, key.destination));
+            traffic.active_requests += entry.counts.active;
+            traffic.retried_attempts += entry.counts.retried - mem::replace(&mut entry.reported, entry.counts).retried;
+        }
+        for (key, waited) in self.active.iter().filter_map(|(_, request)| Some((request.key, request.waited(now)?))) {
+            let traffic = edges.traffic(EdgeKey::new(key.direction, key.source, key.destination));
+            traffic.waiting_requests += 1;
+            traffic.longest_wait_micros = traffic.longest_wait_micros.max(micros(waited));
+        }
+        self.report_connections(edges);
+    }
+
+    fn report_requests(&mut self, edges: &mut Edges) {
+        for (key, entry) in &mut self.requests {
+            entry.recorded_failures = 0;
+            if self.reports == 0 {
+                entry.slowest = Duration::ZERO;
+            }
+            if entry.latencies.is_empty() {
+                continue;
+            }
+            let before = mem::replace(&mut entry.reported, entry.counts.clone());
+            let duration = entry.counts.duration.since(&before.duration);
+            let received = entry.counts.received.since(&before.received);
+            let sent = entry.counts.sent.since(&before.sent);
+            let count = duration.count();
+            let mut traffic = Traffic {
+                latencies: mem::take(&mut entry.latencies),
+                duration_micros: duration.total_micros(),
+                request_bytes: received.total(),
+                response_bytes: sent.total(),
+                denied_requests: if key.is_denied && key.direction == Direction::Inbound { count } else { 0 },
+                ..Traffic::default()
+            };
+            let flags = key.flags.text();
+            *traffic.class_mut(key.status.into(), key.grpc_status, &flags) = count;
+            let edge = EdgeKey::new(key.direction, key.source, key.destination);
+            for (id, table) in key.routes.into_iter().zip(&self.routes).filter(|(id, _)| *id != 0) {
+                edges.traffic(EdgeKey { route: Some(table.get(id)), ..edge.clone() }).add(&traffic);
+            }
+            duration.add_to(&mut traffic.durations);
+            received.add_to(&mut traffic.request_sizes);
+            sent.add_to(&mut traffic.response_sizes);
+            let grpc = key.protocol == RequestProtocol::Grpc;
+            let grpc_status = key.grpc_status.unwrap_or_default();
+            edges.add(edge, &traffic, Responses { code: key.status.into(), grpc, grpc_status, flags, count });
+        }
+    }
+
+    fn report_connections(&mut self, edges: &mut Edges) {
+        for (key, entry) in &mut self.connections {
+            entry.recorded_failures = 0;
+            let now = entry.counts;
+            let before = mem::replace(&mut entry.reported, now);
+            if now == before && now.opened == now.closed {
+                continue;
+            }
+            let traffic = edges.traffic(EdgeKey::new(key.direction, key.source, key.destination));
+            let opened = now.opened - before.opened;
+            traffic.connections += opened;
+            traffic.closed_connections += now.closed - before.closed;
+            traffic.open_connections += now.opened - now.closed;
+            traffic.tcp_received_bytes += now.received - before.received;
+            traffic.tcp_sent_bytes += now.sent - before.sent;
+            if key.is_denied {
+                traffic.denied_connections += opened;
+            } else if key.flags != ResponseFlags::default() {
+                traffic.failed_connections += opened;
+            }
+        }
+    }
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+}
+
+#[expect(clippy::cast_precision_loss, reason = "a size in a histogram; 2^53 bytes are exact")]
+fn bytes(count: u64) -> f64 {
+    count as f64
+}
