@@ -128,7 +128,9 @@ fn compare(
     let unconfirmed = |reason| Verdict::Undecided(format!("{reason}, but only by unconfirmed reports"));
     let (sample, verdict) = judge(confirmed);
     let verdict = match verdict {
-        Verdict::Worse(reason) if !reporters.agree(reports.clone(), |some| matches!(judge(some).1, Verdict::Worse(_))) => {
+        Verdict::Worse(reason)
+            if !reporters.agree(reports.clone(), |some| matches!(judge(some).1, Verdict::Worse(_))) =>
+        {
             unconfirmed(reason)
         }
         // Without mTLS at the service no caller can be confirmed. Their reports can then hold a step, but not pass it.
