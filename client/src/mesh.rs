@@ -9,11 +9,11 @@ use crate::{
 pub use proto::mesh::{
     ApplyRequest, ApplyResponse, Change, DeleteRequest, DeleteResponse, Diagnostic, DiffRequest, Edge, FieldChange,
     GetRequest, GetResponse, HistoryEntry, HistoryRequest, HistoryResponse, Incident, LoggedRequest, LoggedRequests,
-    ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, Resource, ResourceDiff,
-    ResourceName, RollbackRequest, RollbackResponse, RolloutStatus, RolloutVersion, RolloutsRequest, RolloutsResponse,
-    RecordedRequestsRequest, TraceSpan, ServiceState, ServicesResponse, SignInRequest, SignInResponse, Source, TapFilter, TapRequest, Traffic, TrafficPeer,
-    TrafficResponse, TypeStatus, UpdateRolloutRequest, UpdateRolloutResponse, change::Action,
-    update_rollout_request::Action as RolloutAction,
+    ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState,
+    RecordedRequestsRequest, Resource, ResourceDiff, ResourceName, RollbackRequest, RollbackResponse, RolloutStatus,
+    RolloutVersion, RolloutsRequest, RolloutsResponse, ServiceState, ServicesResponse, SignInRequest, SignInResponse,
+    Source, TapFilter, TapRequest, TraceSpan, Traffic, TrafficPeer, TrafficResponse, TypeStatus, UpdateRolloutRequest,
+    UpdateRolloutResponse, change::Action, update_rollout_request::Action as RolloutAction,
 };
 use proto::mesh::{ObjectivesRequest, TraceRequest, mesh_client::MeshClient, observe_client::ObserveClient};
 use tonic::Streaming;

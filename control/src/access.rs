@@ -55,7 +55,11 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
     ("meshstore.ratelimit.v1.RateLimits", &["LeaseTokens"], WorkloadsAndMembers),
     ("meshstore.ratelimit.v1.RateLimits", &["GetUsage"], Users(Viewer)),
     ("meshstore.mesh.v1.Workloads", &["Servers"], WorkloadsAndHosts),
-    ("meshstore.mesh.v1.Observe", &["Proxies", "Traffic", "Services", "Tap", "RecordedRequests", "Trace", "Objectives"], UsersAndMembers),
+    (
+        "meshstore.mesh.v1.Observe",
+        &["Proxies", "Traffic", "Services", "Tap", "RecordedRequests", "Trace", "Objectives"],
+        UsersAndMembers,
+    ),
     ("meshstore.mesh.v1.Observe", &["Calls"], Members),
     ("meshstore.mesh.v1.Observe", &["SignIn", "Rollouts"], Users(Viewer)),
     ("meshstore.mesh.v1.Explain", &["Explain", "SuggestPolicies"], Users(Viewer)),

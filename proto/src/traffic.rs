@@ -175,8 +175,10 @@ mod tests {
 
     #[test]
     fn a_redacted_request_has_no_query_and_no_user() {
-        for (path, expected) in [("/a?key=1", "/a"), ("http://me:secret@shop/a://b?c", "/a://b"), ("/a://b", "/a://b")] {
-            let mut request = LoggedRequest { path: path.into(), authority: "me:secret@shop".into(), ..Default::default() };
+        for (path, expected) in [("/a?key=1", "/a"), ("http://me:secret@shop/a://b?c", "/a://b"), ("/a://b", "/a://b")]
+        {
+            let mut request =
+                LoggedRequest { path: path.into(), authority: "me:secret@shop".into(), ..Default::default() };
             request.redact();
             assert_eq!((&*request.path, &*request.authority), (expected, "shop"));
         }
@@ -235,13 +237,13 @@ mod tests {
         let cases =
             [(200, None, false), (0, None, true), (403, None, true), (200, Some(0), false), (200, Some(7), true)];
         for (code, grpc_status, expected) in cases {
-            assert_eq!(has_failed(&request(code, grpc_status)), expected, "{code} {grpc_status:?}");
+            assert_eq!(request(code, grpc_status).has_failed(), expected, "{code} {grpc_status:?}");
         }
         let connection = |flags: &str| LoggedRequest {
             protocol: "TCP".into(),
             response_flags: flags.into(),
             ..LoggedRequest::default()
         };
-        assert_eq!([has_failed(&connection("-")), has_failed(&connection("UF"))], [false, true]);
+        assert_eq!([connection("-").has_failed(), connection("UF").has_failed()], [false, true]);
     }
 }

@@ -160,7 +160,9 @@ impl ProxyShared {
         while messages.is_empty() || edges.len() + calls.len() > 0 {
             let mut fields = 0;
             let fitting = edges.as_slice().iter().take_while(|edge| {
-                fields += 30 + 6 * edge.responses.len() + 3 * edge.traffic.as_ref().map_or(0, |traffic| traffic.latencies.len());
+                fields += 30
+                    + 6 * edge.responses.len()
+                    + 3 * edge.traffic.as_ref().map_or(0, |traffic| traffic.latencies.len());
                 fields <= EDGE_FIELDS_MAX
             });
             let fitting = fitting.count().max(1);

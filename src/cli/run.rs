@@ -370,7 +370,8 @@ impl Args {
     fn random_name(&self) -> String {
         use types::names::SUFFIX_ALPHABET;
         let mut random = rand::rng();
-        let suffix: String = (0..5).map(|_| char::from(SUFFIX_ALPHABET[random.random_range(..SUFFIX_ALPHABET.len())])).collect();
+        let suffix: String =
+            (0..5).map(|_| char::from(SUFFIX_ALPHABET[random.random_range(..SUFFIX_ALPHABET.len())])).collect();
         let parts = [Some(self.service.as_str()), self.version.as_deref(), Some(&suffix)];
         let name = parts.into_iter().flatten().collect::<Vec<_>>().join("-").to_ascii_lowercase();
         name.chars().map(|one| if one.is_ascii_alphanumeric() { one } else { '-' }).collect()

@@ -178,11 +178,13 @@ pub fn api_shard(namespace: &str, first_byte: u8) -> String {
 /// that a `Deployment` or `CronJob` puts before that.
 pub fn workload_name(instance: &str) -> &str {
     let is_random = |suffix: &str| suffix.bytes().all(|byte| SUFFIX_ALPHABET.contains(&byte));
-    let Some((owner, _)) = instance.rsplit_once('-').filter(|(_, suffix)| suffix.len() == 5 && is_random(suffix)) else {
+    let Some((owner, _)) = instance.rsplit_once('-').filter(|(_, suffix)| suffix.len() == 5 && is_random(suffix))
+    else {
         return instance;
     };
     let is_generated = |suffix: &str| is_random(suffix) || suffix.bytes().all(|byte| byte.is_ascii_digit());
-    let generated = owner.rsplit_once('-').filter(|(_, suffix)| (6..=10).contains(&suffix.len()) && is_generated(suffix));
+    let generated =
+        owner.rsplit_once('-').filter(|(_, suffix)| (6..=10).contains(&suffix.len()) && is_generated(suffix));
     generated.map_or(owner, |(workload, _)| workload)
 }
 

@@ -344,6 +344,7 @@ impl Route {
     /// A route without a name that changes no header.
     fn of(action: Action) -> Self {
         Self {
+            label: Arc::default(),
             name: "".into(),
             source: None,
             action,

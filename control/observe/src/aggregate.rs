@@ -27,7 +27,14 @@ impl ObserveState {
             if self.directory.has_leader() { "" } else { "has no leader: its proxies fail over to another member" };
         let ServerEntry { name, address } = self.own_server.server.clone();
         let starting = self.started.elapsed() < RECONNECT_TIME;
-        ObservedMember { name, address, problem: problem.to_owned(), urls: self.dashboard.urls.clone(), starting, ..ObservedMember::default() }
+        ObservedMember {
+            name,
+            address,
+            problem: problem.to_owned(),
+            urls: self.dashboard.urls.clone(),
+            starting,
+            ..ObservedMember::default()
+        }
     }
 
     /// The same with its state in the Raft group.
@@ -92,7 +99,9 @@ impl ObserveState {
         reporting.extend(self.requests.envoys.names());
         let callers = if request.service.is_empty() { Vec::new() } else { self.workloads_of(&request.service) };
         let is_wanted = |edge: &EdgeKey| {
-            if request.by_route == edge.route.is_empty() || (request.inbound_plaintext && (!edge.inbound || edge.mutual_tls)) {
+            if request.by_route == edge.route.is_empty()
+                || (request.inbound_plaintext && (!edge.inbound || edge.mutual_tls))
+            {
                 return false;
             }
             request.service.is_empty()
@@ -150,7 +159,10 @@ impl ObserveState {
         let services = self.description.services();
         let service = services.iter().find(|service| service.host == host);
         let described = service.into_iter().flat_map(|service| {
-            service.endpoints.iter().map(|endpoint| (service.namespace.clone(), workload_name(&endpoint.workload).to_owned()))
+            service
+                .endpoints
+                .iter()
+                .map(|endpoint| (service.namespace.clone(), workload_name(&endpoint.workload).to_owned()))
         });
         let by_app = types::names::service_of_host(host);
         let by_app = by_app.map(|(name, namespace)| (namespace.to_owned(), name.to_owned()));

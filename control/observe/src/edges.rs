@@ -4,16 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::mesh::{Edge, Traffic, TrafficPeer};
 
-use crate::{
-    counts::{requests},
-    history::merge_steps,
-};
+use crate::{counts::requests, history::merge_steps};
 
 /// The edges of all members, each once, ordered by source and destination. A destination-reported edge is dropped if the
 /// source proxy reports the same traffic. `reporting`: the service accounts whose proxies report.
 pub(crate) fn deduplicate(all: Vec<Edge>, reporting: &BTreeSet<String>) -> Vec<Edge> {
     let reported = source_reported_counts(&all);
-    let once = |edge: Edge| if edge.inbound && is_reported(&edge, reporting, &reported) { denials(edge) } else { Some(edge) };
+    let once =
+        |edge: Edge| if edge.inbound && is_reported(&edge, reporting, &reported) { denials(edge) } else { Some(edge) };
     let mut edges: Vec<_> = all.into_iter().filter_map(once).collect();
     for edge in &mut edges {
         edge.reporter_host.clear();
@@ -84,7 +82,9 @@ fn account_and_service(edge: &Edge) -> AccountAndService {
 
 /// Requests and connections, open ones too.
 fn request_and_connection_count(edge: &Edge) -> u64 {
-    let count = |traffic: &Traffic| requests(traffic) + traffic.connections + traffic.open_connections + traffic.active_requests;
+    let count = |traffic: &Traffic| {
+        requests(traffic) + traffic.connections + traffic.open_connections + traffic.active_requests
+    };
     edge.traffic.as_ref().map_or(0, count)
 }
 
@@ -122,7 +122,10 @@ mod tests {
 
     #[test]
     fn requests_without_a_response_count_once_after_their_source_has_exited() {
-        let hung = |inbound| Edge { traffic: Some(Traffic { no_response: 20, ..Traffic::default() }), ..edge("shop", inbound, 0) };
+        let hung = |inbound| Edge {
+            traffic: Some(Traffic { no_response: 20, ..Traffic::default() }),
+            ..edge("shop", inbound, 0)
+        };
         assert_eq!(deduplicate(vec![hung(false), hung(true)], &BTreeSet::new()).len(), 1);
     }
 

@@ -67,8 +67,14 @@ fn receive(history: &mut History, proxy: usize, report: &[u8], now: Duration) {
     let quota_identity = types::SpiffeId::parse(&format!("spiffe://cluster.local/proxy/{proxy}")).expect("valid");
     for edge in report.edges {
         let destination = TrafficPeer { service: edge.service, ..edge.peer.unwrap_or_default() };
-        let key =
-            EdgeKey { source: workload(proxy), destination, mutual_tls: true, inbound: false, reporter_host: None };
+        let key = EdgeKey {
+            source: workload(proxy),
+            destination,
+            mutual_tls: true,
+            inbound: false,
+            reporter_host: None,
+            route: String::new(),
+        };
         history.add(&quota_identity, key, &edge.traffic.unwrap_or_default(), &edge.responses, now);
     }
 }
@@ -121,7 +127,13 @@ fn two_hundred_proxies_with_ten_thousand_edges() {
 
     let started = cpu();
     let catalog = Catalog::new(services(), &traffic.edges, &[]);
-    let graph = draw(&catalog, &Diagnosis::of_edges(&catalog, &traffic.edges), &traffic.edges, &Selection::default(), traffic.seconds);
+    let graph = draw(
+        &catalog,
+        &Diagnosis::of_edges(&catalog, &traffic.edges),
+        &traffic.edges,
+        &Selection::default(),
+        traffic.seconds,
+    );
     let json = serde_json::to_vec(&graph).expect("it is JSON").len();
     println!("the graph of {} nodes, {} KiB of JSON: {:?}", graph.0.len(), json >> 10, cpu().saturating_sub(started));
 

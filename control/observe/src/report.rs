@@ -10,8 +10,14 @@ use std::{
 };
 
 use control::OpenStream;
-use proto::{mesh::{ProxyReport, ReportedEdge, Responses, Traffic, TrafficPeer}, traffic_fields};
-use types::{DurationHistogram, SpiffeId, TrustDomain, names::{service_of_host, workload_name}};
+use proto::{
+    mesh::{ProxyReport, ReportedEdge, Responses, Traffic, TrafficPeer},
+    traffic_fields,
+};
+use types::{
+    DurationHistogram, SpiffeId, TrustDomain,
+    names::{service_of_host, workload_name},
+};
 
 use crate::{
     ObserveState,
@@ -73,7 +79,9 @@ impl ReportingProxy {
         }
         if !self.sampled.1 {
             for traffic in report.edges.iter_mut().filter_map(|edge| edge.traffic.as_mut()) {
-                traffic_fields!(gauges: &mut traffic).into_iter().for_each(|gauge| *gauge = 0);
+                for gauge in traffic_fields!(gauges: &mut traffic) {
+                    *gauge = 0;
+                }
             }
         }
         self.shared.record_reported(stream, report.recorded);
@@ -113,7 +121,7 @@ pub(crate) fn count_edges(
         let peer = localized(truncated(edge.peer.unwrap_or_default()), quota_identity.trust_domain());
         let (mut source, mut destination) = if edge.inbound { (peer, own.clone()) } else { (own.clone(), peer) };
         // Each run of a job would be a new edge.
-        source.workload = workload_name(&source.workload).to_owned();
+        source.workload.truncate(workload_name(&source.workload).len());
         destination.service = truncate(&edge.service);
         let route = truncate(&edge.route);
         if !route.is_empty() {
@@ -121,7 +129,8 @@ pub(crate) fn count_edges(
             destination.service_account.clear();
         }
         let reporter_host = host.filter(|_| !edge.inbound && rollout_hosts.contains(&destination.service)).cloned();
-        let key = EdgeKey { source, destination, mutual_tls: edge.mutual_tls, inbound: edge.inbound, reporter_host, route };
+        let key =
+            EdgeKey { source, destination, mutual_tls: edge.mutual_tls, inbound: edge.inbound, reporter_host, route };
         history.add(quota_identity, key, &bounded(traffic, &edge.responses), &edge.responses, now);
     }
 }

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use futures_util::stream::BoxStream;
 use proto::mesh::{
     CallsResponse, LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
-    RecordedRequestsRequest, TraceRequest, TraceResponse, ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig,
-    TapRequest, TrafficResponse,
+    RecordedRequestsRequest, ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest,
+    SignInResponse, TapConfig, TapRequest, TraceRequest, TraceResponse, TrafficResponse,
     observe_server::{Observe, ObserveServer},
 };
 use tasks::TaskGroup;
@@ -38,7 +38,10 @@ impl Observe for ObserveService {
         requests::tap_as(&self.0, request.into_inner(), Some(user), None).await.map(Response::new)
     }
 
-    async fn recorded_requests(&self, request: Request<RecordedRequestsRequest>) -> Result<Response<LoggedRequests>, Status> {
+    async fn recorded_requests(
+        &self,
+        request: Request<RecordedRequestsRequest>,
+    ) -> Result<Response<LoggedRequests>, Status> {
         let user = control::caller(&request)?;
         let requests = self.0.recorded_requests(request.into_inner(), Some(&user)).await?;
         Ok(Response::new(LoggedRequests { requests, dropped: 0 }))

@@ -3389,6 +3389,12 @@ pub struct ProxyReport {
     /// Calls that the proxy could not record.
     #[prost(uint64, tag = "10")]
     pub dropped_calls: u64,
+    /// For the flight recorder: failed requests and connections, and the slowest requests.
+    #[prost(message, repeated, tag = "11")]
+    pub recorded: ::prost::alloc::vec::Vec<LoggedRequest>,
+    /// A further message of the same report.
+    #[prost(bool, tag = "12")]
+    pub continued: bool,
 }
 /// An endpoint that gets no requests from a proxy.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3422,9 +3428,12 @@ pub struct TrafficPeer {
     /// The host name of the called service.
     #[prost(string, tag = "5")]
     pub service: ::prost::alloc::string::String,
-    /// The name of the workload, for example "reviews-v1".
+    /// The name of the instance, for example "reviews-v1-x7k2p". The source of an `Edge` has that of its workload: "reviews-v1".
     #[prost(string, tag = "6")]
     pub workload: ::prost::alloc::string::String,
+    /// The trust domain of its certificate. In responses it is empty for the own cluster.
+    #[prost(string, tag = "7")]
+    pub cluster: ::prost::alloc::string::String,
 }
 /// Traffic between a proxy's workload and a peer.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3445,6 +3454,9 @@ pub struct ReportedEdge {
     /// The same requests by response.
     #[prost(message, repeated, tag = "6")]
     pub responses: ::prost::alloc::vec::Vec<Responses>,
+    /// A route, or the path of a gRPC method. The requests of such an edge are also in one without it.
+    #[prost(string, tag = "7")]
+    pub route: ::prost::alloc::string::String,
 }
 /// Requests with the same response. The fields are labels of Istio's metrics.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3463,21 +3475,21 @@ pub struct Responses {
     #[prost(uint64, tag = "5")]
     pub count: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Traffic {
     /// Requests whose response was below 400.
     #[prost(uint64, tag = "1")]
     pub succeeded: u64,
-    /// Responses from 400 to 499.
+    /// Responses from 400 to 499, and calls whose gRPC status blames the client, such as NOT_FOUND.
     #[prost(uint64, tag = "2")]
     pub client_errors: u64,
-    /// Responses from 500, calls with a gRPC status other than OK, and responses that the upstream has truncated.
+    /// Responses from 500, calls whose gRPC status blames the server, and responses that the upstream has truncated.
     #[prost(uint64, tag = "3")]
     pub server_errors: u64,
     /// Requests without a response.
     #[prost(uint64, tag = "4")]
     pub no_response: u64,
-    /// A histogram of request durations. The upper bounds are those of Istio's metrics, in milliseconds: 0.5, 1, 5, 10, 25, 50, 100, 250,
+    /// Only in reports and totals: a histogram of request durations. The upper bounds are those of Istio's metrics, in milliseconds: 0.5, 1, 5, 10, 25, 50, 100, 250,
     /// 500, 1000, 2500, 5000, 10000, 30000, 60000, 300000, 600000, 1800000, 3600000, and none.
     #[prost(uint64, repeated, tag = "5")]
     pub durations: ::prost::alloc::vec::Vec<u64>,
@@ -3500,6 +3512,41 @@ pub struct Traffic {
     /// The sum of all durations.
     #[prost(uint64, tag = "12")]
     pub duration_micros: u64,
+    /// An HDR histogram of the durations: requests by microseconds, which are the middle of their bucket.
+    #[prost(btree_map = "uint64, uint64", tag = "13")]
+    pub latencies: ::prost::alloc::collections::BTreeMap<u64, u64>,
+    /// Those of `connections` that reached no endpoint.
+    #[prost(uint64, tag = "14")]
+    pub failed_connections: u64,
+    /// Those of `connections`, and the requests, that the destination's proxy has denied.
+    #[prost(uint64, tag = "15")]
+    pub denied_connections: u64,
+    #[prost(uint64, tag = "16")]
+    pub denied_requests: u64,
+    /// The bytes from the clients of `connections`, and to them.
+    #[prost(uint64, tag = "17")]
+    pub tcp_received_bytes: u64,
+    #[prost(uint64, tag = "18")]
+    pub tcp_sent_bytes: u64,
+    /// Failed attempts after which the request was retried.
+    #[prost(uint64, tag = "19")]
+    pub retried_attempts: u64,
+    /// The next four are gauges. A time range has their peaks.
+    #[prost(uint64, tag = "20")]
+    pub open_connections: u64,
+    #[prost(uint64, tag = "21")]
+    pub active_requests: u64,
+    /// Active requests that have had no response for five seconds or more.
+    #[prost(uint64, tag = "22")]
+    pub waiting_requests: u64,
+    /// The age of the oldest of these.
+    #[prost(uint64, tag = "23")]
+    pub longest_wait_micros: u64,
+    /// Not in reports: requests by HTTP status, and gRPC calls by gRPC status.
+    #[prost(btree_map = "uint64, uint64", tag = "24")]
+    pub statuses: ::prost::alloc::collections::BTreeMap<u64, u64>,
+    #[prost(btree_map = "uint64, uint64", tag = "25")]
+    pub grpc_statuses: ::prost::alloc::collections::BTreeMap<u64, u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ObserveRequest {
@@ -3524,6 +3571,9 @@ pub struct ObserveRequest {
     /// Only the plaintext calls that the callees' proxies report.
     #[prost(bool, tag = "7")]
     pub inbound_plaintext: bool,
+    /// The edges of routes and gRPC methods, instead of those of instances.
+    #[prost(bool, tag = "8")]
+    pub by_route: bool,
 }
 /// A member that was queried.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3542,6 +3592,14 @@ pub struct ObservedMember {
     /// It has just started, so proxies that it served before may not have reconnected yet.
     #[prost(bool, tag = "5")]
     pub starting: bool,
+    /// "leader", "follower" or "learner"; empty if it is unknown.
+    #[prost(string, tag = "6")]
+    pub role: ::prost::alloc::string::String,
+    /// The last entry of the Raft log that it has applied.
+    #[prost(uint64, tag = "7")]
+    pub applied_index: u64,
+    #[prost(uint64, tag = "8")]
+    pub database_bytes: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ObservedProxy {
@@ -3629,8 +3687,14 @@ pub struct Edge {
     /// between members.
     #[prost(string, tag = "9")]
     pub reporter_host: ::prost::alloc::string::String,
+    /// Only with `by_route`: a route, or the path of a gRPC method.
+    #[prost(string, tag = "10")]
+    pub route: ::prost::alloc::string::String,
+    /// Why the last failed request or connection has failed, if a proxy knows that.
+    #[prost(string, tag = "11")]
+    pub reason: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Step {
     /// Unix time in seconds.
     #[prost(int64, tag = "1")]
@@ -3663,8 +3727,29 @@ pub struct ServicesResponse {
     /// The time in which the traffic was counted.
     #[prost(double, tag = "3")]
     pub seconds: f64,
+    /// The one with the most victims first.
+    #[prost(message, repeated, tag = "4")]
+    pub incidents: ::prost::alloc::vec::Vec<Incident>,
 }
+/// A service that is unhealthy by itself, and those that suffer from it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Incident {
+    /// For example "fraud is slow (700 ms of its own); it delays payments and web."
+    #[prost(string, tag = "1")]
+    pub summary: ::prost::alloc::string::String,
+    /// The names of the cause and of its victims, nearest first.
+    #[prost(string, tag = "2")]
+    pub cause: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "3")]
+    pub victims: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// When it began, in seconds of Unix time; 0 if that is unknown.
+    #[prost(uint64, tag = "4")]
+    pub since: u64,
+    /// The last change in the minute before; 0 without one.
+    #[prost(int64, tag = "5")]
+    pub revision: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ServiceState {
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
@@ -3749,6 +3834,74 @@ pub struct LoggedRequest {
     /// The backends that get it, by their names in Telemetry resources. Empty: it is only tapped.
     #[prost(string, repeated, tag = "23")]
     pub providers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// 16 hexadecimal digits; empty without a trace.
+    #[prost(string, tag = "24")]
+    pub span_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordedRequestsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub filter: ::core::option::Option<TapFilter>,
+    /// Only the requests with this request ID or trace ID.
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    /// The slowest first, instead of the newest.
+    #[prost(bool, tag = "3")]
+    pub slowest: bool,
+    /// Unix time in seconds; 0 means now.
+    #[prost(int64, tag = "4")]
+    pub until: i64,
+    /// The length of the time range before `until`; 0 means all that is kept.
+    #[prost(uint32, tag = "5")]
+    pub seconds: u32,
+    /// 0 means 50. At most 500.
+    #[prost(uint32, tag = "6")]
+    pub limit: u32,
+    /// Only of the proxies of the responding member. Set in requests between members.
+    #[prost(bool, tag = "7")]
+    pub local_only: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TraceRequest {
+    /// 32 hexadecimal digits.
+    #[prost(string, tag = "1")]
+    pub trace_id: ::prost::alloc::string::String,
+    /// Only of the proxies of the responding member. Set in requests between members.
+    #[prost(bool, tag = "2")]
+    pub local_only: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TraceResponse {
+    /// Each span follows its parent.
+    #[prost(message, repeated, tag = "1")]
+    pub spans: ::prost::alloc::vec::Vec<TraceSpan>,
+}
+/// A span without its attributes.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TraceSpan {
+    /// In hexadecimal digits.
+    #[prost(string, tag = "1")]
+    pub span_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub parent_span_id: ::prost::alloc::string::String,
+    /// The attribute "service.name" of its resource.
+    #[prost(string, tag = "3")]
+    pub service: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub name: ::prost::alloc::string::String,
+    /// In microseconds of Unix time.
+    #[prost(uint64, tag = "5")]
+    pub start: u64,
+    #[prost(uint64, tag = "6")]
+    pub duration_micros: u64,
+    #[prost(bool, tag = "7")]
+    pub failed: bool,
+    /// The message of its status.
+    #[prost(string, tag = "8")]
+    pub message: ::prost::alloc::string::String,
+    /// The number of its ancestors in the response.
+    #[prost(uint32, tag = "9")]
+    pub depth: u32,
 }
 /// Which requests a proxy sends for taps. It replaces the previous configuration.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3870,7 +4023,7 @@ pub struct RolloutsResponse {
     #[prost(int64, tag = "2")]
     pub revision: i64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RolloutStatus {
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
@@ -3896,7 +4049,7 @@ pub struct RolloutStatus {
     #[prost(message, optional, tag = "9")]
     pub canary: ::core::option::Option<RolloutVersion>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RolloutVersion {
     /// The label "version".
     #[prost(string, tag = "1")]
@@ -4158,6 +4311,52 @@ pub mod observe_client {
                 .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "Tap"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Returns requests that the flight recorder has kept. Callers need the same certificates.
+        pub async fn recorded_requests(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RecordedRequestsRequest>,
+        ) -> std::result::Result<tonic::Response<super::LoggedRequests>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Observe/RecordedRequests",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("meshstore.mesh.v1.Observe", "RecordedRequests"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the spans of a trace, as far as the members still have them. Callers need the same certificates.
+        pub async fn trace(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TraceRequest>,
+        ) -> std::result::Result<tonic::Response<super::TraceResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.mesh.v1.Observe/Trace",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("meshstore.mesh.v1.Observe", "Trace"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns a token that signs one browser in to the dashboard of this member. Callers need the administrator's certificate.
         pub async fn sign_in(
             &mut self,
@@ -4300,6 +4499,16 @@ pub mod observe_server {
             &self,
             request: tonic::Request<super::TapRequest>,
         ) -> std::result::Result<tonic::Response<Self::TapStream>, tonic::Status>;
+        /// Returns requests that the flight recorder has kept. Callers need the same certificates.
+        async fn recorded_requests(
+            &self,
+            request: tonic::Request<super::RecordedRequestsRequest>,
+        ) -> std::result::Result<tonic::Response<super::LoggedRequests>, tonic::Status>;
+        /// Returns the spans of a trace, as far as the members still have them. Callers need the same certificates.
+        async fn trace(
+            &self,
+            request: tonic::Request<super::TraceRequest>,
+        ) -> std::result::Result<tonic::Response<super::TraceResponse>, tonic::Status>;
         /// Returns a token that signs one browser in to the dashboard of this member. Callers need the administrator's certificate.
         async fn sign_in(
             &self,
@@ -4705,6 +4914,94 @@ pub mod observe_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Observe/RecordedRequests" => {
+                    #[allow(non_camel_case_types)]
+                    struct RecordedRequestsSvc<T: Observe>(pub Arc<T>);
+                    impl<
+                        T: Observe,
+                    > tonic::server::UnaryService<super::RecordedRequestsRequest>
+                    for RecordedRequestsSvc<T> {
+                        type Response = super::LoggedRequests;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RecordedRequestsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Observe>::recorded_requests(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RecordedRequestsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.mesh.v1.Observe/Trace" => {
+                    #[allow(non_camel_case_types)]
+                    struct TraceSvc<T: Observe>(pub Arc<T>);
+                    impl<T: Observe> tonic::server::UnaryService<super::TraceRequest>
+                    for TraceSvc<T> {
+                        type Response = super::TraceResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TraceRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Observe>::trace(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TraceSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

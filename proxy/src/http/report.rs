@@ -1,6 +1,10 @@
 //! Records a request in metrics, logs and traces, when it has completed.
 
-use std::{net::SocketAddr, sync::Arc, time::{Instant, SystemTime}};
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    time::{Instant, SystemTime},
+};
 
 use http::{Extensions, HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, Version, header, request::Parts};
 use types::rate::ApiCall;
@@ -16,8 +20,8 @@ use super::{
 use crate::{
     body::{BodyStats, GrpcMessages},
     telemetry::{
-        ActiveRequest, Call, ClientSpans, OpenCall, OpenId, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, StreamKey, TagsId, Telemetry, Trace,
-        trace_of,
+        ActiveRequest, Call, ClientSpans, OpenCall, OpenId, PeerLabelsId, RequestKey, RequestProtocol, RequestStats,
+        StreamKey, TagsId, Telemetry, Trace, trace_of,
     },
 };
 

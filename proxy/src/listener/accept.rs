@@ -31,10 +31,11 @@ use super::{
     proxy_protocol,
     serve::ActiveConnection,
 };
-use crate::{telemetry::peer_metadata, 
+use crate::{
     capture::{CaptureState, redirected_from},
     downstream::Downstream,
     reauthentication::{self, BindingGuard, ChannelBinding, PeerCertificate},
+    telemetry::peer_metadata,
     worker::ProxyShared,
 };
 

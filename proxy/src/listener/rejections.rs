@@ -9,7 +9,11 @@ use parking_lot::Mutex;
 use types::RateLimiter;
 use xds::{ListenerConfig, Record, ResponseFlags};
 
-use crate::{downstream::Downstream, telemetry::{TagsId, TcpKey}, worker::ProxyShared};
+use crate::{
+    downstream::Downstream,
+    telemetry::{TagsId, TcpKey},
+    worker::ProxyShared,
+};
 
 /// Rejections of one address that are shown within [`PERIOD`], for each listener and worker.
 const SHOWN_MAX: u64 = 5;
@@ -41,7 +45,8 @@ impl RejectionReporter {
         // The flag is Envoy's for a connection without a filter chain. A tap counts only flagged connections as failed.
         let flags = ResponseFlags::NO_ROUTE;
         let direction = config.direction;
-        let key = TcpKey { direction, source: client.labels, destination, flags, tags: TagsId::default(), is_denied: true };
+        let key =
+            TcpKey { direction, source: client.labels, destination, flags, tags: TagsId::default(), is_denied: true };
         let is_recorded = telemetry.shard(worker).tcp_denied(key);
         let is_shown =
             telemetry.records_all() && self.0.lock().take(&client.info.peer_address.ip(), 1, Instant::now()).is_ok();

@@ -47,7 +47,8 @@ impl TlsServer {
                 };
                 let auth = if *require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
                 let alpn: Vec<&[u8]> = alpn.iter().map(Vec::as_slice).collect();
-                let internal = [reauthentication::ALPN, peer_metadata::ALPN].map(|one| config(ClientAuth::Required, &[one]));
+                let internal =
+                    [reauthentication::ALPN, peer_metadata::ALPN].map(|one| config(ClientAuth::Required, &[one]));
                 Self { config: config(auth, &alpn), internal: internal.into(), clients }
             }
             DownstreamTls::Edge(edge) => {

@@ -125,7 +125,9 @@ mod tests {
                 status,
                 grpc_status,
                 flags: ResponseFlags::default(),
-                tags: TagsId::default(), is_denied: false, routes: [0; 2],
+                tags: TagsId::default(),
+                is_denied: false,
+                routes: [0; 2],
             };
             let duration = Duration::from_millis(3);
             let stats = RequestStats { duration, received: 10, sent: 20, ..RequestStats::default() };
@@ -165,7 +167,14 @@ mod tests {
         let destination = telemetry.peer_labels(orders());
         let direction = Direction::Outbound;
         let source = PeerLabelsId::UNKNOWN;
-        let key = TcpKey { direction, source, destination, flags: ResponseFlags::default(), tags: TagsId::default(), is_denied: false };
+        let key = TcpKey {
+            direction,
+            source,
+            destination,
+            flags: ResponseFlags::default(),
+            tags: TagsId::default(),
+            is_denied: false,
+        };
         let reported = || {
             let traffic = telemetry.traffic_since_last().pop()?.traffic?;
             Some((traffic.connections, traffic.open_connections, traffic.closed_connections))

@@ -46,8 +46,8 @@ use tokio::sync::Notify;
 use xds::{LogConfig, LogSink, PeerLabels, Record, SpanTarget, Workload};
 
 use self::{
-    access_log::LogFiles, dns_failures::DnsFailures, export_queue::ExportQueue,
-    label_table::LabelTable, metrics::Shard, tags::Tags, taps::Taps,
+    access_log::LogFiles, dns_failures::DnsFailures, export_queue::ExportQueue, label_table::LabelTable,
+    metrics::Shard, tags::Tags, taps::Taps,
 };
 
 pub(crate) use byte_counters::ByteCounters;

@@ -113,12 +113,8 @@ mod tests {
     #[test]
     fn a_workload_round_trips() {
         let text = str::to_owned;
-        let workload = Workload {
-            name: text("web-v1"),
-            namespace: text("shop"),
-            app: text("web"),
-            version: text("v1"),
-        };
+        let workload =
+            Workload { name: text("web-v1"), namespace: text("shop"), app: text("web"), version: text("v1") };
         let header = encode(&workload).expect("text");
         assert_eq!(decode(&header), Some(workload));
         for corrupt in ["", "?", "AAAA"] {

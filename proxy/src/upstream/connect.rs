@@ -24,7 +24,10 @@ use super::{
     pool::HttpVersion,
     proxy_protocol,
 };
-use crate::{reauthentication::{self, ChannelBinding, OutboundBinding, PeerCertificate, ROTATION_INTERVAL}, telemetry::peer_metadata};
+use crate::{
+    reauthentication::{self, ChannelBinding, OutboundBinding, PeerCertificate, ROTATION_INTERVAL},
+    telemetry::peer_metadata,
+};
 
 /// If connecting takes longer than this, other requests prefer other endpoints.
 const SLOW_CONNECT: Duration = Duration::from_secs(1);

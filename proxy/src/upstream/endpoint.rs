@@ -161,7 +161,7 @@ impl Endpoint {
         self.telemetry.peer_labels(PeerLabels {
             workload: self.workload.clone(),
             service: self.service.clone(),
-            mutual_tls: matches!(self.connector.settings.transport, xds::Transport::Tls(_)),
+            mutual_tls: matches!(self.connector.settings.transport, Transport::Tls(_)),
             principal: String::new(),
         })
     }

@@ -6,8 +6,9 @@ use futures_util::{Stream, StreamExt};
 use proto::{
     mesh::{
         CallsResponse, LoggedRequest, LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest,
-        ProxiesResponse, ProxyReport, ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse,
-        SignInRequest, SignInResponse, TapConfig, TapRequest, TrafficResponse, observe_server::Observe,
+        ProxiesResponse, ProxyReport, RecordedRequestsRequest, ReportResponse, RolloutsRequest, RolloutsResponse,
+        ServicesResponse, SignInRequest, SignInResponse, TapConfig, TapRequest, TraceRequest, TraceResponse,
+        TrafficResponse, observe_server::Observe,
     },
     opentelemetry::{
         collector::trace::v1::{
@@ -107,6 +108,14 @@ impl Observe for FakeControlPlane {
     type TapStream = Pin<Box<dyn Stream<Item = Result<LoggedRequests, Status>> + Send>>;
 
     async fn tap(&self, _: Request<TapRequest>) -> Result<Response<Self::TapStream>, Status> {
+        Err(Status::unimplemented("no proxy calls this"))
+    }
+
+    async fn recorded_requests(&self, _: Request<RecordedRequestsRequest>) -> Result<Response<LoggedRequests>, Status> {
+        Err(Status::unimplemented("no proxy calls this"))
+    }
+
+    async fn trace(&self, _: Request<TraceRequest>) -> Result<Response<TraceResponse>, Status> {
         Err(Status::unimplemented("no proxy calls this"))
     }
 

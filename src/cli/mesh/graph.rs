@@ -191,7 +191,11 @@ fn cells((from, to, tls): &EdgeKey, row: &Row, columns: usize) -> Vec<String> {
     let quantile = |fraction| row.quantile(fraction).map_or_else(|| "-".to_owned(), rounded_duration);
     let traffic = &row.traffic;
     let is_tcp = row.requests() == 0 && traffic.connections + traffic.open_connections > 0;
-    let rate = if is_tcp { format!("{:.1} TCP", row.rate(traffic.connections)) } else { format!("{:.1}", row.rate(row.requests())) };
+    let rate = if is_tcp {
+        format!("{:.1} TCP", row.rate(traffic.connections))
+    } else {
+        format!("{:.1}", row.rate(row.requests()))
+    };
     let errors = observe::error_percent(traffic).map_or_else(|| "-".to_owned(), |percent| format!("{percent:.1} %"));
     #[expect(clippy::cast_possible_truncation, reason = "bytes per second are far below the limit")]
     let bytes = |count| crate::cli::output::size(row.rate(count) as i64);

@@ -29,7 +29,7 @@ impl PlaintextCalls {
         for edge in edges.into_iter().filter(|edge| edge.inbound && !edge.mutual_tls) {
             let traffic = edge.traffic.unwrap_or_default();
             if observe::requests(&traffic) > 0 || traffic.connections > 0 {
-                observe::merge(calls.entry(callee(&edge.destination.unwrap_or_default())).or_default(), &traffic);
+                calls.entry(callee(&edge.destination.unwrap_or_default())).or_default().add(&traffic);
             }
         }
         Self(calls)

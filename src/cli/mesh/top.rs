@@ -124,7 +124,8 @@ fn document(response: &ServicesResponse) -> Value {
     };
     let incident = |incident: &Incident| {
         let Incident { summary, cause, victims, since, revision } = incident;
-        let (since, revision) = (Some(since).filter(|since| **since > 0), Some(revision).filter(|revision| **revision > 0));
+        let (since, revision) =
+            (Some(since).filter(|since| **since > 0), Some(revision).filter(|revision| **revision > 0));
         json!({"summary": summary, "cause": cause, "victims": victims, "since": since, "revision": revision})
     };
     let members = response.members.iter().map(|member| json!({"name": member.name, "problem": member.problem}));

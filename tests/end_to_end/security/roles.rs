@@ -54,7 +54,11 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.mesh.v1.Mesh", "Get History Diff", "vea"),
     ("meshstore.mesh.v1.Observe", "Calls", "a"),
     ("meshstore.mesh.v1.Observe", "Report LogRequests", "wa"),
-    ("meshstore.mesh.v1.Observe", "Proxies Traffic Services Tap RecordedRequests Trace SignIn Objectives Rollouts", "vea"),
+    (
+        "meshstore.mesh.v1.Observe",
+        "Proxies Traffic Services Tap RecordedRequests Trace SignIn Objectives Rollouts",
+        "vea",
+    ),
     ("meshstore.mesh.v1.Workloads", "Register RegistrationEntries Probes AwaitProxies AwaitTermination", "wa"),
     ("meshstore.mesh.v1.Workloads", "Servers", "wha"),
     ("meshstore.ratelimit.v1.RateLimits", "LeaseTokens ReportUsage", "wa"),

@@ -73,7 +73,11 @@ impl NodeKey {
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::Client => "clients",
-            Self::Gateway((_, name)) | Self::Service((_, name)) | Self::Remote(_, (_, name)) | Self::External(name) | Self::Namespace(name) => name,
+            Self::Gateway((_, name))
+            | Self::Service((_, name))
+            | Self::Remote(_, (_, name))
+            | Self::External(name)
+            | Self::Namespace(name) => name,
             Self::Version(_, version) => version,
             Self::More => "everything else",
         }
@@ -81,10 +85,11 @@ impl NodeKey {
 
     pub(crate) fn namespace(&self) -> &str {
         match self {
-            Self::Gateway((namespace, _)) | Self::Service((namespace, _)) | Self::Version((namespace, _), _) | Self::Remote(_, (namespace, _)) => {
-                namespace
-            }
-            Self::Namespace(namespace) => namespace,
+            Self::Gateway((namespace, _))
+            | Self::Service((namespace, _))
+            | Self::Version((namespace, _), _)
+            | Self::Remote(_, (namespace, _))
+            | Self::Namespace(namespace) => namespace,
             Self::Client | Self::External(_) | Self::More => "",
         }
     }

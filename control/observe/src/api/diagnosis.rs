@@ -21,7 +21,8 @@ use crate::{
 
 /// The earlier time ranges that latencies are compared with: the age of the end, the length, and the multiple that the end is rounded
 /// down to, so that the range can be cached. All in seconds. A slowdown shows until it has become the past in all of them.
-const BASELINES: [(u64, u32, u64); 5] = [(20, 60, 10), (60, 180, 30), (180, 480, 60), (600, 3600, 300), (3600, 18_000, 3600)];
+const BASELINES: [(u64, u32, u64); 5] =
+    [(20, 60, 10), (60, 180, 30), (180, 480, 60), (600, 3600, 300), (3600, 18_000, 3600)];
 /// Failures from which one caller or instance degrades its service.
 const FAILURES_MIN: u64 = 5;
 
@@ -111,17 +112,22 @@ impl Diagnosis {
     }
 
     fn add_callers(&mut self, now: &Sums) {
-        let mut unexplained: BTreeMap<_, _> = self.nodes.iter().map(|(node, status)| (node.clone(), status.symptom)).collect();
+        let mut unexplained: BTreeMap<_, _> =
+            self.nodes.iter().map(|(node, status)| (node.clone(), status.symptom)).collect();
         for ((from, to), edge) in now.edges.iter().filter(|((from, _), _)| !matches!(from, NodeKey::Version(..))) {
             let status = &self.edges[&(from.clone(), to.clone())];
             let Some(node) = self.nodes.get_mut(to).filter(|_| status.is_unhealthy()) else { continue };
-            if !edge.reason.is_empty() && node.symptom == status.symptom && unexplained.remove(to) == Some(status.symptom) {
+            if !edge.reason.is_empty()
+                && node.symptom == status.symptom
+                && unexplained.remove(to) == Some(status.symptom)
+            {
                 *node = explained(std::mem::take(node), &edge.reason);
             }
             // Any stranger can be denied, so only a caller with an identity counts.
             if is_evident(status, &edge.traffic) && (status.symptom != Symptom::Denials || *from != NodeKey::Client) {
                 let status = HealthStatus { health: Health::Degraded, ..status.clone() };
-                *node = std::mem::take(node).or_worse(status.map_reason(|reason| format!("from {}, {reason}", from.name())));
+                *node = std::mem::take(node)
+                    .or_worse(status.map_reason(|reason| format!("from {}, {reason}", from.name())));
             }
         }
     }
@@ -133,11 +139,18 @@ impl Diagnosis {
             }
         };
         for (key @ (host, instance), status) in &self.instances {
-            let service = catalog.service_at(host).filter(|_| is_evident(status, &now.instances[key]) && status.symptom != Symptom::Denials);
+            let service = catalog
+                .service_at(host)
+                .filter(|_| is_evident(status, &now.instances[key]) && status.symptom != Symptom::Denials);
             let is_endpoint = |service: &Name| {
-                catalog.description(service).is_some_and(|one| one.endpoints.iter().any(|one| one.workload == *instance))
+                catalog
+                    .description(service)
+                    .is_some_and(|one| one.endpoints.iter().any(|one| one.workload == *instance))
             };
-            degrade(service.filter(is_endpoint), status.clone().map_reason(|reason| format!("at {instance}, {reason}")));
+            degrade(
+                service.filter(is_endpoint),
+                status.clone().map_reason(|reason| format!("at {instance}, {reason}")),
+            );
         }
         for ObjectiveState { name, service, state, .. } in objectives.iter().filter(|one| one.state.ends_with("burn")) {
             let reason = format!("the error budget of the SLO {name} is in a {state}");
@@ -173,10 +186,13 @@ fn explained(status: HealthStatus, why: &str) -> HealthStatus {
 impl ObserveState {
     /// The traffic before a time, in seconds of Unix time. A range that cannot be read is left out.
     pub(super) async fn baselines(&self, catalog: &Catalog, before: u64) -> Vec<Arc<Sums>> {
-        let ranges = BASELINES.into_iter().map(|(age, seconds, multiple)| (before.saturating_sub(age) / multiple * multiple, seconds));
+        let ranges = BASELINES
+            .into_iter()
+            .map(|(age, seconds, multiple)| (before.saturating_sub(age) / multiple * multiple, seconds));
         let all = ranges.filter(|(until, _)| *until > 0).map(|(until, seconds)| {
             let read = Box::pin(async move {
-                let request = ObserveRequest { until: i64::try_from(until).ok()?, seconds, ..ObserveRequest::default() };
+                let request =
+                    ObserveRequest { until: i64::try_from(until).ok()?, seconds, ..ObserveRequest::default() };
                 Some(Arc::new(Sums::new(catalog, &self.all_traffic(request).await.ok()?.edges)))
             });
             self.response_cache.baselines.get((until, seconds), read)

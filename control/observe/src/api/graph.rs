@@ -49,7 +49,7 @@ impl MergedEdge {
         self.traffic.add(&traffic);
     }
 
-    pub(crate) fn self.add(other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         let has_denials = other.traffic.denied_requests + other.traffic.denied_connections > 0;
         if !other.reason.is_empty() && (has_denials || self.reason.is_empty()) {
             self.reason.clone_from(&other.reason);
@@ -86,7 +86,7 @@ fn add_clients_of_gateways(merged_edges: &mut MergedEdges) {
     let forwarded = merged_edges.iter().filter(|((from, _), _)| matches!(from, NodeKey::Gateway(_)));
     let mut sent = MergedEdges::new();
     for ((gateway, _), edge) in forwarded {
-        merge(&mut sent.entry((NodeKey::Client, gateway.clone())).or_default().traffic, &edge.traffic);
+        sent.entry((NodeKey::Client, gateway.clone())).or_default().traffic.add(&edge.traffic);
     }
     for (key, edge) in sent {
         merged_edges.entry(key).or_insert(edge);
@@ -195,7 +195,11 @@ impl Drawing {
             let whole = diagnosis.edge(&from.clone().without_version(), &to.clone().without_version());
             let own = diagnosis.edge(from, to);
             // The few requests of one version may not prove that they are slow.
-            let status = if whole.is_slow() && !matches!(self.drawn[to], NodeKey::Version(..)) { own.or_worse(whole) } else { own };
+            let status = if whole.is_slow() && !matches!(self.drawn[to], NodeKey::Version(..)) {
+                own.or_worse(whole)
+            } else {
+                own
+            };
             // A service counts what its versions receive.
             let from = &self.drawn[from];
             let at = &self.drawn[to];
@@ -247,7 +251,10 @@ fn health_status(diagnosis: &Diagnosis, node_key: &NodeKey, parts: Option<&BTree
     if node_key.kind() != NodeKind::Namespace {
         return diagnosis.node(node_key);
     }
-    let statuses = parts.into_iter().flatten().map(|part| diagnosis.node(part).map_reason(|reason| format!("{}: {reason}", part.name())));
+    let statuses = parts
+        .into_iter()
+        .flatten()
+        .map(|part| diagnosis.node(part).map_reason(|reason| format!("{}: {reason}", part.name())));
     statuses.fold(HealthStatus::default(), HealthStatus::or_worse)
 }
 

@@ -57,7 +57,8 @@ pub(super) async fn graph(
     };
     let draw = async {
         let view = shared.view((until, seconds)).await?;
-        let (nodes, edges) = draw(&view.catalog, &view.diagnosis, &view.traffic.edges, &selection, view.traffic.seconds);
+        let (nodes, edges) =
+            draw(&view.catalog, &view.diagnosis, &view.traffic.edges, &selection, view.traffic.seconds);
         let total = sum(view.traffic.edges.iter().filter_map(|edge| edge.traffic.as_ref()));
         Ok(Graph {
             until: if until == 0 { unix_time().as_secs() } else { until },

@@ -9,7 +9,9 @@ use types::rounded_duration;
 
 use super::types::{Health, TrafficStats};
 use crate::{
-    counts::{Proportion, error_percent, failures, is_used, quantile, refused_connections, requests, slower_than, timed},
+    counts::{
+        Proportion, error_percent, failures, is_used, quantile, refused_connections, requests, slower_than, timed,
+    },
     series::number,
 };
 
@@ -24,7 +26,8 @@ const RETRIES_MIN: u64 = 5;
 
 /// The quantiles of latency that are compared with the past: each with its name, the requests that the past must have to know it, and
 /// the share by which the slow requests must have grown. The median shows a slowdown for longest, since it takes longest to become the past.
-const QUANTILES: [(f64, &str, u64, f64); 3] = [(0.5, "p50", 20, 0.25), (0.9, "p90", 100, 0.1), (0.99, "p99", 1000, 0.03)];
+const QUANTILES: [(f64, &str, u64, f64); 3] =
+    [(0.5, "p50", 20, 0.25), (0.9, "p90", 100, 0.1), (0.99, "p99", 1000, 0.03)];
 /// A request is slow if it takes this many times as long as before, and at least [`SLOWER_BY_MIN`] longer.
 const SLOWER_FACTOR: u32 = 3;
 const SLOWER_BY_MIN: Duration = Duration::from_millis(100);
@@ -101,7 +104,8 @@ impl HealthStatus {
     /// The health that the outcomes in a time range show.
     pub(crate) fn of(traffic: &Traffic) -> Self {
         let all = requests(traffic);
-        let failed = if traffic.no_response > traffic.server_errors { "requests get no response" } else { "requests fail" };
+        let failed =
+            if traffic.no_response > traffic.server_errors { "requests get no response" } else { "requests fail" };
         let retried = Some(traffic.retried_attempts).filter(|retried| *retried >= RETRIES_MIN).unwrap_or_default();
         // Of equally bad ones the first counts, so the more specific come first.
         let checks = [
@@ -149,18 +153,27 @@ impl HealthStatus {
 }
 
 fn slowdown(now: &Traffic, past: &Traffic) -> Option<HealthStatus> {
-    QUANTILES.into_iter().filter(|(.., requests_min, _)| timed(past) >= *requests_min).find_map(|(fraction, name, _, growth)| {
-        let before = quantile(past, fraction)?;
-        let limit = (before * SLOWER_FACTOR).max(before + SLOWER_BY_MIN);
-        let slow = |traffic| Proportion::new(slower_than(traffic, limit), traffic);
-        if !slow(now).exceeds(slow(past), growth) {
-            return None;
-        }
-        // At first only a part of the time range is slow, which a higher quantile shows.
-        let (fraction, name, ..) = QUANTILES.into_iter().find(|(own, ..)| *own >= fraction && quantile(now, *own) > Some(limit)).unwrap_or((fraction, name, 0, 0.0));
-        let [now, before] = [quantile(now, fraction)?, quantile(past, fraction)?].map(rounded_duration);
-        Some(HealthStatus::new(Health::Degraded, Symptom::Slow(limit), format!("the {name} latency is {now}, against {before} before")))
-    })
+    QUANTILES.into_iter().filter(|(.., requests_min, _)| timed(past) >= *requests_min).find_map(
+        |(fraction, name, _, growth)| {
+            let before = quantile(past, fraction)?;
+            let limit = (before * SLOWER_FACTOR).max(before + SLOWER_BY_MIN);
+            let slow = |traffic| Proportion::new(slower_than(traffic, limit), traffic);
+            if !slow(now).exceeds(slow(past), growth) {
+                return None;
+            }
+            // At first only a part of the time range is slow, which a higher quantile shows.
+            let (fraction, name, ..) = QUANTILES
+                .into_iter()
+                .find(|(own, ..)| *own >= fraction && quantile(now, *own) > Some(limit))
+                .unwrap_or((fraction, name, 0, 0.0));
+            let [now, before] = [quantile(now, fraction)?, quantile(past, fraction)?].map(rounded_duration);
+            Some(HealthStatus::new(
+                Health::Degraded,
+                Symptom::Slow(limit),
+                format!("the {name} latency is {now}, against {before} before"),
+            ))
+        },
+    )
 }
 
 /// Waiting is normal where requests succeed after about as long, as in long polling.
@@ -173,7 +186,11 @@ fn hang(now: &Traffic, past: &[&Traffic]) -> Option<HealthStatus> {
     let health = if now.waiting_requests * 10 > requests(now) { Health::Failing } else { Health::Degraded };
     let requests = if now.waiting_requests == 1 { "request waits" } else { "requests wait" };
     let longest = rounded_duration(Duration::from_secs(longest.as_secs()));
-    Some(HealthStatus::new(health, Symptom::Waiting, format!("{} {requests} for a response, for up to {longest}", now.waiting_requests)))
+    Some(HealthStatus::new(
+        health,
+        Symptom::Waiting,
+        format!("{} {requests} for a response, for up to {longest}", now.waiting_requests),
+    ))
 }
 
 /// Formats `12 %`.

@@ -58,7 +58,9 @@ fn causes<'a>(diagnosis: &'a Diagnosis, sums: &'a Sums) -> Vec<Cause<'a>> {
     // For each unhealthy node: its callers with an unhealthy edge, and whether that explains the caller's own health.
     let mut callers = BTreeMap::<_, Vec<_>>::new();
     let mut explained = BTreeSet::new();
-    for (from, to, _) in sums.service_edges().filter(|(from, to, _)| from != to && **from != NodeKey::Client && is_unhealthy(to)) {
+    for (from, to, _) in
+        sums.service_edges().filter(|(from, to, _)| from != to && **from != NodeKey::Client && is_unhealthy(to))
+    {
         let edge = diagnosis.edge(from, to);
         if edge.is_unhealthy() {
             let received = sums.nodes.get(from);
@@ -69,8 +71,11 @@ fn causes<'a>(diagnosis: &'a Diagnosis, sums: &'a Sums) -> Vec<Cause<'a>> {
             callers.entry(to).or_default().push((from, is_why));
         }
     }
-    let mut unhealthy: Vec<_> =
-        diagnosis.nodes.iter().filter(|(node, status)| status.is_unhealthy() && !matches!(node, NodeKey::Version(..))).collect();
+    let mut unhealthy: Vec<_> = diagnosis
+        .nodes
+        .iter()
+        .filter(|(node, status)| status.is_unhealthy() && !matches!(node, NodeKey::Version(..)))
+        .collect();
     // In a cycle each is explained by the next, so one that no cause has reached becomes a cause itself.
     unhealthy.sort_by_key(|(node, _)| explained.contains(node));
     let mut reached = BTreeSet::new();
@@ -83,7 +88,9 @@ fn causes<'a>(diagnosis: &'a Diagnosis, sums: &'a Sums) -> Vec<Cause<'a>> {
         let mut found = vec![(node, true)];
         for at in 0.. {
             let Some((callee, spreads)) = found.get(at).copied() else { break };
-            found.extend(callers.get(callee).filter(|_| spreads).into_iter().flatten().filter(|(caller, _)| seen.insert(caller)));
+            found.extend(
+                callers.get(callee).filter(|_| spreads).into_iter().flatten().filter(|(caller, _)| seen.insert(caller)),
+            );
         }
         reached.extend(seen);
         causes.push(Cause { node, status, victims: found[1..].iter().map(|(victim, _)| *victim).collect() });
@@ -200,7 +207,8 @@ impl ObserveState {
 
     /// Adds when it began, and after which change.
     async fn date(&self, incident: &mut Incident, cause: &Cause<'_>, until: u64) -> Option<()> {
-        let host = if let NodeKey::External(host) = cause.node { host.clone() } else { self.host_of(cause.node.service()?) };
+        let host =
+            if let NodeKey::External(host) = cause.node { host.clone() } else { self.host_of(cause.node.service()?) };
         let seconds = SHORT_RETENTION - MINUTE;
         let request = ObserveRequest {
             until: i64::try_from(until).ok()?,
@@ -211,16 +219,19 @@ impl ObserveState {
         };
         let step = crate::aggregate::range(&request, crate::report::unix_time()).step;
         let edges = self.all_traffic(request).await.ok()?.edges;
-        let steps = by_step(edges.iter().filter(|edge| edge.destination.as_ref().is_some_and(|callee| callee.service == host)));
+        let steps =
+            by_step(edges.iter().filter(|edge| edge.destination.as_ref().is_some_and(|callee| callee.service == host)));
         let since = onset(cause.status.symptom, &steps).filter(|since| since + seconds > until + MINUTE)?;
         incident.since = Some(since);
         let micros = |seconds: u64| i64::try_from(seconds * 1_000_000).ok();
-        let request = HistoryRequest { since: micros(since.saturating_sub(MINUTE))?, limit: 200, ..HistoryRequest::default() };
+        let request =
+            HistoryRequest { since: micros(since.saturating_sub(MINUTE))?, limit: 200, ..HistoryRequest::default() };
         let history = self.clients.mesh_api.history_for(&viewer(self), request).await.ok()?;
         let end = micros(since + if cause.status.symptom == Symptom::Waiting { 2 * step } else { step })?;
         let change = history.entries.into_iter().filter(|entry| entry.time < end).max_by_key(|entry| entry.revision)?;
         let after = (end - change.time).unsigned_abs().div_ceil(1_000_000);
-        incident.summary = format!("{} It began within {after} s after revision {}.", incident.summary, change.revision);
+        incident.summary =
+            format!("{} It began within {after} s after revision {}.", incident.summary, change.revision);
         incident.revision = Some(change.revision);
         Some(())
     }
@@ -228,7 +239,9 @@ impl ObserveState {
 
 impl From<&Incident> for mesh::Incident {
     fn from(incident: &Incident) -> Self {
-        let name = |one: &Affected| [&one.namespace, &one.name].map(String::as_str).join("/").trim_start_matches('/').to_owned();
+        let name = |one: &Affected| {
+            [&one.namespace, &one.name].map(String::as_str).join("/").trim_start_matches('/').to_owned()
+        };
         Self {
             summary: incident.summary.clone(),
             cause: name(&incident.cause),
@@ -255,11 +268,19 @@ mod tests {
     }
 
     /// `now`: the edges that differ from a past in which web calls checkout, payments and fraud in a chain, and also ads.
-    fn summaries(now: Vec<Edge>) -> Vec<String> {
-        let calls = [("", "web"), ("web", "checkout"), ("web", "ads"), ("checkout", "payments"), ("payments", "fraud"), ("ads", "fraud")];
+    fn summaries(now: &[Edge]) -> Vec<String> {
+        let calls = [
+            ("", "web"),
+            ("web", "checkout"),
+            ("web", "ads"),
+            ("checkout", "payments"),
+            ("payments", "fraud"),
+            ("ads", "fraud"),
+        ];
         let usual = calls.map(|(from, to)| edge(from, to, traffic(&[(if from == "ads" { 5000 } else { 100 }, 0, 10)])));
-        let is_changed = |old: &Edge| now.iter().any(|new| (&new.source, &new.destination) == (&old.source, &old.destination));
-        let now: Vec<_> = usual.iter().filter(|old| !is_changed(old)).chain(&now).cloned().collect();
+        let is_changed =
+            |old: &Edge| now.iter().any(|new| (&new.source, &new.destination) == (&old.source, &old.destination));
+        let now: Vec<_> = usual.iter().filter(|old| !is_changed(old)).chain(now).cloned().collect();
         let catalog = Catalog::new(Arc::default(), &now, &[]);
         let sums = Sums::new(&catalog, &now);
         let diagnosis = Diagnosis::new(&catalog, &sums, &[Arc::new(Sums::new(&catalog, &usual))], &[]);
@@ -267,14 +288,16 @@ mod tests {
     }
 
     fn chain(traffic: &Traffic) -> Vec<Edge> {
-        [("", "web"), ("web", "checkout"), ("checkout", "payments")].map(|(from, to)| edge(from, to, traffic.clone())).into()
+        [("", "web"), ("web", "checkout"), ("checkout", "payments")]
+            .map(|(from, to)| edge(from, to, traffic.clone()))
+            .into()
     }
 
     #[test]
     fn the_end_of_slow_edges_is_the_cause() {
-        assert_eq!(summaries(Vec::new()), [""; 0]);
+        assert_eq!(summaries(&[]), [""; 0]);
         let slow = traffic(&[(100, 0, 700)]);
-        let found = summaries([chain(&slow), vec![edge("payments", "fraud", slow)]].concat());
+        let found = summaries(&[chain(&slow), vec![edge("payments", "fraud", slow)]].concat());
         assert_eq!(found, ["fraud is slow (705 ms of its own); it delays payments, checkout and web."]);
     }
 
@@ -283,17 +306,19 @@ mod tests {
         let denied = Traffic { client_errors: 100, denied_requests: 100, ..Traffic::default() };
         let denied = Edge { reason: "no ALLOW rule matches".into(), ..edge("payments", "fraud", denied) };
         assert_eq!(
-            summaries([chain(&traffic(&[(100, 100, 10)])), vec![denied]].concat()),
-            ["fraud denies calls: from payments, 100 % of the requests are denied (no ALLOW rule matches); it affects payments, checkout and web."]
+            summaries(&[chain(&traffic(&[(100, 100, 10)])), vec![denied]].concat()),
+            [
+                "fraud denies calls: from payments, 100 % of the requests are denied (no ALLOW rule matches); it affects payments, checkout and web."
+            ]
         );
     }
 
     #[test]
     fn a_slow_callee_does_not_explain_errors_and_a_cycle_has_a_cause() {
         let failing = || traffic(&[(100, 50, 10)]);
-        let found = summaries(vec![edge("", "web", failing()), edge("web", "ads", traffic(&[(100, 0, 700)]))]);
+        let found = summaries(&[edge("", "web", failing()), edge("web", "ads", traffic(&[(100, 0, 700)]))]);
         assert!(found[0].starts_with("ads is slow") && found[1].starts_with("web is failing"), "{found:?}");
-        let found = summaries(vec![edge("a", "b", failing()), edge("b", "a", failing())]);
+        let found = summaries(&[edge("a", "b", failing()), edge("b", "a", failing())]);
         assert_eq!(found, ["a is failing: 50 % of the requests fail; it affects b."]);
     }
 

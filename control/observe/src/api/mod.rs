@@ -11,11 +11,11 @@ mod access;
 mod catalog;
 mod changes;
 mod diagnosis;
-mod incidents;
 mod error;
 mod graph;
 mod handlers;
 mod health;
+mod incidents;
 mod json;
 mod pages;
 mod peer;
@@ -76,7 +76,12 @@ impl ResponseCaches {
     /// `max`: distinct queries per second.
     pub(crate) fn new(max: usize) -> Self {
         let baselines = ResponseCache::new(BASELINES_MAX).with_ttl(Duration::from_secs(30));
-        Self { views: ResponseCache::new(max), proxies: ResponseCache::new(1), documents: BodyCache::new(max), baselines }
+        Self {
+            views: ResponseCache::new(max),
+            proxies: ResponseCache::new(1),
+            documents: BodyCache::new(max),
+            baselines,
+        }
     }
 }
 

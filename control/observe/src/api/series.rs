@@ -50,7 +50,8 @@ pub(super) fn by_step<'a>(edges: impl Iterator<Item = &'a Edge>) -> BTreeMap<u64
 pub(super) fn series<'a>(edges: impl Iterator<Item = &'a Edge>, steps: Steps) -> Series {
     let Steps { start, length, count } = steps;
     let mut by_start = by_step(edges);
-    let sums: Vec<_> = (0..count as u64).map(|index| by_start.remove(&(start + index * length)).unwrap_or_default()).collect();
+    let sums: Vec<_> =
+        (0..count as u64).map(|index| by_start.remove(&(start + index * length)).unwrap_or_default()).collect();
     let counts = |count: fn(&Traffic) -> u64| sums.iter().map(count).collect();
     let quantiles = |fraction| sums.iter().map(|sum| quantile(sum, fraction).map(milliseconds)).collect();
     Series {

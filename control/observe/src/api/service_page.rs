@@ -14,14 +14,12 @@ use super::{
     split::splits,
     telemetry,
     types::{
-        AppliedResource, Instance, InstanceState, Neighbour, Port, RouteStats, StatusCount, Service, ServiceSummary, Services, TrafficStats,
+        AppliedResource, Instance, InstanceState, Neighbour, Port, RouteStats, Service, ServiceSummary, Services,
+        StatusCount, TrafficStats,
     },
     view::{MeshView, TimeRange},
 };
-use crate::{
-    ObserveState,
-    counts::{sum},
-};
+use crate::{ObserveState, counts::sum};
 
 /// The state of one service.
 pub(crate) struct ServiceHealth {
@@ -118,24 +116,29 @@ impl ObserveState {
         let received = sum(served.iter().filter_map(|edge| edge.traffic.as_ref()));
         let is_node = |other: &NodeKey| other.clone().without_version() == node;
         let (served, all) = (merged_edges(catalog, &served), merged_edges(catalog, &view.traffic.edges));
-        if described.is_none() && !is_gateway && history.edges.is_empty() && !all.keys().any(|(from, to)| is_node(from) || is_node(to)) {
+        if described.is_none()
+            && !is_gateway
+            && history.edges.is_empty()
+            && !all.keys().any(|(from, to)| is_node(from) || is_node(to))
+        {
             return Ok(None);
         }
-        let callers = if instance.is_empty() { &all } else { &served };
-        let callers = callers.iter().filter(|((_, to), _)| is_node(to)).map(|((from, _), edge)| (from, edge));
-        let callees = all.iter().filter(|((from, _), _)| is_node(from)).map(|((_, to), edge)| (to, edge));
+        let inbound = if instance.is_empty() { &all } else { &served };
+        let inbound = inbound.iter().filter(|((_, to), _)| is_node(to)).map(|((from, _), edge)| (from, edge));
+        let outbound = all.iter().filter(|((from, _), _)| is_node(from)).map(|((_, to), edge)| (to, edge));
         let (grpc_methods, routes) = routes(by_route.edges.iter().filter(is_served), view.traffic.seconds);
         let statuses = statuses(&received);
         let mut health = ServiceHealth::new(&view, &node, received);
         if !instance.is_empty() {
-            health.health_status = view.diagnosis.instances.get(&(host.clone(), instance.to_owned())).cloned().unwrap_or_default();
+            health.health_status =
+                view.diagnosis.instances.get(&(host.clone(), instance.to_owned())).cloned().unwrap_or_default();
         }
         Ok(Some(Service {
             summary: health.summary(view.traffic.seconds),
             ports: described.map(ports).unwrap_or_default(),
             series: series(history.edges.iter().filter(is_served), steps),
-            callers: neighbours(&view, callers, |caller| view.diagnosis.edge(caller, &node)),
-            callees: neighbours(&view, callees, |callee| view.diagnosis.edge(&node, callee)),
+            callers: neighbours(&view, inbound, |caller| view.diagnosis.edge(caller, &node)),
+            callees: neighbours(&view, outbound, |callee| view.diagnosis.edge(&node, callee)),
             is_gateway,
             routes,
             grpc_methods,
@@ -205,7 +208,11 @@ fn ports(service: &ServiceDescription) -> Vec<Port> {
 }
 
 /// The peers of these edges, with all versions of a service in one.
-fn neighbours<'a>(view: &MeshView, peers: impl Iterator<Item = (&'a NodeKey, &'a MergedEdge)>, health: impl Fn(&NodeKey) -> HealthStatus) -> Vec<Neighbour> {
+fn neighbours<'a>(
+    view: &MeshView,
+    peers: impl Iterator<Item = (&'a NodeKey, &'a MergedEdge)>,
+    health: impl Fn(&NodeKey) -> HealthStatus,
+) -> Vec<Neighbour> {
     let mut merged = BTreeMap::<NodeKey, MergedEdge>::new();
     peers.for_each(|(node_key, edge)| merged.entry(node_key.clone().without_version()).or_default().merge(edge));
     let neighbour = |(node_key, edge): (NodeKey, MergedEdge)| Neighbour {
@@ -227,7 +234,9 @@ fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
         let edges = view.traffic.edges.iter().filter(|edge| is_call(edge, host, workload));
         TrafficStats::new(&sum(edges.filter_map(|edge| edge.traffic.as_ref())), view.traffic.seconds)
     };
-    let status_of = |workload: &str| view.diagnosis.instances.get(&(host.to_owned(), workload.to_owned())).cloned().unwrap_or_default();
+    let health_of = |workload: &str| {
+        view.diagnosis.instances.get(&(host.to_owned(), workload.to_owned())).cloned().unwrap_or_default()
+    };
     let described = view.catalog.description(service).map(|service| service.endpoints.as_slice()).unwrap_or_default();
     let mut instances: Vec<_> = described
         .iter()
@@ -238,8 +247,8 @@ fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
                 version: endpoint.version.clone(),
                 address: endpoint.addresses.join(", "),
                 state,
-                health: status_of(&endpoint.workload).health,
-                reason: reason.or_else(|| status_of(&endpoint.workload).reason),
+                health: health_of(&endpoint.workload).health,
+                reason: reason.or_else(|| health_of(&endpoint.workload).reason),
                 stats: stats_of(&endpoint.workload),
             }
         })
@@ -259,7 +268,7 @@ fn instances(view: &MeshView, service: &Name, host: &str) -> Vec<Instance> {
             } else {
                 InstanceState::Serving
             },
-            health: status_of(name).health,
+            health: health_of(name).health,
             reason: workload.disconnected.map(disconnected),
             stats: stats_of(name),
         });

@@ -12,7 +12,12 @@ const WINDOWS: [i64; 3] = [10, 30, 60];
 const REQUESTS_MIN: u64 = 20;
 
 /// The routes to a service. `history`: its traffic in steps, and `by_route` the same for each route.
-pub(super) fn splits(configured: &[SplitDescription], host: &str, history: &TrafficResponse, by_route: &[Edge]) -> Vec<Split> {
+pub(super) fn splits(
+    configured: &[SplitDescription],
+    host: &str,
+    history: &TrafficResponse,
+    by_route: &[Edge],
+) -> Vec<Split> {
     // Envoys report no routes. There the destinations tell them apart, if they differ.
     let is_labelled = configured.iter().any(|split| by_route.iter().any(|edge| edge.route == split.label));
     let split = |(index, split): (usize, &SplitDescription)| {

@@ -8,10 +8,16 @@ use axum::{
     response::sse::{Event, KeepAlive, Sse},
 };
 use futures_util::{Stream, StreamExt, stream};
-use proto::mesh::{LoggedRequest, LoggedRequests, RecordedRequestsRequest, TapFilter, TapRequest, TraceRequest, TrafficPeer};
+use proto::mesh::{
+    LoggedRequest, LoggedRequests, RecordedRequestsRequest, TapFilter, TapRequest, TraceRequest, TrafficPeer,
+};
 use serde::Deserialize;
 
-use super::{access::SignedIn, error::ApiError, types::{TappedRequest, TraceSpan}};
+use super::{
+    access::SignedIn,
+    error::ApiError,
+    types::{TappedRequest, TraceSpan},
+};
 use crate::{ObserveState, requests, series::number};
 
 #[derive(Debug, Default, Deserialize)]

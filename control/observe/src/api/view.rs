@@ -5,7 +5,11 @@ use std::sync::Arc;
 use proto::mesh::{ObserveRequest, ProxiesResponse, TrafficResponse};
 use tonic::Status;
 
-use super::{catalog::Catalog, diagnosis::{Diagnosis, Sums}, types::MemberProblem};
+use super::{
+    catalog::Catalog,
+    diagnosis::{Diagnosis, Sums},
+    types::MemberProblem,
+};
 use crate::{ObserveState, history::MINUTE, report::unix_time};
 
 /// The mesh in one time range.
@@ -38,7 +42,12 @@ impl ObserveState {
         self.response_cache.views.get((until, seconds), compute).await.unwrap_or_else(too_many)
     }
 
-    async fn diagnose(&self, catalog: &Catalog, traffic: &TrafficResponse, (until, seconds): TimeRange) -> Result<Diagnosis, Status> {
+    async fn diagnose(
+        &self,
+        catalog: &Catalog,
+        traffic: &TrafficResponse,
+        (until, seconds): TimeRange,
+    ) -> Result<Diagnosis, Status> {
         let is_live = until == 0;
         let earlier = u64::from(seconds).saturating_sub(MINUTE);
         let sums = if is_live && earlier > 0 {

@@ -41,7 +41,8 @@ pub(crate) fn logs(requests: &[&LoggedRequest]) -> ExportLogsServiceRequest {
         let own = if request.inbound { &request.destination } else { &request.source };
         let TrafficPeer { namespace, workload, app, version, .. } = own.clone().unwrap_or_default();
         // As in spans, so that a backend can join both.
-        let name = format!("{}.{namespace}", if app.is_empty() { types::names::workload_name(&workload) } else { &app });
+        let name =
+            format!("{}.{namespace}", if app.is_empty() { types::names::workload_name(&workload) } else { &app });
         by_workload.entry((namespace, name, version)).or_default().push(record(request));
     }
     let resource_logs = by_workload.into_iter().map(|((namespace, name, version), log_records)| {

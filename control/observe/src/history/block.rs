@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn packed_counts_round_trip_and_are_small() {
-        let mut busy = Traffic { statuses: [(200, 290), (503, 11)].into(), ..traffic(&[(300, 11, 3), (1, 0, 3_600_000)]) };
+        let mut busy =
+            Traffic { statuses: [(200, 290), (503, 11)].into(), ..traffic(&[(300, 11, 3), (1, 0, 3_600_000)]) };
         let values = [u64::MAX, 1 << 40].into_iter().chain(1..);
         traffic_fields!(counters: &mut busy).into_iter().zip(values).for_each(|(counter, value)| *counter = value);
         traffic_fields!(gauges: &mut busy).into_iter().zip(7..).for_each(|(gauge, value)| *gauge = value);

@@ -14,7 +14,10 @@ use std::{
     time::Duration,
 };
 
-use proto::{mesh::{Edge, Responses, Step, Traffic, TrafficPeer, TrafficResponse}, traffic_fields};
+use proto::{
+    mesh::{Edge, Responses, Step, Traffic, TrafficPeer, TrafficResponse},
+    traffic_fields,
+};
 use tracing::debug;
 use types::{SpiffeId, names::workload_name};
 
@@ -23,7 +26,7 @@ use self::{
     buckets::TimeBuckets,
     totals::CumulativeCounters,
 };
-use crate::counts::{requests};
+use crate::counts::requests;
 
 pub(crate) use buckets::{MINUTE, SHORT, SHORT_RETENTION};
 
@@ -250,9 +253,11 @@ impl History {
     pub(crate) fn totals(&self, is_wanted: impl Fn(&EdgeKey) -> bool) -> TrafficResponse {
         // Metrics have no label for the host and the instance, so their edges would be duplicate series.
         let mut sums = HashMap::<EdgeKey, CumulativeCounters>::new();
-        for TrackedEdge { key, totals, .. } in self.edges.values().filter(|tracked| tracked.key.route.is_empty() && is_wanted(&tracked.key)) {
+        for TrackedEdge { key, totals, .. } in
+            self.edges.values().filter(|tracked| tracked.key.route.is_empty() && is_wanted(&tracked.key))
+        {
             let mut key = EdgeKey { reporter_host: None, ..EdgeKey::clone(key) };
-            key.destination.workload = workload_name(&key.destination.workload).to_owned();
+            key.destination.workload.truncate(workload_name(&key.destination.workload).len());
             let sum = sums.entry(key).or_default();
             sum.add(&totals.traffic, &totals.responses());
         }
@@ -267,7 +272,8 @@ impl History {
 
 pub(crate) fn sum_of_counts(traffic: &Traffic, responses: &[Responses]) -> u64 {
     let buckets = traffic_fields!(histograms: &traffic).into_iter().flatten().chain(traffic.latencies.values());
-    let Traffic { connections, closed_connections, failed_connections, denied_connections, open_connections, .. } = traffic;
+    let Traffic { connections, closed_connections, failed_connections, denied_connections, open_connections, .. } =
+        traffic;
     let Traffic { denied_requests, retried_attempts, active_requests, waiting_requests, .. } = traffic;
     let of_tcp = [connections, closed_connections, failed_connections, denied_connections, open_connections];
     let others = of_tcp.into_iter().chain([denied_requests, retried_attempts, active_requests, waiting_requests]);

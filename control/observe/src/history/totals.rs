@@ -4,7 +4,6 @@ use std::collections::HashMap;
 
 use proto::mesh::{Responses, Traffic};
 
-
 /// Maximum cardinality of an edge's response labels. Further responses are counted by status class.
 const RESPONSES_MAX: usize = 64;
 /// Characters of Envoy's response flags.

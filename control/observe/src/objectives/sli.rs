@@ -8,7 +8,12 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::burn::window_text;
-use crate::{ObserveState, counts::{requests, slower_than}, edges, series::number};
+use crate::{
+    ObserveState,
+    counts::{requests, slower_than},
+    edges,
+    series::number,
+};
 
 /// The good requests and all requests of a time range.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

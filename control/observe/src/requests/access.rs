@@ -63,7 +63,8 @@ impl TapAccess {
 /// Whether `user` may see the requests to a host. An empty one stands for all.
 pub(super) async fn check_service(shared: &ObserveState, user: Option<&SpiffeId>, host: &str) -> Result<(), Status> {
     let Some((UserRole::Editor, name)) = user.and_then(SpiffeId::user) else { return Ok(()) };
-    let denied = || Status::permission_denied("an editor sees only the requests of a Service of its namespaces: name one");
+    let denied =
+        || Status::permission_denied("an editor sees only the requests of a Service of its namespaces: name one");
     let (_, namespace) = service_of_host(host).ok_or_else(denied)?;
     let grant = shared.clients.config_store.get(&Id::new(Kind::EditorGrant, namespace, name), None).await;
     let grant = grant.map_err(|error| Status::unavailable(error.to_string()))?;

@@ -16,9 +16,9 @@ mod envoy_entry;
 mod log;
 mod reasons;
 mod recorder;
-mod traces;
 mod spans;
 mod taps;
+mod traces;
 
 use std::{
     sync::Arc,

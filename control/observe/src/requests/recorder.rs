@@ -11,7 +11,9 @@ use std::{
 
 use control::OpenStream;
 use prost::Message;
-use proto::mesh::{Edge, LoggedRequest, ObserveRequest, RecordedRequestsRequest, TrafficPeer, observe_client::ObserveClient};
+use proto::mesh::{
+    Edge, LoggedRequest, ObserveRequest, RecordedRequestsRequest, TrafficPeer, observe_client::ObserveClient,
+};
 use tonic::Status;
 use types::{SpiffeId, names::workload_name};
 
@@ -44,7 +46,7 @@ type EdgeKey = (TrafficPeer, String, bool);
 
 fn key(source: Option<&TrafficPeer>, destination: Option<&TrafficPeer>, inbound: bool) -> EdgeKey {
     let mut source = source.cloned().unwrap_or_default();
-    source.workload = workload_name(&source.workload).to_owned();
+    source.workload.truncate(workload_name(&source.workload).len());
     source.service.clear();
     (source, destination.map(|peer| peer.service.clone()).unwrap_or_default(), inbound)
 }
@@ -117,7 +119,10 @@ impl Recorder {
             return false;
         }
         let account = self.accounts.entry(quota_identity.clone()).or_default();
-        let edge = account.edges.entry(key(request.source.as_ref(), request.destination.as_ref(), request.inbound)).or_default();
+        let edge = account
+            .edges
+            .entry(key(request.source.as_ref(), request.destination.as_ref(), request.inbound))
+            .or_default();
         let before = edge.bytes();
         if has_failed {
             edge.failed.drain(..edge.failed.len().saturating_sub(FAILED_MAX - 1));
@@ -144,9 +149,12 @@ impl Recorder {
 
     /// Gives each edge with failures the reason of its last one in a time range. That of a denial is preferred.
     pub(crate) fn add_reasons(&self, edges: &mut [Edge], range: QueryRange) {
-        let denied = |edge: &Edge| edge.traffic.as_ref().is_some_and(|traffic| traffic.denied_requests + traffic.denied_connections > 0);
+        let denied = |edge: &Edge| {
+            edge.traffic.as_ref().is_some_and(|traffic| traffic.denied_requests + traffic.denied_connections > 0)
+        };
         let has_failed = |edge: &Edge| {
-            denied(edge) || edge.traffic.as_ref().is_some_and(|traffic| failures(traffic) + traffic.failed_connections > 0)
+            denied(edge)
+                || edge.traffic.as_ref().is_some_and(|traffic| failures(traffic) + traffic.failed_connections > 0)
         };
         let mut failing = edges.iter_mut().filter(|edge| has_failed(edge)).peekable();
         if failing.peek().is_none() {
@@ -165,7 +173,11 @@ impl Recorder {
 
     fn find(&self, query: &RecordedRequestsRequest, now: Duration) -> Vec<LoggedRequest> {
         let until = u64::try_from(query.until).ok().filter(|until| *until > 0).map_or(now, Duration::from_secs);
-        let from = if query.seconds == 0 { Duration::ZERO } else { until.saturating_sub(Duration::from_secs(query.seconds.into())) };
+        let from = if query.seconds == 0 {
+            Duration::ZERO
+        } else {
+            until.saturating_sub(Duration::from_secs(query.seconds.into()))
+        };
         let matches = |request: &&LoggedRequest| {
             request.time <= micros(until)
                 && end(request) >= micros(from)

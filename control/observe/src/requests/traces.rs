@@ -102,7 +102,10 @@ impl Traces {
 
 fn service_name(spans: &ResourceSpans) -> String {
     let mut attributes = spans.resource.iter().flat_map(|resource| &resource.attributes);
-    match attributes.find(|attribute| attribute.key == "service.name").and_then(|found| found.value.as_ref()?.value.as_ref()) {
+    match attributes
+        .find(|attribute| attribute.key == "service.name")
+        .and_then(|found| found.value.as_ref()?.value.as_ref())
+    {
         Some(Value::StringValue(name)) => truncate(name),
         _ => String::new(),
     }
@@ -171,7 +174,9 @@ mod tests {
         let export = |id: u128| {
             let spans = vec![Span { trace_id: id.to_be_bytes().to_vec(), ..Span::default() }];
             let scope_spans = vec![ScopeSpans { spans, ..ScopeSpans::default() }];
-            ExportTraceServiceRequest { resource_spans: vec![ResourceSpans { scope_spans, ..ResourceSpans::default() }] }
+            ExportTraceServiceRequest {
+                resource_spans: vec![ResourceSpans { scope_spans, ..ResourceSpans::default() }],
+            }
         };
         let mut traces = Traces::new(10_000);
         traces.add(&export(1));
@@ -190,6 +195,9 @@ mod tests {
         };
         let spans = [("d", "a", 5), ("c", "b", 9), ("b", "a", 2), ("a", "lost", 1), ("loop", "loop", 0)].map(span);
         let found = waterfall(spans.into());
-        assert_eq!(found.iter().map(|span| (&*span.span_id, span.depth)).collect::<Vec<_>>(), [("a", 0), ("b", 1), ("c", 2), ("d", 1)]);
+        assert_eq!(
+            found.iter().map(|span| (&*span.span_id, span.depth)).collect::<Vec<_>>(),
+            [("a", 0), ("b", 1), ("c", 2), ("d", 1)]
+        );
     }
 }

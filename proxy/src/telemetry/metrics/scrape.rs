@@ -1,10 +1,6 @@
 //! Writes all metrics in Prometheus' exposition formats.
 
-use std::{
-    borrow::Cow,
-    collections::BTreeMap,
-    sync::Arc,
-};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use types::prometheus::Exposition;
 use xds::{Labels, Metric};
@@ -58,7 +54,8 @@ impl Telemetry {
             streams.extend(shard.streams.iter().map(|(key, entry)| (*key, entry.counts)));
             connections.extend(shard.connections.iter().map(|(key, entry)| (*key, entry.counts)));
         }
-        let requests = requests.into_iter().map(|(key, counts)| (self.tags_with(key.tags), self.request_labels(key), counts));
+        let requests =
+            requests.into_iter().map(|(key, counts)| (self.tags_with(key.tags), self.request_labels(key), counts));
         let requests = Series::new(requests);
         for (metric, name, help, value) in REQUEST_FAMILIES {
             family(&mut exposition, name, help, &requests.of(metric), value);
@@ -166,7 +163,7 @@ mod tests {
     use xds::{Direction, ResponseFlags};
 
     use super::*;
-    use crate::telemetry::{LocalWorkload, PeerLabelsId, RequestKey, RequestStats, TagsId};
+    use crate::telemetry::{LocalWorkload, PeerLabelsId, RequestKey, RequestProtocol, RequestStats, TagsId};
     use agent::Config;
 
     fn telemetry() -> Arc<Telemetry> {
@@ -180,10 +177,12 @@ mod tests {
             grpc_status: Some(0),
             flags: ResponseFlags::default(),
             tags: TagsId::default(),
+            is_denied: false,
+            routes: [0; 2],
         };
         let request_stats =
             RequestStats { duration: Duration::from_hours(2), request_messages: 3, ..RequestStats::default() };
-        telemetry.request(0, key, &request_stats);
+        telemetry.shard(0).request(None, key, ["", ""], &request_stats);
         Arc::new(telemetry)
     }
 

@@ -175,7 +175,8 @@ impl Shard {
             }
         }
         let unknown = PeerLabelsId::UNKNOWN;
-        let entry = entry(&mut self.requests, key, RequestKey { source: unknown, destination: unknown, routes: [0; 2], ..key });
+        let entry =
+            entry(&mut self.requests, key, RequestKey { source: unknown, destination: unknown, routes: [0; 2], ..key });
         entry.counts.duration.observe(stats.duration.as_secs_f64() * 1_000.0);
         entry.counts.received.observe(bytes(stats.received));
         entry.counts.sent.observe(bytes(stats.sent));
@@ -232,7 +233,11 @@ impl Shard {
         self.count_open();
         self.reports = (self.reports + 1) % SLOWEST_REPORTS;
         self.report_requests(edges);
-        for (key, entry) in self.streams.iter_mut().filter(|(_, entry)| entry.counts.active > 0 || entry.counts.retried > entry.reported.retried) {
+        for (key, entry) in self
+            .streams
+            .iter_mut()
+            .filter(|(_, entry)| entry.counts.active > 0 || entry.counts.retried > entry.reported.retried)
+        {
             let traffic = edges.traffic(EdgeKey::new(key.direction, key.source, key.destination));
             traffic.active_requests += entry.counts.active;
             traffic.retried_attempts += entry.counts.retried - mem::replace(&mut entry.reported, entry.counts).retried;

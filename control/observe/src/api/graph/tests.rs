@@ -116,12 +116,12 @@ fn a_large_mesh_is_merged_until_it_is_readable() {
     let expand = BTreeSet::from(["team-3".to_owned()]);
     let (nodes, _) = drawn(services.clone(), &edges, &Selection { expand, service: None });
     let services_of_3 = nodes.iter().filter(|node| node.namespace == "team-3" && node.kind == NodeKind::Service);
-    assert_eq!((nodes.len(), services_of_3.count()), (119, 100), "the versions exceed the limit");
+    assert_eq!((nodes.len(), services_of_3.count()), (319, 100), "with their versions");
 
     let expand = (0..20).map(|index| format!("team-{index}")).collect();
     let (nodes, _) = drawn(services, &edges, &Selection { expand, service: None });
     assert_eq!(nodes.len(), NODES_MAX);
-    assert!(nodes.iter().any(|node| node.id == "more" && node.services == Some(2000 - 149)));
+    assert!(nodes.iter().any(|node| node.id == "more" && node.services == Some(2001 - NODES_MAX)));
 }
 
 #[test]
@@ -134,8 +134,9 @@ fn a_node_that_is_down_has_a_reason() {
     edges.push(Edge { mutual_tls: false, ..unconnected });
     let state = ProxyState { id: "sidecar~127.0.0.1~reviews-v2.default~x".to_owned(), ..ProxyState::default() };
     let disconnected = ObservedProxy { state: Some(state), disconnected_seconds: 7, ..ObservedProxy::default() };
+    let catalog = Catalog::new(Arc::new(services), &edges, &[disconnected]);
     let (nodes, drawn_edges) =
-        draw(&Catalog::new(Arc::new(services), &edges, &[disconnected]), &edges, &Selection::default(), 10.0);
+        draw(&catalog, &Diagnosis::of_edges(&catalog, &edges), &edges, &Selection::default(), 10.0);
     let health_status = |id: &str| {
         let node = nodes.iter().find(|node| node.id == id).expect("it is shown");
         (node.health, node.reason.clone().unwrap_or_default())
