@@ -6,13 +6,25 @@
  */
 export type TrafficStats = { requestsPerSecond: number,
 /**
- * Percent of requests without a response, with a 5xx status, or with a gRPC status other than OK.
+ * Percent of requests without a response or with a server error, and of refused TCP connections.
  */
 errorPercent: number,
 /**
- * Percent of requests with a 4xx status.
+ * Percent of requests with a 4xx status, or with a gRPC status such as `NOT_FOUND`.
  */
 clientErrorPercent: number,
+/**
+ * Percent of requests and connections that the destination's proxy has denied.
+ */
+deniedPercent: number,
+/**
+ * Percent of attempts that have failed, whether or not a retry has followed.
+ */
+failedAttemptPercent: number,
+/**
+ * The peaks in the time range. A request is waiting if it has had no response for five seconds.
+ */
+activeRequests: number, waitingRequests: number, openConnections: number,
 /**
  * Milliseconds; null without requests.
  */
@@ -49,9 +61,70 @@ seconds: number,
  */
 total: TrafficStats, nodes: Array<GraphNode>, edges: Array<GraphEdge>,
 /**
+ * Of the whole mesh, whatever is selected. The one with the most victims first.
+ */
+incidents: Array<Incident>,
+/**
  * Proxies that are out of sync, reject configuration, or are disconnected.
  */
 proxiesWithProblems: number, proxies: number, problems: Array<MemberProblem>, };
+
+/**
+ * A service that is unhealthy by itself, and those that suffer from it. Like all health, it is of the last minute if the time range
+ * ends now, and of the whole range otherwise.
+ */
+export type Incident = {
+/**
+ * For example "fraud is slow (700 ms of its own); it delays payments and web. It began within 5 s of revision 141."
+ */
+summary: string, cause: Affected,
+/**
+ * The nearest first.
+ */
+victims: Array<Affected>,
+/**
+ * When it began, if that was in the last 15 minutes.
+ */
+since: number | null,
+/**
+ * The last change in the minute before that.
+ */
+revision: number | null, };
+
+export type Affected = {
+/**
+ * The ID of its node, which a large graph may have merged into that of its namespace.
+ */
+id: string, kind: NodeKind, name: string, namespace: string, cluster: string,
+/**
+ * "healthy" for a victim whose own callers do not notice.
+ */
+health: Health, reason: string | null, };
+
+export type RouteStats = {
+/**
+ * For example `VirtualService default/reviews http[0]`, or `/shop.Orders/Get`.
+ */
+name: string, health: Health, stats: TrafficStats, };
+
+export type StatusCount = {
+/**
+ * For example `200`, `no response` or `gRPC NotFound`.
+ */
+status: string, requests: number, };
+
+/**
+ * `GET /v1/mesh/traces/TRACE_ID`: a list in which each span follows its parent. It is empty if the trace was not sampled, or is too old.
+ */
+export type TraceSpan = { service: string, name: string,
+/**
+ * The number of its ancestors.
+ */
+depth: number,
+/**
+ * Since the start of the first span.
+ */
+startMs: number, durationMs: number, failed: boolean, message: string, };
 
 /**
  * "namespace": a whole namespace with all its services. "version": one version of a service. "external": a host outside the
@@ -68,6 +141,14 @@ id: string, kind: NodeKind,
  * The display name: "reviews", "v2", "api.example.com".
  */
 name: string, namespace: string,
+/**
+ * The trust domain of another cluster; empty for this one. Services of other clusters have no page here.
+ */
+cluster: string,
+/**
+ * It is slower than in its past, or requests wait for it.
+ */
+slow: boolean,
 /**
  * The ID of the service node that a version belongs to.
  */
@@ -89,7 +170,11 @@ export type GraphEdge = { from: string, to: string,
 /**
  * null: no connection was made.
  */
-mutualTls: boolean | null, health: Health, stats: TrafficStats, };
+mutualTls: boolean | null, health: Health,
+/**
+ * Why the health is not "healthy".
+ */
+reason: string | null, slow: boolean, stats: TrafficStats, };
 
 /**
  * `GET /v1/mesh/services?seconds=60`
@@ -99,9 +184,16 @@ export type Services = { services: Array<ServiceSummary>, };
 export type ServiceSummary = { namespace: string, name: string, health: Health, reason?: string, endpoints: number, stats: TrafficStats, };
 
 /**
- * `GET /v1/mesh/services/NAMESPACE/NAME?until=UNIX&seconds=900`
+ * `GET /v1/mesh/services/NAMESPACE/NAME?until=UNIX&seconds=900&instance=NAME`
+ *
+ * Also the page of a gateway, with the requests that it forwards. `instance`: only the requests to that one, in `stats`, `series`,
+ * `callers` and `statuses`. Without `seconds`, `series` covers 15 minutes and the rest one.
  */
-export type Service = { host: string, ports: Array<Port>, series: Series, callers: Array<Neighbour>, callees: Array<Neighbour>, splits: Array<Split>, resources: Array<AppliedResource>, instances: Array<Instance>, objectives: Array<Objective>, namespace: string, name: string, health: Health, reason?: string, endpoints: number, stats: TrafficStats, };
+export type Service = { host: string, ports: Array<Port>, series: Series, callers: Array<Neighbour>, callees: Array<Neighbour>, isGateway: boolean,
+/**
+ * Requests that match no route of a resource are in none of them.
+ */
+routes: Array<RouteStats>, grpcMethods: Array<RouteStats>, statuses: Array<StatusCount>, splits: Array<Split>, resources: Array<AppliedResource>, instances: Array<Instance>, objectives: Array<Objective>, namespace: string, name: string, health: Health, reason?: string, endpoints: number, stats: TrafficStats, };
 
 export type Port = { name: string, number: number, protocol: string, };
 
@@ -116,13 +208,25 @@ succeeded: Array<number>, clientErrors: Array<number>, serverErrors: Array<numbe
 /**
  * Milliseconds.
  */
-p50Ms: Array<number | null>, p99Ms: Array<number | null>, };
+p50Ms: Array<number | null>, p99Ms: Array<number | null>, retriedAttempts: Array<number>,
+/**
+ * TCP connections in each step, and their bytes from and to the clients.
+ */
+connections: Array<number>, refusedConnections: Array<number>, receivedBytes: Array<number>, sentBytes: Array<number>,
+/**
+ * The peaks in each step.
+ */
+openConnections: Array<number>, waitingRequests: Array<number>, };
 
 export type Neighbour = { namespace: string, name: string,
 /**
  * Whether it has a page of its own.
  */
-isService: boolean, mutualTls: boolean | null, health: Health, stats: TrafficStats, };
+isService: boolean, mutualTls: boolean | null, health: Health,
+/**
+ * Why the health is not "healthy".
+ */
+reason: string | null, slow: boolean, stats: TrafficStats, };
 
 /**
  * One route that forwards requests to this service: the configured weights, beside the observed shares.
@@ -132,6 +236,10 @@ export type Split = {
  * The `VirtualService`, or the route of the Gateway API.
  */
 kind: string, namespace: string, resource: string,
+/**
+ * Its name in `routes`; empty if that is not known.
+ */
+route: string,
 /**
  * For example "all requests", or "header end-user is jason".
  */
@@ -158,7 +266,11 @@ export type Instance = { workload: string, version: string,
  */
 address: string, state: InstanceState,
 /**
- * Why callers send it no requests.
+ * By its requests.
+ */
+health: Health,
+/**
+ * Why callers send it no requests, or why it is not healthy.
  */
 reason?: string, stats: TrafficStats, };
 
@@ -185,7 +297,15 @@ export type BurnRate = { windowSeconds: number, rate: number, };
  */
 export type MeshStatus = { revision: number, trustDomain: string, members: Array<Member>, peers: Array<Peer>, proxies: Array<ProxyStatus>, backends: Array<Backend>, objectives: Array<Objective>, };
 
-export type Member = { name: string, address: string, problem: string, };
+export type Member = { name: string, address: string,
+/**
+ * "leader", "follower" or "learner"; empty if it does not respond.
+ */
+role: string,
+/**
+ * Entries of the Raft log by which it is behind the foremost member.
+ */
+lag: number | null, databaseBytes: number | null, problem: string, };
 
 export type ProxyStatus = { namespace: string, name: string, kind: string, spiffeId: string, member: string,
 /**
@@ -229,6 +349,9 @@ export type SearchResultKind = "service" | "workload" | "resource";
 
 /**
  * `GET /v1/mesh/tap?service=NAMESPACE/NAME&failed=true`: the data of each server-sent event.
+ *
+ * `GET /v1/mesh/requests?service=NAMESPACE/NAME&workload=NAME&failed=true&slowest=true&id=REQUEST_OR_TRACE_ID&until=UNIX&seconds=900`: a
+ * list of those that the flight recorder has kept. All parameters are optional, but an editor must name a service.
  */
 export type TappedRequest = { time: number, source: string, destination: string, mutualTls: boolean, method: string, authority: string, path: string,
 /**
