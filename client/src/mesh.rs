@@ -7,11 +7,13 @@ use crate::{
     transport::{Retry, rpc},
 };
 pub use proto::mesh::{
-    ApplyRequest, ApplyResponse, Change, CheckRequest, CheckResponse, CheckVerdict, DeleteRequest, DeleteResponse,
-    Diagnostic, Edge, GetRequest, GetResponse, LoggedRequest, LoggedRequests, ObjectiveState, ObserveRequest,
-    ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, Resource, ResourceName, ServiceState, ServicesResponse,
-    SignInRequest, SignInResponse, Source, TapFilter, TapRequest, Traffic, TrafficPeer, TrafficResponse, TypeStatus,
-    change::Action,
+    ApplyRequest, ApplyResponse, Change, DeleteRequest, DeleteResponse, Diagnostic, DiffRequest, Edge, FieldChange,
+    GetRequest, GetResponse, HistoryEntry, HistoryRequest, HistoryResponse, LoggedRequest, LoggedRequests,
+    ObjectiveState, ObserveRequest, ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, Resource, ResourceDiff,
+    ResourceName, RollbackRequest, RollbackResponse, RolloutStatus, RolloutVersion, RolloutsRequest, RolloutsResponse,
+    ServiceState, ServicesResponse, SignInRequest, SignInResponse, Source, TapFilter, TapRequest, Traffic, TrafficPeer,
+    TrafficResponse, TypeStatus, UpdateRolloutRequest, UpdateRolloutResponse, change::Action,
+    update_rollout_request::Action as RolloutAction,
 };
 use proto::mesh::{ObjectivesRequest, mesh_client::MeshClient, observe_client::ObserveClient};
 use tonic::Streaming;
@@ -43,12 +45,30 @@ impl Client {
         rpc!(self, Retry::IfUnsent, MeshClient::delete(request))
     }
 
-    /// Reports whether the policies allow a request, and which rule decides.
+    /// The newest changes of the configuration, and audit events.
     ///
     /// # Errors
-    /// [`ClientError::Rejected`] if the service does not exist, or the request is malformed.
-    pub async fn mesh_check(&self, request: CheckRequest) -> Result<CheckResponse, ClientError> {
-        rpc!(self, Retry::Always, MeshClient::check(request))
+    /// [`ClientError::Rejected`] if the filter names an unknown kind.
+    pub async fn mesh_history(&self, request: HistoryRequest) -> Result<HistoryResponse, ClientError> {
+        rpc!(self, Retry::Always, MeshClient::history(request))
+    }
+
+    /// Compares the configuration at two revisions.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] if the history does not cover a revision.
+    pub async fn mesh_diff(&self, request: DiffRequest) -> Result<Vec<ResourceDiff>, ClientError> {
+        let response: proto::mesh::DiffResponse = rpc!(self, Retry::Always, MeshClient::diff(request))?;
+        Ok(response.diffs)
+    }
+
+    /// Restores resources as they were at a revision, by a new change.
+    ///
+    /// # Errors
+    /// As for [`Client::mesh_diff`]. A rejected change is no error: it is in `errors` of the result, and nothing is stored.
+    pub async fn mesh_rollback(&self, request: RollbackRequest) -> Result<RollbackResponse, ClientError> {
+        let retry = if request.dry_run { Retry::Always } else { Retry::IfUnsent };
+        rpc!(self, retry, MeshClient::rollback(request))
     }
 
     /// The proxies of the whole cluster: the configuration that each one runs, and its problems.
@@ -89,6 +109,25 @@ impl Client {
     /// As for [`Client::mesh_proxies`]. The stream ends with the server's status when the connection is lost.
     pub async fn mesh_tap(&self, request: TapRequest) -> Result<Streaming<LoggedRequests>, ClientError> {
         rpc!(self, Retry::Always, ObserveClient::tap(request))
+    }
+
+    /// Rollouts, with the analysis of their current steps.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub async fn mesh_rollouts(&self, request: RolloutsRequest) -> Result<RolloutsResponse, ClientError> {
+        rpc!(self, Retry::Always, ObserveClient::rollouts(request))
+    }
+
+    /// Pauses, resumes, aborts, promotes or retries a rollout.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] if there is no such rollout, or the action does not apply in its phase.
+    pub async fn mesh_update_rollout(
+        &self,
+        request: UpdateRolloutRequest,
+    ) -> Result<UpdateRolloutResponse, ClientError> {
+        rpc!(self, Retry::IfUnsent, MeshClient::update_rollout(request))
     }
 
     /// The state of all SLOs.

@@ -1,25 +1,32 @@
 //! `mesh`: the configuration of the mesh, its proxies, and its traffic.
 
 mod analyze;
-mod check;
 mod conditions;
+mod diff;
+mod explain;
 mod files;
 mod graph;
+mod history;
 mod kubeconfig;
 mod outcome;
 mod plaintext;
+mod plan;
+mod policy;
 mod prune;
 mod rejections;
 mod render;
+mod rollout;
 mod slo;
 mod status;
 mod tap;
 mod top;
+mod wait;
 mod watch;
 
+pub(crate) use resources::kinds::CREATED_BY;
 pub(crate) use status::proxy_name;
 
-use self::{kubeconfig::KubernetesMesh, outcome::ChangeResult};
+use self::{kubeconfig::KubernetesMesh, outcome::ChangeResult, wait::WaitFlags};
 use super::{
     cluster::credential,
     document::Output,
@@ -29,8 +36,8 @@ use super::{
 use client::{
     Client, ClientError, Code, Config,
     mesh::{
-        ApplyRequest, DeleteRequest, DeleteResponse, Diagnostic, GetRequest, GetResponse, Resource, ResourceName,
-        Source,
+        ApplyRequest, ApplyResponse, DeleteRequest, DeleteResponse, Diagnostic, GetRequest, GetResponse, Resource,
+        ResourceName, Source,
     },
 };
 use kubernetes::ServerPod;
@@ -281,6 +288,7 @@ pub(crate) enum Mesh {
     /// Creates or updates resources, all of them or none
     #[command(after_help = "Examples:
   meshstore mesh apply -f examples/bookinfo/
+  meshstore mesh apply -f routes.yaml -m 'canary at 10 %' --wait
   meshstore mesh apply -f services.yaml -f routes.yaml --dry-run --strict
   meshstore mesh apply -R -f deploy/ --prune -l team=shop
   generate-routes | meshstore mesh apply -f -")]
@@ -297,6 +305,11 @@ pub(crate) enum Mesh {
   meshstore mesh delete virtualservice reviews
   meshstore mesh delete -f examples/bookinfo/")]
     Delete(DeleteArgs),
+    History(history::HistoryArgs),
+    Diff(history::DiffArgs),
+    Rollback(history::RollbackArgs),
+    #[command(subcommand)]
+    Rollout(rollout::Rollout),
     Analyze(analyze::AnalyzeArgs),
     Status(status::StatusArgs),
     Graph(graph::GraphArgs),
@@ -304,7 +317,10 @@ pub(crate) enum Mesh {
     Tap(tap::TapArgs),
     #[command(alias = "objectives")]
     Slo(slo::SloArgs),
-    Check(check::CheckArgs),
+    Explain(explain::ExplainArgs),
+    Plan(plan::PlanArgs),
+    #[command(subcommand)]
+    Policy(policy::Policy),
 }
 
 #[derive(Debug, clap::Args)]
@@ -327,6 +343,11 @@ pub(crate) struct ApplyArgs {
     /// Fail instead of warning if a reference cannot be resolved, or an older resource shadows a new one
     #[arg(long)]
     strict: bool,
+    /// The reason, for 'meshstore mesh history'
+    #[arg(short, long)]
+    message: Option<String>,
+    #[command(flatten)]
+    wait: WaitFlags,
     /// Namespace; files must not name another one [default: default]
     #[arg(short, long)]
     namespace: Option<String>,
@@ -347,7 +368,7 @@ pub(crate) struct GetArgs {
     #[arg(short = 'A', long)]
     all_namespaces: bool,
     /// Revision to read; 0 for the latest
-    #[arg(long, default_value_t = 0)]
+    #[arg(long = "revision", alias = "rev", value_name = "REVISION", default_value_t = 0)]
     rev: i64,
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
@@ -381,6 +402,11 @@ pub(crate) struct DeleteArgs {
     /// Succeed also if a resource does not exist
     #[arg(long)]
     ignore_not_found: bool,
+    /// The reason, for 'meshstore mesh history'
+    #[arg(short, long)]
+    message: Option<String>,
+    #[command(flatten)]
+    wait: WaitFlags,
     /// Namespace; files must not name another one [default: default]
     #[arg(short, long)]
     namespace: Option<String>,
@@ -403,19 +429,22 @@ impl Mesh {
             Self::Apply(arguments) => arguments.run().await,
             Self::Get(arguments) => arguments.run().await,
             Self::Delete(arguments) => arguments.run().await,
-            Self::Analyze(arguments) => arguments.run(),
+            Self::History(arguments) => arguments.run().await,
+            Self::Diff(arguments) => arguments.run().await,
+            Self::Rollback(arguments) => arguments.run().await,
+            Self::Rollout(command) => command.run().await,
+            Self::Analyze(arguments) => arguments.run().await,
             Self::Status(arguments) => arguments.run().await,
             Self::Graph(arguments) => arguments.run().await,
             Self::Top(arguments) => arguments.run().await,
             Self::Tap(arguments) => arguments.run().await,
             Self::Slo(arguments) => arguments.run().await,
-            Self::Check(arguments) => arguments.run().await,
+            Self::Explain(arguments) => arguments.run().await,
+            Self::Plan(arguments) => arguments.run().await,
+            Self::Policy(command) => command.run().await,
         }
     }
 }
-
-/// The annotation of a resource that a command has created, so that `--prune` keeps it. Applying a file over it removes the annotation.
-pub(crate) const CREATED_BY: &str = "meshstore.io/created-by";
 
 /// Applies a resource that a command has made. `name`: how errors call it. Returns the warnings.
 pub(crate) async fn apply_one(
@@ -454,10 +483,15 @@ impl ApplyArgs {
         let deletions = self.prune.deletions(&client, &sources, &default_namespace).await?;
         sources.extend(deletions);
         let client = self.admin.with_timeout_for(&sources).client().await?;
-        let request = ApplyRequest { sources, dry_run: self.dry_run, default_namespace, strict: self.strict };
-        let mut response = client.mesh_apply(request).await.map_err(failed)?;
-        response.warnings.extend(rejections::of(&client, &response.changes, response.revision).await);
-        ChangeResult::of_apply(response, self.dry_run).print(self.output)
+        let request = ApplyRequest {
+            sources,
+            dry_run: self.dry_run,
+            default_namespace,
+            strict: self.strict,
+            message: self.message.unwrap_or_default(),
+        };
+        let response = client.mesh_apply(request).await.map_err(failed)?;
+        ChangeResult::of_apply(response, self.dry_run).await_and_print(&client, &self.wait, self.output).await
     }
 }
 
@@ -475,14 +509,13 @@ impl DeleteArgs {
             dry_run,
             strict: self.strict,
             ignore_not_found: self.ignore_not_found,
+            message: self.message.unwrap_or_default(),
         };
         let response = client.mesh_delete(request).await.map_err(failed)?;
-        let DeleteResponse { changes, errors, mut warnings, revision } = response;
-        warnings.extend(rejections::of(&client, &changes, revision).await);
-        let verb = ["delete", "deleted"];
-        let outcome =
-            ChangeResult { verb, changes, errors, warnings, revision, dry_run, may_be_empty: self.ignore_not_found };
-        outcome.print(self.output)
+        let DeleteResponse { changes, errors, warnings, revision } = response;
+        let applied = ChangeResult::of_apply(ApplyResponse { revision, changes, errors, warnings }, dry_run);
+        let result = ChangeResult { verb: ["delete", "deleted"], may_be_empty: self.ignore_not_found, ..applied };
+        result.await_and_print(&client, &self.wait, self.output).await
     }
 }
 
@@ -573,6 +606,8 @@ pub(super) async fn delete_named(
         dry_run: false,
         strict: false,
         ignore_not_found: false,
+        message: None,
+        wait: WaitFlags::default(),
         namespace,
         admin,
     }

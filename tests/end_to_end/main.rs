@@ -30,6 +30,7 @@ mod envoy_parity;
 mod etcdctl;
 mod federation;
 mod files;
+mod history;
 mod hosts;
 mod http;
 mod identities_guide;
@@ -40,7 +41,9 @@ mod leader;
 #[cfg(target_os = "linux")]
 mod memory;
 mod observe;
+mod plan;
 mod rate_limits;
+mod rollouts;
 mod run;
 mod samples;
 mod security;

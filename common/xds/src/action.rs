@@ -149,6 +149,14 @@ impl Action {
 }
 
 impl Forward {
+    /// The clusters that get requests, each with its weight.
+    pub fn weights(&self) -> Vec<(&ClusterEntry, u64)> {
+        match &self.clusters {
+            Clusters::One(entry) => vec![(entry, 1)],
+            Clusters::Weighted { clusters, .. } => weights(clusters),
+        }
+    }
+
     /// A random cluster, by weight.
     pub fn pick_cluster(&self) -> &ClusterEntry {
         match &self.clusters {
@@ -160,6 +168,13 @@ impl Forward {
             }
         }
     }
+}
+
+/// Converts cumulative weights to single ones, and omits those of 0.
+pub(crate) fn weights<T>(cumulative: &[(u64, T)]) -> Vec<(&T, u64)> {
+    let mut before = 0;
+    let single = cumulative.iter().map(|(sum, item)| (item, sum - mem::replace(&mut before, *sum)));
+    single.filter(|(_, weight)| *weight > 0).collect()
 }
 
 impl PathRewrite {
@@ -238,6 +253,9 @@ pub(crate) fn forward(
         other => return Err(XdsError::invalid("cluster_not_found_response_code", other)),
     };
     reject_max_stream_duration(wire.max_stream_duration.take())?;
+    // The proxy always ends a call at its `grpc-timeout` or at the route's timeout, whichever comes first.
+    #[expect(deprecated, reason = "Istio sets it")]
+    wire.max_grpc_timeout.take_if(|limit| Some(*limit) == wire.timeout);
     let forwards_connect =
         matches!(matched, PathMatch::Connect) && forwards_connect(mem::take(&mut wire.upgrade_configs))?;
     let forward = Forward {

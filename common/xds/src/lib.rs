@@ -63,9 +63,9 @@ pub use client_certificate::ClientCertificate;
 pub use cluster::{
     Algorithm, CheckMethod, ClusterConfig, ConsistentHash, Discovery, Dns, DnsType, EndpointConfig, EndpointId, Family,
     HealthCheckConfig, HostPort, HttpCheck, Keepalive, LoadBalancerConfig, Locality, OutlierDetection, Protocol,
-    Refresh, RetryBudget, Service, TcpTimeouts, Thresholds, Workload, endpoints, hash_of_ip, xxhash,
+    Refresh, RetryBudget, TcpTimeouts, Thresholds, endpoints, hash_of_ip, xxhash,
 };
-pub use connection::{ConnectionInfo, Direction};
+pub use connection::{ConnectionInfo, Direction, Known};
 pub use edge_tls::{ClientValidation, EdgeTls, SecretFiles, SecretSource};
 pub use ext_authz::{
     Authorizer, AuthzCluster, AuthzError, AuthzResponse, BufferedBody, CacheEntries, CacheEntry, CacheKey,
@@ -87,7 +87,7 @@ pub use matcher::{RequestView, X_FORWARDED_PROTO};
 pub use metrics::{Labels, Metric, MetricOverrides};
 pub use network_filters::{Admission, FilterState};
 pub use normalize::{EscapedSlashes, Malformed, OriginalPath, PathRules, RequestRules, URI_BYTES_MAX, normalize};
-pub use peer::PeerLabels;
+pub use peer::{PeerLabels, Service, Workload};
 pub use proxy_headers::GatewayHeaders;
 pub use proxy_protocol::ProxyProtocol;
 pub use rate_limits::{LimitAttribute, RateLimits, bucket_key, is_route};
@@ -98,5 +98,5 @@ pub use route::{Route, RouteTable};
 pub use secret::{MeshRoots, Secret, SecretContent};
 pub use tls_context::{DownstreamTls, TlsOrigination, Transport};
 pub use tracing::{SpanTarget, Tracing};
-pub use verdict::{Verdict, VerdictError, connection_verdict, request_verdict};
+pub use verdict::{Verdict, connection_verdict, request_verdict};
 pub use wire::{XdsError, unpack};

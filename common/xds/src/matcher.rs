@@ -24,7 +24,7 @@ use regex::bytes::Regex;
 use serde_json::Value;
 
 use super::{
-    ConnectionInfo,
+    ConnectionInfo, Known,
     wire::{XdsError, reject_unread_fields},
 };
 
@@ -198,6 +198,17 @@ impl HeaderMatch {
         matches!(self.of, Source::Path)
     }
 
+    /// As [`Self::matches`]. `None` if it tests what is not known.
+    pub(crate) fn decide(&self, request: &RequestView<'_>, known: Known) -> Option<bool> {
+        let needed = match self.of {
+            Source::Scheme => Known::Connection,
+            Source::Method | Source::Authority => Known::RequestLine,
+            // `:path` includes the query.
+            Source::Path | Source::Header(_) => Known::Everything,
+        };
+        (known >= needed).then(|| self.matches(request))
+    }
+
     pub(crate) fn matches(&self, request: &RequestView<'_>) -> bool {
         match &self.of {
             Source::Method => self.test(std::iter::once(request.method.as_str().as_bytes())),
@@ -313,6 +324,11 @@ impl Fraction {
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "clamped to 0..=100")]
     pub(crate) fn percent(percent: f64) -> Self {
         Self((percent.clamp(0.0, 100.0) * f64::from(Self::WHOLE / 100)).round() as u32)
+    }
+
+    /// From 0 to 100.
+    pub fn as_percent(self) -> f64 {
+        f64::from(self.0) / f64::from(Self::WHOLE / 100)
     }
 
     /// Decides at random whether one request belongs to the fraction.

@@ -176,11 +176,7 @@ description: string, targetPercent: number, observedPercent: number | null,
 /**
  * Percent of the error budget; below 0 when it is exceeded.
  */
-budgetLeftPercent: number, burnRates: Array<BurnRate>, state: "ok" | "slow burn" | "fast burn" | "no traffic",
-/**
- * The outcome of the last automatic rollback; absent without one.
- */
-rollback?: string, };
+budgetLeftPercent: number, burnRates: Array<BurnRate>, state: "ok" | "slow burn" | "fast burn" | "no traffic", };
 
 export type BurnRate = { windowSeconds: number, rate: number, };
 
@@ -258,7 +254,106 @@ export type ApiUsageRow = { day: string, namespace: string, client: string, prod
  * `GET /v1/session`, or 401. `DELETE` signs out. `POST` with `{ "token": string }` signs in and sets the cookie. The token is
  * in the link that `meshstore dashboard` prints: `/dashboard/#token=…`.
  */
-export type Session = { member: string, release: string, };
+export type Session = { member: string, release: string,
+/**
+ * Whether the request may roll back: its user is at least an editor, and it has the header `x-write-token` of the response to `POST`.
+ */
+mayWrite: boolean, };
+
+/**
+ * `GET /v1/mesh/changes?before=REVISION`: the changes of the configuration, newest first.
+ */
+export type ConfigChanges = { changes: Array<ConfigChange>,
+/**
+ * There are older ones.
+ */
+more: boolean, };
+
+/**
+ * One revision of the configuration. `GET /v1/mesh/changes/REVISION` returns a `ResourceDiff` for each of its resources.
+ */
+export type ConfigChange = { revision: number, time: number, author: string,
+/**
+ * `api`, `rollback`, `rollout`, `federation`, or a controller such as `kubernetes`.
+ */
+source: string, message: string,
+/**
+ * The first 100, such as `VirtualService shop/reviews created`.
+ */
+resources: Array<string>, resourcesCount: number,
+/**
+ * The namespace of all its resources; empty if they have several, or none.
+ */
+namespace: string,
+/**
+ * The proxies that run this revision or a later one.
+ */
+synced: number, lagging: number, rejecting: number,
+/**
+ * The first few that lag or reject it, each with the reason.
+ */
+unsynced: Array<string>, };
+
+/**
+ * How one resource has changed. Confidential values are redacted.
+ */
+export type ResourceDiff = {
+/**
+ * Such as `VirtualService shop/reviews configured`.
+ */
+change: string, fields: Array<FieldChange>, };
+
+/**
+ * A field with its old and its new value as JSON. An absent value is empty.
+ */
+export type FieldChange = { field: string, before: string, after: string, };
+
+/**
+ * `POST /v1/mesh/rollback` with `{ "to": number, "namespace"?: string, "dryRun"?: boolean, "unchangedSince"?: number, "message"?: string }`.
+ */
+export type RollbackResult = {
+/**
+ * The new revision; 0 if nothing was stored.
+ */
+revision: number,
+/**
+ * The `unchangedSince` that confirms a dry run.
+ */
+readRevision: number, diffs: Array<ResourceDiff>,
+/**
+ * If there are any, nothing was stored.
+ */
+errors: Array<string>, warnings: Array<string>, };
+
+/**
+ * `GET /v1/mesh/rollouts` returns a list of them.
+ */
+export type Rollout = { namespace: string,
+/**
+ * Also that of its Service.
+ */
+name: string,
+/**
+ * `Pending`, `Progressing`, `Paused`, `Promoted` or `RolledBack`.
+ */
+phase: string,
+/**
+ * The percentage of the traffic that goes to the canary.
+ */
+weight: number,
+/**
+ * The weights of all steps.
+ */
+steps: Array<number>, message: string, stable: RolloutVersion, canary: RolloutVersion, };
+
+/**
+ * A version of a rollout, with its requests in the current step.
+ */
+export type RolloutVersion = { version: string, readyEndpoints: number, requests: number,
+/**
+ * Null without requests.
+ */
+errorPercent: number | null, meanMs: number | null, };
 
 /**
  * A peer, as the command line and the dashboard show it.

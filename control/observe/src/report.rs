@@ -30,6 +30,8 @@ pub(crate) struct ReportingProxy {
     shared: Arc<ObserveState>,
     stream: u64,
     key: Option<ProxyKey>,
+    /// Its properties, as its xDS stream has verified them.
+    proxy: Option<Arc<config::Proxy>>,
     /// The address from which the proxy connects.
     address: Option<IpAddr>,
 }
@@ -37,7 +39,7 @@ pub(crate) struct ReportingProxy {
 impl ReportingProxy {
     pub(crate) fn new(shared: Arc<ObserveState>, address: Option<IpAddr>) -> Self {
         let stream = shared.reports.lock().new_stream();
-        Self { shared, stream, key: None, address }
+        Self { shared, stream, key: None, proxy: None, address }
     }
 
     pub(crate) fn receive(&mut self, stream: &OpenStream, mut report: ProxyReport) {
@@ -53,6 +55,16 @@ impl ReportingProxy {
             report.metrics_address.clear();
         }
         self.shared.reports.lock().put(key, self.stream, &report);
+        let now = unix_time().as_secs();
+        // The last report of a proxy that exits may come after its xDS stream has closed.
+        self.proxy = self.shared.connected.find(account, &key.node).or(self.proxy.take());
+        let mut calls = self.shared.calls.lock();
+        match &self.proxy {
+            Some(proxy) => calls.add(stream.quota_identity(), proxy, report.calls, now),
+            None => calls.add_dropped(report.calls.len() as u64, now),
+        }
+        calls.add_dropped(report.dropped_calls.min(COUNTS_MAX), now);
+        drop(calls);
         self.shared.add_edges(
             stream.quota_identity(),
             &own_peer(account, report.workload.unwrap_or_default()),
@@ -70,19 +82,17 @@ impl ObserveState {
             !edge.inbound || *served.entry(edge.service.clone()).or_insert_with(may_serve)
         });
         let settings = Arc::clone(&self.settings.borrow());
-        let with_rollback = settings.objectives.values().filter(|objective| objective.rollback.is_some());
-        let with_rollback = with_rollback.map(|objective| objective.host.as_str()).collect();
-        count_edges(&mut self.history.lock(), quota_identity, own, edges, &with_rollback);
+        count_edges(&mut self.history.lock(), quota_identity, own, edges, &settings.rollout_hosts);
     }
 }
 
-/// Adds a proxy's valid edges to the history. `with_rollback`: the services whose SLO can trigger a rollback.
+/// Adds a proxy's valid edges to the history. `rollout_hosts`: the services whose reports can trigger a rollback.
 pub(crate) fn count_edges(
     history: &mut History,
     quota_identity: &SpiffeId,
     own: &TrafficPeer,
     edges: Vec<ReportedEdge>,
-    with_rollback: &BTreeSet<&str>,
+    rollout_hosts: &BTreeSet<String>,
 ) {
     let host = quota_identity.host().map(|_| quota_identity);
     let now = unix_time();
@@ -94,7 +104,7 @@ pub(crate) fn count_edges(
         let peer = truncated(edge.peer.unwrap_or_default());
         let (source, mut destination) = if edge.inbound { (peer, own.clone()) } else { (own.clone(), peer) };
         destination.service = truncate(&edge.service);
-        let reporter_host = host.filter(|_| !edge.inbound && with_rollback.contains(&*destination.service)).cloned();
+        let reporter_host = host.filter(|_| !edge.inbound && rollout_hosts.contains(&destination.service)).cloned();
         let key = EdgeKey { source, destination, mutual_tls: edge.mutual_tls, inbound: edge.inbound, reporter_host };
         history.add(quota_identity, key, &traffic, &edge.responses, now);
     }
@@ -188,7 +198,13 @@ mod tests {
         for host in ["a", "b"] {
             let quota_identity =
                 SpiffeId::parse(&format!("spiffe://mesh/ns/meshstore-hosts/sa/{host}")).expect("valid");
-            count_edges(&mut history, &quota_identity, &TrafficPeer::default(), edges.to_vec(), &["pay"].into());
+            count_edges(
+                &mut history,
+                &quota_identity,
+                &TrafficPeer::default(),
+                edges.to_vec(),
+                &["pay".to_owned()].into(),
+            );
         }
         let counts = |response: TrafficResponse| {
             let mut counts: Vec<_> = response.edges.iter().flat_map(|edge| &edge.traffic).map(requests).collect();

@@ -4,8 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::stream::BoxStream;
 use proto::mesh::{
-    LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
-    ReportResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig, TapRequest, TrafficResponse,
+    CallsResponse, LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
+    ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig,
+    TapRequest, TrafficResponse,
     observe_server::{Observe, ObserveServer},
 };
 use tasks::TaskGroup;
@@ -14,7 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     Dashboard, ObserveService, ObserveState, api::ServiceHealth, backends::MetricsSource, objectives,
-    report::ReportingProxy, requests, sessions::SESSION_TTL,
+    report::ReportingProxy, requests, rollouts, sessions::SESSION_TTL,
 };
 
 /// The minimum interval between two reports of a proxy. It sends one per second.
@@ -55,6 +56,10 @@ impl Observe for ObserveService {
         Ok(Response::new(ObjectivesResponse { objectives }))
     }
 
+    async fn rollouts(&self, request: Request<RolloutsRequest>) -> Result<Response<RolloutsResponse>, Status> {
+        Ok(Response::new(self.0.rollouts(request.into_inner()).await?))
+    }
+
     async fn report(&self, request: Request<Streaming<ProxyReport>>) -> Result<Response<ReportResponse>, Status> {
         let open = self.0.streams.open(&request)?;
         let address = request.extensions().get::<tls::PeerInfo>().map(|peer| peer.addr.ip());
@@ -84,6 +89,10 @@ impl Observe for ObserveService {
         Ok(Response::new(response?))
     }
 
+    async fn calls(&self, request: Request<ObserveRequest>) -> Result<Response<CallsResponse>, Status> {
+        Ok(Response::new(self.0.own_calls(request.into_inner().seconds)))
+    }
+
     async fn services(&self, request: Request<ObserveRequest>) -> Result<Response<ServicesResponse>, Status> {
         let ObserveRequest { until, seconds, .. } = request.into_inner();
         let view = self.0.view((u64::try_from(until).unwrap_or_default(), seconds)).await?;
@@ -104,12 +113,16 @@ impl ObserveService {
         Dashboard::new(Arc::clone(&self.0))
     }
 
-    /// Sends telemetry to backends and evaluates SLOs, until `tasks` stops. Each of the two is restarted on its own.
+    /// Sends telemetry to backends, evaluates SLOs and runs rollouts, until `tasks` stops. Each of them is restarted on its own.
     pub fn start(&self, tasks: &TaskGroup) {
         let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("telemetry-export", move || export(Arc::clone(&shared)));
         let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("slo-evaluator", move || objectives::run(Arc::clone(&shared)));
+        let shared = Arc::clone(&self.0);
+        tasks.spawn_restarting("rollout-controller", move || rollouts::run(Arc::clone(&shared)));
+        let shared = Arc::clone(&self.0);
+        tasks.spawn_restarting("audit-export", move || export_audit_log(Arc::clone(&shared)));
     }
 
     /// Drains the queues of the backends, for at most this time.
@@ -121,6 +134,10 @@ impl ObserveService {
     pub async fn all_proxies(&self) -> ProxiesResponse {
         self.0.proxies().await
     }
+}
+
+async fn export_audit_log(shared: Arc<ObserveState>) {
+    shared.backends.export_audit_log(&shared.clients.store, shared.settings.clone()).await;
 }
 
 async fn export(shared: Arc<ObserveState>) {

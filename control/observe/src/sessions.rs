@@ -5,6 +5,8 @@
 //! - Its token is the session itself, encrypted with the key that all members share. So it works on every member, also after
 //!   a restart, and signing in needs no quorum.
 //! - A link has a random token instead, which the member that issued it exchanges for a session once.
+//! - A session alone is read-only: a browser sends its cookie to every port of the host, and a script's token is stored in files. A change also
+//!   needs the session's write token, which only the response to a link has.
 //! - The store has one key for each user who has signed out. Its size is bounded: beyond that, the oldest sessions are invalidated, too.
 
 use std::{
@@ -30,6 +32,7 @@ const LINK_TTL: Duration = Duration::from_mins(10);
 pub(crate) const SESSION_TTL: Duration = Duration::from_hours(12);
 /// Domain separation: no other ciphertext decrypts as a session.
 const PURPOSE: &str = "dashboard session";
+const WRITE_PURPOSE: &str = "dashboard write token";
 const SIGN_OUTS_PREFIX: &str = "/mesh/sign-outs/";
 /// Unexpired sessions of one user that are recorded one by one as signed out.
 const SIGN_OUTS_MAX: usize = 100;
@@ -153,6 +156,17 @@ impl Sessions {
                 .is_revoked()
             || self.sign_outs(&claims, true).await.ok()?.0.contains(claims.issued);
         (!is_invalid).then_some(user)
+    }
+
+    /// The token with which a session may make the changes that the role of its user allows.
+    pub(crate) fn write_token(&self, session: &str) -> Option<String> {
+        Some(BASE64_URL_SAFE_NO_PAD.encode(self.cipher.encrypt(WRITE_PURPOSE, session.as_bytes()).ok()?))
+    }
+
+    /// Whether `token` is the write token of this session.
+    pub(crate) fn may_write(&self, session: &str, token: &[u8]) -> bool {
+        let encrypted = BASE64_URL_SAFE_NO_PAD.decode(token).unwrap_or_default();
+        self.cipher.decrypt(WRITE_PURPOSE, &encrypted).is_ok_and(|of| of == session.as_bytes())
     }
 
     /// Invalidates a session on all members.

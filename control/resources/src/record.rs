@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use types::{LeaseId, Revision};
 
-use crate::kinds::{Id, KEY_PREFIX, Kind, Resource, Stored, UnreadableResource, config_map, redact_document};
+use crate::kinds::{Id, KEY_PREFIX, Kind, Resource, SECURITY, Stored, UnreadableResource, config_map, redact_document};
 
 /// The name of a stored resource. Unlike an [`Id`], it may name a kind that this release does not know.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -73,8 +73,9 @@ pub enum Author {
     /// A peering handshake, by the name of the other cluster.
     #[serde(rename = "invitation")]
     Peering(String),
-    /// The automatic rollback of an SLO, by `NAMESPACE/NAME` of its `Objective`.
-    Rollback(String),
+    /// The controller of a `Rollout`, by its `NAMESPACE/NAME`. Before that kind, an SLO rolled back routes.
+    #[serde(alias = "rollback")]
+    Rollout(String),
     /// A proxy that registers its workload, by SPIFFE ID.
     Workload(String),
     /// The peering with another cluster, by the name of that cluster.
@@ -107,7 +108,7 @@ impl Author {
     /// The owner of what it writes.
     pub fn owner(&self) -> Owner {
         match self {
-            Self::Administrator(_) | Self::Peering(_) | Self::Rollback(_) => Owner::User,
+            Self::Administrator(_) | Self::Peering(_) | Self::Rollout(_) => Owner::User,
             Self::Workload(_) => Owner::Registration,
             Self::Peer(_) => Owner::Federation,
             Self::Controller(name) => Owner::Controller(name.clone()),
@@ -183,7 +184,7 @@ impl Record {
             }
             let resource = Resource::from_json(&id, json)?;
             config_map::check_mesh_config(&resource)?;
-            if key.group == fail_closed::SECURITY
+            if key.group == SECURITY
                 && let [errors, _] = resource.validate()
                 && let Some(error) = errors.first()
             {

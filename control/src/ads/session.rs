@@ -6,6 +6,8 @@
 //!
 //! - A resource is never sent before the resources it refers to, and these are removed last ("make before break"). If the
 //!   client rejected listeners or routes, it keeps everything that its old configuration refers to.
+//! - Listeners and routes wait for the ACK of new clusters. Envoy applies a route at once, and responds with 503 while its
+//!   cluster warms, but delays that ACK until the cluster is warm.
 //! - A resource is sent again only when its content changes or the client subscribes again, also after a NACK.
 //! - After a changed cluster its endpoints are always sent again. Envoy waits for them while the cluster warms, and
 //!   with delta xDS does not request them.
@@ -72,6 +74,14 @@ pub(super) struct Response {
     pub(super) removed: Vec<String>,
 }
 
+/// A response that waits for its ACK or NACK.
+#[derive(Clone, Debug)]
+struct Unacked {
+    nonce: String,
+    revision: Revision,
+    resources: Vec<Arc<EncodedResource>>,
+}
+
 /// The resource that a client has under a name, or will have when the responses in flight arrive. `None`: some other
 /// content, from an earlier stream or subscription.
 type ClientResource = Option<Arc<EncodedResource>>;
@@ -93,7 +103,9 @@ struct Subscription {
     /// Whether the client waits for a response, even an empty one.
     needs_response: bool,
     /// The nonces and revisions of the responses without an ACK or NACK.
-    unacked: VecDeque<(String, Revision)>,
+    unacked: VecDeque<Unacked>,
+    /// The resources of the last NACK, until it is resolved.
+    nacked: Vec<Arc<EncodedResource>>,
     progress: Progress,
     /// `None` if all resources have to be compared.
     compared: Option<DiffBase>,
@@ -117,12 +129,14 @@ pub(super) struct Session {
     /// The nonce of the last response with the trust bundle, and its version.
     roots_sent: Option<(String, Revision)>,
     roots_acknowledged: Option<Revision>,
+    /// The nonce of the last response with a new cluster.
+    warming: Option<String>,
 }
 
 impl Session {
     pub(super) fn new(protocol: Protocol, config: Arc<ProxyConfig>) -> Self {
         let subscriptions = ResourceType::all().map(|resource_type| (resource_type, Subscription::default())).collect();
-        Self { protocol, config, subscriptions, nonces: 0, roots_sent: None, roots_acknowledged: None }
+        Self { protocol, config, subscriptions, nonces: 0, roots_sent: None, roots_acknowledged: None, warming: None }
     }
 
     /// The configuration that the client should have.
@@ -176,6 +190,17 @@ impl Session {
         self.subscriptions.values().map(|subscription| subscription.missing_bytes).sum()
     }
 
+    /// Whether listeners and routes wait for the client to warm new clusters.
+    pub(super) fn is_warming(&self) -> bool {
+        let unacked = &self.subscriptions[&ResourceType::Cluster].unacked;
+        self.warming.as_ref().is_some_and(|nonce| unacked.iter().any(|response| response.nonce == *nonce))
+    }
+
+    /// Stops waiting for the clusters that have been sent.
+    pub(super) fn end_warming(&mut self) {
+        self.warming = None;
+    }
+
     /// The next response, if there is one to send now.
     pub(super) fn next(&mut self) -> Option<Response> {
         if let Some(response) =
@@ -184,7 +209,8 @@ impl Session {
             return Some(response);
         }
         // If some of these could not be sent yet, neither can the resources that refer to them.
-        if ResourceType::of_stage(Stage::Referenced).any(|resource_type| self.subscriptions[&resource_type].is_full()) {
+        let is_full = |resource_type| self.subscriptions[&resource_type].is_full();
+        if self.is_warming() || ResourceType::of_stage(Stage::Referenced).any(is_full) {
             return None;
         }
         let additions =
@@ -221,6 +247,7 @@ impl Session {
         } else if protocol == Protocol::Delta {
             truncate(&mut changed);
         }
+        let has_new = changed.iter().any(|resource| !subscription.client_resources.contains_key(&resource.name));
         subscription.mark_sent(&changed);
         subscription.reported_missing.extend(missing.iter().cloned());
         if resource_type == ResourceType::Cluster {
@@ -233,7 +260,11 @@ impl Session {
         } else {
             changed
         };
-        Some(self.response(resource_type, resources, missing))
+        let response = self.response(resource_type, resources, missing);
+        if resource_type == ResourceType::Cluster && has_new {
+            self.warming = Some(response.nonce.clone());
+        }
+        Some(response)
     }
 
     /// Envoy uses a changed cluster only after it has received the cluster's endpoints again.
@@ -300,7 +331,7 @@ impl Session {
         }
         let subscription = self.subscription(resource_type);
         subscription.needs_response = false;
-        subscription.unacked.push_back((nonce.clone(), revision));
+        subscription.unacked.push_back(Unacked { nonce: nonce.clone(), revision, resources: resources.clone() });
         subscription.progress.sent = Some(revision);
         Response { resource_type, nonce, revision, resources, removed }
     }
@@ -373,12 +404,26 @@ impl Subscription {
 
     /// Handles the ACK or NACK in a request. An unknown or stale nonce is ignored.
     fn handle_ack(&mut self, request: &Request) {
-        let Some(at) = self.unacked.iter().position(|(nonce, _)| *nonce == request.nonce) else { return };
+        let Some(at) = self.unacked.iter().position(|response| response.nonce == request.nonce) else { return };
         // An ACK or NACK also covers earlier responses, which clients may leave unacknowledged.
-        let Some((_, revision)) = self.unacked.drain(..=at).next_back() else { return };
-        self.progress.rejected = request.error.clone().map(|reason| (revision, reason));
-        if request.error.is_none() {
-            self.progress.acknowledged = Some(revision);
+        let Some(Unacked { revision, resources, .. }) = self.unacked.drain(..=at).next_back() else { return };
+        if let Some(reason) = &request.error {
+            self.progress.rejected = Some((revision, reason.clone()));
+            self.nacked = resources;
+            return;
+        }
+        self.progress.acknowledged = Some(revision);
+        // A NACK does not say which resource is bad, so a change of any of them may be the fix. The ACK of other resources is not.
+        let is_unchanged = |nacked: &Arc<EncodedResource>| {
+            self.client_resources
+                .get(&nacked.name)
+                .and_then(Option::as_ref)
+                .is_some_and(|sent| sent.version == nacked.version)
+        };
+        let is_retried = |nacked: &Arc<EncodedResource>| resources.iter().any(|acked| acked.name == nacked.name);
+        if self.nacked.is_empty() || self.nacked.iter().any(|nacked| !is_unchanged(nacked) || is_retried(nacked)) {
+            self.progress.rejected = None;
+            self.nacked = Vec::new();
         }
     }
 

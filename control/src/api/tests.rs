@@ -77,17 +77,21 @@ impl Fixture {
     }
 
     async fn allows(&self, service: &str, path: &str) -> bool {
-        let request = CheckRequest {
-            namespace: "default".to_owned(),
-            service: service.to_owned(),
-            caller: "spiffe://cluster.local/ns/default/sa/productpage".to_owned(),
-            address: "10.0.0.1".to_owned(),
+        use proto::mesh::{
+            ExplainRequest,
+            explain_step::{Outcome, Stage},
+        };
+        let request = ExplainRequest {
+            from: "productpage".to_owned(),
+            to: service.to_owned(),
             method: "GET".to_owned(),
             path: path.to_owned(),
-            ..CheckRequest::default()
+            ..ExplainRequest::default()
         };
-        let checked = self.api.check(by(ADMIN, request)).await.expect("a response").into_inner();
-        checked.verdicts.iter().all(|verdict| verdict.is_allowed)
+        let steps = explain::explain(&self.api.compiled().await.expect("compiled"), &request, &[], &[]).expect("valid");
+        !steps
+            .iter()
+            .any(|step| step.outcome() == Outcome::Failed && [Stage::Tls, Stage::Authorization].contains(&step.stage()))
     }
 
     async fn documents(&self, kind: &str, name: &str) -> Vec<serde_json::Value> {
@@ -212,7 +216,7 @@ async fn a_call_with_an_error_stores_nothing() {
 #[tokio::test]
 async fn a_change_that_exceeds_a_transaction_stores_routes_after_their_services() {
     let mut fixture = Fixture::new();
-    fixture.api = api(&fixture.store, cipher(), 5);
+    fixture.api = api(&fixture.store, cipher(), 5 + crate::history::OPS_PER_ENTRY);
     let applied = fixture.apply(BOOKINFO, false).await;
     assert_eq!((applied.revision, fixture.get("all").await.len()), (5, 15));
     assert!(applied.warnings[0].message.starts_with("15 changed resources take 4 transactions"), "{applied:?}");
@@ -283,7 +287,7 @@ async fn a_missing_subset_is_a_warning_and_a_condition_until_it_exists() {
     let strict = ApplyRequest { sources: sources(&dangling), strict: true, ..Default::default() };
     let rejected = fixture.api.apply(by(ADMIN, strict)).await.expect("a response").into_inner();
     assert_eq!((rejected.revision, rejected.errors.len()), (0, 1), "{rejected:?}");
-    assert_eq!(fixture.apply(&dangling, false).await.warnings, rejected.errors);
+    assert!(fixture.apply(&dangling, false).await.warnings.contains(&rejected.errors[0]));
     let route = fixture.documents("vs", "reviews").await.remove(0);
     let resolved = &route["status"]["conditions"][1];
     assert_eq!((&resolved["type"], &resolved["status"]), (&"ResolvedRefs".into(), &"False".into()), "{route}");
@@ -322,13 +326,18 @@ async fn reading_one_resource_reads_no_other() {
     assert_eq!(fixture.store.values_read() - before, 2, "the resource, and the revision of the last change");
 }
 
+/// Only a sidecar enforces policies, and `details` has none.
+fn bookinfo_with_sidecars() -> String {
+    BOOKINFO.replace("{app: details, version: v1}", "{app: details, version: v1, security.istio.io/tlsMode: istio}")
+}
+
 const DENY_ADMIN: &str = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: no-admin}, \
     spec: {selector: {matchLabels: {app: details}}, action: DENY, rules: [{to: [{operation: {paths: [/admin]}}]}]}}";
 
 #[tokio::test]
 async fn an_unreadable_policy_denies_and_can_be_listed_replaced_and_deleted() {
     let fixture = Fixture::new();
-    fixture.apply(BOOKINFO, false).await;
+    fixture.apply(&bookinfo_with_sidecars(), false).await;
     fixture.apply(DENY_ADMIN, false).await;
     let key = "/mesh/config/security.istio.io/AuthorizationPolicy/default/no-admin";
     let (json, _) = fixture.store.get(key).expect("stored");
@@ -366,7 +375,7 @@ async fn what_policies_depend_on_denies_too_if_it_is_unreadable() {
         ("networking.istio.io/WorkloadGroup/default/x", "{}", "workloadgroup"),
     ] {
         let fixture = Fixture::new();
-        fixture.apply(BOOKINFO, false).await;
+        fixture.apply(&bookinfo_with_sidecars(), false).await;
         fixture.put_raw(&format!("/mesh/config/{key}"), value).await;
         assert!(!fixture.allows("details", "/").await, "{key}");
         let mut found = fixture

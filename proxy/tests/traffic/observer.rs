@@ -5,9 +5,9 @@ use std::{pin::Pin, sync::Mutex};
 use futures_util::{Stream, StreamExt};
 use proto::{
     mesh::{
-        LoggedRequest, LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse,
-        ProxyReport, ReportResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig, TapRequest,
-        TrafficResponse, observe_server::Observe,
+        CallsResponse, LoggedRequest, LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest,
+        ProxiesResponse, ProxyReport, ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse,
+        SignInRequest, SignInResponse, TapConfig, TapRequest, TrafficResponse, observe_server::Observe,
     },
     opentelemetry::{
         collector::trace::v1::{
@@ -92,6 +92,10 @@ impl Observe for FakeControlPlane {
         Err(Status::unimplemented("no proxy calls this"))
     }
 
+    async fn calls(&self, _: Request<ObserveRequest>) -> Result<Response<CallsResponse>, Status> {
+        Err(Status::unimplemented("no proxy calls this"))
+    }
+
     async fn services(&self, _: Request<ObserveRequest>) -> Result<Response<ServicesResponse>, Status> {
         Err(Status::unimplemented("no proxy calls this"))
     }
@@ -111,6 +115,10 @@ impl Observe for FakeControlPlane {
     }
 
     async fn objectives(&self, _: Request<ObjectivesRequest>) -> Result<Response<ObjectivesResponse>, Status> {
+        Err(Status::unimplemented("no proxy calls this"))
+    }
+
+    async fn rollouts(&self, _: Request<RolloutsRequest>) -> Result<Response<RolloutsResponse>, Status> {
         Err(Status::unimplemented("no proxy calls this"))
     }
 }

@@ -47,11 +47,14 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.member.v1.Membership", "Join", "nwhvea"),
     // The peer port serves these.
     ("meshstore.member.v1.Peers", "ListMembers Hash Renew LeaseTimeToLive", ""),
+    ("meshstore.mesh.v1.Explain", "Explain SuggestPolicies", "vea"),
+    ("meshstore.mesh.v1.Explain", "Plan", "ea"),
     ("meshstore.mesh.v1.Hosts", "ListHosts DrainHost RemoveHost", "a"),
-    ("meshstore.mesh.v1.Mesh", "Apply Delete", "ea"),
-    ("meshstore.mesh.v1.Mesh", "Get Check", "vea"),
+    ("meshstore.mesh.v1.Mesh", "Apply Delete Rollback UpdateRollout", "ea"),
+    ("meshstore.mesh.v1.Mesh", "Get History Diff", "vea"),
+    ("meshstore.mesh.v1.Observe", "Calls", "a"),
     ("meshstore.mesh.v1.Observe", "Report LogRequests", "wa"),
-    ("meshstore.mesh.v1.Observe", "Proxies Traffic Services Tap SignIn Objectives", "vea"),
+    ("meshstore.mesh.v1.Observe", "Proxies Traffic Services Tap SignIn Objectives Rollouts", "vea"),
     ("meshstore.mesh.v1.Workloads", "Register RegistrationEntries Probes AwaitProxies AwaitTermination", "wa"),
     ("meshstore.mesh.v1.Workloads", "Servers", "wha"),
     ("meshstore.ratelimit.v1.RateLimits", "LeaseTokens ReportUsage", "wa"),
@@ -66,7 +69,12 @@ const PATHS: &[(&str, &str)] = &[
     ("/dashboard/", "lrvea"),
     ("/dashboard/{*path}", "lrvea"),
     ("/v1/mesh/api-usage", "vea"),
+    ("/v1/mesh/changes", "vea"),
+    ("/v1/mesh/changes/{revision}", "vea"),
     ("/v1/mesh/graph", "vea"),
+    // It takes only POST. `dashboard_api.rs` checks which sessions may send that.
+    ("/v1/mesh/rollback", "lrvea"),
+    ("/v1/mesh/rollouts", "vea"),
     ("/v1/mesh/search", "vea"),
     ("/v1/mesh/services", "vea"),
     ("/v1/mesh/services/{namespace}/{name}", "vea"),
@@ -87,7 +95,7 @@ fn methods() -> impl Iterator<Item = (String, &'static str)> {
 #[test]
 fn every_method_and_path_has_a_row() {
     let listed: BTreeSet<_> = methods().map(|(path, _)| path).collect();
-    for file in ["authz", "ca", "federation", "member", "mesh", "observe", "ratelimit"] {
+    for file in ["authz", "ca", "explain", "federation", "member", "mesh", "observe", "ratelimit"] {
         let text = fs::read_to_string(repository().join(format!("proto/proto/meshstore/{file}.proto"))).unwrap();
         let mut package = "";
         let mut service = "";
@@ -217,6 +225,29 @@ async fn an_editor_changes_only_its_namespaces_and_only_while_it_has_a_grant() {
     mesh.mesh(&["delete", "editorgrant", "ed", "-n", "shop"]).await.unwrap();
     tap.read_to_end(&mut Vec::new()).await.expect("the open tap is closed");
     assert!(apply("credentials-ed", "shop").await.unwrap_err().contains("no EditorGrant"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_editor_rolls_back_only_its_namespaces_and_sees_no_audit_event() {
+    let mesh = with_users().await;
+    let before = crate::history::latest(&mesh).await;
+    for namespace in ["shop", "bank"] {
+        let policy = "apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, spec: {}";
+        mesh.apply_text("policy.yaml", &format!("{{{policy}, metadata: {{name: none, namespace: {namespace}}}}}"))
+            .await;
+    }
+    let roll_back =
+        async |dir, more: &[&str]| run_as(&mesh, dir, &[&["mesh", "rollback", "--to", &before], more].concat()).await;
+    assert!(roll_back("credentials-vera", &["-n", "shop"]).await.unwrap_err().contains("is not an editor"));
+    assert!(roll_back("credentials-ed", &[]).await.unwrap_err().contains("bank"));
+    roll_back("credentials-ed", &["-n", "shop"]).await.unwrap();
+    let left = mesh.mesh(&["get", "authorizationpolicies", "-A"]).await.unwrap();
+    assert!(left.contains("bank") && !left.contains("shop"), "{left}");
+    for (dir, has_events) in [("credentials", true), ("credentials-ed", false), ("credentials-vera", false)] {
+        let history = run_as(&mesh, dir, &["mesh", "history"]).await.unwrap();
+        assert!(history.contains("editor-ed"), "{history}");
+        assert_eq!(history.contains("created a credential"), has_events, "{history}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -41,8 +41,9 @@ use proto::{
 };
 
 use super::{
-    AuthzError, AuthzResponse, FilterRequest, LocalReply,
+    AuthzError, AuthzResponse, FilterRequest, Known, LocalReply,
     ext_authz::Authorizer,
+    matcher::Fraction,
     wire::{ErrorContext, XdsError, reject_unread_fields, unpack},
 };
 
@@ -96,6 +97,11 @@ pub trait HttpFilter: Debug + Send + Sync {
         None
     }
 
+    /// The fraction of the requests that it aborts on purpose, and their response.
+    fn injected_abort(&self) -> Option<&(Fraction, LocalReply)> {
+        None
+    }
+
     /// The cluster that it calls.
     fn cluster(&self) -> Option<&Arc<str>> {
         None
@@ -109,6 +115,11 @@ pub trait HttpFilter: Debug + Send + Sync {
     /// Whether it controls access. After a change of the listener, such a filter also sees the requests in flight.
     fn controls_access(&self) -> bool {
         false
+    }
+
+    /// Whether it may deny a request by a part that was not recorded.
+    fn is_undecided(&self, _request: &FilterRequest<'_>, _known: Known) -> bool {
+        self.controls_access()
     }
 
     /// Whether its decision may depend on the path. The endpoint then gets the normalized path.
@@ -207,6 +218,11 @@ impl HttpFilters {
 }
 
 impl RouteFilters {
+    /// The fraction of the route's requests that a fault aborts, and their response.
+    pub fn injected_abort(&self) -> Option<&(Fraction, LocalReply)> {
+        self.0.values().find_map(|filter| filter.injected_abort())
+    }
+
     /// Parses `typed_per_filter_config`; filters that it does not name keep the configuration of `outer`.
     pub(crate) fn compile(wire: HashMap<String, Any>, outer: &Self) -> Result<Self, XdsError> {
         let mut filters = outer.clone();

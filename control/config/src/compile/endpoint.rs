@@ -31,6 +31,7 @@ use super::{
 use crate::mesh::{
     Host, Port, ResolvedTargetPort,
     mutual_tls::{Policies, mode},
+    rollouts::version_of,
 };
 
 pub use resources::kinds::workload_entry::TLS_MODE_LABEL;
@@ -87,14 +88,17 @@ pub(super) fn add_priorities<'a>(
 
 /// The workloads that serve a destination. Of several with the same address, the first ready one wins.
 fn by_address<'a>(destination: &Destination<'a>) -> BTreeMap<String, (&'a WorkloadEntry, LbEndpoint)> {
-    let Destination { host, port, subset, peer_authentications: policies, .. } = *destination;
+    let Destination { host, port, subset, version, peer_authentications: policies, .. } = *destination;
     let mut found = BTreeMap::new();
-    let mut workloads = host.endpoints();
-    workloads.sort_by_key(|(_, workload)| !host.is_ready(workload));
-    for (id, workload) in workloads {
-        let serves = subset.is_none_or(|subset| selects(&subset.labels, &workload.labels))
-            && (host.resolution != Resolution::Static || workload.has_ip());
-        let Some(number) = port.at(workload).filter(|_| serves) else { continue };
+    let mut workloads = host.endpoints_at(port);
+    let of_version = version.map(|version| version.selector(host));
+    workloads.retain(|(_, workload, _)| {
+        subset.is_none_or(|subset| selects(&subset.labels, &workload.labels))
+            && of_version.as_ref().is_none_or(|selects| selects(workload))
+            && (host.resolution != Resolution::Static || workload.has_ip())
+    });
+    workloads.sort_by_key(|(_, workload, _)| !host.is_ready(workload));
+    for (id, workload, number) in workloads {
         let accepts_tls = terminates_mtls(policies, port, workload, number);
         let app_port = app_port(workload, number).filter(|app_port| *app_port != number);
         let mut endpoint = endpoint(id, workload, socket(&*workload.address, number), accepts_tls, app_port);
@@ -143,7 +147,7 @@ fn policy_ports(port: &Port, workload: &WorkloadEntry, number: u16) -> [u16; 2] 
 }
 
 /// The port of a registered workload behind the port `number` of its proxy.
-pub(crate) fn app_port(workload: &WorkloadEntry, number: u16) -> Option<u16> {
+fn app_port(workload: &WorkloadEntry, number: u16) -> Option<u16> {
     let mut registered = app_ports(&workload.labels);
     registered.find(|(name, _)| workload.ports.get(*name) == Some(&number.into())).map(|(_, port)| port)
 }
@@ -195,7 +199,7 @@ pub(super) fn supports_mtls(workload: &WorkloadEntry) -> bool {
 fn workload_name(id: &Id, workload: &WorkloadEntry) -> String {
     let label = |names: [&str; 2]| names.iter().find_map(|name| workload.labels.get(*name)).map_or("", String::as_str);
     let app = label(["service.istio.io/canonical-name", "app"]);
-    let version = label(["service.istio.io/canonical-revision", "version"]);
+    let version = version_of(workload);
     format!("{};{};{app};{version};", registered_name(id, workload), id.namespace)
 }
 

@@ -11,21 +11,20 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use resources::{
-    Kind, Protocol, Stored,
-    kinds::{destination_rule::Subset, gateway_api::GATEWAY_LABEL},
-};
+use resources::{Kind, Protocol, Stored, kinds::gateway_api::GATEWAY_LABEL};
 
 use super::{
     Compiled, EncodedResource, Provenance, ResourceMap,
     cluster::{self, Destination},
     endpoint, named,
     resource::replaced,
+    rollouts::RolloutVersion,
 };
 use crate::mesh::{
-    Changes, Host, Mesh, OrderedMap, Port, Read, ReadSet,
+    Changes, Host, Mesh, OrderedMap, Read, ReadSet,
     destination_rules::{Caller, MergedRules},
     recording,
+    rollouts::state_of_host,
 };
 
 /// All clusters and endpoints for equal callers.
@@ -46,8 +45,8 @@ pub(super) struct View {
 #[derive(Debug)]
 pub(super) struct CompiledHost {
     declared: Arc<Stored>,
-    /// Other service entries may add to those of `declared`.
-    ports: Vec<Port>,
+    /// Other service entries may add to `declared`.
+    merged: Vec<Arc<Host>>,
     /// The destination rules, and the `PeerAuthentication` policies.
     rules: [Vec<Arc<Stored>>; 3],
     workloads: Vec<Arc<Stored>>,
@@ -66,7 +65,7 @@ impl CompiledHost {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))
         };
         Arc::ptr_eq(&self.declared, &host.stored)
-            && self.ports == host.ports
+            && self.merged.iter().map(Arc::as_ptr).eq(host.merged.iter().map(Arc::as_ptr))
             && self.rules.iter().zip(rules).all(|(own, rules)| same(own, rules))
             && same(&self.workloads, &host.workloads)
     }
@@ -230,7 +229,7 @@ fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, input
     let declared = host.stored.clone();
     let workloads = host.workloads.clone();
     let provenance = Provenance::new(reads, &inputs.changes);
-    CompiledHost { declared, ports: host.ports.clone(), rules, workloads, caller, provenance, clusters, endpoints }
+    CompiledHost { declared, merged: host.merged.clone(), rules, workloads, caller, provenance, clusters, endpoints }
 }
 
 /// The clusters and endpoints of a host.
@@ -244,14 +243,26 @@ fn compile(
     let [destination_rules, now, before] = rules;
     let peer_authentications = &[now.clone(), before.clone()];
     let merged = MergedRules(destination_rules);
-    let subsets: Vec<Option<&Subset>> = std::iter::once(None).chain(merged.subsets().into_iter().map(Some)).collect();
+    let rollout = state_of_host(snapshot, host);
+    let mut parts = vec![(None, None)];
+    parts.extend(merged.subsets().into_iter().map(|subset| (Some(subset), None)));
+    parts.extend(rollout.iter().flat_map(RolloutVersion::both).map(|version| (None, Some(version))));
     let mut clusters = Vec::new();
     let mut endpoints = Vec::new();
     for port in &host.ports {
-        for subset in subsets.iter().copied() {
+        for (subset, version) in parts.iter().copied() {
             let policy = merged.policy(port, subset);
-            let destination =
-                Destination { host, port, subset, policy, caller, peer_authentications, snapshot, trust_domain };
+            let destination = Destination {
+                host,
+                port,
+                subset,
+                version,
+                policy,
+                caller,
+                peer_authentications,
+                snapshot,
+                trust_domain,
+            };
             let cluster = cluster::outbound(&destination);
             clusters.push(EncodedResource::new(&cluster.name, &cluster, snapshot.revision));
             if cluster.eds_cluster_config.is_some() {

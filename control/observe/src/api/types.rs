@@ -271,10 +271,6 @@ pub(crate) struct Objective {
     pub(crate) burn_rates: Vec<BurnRate>,
     #[cfg_attr(test, ts(type = r#""ok" | "slow burn" | "fast burn" | "no traffic""#))]
     pub(crate) state: String,
-    /// The outcome of the last automatic rollback; absent without one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(test, ts(optional))]
-    pub(crate) rollback: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -429,9 +425,113 @@ pub(crate) struct ApiUsageRow {
 /// in the link that `meshstore dashboard` prints: `/dashboard/#token=…`.
 #[derive(Debug, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Session {
     pub(crate) member: String,
     pub(crate) release: String,
+    /// Whether the request may roll back: its user is at least an editor, and it has the header `x-write-token` of the response to `POST`.
+    pub(crate) may_write: bool,
+}
+
+/// `GET /v1/mesh/changes?before=REVISION`: the changes of the configuration, newest first.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ConfigChanges {
+    pub(crate) changes: Vec<ConfigChange>,
+    /// There are older ones.
+    pub(crate) more: bool,
+}
+
+/// One revision of the configuration. `GET /v1/mesh/changes/REVISION` returns a `ResourceDiff` for each of its resources.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ConfigChange {
+    pub(crate) revision: i64,
+    pub(crate) time: i64,
+    pub(crate) author: String,
+    /// `api`, `rollback`, `rollout`, `federation`, or a controller such as `kubernetes`.
+    pub(crate) source: String,
+    pub(crate) message: String,
+    /// The first 100, such as `VirtualService shop/reviews created`.
+    pub(crate) resources: Vec<String>,
+    pub(crate) resources_count: u32,
+    /// The namespace of all its resources; empty if they have several, or none.
+    pub(crate) namespace: String,
+    /// The proxies that run this revision or a later one.
+    pub(crate) synced: usize,
+    pub(crate) lagging: usize,
+    pub(crate) rejecting: usize,
+    /// The first few that lag or reject it, each with the reason.
+    pub(crate) unsynced: Vec<String>,
+}
+
+/// How one resource has changed. Confidential values are redacted.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ResourceDiff {
+    /// Such as `VirtualService shop/reviews configured`.
+    pub(crate) change: String,
+    pub(crate) fields: Vec<FieldChange>,
+}
+
+/// A field with its old and its new value as JSON. An absent value is empty.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct FieldChange {
+    pub(crate) field: String,
+    pub(crate) before: String,
+    pub(crate) after: String,
+}
+
+/// `GET /v1/mesh/rollouts` returns a list of them.
+#[derive(Clone, Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Rollout {
+    pub(crate) namespace: String,
+    /// Also that of its Service.
+    pub(crate) name: String,
+    /// `Pending`, `Progressing`, `Paused`, `Promoted` or `RolledBack`.
+    pub(crate) phase: String,
+    /// The percentage of the traffic that goes to the canary.
+    pub(crate) weight: u32,
+    /// The weights of all steps.
+    pub(crate) steps: Vec<u32>,
+    pub(crate) message: String,
+    pub(crate) stable: RolloutVersion,
+    pub(crate) canary: RolloutVersion,
+}
+
+/// A version of a rollout, with its requests in the current step.
+#[derive(Clone, Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RolloutVersion {
+    pub(crate) version: String,
+    pub(crate) ready_endpoints: u32,
+    pub(crate) requests: u64,
+    /// Null without requests.
+    pub(crate) error_percent: Option<f64>,
+    pub(crate) mean_ms: Option<f64>,
+}
+
+/// `POST /v1/mesh/rollback` with `{ "to": number, "namespace"?: string, "dryRun"?: boolean, "unchangedSince"?: number, "message"?: string }`.
+#[derive(Debug, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct RollbackResult {
+    /// The new revision; 0 if nothing was stored.
+    pub(crate) revision: i64,
+    /// The `unchangedSince` that confirms a dry run.
+    pub(crate) read_revision: i64,
+    pub(crate) diffs: Vec<ResourceDiff>,
+    /// If there are any, nothing was stored.
+    pub(crate) errors: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 #[cfg(test)]
@@ -489,6 +589,13 @@ mod tests {
             declaration::<ApiUsage>(),
             declaration::<ApiUsageRow>(),
             declaration::<Session>(),
+            declaration::<ConfigChanges>(),
+            declaration::<ConfigChange>(),
+            declaration::<ResourceDiff>(),
+            declaration::<FieldChange>(),
+            declaration::<RollbackResult>(),
+            declaration::<Rollout>(),
+            declaration::<RolloutVersion>(),
             declaration::<PeerDescription>(),
         ]
         .concat();

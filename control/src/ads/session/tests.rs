@@ -164,6 +164,27 @@ fn endpoints_do_not_wait_for_the_acknowledgement_of_their_cluster() {
 }
 
 #[test]
+fn a_route_waits_until_its_new_cluster_is_warm() {
+    for (protocol, is_acked) in BOTH.into_iter().flat_map(|protocol| [(protocol, true), (protocol, false)]) {
+        let mut fixture = Fixture::new(protocol);
+        fixture.start();
+        fixture.apply("{apiVersion: v1, kind: Service, metadata: {name: c}, spec: {ports: [{name: http, port: 80}]}}");
+        let cluster = fixture.session.next().expect("the cluster");
+        assert!(fixture.session.next().is_none() && fixture.session.is_warming());
+        assert_ne!(fixture.progress(ResourceType::Route).acknowledged, Some(fixture.snapshot.revision));
+        fixture.subscribe(ResourceType::Endpoints, &[A, B, "outbound|80||c.default.svc.cluster.local"]);
+        assert_eq!(fixture.session.next().expect("its endpoints").resource_type, ResourceType::Endpoints);
+        assert!(fixture.session.next().is_none());
+        if is_acked {
+            fixture.acknowledge(&cluster, None);
+        } else {
+            fixture.session.end_warming();
+        }
+        assert_eq!(fixture.session.next().expect("the route").resource_type, ResourceType::Route);
+    }
+}
+
+#[test]
 fn a_changed_route_sends_only_routes() {
     for protocol in BOTH {
         let mut fixture = Fixture::new(protocol);
@@ -233,6 +254,25 @@ fn after_a_rejection_the_client_keeps_the_clusters_of_its_old_routes() {
         assert!(sent.iter().any(|(resource_type, ..)| *resource_type == ResourceType::Route), "{sent:?}");
         assert_eq!(fixture.progress(ResourceType::Route).rejected, None);
     }
+}
+
+#[test]
+fn the_ack_of_another_resource_does_not_resolve_a_nack() {
+    let service = |name| {
+        format!("{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {{ports: [{{port: 80}}]}}}}")
+    };
+    let mut fixture = Fixture::new(Protocol::Delta);
+    fixture.start();
+    fixture.apply(&service("c"));
+    let response = fixture.session.next().expect("a cluster");
+    fixture.acknowledge(&response, Some("no"));
+    fixture.ack_all();
+    fixture.apply(&service("d"));
+    fixture.ack_all();
+    assert_eq!(fixture.progress(ResourceType::Cluster).rejected, Some((response.revision, "no".to_owned())));
+    fixture.delete("c");
+    fixture.ack_all();
+    assert_eq!(fixture.progress(ResourceType::Cluster).rejected, None);
 }
 
 #[test]
@@ -401,7 +441,7 @@ fn a_slow_client_skips_revisions() {
     }
     assert!(sent <= UNACKED_MAX, "{sent}");
     let last = fixture.session.subscriptions[&ResourceType::Route].unacked.back().cloned();
-    if let Some((nonce, _)) = last {
+    if let Some(Unacked { nonce, .. }) = last {
         fixture.session.request(ResourceType::Route, Request { nonce, ..Request::default() });
     }
     fixture.ack_all();

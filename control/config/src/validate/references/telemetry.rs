@@ -3,12 +3,11 @@
 use std::{fmt::Display, sync::Arc};
 
 use resources::{
-    Code, Id, Stored, did_you_mean,
+    Code, FieldError, Id, Stored, did_you_mean,
     kinds::{
         objective::Objective,
         telemetry::{ProviderRef, Telemetry},
         telemetry_backend::TelemetryBackend,
-        virtual_service::VirtualService,
     },
 };
 
@@ -51,13 +50,11 @@ pub(super) fn check(mesh: &Mesh, references: &mut References) {
             references.warn(id, "spec.tracing", message, "add a TelemetryBackend");
         }
         check_targets(telemetry.scope(), id, &mesh.snapshot, references);
-        let has_scope = |other: &Telemetry| {
-            other.labels() == telemetry.labels() && other.scope().targets().eq(telemetry.scope().targets())
-        };
         let mut older = all[..at].iter().filter(|(other, _)| other.id().namespace == id.namespace);
-        if let Some((other, _)) = older.find(|(_, other)| has_scope(other)) {
+        if let Some((other, _)) = older.find(|(_, other)| other.has_scope_of(telemetry)) {
             let message = format!("{} already applies to the same workloads, so this has no effect", other.id());
-            references.warn(id, "spec.selector", message, "merge the two");
+            let warning = FieldError::new(id, "spec.selector", message, "merge the two");
+            references.warnings.push(FieldError { code: Some(telemetry.conflict_code()), ..warning });
         }
     }
 }
@@ -106,7 +103,7 @@ pub(super) fn check_backends(mesh: &Mesh, references: &mut References) {
     }
 }
 
-/// Checks that the service of an SLO, and the route that it rolls back, exist.
+/// Checks that the service of an SLO exists.
 pub(super) fn check_objective(spec: &Objective, stored: &Arc<Stored>, mesh: &Mesh, references: &mut References) {
     let id = stored.id();
     let host = mesh.snapshot.domain.fqdn(&spec.service, &id.namespace);
@@ -115,13 +112,6 @@ pub(super) fn check_objective(spec: &Objective, stored: &Arc<Stored>, mesh: &Mes
         let suggestion = references.suggest(|| did_you_mean(&host, mesh.registry.names()));
         references.missing(id, "spec.service", message, suggestion);
     }
-    let Some(service) = spec.rollback_id(id) else { return };
-    if mesh.snapshot.get(&service).is_some() {
-        return;
-    }
-    let known = mesh.snapshot.all::<VirtualService>().map(|(stored, _)| &*stored.id().name);
-    let message = format!("there is no VirtualService {}/{}", service.namespace, service.name);
-    references.missing(id, "spec.rollback.virtualService", message, did_you_mean(&service.name, known));
 }
 
 #[cfg(test)]
@@ -138,7 +128,11 @@ mod objective_tests {
     fn an_slo_can_be_missed_and_measured() {
         for (spec, fields) in [
             ("service: reviews, availability: {target: 99.9}, window: 30d", vec![]),
-            ("service: reviews, latency: {threshold: 250ms, target: 99}, rollback: {virtualService: reviews}", vec![]),
+            ("service: reviews, latency: {threshold: 250ms, target: 99}", vec![]),
+            (
+                "service: reviews, availability: {target: 99}, rollback: {virtualService: reviews}",
+                vec!["spec.rollback"],
+            ),
             ("service: books.example.com, availability: {target: 99}, window: 36h", vec![]),
             ("service: reviews", vec!["spec"]),
             ("service: reviews, availability: {target: 100}", vec!["spec.availability.target"]),
@@ -150,9 +144,9 @@ mod objective_tests {
             let found: Vec<_> = found.into_iter().map(|diagnostic| diagnostic.field).collect();
             assert_eq!(found, fields, "{spec}");
         }
-        let early = objective("service: reviws, availability: {target: 99}, rollback: {virtualService: other/reviews}");
+        let early = objective("service: reviws, availability: {target: 99}");
         let missing: Vec<_> = warnings(&mesh(BOOKINFO), &early).into_iter().map(|warning| warning.field).collect();
-        assert_eq!(missing, ["spec.rollback.virtualService", "spec.service"]);
+        assert_eq!(missing, ["spec.service"]);
     }
 
     #[test]

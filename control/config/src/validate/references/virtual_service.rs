@@ -17,7 +17,7 @@ use crate::mesh::{
 pub(super) fn check(id: &Id, service: &VirtualService, mesh: &Mesh, references: &mut References) {
     Checker { mesh, references, id, service }.check();
     if service.is_for_sidecars() {
-        check_duplicate_hosts(id, service, mesh, references);
+        check_sidecar_hosts(id, service, mesh, references);
     }
 }
 
@@ -108,21 +108,17 @@ impl Checker<'_> {
         }
     }
 
-    /// The gateways of a `match` must be among those of the virtual service.
+    /// As in Istio, the gateways of a `match` count only if they are among those of the virtual service.
     fn match_gateways(&mut self, field: &str, gateways: &[String]) {
         let full = |name: &String| gateway_name(name, &self.id.namespace);
         let own: Vec<_> = self.service.gateways.iter().map(full).collect();
         for (index, name) in gateways.iter().enumerate() {
             let is_bound = own.contains(&full(name)) || own.is_empty() && name == MESH;
             if !is_bound && !self.service.is_delegate() {
-                let message = format!("gateway {name:?} is not among spec.gateways");
-                self.references.conflict(
-                    Some(Code::Invalid),
-                    self.id,
-                    format!("{field}[{index}]"),
-                    message,
-                    format!("add {name:?} to spec.gateways"),
-                );
+                let message =
+                    format!("gateway {name:?} is not among spec.gateways, so this match does not apply there");
+                let suggestion = format!("add {name:?} to spec.gateways");
+                self.references.warn(self.id, format_args!("{field}[{index}]"), message, suggestion);
             }
         }
     }
@@ -162,13 +158,17 @@ impl Checker<'_> {
     }
 }
 
-/// Finds hosts with two virtual services on the `mesh` gateway. The newer one would have no effect.
-fn check_duplicate_hosts(id: &Id, service: &VirtualService, mesh: &Mesh, references: &mut References) {
+/// Finds hosts that sidecars route by another virtual service: an older one, or that of an alias's target.
+fn check_sidecar_hosts(id: &Id, service: &VirtualService, mesh: &Mesh, references: &mut References) {
     let competes = |other: &Stored| {
         other.id().namespace == id.namespace && other.spec().is_some_and(VirtualService::is_for_sidecars)
     };
     for (index, host) in service.hosts.iter().enumerate() {
         let host = mesh.snapshot.domain.fqdn(host, &id.namespace);
+        if let Some(target) = mesh.resolve(&host, id).filter(|target| target.name != host) {
+            let message = format!("this has no effect on sidecars: {host:?} is an alias of {:?}", target.name);
+            references.warn(id, format_args!("spec.hosts[{index}]"), message, "route that host instead");
+        }
         let oldest = mesh.virtual_services.of_host(&host).iter().find(|other| competes(other));
         if let Some(older) = oldest.filter(|oldest| oldest.id() != id) {
             let message = format!("{} already routes {host:?}", older.id());

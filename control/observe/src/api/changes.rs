@@ -1,0 +1,163 @@
+//! The history of the configuration, the diff of a change, rollbacks, and rollouts.
+//!
+//! - All sessions read the history as a viewer does, so they share cached responses. Audit events are left out.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use ::types::{SYSTEM_NAMESPACE, SpiffeId};
+use axum::{
+    Extension, Json,
+    extract::{
+        Path, Query, State,
+        rejection::{JsonRejection, QueryRejection},
+    },
+    response::Response,
+};
+use http::StatusCode;
+use proto::mesh::{self, DiffRequest, HistoryEntry, HistoryRequest, ProxiesResponse, ResourceName, RollbackRequest};
+use serde::Deserialize;
+
+use super::{
+    access::SignedIn,
+    error::ApiError,
+    json::ApiQuery,
+    types::{ConfigChange, ConfigChanges, FieldChange, ResourceDiff, RollbackResult, Rollout, RolloutVersion},
+};
+use crate::{ObserveState, Propagation, UnsyncedProxy, error_percent, mean_latency, requests};
+
+/// The changes in one response.
+const PAGE_SIZE: u32 = 50;
+/// The proxies that are named for one change.
+const UNSYNCED_MAX: usize = 5;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ListParameters {
+    before: i64,
+}
+
+pub(super) async fn list(
+    State(shared): State<Arc<ObserveState>>,
+    api_query: ApiQuery,
+    parameters: Result<Query<ListParameters>, QueryRejection>,
+) -> Result<Response, ApiError> {
+    let request = HistoryRequest { before: parameters?.before, limit: PAGE_SIZE, ..HistoryRequest::default() };
+    let list = Box::pin(async {
+        let history = shared.clients.mesh_api.history_for(&viewer(&shared), request).await?;
+        let proxies = shared.recent_proxies().await?;
+        let changes = history.entries.into_iter().map(|entry| change(entry, &proxies)).collect();
+        Ok(ConfigChanges { changes, more: history.more })
+    });
+    shared.response_cache.documents.respond(api_query, list).await
+}
+
+pub(super) async fn diff(
+    State(shared): State<Arc<ObserveState>>,
+    Path(revision): Path<i64>,
+    api_query: ApiQuery,
+) -> Result<Response, ApiError> {
+    let request = DiffRequest { from: revision.saturating_sub(1), to: revision, filter: None };
+    let compare =
+        Box::pin(async { Ok(diffs(shared.clients.mesh_api.diff_for(&viewer(&shared), request).await?.diffs)) });
+    shared.response_cache.documents.respond(api_query, compare).await
+}
+
+pub(super) async fn rollouts(
+    State(shared): State<Arc<ObserveState>>,
+    api_query: ApiQuery,
+) -> Result<Response, ApiError> {
+    let list = Box::pin(async {
+        let all = shared.rollouts(mesh::RolloutsRequest::default()).await?.rollouts;
+        Ok(all.into_iter().map(rollout).collect::<Vec<_>>())
+    });
+    shared.response_cache.documents.respond(api_query, list).await
+}
+
+fn rollout(status: mesh::RolloutStatus) -> Rollout {
+    let mesh::RolloutStatus { namespace, name, phase, weight, steps, message, stable, canary, .. } = status;
+    let version = |version: Option<mesh::RolloutVersion>| {
+        let mesh::RolloutVersion { version, ready_endpoints, traffic } = version.unwrap_or_default();
+        let traffic = traffic.unwrap_or_default();
+        let mean_ms = mean_latency(&traffic).map(|mean| mean.as_secs_f64() * 1000.0);
+        RolloutVersion {
+            version,
+            ready_endpoints,
+            requests: requests(&traffic),
+            error_percent: error_percent(&traffic),
+            mean_ms,
+        }
+    };
+    Rollout { namespace, name, phase, weight, steps, message, stable: version(stable), canary: version(canary) }
+}
+
+/// The fields of `RollbackRequest`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct RollbackBody {
+    to: i64,
+    namespace: String,
+    unchanged_since: i64,
+    dry_run: bool,
+    message: String,
+}
+
+pub(super) async fn roll_back(
+    State(shared): State<Arc<ObserveState>>,
+    Extension(signed_in): Extension<SignedIn>,
+    body: Result<Json<RollbackBody>, JsonRejection>,
+) -> Result<Json<RollbackResult>, ApiError> {
+    let Json(RollbackBody { to, namespace, unchanged_since, dry_run, message }) = body?;
+    let text = "this session is read-only: sign in as an editor or administrator by the link of 'meshstore dashboard'";
+    let user =
+        signed_in.user.filter(|_| signed_in.may_write).ok_or_else(|| ApiError::new(StatusCode::FORBIDDEN, text))?;
+    let filter = Some(ResourceName { namespace, ..ResourceName::default() });
+    let request = RollbackRequest { to, filter, unchanged_since, dry_run, message, strict: false };
+    let response = Box::pin(shared.clients.mesh_api.roll_back_as(&user, request)).await?;
+    let result = response.result.unwrap_or_default();
+    let messages = |diagnostics: Vec<mesh::Diagnostic>| {
+        diagnostics.iter().map(|one| format!("{}: {}", one.resource, one.message)).collect()
+    };
+    Ok(Json(RollbackResult {
+        revision: result.revision,
+        read_revision: response.read_revision,
+        diffs: diffs(response.diffs),
+        errors: messages(result.errors),
+        warnings: messages(result.warnings),
+    }))
+}
+
+fn viewer(shared: &ObserveState) -> SpiffeId {
+    let id = format!("spiffe://{}/ns/{SYSTEM_NAMESPACE}/sa/viewer-dashboard", shared.trust_domain);
+    SpiffeId::parse(&id).expect("a trust domain and two DNS labels")
+}
+
+fn change(entry: HistoryEntry, proxies: &ProxiesResponse) -> ConfigChange {
+    let propagation = Propagation::of(proxies, entry.revision);
+    let unsynced = propagation.rejecting.iter().chain(&propagation.lagging).take(UNSYNCED_MAX);
+    let resources = entry.changes.iter().filter_map(|change| change.resource.as_ref());
+    let mut namespaces: BTreeSet<_> = resources.map(|resource| resource.namespace.clone()).collect();
+    let is_one_namespace = namespaces.len() == 1 && entry.changes.len() == entry.changes_count as usize;
+    ConfigChange {
+        namespace: namespaces.pop_first().filter(|_| is_one_namespace).unwrap_or_default(),
+        revision: entry.revision,
+        time: entry.time / 1_000_000,
+        author: entry.author,
+        source: entry.source,
+        message: entry.message,
+        resources: entry.changes.iter().map(ToString::to_string).collect(),
+        resources_count: entry.changes_count,
+        synced: propagation.synced,
+        lagging: propagation.lagging.len(),
+        rejecting: propagation.rejecting.len(),
+        unsynced: unsynced.map(|UnsyncedProxy { name, reason }| format!("{name}: {reason}")).collect(),
+    }
+}
+
+fn diffs(diffs: Vec<mesh::ResourceDiff>) -> Vec<ResourceDiff> {
+    let field = |mesh::FieldChange { field, before, after }| FieldChange { field, before, after };
+    let diff = |mesh::ResourceDiff { change, fields }| ResourceDiff {
+        change: change.unwrap_or_default().to_string(),
+        fields: fields.into_iter().map(field).collect(),
+    };
+    diffs.into_iter().map(diff).collect()
+}
