@@ -2,6 +2,7 @@
 
 mod cluster;
 mod collector;
+mod health;
 mod prometheus;
 mod slos;
 mod tap;

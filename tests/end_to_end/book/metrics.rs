@@ -31,7 +31,7 @@ meshstore cluster token create default/scraped > token
 meshstore proxy sidecar --trust-bundle credentials/ca.crt --token-file token --service-account scraped \
     --http-outbound 15001 --tcp-outbound 127.0.0.1:15002=reviews:9080 2> scraped.log &
 until curl --silent --fail --proxy http://127.0.0.1:15001 http://reviews:9080/; do sleep 1; done
-curl --silent --proxy http://127.0.0.1:15001 --header 'content-type: application/grpc' --data '' http://reviews:9080/
+printf '\0\0\0\0\0' | curl --silent --proxy http://127.0.0.1:15001 --header 'content-type: application/grpc' --data-binary @- http://reviews:9080/
 until curl --silent --fail http://127.0.0.1:15002/; do sleep 1; done
 printf '\0\n' | meshstore run --service not-http -- curl --silent --output /dev/null telnet://reviews:9080
 scrape 127.0.0.1:15000/metrics proxy.txt istio_tcp_connections_closed_total

@@ -97,6 +97,11 @@ async fn a_page_gives_one_trace_of_all_its_hops() {
     let roots: Vec<_> = whole.iter().filter(|(_, span)| !ids.contains(&span.parent_span_id)).collect();
     assert_eq!(roots.len(), 1, "all spans are linked: {whole:#?}");
     assert!(roots[0].0.starts_with("ratings"), "{}", roots[0].0);
+
+    let id = format!("{:032x}", u128::from_be_bytes(roots[0].1.trace_id[..].try_into().unwrap()));
+    let waterfall = mesh.mesh(&["trace", &id]).await.unwrap();
+    let depths: Vec<_> = waterfall.lines().skip(1).map(|line| (line.len() - line.trim_start().len()) / 2).collect();
+    assert_eq!(depths, [0, 1, 2, 3, 2, 3], "{waterfall}");
 }
 
 fn services(spans: &[(String, Span)]) -> BTreeSet<&str> {

@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn a_request_is_logged_by_its_own_side() {
-        let traffic_peer = |workload: &str| Some(TrafficPeer { workload: workload.into(), ..TrafficPeer::default() });
+        let traffic_peer = |workload: &str| Some(TrafficPeer { namespace: "default".into(), workload: workload.into(), ..TrafficPeer::default() });
         let request = LoggedRequest {
             source: traffic_peer("shop"),
             destination: traffic_peer("orders"),
@@ -278,7 +278,7 @@ mod tests {
         };
         let found = logs(&[&request]);
         let resource = found.resource_logs[0].resource.as_ref().expect("set");
-        assert_eq!(resource.attributes[0], string_attribute("service.name", "orders"));
+        assert_eq!(resource.attributes[0], string_attribute("service.name", "orders.default"));
         let record = &found.resource_logs[0].scope_logs[0].log_records[0];
         let body = record.body.as_ref().and_then(|body| body.value.clone());
         assert_eq!(body, Some(Value::StringValue("GET /a 403 rbac_access_denied".into())));

@@ -38,8 +38,7 @@ message! {
 message! {
     /// A request is good if it completes within the threshold.
     Latency {
-        /// Required. A bucket boundary of the latency histogram: 1, 5, 10, 25, 50, 100, 250 or 500 milliseconds, or 1,
-        /// 2.5, 5, 10, 30 or 60 seconds.
+        /// Required. From 1ms to 1h. Latencies are counted in buckets, so a request may exceed it by up to 6 % and be good.
         threshold: Option<GoDuration>,
         /// Required. The percentage of good requests, above 0 and below 100, such as 99.
         target: f64,
@@ -62,9 +61,6 @@ const DAY: Duration = Duration::from_hours(24);
 const WINDOW: Duration = Duration::from_hours(30 * 24);
 const WINDOW_MIN: Duration = Duration::from_hours(1);
 const WINDOW_MAX: Duration = Duration::from_hours(90 * 24);
-/// The thresholds in milliseconds that the proxies' histograms have.
-const THRESHOLDS_MS: [u64; 14] = [1, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 30_000, 60_000];
-
 impl Serialize for Window {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if self.0.as_secs().is_multiple_of(DAY.as_secs()) && self.0.subsec_nanos() == 0 {
@@ -125,11 +121,8 @@ impl Latency {
         let Some(GoDuration(threshold)) = self.threshold else {
             return check.error("spec.latency.threshold", "a latency SLO needs a threshold", "for example 250ms");
         };
-        if !THRESHOLDS_MS.map(Duration::from_millis).contains(&threshold) {
-            let next = THRESHOLDS_MS.map(Duration::from_millis).into_iter().find(|known| *known > threshold);
-            let next = next.unwrap_or(Duration::from_mins(1));
-            let message = "the threshold is not a bucket boundary of the latency histogram";
-            check.error("spec.latency.threshold", message, format!("use {next:?}"));
+        if !(Duration::from_millis(1)..=Duration::from_hours(1)).contains(&threshold) {
+            check.error("spec.latency.threshold", "the threshold must be between 1ms and 1h", "for example 250ms");
         }
     }
 }

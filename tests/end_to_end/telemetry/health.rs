@@ -1,0 +1,250 @@
+//! Known load in, numbers out: the command line, the dashboard's API and the metrics agree with the truth.
+
+use std::{
+    convert::Infallible,
+    net::SocketAddr,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use harness::{Mesh, eventually, free_port};
+use http_body_util::Full;
+use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    time::sleep,
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::envoy::{get, headers::start_proxy};
+
+/// A sidecar's addresses.
+#[derive(Clone, Copy)]
+struct Sidecar {
+    outbound: SocketAddr,
+    admin: SocketAddr,
+}
+
+async fn start_mesh() -> Mesh {
+    Mesh::start_with(&[], &["--open-dashboard"]).await
+}
+
+/// Starts a Service with one instance. `protocol`: the name of its port. `app`: where its application listens.
+async fn start_service(mesh: &mut Mesh, name: &str, protocol: &str, app: SocketAddr, more: &[String]) -> Sidecar {
+    let ports = format!("[{{name: {protocol}, port: 80, targetPort: {protocol}}}]");
+    let service = format!("{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {{selector: {{app: {name}}}, ports: {ports}}}}}");
+    mesh.apply_text("service.yaml", &service).await;
+    let inbound = format!("--inbound={protocol}={}:{}", free_port(), app.port());
+    start_sidecar(mesh, name, &[&[inbound, "--address=127.0.0.1".to_owned()], more].concat()).await
+}
+
+async fn start_sidecar(mesh: &mut Mesh, name: &str, more: &[String]) -> Sidecar {
+    let outbound = free_port();
+    let flags = [format!("--labels=app={name}"), format!("--http-outbound={}", outbound.port())];
+    Sidecar { outbound, admin: start_proxy(mesh, "sidecar", name, None, &[&flags, more].concat()).await }
+}
+
+/// Serves HTTP. `respond` gets the path, and returns the status.
+fn serve<F: Future<Output = u16> + Send + 'static>(listener: TcpListener, respond: impl Fn(String) -> F + Clone + Send + 'static) {
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let respond = respond.clone();
+            let service = service_fn(move |request: Request<Incoming>| {
+                let status = respond(request.uri().path().to_owned());
+                async { Ok::<_, Infallible>(Response::builder().status(status.await).body(Full::new(Bytes::new())).unwrap()) }
+            });
+            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+        }
+    });
+}
+
+async fn listen() -> (TcpListener, SocketAddr) {
+    let address = free_port();
+    (TcpListener::bind(address).await.unwrap(), address)
+}
+
+/// Waits until a host is routed and has an endpoint, without a request that would count.
+async fn wait_for_endpoint(mesh: &Mesh, name: &str) {
+    eventually("the endpoint", || async {
+        let services = cli(mesh, "top").await;
+        services["services"].as_array()?.iter().find(|one| one["name"] == name && one["endpoints"] == 1).map(drop)
+    })
+    .await;
+}
+
+async fn cli(mesh: &Mesh, command: &str) -> Value {
+    let args: Vec<_> = command.split(' ').chain(["-o", "json"]).collect();
+    serde_json::from_str(&mesh.mesh(&args).await.unwrap()).unwrap()
+}
+
+async fn page(address: SocketAddr, path: &str) -> String {
+    get(address, &address.to_string(), path).await.unwrap().1
+}
+
+async fn api(mesh: &Mesh, path: &str) -> Value {
+    serde_json::from_str(&page(mesh.client_address(), &format!("/v1/mesh/{path}")).await).unwrap()
+}
+
+/// The sum of the series that have all these texts.
+fn metric(exposition: &str, texts: &[&str]) -> u64 {
+    let series = exposition.lines().filter(|line| !line.starts_with('#') && texts.iter().all(|text| line.contains(text)));
+    series.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+}
+
+/// Waits until the edge to a service in `mesh graph` has these fields.
+async fn wait_for_edge(mesh: &Mesh, to: &str, expected: &Value) -> Value {
+    eventually(&format!("the edge to {to} has {expected}"), || async {
+        let graph = cli(mesh, "graph --since 10m").await;
+        let has_all = |edge: &&Value| expected.as_object().unwrap().iter().all(|(name, value)| edge[name] == *value);
+        graph["edges"].as_array()?.iter().filter(|edge| edge["to"] == to).find(has_all).cloned()
+    })
+    .await
+}
+
+/// Waits until the command line and the dashboard have one incident, whose summary has these texts.
+async fn wait_for_incident(mesh: &Mesh, texts: &[&str]) -> Value {
+    eventually(&format!("one incident with {texts:?}"), || async {
+        let both = [cli(mesh, "top").await["incidents"].take(), api(mesh, "graph").await["incidents"].take()];
+        eprintln!("{}", both[0]);
+        let is_named = |all: &Value| {
+            all[1].is_null() && all[0]["summary"].as_str().is_some_and(|summary| texts.iter().all(|text| summary.contains(text)))
+        };
+        both.iter().all(is_named).then(|| both[0][0].clone())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_slow_service_three_hops_down_is_named_with_its_revision() {
+    let mut mesh = start_mesh().await;
+    for (name, callee) in [("fraud", None), ("payments", Some("fraud")), ("checkout", Some("payments"))] {
+        let (listener, address) = listen().await;
+        let outbound = start_service(&mut mesh, name, "http", address, &[]).await.outbound;
+        serve(listener, move |_| async move {
+            match callee {
+                Some(callee) => get(outbound, callee, "/").await.map_or(500, |(status, _)| status),
+                None => 200,
+            }
+        });
+        wait_for_endpoint(&mesh, name).await;
+    }
+    let web = start_sidecar(&mut mesh, "web", &[]).await.outbound;
+    let mut succeeded = 0;
+    while succeeded < 600 {
+        succeeded += u32::from(get(web, "checkout", "/").await.is_some_and(|(status, _)| status == 200));
+    }
+    let delay = "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: fraud}, spec: {hosts: [fraud], \
+                 http: [{fault: {delay: {fixedDelay: 2s, percentage: {value: 100}}}, route: [{destination: {host: fraud}}]}]}}";
+    mesh.apply_text("delay.yaml", delay).await;
+    let _calling: Vec<_> = (0..20)
+        .map(|_| AbortOnDropHandle::new(tokio::spawn(async move { while get(web, "checkout", "/").await.is_some() {} })))
+        .collect();
+
+    let texts = ["fraud is slow (2", "ms of its own); it delays payments, checkout and web. It began within"];
+    let incident = wait_for_incident(&mesh, &texts).await;
+    let change = mesh.mesh(&["history", "--limit", "1"]).await.unwrap();
+    assert!(change.lines().nth(1).unwrap().starts_with(&format!("{} ", incident["revision"])), "{incident}\n{change}");
+    let fraud = api(&mesh, "services/default/fraud").await;
+    assert_eq!(fraud["routes"][0]["name"], "VirtualService default/fraud http[0]", "{fraud}");
+    assert_eq!(fraud["splits"][0]["route"], fraud["routes"][0]["name"]);
+    let slowest = &cli(&mesh, "requests fraud --slowest").await[0];
+    assert!(slowest["durationMs"].as_f64().unwrap() >= 2000.0, "{slowest}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retries_and_waiting_requests_are_counted() {
+    static ATTEMPTS: AtomicU64 = AtomicU64::new(0);
+    let mut mesh = start_mesh().await;
+    let (listener, address) = listen().await;
+    start_service(&mut mesh, "pay", "http", address, &[]).await;
+    serve(listener, |path| async move {
+        match &*path {
+            "/flaky" if ATTEMPTS.fetch_add(1, Relaxed).is_multiple_of(2) => 503,
+            "/hang" => std::future::pending().await,
+            "/slow" => sleep(Duration::from_millis(1100)).then(|()| async { 200 }).await,
+            _ => 200,
+        }
+    });
+    wait_for_endpoint(&mesh, "pay").await;
+    let retries = "{apiVersion: networking.istio.io/v1, kind: VirtualService, metadata: {name: pay}, spec: {hosts: [pay], \
+                   http: [{retries: {attempts: 1, retryOn: '503'}, route: [{destination: {host: pay}}]}]}}";
+    mesh.apply_text("retries.yaml", retries).await;
+    let shop = start_sidecar(&mut mesh, "shop", &[]).await;
+    eventually("a response", || async { get(shop.outbound, "pay", "/").await }).await;
+
+    for _ in 0..20 {
+        assert_eq!(get(shop.outbound, "pay", "/flaky").await.unwrap().0, 200);
+    }
+    wait_for_edge(&mesh, "pay", &json!({"requests": 21, "serverErrors": 0, "retriedAttempts": 20})).await;
+    wait_for_incident(&mesh, &["pay is degraded: 49 % of the attempts fail and are retried"]).await;
+    assert_eq!(api(&mesh, "services/default/pay").await["instances"][0]["health"], "degraded");
+
+    // Istio's buckets would give about 2,400 ms.
+    let started = Instant::now();
+    get(shop.outbound, "pay", "/slow?card=4111").await.unwrap();
+    let truth = started.elapsed().as_secs_f64() * 1000.0;
+    let p99 = wait_for_edge(&mesh, "pay", &json!({"requests": 22})).await["p99Ms"].as_f64().unwrap();
+    assert!((1100.0 * 0.95..truth * 1.05).contains(&p99), "{p99} ms for {truth} ms");
+    let paths = api(&mesh, "requests?slowest=true").await.to_string();
+    assert!(paths.contains("/slow") && !paths.contains("4111"), "{paths}");
+
+    let hang = |_| AbortOnDropHandle::new(tokio::spawn(get(shop.outbound, "pay", "/hang")));
+    let hung: Vec<_> = (0..15).map(hang).collect();
+    wait_for_edge(&mesh, "pay", &json!({"waitingRequests": 15, "activeRequests": 15})).await;
+    wait_for_incident(&mesh, &["pay hangs: 15 requests wait for a response", "it blocks shop."]).await;
+    let metrics = page(shop.admin, "/metrics").await;
+    assert_eq!(["meshstore_requests_active", "meshstore_request_retries_total"].map(|name| metric(&metrics, &[name])), [15, 20]);
+    drop(hung);
+    wait_for_edge(&mesh, "pay", &json!({"noResponse": 15})).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn open_and_denied_tcp_connections_are_counted() {
+    let mut mesh = start_mesh().await;
+    let (listener, address) = listen().await;
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                let (mut from, mut to) = stream.split();
+                tokio::io::copy(&mut from, &mut to).await
+            });
+        }
+    });
+    let db = start_service(&mut mesh, "db", "tcp", address, &[]).await;
+    wait_for_endpoint(&mesh, "db").await;
+    let to_db = free_port();
+    start_sidecar(&mut mesh, "shop", &[format!("--tcp-outbound={to_db}=db:80")]).await;
+    let echo = async || {
+        let mut stream = TcpStream::connect(to_db).await.ok()?;
+        stream.write_all(&[7; 1000]).await.ok()?;
+        stream.read_exact(&mut [0; 1000]).await.ok().map(|_| stream)
+    };
+    let pool = [eventually("a connection", echo).await, echo().await.unwrap(), echo().await.unwrap()];
+
+    wait_for_edge(&mesh, "db", &json!({"openConnections": 3, "requestBytes": 3000, "responseBytes": 3000})).await;
+    let received = ["istio_tcp_received_bytes_total", "reporter=\"destination\"", "source_app=\"shop\"", "source_cluster=\"cluster.local\""];
+    assert_eq!(metric(&page(db.admin, "/metrics").await, &received), 3000);
+    eventually("the bytes in the mesh's metrics", || async {
+        (metric(&page(mesh.client_address(), "/v1/prometheus/metrics").await, &received) == 3000).then_some(())
+    })
+    .await;
+    drop(pool);
+
+    let deny = "{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, metadata: {name: lockdown}, \
+                spec: {selector: {matchLabels: {app: db}}, action: DENY, rules: [{}]}}";
+    std::fs::write(mesh.path("deny.yaml"), deny).unwrap();
+    mesh.mesh(&["apply", "-f", &mesh.path("deny.yaml"), "--wait"]).await.unwrap();
+    for _ in 0..20 {
+        assert!(echo().await.is_none());
+    }
+    let policy = "denied by AuthorizationPolicy default/lockdown";
+    wait_for_edge(&mesh, "db", &json!({"refusedConnections": 20, "reason": policy})).await;
+    wait_for_incident(&mesh, &["db denies calls", policy, "it affects shop."]).await;
+    let recorded = mesh.mesh(&["requests", "db", "--failed"]).await.unwrap();
+    assert!(recorded.contains("shop → db TCP refused") && recorded.contains("policy[lockdown]"), "{recorded}");
+}
