@@ -275,7 +275,8 @@ mod tests {
 
     #[test]
     fn connections_are_counted_separately() {
-        let traffic = Traffic { connections: 2, tcp_sent_bytes: 70, succeeded: 1, response_bytes: 9, ..Traffic::default() };
+        let traffic =
+            Traffic { connections: 2, tcp_sent_bytes: 70, succeeded: 1, response_bytes: 9, ..Traffic::default() };
         let text = scraped(Edge { inbound: true, traffic: Some(traffic), ..Edge::default() });
         let value = |name: &str| {
             let line = text.lines().find(|line| line.starts_with(name)).expect("a series");

@@ -37,7 +37,9 @@ async fn start_mesh() -> Mesh {
 /// Starts a Service with one instance. `protocol`: the name of its port. `app`: where its application listens.
 async fn start_service(mesh: &mut Mesh, name: &str, protocol: &str, app: SocketAddr, more: &[String]) -> Sidecar {
     let ports = format!("[{{name: {protocol}, port: 80, targetPort: {protocol}}}]");
-    let service = format!("{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {{selector: {{app: {name}}}, ports: {ports}}}}}");
+    let service = format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {{selector: {{app: {name}}}, ports: {ports}}}}}"
+    );
     mesh.apply_text("service.yaml", &service).await;
     let inbound = format!("--inbound={protocol}={}:{}", free_port(), app.port());
     start_sidecar(mesh, name, &[&[inbound, "--address=127.0.0.1".to_owned()], more].concat()).await
@@ -50,13 +52,18 @@ async fn start_sidecar(mesh: &mut Mesh, name: &str, more: &[String]) -> Sidecar 
 }
 
 /// Serves HTTP. `respond` gets the path, and returns the status.
-fn serve<F: Future<Output = u16> + Send + 'static>(listener: TcpListener, respond: impl Fn(String) -> F + Clone + Send + 'static) {
+fn serve<F: Future<Output = u16> + Send + 'static>(
+    listener: TcpListener,
+    respond: impl Fn(String) -> F + Clone + Send + 'static,
+) {
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let respond = respond.clone();
             let service = service_fn(move |request: Request<Incoming>| {
                 let status = respond(request.uri().path().to_owned());
-                async { Ok::<_, Infallible>(Response::builder().status(status.await).body(Full::new(Bytes::new())).unwrap()) }
+                async {
+                    Ok::<_, Infallible>(Response::builder().status(status.await).body(Full::new(Bytes::new())).unwrap())
+                }
             });
             tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
         }
@@ -92,7 +99,8 @@ async fn api(mesh: &Mesh, path: &str) -> Value {
 
 /// The sum of the series that have all these texts.
 fn metric(exposition: &str, texts: &[&str]) -> u64 {
-    let series = exposition.lines().filter(|line| !line.starts_with('#') && texts.iter().all(|text| line.contains(text)));
+    let series =
+        exposition.lines().filter(|line| !line.starts_with('#') && texts.iter().all(|text| line.contains(text)));
     series.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
 }
 
@@ -112,7 +120,8 @@ async fn wait_for_incident(mesh: &Mesh, texts: &[&str]) -> Value {
         let both = [cli(mesh, "top").await["incidents"].take(), api(mesh, "graph").await["incidents"].take()];
         eprintln!("{}", both[0]);
         let is_named = |all: &Value| {
-            all[1].is_null() && all[0]["summary"].as_str().is_some_and(|summary| texts.iter().all(|text| summary.contains(text)))
+            all[1].is_null()
+                && all[0]["summary"].as_str().is_some_and(|summary| texts.iter().all(|text| summary.contains(text)))
         };
         both.iter().all(is_named).then(|| both[0][0].clone())
     })
@@ -142,7 +151,9 @@ async fn a_slow_service_three_hops_down_is_named_with_its_revision() {
                  http: [{fault: {delay: {fixedDelay: 2s, percentage: {value: 100}}}, route: [{destination: {host: fraud}}]}]}}";
     mesh.apply_text("delay.yaml", delay).await;
     let _calling: Vec<_> = (0..20)
-        .map(|_| AbortOnDropHandle::new(tokio::spawn(async move { while get(web, "checkout", "/").await.is_some() {} })))
+        .map(|_| {
+            AbortOnDropHandle::new(tokio::spawn(async move { while get(web, "checkout", "/").await.is_some() {} }))
+        })
         .collect();
 
     let texts = ["fraud is slow (2", "ms of its own); it delays payments, checkout and web. It began within"];
@@ -198,7 +209,10 @@ async fn retries_and_waiting_requests_are_counted() {
     wait_for_edge(&mesh, "pay", &json!({"waitingRequests": 15, "activeRequests": 15})).await;
     wait_for_incident(&mesh, &["pay hangs: 15 requests wait for a response", "it blocks shop."]).await;
     let metrics = page(shop.admin, "/metrics").await;
-    assert_eq!(["meshstore_requests_active", "meshstore_request_retries_total"].map(|name| metric(&metrics, &[name])), [15, 20]);
+    assert_eq!(
+        ["meshstore_requests_active", "meshstore_request_retries_total"].map(|name| metric(&metrics, &[name])),
+        [15, 20]
+    );
     drop(hung);
     wait_for_edge(&mesh, "pay", &json!({"noResponse": 15})).await;
 }
@@ -227,7 +241,12 @@ async fn open_and_denied_tcp_connections_are_counted() {
     let pool = [eventually("a connection", echo).await, echo().await.unwrap(), echo().await.unwrap()];
 
     wait_for_edge(&mesh, "db", &json!({"openConnections": 3, "requestBytes": 3000, "responseBytes": 3000})).await;
-    let received = ["istio_tcp_received_bytes_total", "reporter=\"destination\"", "source_app=\"shop\"", "source_cluster=\"cluster.local\""];
+    let received = [
+        "istio_tcp_received_bytes_total",
+        "reporter=\"destination\"",
+        "source_app=\"shop\"",
+        "source_cluster=\"cluster.local\"",
+    ];
     assert_eq!(metric(&page(db.admin, "/metrics").await, &received), 3000);
     eventually("the bytes in the mesh's metrics", || async {
         (metric(&page(mesh.client_address(), "/v1/prometheus/metrics").await, &received) == 3000).then_some(())

@@ -264,7 +264,9 @@ mod tests {
 
     #[test]
     fn a_request_is_logged_by_its_own_side() {
-        let traffic_peer = |workload: &str| Some(TrafficPeer { namespace: "default".into(), workload: workload.into(), ..TrafficPeer::default() });
+        let traffic_peer = |workload: &str| {
+            Some(TrafficPeer { namespace: "default".into(), workload: workload.into(), ..TrafficPeer::default() })
+        };
         let request = LoggedRequest {
             source: traffic_peer("shop"),
             destination: traffic_peer("orders"),
