@@ -59,10 +59,11 @@ pub fn refused_connections(traffic: &Traffic) -> u64 {
     traffic.failed_connections.saturating_add(traffic.denied_connections).min(traffic.connections)
 }
 
-/// The percentage of requests without a response or with a server error, and of refused connections. `None` without both.
+/// The percentage of requests without a response, with a server error or denied, and of refused connections. `None` without both.
 pub fn error_percent(traffic: &Traffic) -> Option<f64> {
     let all = requests(traffic).saturating_add(traffic.connections);
-    (all > 0).then(|| 100.0 * number(failures(traffic).saturating_add(refused_connections(traffic))) / number(all))
+    let refused = refused_connections(traffic).saturating_add(traffic.denied_requests.min(traffic.client_errors));
+    (all > 0).then(|| 100.0 * number(failures(traffic).saturating_add(refused)) / number(all))
 }
 
 /// Whether any request or connection has ended, or is open.

@@ -41,7 +41,7 @@ async fn start_service(mesh: &mut Mesh, name: &str, protocol: &str, app: SocketA
         "{{apiVersion: v1, kind: Service, metadata: {{name: {name}}}, spec: {{selector: {{app: {name}}}, ports: {ports}}}}}"
     );
     mesh.apply_text("service.yaml", &service).await;
-    let inbound = format!("--inbound={protocol}={}:{}", free_port(), app.port());
+    let inbound = format!("--inbound={protocol}={}:{}:{protocol}", free_port(), app.port());
     start_sidecar(mesh, name, &[&[inbound, "--address=127.0.0.1".to_owned()], more].concat()).await
 }
 

@@ -43,7 +43,7 @@ impl TrafficStats {
         Self {
             requests_per_second: rate(all),
             error_percent: error_percent(traffic).map_or(0.0, rounded),
-            client_error_percent: percent(traffic.client_errors, all),
+            client_error_percent: percent(traffic.client_errors.saturating_sub(traffic.denied_requests), all),
             denied_percent: percent(traffic.denied_requests + traffic.denied_connections, all + traffic.connections),
             failed_attempt_percent: percent(failures(traffic) + retried, all + retried),
             active_requests: traffic.active_requests,

@@ -11,9 +11,9 @@ use serde::Serialize;
 #[serde(rename_all = "camelCase")]
 pub(crate) struct TrafficStats {
     pub(crate) requests_per_second: f64,
-    /// Percent of requests without a response or with a server error, and of refused TCP connections.
+    /// Percent of requests without a response, with a server error or denied, and of refused TCP connections.
     pub(crate) error_percent: f64,
-    /// Percent of requests with a 4xx status, or with a gRPC status such as `NOT_FOUND`.
+    /// Percent of other requests with a 4xx status, or with a gRPC status such as `NOT_FOUND`.
     pub(crate) client_error_percent: f64,
     /// Percent of requests and connections that the destination's proxy has denied.
     pub(crate) denied_percent: f64,
