@@ -12,7 +12,7 @@ mod audit;
 mod change;
 mod traffic;
 
-pub use traffic::{add_latency, is_denial, latency_bucket};
+pub use traffic::{add_latency, is_denial, latency_bucket, method_exists};
 mod type_names;
 
 pub use audit::{AuditEvent, audited};

@@ -152,6 +152,12 @@ impl LoggedRequest {
     }
 }
 
+/// Whether a gRPC status shows that the server has the method. Any client can make up others, which must not become labels.
+pub fn method_exists(grpc_status: u32) -> bool {
+    // PERMISSION_DENIED, UNIMPLEMENTED and UNAUTHENTICATED.
+    !matches!(grpc_status, 7 | 12 | 16)
+}
+
 /// Whether Envoy's response code details are those of an authorization policy.
 pub fn is_denial(details: &str) -> bool {
     details.starts_with("rbac_access_denied") || details.starts_with("ext_authz_denied")

@@ -94,11 +94,17 @@ impl ReportingProxy {
 }
 
 impl ObserveState {
+    /// Whether a workload can have received requests for a host. A Service selects only workloads of its own namespace.
+    pub(crate) fn may_serve(&self, own: &TrafficPeer, host: &str) -> bool {
+        service_of_host(host).is_none_or(|(_, namespace)| namespace == own.namespace)
+            && self.description.may_serve(host, &own.service_account)
+    }
+
     /// Counts the traffic of a proxy against the limits of `quota_identity`. `own`: its workload, with the account of its certificate.
     pub(crate) fn add_edges(&self, quota_identity: &SpiffeId, own: &TrafficPeer, mut edges: Vec<ReportedEdge>) {
         let mut served = BTreeMap::new();
         edges.retain(|edge| {
-            let may_serve = || self.description.may_serve(&edge.service, &own.service_account);
+            let may_serve = || self.may_serve(own, &edge.service);
             !edge.inbound || *served.entry(edge.service.clone()).or_insert_with(may_serve)
         });
         let settings = Arc::clone(&self.settings.borrow());

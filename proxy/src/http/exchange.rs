@@ -14,8 +14,8 @@ use super::{reply::Failure, response_body::ResponseBody};
 use crate::{
     body::{BodyStats, Replay, RequestBody},
     downstream::Instance,
-    telemetry::{ClientSpans, PeerLabelsId},
-    upstream::{Cluster, Permit, Requester},
+    telemetry::{ClientSpans, OpenId, PeerLabelsId},
+    upstream::{Cluster, Endpoint, Permit, Requester},
 };
 
 /// The response, whose body still streams, or the reason why there is none.
@@ -57,6 +57,8 @@ pub(crate) struct AttemptStats {
     pub(crate) endpoint: Option<EndpointId>,
     pub(crate) upstream: Option<SocketAddr>,
     pub(crate) labels: Option<PeerLabelsId>,
+    /// The request among those in flight, so that a hung or abandoned one counts for its endpoint.
+    pub(crate) open: Option<OpenId>,
     /// The endpoints of the attempts before the last.
     pub(crate) retried: Vec<PeerLabelsId>,
     /// From the start of the last attempt to its response's head.
@@ -138,18 +140,14 @@ impl Exchange {
         failure
     }
 
-    /// Attributes the last attempt to its endpoint, if it got no response.
-    pub(crate) fn label_attempt(&mut self) {
-        if let (Ok(cluster), Some(id), None) = (&self.cluster, self.stats.endpoint, self.stats.labels) {
-            let endpoint = cluster.balancer.endpoints().find(|endpoint| endpoint.id() == id);
-            self.stats.labels = endpoint.map(|endpoint| endpoint.unverified_labels());
-        }
-    }
-
     /// Records the start of an attempt and returns its time, for [`AttemptStats::upstream_time`].
-    pub(crate) fn begin_attempt(&mut self, endpoint: EndpointId) -> Instant {
-        self.label_attempt();
-        self.stats.retried.extend(self.stats.labels.take());
+    pub(crate) fn begin_attempt(&mut self, endpoint: &Endpoint) -> Instant {
+        let labels = endpoint.expected_labels();
+        self.stats.retried.extend(self.stats.labels.replace(labels));
+        if let Some(open) = self.stats.open {
+            endpoint.telemetry.shard(self.worker).request_attempts(open, labels);
+        }
+        let endpoint = endpoint.id();
         self.stats.attempts += 1;
         self.stats.endpoint = Some(endpoint);
         self.stats.upstream = Some(endpoint.address);

@@ -16,7 +16,7 @@ use super::{
     access::{AuthorizedRequest, ForwardedRequest, RequestAuthorization, RoutedBy},
     compression,
     connection::HttpConnection,
-    exchange::{AttemptStats, Exchange, Outcome},
+    exchange::{Exchange, Outcome},
     filters, grpc_web,
     headers::{
         HOPS, HOPS_MAX, RETRYING_HOPS_MAX, client_address, concatenate_cookies, set_forwarded, strip_hop_by_hop,
@@ -440,12 +440,11 @@ async fn forward(
         permit: None,
         hash,
         tried: Vec::new(),
-        stats: AttemptStats { spans: report.client_spans(), ..AttemptStats::default() },
+        stats: report.before_attempts(),
     };
     let started = Instant::now();
     let outcome = layers::stack().handle(&mut exchange).await;
     let is_sent = exchange.stats.attempts > 0;
-    exchange.label_attempt();
     report.attempted(exchange.stats);
     let client_error = exchange.body_stats.as_ref().and_then(|body_stats| body_stats.client_error());
     let mut response = outcome.map_err(|failure| client_error.map_or(failure, Failure::Body))?;

@@ -25,9 +25,6 @@ use crate::{
     },
 };
 
-/// The gRPC status of an unknown method.
-const UNIMPLEMENTED: u32 = 12;
-
 /// Collects the data of a request and records it when dropped, so that a request whose client disconnects is recorded
 /// too.
 pub(crate) struct Report {
@@ -203,9 +200,10 @@ impl Report {
         }
     }
 
-    /// The client spans of this request, if it is traced.
-    pub(crate) fn client_spans(&self) -> Option<ClientSpans> {
-        self.trace.as_ref()?.client_spans()
+    /// What the attempts begin with.
+    pub(crate) fn before_attempts(&self) -> AttemptStats {
+        let spans = self.trace.as_ref().and_then(|trace| trace.client_spans());
+        AttemptStats { spans, open: self.open, ..AttemptStats::default() }
     }
 
     /// Records what could be parsed of a malformed request: its method and target.
@@ -239,7 +237,7 @@ impl Report {
 
     /// Shows scrapes and reports that the response has begun, and its gRPC messages so far.
     fn update_active(&self) {
-        if let Some(open) = &self.open {
+        if let Some(open) = self.open {
             let messages = self.grpc.then(|| self.messages_sent.count());
             self.telemetry().shard(self.connection.worker).request_responds(open, self.stream_key(), messages);
         }
@@ -392,8 +390,7 @@ impl Drop for Report {
             routes: [0; 2],
         };
         let route = self.summary.route.as_deref().unwrap_or_default();
-        // Any client can make up methods, but only those that exist are worth a label.
-        let exists = self.grpc_status.is_some_and(|status| status != UNIMPLEMENTED) && self.summary.attempts > 0;
+        let exists = self.grpc_status.is_some_and(proto::method_exists) && self.summary.attempts > 0;
         let method = if exists { self.summary.uri.path() } else { "" };
         let open = self.open.take();
         if self.telemetry().shard(self.connection.worker).request(open, key, [route, method], &request_stats) {

@@ -98,6 +98,7 @@ pub(crate) struct Endpoint {
     /// One for each worker.
     pub(crate) pools: Arc<[Pool]>,
     pub(crate) telemetry: Arc<Telemetry>,
+    last_labels: parking_lot::Mutex<Option<PeerLabelsId>>,
 }
 
 impl fmt::Debug for Endpoint {
@@ -126,6 +127,7 @@ impl Endpoint {
             health: OutlierState::new(epoch),
             pools,
             telemetry,
+            last_labels: parking_lot::Mutex::default(),
         }
     }
 
@@ -148,22 +150,20 @@ impl Endpoint {
 
     /// The endpoint, as telemetry labels it.
     pub(crate) fn labels(&self, principal: Option<String>) -> PeerLabelsId {
-        self.telemetry.peer_labels(PeerLabels {
-            workload: self.workload.clone(),
-            service: self.service.clone(),
-            mutual_tls: principal.is_some(),
-            principal: principal.unwrap_or_default(),
-        })
+        let labels = self.intern_labels(principal.is_some(), principal.unwrap_or_default());
+        *self.last_labels.lock() = Some(labels);
+        labels
     }
 
-    /// The same after an attempt without a response, when its identity is not known.
-    pub(crate) fn unverified_labels(&self) -> PeerLabelsId {
-        self.telemetry.peer_labels(PeerLabels {
-            workload: self.workload.clone(),
-            service: self.service.clone(),
-            mutual_tls: matches!(self.connector.settings.transport, Transport::Tls(_)),
-            principal: String::new(),
-        })
+    /// The same before a response: those of its last connection, or without an identity.
+    pub(crate) fn expected_labels(&self) -> PeerLabelsId {
+        let mutual_tls = matches!(self.connector.settings.transport, Transport::Tls(_));
+        *self.last_labels.lock().get_or_insert_with(|| self.intern_labels(mutual_tls, String::new()))
+    }
+
+    fn intern_labels(&self, mutual_tls: bool, principal: String) -> PeerLabelsId {
+        let (workload, service) = (self.workload.clone(), self.service.clone());
+        self.telemetry.peer_labels(PeerLabels { workload, service, principal, mutual_tls })
     }
 
     /// Counts one more request or connection, until the guard is dropped.

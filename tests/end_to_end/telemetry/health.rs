@@ -208,6 +208,7 @@ async fn retries_and_waiting_requests_are_counted() {
     let hung: Vec<_> = (0..15).map(hang).collect();
     wait_for_edge(&mesh, "pay", &json!({"waitingRequests": 15, "activeRequests": 15})).await;
     wait_for_incident(&mesh, &["pay hangs: 15 requests wait for a response", "it blocks shop."]).await;
+    assert_eq!(api(&mesh, "services/default/pay").await["instances"][0]["stats"]["waitingRequests"], 15);
     let metrics = page(shop.admin, "/metrics").await;
     assert_eq!(
         ["meshstore_requests_active", "meshstore_request_retries_total"].map(|name| metric(&metrics, &[name])),

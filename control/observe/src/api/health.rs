@@ -10,7 +10,7 @@ use types::rounded_duration;
 use super::types::{Health, TrafficStats};
 use crate::{
     counts::{
-        Proportion, error_percent, failures, is_used, quantile, refused_connections, requests, slower_than, timed,
+        Proportion, error_percent, failures, is_used, quantile, requests, slower_than, timed,
     },
     series::number,
 };
@@ -21,8 +21,8 @@ const ERRORS: [f64; 2] = [1.0, 10.0];
 const CLIENT_ERRORS: [f64; 2] = [10.0, 20.0];
 /// The same for attempts that are retried. Callers do not notice those yet.
 const RETRIES: [f64; 2] = [10.0, 100.0];
-/// Fewer retries are those of an instance that has stopped.
-const RETRIES_MIN: u64 = 5;
+/// Fewer retries are those of an instance that has stopped, and fewer denied connections those of a port scan.
+const REPEATED_MIN: u64 = 5;
 
 /// The quantiles of latency that are compared with the past: each with its name, the requests that the past must have to know it, and
 /// the share by which the slow requests must have grown. The median shows a slowdown for longest, since it takes longest to become the past.
@@ -106,11 +106,14 @@ impl HealthStatus {
         let all = requests(traffic);
         let failed =
             if traffic.no_response > traffic.server_errors { "requests get no response" } else { "requests fail" };
-        let retried = Some(traffic.retried_attempts).filter(|retried| *retried >= RETRIES_MIN).unwrap_or_default();
+        let repeated = |count: u64| if count >= REPEATED_MIN { count } else { 0 };
+        let retried = repeated(traffic.retried_attempts);
+        let denied = repeated(traffic.denied_connections);
+        let calls = all + traffic.connections + traffic.open_connections;
         // Of equally bad ones the first counts, so the more specific come first.
         let checks = [
-            (traffic.denied_connections, traffic.connections, ERRORS, Symptom::Denials, "connections are denied"),
-            (refused_connections(traffic), traffic.connections, ERRORS, Symptom::Errors, "connections fail"),
+            (denied, calls, ERRORS, Symptom::Denials, "connections are denied"),
+            (traffic.failed_connections, calls, ERRORS, Symptom::Errors, "connections fail"),
             (failures(traffic), all, ERRORS, Symptom::Errors, failed),
             (traffic.denied_requests, all, CLIENT_ERRORS, Symptom::Denials, "requests are denied"),
             (traffic.client_errors, all, CLIENT_ERRORS, Symptom::ClientErrors, "requests fail with a 4xx status"),
@@ -176,10 +179,13 @@ fn slowdown(now: &Traffic, past: &Traffic) -> Option<HealthStatus> {
     )
 }
 
-/// Waiting is normal where requests succeed after about as long, as in long polling.
+/// Waiting is normal where about as many requests have waited and then succeeded after about as long, as in long polling.
 fn hang(now: &Traffic, past: &[&Traffic]) -> Option<HealthStatus> {
     let longest = Duration::from_micros(now.longest_wait_micros);
-    let polls = |traffic: &&Traffic| slower_than(traffic, longest / 2) > failures(traffic);
+    let polls = |traffic: &&Traffic| {
+        let succeeded = slower_than(traffic, longest / 2).saturating_sub(failures(traffic));
+        now.waiting_requests <= 3 * succeeded.min(traffic.waiting_requests)
+    };
     if now.waiting_requests == 0 || past.iter().chain([&now]).any(polls) {
         return None;
     }
@@ -256,9 +262,12 @@ mod tests {
     fn waiting_requests_are_a_hang_unless_they_usually_succeed() {
         use crate::counts::traffic;
         let now = Traffic { waiting_requests: 150, longest_wait_micros: 25_000_000, ..Traffic::default() };
-        let reason = |past| HealthStatus::against(&now, &[&traffic(&[past])]).reason;
+        let reason = |past| HealthStatus::against(&now, &[&Traffic { waiting_requests: 100, ..traffic(&[past]) }]).reason;
         assert_eq!(reason((100, 0, 24)).as_deref(), Some("150 requests wait for a response, for up to 25 s"));
         assert!(reason((100, 100, 30_000)).is_some(), "those have timed out");
         assert_eq!(reason((100, 0, 30_000)), None, "long polling");
+        assert!(reason((1, 0, 1_800_000)).is_some(), "one export");
+        let scanned = Traffic { connections: 9, denied_connections: 9, ..traffic(&[(60_000, 0, 24)]) };
+        assert_eq!(HealthStatus::of(&scanned).health, Health::Healthy, "a port scan");
     }
 }

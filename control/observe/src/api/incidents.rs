@@ -40,15 +40,36 @@ struct Cause<'a> {
     victims: Vec<&'a NodeKey>,
 }
 
-/// Whether an unhealthy edge can be why its source is unhealthy.
-fn explains(edge: Symptom, source: Symptom, received: &Traffic) -> bool {
+/// The requests and connections that show a symptom.
+fn affected(symptom: Symptom, traffic: &Traffic) -> u64 {
+    match symptom {
+        Symptom::Slow(limit) => slower_than(traffic, limit),
+        Symptom::Waiting => traffic.waiting_requests + traffic.no_response,
+        Symptom::Denials => traffic.denied_requests + traffic.denied_connections,
+        Symptom::ClientErrors => traffic.client_errors,
+        Symptom::Retries => traffic.retried_attempts,
+        Symptom::None | Symptom::Errors | Symptom::Slo | Symptom::Endpoints => failures(traffic) + refused_connections(traffic),
+    }
+}
+
+/// The microseconds of all requests that took longer than `limit`.
+fn time_above(traffic: &Traffic, limit: Duration) -> f64 {
+    let slow = traffic.latencies.iter().filter(|(micros, _)| Duration::from_micros(**micros) > limit);
+    slow.map(|(micros, count)| number(*micros) * number(*count)).sum()
+}
+
+/// Whether an unhealthy edge can be why its source is unhealthy. It must account for a quarter of that: a callee that fails
+/// now and then does not excuse a caller that fails half of the time.
+fn explains((edge, sent): (Symptom, &Traffic), (source, received): (Symptom, &Traffic)) -> bool {
     use Symptom::{ClientErrors, Denials, Errors, Retries, Slo, Slow, Waiting};
     let times_out = received.no_response > 0 || received.statuses.contains_key(&504);
+    let is_enough = 4 * affected(edge, sent) >= affected(source, received);
     match (source, edge) {
-        (Errors | Retries, Slow(_)) => times_out,
+        (Slow(own), Slow(limit)) => 4.0 * time_above(sent, limit) >= time_above(received, own),
+        (Errors | Retries, Slow(_)) => times_out && is_enough,
         (Errors | Retries | Slo, Errors | Denials | Waiting)
         | (Slow(_) | Waiting | Slo, Slow(_) | Waiting)
-        | (ClientErrors, ClientErrors | Denials) => true,
+        | (ClientErrors, ClientErrors | Denials) => is_enough,
         _ => false,
     }
 }
@@ -58,7 +79,7 @@ fn causes<'a>(diagnosis: &'a Diagnosis, sums: &'a Sums) -> Vec<Cause<'a>> {
     // For each unhealthy node: its callers with an unhealthy edge, and whether that explains the caller's own health.
     let mut callers = BTreeMap::<_, Vec<_>>::new();
     let mut explained = BTreeSet::new();
-    for (from, to, _) in
+    for (from, to, sent) in
         sums.service_edges().filter(|(from, to, _)| from != to && **from != NodeKey::Client && is_unhealthy(to))
     {
         let edge = diagnosis.edge(from, to);
@@ -66,7 +87,7 @@ fn causes<'a>(diagnosis: &'a Diagnosis, sums: &'a Sums) -> Vec<Cause<'a>> {
             let received = sums.nodes.get(from);
             // A gateway only forwards.
             let is_why = matches!(from, NodeKey::Gateway(_))
-                || received.is_some_and(|received| explains(edge.symptom, diagnosis.node(from).symptom, received));
+                || received.is_some_and(|received| explains((edge.symptom, sent), (diagnosis.node(from).symptom, received)));
             explained.extend(is_why.then_some(from));
             callers.entry(to).or_default().push((from, is_why));
         }
@@ -111,11 +132,9 @@ impl Cause<'_> {
     /// The mean time of its slow requests, without what it has spent in calls of its own.
     fn own_time(&self, sums: &Sums, limit: Duration) -> Option<Duration> {
         let received = sums.nodes.get(self.node)?;
-        let slow = received.latencies.iter().filter(|(micros, _)| Duration::from_micros(**micros) > limit);
-        let total: f64 = slow.clone().map(|(micros, count)| number(*micros) * number(*count)).sum();
         let calls = sums.service_edges().filter(|(from, to, _)| *from == self.node && from != to);
         let in_calls: f64 = calls.map(|(.., traffic)| number(traffic.duration_micros)).sum();
-        let own = total / slow.map(|(_, count)| number(*count)).sum::<f64>() - in_calls / number(requests(received));
+        let own = time_above(received, limit) / number(slower_than(received, limit)) - in_calls / number(requests(received));
         Duration::try_from_secs_f64(own / 1e6).ok()
     }
 
@@ -141,7 +160,7 @@ impl Cause<'_> {
     }
 
     fn incident(&self, diagnosis: &Diagnosis, sums: &Sums) -> Incident {
-        let affected = |node: &NodeKey| {
+        let describe = |node: &NodeKey| {
             let HealthStatus { health, reason, .. } = diagnosis.node(node);
             Affected {
                 id: node.id(),
@@ -153,25 +172,16 @@ impl Cause<'_> {
                 reason,
             }
         };
-        let victims = self.victims.iter().map(|victim| affected(victim)).collect();
-        Incident { summary: self.summary(sums), cause: affected(self.node), victims, since: None, revision: None }
+        let victims = self.victims.iter().map(|victim| describe(victim)).collect();
+        Incident { summary: self.summary(sums), cause: describe(self.node), victims, since: None, revision: None }
     }
 }
 
 /// The start of the step from which a symptom shows. It maximizes the excess of bad requests from there on, as CUSUM does.
 fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
-    let counts = |traffic: &Traffic| {
-        let all = requests(traffic) + traffic.connections;
-        match symptom {
-            Symptom::Slow(limit) => (slower_than(traffic, limit), all),
-            Symptom::Waiting => (u64::from(traffic.waiting_requests > 0), 1),
-            Symptom::Denials => (traffic.denied_requests + traffic.denied_connections, all),
-            Symptom::ClientErrors => (traffic.client_errors, all),
-            Symptom::Retries => (traffic.retried_attempts, all),
-            Symptom::None | Symptom::Errors | Symptom::Slo | Symptom::Endpoints => {
-                (failures(traffic) + refused_connections(traffic), all)
-            }
-        }
+    let counts = |traffic: &Traffic| match symptom {
+        Symptom::Waiting => (u64::from(traffic.waiting_requests > 0), 1),
+        _ => (affected(symptom, traffic), requests(traffic) + traffic.connections),
     };
     let (last, _) = steps.iter().rfind(|(_, traffic)| counts(traffic).0 > 0)?;
     let recent = steps.range(last.saturating_sub(MINUTE)..=*last).map(|(_, traffic)| counts(traffic));
@@ -318,6 +328,8 @@ mod tests {
         let failing = || traffic(&[(100, 50, 10)]);
         let found = summaries(&[edge("", "web", failing()), edge("web", "ads", traffic(&[(100, 0, 700)]))]);
         assert!(found[0].starts_with("ads is slow") && found[1].starts_with("web is failing"), "{found:?}");
+        let found = summaries(&[edge("", "web", failing()), edge("web", "ads", traffic(&[(100, 2, 10)]))]);
+        assert!(found.iter().any(|summary| summary.starts_with("web is failing")), "{found:?}");
         let found = summaries(&[edge("a", "b", failing()), edge("b", "a", failing())]);
         assert_eq!(found, ["a is failing: 50 % of the requests fail; it affects b."]);
     }

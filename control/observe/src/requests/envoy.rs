@@ -110,8 +110,7 @@ pub(crate) fn logged_requests(
 
 /// The edge of an entry, and those of its retries and of its gRPC method.
 fn edges(request: &LoggedRequest) -> impl Iterator<Item = ReportedEdge> {
-    const UNIMPLEMENTED: u32 = 12;
-    let exists = request.grpc_status.is_some_and(|status| status != UNIMPLEMENTED) && !request.upstream.is_empty();
+    let exists = request.grpc_status.is_some_and(proto::method_exists) && !request.upstream.is_empty();
     let route = || request.path.split('?').next().unwrap_or_default().to_owned();
     // Envoy logs only the last endpoint, so the attempts before count for the service.
     let retried = (request.attempts > 1).then(|| ReportedEdge {

@@ -160,11 +160,12 @@ impl Recorder {
         if failing.peek().is_none() {
             return;
         }
-        let recorded: HashMap<_, _> = self.edges().filter(|(_, requests)| !requests.failed.is_empty()).collect();
+        let mut recorded = HashMap::<_, Vec<_>>::new();
+        self.edges().for_each(|(key, requests)| recorded.entry(key).or_default().extend(&requests.failed));
         let times = micros(Duration::from_secs(range.from))..=micros(range.until);
         for edge in failing {
             let requests = recorded.get(&key(edge.source.as_ref(), edge.destination.as_ref(), edge.inbound));
-            let failed = requests.into_iter().flat_map(|requests| &requests.failed);
+            let failed = requests.into_iter().flatten().copied();
             let in_range = failed.filter(|request| request.time <= *times.end() && end(request) >= *times.start());
             let last = in_range.max_by_key(|request| (denied(edge) && request.is_denied(), request.time));
             edge.reason = last.and_then(reason).unwrap_or_default();
@@ -228,7 +229,13 @@ impl ObserveState {
     /// Keeps those requests that have failed or are slow, and their traces.
     pub(super) fn record(&self, quota_identity: &SpiffeId, requests: &[LoggedRequest]) {
         let now = micros(unix_time());
+        let mut served = HashMap::new();
         for request in requests {
+            if let Some(own) = request.destination.as_ref().filter(|_| request.inbound)
+                && !*served.entry(&own.service).or_insert_with(|| self.may_serve(own, &own.service))
+            {
+                continue;
+            }
             if self.requests.recorder.lock().add(quota_identity, request, now) {
                 self.requests.traces.lock().keep(&request.trace_id);
             }

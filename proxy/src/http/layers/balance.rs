@@ -39,7 +39,7 @@ impl Handle for Balance {
         if avoid {
             exchange.tried.push(endpoint.id());
         }
-        let begun = exchange.begin_attempt(endpoint.id());
+        let begun = exchange.begin_attempt(&endpoint);
         if exchange.count_attempts {
             request.headers_mut().insert(ATTEMPT_COUNT, HeaderValue::from(exchange.stats.attempts));
         }

@@ -38,6 +38,7 @@ const RECORDED_FAILURES_MAX: u8 = 10;
 const SLOWEST_REPORTS: u32 = 60;
 
 /// An open request or connection of a shard.
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct OpenId(usize);
 
 /// A request in flight.
@@ -141,8 +142,15 @@ impl Shard {
         OpenId(self.active.insert(request))
     }
 
+    /// An attempt goes to this endpoint.
+    pub(crate) fn request_attempts(&mut self, open: OpenId, destination: PeerLabelsId) {
+        if let Some(request) = self.active.get_mut(open.0) {
+            request.key.destination = destination;
+        }
+    }
+
     /// The response has begun. `messages`: those of a gRPC response so far.
-    pub(crate) fn request_responds(&mut self, open: &OpenId, key: StreamKey, messages: Option<u64>) {
+    pub(crate) fn request_responds(&mut self, open: OpenId, key: StreamKey, messages: Option<u64>) {
         if let Some(request) = self.active.get_mut(open.0) {
             (request.key, request.has_response, request.response_messages) = (key, true, messages.unwrap_or_default());
         }
@@ -162,7 +170,9 @@ impl Shard {
         routes: [&str; 2],
         stats: &RequestStats,
     ) -> bool {
-        let counted = open.and_then(|open| self.active.try_remove(open.0)).map_or([0; 2], |request| request.counted);
+        let active = open.and_then(|open| self.active.try_remove(open.0));
+        key.destination = active.as_ref().map_or(key.destination, |request| request.key.destination);
+        let counted = active.map_or([0; 2], |request| request.counted);
         if key.protocol == RequestProtocol::Grpc {
             let RequestKey { direction, source, destination, tags, .. } = key;
             let counts = stream(&mut self.streams, StreamKey { direction, source, destination, tags });
@@ -174,9 +184,13 @@ impl Shard {
                 *id = table.intern(route).unwrap_or_default();
             }
         }
+        // Routes multiply the series, so they must not use up those of the peers.
+        if self.requests.len() >= SERIES_MAX / 2 && !self.requests.contains_key(&key) {
+            key.routes = [0; 2];
+        }
         let unknown = PeerLabelsId::UNKNOWN;
         let entry =
-            entry(&mut self.requests, key, RequestKey { source: unknown, destination: unknown, routes: [0; 2], ..key });
+            entry(&mut self.requests, key, RequestKey { source: unknown, destination: unknown, ..key });
         entry.counts.duration.observe(stats.duration.as_secs_f64() * 1_000.0);
         entry.counts.received.observe(bytes(stats.received));
         entry.counts.sent.observe(bytes(stats.sent));
@@ -195,7 +209,6 @@ impl Shard {
     }
 
     /// Returns whether the flight recorder should get the connection.
-    #[expect(clippy::needless_pass_by_value, reason = "the ID is used up")]
     pub(crate) fn tcp_closed(&mut self, open: OpenId) -> bool {
         let Some(mut connection) = self.open.try_remove(open.0) else { return false };
         let entry = tcp(&mut self.connections, connection.key);
