@@ -94,10 +94,9 @@ impl ReportingProxy {
 }
 
 impl ObserveState {
-    /// Whether a workload can have received requests for a host. A Service selects only workloads of its own namespace.
+    /// Whether a workload can have received requests for a host.
     pub(crate) fn may_serve(&self, own: &TrafficPeer, host: &str) -> bool {
-        service_of_host(host).is_none_or(|(_, namespace)| namespace == own.namespace)
-            && self.description.may_serve(host, &own.service_account)
+        is_of_namespace(own, host) && self.description.may_serve(host, &own.service_account)
     }
 
     /// Counts the traffic of a proxy against the limits of `quota_identity`. `own`: its workload, with the account of its certificate.
@@ -184,9 +183,13 @@ fn plausible(own: &TrafficPeer, edges: Vec<ReportedEdge>) -> impl Iterator<Item 
         let Some(traffic) = &edge.traffic else { return false };
         let Some(rest) = left.checked_sub(sum_of_counts(traffic, &edge.responses)) else { return false };
         left = rest;
-        // A Service selects only workloads of its own namespace.
-        !edge.inbound || service_of_host(&edge.service).is_none_or(|(_, namespace)| namespace == own.namespace)
+        !edge.inbound || is_of_namespace(own, &edge.service)
     })
+}
+
+/// A Service selects only workloads of its own namespace.
+fn is_of_namespace(own: &TrafficPeer, host: &str) -> bool {
+    service_of_host(host).is_none_or(|(_, namespace)| namespace == own.namespace)
 }
 
 impl Drop for ReportingProxy {

@@ -27,7 +27,7 @@ const REPEATED_MIN: u64 = 5;
 /// The quantiles of latency that are compared with the past: each with its name, the requests that the past must have to know it, and
 /// the share by which the slow requests must have grown. The median shows a slowdown for longest, since it takes longest to become the past.
 const QUANTILES: [(f64, &str, u64, f64); 3] =
-    [(0.5, "p50", 20, 0.25), (0.9, "p90", 100, 0.1), (0.99, "p99", 1000, 0.03)];
+    [(0.5, "p50", 20, 0.1), (0.9, "p90", 100, 0.05), (0.99, "p99", 1000, 0.03)];
 /// A request is slow if it takes this many times as long as before, and at least [`SLOWER_BY_MIN`] longer.
 const SLOWER_FACTOR: u32 = 3;
 const SLOWER_BY_MIN: Duration = Duration::from_millis(100);
@@ -169,7 +169,7 @@ fn slowdown(now: &Traffic, past: &Traffic) -> Option<HealthStatus> {
                 .into_iter()
                 .find(|(own, ..)| *own >= fraction && quantile(now, *own) > Some(limit))
                 .unwrap_or((fraction, name, 0, 0.0));
-            let [now, before] = [quantile(now, fraction)?, quantile(past, fraction)?].map(rounded_duration);
+            let [now, before] = [quantile(now, fraction)?, quantile(past, fraction)?].map(approximate);
             Some(HealthStatus::new(
                 Health::Degraded,
                 Symptom::Slow(limit),
@@ -197,6 +197,13 @@ fn hang(now: &Traffic, past: &[&Traffic]) -> Option<HealthStatus> {
         Symptom::Waiting,
         format!("{} {requests} for a response, for up to {longest}", now.waiting_requests),
     ))
+}
+
+/// Formats a latency with two significant digits, which is what the histogram knows.
+pub(super) fn approximate(latency: Duration) -> String {
+    let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
+    let unit = 10_u64.pow(micros.max(10).ilog10() - 1);
+    rounded_duration(Duration::from_micros(micros.saturating_add(unit / 2) / unit * unit))
 }
 
 /// Formats `12 %`.

@@ -8,13 +8,12 @@ use std::{
 
 use futures_util::future::join_all;
 use proto::mesh::{self, HistoryRequest, ObserveRequest, Traffic};
-use types::rounded_duration;
 
 use super::{
     catalog::NodeKey,
     changes::viewer,
     diagnosis::{Diagnosis, Sums},
-    health::{HealthStatus, Symptom},
+    health::{HealthStatus, Symptom, approximate},
     series::by_step,
     types::{Affected, Health, Incident},
 };
@@ -142,7 +141,7 @@ impl Cause<'_> {
         let reason = self.status.reason.as_deref().unwrap_or_default();
         let (state, effect) = match self.status.symptom {
             Symptom::Slow(limit) => match self.own_time(sums, limit) {
-                Some(own) => (format!("is slow ({} of its own)", rounded_duration(own)), "delays"),
+                Some(own) => (format!("is slow ({} of its own)", approximate(own)), "delays"),
                 None => (format!("is slow: {reason}"), "delays"),
             },
             Symptom::Waiting => (format!("hangs: {reason}"), "blocks"),
@@ -202,6 +201,20 @@ fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
     })
 }
 
+/// Whether a change can have affected the service to which `applied` applies. The routes and policies of other services cannot. What
+/// a deleted one has applied to is not known.
+fn may_affect(entry: &mesh::HistoryEntry, applied: &[config::ResourceDescription]) -> bool {
+    const OF_SERVICES: [&str; 7] =
+        ["Service", "VirtualService", "DestinationRule", "HTTPRoute", "GRPCRoute", "AuthorizationPolicy", "Objective"];
+    let affects = |change: &mesh::Change| {
+        let Some(mesh::Resource { kind, namespace, name, .. }) = &change.resource else { return false };
+        change.action() == mesh::change::Action::Deleted
+            || !OF_SERVICES.contains(&kind.as_str())
+            || applied.iter().any(|one| (&one.kind, &one.namespace, &one.name) == (kind, namespace, name))
+    };
+    entry.changes_count as usize > entry.changes.len() || entry.changes.iter().any(affects)
+}
+
 impl ObserveState {
     /// The incidents of a time range that ends at `until`, in seconds of Unix time.
     pub(super) async fn incidents(&self, diagnosis: &Diagnosis, sums: &Sums, until: u64) -> Vec<Incident> {
@@ -238,7 +251,9 @@ impl ObserveState {
             HistoryRequest { since: micros(since.saturating_sub(MINUTE))?, limit: 200, ..HistoryRequest::default() };
         let history = self.clients.mesh_api.history_for(&viewer(self), request).await.ok()?;
         let end = micros(since + if cause.status.symptom == Symptom::Waiting { 2 * step } else { step })?;
-        let change = history.entries.into_iter().filter(|entry| entry.time < end).max_by_key(|entry| entry.revision)?;
+        let applied = self.description.resources(&host);
+        let suspects = history.entries.into_iter().filter(|entry| entry.time < end && may_affect(entry, &applied));
+        let change = suspects.max_by_key(|entry| entry.revision)?;
         let after = (end - change.time).unsigned_abs().div_ceil(1_000_000);
         incident.summary =
             format!("{} It began within {after} s after revision {}.", incident.summary, change.revision);
@@ -308,7 +323,7 @@ mod tests {
         assert_eq!(summaries(&[]), [""; 0]);
         let slow = traffic(&[(100, 0, 700)]);
         let found = summaries(&[chain(&slow), vec![edge("payments", "fraud", slow)]].concat());
-        assert_eq!(found, ["fraud is slow (705 ms of its own); it delays payments, checkout and web."]);
+        assert_eq!(found, ["fraud is slow (700 ms of its own); it delays payments, checkout and web."]);
     }
 
     #[test]
