@@ -60,7 +60,7 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
         &["Proxies", "Traffic", "Services", "Tap", "RecordedRequests", "Trace", "Objectives"],
         UsersAndMembers,
     ),
-    ("meshstore.mesh.v1.Observe", &["Calls"], Members),
+    ("meshstore.mesh.v1.Observe", &["Calls", "ListSegments", "GetSegment"], Members),
     ("meshstore.mesh.v1.Observe", &["SignIn", "Rollouts"], Users(Viewer)),
     ("meshstore.mesh.v1.Explain", &["Explain", "SuggestPolicies"], Users(Viewer)),
     ("meshstore.mesh.v1.Explain", &["Plan"], Users(Editor)),

@@ -38,6 +38,8 @@ const RESIGN_MAX: Duration = Duration::from_secs(2);
 const HANDOVER_MAX: Duration = Duration::from_secs(1);
 /// The directory of the data directory for files with telemetry.
 const TELEMETRY: &str = "telemetry";
+/// The directory of the data directory for the history of traffic.
+const TRAFFIC: &str = "traffic";
 
 /// An open mesh port.
 pub(super) struct MeshPort {
@@ -61,8 +63,7 @@ pub(super) struct MeshPort {
     metrics: control::Metrics,
     /// The responses of external authorization providers that proxies share.
     authz_cache: ratelimit::AuthzCacheService,
-    /// The directory for files with telemetry.
-    telemetry: PathBuf,
+    data_dir: PathBuf,
     limits: ServerLimits,
 }
 
@@ -109,7 +110,7 @@ impl MeshPort {
             },
             metrics: control::Metrics::default(),
             authz_cache,
-            telemetry: settings.member.data_dir.join(TELEMETRY),
+            data_dir: settings.member.data_dir.clone(),
             limits: settings.limits.clone(),
         }))
     }
@@ -138,7 +139,7 @@ impl MeshPort {
         stop: CancellationToken,
     ) -> anyhow::Result<()> {
         let Self { identity, own_server, listener, client, cipher, membership, supervisor, tasks, .. } = self;
-        let Self { key_store, dashboard, metrics, authz_cache, telemetry, limits, .. } = self;
+        let Self { key_store, dashboard, metrics, authz_cache, data_dir, limits, .. } = self;
         let _stop_on_return = tasks.stop_token().clone().drop_guard();
         let Some(credentials) = stop.run_until_cancelled(identity.first_certificate(&key_store)).await else {
             return Ok(());
@@ -181,7 +182,8 @@ impl MeshPort {
                 config_store: control.config_store(),
                 mesh_api: control.mesh_api(),
             },
-            telemetry_directory: telemetry,
+            telemetry_directory: data_dir.join(TELEMETRY),
+            traffic_directory: data_dir.join(TRAFFIC),
             credentials: credentials.clone(),
             cipher: cipher.clone(),
             dashboard,

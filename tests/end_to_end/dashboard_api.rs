@@ -124,6 +124,12 @@ async fn the_api_shows_real_traffic() {
     .await;
     assert_eq!((&edge["from"], &edge["health"]), (&json!("service/default/details"), &json!("healthy")), "{edge}");
 
+    eventually("the requests in the series of the whole mesh", || async {
+        let series = read("/v1/mesh/series?seconds=120").await.json();
+        series["succeeded"].as_array()?.iter().any(|count| count.as_u64() > Some(0)).then_some(())
+    })
+    .await;
+
     let service = read("/v1/mesh/services/default/ratings").await.json();
     assert_eq!((&service["endpoints"], &service["callers"][0]["name"]), (&json!(1), &json!("details")), "{service}");
     assert_eq!(service["instances"][0]["address"], ratings.inbound.to_string(), "{service}");

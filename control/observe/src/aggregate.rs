@@ -1,24 +1,30 @@
 //! Queries for proxies and traffic: of this member, and aggregated over all members.
+//!
+//! - The traffic of each origin counts once. Its member responds for it. What no response has, the queried member takes from its replicas.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use control::ServerEntry;
-use proto::mesh::{
-    ObserveRequest, ObservedMember, ProxiesResponse, TrafficPeer, TrafficResponse, observe_client::ObserveClient,
-};
+use proto::mesh::{ObserveRequest, ObservedMember, ProxiesResponse, TrafficResponse, observe_client::ObserveClient};
 use tokio::time::timeout;
 use tonic::{Status, transport::Channel};
 use types::{Revision, names::workload_name};
 
 use crate::{
     ObserveState, edges,
-    history::{EdgeKey, MINUTE, QueryRange, SHORT, SHORT_RETENTION},
+    history::{Archive, SHORT, TrafficQuery},
     proxies::dedup_proxies,
     report::unix_time,
 };
 
 /// Our proxies try to reconnect every second.
 const RECONNECT_TIME: Duration = Duration::from_secs(5);
+/// Concurrent queries for more than the last minutes. More wait, which bounds their memory.
+pub(crate) const LONG_QUERIES_MAX: usize = 4;
 
 impl ObserveState {
     /// This member. Without a leader it delivers no changes.
@@ -97,30 +103,40 @@ impl ObserveState {
         let mut reporting = self.reports.lock().accounts();
         let members = vec![self.this_member()];
         reporting.extend(self.requests.envoys.names());
-        let callers = if request.service.is_empty() { Vec::new() } else { self.workloads_of(&request.service) };
-        let is_wanted = |edge: &EdgeKey| {
-            if request.by_route == edge.route.is_empty()
-                || (request.inbound_plaintext && (!edge.inbound || edge.mutual_tls))
-            {
-                return false;
-            }
-            request.service.is_empty()
-                || edge.destination.service == request.service
-                || callers.iter().any(|(namespace, name)| is_workload(&edge.source, namespace, name))
-        };
-        if request.totals {
-            let mut totals = self.history.lock().totals(is_wanted);
+        let now = unix_time();
+        let is_totals = request.totals;
+        let query = self.traffic_query(request, now);
+        if is_totals {
+            let mut totals = self.history.lock().totals(|edge| query.wants(edge));
             totals.edges.iter_mut().for_each(|edge| edge.member.clone_from(&self.own_server.server.name));
             return Ok(TrafficResponse { members, reporting, ..totals });
         }
-        let now = unix_time();
-        let range = range(&request, now);
-        let extract = self.history.lock().extract(range, now, is_wanted);
-        // Aggregating hours of a large mesh is slow.
-        let summed = tokio::task::spawn_blocking(move || extract.sum()).await;
-        let mut traffic = summed.map_err(|error| Status::internal(format!("cannot aggregate the traffic: {error}")))?;
+        let range = query.range;
+        let recent = self.history.lock().extract(&query, now.as_secs());
+        let mut traffic = self.evaluate(query, move |archive, query| archive.own_traffic(query, recent)).await?;
         self.requests.recorder.lock().add_reasons(&mut traffic.edges, range);
         Ok(TrafficResponse { members, reporting, ..traffic })
+    }
+
+    fn traffic_query(&self, request: ObserveRequest, now: Duration) -> TrafficQuery {
+        let callers = if request.service.is_empty() { Vec::new() } else { self.workloads_of(&request.service) };
+        TrafficQuery::new(request, callers, now)
+    }
+
+    /// Runs the slow part of a query, which may read the disk.
+    async fn evaluate<T: Send + 'static>(
+        &self,
+        query: TrafficQuery,
+        work: impl FnOnce(&Archive, &TrafficQuery) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let is_long = query.resolution > SHORT;
+        let permit = if is_long { Arc::clone(&self.long_queries).acquire_owned().await.ok() } else { None };
+        let result = self.on_disk(move |archive| {
+            // The work continues if the query is cancelled.
+            let _permit = permit;
+            Ok(work(archive, &query))
+        });
+        result.await.map_err(|error| Status::internal(format!("cannot aggregate the traffic: {error}")))
     }
 
     /// The traffic in the whole mesh.
@@ -136,22 +152,40 @@ impl ObserveState {
     /// The same as each proxy has reported it, so that most calls are in two edges.
     pub(crate) async fn all_reports(&self, request: ObserveRequest) -> Result<TrafficResponse, Status> {
         let send = |mut client: ObserveClient<Channel>, request| async move { client.traffic(request).await };
+        let query = self.traffic_query(request.clone(), unix_time());
+        let limits = &self.limits;
+        let limit = if query.resolution > SHORT { limits.history_query_timeout } else { limits.member_query_timeout };
         let (own, others) = tokio::join!(
             self.own_traffic(request.clone()),
-            Box::pin(self.others.fan_out(self.other_members(), &request, send))
+            Box::pin(self.others.fan_out_within(limit, self.other_members(), &request, send))
         );
         let mut all = own?;
+        let mut first_buckets = BTreeMap::from([(all.origin, all.first_bucket)]);
+        let mut parts = Vec::new();
         for (member, response) in others {
             all.members.push(member);
-            if let Some(response) = response {
-                all.edges.extend(response.edges);
-                all.reporting.extend(response.reporting);
-                all.dropped_edges += response.dropped_edges;
-                all.seconds = all.seconds.max(response.seconds);
+            // The directory may still list a replaced member at the address of its successor. Totals have no origin.
+            let is_new = |part: &TrafficResponse| part.origin == 0 || !first_buckets.contains_key(&part.origin);
+            if let Some(response) = response.filter(is_new) {
+                first_buckets.insert(response.origin, response.first_bucket);
+                parts.push(response);
             }
         }
+        let length = query.range.until.saturating_sub(Duration::from_secs(query.range.from));
+        if !request.totals {
+            let replicated =
+                move |archive: &Archive, query: &TrafficQuery| archive.replicated_traffic(query, &first_buckets);
+            parts.extend(self.evaluate(query, replicated).await?);
+        }
+        for part in parts {
+            all.edges.extend(part.edges);
+            all.reporting.extend(part.reporting);
+            all.dropped_edges += part.dropped_edges;
+            all.seconds = all.seconds.max(part.seconds);
+        }
         all.members.sort_by(|left, right| left.name.cmp(&right.name));
-        Ok(all)
+        let seconds = if all.seconds > 0.0 { all.seconds } else { length.as_secs_f64() };
+        Ok(TrafficResponse { seconds, origin: 0, first_bucket: 0, ..all })
     }
 
     /// Namespace and name of the workloads behind a service.
@@ -167,45 +201,5 @@ impl ObserveState {
         let by_app = types::names::service_of_host(host);
         let by_app = by_app.map(|(name, namespace)| (namespace.to_owned(), name.to_owned()));
         described.filter(|(_, workload)| !workload.is_empty()).chain(by_app).collect()
-    }
-}
-
-/// Whether the peer is the workload with this name, or has it as its label `app`.
-fn is_workload(traffic_peer: &TrafficPeer, namespace: &str, name: &str) -> bool {
-    traffic_peer.namespace == namespace && (traffic_peer.workload == name || traffic_peer.app == name)
-}
-
-/// The time range of a request. `now`: since the Unix epoch.
-pub(crate) fn range(request: &ObserveRequest, now: Duration) -> QueryRange {
-    let requested = u64::try_from(request.until).ok().filter(|until| *until > 0);
-    let until = requested.map_or(now, |until| now.min(Duration::from_secs(until)));
-    let length = if request.seconds == 0 { MINUTE } else { u64::from(request.seconds) };
-    let end = until.as_secs().next_multiple_of(SHORT);
-    let from = end.saturating_sub(length.next_multiple_of(SHORT));
-    let unit = if from + SHORT_RETENTION < now.as_secs() { MINUTE } else { SHORT };
-    let step = u64::from(request.step_seconds).next_multiple_of(unit);
-    QueryRange { from: from - from % unit, until, step }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn time_ranges_are_aligned_to_the_stored_buckets() {
-        let now = Duration::from_millis(1_800_000_003_500);
-        let requested = |until, seconds, step_seconds| {
-            let request = ObserveRequest { until, seconds, step_seconds, ..ObserveRequest::default() };
-            let QueryRange { from, until, step } = range(&request, now);
-            (from - 1_799_990_000, until, step)
-        };
-        assert_eq!(requested(0, 0, 0), (9945, now, 0), "by default the last minute, with the current bucket");
-        assert_eq!(requested(0, 900, 7), (9105, now, 10));
-        assert_eq!(
-            requested(1_799_996_400, 60, 5),
-            (6340, Duration::from_hours(499_999), 60),
-            "an hour ago there are only minutes"
-        );
-        assert_eq!(requested(1_900_000_000, 60, 5), (9945, now, 5), "the future is not known");
     }
 }

@@ -15,7 +15,7 @@ use proto::mesh::{CallsResponse, ProxyCalls, ReportedCall};
 use resources::kinds::workload_entry::is_internal_label;
 use types::{SpiffeId, names::ClusterName};
 
-/// How long a call is kept, in seconds: as long as the history of traffic.
+/// How long a call is kept, in seconds.
 const RETENTION: u64 = 6 * 60 * 60;
 /// The resolution of the counts, in seconds.
 const BUCKET: u64 = 5 * 60;

@@ -53,11 +53,24 @@ impl MemberClients {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
+        self.fan_out_within(self.member_query_timeout, members, request, send).await
+    }
+
+    /// The same with another timeout. A dead member is still detected early, by the timeouts of the connection.
+    pub(crate) async fn fan_out_within<T, F>(
+        &self,
+        limit: Duration,
+        members: Vec<ServerEntry>,
+        request: &ObserveRequest,
+        send: impl Fn(ObserveClient<Channel>, ObserveRequest) -> F,
+    ) -> Vec<(ObservedMember, Option<T>)>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
         self.channels.lock().retain(|address, _| members.iter().any(|member| member.address == *address));
         join_all(members.into_iter().map(async |member| {
             let query = async {
                 let call = send(self.client(&member.address)?, ObserveRequest { local_only: true, ..request.clone() });
-                let limit = self.member_query_timeout;
                 let response = timeout(limit, call).await.map_err(|_| MemberQueryError::Timeout(limit))?;
                 response.map(Response::into_inner).map_err(|status| MemberQueryError::Status(Box::new(status)))
             };
@@ -86,6 +99,7 @@ impl MemberClients {
         let endpoint = endpoint.map_err(|_| MemberQueryError::Address(address.to_owned()))?;
         // Keepalive closes the connection to a dead host, so that the next call reconnects.
         let endpoint = endpoint
+            .connect_timeout(self.member_query_timeout * 2)
             .http2_keep_alive_interval(self.member_query_timeout / 2)
             .keep_alive_timeout(self.member_query_timeout);
         let channel = endpoint.connect_with_connector_lazy(self.connector.clone());

@@ -1,13 +1,13 @@
 //! Observability: the state of every proxy, and the traffic between workloads.
 //!
-//! Owns: the last report of each proxy that this member serves, the traffic that they reported in the last hours, and
+//! Owns: the last report of each proxy that this member serves, the history of traffic, and
 //! the dashboard's sessions.
 //! In:   one report a second from each proxy; the progress of each xDS stream, and a description of the services, from
 //!       `control`.
 //! Out:  the gRPC service `Observe` and the [`Dashboard`], which cover the whole cluster.
 //!
-//! - A member keeps only what its own proxies report. The member that receives a query fans it out to all others.
-//! - A member that does not respond in time is named in the response.
+//! - A member counts only what its own proxies report. The member that receives a query fans it out to all others.
+//! - A member that does not respond in time is named in the response. Its past traffic is taken from replicas.
 //! - Memory is bounded: by the number of proxies, of edges, and the length of each text. No service account can take all of
 //!   it.
 
@@ -26,6 +26,7 @@ mod history;
 mod load_test;
 mod metrics;
 mod objectives;
+mod persistence;
 mod proxies;
 mod report;
 mod requests;
@@ -44,13 +45,14 @@ use config::{MeshDescription, TelemetrySettings};
 use control::{Cipher, ConnectedProxies, Directory, OwnServer, StreamLimiter};
 use parking_lot::Mutex;
 use tls::Credentials;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use types::TrustDomain;
 
 pub use api::{Dashboard, PeerDescription, is_dashboard_path};
 pub use counts::{error_percent, mean_latency, quantile, refused_connections, requests, was_connected};
 pub use explain_service::ExplainService;
+pub use history::TRAFFIC_RETENTION;
 pub use objectives::Clients;
 pub use proxies::{Propagation, ProxyNode, SyncStatus, UnsyncedProxy, proxy_problems};
 
@@ -59,7 +61,7 @@ use self::{
     backends::Backends,
     calls::Calls,
     cluster::MemberClients,
-    history::{Capacity, History},
+    history::{Archive, Capacity, History},
     objectives::SloStates,
     proxies::Reports,
     requests::Requests,
@@ -86,8 +88,14 @@ types::limits! {
         pub account_calls_max: usize = 5000,
         /// How long one `mesh plan` replays calls. It reports the rest as not evaluated.
         pub plan_timeout: Duration = Duration::from_secs(20),
-        /// Memory for the traffic history of the last hours; the oldest is dropped first.
+        /// Memory for the traffic history of the last 15 minutes. What does not fit is read from disk.
         pub history_bytes_max: usize = 64 << 20,
+        /// Disk space for the traffic history of 30 days, with the replicas of the other members; the oldest is dropped first.
+        pub history_disk_bytes_max: u64 = 2 << 30,
+        /// Interval at which a member saves its traffic history, and replicates that of the others.
+        pub history_save_interval: Duration = Duration::from_secs(10),
+        /// Timeout of a query to another member for traffic that is older than 15 minutes.
+        pub history_query_timeout: Duration = Duration::from_secs(20),
         /// Memory of the flight recorder for requests, and as much again for their traces.
         pub recorder_bytes_max: usize = 32 << 20,
         /// Maximum size of a proxy's message with access log entries or spans.
@@ -148,6 +156,8 @@ pub struct Config {
     pub clients: Clients,
     /// The directory for files with telemetry.
     pub telemetry_directory: PathBuf,
+    /// The directory for the history of traffic.
+    pub traffic_directory: PathBuf,
     /// The certificate of this member's mesh port. It also authenticates this member to the others.
     pub credentials: Credentials,
     /// Encrypts the tokens of the dashboard's sessions.
@@ -185,6 +195,8 @@ struct ObserveState {
     objectives: SloStates,
     clients: Clients,
     history: Mutex<History>,
+    archive: Arc<Archive>,
+    long_queries: Arc<Semaphore>,
     calls: Mutex<Calls>,
     sessions: Sessions,
     response_cache: ResponseCaches,
@@ -197,6 +209,9 @@ pub fn service(config: Config) -> ObserveService {
     let Config { log_streams, envoy_streams, clients, telemetry_directory, .. } = config;
     let capacity =
         Capacity { edges: limits.edges_max, account_edges: limits.account_edges_max, bytes: limits.history_bytes_max };
+    let now = report::unix_time().as_secs();
+    let archive =
+        Archive::open(config.traffic_directory, &own_server.member, capacity, limits.history_disk_bytes_max, now);
     let backends = backends::ExportSettings {
         member: own_server.server.name.clone(),
         directory: telemetry_directory,
@@ -220,8 +235,10 @@ pub fn service(config: Config) -> ObserveService {
         limits,
         stop,
         reports: Mutex::new(Reports::new(limits.proxies_max, limits.account_proxies_max)),
-        history: Mutex::new(History::new(capacity)),
-        calls: Mutex::new(Calls::new(limits.calls_max, limits.account_calls_max, report::unix_time().as_secs())),
+        history: Mutex::new(History::new(capacity).after(&archive)),
+        archive: Arc::new(archive),
+        long_queries: Arc::new(Semaphore::new(aggregate::LONG_QUERIES_MAX)),
+        calls: Mutex::new(Calls::new(limits.calls_max, limits.account_calls_max, now)),
         sessions: Sessions::new(config.cipher, credentials, clients.store.clone(), limits.sessions_max),
         clients,
         response_cache: ResponseCaches::new(limits.dashboard_queries_max),

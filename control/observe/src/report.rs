@@ -226,7 +226,7 @@ mod tests {
     use proto::mesh::{ObserveRequest, Traffic, TrafficResponse};
 
     use super::*;
-    use crate::{aggregate::range, counts::requests, history::Capacity};
+    use crate::{counts::requests, history::Capacity};
 
     #[test]
     fn impossible_counts_and_foreign_services_are_dropped() {
@@ -266,9 +266,7 @@ mod tests {
             counts.sort_unstable();
             counts
         };
-        let now = unix_time();
-        let last_minute = history.extract(range(&ObserveRequest::default(), now), now, |_| true);
-        assert_eq!(counts(last_minute.sum()), [1, 1, 2]);
+        assert_eq!(counts(history.in_memory(ObserveRequest::default(), unix_time())), [1, 1, 2]);
         assert_eq!(counts(history.totals(|_| true)), [2, 2]);
     }
 

@@ -4,9 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::stream::BoxStream;
 use proto::mesh::{
-    CallsResponse, LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
-    RecordedRequestsRequest, ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest,
-    SignInResponse, TapConfig, TapRequest, TraceRequest, TraceResponse, TrafficResponse,
+    CallsResponse, GetSegmentRequest, GetSegmentResponse, ListSegmentsRequest, ListSegmentsResponse, LoggedRequests,
+    ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport, RecordedRequestsRequest,
+    ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest, SignInResponse, TapConfig,
+    TapRequest, TraceRequest, TraceResponse, TrafficResponse,
     observe_server::{Observe, ObserveServer},
 };
 use tasks::TaskGroup;
@@ -14,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    Dashboard, ObserveService, ObserveState, api::ServiceHealth, backends::MetricsSource, objectives,
+    Dashboard, ObserveService, ObserveState, api::ServiceHealth, backends::MetricsSource, objectives, persistence,
     report::ReportingProxy, requests, rollouts, sessions::SESSION_TTL,
 };
 
@@ -107,6 +108,14 @@ impl Observe for ObserveService {
         Ok(Response::new(self.0.own_calls(request.into_inner().seconds)))
     }
 
+    async fn list_segments(&self, _: Request<ListSegmentsRequest>) -> Result<Response<ListSegmentsResponse>, Status> {
+        Ok(Response::new(self.0.list_segments()))
+    }
+
+    async fn get_segment(&self, request: Request<GetSegmentRequest>) -> Result<Response<GetSegmentResponse>, Status> {
+        Ok(Response::new(self.0.get_segment(&request.get_ref().name).await?))
+    }
+
     async fn services(&self, request: Request<ObserveRequest>) -> Result<Response<ServicesResponse>, Status> {
         let ObserveRequest { until, seconds, .. } = request.into_inner();
         let view = self.0.view((u64::try_from(until).unwrap_or_default(), seconds)).await?;
@@ -133,6 +142,10 @@ impl ObserveService {
         let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("telemetry-export", move || export(Arc::clone(&shared)));
         let shared = Arc::clone(&self.0);
+        tasks.spawn_restarting("traffic-history", move || persistence::save(Arc::clone(&shared)));
+        let shared = Arc::clone(&self.0);
+        tasks.spawn_restarting("traffic-replication", move || persistence::replicate(Arc::clone(&shared)));
+        let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("slo-evaluator", move || objectives::run(Arc::clone(&shared)));
         let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("rollout-controller", move || rollouts::run(Arc::clone(&shared)));
@@ -140,9 +153,9 @@ impl ObserveService {
         tasks.spawn_restarting("audit-export", move || export_audit_log(Arc::clone(&shared)));
     }
 
-    /// Drains the queues of the backends, for at most this time.
+    /// Saves the traffic history, and drains the queues of the backends for at most this time.
     pub async fn flush(&self, limit: Duration) {
-        self.0.backends.flush(limit).await;
+        tokio::join!(self.0.save_history(), self.0.backends.flush(limit));
     }
 
     /// The proxies of all members. Members that do not respond are named.

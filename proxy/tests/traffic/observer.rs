@@ -5,10 +5,10 @@ use std::{pin::Pin, sync::Mutex};
 use futures_util::{Stream, StreamExt};
 use proto::{
     mesh::{
-        CallsResponse, LoggedRequest, LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest,
-        ProxiesResponse, ProxyReport, RecordedRequestsRequest, ReportResponse, RolloutsRequest, RolloutsResponse,
-        ServicesResponse, SignInRequest, SignInResponse, TapConfig, TapRequest, TraceRequest, TraceResponse,
-        TrafficResponse, observe_server::Observe,
+        CallsResponse, GetSegmentRequest, GetSegmentResponse, ListSegmentsRequest, ListSegmentsResponse, LoggedRequest,
+        LoggedRequests, ObjectivesRequest, ObjectivesResponse, ObserveRequest, ProxiesResponse, ProxyReport,
+        RecordedRequestsRequest, ReportResponse, RolloutsRequest, RolloutsResponse, ServicesResponse, SignInRequest,
+        SignInResponse, TapConfig, TapRequest, TraceRequest, TraceResponse, TrafficResponse, observe_server::Observe,
     },
     opentelemetry::{
         collector::trace::v1::{
@@ -94,6 +94,14 @@ impl Observe for FakeControlPlane {
     }
 
     async fn calls(&self, _: Request<ObserveRequest>) -> Result<Response<CallsResponse>, Status> {
+        Err(Status::unimplemented("no proxy calls this"))
+    }
+
+    async fn list_segments(&self, _: Request<ListSegmentsRequest>) -> Result<Response<ListSegmentsResponse>, Status> {
+        Err(Status::unimplemented("no proxy calls this"))
+    }
+
+    async fn get_segment(&self, _: Request<GetSegmentRequest>) -> Result<Response<GetSegmentResponse>, Status> {
         Err(Status::unimplemented("no proxy calls this"))
     }
 

@@ -29,7 +29,8 @@ pub(crate) struct TopArgs {
 
 impl TopArgs {
     pub(super) async fn run(self) -> Result<(), Failure> {
-        let client = self.admin.reader().await?;
+        let admin = self.watch.with_timeout(self.admin);
+        let client = admin.reader().await?;
         let show = async |request, out: &mut Vec<u8>| {
             let mut response = client.mesh_services(request).await.map_err(failed)?;
             response.services.sort_by_key(|service| std::cmp::Reverse(observe::requests(&counts(service))));

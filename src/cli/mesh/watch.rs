@@ -6,18 +6,22 @@ use std::{
 };
 
 use client::mesh::ObserveRequest;
+use observe::TRAFFIC_RETENTION;
 
+use super::AdminFlags;
 use crate::cli::{duration, failure::Failure};
 
 /// Time between two updates.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// The longest window that members have in memory.
+const SHORT_WINDOW: Duration = Duration::from_mins(15);
 /// Clears a terminal.
 const CLEAR: &str = "\x1b[H\x1b[2J\x1b[3J";
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(super) struct Watch {
-    /// Time window to show, up to 6h
-    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = duration::parse)]
+    /// Time window to show, up to 720h (30 days)
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = parse_since)]
     since: Duration,
     /// Print it again each second, until Ctrl-C
     #[arg(long)]
@@ -25,6 +29,14 @@ pub(super) struct Watch {
 }
 
 impl Watch {
+    /// Extends the request timeout by the time that members may take to read a long window from disk.
+    pub(super) fn with_timeout(self, mut admin: AdminFlags) -> AdminFlags {
+        if self.since > SHORT_WINDOW {
+            admin.extra_time = observe::Limits::default().history_query_timeout;
+        }
+        admin
+    }
+
     /// Prints what `show` writes, once or repeatedly.
     pub(super) async fn show(
         self,
@@ -47,4 +59,13 @@ impl Watch {
             tokio::time::sleep(INTERVAL).await;
         }
     }
+}
+
+fn parse_since(text: &str) -> Result<Duration, String> {
+    let since = duration::parse(text).map_err(|error| error.to_string())?;
+    if since > TRAFFIC_RETENTION {
+        let hours = TRAFFIC_RETENTION.as_secs() / 3600;
+        return Err(format!("the members keep traffic for {} days: use at most {hours}h", hours / 24));
+    }
+    Ok(since)
 }

@@ -52,7 +52,7 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.mesh.v1.Hosts", "ListHosts DrainHost RemoveHost", "a"),
     ("meshstore.mesh.v1.Mesh", "Apply Delete Rollback UpdateRollout", "ea"),
     ("meshstore.mesh.v1.Mesh", "Get History Diff", "vea"),
-    ("meshstore.mesh.v1.Observe", "Calls", "a"),
+    ("meshstore.mesh.v1.Observe", "Calls ListSegments GetSegment", "a"),
     ("meshstore.mesh.v1.Observe", "Report LogRequests", "wa"),
     (
         "meshstore.mesh.v1.Observe",
@@ -81,6 +81,7 @@ const PATHS: &[(&str, &str)] = &[
     ("/v1/mesh/requests", "va"),
     ("/v1/mesh/rollouts", "vea"),
     ("/v1/mesh/search", "vea"),
+    ("/v1/mesh/series", "vea"),
     ("/v1/mesh/services", "vea"),
     ("/v1/mesh/services/{namespace}/{name}", "vea"),
     ("/v1/mesh/status", "vea"),

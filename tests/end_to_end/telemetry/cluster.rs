@@ -1,6 +1,6 @@
 //! Each member responds for the whole cluster.
 
-use std::path::Path;
+use std::{collections::BTreeSet, fs, path::Path};
 
 use harness::{Cluster, Process, eventually, free_port, meshstore};
 use serde_json::Value;
@@ -33,7 +33,7 @@ fn resources(port: u16) -> String {
 async fn taps_and_slos_cover_the_whole_cluster() {
     let mut cluster = Cluster::of_three().await;
     let port = free_port();
-    std::fs::write(cluster.path("resources.yaml"), resources(port.port())).unwrap();
+    fs::write(cluster.path("resources.yaml"), resources(port.port())).unwrap();
     mesh(&cluster, 0, &["apply", "-f", &cluster.path("resources.yaml")]).await.unwrap();
     let _gateway = start_gateway(&cluster).await;
     let taps: Vec<_> = (0..3).map(|at| tap(&cluster, at)).collect();
@@ -56,8 +56,70 @@ async fn taps_and_slos_cover_the_whole_cluster() {
     }
 }
 
+/// Sends all requests of the gateway to the service, which has no endpoint.
+const ROUTE: &str = "---
+apiVersion: networking.istio.io/v1
+kind: VirtualService
+metadata: {name: front}
+spec: {hosts: ['*'], gateways: [front], http: [{route: [{destination: {host: orders}}]}]}
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn traffic_and_slos_survive_a_restart_and_the_loss_of_their_member() {
+    const REQUESTS: u64 = 500;
+    let mut cluster = Cluster::bootstrap().await;
+    let port = free_port();
+    fs::write(cluster.path("resources.yaml"), resources(port.port()) + ROUTE).unwrap();
+    let file = cluster.path("resources.yaml");
+    eventually("the resources", || async { mesh(&cluster, 0, &["apply", "-f", &file]).await.ok() }).await;
+    let gateway = start_gateway(&cluster).await;
+    for _ in 0..REQUESTS {
+        assert_eq!(eventually("a response", || get(port, "example.com", "/")).await.0, 503);
+    }
+    let requests = async |cluster: &Cluster, at, since| {
+        let graph = json(cluster, at, &["graph", "--since", since]).await?;
+        graph["edges"].as_array()?.iter().map(|edge| edge["serverErrors"].as_u64()).sum::<Option<u64>>()
+    };
+    eventually("all reports", || async { requests(&cluster, 0, "10m").await.filter(|all| *all == REQUESTS) }).await;
+    drop(gateway);
+    let has_everything = async |cluster: &Cluster, at| {
+        for since in ["10m", "6h", "720h"] {
+            assert_eq!(eventually("the graph", || requests(cluster, at, since)).await, REQUESTS, "{since} at {at}");
+        }
+        eventually("all requests in the SLO", || async {
+            let slo = json(cluster, at, &["objectives"]).await?.get(0)?.clone();
+            (slo["requests"] == REQUESTS && slo["state"] == "fast burn").then_some(())
+        })
+        .await;
+    };
+
+    assert_eq!(cluster.stop(0).await, Some(0));
+    cluster.start(0).await;
+    has_everything(&cluster, 0).await;
+    let error = mesh(&cluster, 0, &["graph", "--since", "721h"]).await.unwrap_err();
+    assert!(error.contains("keep traffic for 30 days"), "{error}");
+
+    for name in ["b2", "c"] {
+        let command = cluster.join_command(&["add", name]).await.unwrap();
+        cluster.join(&command, name).await.unwrap();
+    }
+    cluster.wait_for_voters(3).await;
+    let files = |at| -> BTreeSet<_> {
+        let entries = fs::read_dir(Path::new(cluster.member(at).data_dir()).join("traffic"));
+        entries.into_iter().flatten().flatten().map(|entry| entry.file_name()).collect()
+    };
+    eventually("the replicas", || async { (files(0) == files(1) && files(0) == files(2)).then_some(()) }).await;
+    has_everything(&cluster, 1).await;
+    cluster.kill(0);
+    has_everything(&cluster, 2).await;
+}
+
+async fn json(cluster: &Cluster, at: usize, args: &[&str]) -> Option<Value> {
+    serde_json::from_str(&mesh(cluster, at, &[args, &["-o", "json"]].concat()).await.ok()?).ok()
+}
+
 async fn slo(cluster: &Cluster, at: usize) -> Option<()> {
-    let all: Value = serde_json::from_str(&mesh(cluster, at, &["objectives", "-o", "json"]).await.ok()?).ok()?;
+    let all = json(cluster, at, &["objectives"]).await?;
     (all[0]["name"] == "orders" && all[0]["state"] == "no traffic").then_some(())
 }
 
@@ -82,7 +144,7 @@ async fn start_gateway(cluster: &Cluster) -> Process {
     let admin_flags = admin_flags(cluster, 0);
     let args = ["cluster", "token", "create", "default/front", "--labels=istio=ingressgateway"].into_iter();
     let token = cluster.run(&args.chain(admin_flags.iter().map(String::as_str)).collect::<Vec<_>>()).await.unwrap();
-    std::fs::write(cluster.path("token"), token).unwrap();
+    fs::write(cluster.path("token"), token).unwrap();
     let flags = [
         ("--server", cluster.member(0).mesh.to_string()),
         ("--trust-bundle", cluster.path("credentials/ca.crt")),

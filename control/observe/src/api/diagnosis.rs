@@ -21,8 +21,9 @@ use crate::{
 
 /// The earlier time ranges that latencies are compared with: the age of the end, the length, and the multiple that the end is rounded
 /// down to, so that the range can be cached. All in seconds. A slowdown shows until it has become the past in all of them.
+/// The last one starts so early that it is read from six hourly buckets, which is cheap.
 const BASELINES: [(u64, u32, u64); 5] =
-    [(20, 60, 10), (60, 180, 30), (180, 480, 60), (600, 3600, 300), (3600, 18_000, 3600)];
+    [(20, 60, 10), (60, 180, 30), (180, 480, 60), (600, 3600, 300), (3600, 21_600, 3600)];
 /// Failures from which one caller or instance degrades its service.
 const FAILURES_MIN: u64 = 5;
 

@@ -17,12 +17,13 @@ use super::{
     graph::{Selection, draw},
     json::{ApiQuery, CachedBody},
     search::{RESULTS_MAX, search as find},
+    series::{series, steps},
     service_page,
     status::{status as describe, with_problems},
     types::{Graph, Session, TrafficStats},
 };
 use crate::{
-    ObserveState,
+    ObserveState, TRAFFIC_RETENTION,
     counts::sum,
     metrics::{exposition, scrape, targets},
     objectives,
@@ -31,9 +32,6 @@ use crate::{
 
 type Parameters<T> = Result<Query<T>, QueryRejection>;
 type HandlerResult = Result<Response, ApiError>;
-
-/// The longest time range of a query: the retention of the history.
-const SECONDS_MAX: u32 = 6 * 3600;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -84,8 +82,26 @@ pub(super) struct TimeParameters {
 
 impl TimeParameters {
     fn range(&self, default: u32) -> (u64, u32) {
-        (self.until, self.seconds.unwrap_or(default).clamp(5, SECONDS_MAX))
+        let seconds_max = u32::try_from(TRAFFIC_RETENTION.as_secs()).unwrap_or(u32::MAX);
+        (self.until, self.seconds.unwrap_or(default).clamp(5, seconds_max))
     }
+}
+
+/// The traffic of the whole mesh over time, as the callers' proxies report it.
+pub(super) async fn mesh_series(
+    State(shared): State<Arc<ObserveState>>,
+    api_query: ApiQuery,
+    parameters: Parameters<TimeParameters>,
+) -> HandlerResult {
+    let (until, seconds) = parameters?.range(900);
+    let until = i64::try_from(until).unwrap_or_default();
+    let (request, steps) = steps(ObserveRequest { until, seconds, merged: true, ..ObserveRequest::default() });
+    let sum = async {
+        let edges = shared.all_reports(request).await?.edges;
+        // Members of earlier builds do not merge.
+        Ok(series(edges.iter().filter(|edge| !edge.inbound), steps))
+    };
+    shared.response_cache.documents.respond(api_query, sum).await
 }
 
 pub(super) async fn services(

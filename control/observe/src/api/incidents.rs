@@ -217,7 +217,7 @@ impl ObserveState {
             service: host.clone(),
             ..ObserveRequest::default()
         };
-        let step = crate::aggregate::range(&request, crate::report::unix_time()).step;
+        let step = crate::history::range(&request, crate::report::unix_time()).step;
         let edges = self.all_traffic(request).await.ok()?.edges;
         let steps =
             by_step(edges.iter().filter(|edge| edge.destination.as_ref().is_some_and(|callee| callee.service == host)));

@@ -98,6 +98,7 @@ impl Dashboard {
     pub(crate) fn new(shared: Arc<ObserveState>) -> Self {
         let signed_in = Router::new()
             .route("/v1/mesh/graph", get(handlers::graph))
+            .route("/v1/mesh/series", get(handlers::mesh_series))
             .route("/v1/mesh/services", get(handlers::services))
             .route("/v1/mesh/services/{namespace}/{name}", get(handlers::service))
             .route("/v1/mesh/status", get(handlers::status))

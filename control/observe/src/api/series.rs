@@ -6,8 +6,8 @@ use proto::mesh::{Edge, ObserveRequest, Traffic};
 
 use super::{health::milliseconds, types::Series};
 use crate::{
-    aggregate::range,
     counts::{quantile, refused_connections},
+    history::range,
     report::unix_time,
 };
 
@@ -94,7 +94,15 @@ mod tests {
 
     #[test]
     fn a_chart_has_a_bounded_number_of_points() {
-        for (seconds, length, at_least) in [(60, 5, 10), (900, 5, 178), (3600, 60, 58), (21600, 120, 178)] {
+        for (seconds, length, at_least) in [
+            (60, 5, 10),
+            (900, 5, 178),
+            (3600, 60, 58),
+            (21600, 120, 178),
+            (86_400, 3600, 23),
+            (604_800, 3600, 167),
+            (2_592_000, 21600, 119),
+        ] {
             let (_, steps) = steps(ObserveRequest { seconds, ..ObserveRequest::default() });
             assert_eq!(steps.length, length, "{seconds}");
             assert!((at_least..=180).contains(&steps.count), "{seconds}: {steps:?}");

@@ -1,26 +1,26 @@
 //! The counts of all edges in one time bucket, packed.
 //!
-//! For each edge with traffic, in the order of their IDs: the delta to the previous ID, the length of the rest,
+//! For each edge with traffic, in the order of their indexes: the delta to the previous index, the length of the rest,
 //! a bitmap of the non-zero counters and gauges, those values, and for each map its length and its entries, with the delta of
-//! each key. All are varints.
-
-use std::collections::BTreeMap;
+//! each key. All are varints. Blocks are stored, so a change to this needs a new version of the files.
 
 use prost::encoding::{decode_varint, encode_varint};
 use proto::{mesh::Traffic, traffic_fields};
-
-/// The ID of an edge. It is never reused.
-pub(super) type EdgeId = u64;
 
 /// The bit of the first gauge. Those below are for counters.
 const GAUGES_BIT: u32 = 21;
 
 /// The traffic in one time bucket.
-#[derive(Debug)]
+#[derive(PartialEq, prost::Message)]
 pub(super) struct Block {
     /// Seconds of Unix time.
+    #[prost(uint64, tag = "1")]
     pub(super) start: u64,
-    bytes: Box<[u8]>,
+    /// The Unix time since which the member had received reports without a pause, at the bucket's first report.
+    #[prost(uint64, tag = "2")]
+    pub(super) since_millis: u64,
+    #[prost(bytes = "vec", tag = "3")]
+    bytes: Vec<u8>,
 }
 
 /// The packed counts of one edge.
@@ -28,19 +28,21 @@ pub(super) struct Block {
 pub(super) struct Packed<'a>(&'a [u8]);
 
 impl Block {
-    pub(super) fn new(start: u64, edges: &BTreeMap<EdgeId, Traffic>) -> Self {
+    /// `edges`: by ascending index.
+    pub(super) fn new<'a>(start: u64, since_millis: u64, edges: impl Iterator<Item = (usize, &'a Traffic)>) -> Self {
         let mut bytes = Vec::new();
         let mut counts = Vec::new();
         let mut last = 0;
-        for (id, traffic) in edges {
+        for (index, traffic) in edges {
             counts.clear();
             pack(traffic, &mut counts);
-            encode_varint(id - last, &mut bytes);
+            encode_varint((index - last) as u64, &mut bytes);
             encode_varint(counts.len() as u64, &mut bytes);
             bytes.extend_from_slice(&counts);
-            last = *id;
+            last = index;
         }
-        Self { start, bytes: bytes.into() }
+        bytes.shrink_to_fit();
+        Self { start, since_millis, bytes }
     }
 
     /// Bytes in memory.
@@ -49,11 +51,11 @@ impl Block {
     }
 
     /// The edges with traffic.
-    pub(super) fn edges(&self) -> impl Iterator<Item = (EdgeId, Packed<'_>)> {
+    pub(super) fn edges(&self) -> impl Iterator<Item = (usize, Packed<'_>)> {
         let mut rest = &*self.bytes;
-        let mut last = 0;
+        let mut last = 0_usize;
         std::iter::from_fn(move || {
-            last += decode_varint(&mut rest).ok()?;
+            last = last.checked_add(usize::try_from(decode_varint(&mut rest).ok()?).ok()?)?;
             let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
             let (counts, after) = rest.split_at_checked(length)?;
             rest = after;
@@ -63,8 +65,8 @@ impl Block {
 }
 
 impl Packed<'_> {
-    /// Adds the counts to `traffic`, which is of another time. So gauges keep their peak.
-    pub(super) fn add_to(self, traffic: &mut Traffic) {
+    /// Adds the counts to `traffic`, which is of another time. So gauges keep their peak. Returns the packed gauges.
+    pub(super) fn add_to(self, traffic: &mut Traffic) -> [u64; 4] {
         let mut rest = self.0;
         let mut next = || decode_varint(&mut rest).unwrap_or_default();
         let present = next();
@@ -73,9 +75,11 @@ impl Packed<'_> {
                 *counter = counter.saturating_add(next());
             }
         }
-        for (bit, gauge) in (GAUGES_BIT..).zip(traffic_fields!(gauges: &mut traffic)) {
+        let mut gauges = [0; 4];
+        for ((bit, peak), gauge) in (GAUGES_BIT..).zip(traffic_fields!(gauges: &mut traffic)).zip(&mut gauges) {
             if present >> bit & 1 == 1 {
-                *gauge = next().max(*gauge);
+                *gauge = next();
+                *peak = (*peak).max(*gauge);
             }
         }
         for map in traffic_fields!(maps: &mut traffic) {
@@ -86,6 +90,7 @@ impl Packed<'_> {
                 *count = count.saturating_add(next());
             }
         }
+        gauges
     }
 }
 
@@ -117,8 +122,7 @@ mod tests {
         traffic_fields!(counters: &mut busy).into_iter().zip(values).for_each(|(counter, value)| *counter = value);
         traffic_fields!(gauges: &mut busy).into_iter().zip(7..).for_each(|(gauge, value)| *gauge = value);
         let quiet = Traffic { server_errors: 1, open_connections: 2, ..Traffic::default() };
-        let edges = BTreeMap::from([(3, busy.clone()), (700, quiet)]);
-        let block = Block::new(60, &edges);
+        let block = Block::new(60, 0, [(3, &busy), (700, &quiet)].into_iter());
         let found: Vec<_> = block.edges().collect();
         assert_eq!(found.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [3, 700]);
         let mut sum = Traffic::default();

@@ -1,11 +1,19 @@
 //! The traffic that this member's proxies reported, by caller and callee.
 //!
-//! - The last hours are kept in time buckets: see [`buckets`]. Each edge also has cumulative counters.
+//! - The last minutes are in memory ([`buckets`]), and 30 days on disk ([`archive`]), coarser with age ([`tiers`]). Each edge also has
+//!   cumulative counters.
 //! - Counts are bounded where they enter, so that no sum of them overflows: see [`COUNTS_PER_SECOND_MAX`].
-//! - When there are too many edges, those that have been idle for a minute are evicted.
+//! - When there are too many edges, those that have been idle for a minute are evicted. Their past stays.
 
+mod archive;
 mod block;
 mod buckets;
+mod query;
+mod rollup;
+mod segment;
+#[cfg(test)]
+mod tests;
+mod tiers;
 mod totals;
 
 use std::{
@@ -14,6 +22,7 @@ use std::{
     time::Duration,
 };
 
+use prost::Message;
 use proto::{
     mesh::{Edge, Responses, Step, Traffic, TrafficPeer, TrafficResponse},
     traffic_fields,
@@ -21,27 +30,27 @@ use proto::{
 use tracing::debug;
 use types::{SpiffeId, names::workload_name};
 
-use self::{
-    block::{Block, EdgeId},
-    buckets::TimeBuckets,
-    totals::CumulativeCounters,
-};
+use self::{buckets::TimeBuckets, segment::Segment, totals::CumulativeCounters};
 use crate::counts::requests;
 
-pub(crate) use buckets::{MINUTE, SHORT, SHORT_RETENTION};
+pub(crate) use archive::Archive;
+pub(crate) use query::{QueryRange, TrafficQuery, range};
+pub use tiers::TRAFFIC_RETENTION;
+pub(crate) use tiers::{HOUR, Inventory, MINUTE, MINUTES_RETENTION, SHORT, SHORT_RETENTION, SegmentName};
 
-/// The shortest time that a rate is computed over, so that a single request causes no spike.
-const RATE_WINDOW_MIN: Duration = Duration::from_secs(5);
 /// An edge without traffic for this time may be replaced by another one.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The most that all counts of an edge may add up to in one second: some 25 million requests. Any workload can report anything,
-/// but with this bound the sum over 20,000 edges of 7 members and 6 hours stays below 2^59. Sums over longer times, and those
+/// The most that all counts of an edge may add up to in one second: some 3 million requests. Any workload can report anything,
+/// but with this bound the sum over 20,000 edges of 7 members and 31 days stays below 2^63. Sums over longer times, and those
 /// of bytes and microseconds, saturate.
-const COUNTS_PER_SECOND_MAX: u64 = 1 << 27;
+const COUNTS_PER_SECOND_MAX: u64 = 1 << 24;
+
+/// The ID of an edge in memory. It is never reused.
+type EdgeId = u64;
 
 /// What identifies an edge: its source, its destination, mutual TLS, and the reporter.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct EdgeKey {
     pub(crate) source: TrafficPeer,
     pub(crate) destination: TrafficPeer,
@@ -55,6 +64,18 @@ pub(crate) struct EdgeKey {
 }
 
 impl EdgeKey {
+    /// The edge that it shares with the other instances of its destination, and the other hosts of its reporter.
+    fn of_workloads(&self) -> Self {
+        let mut key = Self { reporter_host: None, ..self.clone() };
+        key.destination.workload.truncate(workload_name(&self.destination.workload).len());
+        key
+    }
+
+    /// About the length of the names that a proxy has chosen.
+    fn name_bytes(&self) -> usize {
+        self.source.encoded_len() + self.destination.encoded_len() + self.route.len()
+    }
+
     fn edge(&self) -> Edge {
         Edge {
             source: Some(self.source.clone()),
@@ -68,24 +89,13 @@ impl EdgeKey {
     }
 }
 
-/// The time range and the resolution of a query.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct QueryRange {
-    /// Seconds of Unix time.
-    pub(crate) from: u64,
-    /// Since the Unix epoch.
-    pub(crate) until: Duration,
-    /// The query's step in seconds; 0 for none.
-    pub(crate) step: u64,
-}
-
 /// The limits of the history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Capacity {
     pub(crate) edges: usize,
     /// Edges that the proxies of one account report.
     pub(crate) account_edges: usize,
-    /// Bytes of all time buckets.
+    /// Bytes of the time buckets in memory.
     pub(crate) bytes: usize,
 }
 
@@ -133,6 +143,12 @@ impl History {
         }
     }
 
+    /// Continues after the buckets that are on disk, so that none is written twice.
+    pub(crate) fn after(mut self, archive: &Archive) -> Self {
+        self.buckets.advance(archive.saved_until());
+        self
+    }
+
     /// Adds the traffic of one edge. `now`: since the Unix epoch.
     pub(crate) fn add(
         &mut self,
@@ -147,6 +163,7 @@ impl History {
             self.since = now;
         }
         self.last_report = now;
+        self.buckets.advance(second);
         let id = match self.ids.get(&key).copied() {
             Some(id) => id,
             None if self.has_capacity(quota_identity, &key, second) => self.insert(quota_identity, key),
@@ -164,8 +181,8 @@ impl History {
             tracked.counted = counted;
             tracked.last_used = second;
             tracked.totals.add(traffic, responses);
+            self.buckets.add(id, &tracked.key, traffic, self.since);
         }
-        self.buckets.add(id, traffic, second);
     }
 
     fn insert(&mut self, quota_identity: &SpiffeId, key: EdgeKey) -> EdgeId {
@@ -202,7 +219,7 @@ impl History {
         !is_full(self)
     }
 
-    /// Removes edges that have no traffic left in the history, then, if that is not enough, those unused for a minute.
+    /// Removes edges that have no traffic left in memory, then, if that is not enough, those unused for a minute.
     fn evict_idle(&mut self, now: u64) {
         let before = self.edges.len();
         self.remove_used_before(self.buckets.oldest());
@@ -223,24 +240,22 @@ impl History {
         }
     }
 
-    /// The edges that `is_wanted`, and the buckets of a time range, to be aggregated without a lock on the history.
-    pub(crate) fn extract(
-        &mut self,
-        range: QueryRange,
-        now: Duration,
-        is_wanted: impl Fn(&EdgeKey) -> bool,
-    ) -> HistorySlice {
-        self.buckets.advance(now.as_secs());
-        // The current bucket has only begun.
-        let until = if range.until < now { range.until.as_secs() } else { u64::MAX };
-        let edges = self.edges.iter().filter(|(_, tracked)| tracked.last_used >= range.from && is_wanted(&tracked.key));
-        HistorySlice {
-            edges: edges.map(|(id, tracked)| (*id, Arc::clone(&tracked.key))).collect(),
-            blocks: self.buckets.between(range.from, until),
-            step: range.step,
-            counted: range.until.saturating_sub(self.since.max(Duration::from_secs(range.from))).max(RATE_WINDOW_MIN),
-            dropped_edges: self.dropped_edges,
-        }
+    /// The buckets of a query, to be aggregated without a lock on the history. `now`: Unix time.
+    pub(crate) fn extract(&mut self, query: &TrafficQuery, now: u64) -> HistorySlice {
+        self.buckets.advance(now);
+        let buckets = self.buckets.between(&query.times);
+        HistorySlice { buckets, oldest: self.buckets.oldest(), dropped_edges: self.dropped_edges }
+    }
+
+    /// The buckets that no longer change, and the time before which there will be no others.
+    pub(crate) fn closed_buckets(&mut self, now: u64) -> (Vec<Arc<Segment>>, u64) {
+        self.buckets.advance(now);
+        (self.buckets.between(&(0..self.buckets.start())), self.buckets.start())
+    }
+
+    /// Closes the current bucket early, and returns all buckets.
+    pub(crate) fn close(&mut self) -> Vec<Arc<Segment>> {
+        self.closed_buckets(self.buckets.start() + SHORT).0
     }
 
     /// Bytes of all time buckets.
@@ -256,9 +271,7 @@ impl History {
         for TrackedEdge { key, totals, .. } in
             self.edges.values().filter(|tracked| tracked.key.route.is_empty() && is_wanted(&tracked.key))
         {
-            let mut key = EdgeKey { reporter_host: None, ..EdgeKey::clone(key) };
-            key.destination.workload.truncate(workload_name(&key.destination.workload).len());
-            let sum = sums.entry(key).or_default();
+            let sum = sums.entry(key.of_workloads()).or_default();
             sum.add(&totals.traffic, &totals.responses());
         }
         let edges = sums.into_iter().map(|(key, totals)| Edge {
@@ -281,45 +294,21 @@ pub(crate) fn sum_of_counts(traffic: &Traffic, responses: &[Responses]) -> u64 {
     buckets.chain(others).chain(responses).copied().fold(requests(traffic), u64::saturating_add)
 }
 
-/// A part of the history.
+/// What a query needs of the history in memory.
 pub(crate) struct HistorySlice {
-    edges: HashMap<EdgeId, Arc<EdgeKey>>,
-    blocks: Vec<Arc<Block>>,
-    step: u64,
-    /// The length of the time with reports.
-    counted: Duration,
+    buckets: Vec<Arc<Segment>>,
+    /// Memory has all buckets from this time.
+    oldest: u64,
     dropped_edges: u64,
 }
 
-impl HistorySlice {
-    /// Aggregates the traffic of each edge. Edges without traffic are left out.
-    pub(crate) fn sum(self) -> TrafficResponse {
-        let mut sums = HashMap::<EdgeId, (Traffic, Vec<Step>)>::new();
-        for block in &self.blocks {
-            for (id, counts) in block.edges().filter(|(id, _)| self.edges.contains_key(id)) {
-                let (sum, steps) = sums.entry(id).or_default();
-                counts.add_to(sum);
-                if self.step == 0 {
-                    continue;
-                }
-                let start = (block.start - block.start % self.step).cast_signed();
-                if steps.last().is_none_or(|step| step.start < start) {
-                    steps.push(Step { start, traffic: Some(Traffic::default()) });
-                }
-                if let Some(traffic) = steps.last_mut().and_then(|step| step.traffic.as_mut()) {
-                    counts.add_to(traffic);
-                }
-            }
-        }
-        let edges = sums.into_iter().filter_map(|(id, (traffic, steps))| {
-            Some(Edge { traffic: Some(traffic), steps, ..self.edges.get(&id)?.edge() })
-        });
-        TrafficResponse {
-            edges: edges.collect(),
-            dropped_edges: self.dropped_edges,
-            seconds: self.counted.as_secs_f64(),
-            ..TrafficResponse::default()
-        }
+#[cfg(test)]
+impl History {
+    /// Evaluates a request without the disk.
+    pub(crate) fn in_memory(&mut self, request: proto::mesh::ObserveRequest, now: Duration) -> TrafficResponse {
+        let query = TrafficQuery::new(request, Vec::new(), now);
+        let HistorySlice { buckets, dropped_edges, .. } = self.extract(&query, now.as_secs());
+        TrafficResponse { dropped_edges, ..query.sum(buckets.into_iter(), self.capacity) }
     }
 }
 
@@ -337,133 +326,4 @@ pub(crate) fn merge_steps(steps: &mut Vec<Step>, more: Vec<Step>) {
         }
         same
     });
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The start of a minute.
-    const START: u64 = 1_800_000_000;
-
-    fn history(edges: usize, account_edges: usize) -> History {
-        History::new(Capacity { edges, account_edges, bytes: 1 << 20 })
-    }
-
-    fn quota_identity(account: &str) -> SpiffeId {
-        SpiffeId::parse(&format!("spiffe://cluster.local/ns/default/sa/{account}")).expect("valid")
-    }
-
-    fn key(account: &str, app: &str) -> EdgeKey {
-        let source = TrafficPeer { service_account: account.to_owned(), ..TrafficPeer::default() };
-        let destination = TrafficPeer { app: app.to_owned(), ..TrafficPeer::default() };
-        EdgeKey { source, destination, mutual_tls: true, inbound: false, reporter_host: None, route: String::new() }
-    }
-
-    fn add(history: &mut History, app: &str, succeeded: u64, now: u64) {
-        let traffic = Traffic { succeeded, durations: vec![0, succeeded], ..Traffic::default() };
-        history.add(&quota_identity("a"), key("a", app), &traffic, &[], Duration::from_secs(now));
-    }
-
-    fn last_minute(history: &mut History, now: u64) -> TrafficResponse {
-        let until = Duration::from_secs(now);
-        history.extract(QueryRange { from: now - 55, until, step: 0 }, until, |_| true).sum()
-    }
-
-    fn counted(history: &mut History, now: u64) -> (Vec<u64>, f64) {
-        let found = last_minute(history, now);
-        (found.edges.iter().map(|edge| edge.traffic.as_ref().expect("set").succeeded).collect(), found.seconds)
-    }
-
-    #[test]
-    fn rates_are_computed_over_the_time_with_reports() {
-        let mut history = history(10, 10);
-        add(&mut history, "a", 2, START);
-        assert_eq!(counted(&mut history, START + 1), (vec![2], 5.0), "one second is too short for a rate");
-        add(&mut history, "a", 3, START + 1);
-        add(&mut history, "a", 5, START + 30);
-        assert_eq!(counted(&mut history, START + 30), (vec![10], 30.0));
-        assert_eq!(counted(&mut history, START + 60), (vec![5], 55.0));
-        assert!(counted(&mut history, START + 90).0.is_empty());
-        add(&mut history, "a", 1, START + 100);
-        assert_eq!(counted(&mut history, START + 110), (vec![1], 10.0), "the idle time before does not count");
-        assert_eq!(history.totals(|_| true).edges[0].traffic.as_ref().expect("set").succeeded, 11);
-    }
-
-    #[test]
-    fn no_report_can_overflow_a_sum() {
-        let mut history = history(10, 10);
-        let now = Duration::from_secs(START);
-        let hostile = [
-            Traffic { succeeded: u64::MAX, connections: 1, ..Traffic::default() },
-            Traffic { durations: vec![u64::MAX, 1], ..Traffic::default() },
-        ];
-        for traffic in &hostile {
-            history.add(&quota_identity("a"), key("a", "orders"), traffic, &[], now);
-        }
-        add(&mut history, "orders", 7, START);
-        let edges = crate::edges::deduplicate(last_minute(&mut history, START).edges, &[].into());
-        let traffic = edges[0].traffic.as_ref().expect("set");
-        assert_eq!((requests(traffic), traffic.durations.iter().sum::<u64>()), (7, 7));
-    }
-
-    #[test]
-    fn an_edge_that_is_repeated_is_bounded_as_a_whole() {
-        let mut history = history(10, 10);
-        for second in [START, START, START, START + 1] {
-            add(&mut history, "orders", COUNTS_PER_SECOND_MAX / 2, second);
-        }
-        assert_eq!(counted(&mut history, START + 1).0, [COUNTS_PER_SECOND_MAX]);
-    }
-
-    #[test]
-    fn traffic_is_divided_into_steps() {
-        let mut history = history(10, 10);
-        for second in 0..30 {
-            add(&mut history, "a", 1, START + second);
-        }
-        let now = Duration::from_secs(START + 30);
-        let range = QueryRange { from: START, until: now, step: 10 };
-        let found = history.extract(range, now, |_| true).sum();
-        let steps = found.edges[0].steps.iter();
-        let steps: Vec<_> = steps.map(|step| (step.start, step.traffic.as_ref().expect("set").succeeded)).collect();
-        let start = START.cast_signed();
-        assert_eq!(steps, [(start, 10), (start + 10, 10), (start + 20, 10)]);
-        assert!(history.extract(range, now, |_| false).sum().edges.is_empty());
-    }
-
-    #[test]
-    fn idle_edges_are_evicted_for_new_ones() {
-        let mut history = history(1, 1);
-        add(&mut history, "a", 1, START);
-        add(&mut history, "b", 1, START);
-        add(&mut history, "a", 1, START);
-        let found = last_minute(&mut history, START);
-        assert_eq!((found.edges.len(), found.dropped_edges), (1, 1));
-        add(&mut history, "b", 1, START + 120);
-        assert_eq!(counted(&mut history, START + 120).0, [1]);
-    }
-
-    #[test]
-    fn an_account_cannot_take_the_edges_of_others() {
-        let mut history = history(10, 2);
-        for app in ["a", "b", "c", "d"] {
-            history.add(
-                &quota_identity("noisy"),
-                key("noisy", app),
-                &Traffic { succeeded: 1, ..Traffic::default() },
-                &[],
-                Duration::from_secs(START),
-            );
-        }
-        history.add(
-            &quota_identity("quiet"),
-            key("quiet", "a"),
-            &Traffic { succeeded: 1, ..Traffic::default() },
-            &[],
-            Duration::from_secs(START),
-        );
-        let found = last_minute(&mut history, START);
-        assert_eq!((found.edges.len(), found.dropped_edges), (3, 2));
-    }
 }

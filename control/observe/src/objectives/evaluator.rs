@@ -20,7 +20,7 @@ use super::{
     sli,
     sums::{MINUTES, RequestSums},
 };
-use crate::{ObserveState, report::unix_time};
+use crate::{ObserveState, history::HOUR, report::unix_time};
 
 /// The leader election lock of the SLO evaluator.
 const LOCK: &str = "/mesh/objectives-member";
@@ -34,6 +34,8 @@ const SAVE_INTERVAL: Duration = Duration::from_mins(3);
 const REPORT_DELAY: u64 = 10;
 /// Minutes that are counted again each time.
 const RECOUNTED_MINUTES: u64 = 3;
+/// Hours that are counted after an outage. Only its start has traffic that is not stored.
+const OUTAGE_HOURS_MAX: u64 = 48;
 
 /// Namespace and name.
 type Id = (String, String);
@@ -74,6 +76,8 @@ struct TrackedSlo {
     saved: Instant,
     /// The first minute to count.
     from: u64,
+    /// The members that responded to the last query.
+    responders: usize,
 }
 
 impl SloEvaluator<'_> {
@@ -117,7 +121,7 @@ impl SloEvaluator<'_> {
             slo
         } else {
             let (record, sums) = record::read(&self.clients.store, &self.fence, id, settings).await?;
-            TrackedSlo { record, sums, saved: Instant::now(), from: (now / 60).saturating_sub(MINUTES) }
+            TrackedSlo { record, sums, saved: Instant::now(), from: 0, responders: usize::MAX }
         };
         self.count(&mut slo, settings, now).await;
         let state = burn::state(id, settings, &slo.sums, now / 60);
@@ -132,10 +136,30 @@ impl SloEvaluator<'_> {
 
     /// Counts the last minutes of the whole mesh.
     async fn count(&self, slo: &mut TrackedSlo, settings: &SloSettings, now: u64) {
-        if let Some(reports) = sli::query(self.observe, settings, now.saturating_sub(slo.from * 60)).await {
-            slo.sums.set(slo.from, sli::by_time(reports, settings, 60));
-            slo.sums.close(now.saturating_sub(REPORT_DELAY) / 60, settings.window);
-            slo.from = (now / 60).saturating_sub(RECOUNTED_MINUTES - 1);
+        // Longer ranges would come in hours.
+        let from = slo.from.max((now / 60 + 1).saturating_sub(MINUTES));
+        // A few seconds more, so that rounding and the members' clocks cannot cut off the start of the first minute.
+        let Some(reports) = sli::query(self.observe, settings, 0, now.saturating_sub(from * 60) + REPORT_DELAY).await
+        else {
+            return;
+        };
+        let responders = reports.members.iter().filter(|member| member.problem.is_empty()).count();
+        let counted_until = slo.sums.open_from();
+        slo.sums.set(from, sli::by_time(reports, settings, 60));
+        slo.sums.close(now.saturating_sub(REPORT_DELAY) / 60, settings.window);
+        if (1..from).contains(&counted_until) {
+            self.count_hours(slo, settings, counted_until / 60, from / 60).await;
+        }
+        // A member that is back has the requests that it had not replicated.
+        let has_returned = std::mem::replace(&mut slo.responders, responders) < responders;
+        slo.from = if has_returned { 0 } else { (now / 60).saturating_sub(RECOUNTED_MINUTES - 1) };
+    }
+
+    /// Counts what was not stored before an outage that has outlasted the minutes: from the hour `first`, at most to `last`.
+    async fn count_hours(&self, slo: &mut TrackedSlo, settings: &SloSettings, first: u64, last: u64) {
+        let hours = (last + 1 - first).min(OUTAGE_HOURS_MAX);
+        if let Some(reports) = sli::query(self.observe, settings, (first + hours) * HOUR, hours * HOUR).await {
+            slo.sums.raise(sli::by_time(reports, settings, HOUR));
         }
     }
 }

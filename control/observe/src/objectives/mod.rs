@@ -5,7 +5,8 @@
 //! Out:  the state of each SLO.
 //!
 //! - One member evaluates all SLOs. It is elected, and another one takes over within seconds.
-//! - The counts of whole hours survive restarts of all members. Windows of up to six hours are counted from memory.
+//! - The counts of whole hours survive restarts of all members. Windows of up to six hours are counted from the history
+//!   of traffic, which survives them too.
 
 mod burn;
 mod evaluator;

@@ -38,11 +38,20 @@ impl SliCounts {
     }
 }
 
-/// Queries all members for the reports about the SLO's service in the last `seconds`. Logs a failure.
-pub(super) async fn query(observe: &ObserveState, settings: &SloSettings, seconds: u64) -> Option<TrafficResponse> {
-    let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
-    let request =
-        ObserveRequest { service: settings.host.clone(), seconds, step_seconds: 5, ..ObserveRequest::default() };
+/// Queries all members for the reports about the SLO's service in the `seconds` before `until`, which is 0 for now. Logs a failure.
+pub(super) async fn query(
+    observe: &ObserveState,
+    settings: &SloSettings,
+    until: u64,
+    seconds: u64,
+) -> Option<TrafficResponse> {
+    let request = ObserveRequest {
+        service: settings.host.clone(),
+        until: until.cast_signed(),
+        seconds: u32::try_from(seconds).unwrap_or(u32::MAX),
+        step_seconds: 60,
+        ..ObserveRequest::default()
+    };
     let reports = observe.all_reports(request).await;
     reports.inspect_err(|status| warn!(error = status.message(), "cannot count the requests of an SLO")).ok()
 }

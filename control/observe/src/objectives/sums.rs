@@ -2,6 +2,7 @@
 //!
 //! - The last six hours are kept per minute. They may change until they are closed, because proxies report a little later.
 //! - Earlier times are kept per hour. Each minute is added to its hour once.
+//! - Requests that are found later, because a member was down, raise their hour to its new total. So they never count twice.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -38,8 +39,23 @@ impl RequestSums {
             self.hours.entry(at / 60).or_default().add(*counts);
         }
         self.open_from = self.open_from.max(minute);
+        let mut totals = BTreeMap::<_, SliCounts>::new();
+        for (at, counts) in self.minutes.range(..self.open_from) {
+            totals.entry(at / 60).or_default().add(*counts);
+        }
+        self.raise(totals);
         self.minutes = self.minutes.split_off(&minute.saturating_sub(MINUTES));
         self.hours = self.hours.split_off(&(minute.saturating_sub(window.as_secs() / 60) / 60));
+    }
+
+    /// Replaces the hours that have fewer requests than these totals, which must lack the open minutes.
+    pub(super) fn raise(&mut self, totals: impl IntoIterator<Item = (u64, SliCounts)>) {
+        for (hour, total) in totals {
+            if self.hours.get(&hour).is_none_or(|known| known.all < total.all) {
+                self.hours.insert(hour, total);
+                self.unsaved_from = self.unsaved_from.min(hour);
+            }
+        }
     }
 
     /// The first minute that is in no hour.
@@ -104,16 +120,30 @@ mod tests {
     }
 
     #[test]
+    fn requests_that_are_found_late_count_once() {
+        let mut sums = RequestSums::default();
+        sums.set(6000, minutes(6000..6010));
+        sums.close(6070, HOUR * 24);
+        sums.saved();
+        for found in [6000..6020, 6000..6020, 6000..6005] {
+            sums.set(6000, minutes(found));
+            sums.close(6070, HOUR * 24);
+            assert_eq!(sums.within(6070, HOUR * 24), SliCounts { good: 20, all: 40 });
+        }
+        assert_eq!(sums.unsaved().collect::<Vec<_>>(), [(100, SliCounts { good: 20, all: 40 })]);
+    }
+
+    #[test]
     fn another_member_resumes_from_the_stored_sums() {
-        let stored = BTreeMap::from([(100, SliCounts { good: 50, all: 60 }), (101, SliCounts { good: 5, all: 10 })]);
+        let stored = BTreeMap::from([(100, SliCounts { good: 50, all: 160 }), (101, SliCounts { good: 5, all: 30 })]);
         let mut sums = RequestSums::stored(stored, 6070);
-        sums.set(6000, minutes(6000..6081)); // What members still have in memory.
+        sums.set(6000, minutes(6000..6081)); // What members have in their history.
         sums.close(6080, HOUR * 24);
-        assert_eq!(sums.within(6080, HOUR * 24), SliCounts { good: 50 + 5 + 11, all: 60 + 10 + 22 });
+        assert_eq!(sums.within(6080, HOUR * 24), SliCounts { good: 50 + 5 + 11, all: 160 + 30 + 22 });
         sums.close(6000 + 24 * 60 + 60, HOUR * 24);
         assert_eq!(
             sums.within(6000 + 24 * 60 + 60, HOUR * 24),
-            SliCounts { good: 5 + 11, all: 10 + 22 },
+            SliCounts { good: 5 + 11, all: 30 + 22 },
             "an hour is too old"
         );
     }

@@ -100,7 +100,7 @@ impl RolloutController<'_> {
 fn next_state(rollout: &RolloutDescription, verdict: Verdict, elected: u64, now: u64) -> Option<RolloutState> {
     let RolloutDescription { spec, state, .. } = rollout;
     let step_end = state.since.saturating_add(spec.step_duration(state.weight).as_secs());
-    // Traffic is kept in memory, so an outage of the control plane must not use up the deadline.
+    // No traffic is counted during an outage of the control plane, so that must not use up the deadline.
     let deadline = step_end.max(elected).saturating_add(spec.deadline().as_secs());
     match (state.phase, verdict) {
         (Phase::Pending, _) if rollout.canary_endpoints > 0 => Some(state.advanced(spec, String::new(), now)),

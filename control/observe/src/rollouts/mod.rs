@@ -29,7 +29,7 @@ use self::{
 };
 use crate::{
     ObserveState,
-    history::{MINUTE, SHORT},
+    history::{MINUTE, MINUTES_RETENTION, SHORT},
     report::unix_time,
 };
 
@@ -97,7 +97,8 @@ impl ObserveState {
         seconds: u64,
         now: u64,
     ) -> Result<TrafficResponse, Status> {
-        let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
+        // Older buckets do not tell the reporters' hosts apart.
+        let seconds = u32::try_from(seconds.min(MINUTES_RETENTION)).unwrap_or(u32::MAX);
         let until = i64::try_from(now).unwrap_or(i64::MAX);
         self.all_reports(ObserveRequest { service: rollout.host.clone(), seconds, until, ..ObserveRequest::default() })
             .await
