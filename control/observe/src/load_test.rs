@@ -116,6 +116,7 @@ fn two_hundred_proxies_with_ten_thousand_edges() {
         for (proxy, report) in reports.iter().enumerate() {
             receive(&mut history, proxy, report, START + Duration::from_secs(second.into()));
         }
+        history.closed_buckets(START.as_secs() + u64::from(second));
         receiving += cpu().saturating_sub(started);
     }
     println!("reports: {:.2} % of a core", 100.0 * receiving.as_secs_f64() / f64::from(SECONDS));

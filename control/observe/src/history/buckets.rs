@@ -65,12 +65,21 @@ impl TimeBuckets {
         }
         self.current.clear();
         self.start = start;
-        let has_expired = |segment: &Segment| segment.start() + SHORT_RETENTION + MINUTE <= start;
-        while let Some((_, bytes)) =
-            self.closed.pop_front_if(|(segment, _)| self.bytes > self.bytes_max || has_expired(segment))
-        {
-            self.bytes -= bytes;
+        while self.bytes > self.bytes_max {
+            self.drop_oldest();
         }
+    }
+
+    /// Drops the buckets that are too old. It is apart from [`advance`](Self::advance), so that they can be saved before, even if the
+    /// member was paused or its clock jumped forward.
+    pub(super) fn expire(&mut self) {
+        while self.oldest() + SHORT_RETENTION + MINUTE <= self.start {
+            self.drop_oldest();
+        }
+    }
+
+    fn drop_oldest(&mut self) {
+        self.bytes -= self.closed.pop_front().map_or(0, |(_, bytes)| bytes);
     }
 
     fn current_segment(&self) -> Option<Arc<Segment>> {

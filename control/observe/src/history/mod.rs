@@ -247,10 +247,12 @@ impl History {
         HistorySlice { buckets, oldest: self.buckets.oldest(), dropped_edges: self.dropped_edges }
     }
 
-    /// The buckets that no longer change, and the time before which there will be no others.
+    /// The buckets that no longer change, and the time before which there will be no others. Expired ones are returned a last time.
     pub(crate) fn closed_buckets(&mut self, now: u64) -> (Vec<Arc<Segment>>, u64) {
         self.buckets.advance(now);
-        (self.buckets.between(&(0..self.buckets.start())), self.buckets.start())
+        let closed = self.buckets.between(&(0..self.buckets.start()));
+        self.buckets.expire();
+        (closed, self.buckets.start())
     }
 
     /// Closes the current bucket early, and returns all buckets.

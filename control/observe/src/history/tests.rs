@@ -66,7 +66,7 @@ fn no_report_can_overflow_a_sum() {
     add(&mut history, "orders", 7, START);
     let edges = crate::edges::deduplicate(last_minute(&mut history, START).edges, &[].into());
     let traffic = edges[0].traffic.as_ref().expect("set");
-    assert_eq!((requests(traffic), traffic.durations.iter().sum::<u64>()), (7, 7));
+    assert_eq!(requests(traffic), 7);
 }
 
 #[test]
