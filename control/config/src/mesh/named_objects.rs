@@ -19,7 +19,7 @@ use super::{
 };
 
 /// The kinds that the result depends on.
-const KINDS: [Kind; 8] = [
+const KINDS: [Kind; 9] = [
     Kind::AcmeIssuer,
     Kind::BackendTlsPolicy,
     Kind::DestinationRule,
@@ -28,6 +28,7 @@ const KINDS: [Kind; 8] = [
     Kind::KubernetesGateway,
     Kind::ListenerSet,
     Kind::ReferenceGrant,
+    Kind::TelemetryBackend,
 ];
 
 /// The objects that mirrored resources name, and the one with the `MeshConfig`. They need not exist. `None` if they are
@@ -58,6 +59,9 @@ pub fn named_objects(mesh: &Mesh, earlier: Option<&Mesh>) -> Option<BTreeSet<Id>
             && let Some(binding) = &issuer.external_account_binding
         {
             named.insert(Id::new(Kind::Secret, &id.namespace, &binding.secret_name));
+        }
+        if let Spec::TelemetryBackend(backend) = &stored.resource.spec {
+            named.extend(backend.url_secret());
         }
     }
     Some(named)

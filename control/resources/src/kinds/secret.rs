@@ -27,7 +27,7 @@ message! {
         /// below, and skipped otherwise.
         r#type: SecretType,
         /// Base64 values by key. Proxies read `tls.crt` with `tls.key` (or `cert` with `key`), `ca.crt` (or `cacert`),
-        /// and `ca.crl` (or `crl`), all in PEM. An `AcmeIssuer` reads `hmac`.
+        /// and `ca.crl` (or `crl`), all in PEM. An `AcmeIssuer` reads `hmac`, and a `TelemetryBackend` reads `webhook-url`.
         data: BTreeMap<String, SecretString>,
         /// The same as plain strings. A key here takes precedence over `data`.
         string_data: BTreeMap<String, SecretString>,
@@ -74,6 +74,8 @@ const CA_CERTIFICATES: [&str; 2] = ["cacert", "ca.crt"];
 const CRLS: [&str; 2] = ["crl", "ca.crl"];
 /// The key of an ACME external account binding.
 const MAC_KEY: &str = "hmac";
+/// The key of the URL of a webhook for alerts.
+const WEBHOOK_URL: &str = "webhook-url";
 /// The keys of an OCSP staple.
 const STAPLES: [&str; 2] = ["ocsp", "tls.ocsp-staple"];
 /// What the mesh API shows instead of a confidential value. It is not valid base64.
@@ -93,7 +95,7 @@ pub fn is_used_key(name: &str) -> bool {
     CERTIFICATES.iter().any(|(cert, key)| [*cert, *key].contains(&name))
         || CA_CERTIFICATES.contains(&name)
         || CRLS.contains(&name)
-        || name == MAC_KEY
+        || [MAC_KEY, WEBHOOK_URL].contains(&name)
 }
 
 fn has_other_type(document: &Node) -> bool {
@@ -176,7 +178,11 @@ impl ConfigKind for Secret {
         } else if let Some((name, _)) = not_pem {
             // The Gateway API wants such a Secret stored, and reported in the status of its listeners.
             check.warn(self.field(name), "this is not a certificate in PEM, so no proxy gets it", "");
-        } else if certificate.is_none() && ca_certificates.is_none() && self.mac_key().is_none() {
+        } else if certificate.is_none()
+            && ca_certificates.is_none()
+            && self.mac_key().is_none()
+            && self.webhook_url().is_none()
+        {
             check.unused("proxies read tls.crt with tls.key, and ca.crt");
         }
         if let Some(Certificate { chain, key, name }) = certificate
@@ -224,6 +230,11 @@ impl Secret {
     /// The MAC key for the external account binding of an `AcmeIssuer`, in base64url.
     pub fn mac_key(&self) -> Option<Vec<u8>> {
         self.get(MAC_KEY)
+    }
+
+    /// The URL for the webhook of a `TelemetryBackend`, without the line break that a file ends with.
+    pub fn webhook_url(&self) -> Option<String> {
+        Some(String::from_utf8_lossy(&self.get(WEBHOOK_URL)?).trim().to_owned())
     }
 
     /// The value of this key. An empty one counts as missing, since some tools write an empty `ca.crt`.

@@ -1,7 +1,7 @@
-//! `TelemetryBackend`: where members send traces, metrics and access logs.
+//! `TelemetryBackend`: where members send traces, metrics, access logs and alerts.
 //!
 //! - `Telemetry` resources name a backend by its name, which is unique in the mesh.
-//! - Headers may hold tokens. They are encrypted at rest, and the mesh API redacts them.
+//! - Headers and the URL of a webhook may hold tokens. They are encrypted at rest, and the mesh API redacts them.
 //! - A file lies below the directory `telemetry` in the data directory of each member. So an administrator of the mesh
 //!   cannot write to other files on the members' hosts.
 
@@ -12,16 +12,23 @@ use std::{
     time::Duration,
 };
 
-use super::{ConfigKind, Names, check::Check, secret::SecretString};
-use crate::document::{
-    GoDuration,
-    field::{enumeration, message},
+use super::{
+    ConfigKind, Id, Kind, Names,
+    check::Check,
+    secret::{Secret, SecretString},
+};
+use crate::{
+    ROOT_NAMESPACE,
+    document::{
+        GoDuration,
+        field::{enumeration, message},
+    },
 };
 
 message! {
-    /// Exports traces, metrics and access logs by OTLP, by Prometheus remote write, or to a file.
+    /// Exports traces, metrics and access logs by OTLP, by Prometheus remote write, or to a file. Or receives the mesh's alerts.
     ///
-    /// Set exactly one of `otlp`, `prometheusRemoteWrite` and `file`. Proxies report to the control plane, which
+    /// Set exactly one of `otlp`, `prometheusRemoteWrite`, `file`, `alertmanager` and `webhook`. Proxies report to the control plane, which
     /// exports. `Telemetry` resources refer to a backend by its name, which must be unique across namespaces.
     TelemetryBackend {
         /// Exports by the OpenTelemetry protocol (OTLP) over gRPC.
@@ -30,6 +37,10 @@ message! {
         prometheus_remote_write: Option<RemoteWrite>,
         /// Writes JSON lines to a file on each control plane member.
         file: Option<FileTarget>,
+        /// Sends alerts to Prometheus Alertmanager, by its API v2.
+        alertmanager: Option<Alertmanager>,
+        /// Sends a notification when an alert fires, and when it is resolved.
+        webhook: Option<Webhook>,
         /// What to export. Default: everything that the backend supports, except `audit`.
         signals: Vec<Signal>,
         /// The time between exports of metrics. Default: `15s`.
@@ -62,6 +73,40 @@ message! {
 }
 
 message! {
+    /// A Prometheus Alertmanager.
+    Alertmanager {
+        /// Required. Its `http` or `https` URL without `/api/v2/alerts`, such as `http://alertmanager.example.com:9093`.
+        url: String,
+        /// Headers for each request, such as credentials. They are encrypted at rest and always redacted.
+        headers: BTreeMap<String, SecretString>,
+    }
+}
+
+message! {
+    /// A webhook for alerts. Set exactly one of `url` and `urlSecretName`.
+    Webhook {
+        /// An `http` or `https` URL. It is encrypted at rest and always redacted.
+        url: Option<SecretString>,
+        /// A Secret in `istio-system` whose key `webhook-url` holds the URL.
+        url_secret_name: String,
+        /// The format of the request body. Default: `Alertmanager`.
+        format: WebhookFormat,
+        /// Headers for each request, such as credentials. They are encrypted at rest and always redacted.
+        headers: BTreeMap<String, SecretString>,
+    }
+}
+
+enumeration! {
+    /// The format of a webhook's request body.
+    WebhookFormat {
+        /// The JSON of Alertmanager's own webhook, version 4, with one alert in each request.
+        Alertmanager = "Alertmanager",
+        /// A message for Slack's incoming webhooks.
+        Slack = "Slack",
+    }
+}
+
+message! {
     /// A file on each control plane member.
     FileTarget {
         /// Required. A relative path below the directory `telemetry` in the member's data directory. At 100 MiB the
@@ -89,12 +134,15 @@ enumeration! {
         Logs = "logs",
         /// The audit log: each entry of `meshstore mesh history`, as a log record.
         Audit = "audit",
+        /// Alerts: the only signal of `alertmanager` and `webhook`.
+        Alerts = "alerts",
     }
 }
 
 /// Envoys log under this name for the dashboard, so no backend can have it.
 pub const DASHBOARD: &str = "meshstore";
 
+const IS_REDACTED: &str = "'meshstore mesh get' redacts this value, so its output cannot be applied";
 const METRICS_INTERVAL: Duration = Duration::from_secs(15);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const QUEUE_BYTES: usize = 16 << 20;
@@ -110,7 +158,10 @@ impl ConfigKind for TelemetryBackend {
     fn redact_secrets(&mut self) {
         let otlp = self.otlp.as_mut().map(|otlp| &mut otlp.headers);
         let write = self.prometheus_remote_write.as_mut().map(|write| &mut write.headers);
-        otlp.into_iter().chain(write).flat_map(BTreeMap::values_mut).for_each(SecretString::redact);
+        let alertmanager = self.alertmanager.as_mut().map(|alertmanager| &mut alertmanager.headers);
+        let (webhook, url) = self.webhook.as_mut().map(|webhook| (&mut webhook.headers, &mut webhook.url)).unzip();
+        let headers = [otlp, write, alertmanager, webhook].into_iter().flatten().flat_map(BTreeMap::values_mut);
+        headers.chain(url.into_iter().flatten()).for_each(SecretString::redact);
     }
 
     fn validate(&self, check: &mut Check) {
@@ -121,10 +172,16 @@ impl ConfigKind for TelemetryBackend {
                 "use another name",
             );
         }
-        let Self { otlp, prometheus_remote_write, file, .. } = self;
-        let targets = [otlp.is_some(), prometheus_remote_write.is_some(), file.is_some()];
+        let Self { otlp, prometheus_remote_write, file, alertmanager, webhook, .. } = self;
+        let targets = [
+            otlp.is_some(),
+            prometheus_remote_write.is_some(),
+            file.is_some(),
+            alertmanager.is_some(),
+            webhook.is_some(),
+        ];
         if targets.into_iter().filter(|given| *given).count() != 1 {
-            let message = "exactly one of otlp, prometheusRemoteWrite and file is required";
+            let message = "exactly one of otlp, prometheusRemoteWrite, file, alertmanager and webhook is required";
             check.error("spec", message, "write a TelemetryBackend for each");
         }
         if let Some(Otlp { endpoint, headers }) = otlp {
@@ -135,10 +192,19 @@ impl ConfigKind for TelemetryBackend {
             let example = "http://prometheus.example.com:9090/api/v1/write";
             self::url("spec.prometheusRemoteWrite.url", url, example, check);
             self::headers("spec.prometheusRemoteWrite.headers", headers, check);
-            for (index, signal) in self.signals.iter().enumerate().filter(|(_, signal)| **signal != Signal::Metrics) {
-                let message = format!("Prometheus does not accept {}", signal.name());
-                check.error(format_args!("spec.signals[{index}]"), message, "use otlp or file");
-            }
+        }
+        if let Some(Alertmanager { url, headers }) = alertmanager {
+            self::url("spec.alertmanager.url", url, "http://alertmanager.example.com:9093", check);
+            self::headers("spec.alertmanager.headers", headers, check);
+        }
+        if let Some(webhook) = webhook {
+            webhook.validate(check);
+        }
+        let supported = self.supported_signals();
+        for (index, signal) in self.signals.iter().enumerate().filter(|(_, signal)| !supported.contains(signal)) {
+            let message = format!("this type of backend does not accept {}", signal.name());
+            let other = if *signal == Signal::Alerts { "use alertmanager or webhook" } else { "use otlp or file" };
+            check.error(format_args!("spec.signals[{index}]"), message, other);
         }
         if let Some(FileTarget { path }) = file {
             self::file("spec.file.path", path, check);
@@ -154,20 +220,52 @@ impl ConfigKind for TelemetryBackend {
     }
 }
 
+impl Webhook {
+    /// No message has the URL, which is a credential.
+    fn validate(&self, check: &mut Check) {
+        match &self.url {
+            url if url.is_some() != self.url_secret_name.is_empty() => {
+                check.error("spec.webhook", "exactly one of url and urlSecretName is required", "");
+            }
+            Some(url) if url.is_redacted() => check.error("spec.webhook.url", IS_REDACTED, "apply the original file"),
+            Some(url) if !is_url(url.text()) => {
+                let message = "this is not an http or https URL without a user and a password";
+                check.error("spec.webhook.url", message, "write https://hooks.example.com/PATH");
+            }
+            _ => {}
+        }
+        headers("spec.webhook.headers", &self.headers, check);
+    }
+}
+
 impl TelemetryBackend {
-    /// The signals that it receives.
-    pub fn signals(&self) -> Vec<Signal> {
-        if !self.signals.is_empty() {
-            self.signals.clone()
+    fn supported_signals(&self) -> &'static [Signal] {
+        if self.alertmanager.is_some() || self.webhook.is_some() {
+            &[Signal::Alerts]
         } else if self.prometheus_remote_write.is_some() {
-            vec![Signal::Metrics]
+            &[Signal::Metrics]
         } else {
-            vec![Signal::Traces, Signal::Metrics, Signal::Logs]
+            &[Signal::Traces, Signal::Metrics, Signal::Logs, Signal::Audit]
         }
     }
 
-    /// The settings for members.
-    pub fn settings(&self) -> Option<BackendSettings> {
+    /// The Secret with the URL of its webhook. It is in the root namespace, so that an editor of another one cannot redirect the alerts.
+    pub fn url_secret(&self) -> Option<Id> {
+        let name = self.webhook.as_ref().map(|webhook| &webhook.url_secret_name).filter(|name| !name.is_empty())?;
+        Some(Id::new(Kind::Secret, ROOT_NAMESPACE, name))
+    }
+
+    /// The signals that it receives.
+    pub fn signals(&self) -> Vec<Signal> {
+        if self.signals.is_empty() {
+            self.supported_signals().iter().copied().filter(|signal| *signal != Signal::Audit).collect()
+        } else {
+            self.signals.clone()
+        }
+    }
+
+    /// The settings for members. `url_secret`: the one that [`url_secret`](Self::url_secret) names.
+    pub fn settings(&self, url_secret: Option<&Secret>) -> Option<BackendSettings> {
         let plaintext = |headers: &BTreeMap<String, SecretString>| {
             headers.iter().map(|(name, value)| (name.clone(), value.text().to_owned())).collect()
         };
@@ -179,6 +277,19 @@ impl TelemetryBackend {
                 BackendTarget::PrometheusRemoteWrite { url: url.clone(), headers: plaintext(headers) }
             }
             Self { file: Some(FileTarget { path }), .. } => BackendTarget::File { path: PathBuf::from(path) },
+            Self { alertmanager: Some(Alertmanager { url, headers }), .. } => {
+                let (base, query) = url.split_at(url.find('?').unwrap_or(url.len()));
+                let url = format!("{}/api/v2/alerts{query}", base.trim_end_matches('/'));
+                BackendTarget::Alerts { url, headers: plaintext(headers), protocol: AlertProtocol::Alertmanager }
+            }
+            Self { webhook: Some(Webhook { url, format, headers, .. }), .. } => {
+                let url = url.as_ref().map(|url| url.text().to_owned()).or_else(|| url_secret?.webhook_url());
+                let protocol = match format {
+                    WebhookFormat::Alertmanager => AlertProtocol::Webhook,
+                    WebhookFormat::Slack => AlertProtocol::Slack,
+                };
+                BackendTarget::Alerts { url: url.unwrap_or_default(), headers: plaintext(headers), protocol }
+            }
             _ => return None,
         };
         let queue = self.queue.as_ref().and_then(|queue| usize::try_from(queue.max_bytes).ok());
@@ -205,12 +316,15 @@ pub fn settings_for(target: BackendTarget, signals: &[Signal]) -> BackendSetting
     }
 }
 
-fn url(field: &str, text: &str, example: &str, check: &mut Check) {
-    let valid = text.parse::<http::Uri>().ok().filter(|url| {
+fn is_url(text: &str) -> bool {
+    text.parse::<http::Uri>().is_ok_and(|url| {
         matches!(url.scheme_str(), Some("http" | "https"))
             && url.authority().is_some_and(|name| !name.as_str().contains('@'))
-    });
-    if valid.is_none() {
+    })
+}
+
+fn url(field: &str, text: &str, example: &str, check: &mut Check) {
+    if !is_url(text) {
         check.error(
             field,
             format!("{text:?} is not an http or https URL without credentials"),
@@ -223,8 +337,7 @@ fn headers(field: &str, headers: &BTreeMap<String, SecretString>, check: &mut Ch
     for (name, value) in headers {
         let field = format!("{field}.{name}");
         if value.is_redacted() {
-            let message = "'meshstore mesh get' redacts this value, so its output cannot be applied";
-            check.error(&field, message, "apply the original file");
+            check.error(&field, IS_REDACTED, "apply the original file");
         }
         check.header_name(&field, name);
         check.header_text(&field, value.text());
@@ -284,4 +397,24 @@ pub enum BackendTarget {
         /// Its path below the member's directory for telemetry.
         path: PathBuf,
     },
+    /// A receiver of alerts.
+    Alerts {
+        /// Where they are posted; empty if its Secret is missing.
+        url: String,
+        /// Sent with each request.
+        headers: BTreeMap<String, String>,
+        /// What the receiver expects.
+        protocol: AlertProtocol,
+    },
+}
+
+/// How a receiver gets alerts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AlertProtocol {
+    /// Alertmanager's API v2.
+    Alertmanager,
+    /// Alertmanager's webhook, version 4.
+    Webhook,
+    /// Slack's incoming webhook.
+    Slack,
 }

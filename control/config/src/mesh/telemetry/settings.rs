@@ -34,7 +34,10 @@ impl TelemetrySettings {
             Some((provider.name.clone(), settings_for(target, &[signal])))
         });
         let backends = snapshot.all::<TelemetryBackend>();
-        let backends = backends.filter_map(|(stored, backend)| Some((stored.id().name.clone(), backend.settings()?)));
+        let backends = backends.filter_map(|(stored, backend)| {
+            let url_secret = backend.url_secret().and_then(|id| snapshot.get(&id)?.spec());
+            Some((stored.id().name.clone(), backend.settings(url_secret)?))
+        });
         let objectives = snapshot.all::<Objective>().filter_map(|(stored, objective)| {
             let id = stored.id();
             Some(((id.namespace.clone(), id.name.clone()), objective.settings(stored)?))

@@ -6,6 +6,7 @@ use resources::{
     Code, FieldError, Id, Stored, did_you_mean,
     kinds::{
         objective::Objective,
+        secret::Secret,
         telemetry::{ProviderRef, Telemetry},
         telemetry_backend::TelemetryBackend,
     },
@@ -91,11 +92,17 @@ pub(super) fn check_provider(
     }
 }
 
-/// Checks that backends have different names, in all namespaces.
+/// Checks that backends have different names, in all namespaces, and that their Secrets exist.
 pub(super) fn check_backends(mesh: &Mesh, references: &mut References) {
     let all = mesh.snapshot.oldest_first::<TelemetryBackend>();
-    for (at, (stored, _)) in all.iter().enumerate() {
+    for (at, (stored, backend)) in all.iter().enumerate() {
         let id = stored.id();
+        if let Some(secret) = backend.url_secret()
+            && mesh.snapshot.get(&secret).and_then(|stored| stored.spec::<Secret>()?.webhook_url()).is_none()
+        {
+            let message = format!("there is no {secret} with the key webhook-url, so the webhook gets no alerts");
+            references.missing(id, "spec.webhook.urlSecretName", message, "create it");
+        }
         if let Some((other, _)) = all[..at].iter().find(|(other, _)| other.id().name == id.name) {
             let message = format!("{} has the same name, by which Telemetry resources refer to it", other.id());
             references.conflict(None, id, "metadata.name", message, "use another name");
@@ -200,6 +207,13 @@ mod backend_tests {
             ("otlp: {endpoint: 'http://user:password@a:4317'}", vec!["spec.otlp.endpoint"]),
             ("otlp: {endpoint: 'http://a:1', headers: {x: (redacted)}}", vec!["spec.otlp.headers.x"]),
             ("prometheusRemoteWrite: {url: 'http://a'}, signals: [metrics, logs]", vec!["spec.signals[1]"]),
+            ("alertmanager: {url: 'http://a:9093'}, signals: [alerts]", vec![]),
+            ("alertmanager: {url: 'http://a:9093'}, signals: [logs]", vec!["spec.signals[0]"]),
+            ("file: {path: a}, signals: [alerts]", vec!["spec.signals[0]"]),
+            ("webhook: {urlSecretName: slack, format: Slack}", vec![]),
+            ("webhook: {}", vec!["spec.webhook"]),
+            ("webhook: {url: 'http://a', urlSecretName: slack}", vec!["spec.webhook"]),
+            ("webhook: {url: (redacted)}", vec!["spec.webhook.url"]),
             ("file: {path: /etc/passwd}", vec!["spec.file.path"]),
             ("file: {path: ../wal}", vec!["spec.file.path"]),
             ("file: {path: a}, queue: {}", vec!["spec.queue.maxBytes"]),
@@ -214,10 +228,19 @@ mod backend_tests {
     }
 
     #[test]
+    fn the_url_of_a_webhook_is_never_shown() {
+        let stored = resource(&mesh(&backend("webhook: {url: 'https://hooks.test/s3cret', headers: {x: s3cret}}")));
+        let json = stored.resource.redacted_document().to_string();
+        assert!(!json.contains("s3cret"), "{json}");
+        let found = errors(&mesh(""), &backend("webhook: {url: 'hooks.test/s3cret'}"));
+        assert!(found.len() == 1 && !format!("{found:?}").contains("s3cret"), "{found:?}");
+    }
+
+    #[test]
     fn its_headers_are_redacted() {
         let mesh = mesh(&backend("otlp: {endpoint: 'http://otel:4317', headers: {authorization: Bearer x}}"));
         let stored = resource(&mesh);
-        let settings = stored.spec::<TelemetryBackend>().and_then(TelemetryBackend::settings).expect("settings");
+        let settings = stored.spec::<TelemetryBackend>().and_then(|backend| backend.settings(None)).expect("settings");
         let BackendTarget::Otlp { headers, .. } = settings.target else { panic!("{:?}", settings.target) };
         assert_eq!(headers["authorization"], "Bearer x");
         assert!(stored.id().kind.is_confidential());
