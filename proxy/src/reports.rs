@@ -30,8 +30,8 @@ const UNHEALTHY_MAX: usize = 100;
 pub(crate) struct Reporter {
     pub(crate) config: Config,
     pub(crate) shared: Arc<ProxyShared>,
-    /// The address of the admin server.
-    pub(crate) admin: Option<SocketAddr>,
+    /// The address of the port with the metrics.
+    pub(crate) metrics: Option<SocketAddr>,
     /// The proxy is shutting down. It still serves for a while.
     pub(crate) stopping: CancellationToken,
 }
@@ -82,7 +82,7 @@ impl Reporter {
 
     /// The address at which others can scrape the proxy's metrics. `None` if only this host can, and the control plane is on another.
     fn metrics_address(&self, server: SocketAddr) -> Option<SocketAddr> {
-        let mut address = self.admin?;
+        let mut address = self.metrics?;
         if address.ip().is_unspecified() {
             address.set_ip(self.config.advertise_address(server));
         }

@@ -3,7 +3,6 @@
 use std::{
     convert::Infallible,
     io,
-    net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -21,7 +20,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use xds::Workload;
 
 use crate::{
-    admin::{Admin, AdminState, StatusPort},
+    admin::{AdminState, StatusPort},
     ads::{self, Client},
     authz_cache::AuthzCache,
     body::MirrorBudget,
@@ -80,11 +79,8 @@ pub async fn run_captured(
     let exclusive = config.supervisor.group(tasks.stop_token().child_token());
     let DataPlane { shared, workers, mut client, ready } =
         DataPlane::start(&config, &identity, &tasks, &exclusive, egress)?;
-    let (admin, admin_address) = bind_admin(&config)?.unzip();
-    if let Some(admin) = admin {
-        let state = AdminState { shared: shared.clone(), resources: client.resources.clone(), ready: ready.clone() };
-        exclusive.spawn_graceful("admin", admin.run(state, exclusive.stop_token().clone()));
-    }
+    let admin = AdminState { shared: shared.clone(), resources: client.resources.clone(), ready: ready.clone() };
+    let metrics = admin.start(&config, &exclusive)?;
     if shared.credentials.svid().is_some() {
         client.restore(&dir);
     }
@@ -92,7 +88,7 @@ pub async fn run_captured(
     let mut agent =
         Agent::start(&config, &dir, identity, telemetry.gauges.issuance.clone(), &tasks, &exclusive, &stop).await?;
     agent.register(client.open_listeners(), telemetry.problems.clone(), telemetry.refused_locally.clone())?;
-    let status = StatusPort::start(&config, &ready, shared.app_stopping.clone(), &agent.servers, &tasks)
+    let status = StatusPort::start(&config, &ready, &shared, &agent.servers, &tasks)
         .await
         .map_err(cannot("open the status port"))?;
     rate_limits::spawn(shared.clone(), agent.connections.clone(), &tasks);
@@ -100,8 +96,7 @@ pub async fn run_captured(
         rate_limits::spawn_saved_usage(usage_dir.clone(), agent.connections.clone(), &exclusive);
     }
     shared.authz_cache.clone().connect(agent.connections.clone(), &tasks);
-    let reporter =
-        Reporter { config: config.clone(), shared: shared.clone(), admin: admin_address, stopping: stop.clone() };
+    let reporter = Reporter { config: config.clone(), shared: shared.clone(), metrics, stopping: stop.clone() };
     reporter.spawn(agent.connections.clone(), &exclusive);
     exclusive.spawn_graceful(
         "configuration-cache",
@@ -254,15 +249,6 @@ async fn deregister_and_wait(failure: Option<&ProxyError>, agent: &mut Agent, co
 fn delay(config: &Config) -> Duration {
     let delay = config.limits.drain_delay;
     if config.has_inbound() { delay } else { delay.min(LAST_REPORT_DELAY) }
-}
-
-/// The admin server and its address.
-fn bind_admin(config: &Config) -> Result<Option<(Admin, SocketAddr)>, ProxyError> {
-    let Some(address) = config.admin else { return Ok(None) };
-    let failed = |source| ProxyError::Admin { address, source };
-    let admin = Admin::bind(address, &config.hot_restart).map_err(failed)?;
-    let bound = admin.address().map_err(failed)?;
-    Ok(Some((admin, bound)))
 }
 
 /// Waits for the open connections, and for the program of `meshstore run` to exit. Returns how many were aborted.

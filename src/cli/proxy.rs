@@ -184,6 +184,9 @@ pub(crate) struct ProxyArgs {
     /// Admin address, with /ready, /metrics and /certs [default: 127.0.0.1:15000]
     #[arg(long, value_name = "IP:PORT")]
     admin: Option<SocketAddr>,
+    /// Address that serves only the metrics, for a Prometheus on another host
+    #[arg(long, value_name = "IP:PORT", conflicts_with = "envoy")]
+    metrics: Option<SocketAddr>,
     /// Idle timeout of a request body, after which the client gets status 408 [default: 5m]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     body_timeout: Option<Duration>,
@@ -325,7 +328,7 @@ pub(super) fn token_config(roots: &Path, token: Option<&Path>) -> Result<Config,
 /// The failure of a proxy, with the flag that helps.
 fn failed(error: proxy::ProxyError) -> Failure {
     match error {
-        proxy::ProxyError::Admin { .. } => Failure::error(error).hint("give another --admin"),
+        proxy::ProxyError::Admin { port, .. } => Failure::error(error).hint(format!("give another --{port}")),
         other => Failure::error(types::error_chain(&other)),
     }
 }
@@ -373,6 +376,7 @@ impl ProxyArgs {
             workload_api: self.workload_api,
             dns_resolver: self.dns_resolver,
             admin: self.admin.or(default.admin),
+            metrics: self.metrics,
             access_log: self.access_log.map(access_log),
             envoy: self.envoy,
             limits,

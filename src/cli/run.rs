@@ -113,6 +113,9 @@ pub(crate) struct Args {
     /// IP address where other hosts reach this one [default: this host's address on the route to the control plane]
     #[arg(long, value_name = "IP")]
     address: Option<IpAddr>,
+    /// Address that serves only the sidecar's metrics, for a Prometheus on another host [default: a free port on --address, if that is given]
+    #[arg(long, value_name = "IP:PORT")]
+    metrics: Option<SocketAddr>,
     /// Directory for the proxy's certificate and last configuration, to start without the control plane [default: in memory]
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
@@ -210,6 +213,7 @@ impl Args {
             capture: network.as_ref().map(NetworkNamespace::capture),
             state_dir: directory.unwrap_or_default(),
             admin: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
+            metrics: self.metrics_address(),
             limits,
             ..join_config
         };
@@ -245,6 +249,13 @@ impl Args {
             let message = format!("no port from {} to {} is free: {error}", range.start(), range.end());
             Failure::error(message).hint("give --proxy-ports one port for each --port of each program on this host")
         })
+    }
+
+    /// Behind NAT, `--address` is not an address of this host, and has no default port.
+    fn metrics_address(&self) -> Option<SocketAddr> {
+        let free =
+            || self.address.map(|ip| SocketAddr::new(ip, 0)).filter(|free| std::net::TcpListener::bind(free).is_ok());
+        self.metrics.or_else(free)
     }
 
     fn port_numbers(&self) -> Vec<u16> {

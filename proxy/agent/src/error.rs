@@ -18,9 +18,11 @@ pub enum ProxyError {
         /// The OS error.
         source: io::Error,
     },
-    /// The port of the admin server cannot be bound.
-    #[error("cannot listen on the admin address {address}: {}", net::listen_error(.source))]
+    /// The port of the admin server or of the metrics cannot be bound.
+    #[error("cannot listen on the {port} address {address}: {}", net::listen_error(.source))]
     Admin {
+        /// `admin` or `metrics`.
+        port: &'static str,
         /// The address.
         address: SocketAddr,
         /// The OS error.

@@ -1,6 +1,7 @@
 //! The admin server: readiness, metrics, configuration and certificates, for administrators and Prometheus.
 //!
 //! - It changes nothing, and shows neither keys nor tokens.
+//! - The metrics port is for other hosts, and has only the metrics.
 //! - Cross-origin browser requests are rejected: see [`cross_origin`].
 //! - Idle connections do not block others.
 
@@ -14,7 +15,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use agent::HotRestart;
+use agent::{Config, ProxyError};
 use bytes::Bytes;
 use http::{
     HeaderMap, HeaderValue, Method, Request, Response, StatusCode,
@@ -24,15 +25,22 @@ use http_body_util::Full;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::{Value, json};
+use tasks::TaskGroup;
 use tokio::net::TcpListener;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use types::prometheus::Exposition;
+use types::{pod::STATUS_PORT, prometheus::Exposition};
 
 use self::cross_origin::is_from_web_page;
-use crate::{ads::Resources, telemetry::SharedFlag, worker::ProxyShared};
+use crate::{
+    ads::Resources,
+    telemetry::{SharedFlag, Telemetry},
+    worker::ProxyShared,
+};
 
 pub(crate) use self::status::StatusPort;
 
+/// Source: Envoy and Istio.
+const METRICS_PATH: &str = "/stats/prometheus";
 const CONNECTIONS_MAX: usize = 64;
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Timeout for a request's head to arrive, also for the next one on a connection.
@@ -47,25 +55,30 @@ pub(crate) struct AdminState {
     pub(crate) ready: Arc<SharedFlag>,
 }
 
-/// The admin server, bound.
-pub(crate) struct Admin(TcpListener);
-
-impl Admin {
-    pub(crate) fn bind(address: SocketAddr, hot_restart: &HotRestart) -> io::Result<Self> {
-        let listener = hot_restart.open("admin", || std::net::TcpListener::bind(address))?;
-        listener.set_nonblocking(true)?;
-        TcpListener::from_std(listener).map(Self)
-    }
-
-    pub(crate) fn address(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
-    }
-
-    /// Serves until `stop`.
-    pub(crate) async fn run(self, state: AdminState, stop: CancellationToken) {
-        let state = Arc::new(state);
-        let reply = move |request: Request<Incoming>, local| std::future::ready(state.reply(&request, local));
-        serve(self.0, "admin port", reply, stop).await;
+impl AdminState {
+    /// Serves the admin port and the metrics port, if the proxy has them. Returns the address that Prometheus should scrape.
+    pub(crate) fn start(self, config: &Config, tasks: &TaskGroup) -> Result<Option<SocketAddr>, ProxyError> {
+        let state = Arc::new(self);
+        let mut scraped = None;
+        for (port, name, address) in
+            [("admin", "admin port", config.admin), ("metrics", "metrics port", config.metrics)]
+        {
+            let Some(address) = address else { continue };
+            let bind = || {
+                let listener = config.hot_restart.open(port, || std::net::TcpListener::bind(address))?;
+                listener.set_nonblocking(true)?;
+                io::Result::Ok((listener.local_addr()?, TcpListener::from_std(listener)?))
+            };
+            let (bound, listener) = bind().map_err(|source| ProxyError::Admin { port, address, source })?;
+            let state = state.clone();
+            let reply = move |request: Request<Incoming>, local| {
+                std::future::ready(state.reply(&request, local, port == "admin"))
+            };
+            tasks.spawn_graceful(port, serve(listener, name, reply, tasks.stop_token().clone()));
+            scraped = Some(bound);
+        }
+        let of_pod = config.address.filter(|_| config.is_in_pod() && config.metrics.is_none());
+        Ok(of_pod.map(|address| (address, STATUS_PORT).into()).or(scraped))
     }
 }
 
@@ -121,7 +134,7 @@ type Reply = Response<Full<Bytes>>;
 
 impl AdminState {
     /// `local_address`: the address to which the request was sent.
-    fn reply(&self, request: &Request<Incoming>, local_address: SocketAddr) -> Reply {
+    fn reply(&self, request: &Request<Incoming>, local_address: SocketAddr, is_admin: bool) -> Reply {
         if is_from_web_page(request.headers(), local_address.ip()) {
             return text(
                 StatusCode::FORBIDDEN,
@@ -133,8 +146,9 @@ impl AdminState {
             return text(StatusCode::METHOD_NOT_ALLOWED, "text/plain", "only GET is supported\n");
         }
         match request.uri().path() {
+            "/metrics" | METRICS_PATH => metrics(&self.shared.telemetry, request.headers()),
+            _ if !is_admin => text(StatusCode::NOT_FOUND, "text/plain", "/metrics /stats/prometheus\n"),
             "/ready" => self.readiness(),
-            "/metrics" | "/stats/prometheus" => self.metrics(request.headers()),
             "/config_dump" => json_reply(&self.config_dump()),
             "/certs" => json_reply(&self.certs()),
             _ => text(StatusCode::NOT_FOUND, "text/plain", "/ready /metrics /stats/prometheus /config_dump /certs\n"),
@@ -150,19 +164,6 @@ impl AdminState {
             (false, _) => format!("tasks are down: {}\n", down.join(", ")),
         };
         text(StatusCode::SERVICE_UNAVAILABLE, "text/plain", reason)
-    }
-
-    /// Prometheus requests `OpenMetrics`. Clients without an `Accept` header get it, too.
-    fn metrics(&self, headers: &HeaderMap) -> Reply {
-        let is_open_metrics = |accepted: &HeaderValue| {
-            memchr::memmem::find(accepted.as_bytes(), b"application/openmetrics-text").is_some()
-        };
-        let (exposition, kind) = if headers.get(ACCEPT).is_none_or(is_open_metrics) {
-            (Exposition::open_metrics(), "application/openmetrics-text; version=1.0.0; charset=utf-8")
-        } else {
-            (Exposition::default(), "text/plain; version=0.0.4; charset=utf-8")
-        };
-        text(StatusCode::OK, kind, self.shared.telemetry.render(exposition))
     }
 
     fn config_dump(&self) -> Value {
@@ -202,6 +203,18 @@ impl AdminState {
             "roots": bundle.roots().len(),
         })
     }
+}
+
+/// Prometheus requests `OpenMetrics`. Clients without an `Accept` header get it, too.
+fn metrics(telemetry: &Telemetry, headers: &HeaderMap) -> Reply {
+    let is_open_metrics =
+        |accepted: &HeaderValue| memchr::memmem::find(accepted.as_bytes(), b"application/openmetrics-text").is_some();
+    let (exposition, kind) = if headers.get(ACCEPT).is_none_or(is_open_metrics) {
+        (Exposition::open_metrics(), "application/openmetrics-text; version=1.0.0; charset=utf-8")
+    } else {
+        (Exposition::default(), "text/plain; version=0.0.4; charset=utf-8")
+    };
+    text(StatusCode::OK, kind, telemetry.render(exposition))
 }
 
 fn unix(time: SystemTime) -> u64 {

@@ -1,8 +1,8 @@
-//! The status port of a proxy in a Kubernetes pod: its readiness, the application's probes, and the `preStop` hook.
+//! The status port of a proxy in a Kubernetes pod: its readiness, the application's probes, the `preStop` hook, and its metrics.
 //!
 //! The kubelet has no certificate, so the port is open to all clients.
 //!
-//! - It returns only results. At most, the hook makes plaintext HTTP clients reconnect.
+//! - Of probes it returns only results. At most, the hook makes plaintext HTTP clients reconnect.
 //! - Concurrent requests share one run of a probe, and one call to the control plane.
 
 use std::{
@@ -16,6 +16,7 @@ use agent::{
     AppNetwork, Config, PodProbe, Role, Servers,
     probe::{self, Failure},
 };
+use futures_util::FutureExt;
 use http::{HeaderMap, Request, StatusCode, header::USER_AGENT, uri::Authority};
 use hyper::body::Incoming;
 use tasks::TaskGroup;
@@ -26,8 +27,8 @@ use tokio::{
 };
 use types::pod::{CANARY, PRE_STOP_PATH, PROBE_PATH, READY_PATH, STATUS_PORT};
 
-use super::{Reply, serve, text};
-use crate::{http::DRAIN_GRACE, telemetry::SharedFlag};
+use super::{METRICS_PATH, Reply, metrics, serve, text};
+use crate::{http::DRAIN_GRACE, telemetry::SharedFlag, worker::ProxyShared};
 
 /// The least time of the `preStop` hook, in which kube-proxy and load balancers remove the pod for callers without a proxy.
 const PRE_STOP_MIN: Duration = Duration::from_secs(2);
@@ -55,7 +56,7 @@ pub(crate) struct StatusPort {
     hook_called: Notify,
     /// Signals that no proxy sends new requests to the pod.
     terminated: Notify,
-    /// See [`ProxyShared::app_stopping`](crate::worker::ProxyShared::app_stopping).
+    /// See [`ProxyShared::app_stopping`].
     app_stopping: Option<Arc<Notify>>,
 }
 
@@ -64,15 +65,20 @@ impl StatusPort {
     pub(crate) async fn start(
         config: &Config,
         ready: &Arc<SharedFlag>,
-        app_stopping: Option<Arc<Notify>>,
+        shared: &ProxyShared,
         servers: &Servers,
         tasks: &TaskGroup,
     ) -> io::Result<Option<Arc<Self>>> {
         let Some(address) = config.address.filter(|_| config.is_in_pod()) else { return Ok(None) };
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, STATUS_PORT)).await?;
-        let port = Arc::new(Self { app_stopping, ..Self::new(config, address, ready.clone()) });
+        let port =
+            Arc::new(Self { app_stopping: shared.app_stopping.clone(), ..Self::new(config, address, ready.clone()) });
         let served = port.clone();
-        let reply = move |request: Request<Incoming>, _: SocketAddr| served.clone().reply(request.map(drop));
+        let telemetry = shared.telemetry.clone();
+        let reply = move |request: Request<Incoming>, _: SocketAddr| match request.uri().path() {
+            METRICS_PATH => std::future::ready(metrics(&telemetry, request.headers())).left_future(),
+            _ => served.clone().reply(request.map(drop)).right_future(),
+        };
         tasks.spawn_graceful("status-port", serve(listener, "status port", reply, tasks.stop_token().clone()));
         tasks.spawn("pod-termination", port.clone().watch_termination(servers.clone()));
         Ok(Some(port))

@@ -272,6 +272,8 @@ pub struct Config {
     /// Address of the admin server with `/ready`, `/metrics`, `/config_dump` and `/certs`; `None` disables it. Default
     /// 127.0.0.1:15000.
     pub admin: Option<SocketAddr>,
+    /// Address of a server with only the metrics, for a Prometheus on another host. Default none.
+    pub metrics: Option<SocketAddr>,
     /// Unix socket of the SPIFFE Workload API and of Envoy's SDS; `None` disables both. Default none.
     pub workload_api: Option<PathBuf>,
     /// DNS server for endpoints with host names; `None` uses the system's resolv.conf. Default none.
@@ -316,6 +318,7 @@ impl Default for Config {
             trusted_proxies: None,
             state_dir: PathBuf::from("meshstore-proxy"),
             admin: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 15000))),
+            metrics: None,
             workload_api: None,
             dns_resolver: None,
             access_log: None,
