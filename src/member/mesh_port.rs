@@ -5,7 +5,12 @@
 //! - The port serves once the member knows the trust domain and has a certificate. On a member that has just joined, that
 //!   takes until it has received the log.
 
-use std::{net::TcpListener, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    net::TcpListener,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use ca::{CaSigner, Issuer, KeyStore, RegistrationPolicy, ServerIdentity};
 use client::Client;
@@ -61,6 +66,8 @@ pub(super) struct MeshPort {
     metrics: control::Metrics,
     /// The responses of external authorization providers that proxies share.
     authz_cache: ratelimit::AuthzCacheService,
+    /// Set when the port opens, for its metrics.
+    observed: Arc<OnceLock<observe::ObserveService>>,
     /// The directory for files with telemetry.
     telemetry: PathBuf,
     limits: ServerLimits,
@@ -109,6 +116,7 @@ impl MeshPort {
             },
             metrics: control::Metrics::default(),
             authz_cache,
+            observed: Arc::default(),
             telemetry: settings.member.data_dir.join(TELEMETRY),
             limits: settings.limits.clone(),
         }))
@@ -123,9 +131,13 @@ impl MeshPort {
     pub(super) fn metrics(&self) -> MetricsCollector {
         let metrics = self.metrics.clone();
         let authz_cache = self.authz_cache.clone();
+        let observed = Arc::clone(&self.observed);
         MetricsCollector::new(move |exposition| {
             metrics.write(exposition);
             authz_cache.write_metrics(exposition);
+            if let Some(observe) = observed.get() {
+                observe.write_metrics(exposition);
+            }
         })
     }
 
@@ -138,7 +150,7 @@ impl MeshPort {
         stop: CancellationToken,
     ) -> anyhow::Result<()> {
         let Self { identity, own_server, listener, client, cipher, membership, supervisor, tasks, .. } = self;
-        let Self { key_store, dashboard, metrics, authz_cache, telemetry, limits, .. } = self;
+        let Self { key_store, dashboard, metrics, authz_cache, observed, telemetry, limits, .. } = self;
         let _stop_on_return = tasks.stop_token().clone().drop_guard();
         let Some(credentials) = stop.run_until_cancelled(identity.first_certificate(&key_store)).await else {
             return Ok(());
@@ -183,11 +195,13 @@ impl MeshPort {
             },
             telemetry_directory: telemetry,
             credentials: credentials.clone(),
+            svid_ttl: limits.issuing.svid_ttl,
             cipher: cipher.clone(),
             dashboard,
             limits: limits.observe,
             stop: stop.clone(),
         });
+        observed.get_or_init(|| observe.clone());
         site.open(observe.dashboard());
         let proxies = all_proxies(observe.clone());
         let acme = acme::Config { store: client.clone(), config_store: control.config_store(), cipher, proxies };

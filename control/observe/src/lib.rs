@@ -12,6 +12,7 @@
 //!   it.
 
 mod aggregate;
+mod alerts;
 mod api;
 mod backends;
 mod calls;
@@ -150,6 +151,8 @@ pub struct Config {
     pub telemetry_directory: PathBuf,
     /// The certificate of this member's mesh port. It also authenticates this member to the others.
     pub credentials: Credentials,
+    /// The lifetime of workload certificates.
+    pub svid_ttl: Duration,
     /// Encrypts the tokens of the dashboard's sessions.
     pub cipher: Cipher,
     /// The access settings of the dashboard.
@@ -176,6 +179,8 @@ struct ObserveState {
     streams: StreamLimiter,
     others: MemberClients,
     trust_domain: TrustDomain,
+    credentials: Credentials,
+    svid_ttl: Duration,
     dashboard: DashboardAccess,
     limits: Limits,
     stop: CancellationToken,
@@ -209,6 +214,8 @@ pub fn service(config: Config) -> ObserveService {
         objectives: SloStates::default(),
         others: MemberClients::new(&credentials, limits.member_query_timeout),
         trust_domain: credentials.trust_domain(),
+        credentials: credentials.clone(),
+        svid_ttl: config.svid_ttl,
         own_server,
         connected,
         directory,

@@ -21,7 +21,24 @@ type Labels = Vec<(&'static str, String)>;
 impl ObserveState {
     /// The metrics of this member's proxies.
     pub(crate) fn series(&self) -> Vec<Series> {
-        series(&self.history.lock().totals(|_| true).edges, &self.trust_domain)
+        let mut edges = self.history.lock().totals(|_| true).edges;
+        for edge in &mut edges {
+            edge.member.clone_from(&self.own_server.server.name);
+        }
+        series(&edges, &self.trust_domain)
+    }
+
+    /// This member's version, as in its own metrics.
+    pub(crate) fn build_series(&self) -> Series {
+        let member = &*self.own_server.server.name;
+        let labels = [("component", "pilot"), ("tag", env!("CARGO_PKG_VERSION")), ("member", member)];
+        let labels = labels.map(|(name, value)| (name, value.to_owned())).into();
+        Series {
+            name: "istio_build",
+            help: "The version of the control plane, as a label.",
+            labels,
+            value: Sample::Gauge(1.0),
+        }
     }
 }
 
@@ -181,7 +198,10 @@ pub(crate) struct TargetGroup {
 /// The path of the SLOs' metrics. One member serves all of them.
 pub(crate) const OBJECTIVES: &str = "/v1/prometheus/objectives";
 
-/// The metrics of all proxies, members and SLOs.
+/// The path of the conditions of alerts. One member serves those of the whole cluster.
+pub(crate) const CONDITIONS: &str = "/v1/prometheus/conditions";
+
+/// The metrics of all proxies, members, SLOs and conditions.
 pub(crate) fn targets(proxies: &ProxiesResponse) -> Vec<TargetGroup> {
     let member = |member: &ObservedMember, path: &str, job: &str| {
         let url: http::Uri = member.urls.first()?.parse().ok()?;
@@ -196,6 +216,11 @@ pub(crate) fn targets(proxies: &ProxiesResponse) -> Vec<TargetGroup> {
     let members = proxies.members.iter().filter_map(|one| member(one, "/metrics", "meshstore-server"));
     let working = proxies.members.iter().find(|member| member.problem.is_empty());
     let objectives = working.and_then(|one| member(one, OBJECTIVES, "meshstore-objectives"));
+    let mut conditions = working.and_then(|one| member(one, CONDITIONS, "meshstore-conditions"));
+    if let Some(target) = &mut conditions {
+        // It would replace the label that names a member which is down.
+        target.labels.remove("member");
+    }
     let reachable =
         proxies.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0 && !proxy.metrics_address.is_empty());
     let proxies = reachable.filter_map(|proxy| {
@@ -205,12 +230,13 @@ pub(crate) fn targets(proxies: &ProxiesResponse) -> Vec<TargetGroup> {
             ("job", "meshstore-proxy".to_owned()),
             ("kind", node.kind.to_owned()),
             ("namespace", node.namespace.to_owned()),
-            ("workload", node.name.to_owned()),
+            ("workload", types::names::workload_name(node.name).to_owned()),
+            ("__metrics_path__", "/stats/prometheus".to_owned()),
             ("principal", state.spiffe_id.clone()),
         ];
         Some(TargetGroup { targets: [proxy.metrics_address.clone()], labels: labels.into() })
     });
-    members.chain(objectives).chain(proxies).collect()
+    members.chain(objectives).chain(conditions).chain(proxies).collect()
 }
 
 /// The metrics of the whole mesh, for a Prometheus scrape. `more`: other metrics.

@@ -4,7 +4,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, SocketAddr, UdpSocket},
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -168,7 +168,18 @@ pub(crate) fn localized(mut peer: TrafficPeer, own: &TrustDomain) -> TrafficPeer
 fn is_own_target(target: &str, own: Option<IpAddr>) -> bool {
     let target = target.parse::<SocketAddr>().map(|target| target.ip().to_canonical());
     let Some(own) = own.map(|own| own.to_canonical()) else { return false };
-    target.is_ok_and(|ip| ip == own || (ip.is_loopback() && own.is_loopback()))
+    target.is_ok_and(|ip| ip == own || (own.is_loopback() && (ip.is_loopback() || is_of_this_host(ip))))
+}
+
+/// The kernel routes to an address of this host from that same address. Connecting a UDP socket sends nothing.
+fn is_of_this_host(ip: IpAddr) -> bool {
+    let source = || {
+        let socket =
+            UdpSocket::bind((if ip.is_ipv4() { IpAddr::from([0_u8; 4]) } else { IpAddr::from([0_u8; 16]) }, 0))?;
+        socket.connect((ip, 1))?;
+        socket.local_addr()
+    };
+    source().is_ok_and(|source| source.ip() == ip)
 }
 
 /// The edges that the proxy of `own` can have seen.

@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    Dashboard, ObserveService, ObserveState, api::ServiceHealth, backends::MetricsSource, objectives,
+    Dashboard, ObserveService, ObserveState, alerts, api::ServiceHealth, backends::MetricsSource, objectives,
     report::ReportingProxy, requests, rollouts, sessions::SESSION_TTL,
 };
 
@@ -128,7 +128,7 @@ impl ObserveService {
         Dashboard::new(Arc::clone(&self.0))
     }
 
-    /// Sends telemetry to backends, evaluates SLOs and runs rollouts, until `tasks` stops. Each of them is restarted on its own.
+    /// Sends telemetry to backends, evaluates SLOs and alerts, and runs rollouts, until `tasks` stops. Each of them is restarted on its own.
     pub fn start(&self, tasks: &TaskGroup) {
         let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("telemetry-export", move || export(Arc::clone(&shared)));
@@ -137,7 +137,14 @@ impl ObserveService {
         let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("rollout-controller", move || rollouts::run(Arc::clone(&shared)));
         let shared = Arc::clone(&self.0);
+        tasks.spawn_restarting("alert-evaluator", move || alerts::run(Arc::clone(&shared)));
+        let shared = Arc::clone(&self.0);
         tasks.spawn_restarting("audit-export", move || export_audit_log(Arc::clone(&shared)));
+    }
+
+    /// Writes this member's metrics of the telemetry backends.
+    pub fn write_metrics(&self, exposition: &mut types::prometheus::Exposition) {
+        self.0.backends.write_metrics(exposition);
     }
 
     /// Drains the queues of the backends, for at most this time.

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use ca::Time;
 use client::mesh::{ObservedMember, ObservedProxy, ProxiesResponse, ProxyState, TypeStatus};
 use observe::{ProxyNode, SyncStatus, proxy_problems as problems};
+use proto::mesh::BackendState;
 use serde_json::{Value, json};
 
 use super::{AdminFlags, failed, plaintext::PlaintextCalls};
@@ -20,7 +21,7 @@ const OVERVIEW_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
   meshstore mesh status -o wide
 
 CONFIG is 'synced', how many revisions the proxy is behind, 'rejected' after a NACK, or 'disconnected'.
-Below the proxies, it lists recent plaintext calls that STRICT mTLS would reject.")]
+Below the proxies, it lists failing telemetry backends, and recent plaintext calls that STRICT mTLS would reject.")]
 pub(crate) struct StatusArgs {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
@@ -70,6 +71,9 @@ fn print(
         for member in status.members.iter().filter(|member| !member.problem.is_empty()) {
             writeln!(out, "{}", member_problem(member))?;
         }
+        for backend in status.backends.iter().filter(|backend| !backend.error.is_empty() || backend.dropped > 0) {
+            writeln!(out, "{}", backend_problem(backend))?;
+        }
         plaintext.print(out)
     })
 }
@@ -77,6 +81,13 @@ fn print(
 /// Formats `Member mesh-2 does not respond within 1s`.
 pub(super) fn member_problem(member: &ObservedMember) -> String {
     types::printable(&format!("Member {} {}", member.name, member.problem)).into_owned()
+}
+
+/// Formats `TelemetryBackend otel is failing at member a, and has dropped 7 items: connection refused`.
+fn backend_problem(BackendState { name, member, state, error, dropped, .. }: &BackendState) -> String {
+    let dropped = if *dropped > 0 { format!(", and has dropped {dropped} items") } else { String::new() };
+    let error = if error.is_empty() { String::new() } else { format!(": {error}") };
+    types::printable(&format!("TelemetryBackend {name} is {state} at member {member}{dropped}{error}")).into_owned()
 }
 
 fn print_table(status: &ProxiesResponse, wide: bool, now: Time, out: &mut dyn Write) -> io::Result<()> {
@@ -141,7 +152,11 @@ fn document(status: &ProxiesResponse) -> Value {
         .iter()
         .map(|member| json!({"name": member.name, "address": member.address, "problem": member.problem}));
     let proxies = status.proxies.iter().map(|proxy| proxy_document(proxy, &status.revisions));
+    let backends = status.backends.iter().map(|BackendState { name, member, state, error, dropped, .. }| {
+        json!({"name": name, "member": member, "state": state, "error": error, "dropped": dropped})
+    });
     json!({
+        "backends": backends.collect::<Vec<_>>(),
         "revision": status.revisions.last().copied().unwrap_or_default(),
         "members": members.collect::<Vec<_>>(),
         "proxies": proxies.collect::<Vec<_>>(),

@@ -126,7 +126,7 @@ pub(super) async fn roll_back(
     }))
 }
 
-pub(super) fn viewer(shared: &ObserveState) -> SpiffeId {
+pub(crate) fn viewer(shared: &ObserveState) -> SpiffeId {
     let id = format!("spiffe://{}/ns/{SYSTEM_NAMESPACE}/sa/viewer-dashboard", shared.trust_domain);
     SpiffeId::parse(&id).expect("a trust domain and two DNS labels")
 }

@@ -70,7 +70,7 @@ impl Sums {
 /// The health of all nodes and edges in a time range.
 #[derive(Debug, Default)]
 pub(crate) struct Diagnosis {
-    pub(super) nodes: BTreeMap<NodeKey, HealthStatus>,
+    pub(crate) nodes: BTreeMap<NodeKey, HealthStatus>,
     pub(super) edges: BTreeMap<(NodeKey, NodeKey), HealthStatus>,
     /// By host name and instance.
     pub(super) instances: BTreeMap<(String, String), HealthStatus>,

@@ -168,9 +168,19 @@ pub(super) async fn prometheus_targets(State(shared): State<Arc<ObserveState>>, 
 pub(super) async fn prometheus_metrics(State(shared): State<Arc<ObserveState>>, api_query: ApiQuery) -> HandlerResult {
     let write = async {
         let totals = shared.all_traffic(ObserveRequest { totals: true, ..ObserveRequest::default() }).await?;
-        let objectives = objectives::series(&shared.objectives().await);
-        Ok(CachedBody::metrics(scrape(&totals, objectives, &shared.trust_domain))?)
+        let mut more = objectives::series(&shared.objectives().await);
+        more.push(shared.build_series());
+        Ok(CachedBody::metrics(scrape(&totals, more, &shared.trust_domain))?)
     };
+    shared.response_cache.documents.respond_with(api_query, write).await
+}
+
+/// The conditions of alerts, as metrics.
+pub(super) async fn prometheus_conditions(
+    State(shared): State<Arc<ObserveState>>,
+    api_query: ApiQuery,
+) -> HandlerResult {
+    let write = Box::pin(async { Ok(CachedBody::metrics(shared.conditions().await.exposition())?) });
     shared.response_cache.documents.respond_with(api_query, write).await
 }
 

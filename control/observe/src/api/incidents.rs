@@ -237,6 +237,17 @@ impl ObserveState {
     }
 }
 
+#[cfg(test)]
+impl Diagnosis {
+    /// The health of these edges without a past, and their incidents without a date.
+    pub(crate) fn with_incidents(catalog: &super::Catalog, edges: &[mesh::Edge]) -> Self {
+        let sums = Sums::new(catalog, edges);
+        let diagnosis = Self::of_edges(catalog, edges);
+        let incidents = causes(&diagnosis, &sums).iter().map(|cause| cause.incident(&diagnosis, &sums)).collect();
+        Self { incidents, ..diagnosis }
+    }
+}
+
 impl From<&Incident> for mesh::Incident {
     fn from(incident: &Incident) -> Self {
         let name = |one: &Affected| {

@@ -42,16 +42,16 @@ use proto::mesh::ProxiesResponse;
 use tonic::{Status, body::Body};
 use tower::ServiceExt;
 
-use self::{
-    diagnosis::Sums,
-    json::BodyCache,
-    response_cache::ResponseCache,
-    view::{MeshView, TimeRange},
+use self::{diagnosis::Sums, json::BodyCache, response_cache::ResponseCache, view::TimeRange};
+use crate::{
+    ObserveState,
+    metrics::{CONDITIONS, OBJECTIVES},
 };
-use crate::{ObserveState, metrics::OBJECTIVES};
 
+pub(crate) use self::{
+    catalog::NodeKey, changes::viewer, health::Symptom, service_page::ServiceHealth, types::Health, view::MeshView,
+};
 pub use peer::PeerDescription;
-pub(crate) use service_page::ServiceHealth;
 #[cfg(test)]
 pub(crate) use {
     catalog::Catalog,
@@ -121,6 +121,7 @@ impl Dashboard {
         let for_prometheus = Router::new()
             .route("/v1/prometheus/targets", get(handlers::prometheus_targets))
             .route("/v1/prometheus/metrics", get(handlers::prometheus_metrics))
+            .route(CONDITIONS, get(handlers::prometheus_conditions))
             .route(OBJECTIVES, get(handlers::prometheus_objectives))
             .route_layer(middleware::from_fn_with_state(Arc::clone(&shared), access::require_loopback_or_session));
         let all = signed_in

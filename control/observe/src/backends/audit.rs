@@ -128,5 +128,6 @@ fn destination(target: &BackendTarget) -> String {
             url.split('?').next().unwrap_or_default().to_owned()
         }
         BackendTarget::File { path } => path.display().to_string(),
+        BackendTarget::Alerts { .. } => String::new(),
     }
 }

@@ -44,6 +44,8 @@ impl Data<'_> {
 /// Why the settings of a backend are unusable. No variant holds the URL or the value of a header, which may be secrets.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SettingsError {
+    #[error("the Secret of urlSecretName is missing, or has no key webhook-url")]
+    NoUrl,
     #[error("the URL is malformed")]
     MalformedUrl,
     #[error("the URL has no host")]

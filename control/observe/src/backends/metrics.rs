@@ -51,6 +51,6 @@ pub(super) async fn run(backend: Arc<Backend>, source: MetricsSource) {
 impl ObserveState {
     /// The metrics that this member sends to backends.
     pub(crate) fn own_series(&self) -> Vec<Series> {
-        self.series().into_iter().chain(self.objectives.own_series()).collect()
+        self.series().into_iter().chain(self.objectives.own_series()).chain([self.build_series()]).collect()
     }
 }

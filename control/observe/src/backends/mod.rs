@@ -1,4 +1,4 @@
-//! Telemetry backends: where members send spans, access logs and metrics.
+//! Telemetry backends: where members send spans, access logs, metrics and alerts.
 //!
 //! Owns: the queue of each backend, and the task that drains it.
 //! In:   the settings of the configuration; spans and access log entries from `requests`; the metrics of this member's proxies.
@@ -6,7 +6,7 @@
 //!
 //! - Each backend has a queue of its own, so an unavailable one blocks no other.
 //! - Nothing is lost that fits the queue: a batch leaves it only after the backend has accepted it.
-//! - The values of headers are secrets. They appear in no log, error or response.
+//! - The values of headers and the URLs of webhooks are secrets. They appear in no log, error or response.
 //!
 //! **A new kind of backend** is one file here that implements [`Exporter`], a variant of
 //! `resources::kinds::telemetry_backend::BackendTarget` and a line in [`exporter`].
@@ -15,10 +15,12 @@ mod audit;
 mod delivery;
 mod exporter;
 mod file;
+mod http_endpoint;
 pub(crate) mod messages;
 mod metrics;
 mod otlp;
 mod queue;
+mod receiver;
 mod remote_write;
 mod secrets;
 
@@ -39,6 +41,7 @@ use resources::kinds::telemetry_backend::{BackendSettings, BackendTarget};
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
+use types::prometheus::{Exposition, Family};
 
 pub(crate) use self::metrics::MetricsSource;
 use self::{
@@ -47,6 +50,7 @@ use self::{
     file::File,
     otlp::Otlp,
     queue::Queue,
+    receiver::AlertReceiver,
     remote_write::RemoteWrite,
     secrets::Secrets,
 };
@@ -118,6 +122,38 @@ impl Backends {
     /// The state of each backend.
     pub(crate) fn states(&self) -> Vec<BackendState> {
         self.current().values().map(|backend| backend.state(&self.settings.member)).collect()
+    }
+
+    /// Writes this member's metrics of the backends.
+    pub(crate) fn write_metrics(&self, exposition: &mut Exposition) {
+        let states = self.states();
+        let write = |mut family: Family<'_>, value: fn(&BackendState) -> u64| {
+            for state in &states {
+                family.with(&[("backend", state.name.as_str())], value(state));
+            }
+        };
+        write(
+            exposition
+                .gauge("meshstore_telemetry_backend_up", "0 while deliveries to a TelemetryBackend fail, else 1."),
+            |state| u64::from(state.error.is_empty()),
+        );
+        write(exposition.gauge("meshstore_telemetry_backend_queue_bytes", "Bytes that wait for a backend."), |state| {
+            state.queued
+        });
+        write(
+            exposition.counter(
+                "meshstore_telemetry_backend_sent_total",
+                "Spans, log records and data points that a backend has accepted.",
+            ),
+            |state| state.sent,
+        );
+        write(
+            exposition.counter(
+                "meshstore_telemetry_backend_dropped_total",
+                "Spans, log records and data points that a backend has rejected, or its queue has dropped.",
+            ),
+            |state| state.dropped,
+        );
     }
 
     /// Watches the configuration until dropped.
@@ -264,6 +300,7 @@ fn exporter(target: &BackendTarget, directory: &Path) -> Result<Box<dyn Exporter
         BackendTarget::Otlp { endpoint, headers } => Box::new(Otlp::new(endpoint, headers)?),
         BackendTarget::PrometheusRemoteWrite { url, headers } => Box::new(RemoteWrite::new(url, headers)?),
         BackendTarget::File { path } => Box::new(File::new(directory, path)?),
+        BackendTarget::Alerts { url, headers, .. } => Box::new(AlertReceiver::new(url, headers)?),
     })
 }
 

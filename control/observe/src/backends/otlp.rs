@@ -62,7 +62,9 @@ impl Exporter for Otlp {
         let path = match signal {
             Signal::Traces => "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
             Signal::Metrics => "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export",
-            Signal::Logs | Signal::Audit => "/opentelemetry.proto.collector.logs.v1.LogsService/Export",
+            Signal::Logs | Signal::Audit | Signal::Alerts => {
+                "/opentelemetry.proto.collector.logs.v1.LogsService/Export"
+            }
         };
         Box::pin(async move { self.export(path, batch).await.map_err(|status| error(&status)) })
     }

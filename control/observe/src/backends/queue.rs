@@ -125,7 +125,7 @@ impl QueueState {
         match signal {
             Signal::Traces => &mut self.traces,
             Signal::Metrics => &mut self.metrics,
-            Signal::Logs | Signal::Audit => &mut self.logs,
+            Signal::Logs | Signal::Audit | Signal::Alerts => &mut self.logs,
         }
     }
 

@@ -6,65 +6,28 @@ use std::{collections::BTreeMap, time::SystemTime};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri};
-use net::{Connector, HttpClient, read_body};
 use prost::Message;
 use proto::prometheus::{Label, Sample, TimeSeries, WriteRequest};
 
 use super::{
     exporter::{Data, ExportAck, ExportError, Exporter, SettingsError, Signal},
+    http_endpoint::HttpEndpoint,
     metrics::Metrics,
-    secrets::{sensitive_headers, url},
 };
 use crate::series::{self, Series};
 
-/// Maximum number of bytes that are read of an error response's body.
-const ERROR_BYTES_MAX: usize = 4 << 10;
-
-pub(super) struct RemoteWrite {
-    uri: Uri,
-    headers: HeaderMap,
-    client: HttpClient,
-}
+pub(super) struct RemoteWrite(HttpEndpoint);
 
 impl RemoteWrite {
     /// `endpoint`: for example `http://prometheus:9090/api/v1/write`.
     pub(super) fn new(endpoint: &str, headers: &BTreeMap<String, String>) -> Result<Self, SettingsError> {
-        let uri = url(endpoint)?;
-        let connector = Connector::for_url(&uri, &[b"http/1.1"])?;
-        let mut all = sensitive_headers(headers)?;
-        for (name, value) in [
+        let protocol = [
             ("content-encoding", "snappy"),
             ("content-type", "application/x-protobuf"),
             ("x-prometheus-remote-write-version", "0.1.0"),
-            ("user-agent", concat!("meshstore/", env!("CARGO_PKG_VERSION"))),
-        ] {
-            all.insert(HeaderName::from_static(name), HeaderValue::from_static(value));
-        }
-        Ok(Self { uri, headers: all, client: HttpClient::new(connector) })
+        ];
+        HttpEndpoint::new(endpoint, headers, &protocol).map(Self)
     }
-
-    async fn write(&self, body: Bytes) -> Result<(), ExportError> {
-        let mut request = Request::new(body);
-        *request.method_mut() = http::Method::POST;
-        *request.uri_mut() = self.uri.clone();
-        *request.headers_mut() = self.headers.clone();
-        let response = self.client.send(request).await.map_err(|error| ExportError::Retryable(error.to_string()))?;
-        let status = response.status();
-        if status.is_success() {
-            return Ok(());
-        }
-        let body = read_body(response, ERROR_BYTES_MAX).await.unwrap_or_default();
-        let text = format!("{status} {}", String::from_utf8_lossy(&body).trim()).trim_end().to_owned();
-        Err(if is_retryable(status) { ExportError::Retryable(text) } else { ExportError::Permanent(text) })
-    }
-}
-
-/// Wrong credentials can be fixed, and so can a wrong path; until then the batch stays queued.
-fn is_retryable(status: StatusCode) -> bool {
-    let temporary =
-        [StatusCode::TOO_MANY_REQUESTS, StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::NOT_FOUND];
-    status.is_server_error() || temporary.contains(&status)
 }
 
 impl Exporter for RemoteWrite {
@@ -79,7 +42,7 @@ impl Exporter for RemoteWrite {
     }
 
     fn send(&self, _signal: Signal, batch: Bytes) -> BoxFuture<'_, Result<ExportAck, ExportError>> {
-        Box::pin(async move { self.write(batch).await.map(|()| ExportAck::default()) })
+        Box::pin(self.0.post(batch))
     }
 }
 

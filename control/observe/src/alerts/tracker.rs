@@ -1,0 +1,231 @@
+//! The life of an alert: pending, firing, resolved, and deleted once all receivers know that.
+//!
+//! - It has no clock and does no I/O. All times are seconds of Unix time.
+//! - Only [`Alert`]s are stored. After a failover `for` and `keep_firing_for` start again, which delays a notification but loses none.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use tracing::{info, warn};
+
+use super::{
+    conditions::{Condition, Conditions, Labels},
+    rules,
+};
+
+/// The firing alerts of one rule. More are reported by one `MeshTooManyAlerts`.
+const FIRING_MAX: usize = 50;
+/// The resolved alerts that wait for an unavailable receiver. The oldest are dropped.
+const RESOLVED_MAX: usize = 200;
+
+/// An alert that has fired.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Alert {
+    pub(super) labels: Labels,
+    /// The annotations, from when it fired.
+    pub(super) summary: String,
+    pub(super) description: String,
+    pub(super) starts_at: u64,
+    /// `None` while it fires.
+    pub(super) ends_at: Option<u64>,
+    /// The receivers that have accepted its present state.
+    pub(super) notified: BTreeSet<String>,
+}
+
+impl Alert {
+    /// The FNV-1a hash of its labels. Source: Prometheus' `model.LabelSet.Fingerprint`.
+    pub(super) fn fingerprint(&self) -> String {
+        let texts = self.labels.iter().flat_map(<[_; 2]>::from);
+        let bytes = texts.flat_map(|text: &String| text.bytes().chain([0xff]));
+        let hash =
+            bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3));
+        format!("{hash:016x}")
+    }
+
+    pub(super) fn label(&self, name: &str) -> &str {
+        self.labels.get(name).map_or("", String::as_str)
+    }
+
+    pub(super) fn is_firing(&self) -> bool {
+        self.ends_at.is_none()
+    }
+}
+
+/// Alerts by an ID that begins with their start. So the resolution of an alert is sent before it fires again.
+pub(super) type Alerts = BTreeMap<String, Alert>;
+
+/// All alerts, and the timers of their conditions.
+#[derive(Debug, Default)]
+pub(super) struct Tracker {
+    pub(super) alerts: Alerts,
+    /// Since when the conditions hold that have not fired.
+    pending: BTreeMap<Labels, u64>,
+    /// Since when the conditions of firing alerts are over, by the alert's ID.
+    over: BTreeMap<String, u64>,
+}
+
+impl Tracker {
+    pub(super) fn new(alerts: Alerts) -> Self {
+        Self { alerts, ..Self::default() }
+    }
+
+    /// Fires and resolves alerts by the result of an evaluation.
+    pub(super) fn update(&mut self, mut found: Conditions, now: u64) {
+        self.pending.retain(|labels, _| found.active.contains_key(labels));
+        let mut exceeded = BTreeSet::new();
+        for (labels, condition) in &found.active {
+            if !self.fire(labels, condition, now) {
+                exceeded.insert(condition.rule.name);
+            }
+        }
+        for rule in exceeded {
+            let summary = format!("More than {FIRING_MAX} alerts {rule} are active.");
+            found.add(rules::TOO_MANY_ALERTS, &[("rule", rule)], &summary, "The others are not sent.");
+        }
+        for (labels, condition) in found.active.iter().filter(|(_, condition)| condition.rule == rules::TOO_MANY_ALERTS)
+        {
+            self.fire(labels, condition, now);
+        }
+        self.resolve(&found, now);
+    }
+
+    /// Fires the alert of a condition, if it is due and new. Returns `false` if its rule has too many.
+    fn fire(&mut self, labels: &Labels, condition: &Condition, now: u64) -> bool {
+        let Condition { rule, summary, description } = condition;
+        let firing = self.alerts.values().filter(|alert| alert.is_firing() && alert.label("alertname") == rule.name);
+        if firing.clone().any(|alert| alert.labels == *labels)
+            || now.saturating_sub(*self.pending.entry(labels.clone()).or_insert(now)) < rule.for_seconds
+        {
+            return true;
+        }
+        if firing.count() >= FIRING_MAX {
+            return false;
+        }
+        warn!(alert = rule.name, %summary, "alert is firing");
+        self.pending.remove(labels);
+        let alert = Alert {
+            labels: labels.clone(),
+            summary: summary.clone(),
+            description: description.clone(),
+            starts_at: now,
+            ..Alert::default()
+        };
+        self.alerts.insert(format!("{now:010}-{}", alert.fingerprint()), alert);
+        true
+    }
+
+    fn resolve(&mut self, found: &Conditions, now: u64) {
+        let before = std::mem::take(&mut self.over);
+        for (id, alert) in self.alerts.iter_mut().filter(|(_, alert)| alert.is_firing() && found.is_over(&alert.labels))
+        {
+            let since = before.get(id).copied().unwrap_or(now);
+            let rule = rules::ALL.iter().find(|rule| rule.name == alert.label("alertname"));
+            if rule.is_some_and(|rule| now.saturating_sub(since) < rule.keep_firing_seconds) {
+                self.over.insert(id.clone(), since);
+            } else {
+                info!(alert = alert.label("alertname"), summary = %alert.summary, "alert is resolved");
+                // Alertmanager rejects an end before the start, and the clocks of members differ.
+                alert.ends_at = Some(now.max(alert.starts_at));
+                alert.notified.clear();
+            }
+        }
+    }
+
+    /// Forgets deleted receivers, and the resolved alerts that all others know of.
+    pub(super) fn prune(&mut self, receivers: &BTreeSet<&String>) {
+        self.alerts.retain(|_, alert| {
+            alert.notified.retain(|name| receivers.contains(name));
+            alert.is_firing() || alert.notified.len() < receivers.len()
+        });
+        let resolved = self.alerts.iter().filter_map(|(id, alert)| Some((alert.ends_at?, id.clone())));
+        for (_, id) in resolved.collect::<BTreeSet<_>>().into_iter().rev().skip(RESOLVED_MAX) {
+            self.alerts.remove(&id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `None`: the state is unknown.
+    fn without_endpoints(services: Option<usize>) -> Conditions {
+        let mut found = Conditions::default();
+        for service in 0..services.unwrap_or_default() {
+            found.add(rules::NO_ENDPOINTS, &[("service", &service.to_string())], "", "");
+        }
+        if services.is_none() {
+            found.mark_unknown(&[rules::NO_ENDPOINTS]);
+        }
+        found
+    }
+
+    fn times(tracker: &Tracker) -> Vec<(u64, Option<u64>)> {
+        tracker.alerts.values().map(|alert| (alert.starts_at, alert.ends_at)).collect()
+    }
+
+    #[test]
+    fn an_alert_does_not_flap_and_an_unknown_state_does_not_resolve_it() {
+        let mut tracker = Tracker::default();
+        let firing: &[(u64, Option<u64>)] = &[(35, None)];
+        for (now, services, expected) in [
+            (0, Some(1), &[][..]),
+            (10, Some(0), &[]),
+            (20, Some(1), &[]),
+            (35, Some(1), firing),
+            (40, Some(0), firing),
+            (60, Some(1), firing),
+            (70, Some(0), firing),
+            (100, None, firing),
+            (900, None, firing),
+            (910, Some(0), firing),
+            (940, Some(0), &[(35, Some(940))]),
+            (950, Some(1), &[(35, Some(940))]),
+            (965, Some(1), &[(35, Some(940)), (965, None)]),
+        ] {
+            tracker.update(without_endpoints(services), now);
+            assert_eq!(times(&tracker), expected, "at {now}");
+        }
+    }
+
+    #[test]
+    fn a_successor_changes_nothing_and_a_resolution_waits_for_all_receivers() {
+        let mut tracker = Tracker::default();
+        for now in [0, 15] {
+            tracker.update(without_endpoints(Some(1)), now);
+        }
+        let mut successor = Tracker::new(tracker.alerts.clone());
+        for now in [20, 100] {
+            successor.update(without_endpoints(Some(1)), now);
+        }
+        assert_eq!(successor.alerts, tracker.alerts);
+        for now in [110, 140] {
+            successor.update(without_endpoints(Some(0)), now);
+        }
+        let receivers = ["a".to_owned(), "b".to_owned()];
+        for (receiver, left) in receivers.iter().zip([1, 0]) {
+            successor.alerts.values_mut().next().expect("an alert").notified.insert(receiver.clone());
+            successor.prune(&receivers.iter().collect());
+            assert_eq!(successor.alerts.len(), left);
+        }
+    }
+
+    #[test]
+    fn the_number_of_alerts_is_bounded() {
+        let mut tracker = Tracker::default();
+        for start in (0..1000).step_by(100) {
+            for now in [start, start + 15] {
+                tracker.update(without_endpoints(Some(300)), now);
+            }
+            let firing: Vec<_> = tracker.alerts.values().filter(|alert| alert.is_firing()).collect();
+            assert_eq!(firing.len(), FIRING_MAX + 1);
+            assert!(firing.iter().any(|alert| alert.label("rule") == rules::NO_ENDPOINTS.name));
+            for now in [start + 20, start + 50] {
+                tracker.update(without_endpoints(Some(0)), now);
+            }
+            tracker.prune(&[&"unavailable".to_owned()].into());
+            assert!(tracker.alerts.len() <= RESOLVED_MAX);
+        }
+    }
+}
