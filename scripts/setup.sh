@@ -72,6 +72,8 @@ missing_packages() {
   has busybox || echo busybox-static
   has openssl || echo openssl
   has prometheus || echo prometheus
+  has promtool || ! apt-cache show promtool >/dev/null 2>&1 || echo promtool
+  has prometheus-alertmanager || has alertmanager || echo prometheus-alertmanager
   has strace || [ ! -d /proc/self ] || echo strace
   has nft || [ ! -d /proc/self ] || echo nftables
   { has ip && has tc; } || [ ! -d /proc/self ] || echo iproute2
@@ -97,7 +99,7 @@ install_packages() {
   local package
   for package in "$@"; do
     case $package in
-    postgresql | prometheus | nats-server | nginx) "${sudo[@]}" systemctl disable --now --quiet "$package" ;;
+    postgresql | prometheus | prometheus-alertmanager | nats-server | nginx) "${sudo[@]}" systemctl disable --now --quiet "$package" ;;
     esac
   done
 }
@@ -111,8 +113,8 @@ packages() {
     return
   fi
   say "Missing, by their Debian names: ${missing[*]}"
-  say "  Fedora:  dnf install clang clang-devel gcc-c++ make nodejs npm chromium curl etcd golang java-latest-openjdk-devel postgresql-server redis openssl golang-github-prometheus protobuf-compiler python3 strace iproute iproute-tc nftables util-linux e2fsprogs"
-  say "  Arch:    pacman -S clang gcc make nodejs npm chromium curl etcd go jdk-openjdk postgresql redis openssl prometheus protobuf python strace iproute2 nftables util-linux e2fsprogs"
+  say "  Fedora:  dnf install clang clang-devel gcc-c++ make nodejs npm chromium curl etcd golang java-latest-openjdk-devel postgresql-server redis openssl golang-github-prometheus golang-github-prometheus-alertmanager protobuf-compiler python3 strace iproute iproute-tc nftables util-linux e2fsprogs"
+  say "  Arch:    pacman -S clang gcc make nodejs npm chromium curl etcd go jdk-openjdk postgresql redis openssl prometheus alertmanager protobuf python strace iproute2 nftables util-linux e2fsprogs"
   say "  macOS:   xcode-select --install && brew install node etcd openssl prometheus protobuf python3 && brew install --cask chromium"
   return 1
 }

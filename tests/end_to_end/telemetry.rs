@@ -1,5 +1,6 @@
-//! Telemetry of the mesh: taps, and the backends that members send traces, logs and metrics to.
+//! Telemetry of the mesh: taps, and the backends that members send traces, logs, metrics and alerts to.
 
+mod alerts;
 mod cluster;
 mod collector;
 mod prometheus;

@@ -11,7 +11,7 @@ const PAGE: &str = "reference/metrics.md";
 const UPDATE: &str = "UPDATE_DOCS=1 cargo test --test end_to_end book::metrics";
 
 /// The file that [`SCRAPE`] writes, and the heading and introduction of its table.
-const SECTIONS: [(&str, &str, &str); 4] = [
+const SECTIONS: [(&str, &str, &str); 5] = [
     ("proxy.txt", "Proxy", "`/metrics` on the admin port of the built-in proxy."),
     (
         "mesh.txt",
@@ -19,6 +19,11 @@ const SECTIONS: [(&str, &str, &str); 4] = [
         "`/v1/prometheus/metrics` on a server's client port: all proxies' traffic, by workload.",
     ),
     ("slos.txt", "SLOs", "`/v1/prometheus/objectives` on a server's client port."),
+    (
+        "conditions.txt",
+        "Conditions of alerts",
+        "`/v1/prometheus/conditions` on a server's client port: what is wrong in the whole cluster, for [alerts](../tasks/alerts.md).",
+    ),
     ("server.txt", "Server", "`/metrics` on a server's client port."),
 ];
 
@@ -37,6 +42,7 @@ printf '\0\n' | meshstore run --service not-http -- curl --silent --output /dev/
 scrape 127.0.0.1:15000/metrics proxy.txt istio_tcp_connections_closed_total
 scrape $server/v1/prometheus/metrics mesh.txt istio_tcp_connections_closed_total
 scrape $server/v1/prometheus/objectives slos.txt meshstore_objective_burn_rate
+scrape $server/v1/prometheus/conditions conditions.txt meshstore_member_down
 scrape $server/metrics server.txt etcd_server_has_leader
 "#;
 

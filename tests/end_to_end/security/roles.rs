@@ -86,6 +86,7 @@ const PATHS: &[(&str, &str)] = &[
     ("/v1/mesh/status", "vea"),
     ("/v1/mesh/tap", "va"),
     ("/v1/mesh/traces/{id}", "va"),
+    ("/v1/prometheus/conditions", "lvea"),
     ("/v1/prometheus/metrics", "lvea"),
     ("/v1/prometheus/objectives", "lvea"),
     ("/v1/prometheus/targets", "lvea"),

@@ -67,7 +67,7 @@ fn admin_flags(cluster: &Cluster, at: usize) -> [String; 4] {
     ["--credentials".to_owned(), cluster.path("credentials"), "--mesh-endpoint".to_owned(), endpoint]
 }
 
-async fn mesh(cluster: &Cluster, at: usize, args: &[&str]) -> Result<String, String> {
+pub(super) async fn mesh(cluster: &Cluster, at: usize, args: &[&str]) -> Result<String, String> {
     let admin_flags = admin_flags(cluster, at);
     let args = ["mesh"].iter().chain(args).copied().chain(admin_flags.iter().map(String::as_str));
     cluster.run(&args.collect::<Vec<_>>()).await
