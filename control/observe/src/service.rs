@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
-    Dashboard, ObserveService, ObserveState, alerts, api::ServiceHealth, backends::MetricsSource, objectives, persistence,
-    report::ReportingProxy, requests, rollouts, sessions::SESSION_TTL,
+    Dashboard, ObserveService, ObserveState, alerts, api::ServiceHealth, backends::MetricsSource, objectives,
+    persistence, report::ReportingProxy, requests, rollouts, sessions::SESSION_TTL,
 };
 
 /// The minimum interval between two reports of a proxy. It sends one per second.

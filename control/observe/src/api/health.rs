@@ -9,9 +9,7 @@ use types::rounded_duration;
 
 use super::types::{Health, TrafficStats};
 use crate::{
-    counts::{
-        Proportion, error_percent, failures, is_used, quantile, requests, slower_than, timed,
-    },
+    counts::{Proportion, error_percent, failures, is_used, quantile, requests, slower_than, timed},
     series::number,
 };
 
@@ -269,7 +267,8 @@ mod tests {
     fn waiting_requests_are_a_hang_unless_they_usually_succeed() {
         use crate::counts::traffic;
         let now = Traffic { waiting_requests: 150, longest_wait_micros: 25_000_000, ..Traffic::default() };
-        let reason = |past| HealthStatus::against(&now, &[&Traffic { waiting_requests: 100, ..traffic(&[past]) }]).reason;
+        let reason =
+            |past| HealthStatus::against(&now, &[&Traffic { waiting_requests: 100, ..traffic(&[past]) }]).reason;
         assert_eq!(reason((100, 0, 24)).as_deref(), Some("150 requests wait for a response, for up to 25 s"));
         assert!(reason((100, 100, 30_000)).is_some(), "those have timed out");
         assert_eq!(reason((100, 0, 30_000)), None, "long polling");

@@ -47,7 +47,9 @@ fn affected(symptom: Symptom, traffic: &Traffic) -> u64 {
         Symptom::Denials => traffic.denied_requests + traffic.denied_connections,
         Symptom::ClientErrors => traffic.client_errors,
         Symptom::Retries => traffic.retried_attempts,
-        Symptom::None | Symptom::Errors | Symptom::Slo | Symptom::Endpoints => failures(traffic) + refused_connections(traffic),
+        Symptom::None | Symptom::Errors | Symptom::Slo | Symptom::Endpoints => {
+            failures(traffic) + refused_connections(traffic)
+        }
     }
 }
 
@@ -86,7 +88,8 @@ fn causes<'a>(diagnosis: &'a Diagnosis, sums: &'a Sums) -> Vec<Cause<'a>> {
             let received = sums.nodes.get(from);
             // A gateway only forwards.
             let is_why = matches!(from, NodeKey::Gateway(_))
-                || received.is_some_and(|received| explains((edge.symptom, sent), (diagnosis.node(from).symptom, received)));
+                || received
+                    .is_some_and(|received| explains((edge.symptom, sent), (diagnosis.node(from).symptom, received)));
             explained.extend(is_why.then_some(from));
             callers.entry(to).or_default().push((from, is_why));
         }
@@ -133,7 +136,8 @@ impl Cause<'_> {
         let received = sums.nodes.get(self.node)?;
         let calls = sums.service_edges().filter(|(from, to, _)| *from == self.node && from != to);
         let in_calls: f64 = calls.map(|(.., traffic)| number(traffic.duration_micros)).sum();
-        let own = time_above(received, limit) / number(slower_than(received, limit)) - in_calls / number(requests(received));
+        let own =
+            time_above(received, limit) / number(slower_than(received, limit)) - in_calls / number(requests(received));
         Duration::try_from_secs_f64(own / 1e6).ok()
     }
 

@@ -214,7 +214,12 @@ impl History {
         // Scanning all edges is expensive, so it happens at most once per bucket.
         if is_full(self) && self.last_eviction + SHORT <= now {
             self.last_eviction = now;
-            self.evict_idle(now);
+            // A route is not worth the counters of an edge that has only paused.
+            if key.route.is_empty() {
+                self.evict_idle(now);
+            } else {
+                self.remove_used_before(now.saturating_sub(SHORT_RETENTION));
+            }
         }
         !is_full(self)
     }
@@ -232,7 +237,19 @@ impl History {
     }
 
     fn remove_used_before(&mut self, time: u64) {
-        self.edges.retain(|_, tracked| tracked.last_used >= time);
+        // An instance shares its series with the others of its workload, whose counters must not fall.
+        let mut evicted = HashMap::<_, CumulativeCounters>::new();
+        for (_, TrackedEdge { key, totals, .. }) in self.edges.extract_if(.., |_, tracked| tracked.last_used < time) {
+            evicted.entry(key.of_workloads()).or_default().add(&totals.traffic, &totals.responses());
+        }
+        if evicted.is_empty() {
+            return;
+        }
+        for tracked in self.edges.values_mut() {
+            if let Some(totals) = evicted.remove(&tracked.key.of_workloads()) {
+                tracked.totals.add(&totals.traffic, &totals.responses());
+            }
+        }
         self.ids.retain(|_, id| self.edges.contains_key(id));
         self.accounts.clear();
         for tracked in self.edges.values() {

@@ -189,8 +189,7 @@ impl Shard {
             key.routes = [0; 2];
         }
         let unknown = PeerLabelsId::UNKNOWN;
-        let entry =
-            entry(&mut self.requests, key, RequestKey { source: unknown, destination: unknown, ..key });
+        let entry = entry(&mut self.requests, key, RequestKey { source: unknown, destination: unknown, ..key });
         entry.counts.duration.observe(stats.duration.as_secs_f64() * 1_000.0);
         entry.counts.received.observe(bytes(stats.received));
         entry.counts.sent.observe(bytes(stats.sent));
