@@ -24,7 +24,7 @@ export const options = {
   jsx: "automatic",
   jsxImportSource: "preact",
   loader: { ".html": "copy", ".svg": "copy" },
-  legalComments: "none",
+  legalComments: "eof",
   logLevel: "warning",
 };
 

@@ -1,7 +1,7 @@
 // Serves the dashboard while you work on it, and bundles it again at each change.
 //
-//   node dev.mjs                                    sample data: Bookinfo
-//   node dev.mjs --large                            sample data: 3,000 services
+//   node dev.mjs                                    sample data: 66 services, three incidents
+//   node dev.mjs --services 500                     sample data of another size
 //   node dev.mjs --member http://127.0.0.1:2379     a real member serves /v1/
 //   --port PORT                                     instead of 8090
 import { mkdtemp, readFile } from "node:fs/promises";
@@ -11,13 +11,18 @@ import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { context } from "esbuild";
 import { options } from "./bundle.mjs";
-import { respond, tapped } from "./sample/api.mjs";
-import { bookinfo, large } from "./sample/mesh.mjs";
+import { respond } from "./sample/api.mjs";
+import { shop } from "./sample/mesh.mjs";
+import { tapped } from "./sample/requests.mjs";
 
 const { values: flags } = parseArgs({
-  options: { member: { type: "string" }, large: { type: "boolean" }, port: { type: "string", default: "8090" } },
+  options: {
+    member: { type: "string" },
+    services: { type: "string", default: "66" },
+    port: { type: "string", default: "8090" },
+  },
 });
-const mesh = flags.large ? large() : bookinfo();
+const mesh = shop(Number(flags.services));
 const types = { html: "text/html; charset=utf-8", js: "text/javascript", css: "text/css", svg: "image/svg+xml" };
 
 const bundle = await mkdtemp(join(tmpdir(), "meshstore-dashboard-"));

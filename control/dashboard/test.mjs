@@ -15,6 +15,8 @@ await build({
   bundle: true,
   format: "esm",
   platform: "node",
+  jsx: "automatic",
+  jsxImportSource: "preact",
   logLevel: "warning",
 });
 const { status } = spawnSync(process.execPath, ["--test", directory], { stdio: "inherit" });

@@ -1,12 +1,13 @@
 // The usage of API products in a period: by day, and by client, product, operation or status.
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import type { ApiUsage, ApiUsageRow } from "./api.generated";
 import { usePolled } from "./client";
 import { percent, short } from "./format";
 import { Chart } from "./parts/chart";
 import { Command } from "./parts/command";
 import { type Column, Table } from "./parts/table";
-import { dayOf, days, type Field, type Total, totals } from "./usage";
+import { now, range, type TimeRange } from "./time_range";
+import { DAY_SECONDS, dayOf, days, type Field, type Total, totals } from "./usage";
 
 /** Each query reads the whole period from the store. */
 const POLL_MS = 10_000;
@@ -33,9 +34,15 @@ function usagePath({ from, to }: Period, fields: readonly Field[]): string {
 const count = (requests: number) => requests.toLocaleString("en");
 const limitedPercent = (total: Total) => (100 * total.limited) / Math.max(total.requests, 1);
 
+/** The days of the time range; without one, this month. Usage is kept by day, and for longer than other metrics. */
+function daysOf({ until = now(), seconds }: TimeRange): Period {
+  const to = dayOf(until - 1);
+  return { from: seconds === undefined ? `${to.slice(0, 8)}01` : dayOf(until - seconds), to };
+}
+
 export function ApisPage() {
-  const today = dayOf(Date.now() / 1000);
-  const [period, setPeriod] = useState({ from: `${today.slice(0, 8)}01`, to: today });
+  const [period, setPeriod] = useState(daysOf(range.value));
+  useEffect(() => setPeriod(daysOf(range.value)), [range.value]);
   const { value, error } = usePolled<ApiUsage>(usagePath(period, ["day"]), POLL_MS);
   const dayInput = (label: string, end: keyof Period) => (
     <label>
@@ -97,7 +104,16 @@ function PerDay({ period, rows }: { period: Period; rows: ApiUsageRow[] }) {
       <h2>
         {count(all.requests)} requests, {percent(limitedPercent(all))} rate limited
       </h2>
-      <Chart title="Requests per day" times={times} lines={lines} isStacked isDaily format={short} softMax={5} />
+      <Chart
+        title="Requests per day"
+        times={times}
+        stepSeconds={DAY_SECONDS}
+        lines={lines}
+        isStacked
+        isDaily
+        format={short}
+        softMax={5}
+      />
     </section>
   );
 }

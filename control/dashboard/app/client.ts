@@ -70,11 +70,14 @@ export interface Polled<T> {
   error?: ApiError;
 }
 
-/** Polls while the page is visible. After a change of the path, the last response stays until the next one. */
-export function usePolled<T>(path: string, everyMs = 2000): Polled<T> {
+/** Polls while the page is visible, unless the path is null. After a change of the path, the last response stays until the next one. */
+export function usePolled<T>(path: string | null, everyMs = 2000): Polled<T> {
   const [state, setState] = useState<Polled<T>>({});
   useEffect(
-    () => poll<T>(path, everyMs, (next) => setState((last) => ({ value: last.value, ...next }))),
+    () =>
+      path === null
+        ? undefined
+        : poll<T>(path, everyMs, (next) => setState((last) => ({ value: last.value, ...next }))),
     [path, everyMs],
   );
   return state;

@@ -32,6 +32,7 @@ export function milliseconds(value: number | null): string {
 }
 
 export function size(bytes: number): string {
+  if (bytes >= 1e9) return `${(bytes / 1e9).toFixed(1)}${THIN_SPACE}GB`;
   if (bytes >= 1e6) return `${(bytes / 1e6).toFixed(1)}${THIN_SPACE}MB`;
   if (bytes >= 1e3) return `${(bytes / 1e3).toFixed(bytes < 1e4 ? 1 : 0)}${THIN_SPACE}kB`;
   return `${bytes.toFixed(0)}${THIN_SPACE}B`;
@@ -50,12 +51,25 @@ export function duration(seconds: number): string {
   return `${Math.floor(seconds)}${THIN_SPACE}s`;
 }
 
+/** A length of time without rounding: 90 s, 15 min, 6 h, 30 days. */
+export function span(seconds: number): string {
+  const units = Object.entries({ days: 86_400, h: 3600, min: 60 });
+  const [name, unit] = units.find(([name, unit]) => seconds % unit === 0 && (name !== "days" || seconds > unit)) ?? [
+    "s",
+    1,
+  ];
+  return `${seconds / unit}${THIN_SPACE}${name}`;
+}
+
 const clock = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit" });
 const clockWithSeconds = new Intl.DateTimeFormat("en-GB", { hour: "2-digit", minute: "2-digit", second: "2-digit" });
 
 /** The time of day, from seconds of Unix time. */
 export const time = (unix: number) => clock.format(unix * 1000);
 export const timeWithSeconds = (unix: number) => clockWithSeconds.format(unix * 1000);
+const dayAndMonth = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });
+export const day = (unix: number) => dayAndMonth.format(unix * 1000);
+export const moment = (unix: number) => `${day(unix)} ${timeWithSeconds(unix)}`;
 const calendar = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium", hourCycle: "h23" });
 export const dateAndTime = (unix: number) => calendar.format(unix * 1000);
 

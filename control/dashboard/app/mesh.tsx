@@ -1,6 +1,6 @@
 // The mesh itself: members, proxies, certificates, telemetry backends, SLOs.
 import { useMemo, useState } from "preact/hooks";
-import type { Backend, MeshStatus, ProxyStatus } from "./api.generated";
+import type { Backend, Member, MeshStatus, ProxyStatus } from "./api.generated";
 import { usePolled } from "./client";
 import { duration, plural, short, size } from "./format";
 import { Command } from "./parts/command";
@@ -17,7 +17,7 @@ export function MeshPage() {
       <header class="title">
         <h1>Mesh</h1>
         <p class="soft">
-          trust domain {status.trustDomain} · configuration revision {status.revision}
+          The current state · trust domain {status.trustDomain} · configuration revision {status.revision}
         </p>
       </header>
       <Members members={status.members} />
@@ -42,20 +42,27 @@ export function MeshPage() {
   );
 }
 
-function Members({ members }: { members: MeshStatus["members"] }) {
+const memberColumns: Column<Member>[] = [
+  { title: "Member", cell: (one) => one.name, order: (one) => one.name },
+  { title: "Address", cell: (one) => <code>{one.address}</code>, isMinor: true },
+  {
+    title: "Role",
+    cell: ({ role, problem }) => (
+      <>
+        <span class={`pill ${problem || !role ? "failing" : "healthy"}`}>{role || "unreachable"}</span>
+        {problem && <p class="problem">{problem}</p>}
+      </>
+    ),
+  },
+  { title: "Raft lag", cell: ({ lag }) => (lag === null ? "–" : plural(lag, "entry", "entries")), isNumber: true },
+  { title: "Database", cell: (one) => (one.databaseBytes === null ? "–" : size(one.databaseBytes)), isNumber: true },
+];
+
+function Members({ members }: { members: Member[] }) {
   return (
     <section>
       <h2>Members</h2>
-      <ul class="members">
-        {members.map(({ name, address, problem }) => (
-          <li key={name} class={problem ? "failing" : "healthy"}>
-            <b>{name}</b>{" "}
-            <span class={`pill ${problem ? "failing" : "healthy"}`}>{problem ? "Problem" : "Working"}</span>
-            <code>{address}</code>
-            {problem && <p>{problem}</p>}
-          </li>
-        ))}
-      </ul>
+      <Table label="Members" columns={memberColumns} rows={members} rowKey={(one) => one.name} empty="None." />
     </section>
   );
 }

@@ -1,33 +1,82 @@
-// Hash routing: the pages and their URL fragments.
-import { signal } from "@preact/signals";
+// Hash routing. The fragment has the page, and as its query all that the user has chosen, so that a link shows the same.
+import { batch, signal } from "@preact/signals";
 
 export type Route =
   | { page: "map" }
   | { page: "services" }
-  /** `showsFailures`: with a live view of the requests that fail. */
-  | { page: "service"; namespace: string; name: string; showsFailures: boolean }
+  | { page: "service"; namespace: string; name: string }
+  /** `id`: a request ID or a trace ID. */
+  | { page: "request"; id: string }
   | { page: "changes" }
   | { page: "apis" }
   | { page: "mesh" }
   | { page: "unknown" };
 
-export const route = signal<Route>(parse(location.hash));
-addEventListener("hashchange", () => {
-  route.value = parse(location.hash);
-  scrollTo(0, 0);
-});
+/** A parameter without a value is removed. */
+type Changes = Record<string, string | number | null | undefined>;
 
-export const serviceLink = (namespace: string, name: string) =>
-  `#/service/${encodeURIComponent(namespace)}/${encodeURIComponent(name)}`;
-export const failuresLink = (namespace: string, name: string) => `${serviceLink(namespace, name)}/failures`;
+/** The parameters of the time range, which links pass on to the next page. */
+const SHARED = ["until", "seconds"];
+
+export const route = signal<Route>(parse(location.hash));
+export const parameters = signal(queryOf(location.hash));
+let path = pathOf(location.hash);
+addEventListener("hashchange", read);
+
+function read() {
+  batch(() => {
+    parameters.value = queryOf(location.hash);
+    if (pathOf(location.hash) === path) return;
+    path = pathOf(location.hash);
+    route.value = parse(location.hash);
+  });
+}
+
+/** Changes parameters of this page. The browser's Back button undoes that, unless `replaces` is set. */
+export function setParameters(changes: Changes, { replaces = false } = {}): void {
+  const hash = withQuery(path, { ...Object.fromEntries(parameters.value), ...changes });
+  if (replaces) history.replaceState(null, "", hash);
+  else history.pushState(null, "", hash);
+  read();
+}
+
+/** The link to a page, such as `#/services`, in the current time range. */
+export function link(to: string, more: Changes = {}): string {
+  return withQuery(to, { ...Object.fromEntries(SHARED.map((name) => [name, parameters.value.get(name)])), ...more });
+}
+
+export const serviceLink = (namespace: string, name: string, more?: Changes) =>
+  link(`#/service/${encodeURIComponent(namespace)}/${encodeURIComponent(name)}`, more);
+
+/** To the flight recorder on the page of a service. */
+export const recordedLink = (namespace: string, name: string, requests: "failed" | "slowest") =>
+  serviceLink(namespace, name, { requests });
+
+/** `service`: as `NAMESPACE/NAME`. An editor may only read the requests of a named service. */
+export const requestLink = (id: string, service?: string) => link(`#/request/${encodeURIComponent(id)}`, { service });
+
+/** A path or a fragment with a query. */
+export function withQuery(to: string, values: Changes): string {
+  const present = Object.entries(values).flatMap(([name, value]) => (value ? [[name, String(value)]] : []));
+  return present.length === 0 ? to : `${to}?${new URLSearchParams(present)}`;
+}
 
 export function parse(hash: string): Route {
-  const [page, namespace, name, part] = hash.replace(/^#\/?/, "").split("/").map(decode);
-  // A sign-in link, "#token=…", opens the map.
-  if (!page || page.startsWith("token=")) return { page: "map" };
+  const [page, first, second] = pathOf(hash).slice("#/".length).split("/").map(decode);
+  if (!page) return { page: "map" };
   if (page === "services" || page === "changes" || page === "apis" || page === "mesh") return { page };
-  if (page === "service" && namespace && name) return { page, namespace, name, showsFailures: part === "failures" };
+  if (page === "service" && first && second) return { page, namespace: first, name: second };
+  if (page === "request" && first) return { page, id: first };
   return { page: "unknown" };
+}
+
+/** A sign-in link, "#token=…", opens the map. The token must not get into other links. */
+function pathOf(hash: string): string {
+  return hash.startsWith("#/") ? hash.split("?")[0]! : "#/";
+}
+
+function queryOf(hash: string): URLSearchParams {
+  return new URLSearchParams(hash.split("?")[1]);
 }
 
 function decode(text: string): string {

@@ -1,10 +1,12 @@
 // The search box: "/" focuses it, arrows select, Enter opens.
 import { useEffect, useRef, useState } from "preact/hooks";
-import type { SearchResults } from "./api.generated";
-import { fetchJson } from "./client";
+import type { SearchResult, SearchResults, TappedRequest } from "./api.generated";
+import { ApiError, fetchJson } from "./client";
 import { Icon } from "./parts/icons";
+import { isTraceId } from "./requests/page";
+import { link, requestLink, route, withQuery } from "./route";
 
-type Result = SearchResults["results"][number];
+type Result = Omit<SearchResult, "kind"> & { kind: string };
 
 const DEBOUNCE_MS = 120;
 
@@ -38,8 +40,8 @@ export function Search() {
         ref={input}
         type="text"
         role="combobox"
-        placeholder="Find a service"
-        aria-label="Find a service, workload or resource"
+        placeholder="Service or request ID"
+        aria-label="Find a service, workload, resource, request ID or trace ID"
         aria-expanded={isShown}
         aria-controls="results"
         aria-autocomplete="list"
@@ -97,8 +99,8 @@ function useResults(text: string): Result[] | undefined {
     if (!text) return setResults(undefined);
     const stop = new AbortController();
     const find = () =>
-      fetchJson<SearchResults>(`/v1/mesh/search?q=${encodeURIComponent(text)}`, { signal: stop.signal }).then(
-        (found) => setResults(found.results),
+      Promise.all([findNames(text, stop.signal), findRequest(text, stop.signal)]).then(
+        (found) => setResults(found.flat()),
         () => setResults(undefined),
       );
     const timer = setTimeout(find, DEBOUNCE_MS);
@@ -108,6 +110,31 @@ function useResults(text: string): Result[] | undefined {
     };
   }, [text]);
   return results;
+}
+
+async function findNames(text: string, signal: AbortSignal): Promise<Result[]> {
+  const { results } = await fetchJson<SearchResults>(withQuery("/v1/mesh/search", { q: text }), { signal });
+  return results.map((result) => ({ ...result, link: link(result.link) }));
+}
+
+async function findRequest(id: string, signal: AbortSignal): Promise<Result[]> {
+  if (!/^\S{6,}$/.test(id)) return [];
+  const result = (detail: string, service?: string) => [
+    { kind: isTraceId(id) ? "trace" : "request", name: id, namespace: "", detail, link: requestLink(id, service) },
+  ];
+  const page = route.value;
+  // An editor must name a service, so the second attempt is with that of the current page.
+  for (const service of [undefined, ...(page.page === "service" ? [`${page.namespace}/${page.name}`] : [])]) {
+    try {
+      const [found] = await fetchJson<TappedRequest[]>(withQuery("/v1/mesh/requests", { id, service }), { signal });
+      if (found) return result(`${found.method} ${found.path}, ${found.source} → ${found.destination}`, service);
+      return isTraceId(id) ? result("without a recorded request", service) : [];
+    } catch (error) {
+      // The other results are still of use.
+      if (!(error instanceof ApiError) || error.status !== 403) return [];
+    }
+  }
+  return /^[\da-f-]{32,36}$/.test(id) ? result("(as an editor, search on the page of your service)") : [];
 }
 
 function useSlashKey(input: { current: HTMLInputElement | null }) {

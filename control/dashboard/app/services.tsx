@@ -2,11 +2,13 @@
 import { useMemo, useState } from "preact/hooks";
 import type { Health, ServiceSummary, Services } from "./api.generated";
 import { usePolled } from "./client";
-import { milliseconds, percent, plural, rate } from "./format";
+import { plural } from "./format";
 import { HealthMark } from "./parts/health";
 import { LoadingState } from "./parts/loading_state";
+import { statsColumns } from "./parts/stats_columns";
 import { type Column, Table } from "./parts/table";
-import { serviceLink } from "./route";
+import { serviceLink, withQuery } from "./route";
+import { describe, describeHealth, pollMs, range } from "./time_range";
 
 /** What needs attention comes first. */
 const urgency: Health[] = ["down", "failing", "degraded", "healthy", "idle"];
@@ -16,39 +18,21 @@ const columns: Column<ServiceSummary>[] = [
     title: "Service",
     cell: (one) => (
       <>
-        <HealthMark health={one.health} /> <a href={serviceLink(one.namespace, one.name)}>{one.name}</a>{" "}
-        <small class="soft">{one.reason}</small>
+        <HealthMark of={one} /> <a href={serviceLink(one.namespace, one.name)}>{one.name}</a>{" "}
+        {one.reason && <small class="why">{one.reason}</small>}
       </>
     ),
     order: (one) => one.name,
   },
   { title: "Namespace", cell: (one) => one.namespace, order: (one) => one.namespace, isMinor: true },
   { title: "Health", cell: (one) => one.health, order: (one) => urgency.indexOf(one.health), isMinor: true },
-  {
-    title: "Requests",
-    cell: (one) => rate(one.stats.requestsPerSecond),
-    order: (one) => one.stats.requestsPerSecond,
-    isNumber: true,
-  },
-  {
-    title: "Error rate",
-    cell: ({ stats }) => <span class={stats.errorPercent > 0 ? "bad" : "soft"}>{percent(stats.errorPercent)}</span>,
-    order: (one) => one.stats.errorPercent,
-    isNumber: true,
-  },
-  {
-    title: "p99",
-    cell: (one) => milliseconds(one.stats.p99Ms),
-    order: (one) => one.stats.p99Ms ?? 0,
-    isNumber: true,
-    isMinor: true,
-  },
+  ...statsColumns,
   { title: "Endpoints", cell: (one) => one.endpoints, order: (one) => one.endpoints, isNumber: true, isMinor: true },
 ];
 const HEALTH_COLUMN = 2;
 
 export function ServicesPage() {
-  const { value, error } = usePolled<Services>("/v1/mesh/services?seconds=60", 3000);
+  const { value, error } = usePolled<Services>(withQuery("/v1/mesh/services", range.value), pollMs());
   const [filter, setFilter] = useState("");
   const rows = useMemo(
     () => (value?.services ?? []).filter((one) => `${one.namespace}/${one.name}`.includes(filter.trim())),
@@ -69,7 +53,9 @@ export function ServicesPage() {
           value={filter}
           onInput={(event) => setFilter(event.currentTarget.value)}
         />
-        <span class="soft">{plural(rows.length, "service")}</span>
+        <span class="soft">
+          {plural(rows.length, "service")} · traffic: {describe()} · health: {describeHealth()}
+        </span>
       </header>
       <Table
         label="Services"

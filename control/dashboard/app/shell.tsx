@@ -1,5 +1,5 @@
 // The app shell: navigation, search, the banner of an unreachable member.
-import { useEffect, useErrorBoundary, useState } from "preact/hooks";
+import { useEffect, useErrorBoundary, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { ApisPage } from "./apis";
 import { ChangesPage } from "./changes/page";
 import { fetchJson, memberFailure, session, unreachableSince } from "./client";
@@ -7,7 +7,9 @@ import { time } from "./format";
 import { MapPage } from "./map/page";
 import { MeshPage } from "./mesh";
 import { Icon, type IconName } from "./parts/icons";
-import { type Route, route } from "./route";
+import { RangePicker } from "./parts/range_picker";
+import { RequestPage } from "./requests/page";
+import { link, parameters, type Route, route } from "./route";
 import { Search } from "./search";
 import { ServicePage } from "./service/page";
 import { ServicesPage } from "./services";
@@ -38,6 +40,7 @@ function PageOrError() {
   useEffect(() => {
     if (error) reset();
   }, [route.value]);
+  useFocusOnNewPage();
   if (!error) return <Page route={route.value} />;
   return (
     <div class="page" role="alert">
@@ -50,7 +53,18 @@ function PageOrError() {
   );
 }
 
+/** The link that had the focus is gone with its page. A page that wants the focus elsewhere takes it later. */
+function useFocusOnNewPage() {
+  const isFirst = useRef(true);
+  useLayoutEffect(() => {
+    if (!isFirst.current) document.getElementById("content")?.focus({ preventScroll: true });
+    isFirst.current = false;
+    scrollTo(0, 0);
+  }, [route.value, parameters.value.get("instance")]);
+}
+
 const titles = {
+  request: "Request",
   map: "Map",
   services: "Services",
   changes: "Changes",
@@ -66,8 +80,12 @@ function Page({ route }: { route: Route }) {
       return <MapPage />;
     case "services":
       return <ServicesPage />;
-    case "service":
-      return <ServicePage key={`${route.namespace}/${route.name}`} {...route} />;
+    case "service": {
+      const instance = parameters.value.get("instance");
+      return <ServicePage key={`${route.namespace}/${route.name}/${instance}`} {...route} instance={instance} />;
+    }
+    case "request":
+      return <RequestPage key={route.id} id={route.id} />;
     case "changes":
       return <ChangesPage />;
     case "apis":
@@ -88,8 +106,8 @@ function Page({ route }: { route: Route }) {
 
 function Header() {
   const page = route.value.page;
-  const link = (to: string, text: string, isCurrent: boolean) => (
-    <a href={to} aria-current={isCurrent ? "page" : undefined}>
+  const tab = (to: string, text: string, isCurrent: boolean) => (
+    <a href={link(to)} aria-current={isCurrent ? "page" : undefined}>
       {text}
     </a>
   );
@@ -99,17 +117,18 @@ function Header() {
       <a class="skip" href="#content" onClick={skipToContent}>
         Skip to the content
       </a>
-      <a class="logo" href="#/" aria-label="meshstore: map">
+      <a class="logo" href={link("#/")} aria-label="meshstore: map">
         <img src="icon.svg" alt="" width="24" height="24" />
         <span>meshstore</span>
       </a>
       <nav aria-label="Pages">
-        {link("#/", "Map", page === "map")}
-        {link("#/services", "Services", page === "services" || page === "service")}
-        {link("#/changes", "Changes", page === "changes")}
-        {link("#/apis", "APIs", page === "apis")}
-        {link("#/mesh", "Mesh", page === "mesh")}
+        {tab("#/", "Map", page === "map")}
+        {tab("#/services", "Services", page === "services" || page === "service")}
+        {tab("#/changes", "Changes", page === "changes")}
+        {tab("#/apis", "APIs", page === "apis")}
+        {tab("#/mesh", "Mesh", page === "mesh")}
       </nav>
+      <RangePicker />
       <Search />
       <ThemeSwitch />
       <button type="button" class="quiet" onClick={signOut} title="Sign out" aria-label="Sign out">

@@ -1,89 +1,117 @@
-// Two meshes with mock traffic, for work on the dashboard without a running mesh.
+// A mesh with mock traffic, for work on the dashboard without a running mesh.
 //
-// A mesh is { services, calls }. A call's source and destination are `NAMESPACE/NAME@VERSION`; its metrics are those of
-// a quiet moment.
+// A mesh is { services, calls, incidents }. A call's source and destination are `NAMESPACE/NAME@VERSION`. Its metrics are
+// those of a quiet moment; from `ONSET` on, those of its `fault` replace them.
 
-const service = (namespace, name, versions, more) => ({ namespace, name, versions, kind: "service", ...more });
-const call = (from, to, rate, p50, more) => ({
-  from,
-  to,
-  rate,
-  p50,
-  errors: 0,
-  clientErrors: 0,
-  mutualTls: true,
-  ...more,
-});
+/** When the incidents began, in seconds of Unix time. */
+export const ONSET = Math.floor(Date.now() / 5000) * 5 - 240;
 
-/** The demo's mesh, with a slow version, a failing one and one that is down. */
-export function bookinfo() {
-  return {
-    services: [
-      service("", "Browsers", [], { kind: "client" }),
-      service("default", "ingress", [], { kind: "gateway" }),
-      service("default", "productpage", ["v1"]),
-      service("default", "details", ["v1"]),
-      service("default", "reviews", ["v1", "v2", "v3"]),
-      service("default", "ratings", ["v1"]),
-      service("default", "mongodb", ["v1"], { isDown: true }),
-      service("", "www.googleapis.com", [], { kind: "external" }),
-    ],
-    calls: [
-      call("/Browsers@", "default/ingress@", 12, 31, { mutualTls: false, clientErrors: 1.5 }),
-      call("default/ingress@", "default/productpage@v1", 12, 28),
-      call("default/productpage@v1", "default/details@v1", 12, 3),
-      call("default/productpage@v1", "default/reviews@v1", 6, 5),
-      call("default/productpage@v1", "default/reviews@v2", 3, 16),
-      call("default/productpage@v1", "default/reviews@v3", 3, 24, { errors: 14 }),
-      call("default/reviews@v2", "default/ratings@v1", 3, 2),
-      call("default/reviews@v3", "default/ratings@v1", 3, 2, { errors: 3, clientErrors: 12 }),
-      call("default/ratings@v1", "default/mongodb@v1", 0.4, 9, { errors: 100, mutualTls: null }),
-      call("default/details@v1", "/www.googleapis.com@", 0.8, 84, { mutualTls: false }),
-    ],
+const service = (id, more) => {
+  const [namespace, name] = id.split("/");
+  return { id, namespace, name, cluster: "", versions: ["v1"], kind: "service", ...more };
+};
+const node = (name) => (name.includes("@") ? name : `${name}@v1`);
+const call = (from, to, rate, p50, more) => ({ from: node(from), to: node(to), rate, p50, mutualTls: true, ...more });
+
+const slow = (p50) => ({ fault: { p50, slow: true, reason: `p50 is ${p50} ms, usually ${p50 - 700} ms` } });
+const failing = (errors, why) => ({ fault: { errors, why, reason: `${errors} % of requests fail: ${why}` } });
+const DENIAL = "no ALLOW rule matches, of stock/inventory";
+const denied = { fault: { clientErrors: 100, denied: 100, why: DENIAL, reason: `100 % are denied: ${DENIAL}` } };
+
+/** The services that the incidents are about. */
+function core() {
+  const calls = [
+    call("/clients", "edge/ingress", 42, 38, { mutualTls: null }),
+    call("edge/ingress", "edge/web", 30, 36, slow(736)),
+    call("edge/ingress", "edge/partner-api", 12, 22, failing(35, "500 from the application")),
+    call("edge/web", "orders/checkout", 9, 28, slow(728)),
+    call("edge/web", "catalog/search@v1", 8, 12),
+    call("edge/web", "catalog/search@v2", 8, 1, failing(100, "no healthy upstream")),
+    call("edge/partner-api", "orders/cart", 6, 9, failing(70, "500 from the application")),
+    call("orders/checkout", "billing/payments", 9, 19, { ...slow(719), grpc: "/shop.Payments/Charge" }),
+    call("orders/checkout", "stock/inventory", 9, 4),
+    call("orders/cart", "stock/inventory", 4, 1, denied),
+    call("billing/payments", "billing/fraud", 9, 8, slow(708)),
+    call("billing/payments", "/api.stripe.com", 3, 84, { mutualTls: false }),
+    call("stock/inventory", "stock/postgres", 0, 0, { connections: 12, mutualTls: false }),
+    call("catalog/search@v1", "catalog/ranking", 5, 31),
+  ];
+  const special = {
+    "/clients": { kind: "client" },
+    "edge/ingress": { kind: "gateway" },
+    "/api.stripe.com": { kind: "external" },
+    "catalog/search": { versions: ["v1", "v2"] },
+    "catalog/ranking": { cluster: "west.example" },
   };
+  const ids = new Set(calls.flatMap(({ from, to }) => [from, to].map((one) => one.split("@")[0])));
+  return { services: [...ids].map((id) => service(id, special[id])), calls };
 }
 
-const regions = ["eu", "us", "asia", "test", "core"];
-// In both lists, earlier entries call later ones.
-const teams = [
-  ["storefront", "mobile", "partners"],
-  ["accounts", "cart", "catalog", "checkout", "delivery"],
-  ["fraud", "identity", "inventory", "messaging"],
+const incidents = [
+  {
+    summary:
+      "fraud.billing is slow (700 ms of its own); it delays payments.billing, checkout.orders, web.edge and ingress.edge.",
+    cause: "billing/fraud",
+    victims: ["billing/payments", "orders/checkout", "edge/web", "edge/ingress"],
+    revision: 141,
+  },
+  {
+    summary: `inventory.stock denies calls: ${DENIAL}; it affects cart.orders and partner-api.edge.`,
+    cause: "stock/inventory",
+    victims: ["orders/cart", "edge/partner-api"],
+    revision: 142,
+  },
+  {
+    summary: "search.catalog is failing: 50 % of requests fail: no healthy upstream; it affects web.edge.",
+    cause: "catalog/search",
+    victims: ["edge/web"],
+    revision: 143,
+  },
 ];
-const parts = [
-  ["api", "gateway"],
-  ["worker", "search", "feed", "sync", "events"],
+
+const TEAMS = ["edge", "orders", "catalog", "billing", "stock", "accounts"];
+const TIERS = [
+  ["api", "admin", "mobile"],
+  ["worker", "feed", "sync"],
   ["store", "cache", "index"],
 ];
 
-/** 3,000 services in 60 namespaces. */
-export function large() {
+/** A shop of this many nodes, with three incidents: a slow service, a policy that forgets a caller, and an empty subset. */
+export function shop(size) {
   const random = generator(26);
   const any = (list) => list[Math.floor(random() * list.length)];
-  const namespaces = teams.map((tier) => tier.flatMap((team) => regions.map((region) => `${team}-${region}`)));
-  const servicesOf = (namespace) =>
-    parts.map((tier) =>
-      [1, 2, 3, 4, 5].flatMap((at) =>
-        tier.map((part) => service(namespace, at === 1 ? part : `${part}-${at}`, ["v1"])),
-      ),
-    );
-  const tiers = new Map(namespaces.flat().map((namespace) => [namespace, servicesOf(namespace)]));
-  const made = (from, to) => {
-    const errors = random() < 0.004 ? 40 : random() < 0.01 ? 4 : 0;
-    const node = (one) => `${one.namespace}/${one.name}@v1`;
-    return call(node(from), node(to), Math.round(random() ** 4 * 400) / 10, 2 + random() * 60, { errors });
+  const { services, calls } = core();
+  const connect = (from, to) => {
+    if (from && to) calls.push(call(from, to, 0.2 + Math.round(random() ** 4 * 200) / 10, 2 + random() * 30));
   };
-  const inside = [...tiers.values()].flatMap(([front, middle, back]) => [
-    ...middle.map((one) => made(any(front), one)),
-    ...back.map((one) => made(any(middle), one)),
-  ]);
-  const between = [0, 1].flatMap((tier) =>
-    namespaces[tier].flatMap((from) =>
-      [1, 2].map(() => made(any(tiers.get(from)[1]), tiers.get(any(namespaces[tier + 1]))[0][0])),
-    ),
-  );
-  return { services: [...tiers.values()].flat(2), calls: [...inside, ...between] };
+  const count = Math.max(TEAMS.length, Math.round(size / 25));
+  const namespaces = Array.from({ length: count }, (_, at) => ({
+    name: numbered(TEAMS[at % TEAMS.length], Math.floor(at / TEAMS.length)),
+    tiers: [[], [], []],
+  }));
+  for (let at = 0; services.length < size; at++) {
+    const { name, tiers } = namespaces[at % count];
+    const tier = Math.floor(at / count) % 3;
+    const nth = tiers[tier].length;
+    const id = `${name}/${numbered(TIERS[tier][nth % 3], Math.floor(nth / 3))}`;
+    services.push(service(id));
+    tiers[tier].push(id);
+  }
+  for (const [at, { tiers }] of namespaces.entries()) {
+    for (const tier of [1, 2]) {
+      for (const id of tiers[tier]) {
+        for (const caller of new Set([any(tiers[tier - 1]), any(tiers[tier - 1])])) connect(caller, id);
+      }
+    }
+    // Each team calls those of the next row: edge, then orders and catalog, then the others.
+    const row = (index) => [0, 1, 1, 2, 2, 2][index % TEAMS.length];
+    const next = namespaces.filter((_, other) => row(other) === row(at) + 1);
+    for (const id of next.length > 0 ? tiers[1] : []) connect(id, any(any(next).tiers[0]));
+  }
+  return { services, calls, incidents };
 }
+
+const numbered = (name, nth) => (nth === 0 ? name : `${name}-${nth + 1}`);
 
 /** A seeded PRNG: the graph is the same each time. */
 function generator(seed) {

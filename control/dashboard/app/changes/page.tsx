@@ -1,62 +1,88 @@
 // The history of the configuration: each revision with its author, its diff, and the proxies that run it.
-import { useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import type { ConfigChange, ConfigChanges, ResourceDiff } from "../api.generated";
 import { session, usePolled } from "../client";
 import { dateAndTime, plural } from "../format";
 import { Command } from "../parts/command";
-import { LoadingState } from "../parts/loading_state";
+import { parameters } from "../route";
+import { now, range } from "../time_range";
 import { Diffs } from "./diffs";
 import { Rollback } from "./rollback";
 import { Rollouts } from "./rollouts";
+import { superseded } from "./superseded";
 
 /** The resources that a closed change names. */
 const NAMED_MAX = 2;
+/** The changes that are loaded to find a linked revision. */
+const SEARCHED_MAX = 500;
 /** A diff never changes, so it is only requested again after an error. */
 const DIFF_POLL_MS = 60_000;
 
 export function ChangesPage() {
-  const [before, setBefore] = useState(0);
-  const { value, error } = usePolled<ConfigChanges>(`/v1/mesh/changes?before=${before}`);
-  if (!value) return <LoadingState error={error} />;
   return (
     <div class="page">
       <header class="title">
         <h1>Changes</h1>
-        {before > 0 && (
-          <button type="button" class="action" onClick={() => setBefore(0)}>
-            Back to the newest
-          </button>
-        )}
       </header>
       <Rollouts />
-      {value.changes.length === 0 && (
-        <div class="note">
-          The history has no change. Each one that is applied appears here:
-          <Command text="meshstore mesh apply -f FILE -m REASON" />
-        </div>
-      )}
-      <ul class="changes">
-        {value.changes.map((change) => (
-          <Change key={change.revision} change={change} />
-        ))}
-      </ul>
-      {value.more && (
-        <button type="button" class="more" onClick={() => setBefore(value.changes.at(-1)!.revision)}>
-          Older changes
-        </button>
-      )}
+      <Changes later={[]} />
     </div>
   );
 }
 
-function Change({ change }: { change: ConfigChange }) {
-  const [isOpen, setOpen] = useState(false);
+/** One page of the history, and on request the next. `later`: the changes above it. */
+function Changes({ later }: { later: ConfigChange[] }) {
+  const [showsOlder, setShowsOlder] = useState(false);
+  const { value, error } = usePolled<ConfigChanges>(`/v1/mesh/changes?before=${later.at(-1)?.revision ?? 0}`);
+  if (error && !value) return <p class="note failing">{error.message}</p>;
+  if (!value) return <p class="waiting">Loading …</p>;
+  const all = [...later, ...value.changes];
+  const oldest = value.changes.at(-1);
+  if (!oldest) {
+    return (
+      <div class="note">
+        The history has no change. Each one that is applied appears here:
+        <Command text="meshstore mesh apply -f FILE -m REASON" />
+      </div>
+    );
+  }
+  const isLinkedOlder = linkedRevision() > 0 && linkedRevision() < oldest.revision && all.length < SEARCHED_MAX;
+  return (
+    <>
+      <ul class="changes">
+        {value.changes.map((change, at) => (
+          <Change key={change.revision} change={change} later={all.slice(0, later.length + at)} />
+        ))}
+      </ul>
+      {value.more &&
+        (showsOlder || isLinkedOlder ? (
+          <Changes later={all} />
+        ) : (
+          <button type="button" class="more" onClick={() => setShowsOlder(true)}>
+            Older changes
+          </button>
+        ))}
+    </>
+  );
+}
+
+const linkedRevision = () => Number(parameters.value.get("revision"));
+
+function Change({ change, later }: { change: ConfigChange; later: ConfigChange[] }) {
+  const isLinked = change.revision === linkedRevision();
+  const [isOpen, setOpen] = useState(isLinked);
+  const summary = useRef<HTMLElement>(null);
+  useEffect(() => {
+    if (isLinked) summary.current?.focus();
+  }, [isLinked]);
+  const { until = Infinity, seconds } = range.value;
+  const isInRange = seconds !== undefined && change.time <= until && change.time >= Math.min(until, now()) - seconds;
   const hidden = change.resourcesCount - NAMED_MAX;
   const resources = change.resources.slice(0, NAMED_MAX).join(", ") + (hidden > 0 ? ` and ${hidden} more` : "");
   return (
     <li>
-      <details onToggle={(event) => setOpen(event.currentTarget.open)}>
-        <summary>
+      <details open={isOpen} onToggle={(event) => setOpen(event.currentTarget.open)}>
+        <summary ref={summary}>
           <b class="revision">{change.revision}</b>
           <span class="subject">
             <b>{change.source === "rollback" ? `Rollback: ${change.message}` : change.message || resources}</b>
@@ -64,7 +90,8 @@ function Change({ change }: { change: ConfigChange }) {
               {[change.author, dateAndTime(change.time), change.message && resources].filter(Boolean).join(" · ")}
             </span>
           </span>
-          <Propagation change={change} />
+          {isInRange && <span class="pill accent">in the time range</span>}
+          <Propagation change={change} later={later} />
         </summary>
         {isOpen && <Details change={change} />}
       </details>
@@ -72,7 +99,13 @@ function Change({ change }: { change: ConfigChange }) {
   );
 }
 
-function Propagation({ change: { synced, lagging, rejecting } }: { change: ConfigChange }) {
+function Propagation({ change, later }: { change: ConfigChange; later: ConfigChange[] }) {
+  const { synced, lagging, rejecting } = change;
+  const replaced = superseded(change, later);
+  if (replaced && (replaced.isWhole || rejecting + lagging === 0)) {
+    const verb = replaced.by.source === "rollback" ? "rolled back" : "superseded";
+    return <span class="pill idle">{`${replaced.isWhole ? "" : "partly "}${verb} by ${replaced.by.revision}`}</span>;
+  }
   if (rejecting > 0) return <span class="pill failing">rejected by {plural(rejecting, "proxy", "proxies")}</span>;
   if (lagging > 0) return <span class="pill degraded">{`live on ${synced} of ${synced + lagging} proxies`}</span>;
   if (synced === 0) return <span class="pill idle">no proxies</span>;

@@ -1,16 +1,16 @@
 // A card of the map: a service with its versions, or another node.
 import type { GraphNode } from "../api.generated";
 import { plural } from "../format";
-import { failures, HealthMark, p99, traffic } from "../parts/health";
+import { failures, HealthMark, hasTraffic, p99, tone, traffic } from "../parts/health";
 import { Icon, type IconName } from "../parts/icons";
 import type { Card } from "./cards";
-import { open, selected } from "./state";
-import type { View } from "./view";
+import type { Rectangle } from "./layout";
+import { open, selected, setSelected } from "./state";
+import { positioned, type View } from "./view";
 
 interface CardProperties {
   card: Card;
-  left: number;
-  top: number;
+  at: Rectangle;
   emphasis: string;
   view: View;
 }
@@ -22,14 +22,14 @@ const kinds: Partial<Record<GraphNode["kind"], { icon: IconName; text: string }>
   namespace: { icon: "namespace", text: "Namespace" },
 };
 
-export function CardView({ card, left, top, emphasis, view }: CardProperties) {
-  const { node, versions, width, height } = card;
+export function CardView({ card, at, emphasis, view }: CardProperties) {
+  const { node, versions } = card;
   const isNamespace = node.kind === "namespace";
   return (
     <div
-      class={`card ${node.kind} ${node.health} ${emphasis}`}
-      style={{ left: `${left}px`, top: `${top}px`, width: `${width}px`, height: `${height}px` }}
-      onFocusCapture={() => view.reveal({ left, top, width, height })}
+      class={`card ${node.kind} ${tone(node)} ${emphasis}`}
+      style={positioned(at)}
+      onFocusCapture={(event) => (event.target as Element).matches(":focus-visible") && view.reveal(at)}
     >
       <button
         type="button"
@@ -42,7 +42,7 @@ export function CardView({ card, left, top, emphasis, view }: CardProperties) {
           {kinds[node.kind] && <Icon name={kinds[node.kind]!.icon} />}
           <b>{node.name}</b>
           {card.version && <span class="soft">{card.version}</span>}
-          {node.kind !== "client" && <HealthMark health={node.health} />}
+          {node.kind !== "client" && <HealthMark of={node} />}
         </span>
         <small>{about(node)}</small>
       </button>
@@ -52,13 +52,13 @@ export function CardView({ card, left, top, emphasis, view }: CardProperties) {
             <button
               key={version.id}
               type="button"
-              class={version.health}
-              onClick={() => (selected.value = version.id)}
+              class={tone(version)}
+              onClick={() => setSelected(version.id)}
               aria-pressed={selected.value === version.id}
             >
               <span>{version.name}</span>
               <small>{traffic(version.stats)}</small>
-              <HealthMark health={version.health} />
+              <HealthMark of={version} />
             </button>
           ))}
         </div>
@@ -73,7 +73,6 @@ function about(node: GraphNode): string {
   const failed = failures(node.stats);
   if (node.kind === "namespace")
     return [plural(node.services ?? 0, "service"), failed ?? traffic(node.stats)].join(" · ");
-  const hasStats = node.stats.requestsPerSecond + node.stats.connectionsPerSecond > 0;
-  if (!hasStats) return kinds[node.kind]?.text ?? "no requests";
+  if (!hasTraffic(node.stats)) return kinds[node.kind]?.text ?? "no requests";
   return [traffic(node.stats), failed ?? p99(node.stats)].filter(Boolean).join(" · ");
 }

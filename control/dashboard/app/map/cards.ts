@@ -11,8 +11,16 @@ export interface Card {
   version?: string;
   /** Two or more. */
   versions: GraphNode[];
+  /** The IDs of the boxes around it, the outermost first. */
+  boxes: string[];
   width: number;
   height: number;
+}
+
+export interface Box {
+  id: string;
+  kind: "cluster" | "namespace";
+  name: string;
 }
 
 /** One edge of the graph. Rows count from 0; -1 is the card itself. */
@@ -29,54 +37,71 @@ export interface Drawing {
   cards: Map<string, Card>;
   edges: Edge[];
   direction: Direction;
-  /** Changes when the drawing needs a new layout. Metrics do not change it. */
-  key: string;
+  /** Each follows the box around it. */
+  boxes: Map<string, Box>;
+  hasLabels: boolean;
+  /** All that the layout depends on. Metrics do not change it. */
+  parts: Set<string>;
 }
 
 // In pixels, as in the style sheet.
 export const HEAD_HEIGHT = 50;
 export const ROW_HEIGHT = 28;
 export const COLUMN_WIDTH = 68;
-export const COLUMNS_HEIGHT = 42;
-export const CARD_WIDTH = 172;
+const COLUMNS_HEIGHT = 42;
+const CARD_WIDTH = 164;
 /** Of a wide font. */
 const CHAR_WIDTH = 9.4;
 /** Longer names are truncated. */
 const CHARS_MAX = 28;
-
-/** Of a large mesh, the expanded namespaces with those that they call or are called by. */
-export function focus(graph: Graph, expanded: string[]): Graph {
-  if (expanded.length === 0) return graph;
-  const own = new Set(
-    graph.nodes.filter((node) => node.kind !== "namespace" && expanded.includes(node.namespace)).map((node) => node.id),
-  );
-  const edges = graph.edges.filter((edge) => own.has(edge.from) || own.has(edge.to));
-  const shown = new Set([...own, ...edges.flatMap((edge) => [edge.from, edge.to])]);
-  return { ...graph, edges, nodes: graph.nodes.filter((node) => shown.has(node.id)) };
-}
+/** The space for the label of an edge. */
+export const LABEL = { width: 116, height: 50 };
+/** More edges than this have no labels, which would double the size of the map. */
+const LABELS_MAX = 24;
 
 export function draw(graph: Graph, direction: Direction): Drawing {
   const versions = groupBy(
     graph.nodes.filter((node) => node.parent !== undefined),
     (node) => node.parent!,
   );
+  const hasClusters = graph.nodes.some((node) => node.cluster !== "");
   const cards = new Map<string, Card>();
+  const boxes = new Map<string, Box>();
   for (const node of sorted(graph.nodes)) {
     if (node.parent !== undefined) continue;
     const own = sorted(versions.get(node.id) ?? []);
     const rows = own.length > 1 ? own : [];
     const version = own.length === 1 ? own[0]!.name : undefined;
     const letters = Math.min(CHARS_MAX, node.name.length + (version ? version.length + 1 : 0));
-    const width = letters * CHAR_WIDTH + (node.kind === "service" ? 52 : 74);
-    cards.set(node.id, { node, version, versions: rows, ...size(Math.max(width, CARD_WIDTH), rows.length, direction) });
+    const width = Math.max(CARD_WIDTH, letters * CHAR_WIDTH + (node.kind === "service" ? 52 : 74));
+    const around = boxesAround(node, hasClusters);
+    for (const box of around) boxes.set(box.id, box);
+    const ids = around.map(({ id }) => id);
+    cards.set(node.id, { node, version, versions: rows, boxes: ids, ...size(width, rows.length, direction) });
   }
   const edges = edgesBetween(graph, cards);
   const parts = [
-    direction,
-    ...[...cards].map(([id, card]) => `${id} ${card.width} ${card.height}`),
-    ...edges.map((edge) => edge.id),
+    ...[...cards].map(([id, card]) => [id, card.width, card.height, ...card.boxes].join(" ")),
+    ...edges.map((edge) => `${edge.id} ${edge.fromRow} ${edge.toRow}`),
   ];
-  return { cards, edges, direction, key: parts.join("\n") };
+  return { cards, boxes, edges, direction, hasLabels: edges.length <= LABELS_MAX, parts: new Set(parts) };
+}
+
+/** Whether the layout of one drawing also fits another: that has the same cards and edges, or lacks a few. */
+export function covers(laidOut: Drawing, next: Drawing): boolean {
+  // An edge with little traffic comes and goes. Its place stays free meanwhile.
+  const isSimilar = laidOut.direction === next.direction && next.parts.size >= 0.8 * laidOut.parts.size;
+  return isSimilar && [...next.parts].every((part) => laidOut.parts.has(part));
+}
+
+/** Clients and external services are in no box. */
+function boxesAround({ kind, cluster, namespace }: GraphNode, hasClusters: boolean): Box[] {
+  if (namespace === "" && cluster === "") return [];
+  const boxes: Box[] = [];
+  if (hasClusters) boxes.push({ id: `cluster\n${cluster}`, kind: "cluster", name: cluster || "This cluster" });
+  if (kind !== "namespace" && namespace !== "")
+    boxes.push({ id: `namespace\n${cluster}\n${namespace}`, kind: "namespace", name: namespace });
+  return boxes;
 }
 
 function size(width: number, rows: number, direction: Direction): { width: number; height: number } {

@@ -1,78 +1,69 @@
 // An edge of the map: its line, and a label with its metrics.
 import { useMemo } from "preact/hooks";
-import { accessibleText, failures, Lock, p99, traffic } from "../parts/health";
+import { accessibleText, failures, hasTraffic, Lock, p99, tone, traffic } from "../parts/health";
 import type { Drawing, Edge } from "./cards";
-import type { Layout } from "./layout";
+import type { Rectangle, Route } from "./layout";
 import { line } from "./lines";
-import { selected } from "./state";
-import type { View } from "./view";
+import { selected, setSelected } from "./state";
+import { positioned, type View } from "./view";
 
-/** The size of the label. */
-export const LABEL = { width: 92, height: 36 };
-/** Lines are straight for this length behind their labels. */
-const STRAIGHT = { right: 50, down: 30 };
-
-interface LineProperties {
+interface Properties {
   edge: Edge;
   drawing: Drawing;
-  layout: Layout;
   emphasis: string;
 }
 
-export function EdgeLine({ edge, drawing, layout, emphasis }: LineProperties) {
-  const { direction } = layout;
-  const straight = layout.isFolded ? 0 : STRAIGHT[direction];
-  const { path, arrow } = useMemo(
-    () => line(edge, layout.edges[edge.id]!, drawing.cards, layout, straight),
-    [layout, drawing.key],
-  );
-  const { stats, health } = edge.data;
-  const calls = stats.requestsPerSecond + stats.connectionsPerSecond;
+function calls({ from, fromRow, to, toRow }: Edge, { cards }: Drawing): string {
+  const name = (card: string, row: number) => {
+    const { node, versions } = cards.get(card)!;
+    return [node.name, versions[row]?.name].filter(Boolean).join(" ");
+  };
+  return `${name(from, fromRow)} calls ${name(to, toRow)}: `;
+}
+
+const tooltip = (edge: Edge, drawing: Drawing) =>
+  [calls(edge, drawing) + accessibleText(edge.data.stats), edge.data.reason].filter(Boolean).join("\n");
+
+export function EdgeLine({ edge, drawing, route, emphasis }: Properties & { route: Route }) {
+  const { path, arrow } = useMemo(() => line(route.points), [route]);
+  const { stats } = edge.data;
   return (
-    // biome-ignore lint/a11y/noStaticElementInteractions: the edge's label is a button that does the same
-    <g class={`line ${health} ${emphasis}`} stroke-width={width(calls)} onClick={() => (selected.value = edge.id)}>
+    // biome-ignore lint/a11y/noStaticElementInteractions: the details of a card have a button for each of its edges
+    <g
+      class={`line ${tone(edge.data)} ${emphasis}`}
+      stroke-width={width(stats.requestsPerSecond + stats.connectionsPerSecond)}
+      onClick={() => setSelected(edge.id)}
+    >
+      <title>{tooltip(edge, drawing)}</title>
       <path class="hit-area" d={path} />
       <path class="stroke" d={path} />
-      {calls > 0 && <path class="flow" d={path} />}
+      {hasTraffic(stats) && <path class="flow" d={path} />}
       <path class="arrow" d={arrow} />
     </g>
   );
 }
 
-/** The width is logarithmic: one pixel for each factor of ten. */
-const width = (calls: number) => Math.min(5, Math.max(1.25, 1.75 + Math.log10(Math.max(calls, 0.1)))).toFixed(1);
+/** The width is logarithmic, and less than the space between two lines. */
+const width = (rate: number) => Math.min(4, Math.max(1.25, 1.5 + Math.log10(Math.max(rate, 0.1)))).toFixed(1);
 
-interface LabelProperties {
-  edge: Edge;
-  drawing: Drawing;
-  at: { x: number; y: number };
-  emphasis: string;
-  view: View;
-}
-
-export function EdgeLabel({ edge, drawing, at, emphasis, view }: LabelProperties) {
-  const { stats, mutualTls, health } = edge.data;
-  const failed = failures(stats);
-  const name = (card: string, row: number) => {
-    const { node, versions } = drawing.cards.get(card)!;
-    return [node.name, versions[row]?.name].filter(Boolean).join(" ");
-  };
-  const calls = `${name(edge.from, edge.fromRow)} calls ${name(edge.to, edge.toRow)}: `;
+export function EdgeLabel({ edge, drawing, at, emphasis, view }: Properties & { at: Rectangle; view: View }) {
+  const { stats, mutualTls, reason } = edge.data;
   return (
-    <button
-      type="button"
-      class={`label ${health} ${emphasis}`}
-      style={{ left: `${at.x}px`, top: `${at.y}px` }}
-      onClick={() => (selected.value = edge.id)}
-      onFocus={() => view.reveal({ left: at.x - LABEL.width / 2, top: at.y - LABEL.height / 2, ...LABEL })}
-      title={calls + accessibleText(stats)}
-      aria-pressed={selected.value === edge.id}
-    >
-      <span class="hidden">{calls}</span>
-      <span>
-        <Lock mutualTls={mutualTls} /> {traffic(stats)}
-      </span>
-      {failed ? <b>{failed}</b> : <small>{p99(stats)}</small>}
-    </button>
+    <div class="label-space" style={positioned(at)}>
+      <button
+        type="button"
+        class={`label ${tone(edge.data)} ${emphasis}`}
+        onClick={() => setSelected(edge.id)}
+        onFocus={() => view.reveal(at)}
+        title={tooltip(edge, drawing)}
+        aria-pressed={selected.value === edge.id}
+      >
+        <span class="hidden">{calls(edge, drawing)}</span>
+        <span>
+          <Lock mutualTls={mutualTls} /> {traffic(stats)}
+        </span>
+        {reason ? <b>{reason}</b> : <small>{failures(stats) ?? p99(stats)}</small>}
+      </button>
+    </div>
   );
 }

@@ -1,36 +1,51 @@
 // The drawing of the mesh. Cards and edge labels are HTML, lines are SVG below them.
+import type { ComponentChildren } from "preact";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { Graph } from "../api.generated";
+import { isUnhealthy } from "../parts/health";
 import { Icon, type IconName } from "../parts/icons";
 import { CardView } from "./card";
-import { type Direction, type Drawing, draw, type Edge, focus } from "./cards";
-import { EdgeLabel, EdgeLine, LABEL } from "./edge";
-import type { Layout, LayoutRequest } from "./layout";
-import { expanded, selected } from "./state";
-import { type Box, useView, type View } from "./view";
+import { type Direction, type Drawing, draw, type Edge } from "./cards";
+import { EdgeLabel, EdgeLine } from "./edge";
+import type { Layout, Rectangle } from "./layout";
+import { selected, selection, setSelected } from "./state";
+import { useLayout } from "./use_layout";
+import { positioned, useView, type View } from "./view";
 
 /** Below this scale, cards show their names alone, larger. */
 const OVERVIEW = 0.6;
 /** Below this width, the layout runs top to bottom instead of left to right. */
 const NARROW = 1000;
 
-export function GraphView({ graph }: { graph: Graph }) {
+/** `selectionKey` changes with the focus and the filters. */
+export function GraphView({ graph, selectionKey }: { graph: Graph; selectionKey: string }) {
   const box = useRef<HTMLDivElement>(null);
   const view = useView(box);
   const direction = useDirection();
-  const drawing = useMemo(() => draw(focus(graph, expanded.value), direction), [graph, direction, expanded.value]);
-  const layout = useLayout(drawing, box);
-  useEffect(() => layout && view.show(layout), [layout]);
+  const drawing = useMemo(() => draw(graph, direction), [graph, direction]);
+  const layout = useLayout(drawing, selectionKey)?.layout;
   useEffect(() => {
-    const box = layout && boxOf(selected.value, graph, drawing, layout);
-    if (box) view.reveal(box);
+    view.isUserPositioned = false;
+  }, [selectionKey, direction]);
+  useEffect(() => {
+    if (!layout) return;
+    const subjects = [selected.value, selection.value.focus, graph.incidents[0]?.cause.id];
+    const first = layout.cards.values().next().value;
+    view.show(
+      layout,
+      subjects.map((id) => placeOf(id, graph, layout)).find(Boolean) ?? (direction === "down" ? first : undefined),
+    );
+  }, [layout]);
+  useEffect(() => {
+    const place = layout && placeOf(selected.value, graph, layout);
+    if (place) view.reveal(place);
   }, [selected.value, layout === undefined]);
   const deselect = (event: MouseEvent) => {
-    if (event.target === event.currentTarget) selected.value = null;
+    if (event.target === event.currentTarget) setSelected(null);
   };
   return (
     // biome-ignore lint/a11y/noStaticElementInteractions lint/a11y/useKeyWithClickEvents: Escape deselects too, see MapPage
-    <div class={`canvas ${direction}`} ref={box} onClick={deselect}>
+    <div class={direction === "down" ? "canvas vertical" : "canvas"} ref={box} onClick={deselect}>
       {layout ? <Scene drawing={drawing} layout={layout} view={view} /> : <p class="waiting">Arranging the map …</p>}
       <div class="zoom">
         <ZoomButton icon="plus" text="Zoom in" onClick={() => view.zoomBy(1.3)} />
@@ -60,103 +75,69 @@ function useDirection(): Direction {
   return isNarrow ? "down" : "right";
 }
 
-/** The newest layout. It is computed again only when cards or edges are added or removed. A failure goes to the error boundary. */
-function useLayout(drawing: Drawing, box: { current: HTMLElement | null }): Layout | undefined {
-  const [layout, setLayout] = useState<Layout>();
-  const [failure, setFailure] = useState<Error>();
-  const worker = useRef<Worker>(undefined);
-  useEffect(() => {
-    const started = new Worker("layout.js", { type: "module" });
-    started.onmessage = (event: MessageEvent<Layout>) => setLayout(event.data);
-    // A script that cannot be loaded gives an event without a message.
-    started.onerror = (event) =>
-      setFailure(new Error(`cannot arrange the map: ${event.message ?? "layout.js did not load"}`));
-    worker.current = started;
-    return () => started.terminate();
-  }, []);
-  useEffect(() => worker.current?.postMessage(layoutRequest(drawing, box.current!)), [drawing.key]);
-  if (failure) throw failure;
-  return layout;
-}
-
-function layoutRequest({ key, direction, cards, edges }: Drawing, box: HTMLElement): LayoutRequest {
-  return {
-    key,
-    direction,
-    label: LABEL,
-    window: { width: box.clientWidth, height: box.clientHeight },
-    cards: [...cards].map(([id, { width, height }]) => ({ id, width, height })),
-    edges: edges.map(({ id, from, fromRow, to, toRow }) => ({ id, from, fromRow, to, toRow })),
-  };
-}
-
 interface SceneProperties {
   drawing: Drawing;
   layout: Layout;
   view: View;
 }
 
-/** Everything that pans and zooms together. What the layout does not know yet is left out until the next one, a moment later. */
-function Scene({ drawing, layout, view }: SceneProperties) {
+/** Everything that pans and zooms together. Its children are not rendered again for that. */
+function Viewport({ view, children }: { view: View; children: ComponentChildren }) {
   const { x, y, scale, isAnimated } = view.position.value;
-  const near = neighbours(drawing, selected.value);
-  const edges = drawing.edges.filter(
-    (edge) => layout.edges[edge.id] && layout.cards[edge.from] && layout.cards[edge.to],
-  );
   return (
     <div
       class={`scene ${isAnimated ? "animated" : ""} ${scale < OVERVIEW ? "overview" : ""}`}
-      style={{ transform: `translate(${x}px, ${y}px) scale(${scale})` }}
+      style={{ transform: `translate(${x}px, ${y}px) scale(${scale})`, "--scale": scale }}
     >
-      <svg width={layout.width} height={layout.height} aria-hidden="true">
-        {edges.map((edge) => (
-          <EdgeLine key={edge.id} edge={edge} drawing={drawing} layout={layout} emphasis={emphasis(near, edge.id)} />
-        ))}
-      </svg>
-      {[...drawing.cards].map(([id, card]) => {
-        const at = layout.cards[id];
-        return (
-          at && (
-            <CardView
-              key={id}
-              card={card}
-              left={at.x - card.width / 2}
-              top={at.y - card.height / 2}
-              emphasis={emphasis(near, id)}
-              view={view}
-            />
-          )
-        );
-      })}
-      {!layout.isFolded &&
-        edges.map((edge) => (
-          <EdgeLabel
-            key={edge.id}
-            edge={edge}
-            drawing={drawing}
-            at={layout.edges[edge.id]!.label}
-            emphasis={emphasis(near, edge.id)}
-            view={view}
-          />
-        ))}
+      {children}
     </div>
   );
 }
 
-/** The card of a node, or the label of an edge. */
-function boxOf(id: string | null, { nodes }: Graph, { cards }: Drawing, layout: Layout): Box | undefined {
-  if (id === null) return undefined;
-  const cardId = nodes.find((node) => node.id === id)?.parent ?? id;
-  const size = cards.get(cardId) ?? LABEL;
-  const center = layout.cards[cardId] ?? layout.edges[id]?.label;
+/** What the layout does not know yet is left out until the next one, a moment later. */
+function Scene({ drawing, layout, view }: SceneProperties) {
+  const near = neighbours(drawing, selected.value);
+  // Unhealthy lines are drawn last, on top of those that they cross.
+  const edges = drawing.edges
+    .filter((edge) => layout.edges.has(edge.id))
+    .sort((a, b) => Number(isUnhealthy(a.data)) - Number(isUnhealthy(b.data)));
+  const shared = (id: string) => ({ drawing, view, emphasis: emphasis(near, id) });
   return (
-    center && {
-      left: center.x - size.width / 2,
-      top: center.y - size.height / 2,
-      width: size.width,
-      height: size.height,
-    }
+    <Viewport view={view}>
+      {[...drawing.boxes].map(([id, { kind, name }]) => {
+        const at = layout.boxes.get(id);
+        return (
+          at && (
+            <div key={id} class={`box ${kind}`} style={positioned(at)}>
+              <span>
+                <span class="hidden">{kind} </span>
+                {name}
+              </span>
+            </div>
+          )
+        );
+      })}
+      <svg width={layout.width} height={layout.height} aria-hidden="true">
+        {edges.map((edge) => (
+          <EdgeLine key={edge.id} edge={edge} route={layout.edges.get(edge.id)!} {...shared(edge.id)} />
+        ))}
+      </svg>
+      {[...drawing.cards].map(([id, card]) => {
+        const at = layout.cards.get(id);
+        return at && <CardView key={id} card={card} at={at} {...shared(id)} />;
+      })}
+      {drawing.edges.map((edge) => {
+        const at = layout.edges.get(edge.id)?.label;
+        return at && <EdgeLabel key={edge.id} edge={edge} at={at} {...shared(edge.id)} />;
+      })}
+    </Viewport>
   );
+}
+
+/** The card of a node, or the label of an edge. */
+function placeOf(id: string | null | undefined, { nodes }: Graph, layout: Layout): Rectangle | undefined {
+  if (!id) return undefined;
+  return layout.cards.get(nodes.find((node) => node.id === id)?.parent ?? id) ?? layout.edges.get(id)?.label;
 }
 
 /** The selected card or edge, and what it touches. */

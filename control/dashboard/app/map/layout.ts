@@ -1,125 +1,158 @@
-// Lays out cards and edges.
-import * as dagre from "@dagrejs/dagre";
-import type { Direction } from "./cards";
-import { fold } from "./fold";
+// Lays out cards, boxes and edges with ELK's layered algorithm, which routes edges around the cards.
+//
+// - Each box is laid out by itself, so a change in one namespace does not rearrange the others. An edge that leaves a
+//   box is split into segments, which meet at a port of the box.
+// - No two edges share a port. ELK would merge their lines, which would show calls that do not exist.
+// - Cards and boxes keep their order from the previous layout.
+import type { ELK, ElkExtendedEdge, ElkNode, ElkPort, LayoutOptions } from "elkjs/lib/elk-api";
+import { type Card, COLUMN_WIDTH, type Drawing, type Edge, HEAD_HEIGHT, LABEL, ROW_HEIGHT } from "./cards";
 import { groupBy } from "./group";
-
-const MARGIN = 16;
-const GAP = 20;
-/** The minimum zoom at which text is readable. */
-const READABLE = 0.55;
 
 export interface Point {
   x: number;
   y: number;
 }
 
-interface Size {
+export interface Size {
   width: number;
   height: number;
 }
 
-export interface LayoutRequest {
-  key: string;
-  direction: Direction;
-  /** Space for the label of an edge. */
-  label: Size;
-  window: Size;
-  cards: { id: string; width: number; height: number }[];
-  edges: { id: string; from: string; fromRow: number; to: string; toRow: number }[];
-}
+export type Rectangle = Point & Size;
 
 export interface Route {
-  /** Between the two cards, in the direction of the calls. */
+  /** From the caller to the callee. */
   points: Point[];
-  label: Point;
+  label?: Rectangle;
 }
 
 export interface Layout extends Size {
-  key: string;
-  direction: Direction;
-  /** Edges of a large mesh have no space for labels. */
-  isFolded: boolean;
-  /** The center of each card. */
-  cards: Record<string, Point>;
-  edges: Record<string, Route>;
+  cards: Map<string, Rectangle>;
+  boxes: Map<string, Rectangle>;
+  edges: Map<string, Route>;
 }
 
-/** Connected cards by rank, and below them the isolated ones. */
-export function place(request: LayoutRequest): Layout {
-  const connected = new Set(request.edges.flatMap(({ from, to }) => [from, to]));
-  const arranged = arrange({ ...request, cards: request.cards.filter(({ id }) => connected.has(id)) });
-  return addRows(
-    arranged,
-    request.cards.filter(({ id }) => !connected.has(id)),
-  );
-}
-
-function addRows(layout: Layout, cards: LayoutRequest["cards"]): Layout {
-  const step = Math.max(...cards.map(({ width }) => width)) + GAP;
-  const columns = Math.max(1, Math.floor((layout.width - MARGIN) / step), Math.ceil(Math.sqrt(cards.length / 2)));
-  let top = Math.max(layout.height, MARGIN);
-  let { width } = layout;
-  for (let at = 0; at < cards.length; at += columns) {
-    const row = cards.slice(at, at + columns);
-    row.forEach(({ id, width, height }, column) => {
-      layout.cards[id] = { x: MARGIN + column * step + width / 2, y: top + height / 2 };
-    });
-    top += Math.max(...row.map(({ height }) => height)) + GAP;
-    width = Math.max(width, MARGIN + row.length * step);
+export async function place(elk: Pick<ELK, "layout">, drawing: Drawing, previous?: Layout): Promise<Layout> {
+  const root = await elk.layout(elkGraph(drawing, previous));
+  const size = { width: root.width ?? 0, height: root.height ?? 0 };
+  const layout: Layout = { ...size, cards: new Map(), boxes: new Map(), edges: new Map() };
+  const segments = new Map<string, Route>();
+  const read = (node: ElkNode, origin: Point) => {
+    const absolute = ({ x = 0, y = 0 }) => ({ x: origin.x + x, y: origin.y + y });
+    const rectangle = ({ x = 0, y = 0, width = 0, height = 0 }) => ({ ...absolute({ x, y }), width, height });
+    for (const { id, sections = [], labels } of node.edges ?? []) {
+      const points = sections.flatMap((one) => [one.startPoint, ...(one.bendPoints ?? []), one.endPoint]);
+      segments.set(id, { points: points.map(absolute), label: labels?.[0] && rectangle(labels[0]) });
+    }
+    for (const child of node.children ?? []) {
+      (drawing.cards.has(child.id) ? layout.cards : layout.boxes).set(child.id, rectangle(child));
+      read(child, absolute(child));
+    }
+  };
+  read(root, { x: 0, y: 0 });
+  for (const edge of drawing.edges) {
+    const own: Route[] = [];
+    while (segments.has(segmentId(edge, own.length))) own.push(segments.get(segmentId(edge, own.length))!);
+    layout.edges.set(edge.id, { points: own.flatMap((one) => one.points), label: own.find((one) => one.label)?.label });
   }
-  return { ...layout, width, height: top };
+  return layout;
 }
 
-function arrange(request: LayoutRequest): Layout {
-  if (request.cards.length === 0) return { ...request, isFolded: false, width: 0, height: 0, cards: {}, edges: {} };
-  const graph = new dagre.graphlib.Graph({ multigraph: true });
-  const isDown = request.direction === "down";
-  graph.setGraph({
-    rankdir: isDown ? "TB" : "LR",
-    nodesep: isDown ? 20 : 44,
-    edgesep: isDown ? 8 : 14,
-    ranksep: isDown ? 36 : 48,
-    marginx: MARGIN,
-    marginy: MARGIN,
-    // Network simplex takes seconds for hundreds of edges.
-    ranker: request.edges.length > 100 ? "tight-tree" : "network-simplex",
-  });
-  graph.setDefaultEdgeLabel(() => ({}));
-  for (const { id, width, height } of request.cards) graph.setNode(id, { width, height });
-  for (const { id, from, to } of request.edges) graph.setEdge(from, to, { ...request.label, labelpos: "c" }, id);
-  dagre.layout(graph);
+const ROOT = "";
+const segmentId = (edge: Edge, at: number) => `${edge.id}\n${at}`;
+const portId = (edge: Edge, node: string) => `${edge.id}\n${node}`;
 
-  const { width = 0, height = 0 } = graph.graph() as { width?: number; height?: number };
-  const cards = Object.fromEntries(request.cards.map(({ id }) => [id, point(graph.node(id) as Point)]));
-  const { key, direction, window } = request;
-  const layout = { key, direction, isFolded: false, width, height, cards, edges: routes(graph, request) };
-  if (scale(layout, window) > READABLE) return layout;
-  const folded = fold(layout, request);
-  return scale(folded, window) > 1.3 * scale(layout, window) ? folded : layout;
-}
-
-/** How large the whole layout can be shown in the window. */
-const scale = (layout: Layout, window: Size) => Math.min(window.width / layout.width, window.height / layout.height);
-
-const point = ({ x, y }: Point): Point => ({ x, y });
-
-/** Edges between the same two cards get their routes in the order of their rows, so that they do not cross. */
-function routes(graph: dagre.Graph, request: LayoutRequest): Record<string, Route> {
-  const across = (route: Route) => (request.direction === "down" ? route.label.x : route.label.y);
-  const groups = groupBy(request.edges, (edge) => `${edge.from} ${edge.to}`);
-  const found: Record<string, Route> = {};
-  for (const edges of groups.values()) {
-    const free = edges
-      .map((edge) => route(graph.edge(edge.from, edge.to, edge.id)))
-      .sort((a, b) => across(a) - across(b));
-    const byRow = [...edges].sort((a, b) => a.fromRow - b.fromRow || a.toRow - b.toRow);
-    for (const [at, edge] of byRow.entries()) found[edge.id] = free[at]!;
+function elkGraph(drawing: Drawing, previous?: Layout): ElkNode {
+  const nodes = new Map<string, ElkNode>();
+  const add = (parent: string, node: ElkNode) => {
+    const at = previous?.cards.get(node.id) ?? previous?.boxes.get(node.id);
+    if (at) node.layoutOptions = { ...node.layoutOptions, "elk.position": `(${at.x},${at.y})` };
+    nodes.get(parent)?.children?.push(node);
+    nodes.set(node.id, node);
+  };
+  const container = (id: string) => {
+    const layoutOptions = options(drawing, id === ROOT, previous !== undefined);
+    return { id, layoutOptions, children: [], edges: [], ports: [] };
+  };
+  nodes.set(ROOT, container(ROOT));
+  for (const [id, { width, height, versions, boxes }] of drawing.cards) {
+    for (const [at, box] of boxes.entries()) if (!nodes.has(box)) add(boxes[at - 1] ?? ROOT, container(box));
+    const layoutOptions = { "elk.portConstraints": versions.length > 0 ? "FIXED_POS" : "FIXED_SIDE" };
+    add(boxes.at(-1) ?? ROOT, { id, width, height, layoutOptions, ports: [] });
   }
-  return found;
+  for (const edge of drawing.edges) addSegments(edge, drawing, nodes);
+  for (const [id, card] of drawing.cards) if (card.versions.length > 0) pinPorts(nodes.get(id)!, card, drawing);
+  return nodes.get(ROOT)!;
 }
 
-/** Without the first and the last point: the line begins and ends at a row, which the layout does not know. */
-function route(edge: { points: Point[]; x: number; y: number }): Route {
-  return { points: edge.points.slice(1, -1).map(point), label: point(edge) };
+function options({ direction, hasLabels }: Drawing, isRoot: boolean, keepsOrder: boolean): LayoutOptions {
+  return {
+    "elk.algorithm": "layered",
+    "elk.direction": direction.toUpperCase(),
+    "elk.portConstraints": "FIXED_SIDE",
+    "elk.padding": `[top=${isRoot ? 16 : 38},left=16,bottom=16,right=16]`,
+    "elk.spacing.nodeNode": isRoot ? "24" : "14",
+    "elk.spacing.edgeNode": "10",
+    "elk.spacing.edgeEdge": "6",
+    "elk.layered.spacing.nodeNodeBetweenLayers": hasLabels ? "14" : "36",
+    "elk.layered.spacing.edgeNodeBetweenLayers": "14",
+    "elk.layered.spacing.edgeEdgeBetweenLayers": "6",
+    // Straight edges suit a small map. In a large one they take much space, and one new card shifts many.
+    "elk.layered.nodePlacement.strategy": hasLabels ? "NETWORK_SIMPLEX" : "SIMPLE",
+    "elk.layered.crossingMinimization.semiInteractive": String(keepsOrder),
+    "elk.layered.thoroughness": "3",
+  };
+}
+
+/** The segments lead out of the caller's boxes, across the innermost common one, and into the callee's boxes. */
+function addSegments(edge: Edge, { cards, direction, hasLabels }: Drawing, nodes: Map<string, ElkNode>) {
+  const path = (card: string) => [ROOT, ...cards.get(card)!.boxes, card];
+  const from = path(edge.from);
+  const to = path(edge.to);
+  const common = from.findIndex((id, at) => id !== to[at]) - 1;
+  const outwards = from.slice(common + 1).reverse();
+  const inwards = to.slice(common + 1);
+  const stops = [...outwards, ...inwards];
+  const containers = [...outwards.slice(1), from[common]!, ...inwards.slice(0, -1)];
+  for (const [at, id] of stops.entries()) {
+    const side = SIDES[direction][at < outwards.length ? "out" : "in"];
+    nodes.get(id)!.ports!.push({ id: portId(edge, id), width: 0, height: 0, layoutOptions: { "elk.port.side": side } });
+  }
+  for (const [at, container] of containers.entries()) {
+    const segment: ElkExtendedEdge = {
+      id: segmentId(edge, at),
+      sources: [portId(edge, stops[at]!)],
+      targets: [portId(edge, stops[at + 1]!)],
+    };
+    // ELK skips a label without a text.
+    if (hasLabels && container === from[common])
+      segment.labels = [{ text: "label", ...LABEL, layoutOptions: { "elk.edgeLabels.inline": "true" } }];
+    nodes.get(container)!.edges!.push(segment);
+  }
+}
+
+const SIDES = { right: { in: "WEST", out: "EAST" }, down: { in: "NORTH", out: "SOUTH" } };
+
+/** Puts each port of a card beside its version. */
+function pinPorts(node: ElkNode, card: Card, { edges, direction }: Drawing) {
+  const ports = new Map<string, ElkPort>(node.ports!.map((port) => [port.id, port]));
+  for (const [end, row] of [["from", "fromRow"] as const, ["to", "toRow"] as const]) {
+    const own = edges.filter((edge) => edge[end] === node.id);
+    for (const [index, inRow] of groupBy(own, (edge) => edge[row])) {
+      const [start, length] = extent(card, index, direction);
+      for (const [at, edge] of inRow.entries()) {
+        const along = start + (length * (at + 1)) / (inRow.length + 1);
+        const side = end === "from" ? 1 : 0;
+        const point = direction === "right" ? { x: side * card.width, y: along } : { x: along, y: side * card.height };
+        Object.assign(ports.get(portId(edge, node.id))!, point);
+      }
+    }
+  }
+}
+
+/** The start and the length of a version along the side of its card. */
+function extent({ width, versions }: Card, row: number, direction: Drawing["direction"]): [number, number] {
+  if (direction === "right") return row < 0 ? [0, HEAD_HEIGHT] : [HEAD_HEIGHT + row * ROW_HEIGHT, ROW_HEIGHT];
+  const column = width / versions.length;
+  return row < 0 ? [0, COLUMN_WIDTH / 3] : [row * column, column];
 }

@@ -1,47 +1,113 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import ELK from "elkjs/lib/elk.bundled.js";
 import { respond } from "../../sample/api.mjs";
-import { bookinfo, large } from "../../sample/mesh.mjs";
-import { draw, focus } from "./cards.ts";
+import { shop } from "../../sample/mesh.mjs";
+import { covers, draw } from "./cards.ts";
+import { select } from "./filter.ts";
 import { place } from "./layout.ts";
 
+const elk = new ELK();
 const graphOf = (mesh, query = "") => respond(mesh, new URL(`http://sample/v1/mesh/graph?${query}`));
-const window = { width: 1400, height: 700 };
-const label = { width: 92, height: 36 };
+const only = (graph, selection) => select(graph, { focus: null, filters: [], expanded: [], ...selection });
+const names = ({ nodes }) => nodes.flatMap((node) => (node.parent ? [] : [node.name])).sort();
 
-function layoutOf(graph, direction = "right") {
-  const { cards, edges, key } = draw(graph, direction);
-  const sizes = [...cards].map(([id, { width, height }]) => ({ id, width, height }));
-  return { sizes, layout: place({ key, direction, window, label, edges, cards: sizes }) };
-}
-
-test("new metrics do not change the layout, a new edge does", () => {
-  const first = graphOf(bookinfo(), "until=1000");
-  const key = (graph) => draw(graph, "right").key;
-  assert.equal(key(graphOf(bookinfo(), "until=2000")), key(first));
-  assert.notEqual(key({ ...first, edges: first.edges.slice(1) }), key(first));
+/** Rectangles that only touch do not overlap. */
+const overlap = (a, b) =>
+  a.x + a.width > b.x + 1 && b.x + b.width > a.x + 1 && a.y + a.height > b.y + 1 && b.y + b.height > a.y + 1;
+const contains = (outer, { x, y, width = 0, height = 0 }) =>
+  x >= outer.x - 1 &&
+  y >= outer.y - 1 &&
+  x + width <= outer.x + outer.width + 1 &&
+  y + height <= outer.y + outer.height + 1;
+const bounds = (a, b) => ({
+  x: Math.min(a.x, b.x),
+  y: Math.min(a.y, b.y),
+  width: Math.abs(a.x - b.x),
+  height: Math.abs(a.y - b.y),
 });
 
-test("cards do not overlap, in small and large meshes", () => {
-  const withoutEdges = { ...graphOf(large()), edges: [] };
-  for (const graph of [graphOf(bookinfo()), graphOf(large()), withoutEdges]) {
-    for (const direction of ["right", "down"]) {
-      const { sizes, layout } = layoutOf(graph, direction);
-      const boxes = sizes.map(({ id, width, height }) => ({ id, ...layout.cards[id], width, height }));
-      for (const [at, a] of boxes.entries()) {
-        for (const b of boxes.slice(at + 1)) {
-          const isApart =
-            Math.abs(a.x - b.x) >= (a.width + b.width) / 2 || Math.abs(a.y - b.y) >= (a.height + b.height) / 2;
-          assert.ok(isApart, `${direction}: ${a.id} and ${b.id}`);
-        }
-      }
-    }
+function assertIsTrue(drawing, layout) {
+  const cards = [...layout.cards];
+  assert.equal(cards.length, drawing.cards.size);
+  for (const [at, [id, card]] of cards.entries()) {
+    for (const [other, next] of cards.slice(at + 1)) assert.ok(!overlap(card, next), `${id} overlaps ${other}`);
+    for (const [box, around] of layout.boxes)
+      assert.equal(contains(around, card), drawing.cards.get(id).boxes.includes(box), `${id} in ${box}`);
+  }
+  for (const { id, from, to } of drawing.edges) {
+    const { points, label } = layout.edges.get(id);
+    assert.ok(contains(layout.cards.get(from), points[0]), `${id} starts at its caller`);
+    assert.ok(contains(layout.cards.get(to), points.at(-1)), `${id} ends at its callee`);
+    assert.equal(label !== undefined, drawing.hasLabels);
+    const parts = [...points.slice(1).map((point, at) => bounds(points[at], point)), ...(label ? [label] : [])];
+    const hidden = cards.find(([, card]) => parts.some((part) => overlap(part, card)));
+    assert.equal(hidden?.[0], undefined, `${id} runs behind a card`);
+  }
+}
+
+for (const [size, direction] of [
+  [15, "right"],
+  [15, "down"],
+  [70, "right"],
+  [70, "down"],
+  [500, "right"],
+]) {
+  test(`no edge runs behind a card, and each card is in its boxes: ${size} services, ${direction}`, async () => {
+    const mesh = shop(size);
+    // Cycles, within a namespace and between two.
+    for (const to of ["billing/payments@v1", "edge/web@v1"])
+      mesh.calls.push({ from: "billing/fraud@v1", to, rate: 1, p50: 1 });
+    const drawing = draw(graphOf(mesh), direction);
+    assertIsTrue(drawing, await place(elk, drawing));
+  });
+}
+
+test("new metrics and a missing edge keep the layout, a new edge does not", () => {
+  const graph = graphOf(shop(70));
+  const all = draw(graph, "right");
+  const fewer = draw({ ...graph, edges: graph.edges.slice(1) }, "right");
+  assert.ok(covers(all, draw(graphOf(shop(70), "until=2000"), "right")));
+  assert.ok(covers(all, fewer));
+  assert.ok(!covers(fewer, all));
+});
+
+test("a new caller moves few cards", async () => {
+  const before = await place(elk, draw(graphOf(shop(70)), "right"));
+  for (const [namespace, to] of [
+    ["orders", "orders/cart"],
+    ["edge", "stock/inventory"],
+    ["catalog", "accounts/api"],
+  ]) {
+    const mesh = shop(70);
+    const id = `${namespace}/new`;
+    mesh.services.push({ id, namespace, name: "new", cluster: "", versions: ["v1"], kind: "service" });
+    mesh.calls.push({ from: `${id}@v1`, to: `${to}@v1`, rate: 1, p50: 1 });
+    const drawing = draw(graphOf(mesh), "right");
+    const after = await place(elk, drawing, before);
+    assertIsTrue(drawing, after);
+    const moved = [...before.cards].filter(([id, old]) => !overlap(old, after.cards.get(id)));
+    assert.ok(moved.length <= 7, `a caller of ${to} moves ${moved.length} cards off their place`);
   }
 });
 
-test("an expanded namespace is shown with what it calls, and nothing else", () => {
-  const shown = focus(graphOf(large(), "expand=checkout-eu"), ["checkout-eu"]);
-  const own = shown.nodes.filter((node) => node.namespace === "checkout-eu");
-  assert.equal(own.length, 50);
-  assert.ok(shown.nodes.length < 60);
+test("the focus has all transitive callers and callees, and not their other calls", () => {
+  const shown = only(graphOf(shop(70)), { focus: "billing/payments" });
+  assert.deepEqual(names(shown), ["api.stripe.com", "checkout", "clients", "fraud", "ingress", "payments", "web"]);
+  assert.equal(shown.edges.length, 6);
+});
+
+test("the filters tell slow, failing and plaintext edges apart", () => {
+  const shown = (...filters) => names(only(graphOf(shop(70)), { filters }));
+  assert.deepEqual(shown("slow"), ["checkout", "fraud", "ingress", "payments", "web"]);
+  assert.deepEqual(shown("failing"), ["cart", "ingress", "inventory", "partner-api", "search", "web"]);
+  assert.deepEqual(shown("plaintext"), ["api.stripe.com", "inventory", "payments", "postgres"]);
+  assert.equal(shown("slow", "plaintext").length, 8);
+});
+
+test("an expanded namespace is shown with its callers and callees, and nothing else", () => {
+  const { nodes } = only(graphOf(shop(1000), "expand=orders-2"), { expanded: ["orders-2"] });
+  const others = nodes.filter((node) => node.namespace !== "orders-2");
+  assert.ok(nodes.length - others.length > 20);
+  assert.ok(others.length > 0 && others.length < 20 && others.every((node) => node.kind === "namespace"));
 });

@@ -1,86 +1,81 @@
-// The home page: the service graph, with request rates, latencies and errors.
-import { useEffect, useState } from "preact/hooks";
-import type { Graph } from "../api.generated";
+// The home page: incidents with their causes, and the service graph with request rates, latencies and errors.
+import { useMemo, useState } from "preact/hooks";
+import type { Graph, Series } from "../api.generated";
 import { usePolled } from "../client";
 import { milliseconds, percent, rate } from "../format";
 import { Command } from "../parts/command";
 import { Icon } from "../parts/icons";
 import { LoadingState } from "../parts/loading_state";
-import { Attention } from "./attention";
+import { setParameters, withQuery } from "../route";
+import { MeshChart } from "../service/charts";
+import { chartRange, describe, pollMs, range } from "../time_range";
+import { FILTERS, type Filter, select } from "./filter";
 import { GraphView } from "./graph";
+import { Incidents } from "./incidents";
 import { Panel } from "./panel";
-import { collapse, expanded, minutesAgo, selected } from "./state";
-import { Timeline } from "./timeline";
+import { selection, setSelected, toggle } from "./state";
 
 export function MapPage() {
-  const { value: graph, error } = usePolled<Graph>(usePath());
-  if (!graph) return <LoadingState error={error} />;
+  const chosen = selection.value;
+  const path = withQuery("/v1/mesh/graph", { ...range.value, expand: chosen.expanded.join(",") });
+  const { value: graph, error } = usePolled<Graph>(path, pollMs());
+  const selectionKey = JSON.stringify(chosen);
+  const shown = useMemo(() => graph && select(graph, chosen), [graph, selectionKey]);
+  if (!graph || !shown) return <LoadingState error={error} />;
+  // A member shortens a range that is longer than its history.
+  const time = describe({ ...range.value, seconds: graph.seconds });
   const deselect = (event: KeyboardEvent) => {
-    if (event.key === "Escape") selected.value = null;
+    if (event.key === "Escape") setSelected(null);
   };
   return (
     // biome-ignore lint/a11y/noStaticElementInteractions: handles keys that bubble up from the map's buttons
     <div class="map" onKeyDown={deselect}>
       <h1 class="hidden">Map of the mesh</h1>
-      <Summary graph={graph} />
-      <Attention graph={graph} />
+      <Incidents graph={graph} isStale={error !== undefined} />
       {graph.edges.length === 0 && <Empty graph={graph} />}
-      <div class="stage">
-        {graph.nodes.length > 0 && <GraphView graph={graph} />}
-        <Panel graph={graph} />
+      <div class="toolbar">
+        <Filters graph={graph} />
+        <Summary graph={graph} time={time} />
       </div>
-      <footer>
-        <Expanded />
-        <Legend />
-        <Timeline />
-      </footer>
+      <Timeline />
+      <div class="stage">
+        {shown.nodes.length > 0 && <GraphView graph={shown} selectionKey={selectionKey} />}
+        {shown.nodes.length === 0 && graph.nodes.length > 0 && <p class="waiting">Nothing matches the filters.</p>}
+        <Panel graph={graph} time={time} />
+      </div>
     </div>
   );
 }
 
-/** The URL of the graph. For a time in the past, it stays the same until the user chooses another one. */
-function usePath(): string {
-  const [until, setUntil] = useState<number>();
-  const ago = minutesAgo.value;
-  useEffect(() => setUntil(ago === 0 ? undefined : Math.floor(Date.now() / 1000) - ago * 60), [ago]);
-  const query = new URLSearchParams({ seconds: "60" });
-  if (until) query.set("until", String(until));
-  if (expanded.value.length > 0) query.set("expand", expanded.value.join(","));
-  return `/v1/mesh/graph?${query}`;
-}
-
-function Summary({ graph }: { graph: Graph }) {
-  const { total, proxies, proxiesWithProblems } = graph;
-  const hasRequests = total.requestsPerSecond > 0;
-  const success = 100 - total.errorPercent;
+function Summary({ graph: { total, nodes, edges }, time }: { graph: Graph; time: string }) {
+  const clients = new Set(nodes.filter(({ kind }) => kind === "client").map(({ id }) => id));
+  // A failed call between services need not reach a user, so ingress counts by itself.
+  const ingress = edges.filter(({ from }) => clients.has(from)).map(({ stats }) => stats);
+  const requests = ingress.reduce((sum, one) => sum + one.requestsPerSecond, 0);
+  const errors = ingress.reduce((sum, one) => sum + one.requestsPerSecond * one.errorPercent, 0);
+  const errorRate = (value: number, text: string) => (
+    <li>
+      <b class={value >= 1 ? "bad" : undefined}>{percent(value)}</b> {text}
+    </li>
+  );
   return (
     <ul class="summary">
       <li>
         <b>{rate(total.requestsPerSecond)}</b> requests
       </li>
-      <li class={hasRequests && success < 99 ? "bad" : undefined}>
-        <b>{hasRequests ? percent(success) : "–"}</b> succeed
-      </li>
-      <li title="99th percentile latency">
+      {total.requestsPerSecond > 0 && errorRate(total.errorPercent, "errors on all hops")}
+      {requests > 0 && errorRate(errors / requests, "at ingress")}
+      <li>
         <b>{milliseconds(total.p99Ms)}</b> p99
       </li>
-      <li class={proxiesWithProblems > 0 ? "warn" : undefined}>
-        <a href="#/mesh">
-          <b>{proxiesWithProblems}</b> of {proxies} proxies {proxiesWithProblems === 1 ? "has" : "have"} problems
-        </a>
-      </li>
-      {graph.problems.map(({ name, problem }) => (
-        <li class="warn" key={name}>
-          Member {name}: {problem}
-        </li>
-      ))}
+      <li>{time}</li>
     </ul>
   );
 }
 
 /** The empty state of the map, with the next step. */
 function Empty({ graph }: { graph: Graph }) {
-  if (minutesAgo.value > 0) return <p class="note">There was no traffic at that time.</p>;
+  if (range.value.until !== undefined) return <p class="note">There was no traffic at that time.</p>;
   if (graph.proxies === 0) {
     return (
       <div class="note">
@@ -90,36 +85,37 @@ function Empty({ graph }: { graph: Graph }) {
     );
   }
   return (
-    <p class="note">No requests in the last minute. Send one through a proxy, and it shows here two seconds later.</p>
+    <p class="note">No requests in the {describe()}. Send one through a proxy, and it shows here two seconds later.</p>
   );
 }
 
-/** The legend of the map's metrics. */
-function Legend() {
-  return (
-    <small class="soft">
-      {minutesAgo.value === 0 ? "Last minute" : "This minute"} · <b>/s</b>: requests per second · <b>p99</b>: 99th
-      percentile latency
-    </small>
+function Filters({ graph }: { graph: Graph }) {
+  const { focus, filters, expanded } = selection.value;
+  const focused = graph.nodes.find(({ id }) => id === focus);
+  const removable = (text: string, remove: () => void) => (
+    <button key={text} type="button" class="chip chosen" onClick={remove}>
+      <span class="hidden">Remove the filter: </span>
+      {text} <Icon name="close" />
+    </button>
   );
-}
-
-function Expanded() {
-  if (expanded.value.length === 0) return null;
   return (
-    <ul class="expanded">
-      <li>
-        <button type="button" onClick={() => (expanded.value = [])}>
-          All namespaces
+    <div class="chips">
+      {(Object.keys(FILTERS) as Filter[]).map((name) => (
+        <button type="button" class="chip" aria-pressed={filters.includes(name)} onClick={() => toggle("show", name)}>
+          {FILTERS[name].text}
         </button>
-      </li>
-      {expanded.value.map((namespace) => (
-        <li key={namespace}>
-          <button type="button" onClick={() => collapse(namespace)} aria-label={`Collapse the namespace ${namespace}`}>
-            {namespace} <Icon name="close" />
-          </button>
-        </li>
       ))}
-    </ul>
+      {focus !== null &&
+        removable(`Paths of ${focused?.name ?? focus}`, () => setParameters({ focus: null, expand: null }))}
+      {focus === null && expanded.map((name) => removable(`Namespace ${name}`, () => toggle("expand", name)))}
+    </div>
   );
+}
+
+/** The chart of the whole mesh. A member of an earlier release has none. */
+function Timeline() {
+  const [isMissing, setMissing] = useState(false);
+  const { value, error } = usePolled<Series>(isMissing ? null : withQuery("/v1/mesh/series", chartRange()), pollMs());
+  if (error?.status === 404) setMissing(true);
+  return isMissing ? null : <div class="timeline">{value && <MeshChart series={value} />}</div>;
 }

@@ -1,30 +1,59 @@
 // Details of the selected card or edge, beside the graph.
+import { useEffect, useRef } from "preact/hooks";
 import type { Graph, GraphEdge, GraphNode, TrafficStats } from "../api.generated";
 import { milliseconds, percent, rate, size } from "../format";
 import { Command } from "../parts/command";
-import { HealthMark, HealthPill, Lock, traffic } from "../parts/health";
+import { failures, HealthMark, HealthPill, hasTraffic, isUnhealthy, Lock, p99, tone, traffic } from "../parts/health";
 import { Icon } from "../parts/icons";
-import { failuresLink, serviceLink } from "../route";
-import { selected } from "./state";
+import { recordedLink, serviceLink, setParameters } from "../route";
+import { describeHealth } from "../time_range";
+import { selected, setSelected } from "./state";
 
-export function Panel({ graph }: { graph: Graph }) {
+/** `time`: what the numbers cover. */
+export function Panel({ graph, time }: { graph: Graph; time: string }) {
   const nodes = new Map(graph.nodes.map((node) => [node.id, node]));
   const node = nodes.get(selected.value ?? "");
   const edge = graph.edges.find((one) => `${one.from} ${one.to}` === selected.value);
+  const panel = useFocus(node || edge ? selected.value : null);
   if (!node && !edge) return null;
+  const subject = node ?? nodes.get(edge!.to);
+  const service = subject && serviceOf(subject, nodes);
+  const only = isUnhealthy((node ?? edge)!) && tone((node ?? edge)!) !== "slow" ? " --failed" : "";
   return (
-    <aside class="panel" aria-label="Details">
-      <button type="button" class="quiet close" onClick={close} aria-label="Close the details">
+    <aside class="panel" aria-label="Details" ref={panel} tabIndex={-1}>
+      <button type="button" class="quiet close" onClick={() => setSelected(null)} aria-label="Close the details">
         <Icon name="close" />
       </button>
-      {node ? <NodeDetails node={node} graph={graph} nodes={nodes} /> : <EdgeDetails edge={edge!} nodes={nodes} />}
-      <h3>In a terminal</h3>
-      <Command text="meshstore mesh graph" />
+      {node ? (
+        <NodeDetails node={node} graph={graph} nodes={nodes} time={time} />
+      ) : (
+        <EdgeDetails edge={edge!} nodes={nodes} time={time} />
+      )}
+      {service?.kind === "service" && (
+        <>
+          <h3>In a terminal</h3>
+          <Command text={`meshstore mesh tap ${service.namespace}/${service.name}${only}`} />
+        </>
+      )}
     </aside>
   );
 }
 
-const close = () => (selected.value = null);
+/** The panel takes the focus for each new subject, and returns it when it closes. */
+function useFocus(subject: string | null) {
+  const panel = useRef<HTMLElement>(null);
+  const opener = useRef<Element | null>(null);
+  useEffect(() => {
+    if (subject === null) return (opener.current as HTMLElement | null)?.focus({ preventScroll: true });
+    if (document.activeElement?.closest(".scene")) opener.current = document.activeElement;
+    panel.current?.focus();
+  }, [subject]);
+  return panel;
+}
+
+/** Clients, external services and the services of other clusters have no page. */
+export const hasPage = ({ kind, cluster }: Pick<GraphNode, "kind" | "cluster">) =>
+  (kind === "service" || kind === "gateway") && cluster === "";
 
 type Nodes = Map<string, GraphNode>;
 
@@ -34,10 +63,10 @@ function title(node: GraphNode | undefined, nodes: Nodes): string {
   return service ? `${service.name} ${node.name}` : (node?.name ?? "unknown");
 }
 
-/** The service whose page has more about this node. Gateways, clients and external services have no page. */
+/** The service or gateway whose page has more about this node. */
 function serviceOf(node: GraphNode, nodes: Nodes): GraphNode | undefined {
   const service = node.parent ? nodes.get(node.parent) : node;
-  return service?.kind === "service" ? service : undefined;
+  return service && hasPage(service) ? service : undefined;
 }
 
 const kinds: Record<GraphNode["kind"], string> = {
@@ -49,7 +78,7 @@ const kinds: Record<GraphNode["kind"], string> = {
   external: "an external service",
 };
 
-function NodeDetails({ node, graph, nodes }: { node: GraphNode; graph: Graph; nodes: Nodes }) {
+function NodeDetails({ node, graph, nodes, time }: { node: GraphNode; graph: Graph; nodes: Nodes; time: string }) {
   const own = new Set([node.id, ...graph.nodes.filter((one) => one.parent === node.id).map((one) => one.id)]);
   const service = serviceOf(node, nodes);
   return (
@@ -58,10 +87,14 @@ function NodeDetails({ node, graph, nodes }: { node: GraphNode; graph: Graph; no
       <p class="soft">
         {kinds[node.kind]}
         {node.namespace && ` in ${node.namespace}`}
+        {node.cluster && `, cluster ${node.cluster}`}
       </p>
-      <Reason health={node.health} reason={node.reason} />
-      {service && <PageLink service={service} health={node.health} />}
-      <MetricList stats={node.stats} />
+      <Reason of={node} />
+      {service && <PageLinks service={service} of={node} />}
+      <button type="button" class="button" onClick={() => setParameters({ focus: node.parent ?? node.id })}>
+        Show only its paths <Icon name="fit" />
+      </button>
+      <MetricList stats={node.stats} time={time} />
       <Calls title="Inbound" edges={graph.edges.filter((edge) => own.has(edge.to))} other="from" nodes={nodes} />
       <Calls title="Outbound" edges={graph.edges.filter((edge) => own.has(edge.from))} other="to" nodes={nodes} />
     </>
@@ -70,12 +103,10 @@ function NodeDetails({ node, graph, nodes }: { node: GraphNode; graph: Graph; no
 
 function connection({ mutualTls, stats }: GraphEdge): string {
   if (mutualTls !== null) return mutualTls ? "over mutual TLS" : "without mutual TLS";
-  return stats.requestsPerSecond + stats.connectionsPerSecond > 0
-    ? "from a client without a sidecar"
-    : "no connection was made";
+  return hasTraffic(stats) ? "from a client without a sidecar" : "no connection was made";
 }
 
-function EdgeDetails({ edge, nodes }: { edge: GraphEdge; nodes: Nodes }) {
+function EdgeDetails({ edge, nodes, time }: { edge: GraphEdge; nodes: Nodes; time: string }) {
   const callee = nodes.get(edge.to);
   const service = callee && serviceOf(callee, nodes);
   return (
@@ -84,32 +115,39 @@ function EdgeDetails({ edge, nodes }: { edge: GraphEdge; nodes: Nodes }) {
         {title(nodes.get(edge.from), nodes)} <Icon name="arrow" /> {title(callee, nodes)}
       </h2>
       <p class="soft">{connection(edge)}</p>
-      <Reason health={edge.health} reason={edge.health === "healthy" ? undefined : callee?.reason} />
-      {service && <PageLink service={service} health={edge.health} />}
-      <MetricList stats={edge.stats} />
+      <Reason of={edge} />
+      {service && <PageLinks service={service} of={edge} />}
+      <MetricList stats={edge.stats} time={time} />
     </>
   );
 }
 
-/** To the service's page; where requests fail, to the live view that says why. */
-function PageLink({ service: { namespace, name }, health }: { service: GraphNode; health: GraphNode["health"] }) {
-  const isFailing = health === "degraded" || health === "failing";
+/** To the service's page; if something is wrong, also to its recorded requests. */
+function PageLinks({ service: { namespace, name }, of }: { service: GraphNode; of: GraphNode | GraphEdge }) {
+  const isSlow = tone(of) === "slow";
   return (
-    <a class="button" href={(isFailing ? failuresLink : serviceLink)(namespace, name)}>
-      {isFailing ? "See why requests fail" : `Open ${name}`} <Icon name="arrow" />
-    </a>
+    <>
+      {isUnhealthy(of) && (
+        <a class="button" href={recordedLink(namespace, name, isSlow ? "slowest" : "failed")}>
+          See why requests {isSlow ? "are slow" : "fail"} <Icon name="arrow" />
+        </a>
+      )}
+      <a class="button" href={serviceLink(namespace, name)}>
+        Open {name} <Icon name="arrow" />
+      </a>
+    </>
   );
 }
 
-function Reason({ health, reason }: Pick<GraphNode, "health" | "reason">) {
+function Reason({ of }: { of: GraphNode | GraphEdge }) {
   return (
     <p class="reason">
-      <HealthPill health={health} /> {reason}
+      <HealthPill of={of} /> {of.reason} <small class="soft">{describeHealth()}</small>
     </p>
   );
 }
 
-function MetricList({ stats }: { stats: TrafficStats }) {
+function MetricList({ stats, time }: { stats: TrafficStats; time: string }) {
   const rows: [string, string, string?][] = [
     ["Requests", rate(stats.requestsPerSecond)],
     ["Error rate", percent(stats.errorPercent), stats.errorPercent > 0 ? "bad" : undefined],
@@ -119,16 +157,26 @@ function MetricList({ stats }: { stats: TrafficStats }) {
     ["Request throughput", `${size(stats.requestBytesPerSecond)}/s`],
     ["Response throughput", `${size(stats.responseBytesPerSecond)}/s`],
   ];
-  if (stats.connectionsPerSecond > 0) rows.unshift(["TCP connections", rate(stats.connectionsPerSecond)]);
+  const rare: [number, string, string, string?][] = [
+    [stats.deniedPercent, "Denied", percent(stats.deniedPercent), "bad"],
+    [stats.failedAttemptPercent, "Failed attempts", percent(stats.failedAttemptPercent), "warn"],
+    [stats.waitingRequests, "Waiting requests, peak", String(stats.waitingRequests), "bad"],
+    [stats.connectionsPerSecond, "New TCP connections", rate(stats.connectionsPerSecond)],
+    [stats.openConnections, "Open TCP connections, peak", String(stats.openConnections)],
+  ];
+  for (const [amount, ...row] of rare) if (amount > 0) rows.push(row);
   return (
-    <dl class="stats">
-      {rows.map(([name, value, tone]) => (
-        <div>
-          <dt>{name}</dt>
-          <dd class={tone}>{value}</dd>
-        </div>
-      ))}
-    </dl>
+    <>
+      <h3>Traffic, {time}</h3>
+      <dl class="stats">
+        {rows.map(([name, value, tone]) => (
+          <div>
+            <dt>{name}</dt>
+            <dd class={tone}>{value}</dd>
+          </div>
+        ))}
+      </dl>
+    </>
   );
 }
 
@@ -151,12 +199,15 @@ function Calls({ title: heading, edges, other, nodes }: CallsProperties) {
       <ul class="calls">
         {edges.map((edge) => (
           <li key={`${edge.from} ${edge.to}`}>
-            <button type="button" onClick={() => (selected.value = `${edge.from} ${edge.to}`)}>
-              <HealthMark health={edge.health} />
+            <button type="button" onClick={() => setSelected(`${edge.from} ${edge.to}`)}>
+              <HealthMark of={edge} />
               <span>{title(nodes.get(edge[other]), nodes)}</span>
               {ownVersion(edge) && <small class="soft">{ownVersion(edge)}</small>}
               <Lock mutualTls={edge.mutualTls} />
-              <small>{traffic(edge.stats)}</small>
+              <small class="figures">
+                {[traffic(edge.stats), failures(edge.stats) ?? p99(edge.stats)].filter(Boolean).join(" · ")}
+              </small>
+              {edge.reason && <small class="why">{edge.reason}</small>}
             </button>
           </li>
         ))}

@@ -1,21 +1,31 @@
-// What the user has chosen on the map. It stays while other pages are open.
-import { signal } from "@preact/signals";
+// What the user has chosen on the map. All of it is in the URL.
+import { computed } from "@preact/signals";
 import type { GraphNode } from "../api.generated";
+import { parameters, setParameters } from "../route";
+import { FILTERS, type Filter, type Selection } from "./filter";
+
+const list = (name: string) => parameters.value.get(name)?.split(",") ?? [];
 
 /** The ID of a node or an edge. */
-export const selected = signal<string | null>(null);
-/** Namespaces that are shown in full, although the mesh is large. */
-export const expanded = signal<string[]>([]);
-/** The end of the time that the map shows, in minutes before now. */
-export const minutesAgo = signal(0);
+export const selected = computed(() => parameters.value.get("selected"));
+export const setSelected = (id: string | null) => setParameters({ selected: id }, { replaces: true });
+
+export const selection = computed<Selection>(() => ({
+  focus: parameters.value.get("focus"),
+  filters: (Object.keys(FILTERS) as Filter[]).filter((name) => list("show").includes(name)),
+  expanded: list("expand"),
+}));
+
+/** Adds a value to a list in the URL, or removes it. */
+export function toggle(name: "show" | "expand", value: string): void {
+  const values = list(name);
+  const next = values.includes(value) ? values.filter((one) => one !== value) : [...values, value];
+  setParameters({ [name]: next.join(",") });
+}
 
 /** Expands a namespace, or selects any other node. */
 export function open(node: GraphNode): void {
   // A node that is merged from several namespaces has no namespace.
-  if (node.kind === "namespace" && node.namespace) expanded.value = [...expanded.value, node.namespace];
-  else selected.value = node.id;
-}
-
-export function collapse(namespace: string): void {
-  expanded.value = expanded.value.filter((one) => one !== namespace);
+  if (node.kind === "namespace" && node.namespace) toggle("expand", node.namespace);
+  else setSelected(node.id);
 }

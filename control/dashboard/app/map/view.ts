@@ -1,6 +1,7 @@
 // The viewport: panned and zoomed by pointer, wheel, pinch and buttons.
 import { type Signal, signal } from "@preact/signals";
 import { useEffect, useMemo } from "preact/hooks";
+import type { Rectangle, Size } from "./layout";
 
 export interface Position {
   x: number;
@@ -10,21 +11,22 @@ export interface Position {
   isAnimated: boolean;
 }
 
-interface Size {
-  width: number;
-  height: number;
-}
+/** The style of an element of the drawing. */
+export const positioned = ({ x, y, width, height }: Rectangle) => ({
+  left: `${x}px`,
+  top: `${y}px`,
+  width: `${width}px`,
+  height: `${height}px`,
+});
 
-export interface Box extends Size {
-  left: number;
-  top: number;
-}
-
-const SCALE_MIN = 0.12;
+const SCALE_MIN = 0.03;
 const SCALE_MAX = 2.5;
 /** A small mesh is not magnified further. */
 const FIT_MAX = 1.15;
 const READABLE = 0.75;
+/** Below this scale, not even the names can be read. */
+const LEGIBLE = 0.33;
+const CLOSE_UP = 0.62;
 /** The drag threshold: a shorter move is a click. */
 const CLICK_MAX = 5;
 
@@ -34,14 +36,33 @@ export class View {
   isUserPositioned = false;
   private element: HTMLElement | undefined;
   private drawing: Size = { width: 1, height: 1 };
-  private revealed: Box | undefined;
+  private revealed: Rectangle | undefined;
   private pointers = new Map<number, { x: number; y: number }>();
   private moved = 0;
 
-  /** Called for each new layout. */
-  show(drawing: Size): void {
+  /** Called for each new layout. If the whole is too small to read, it shows the surroundings of `subject`. */
+  show(drawing: Size, subject: Rectangle | undefined): void {
     this.drawing = drawing;
-    if (!this.isUserPositioned) this.fit(false);
+    this.revealed = undefined;
+    if (this.isUserPositioned) return;
+    if (subject && this.fittingScale() < LEGIBLE) this.center(subject);
+    else this.fit(false);
+  }
+
+  /** Without empty space beyond the sides of the drawing, if that is large enough. */
+  private center({ x, y, width, height }: Rectangle): void {
+    const scale = CLOSE_UP;
+    const offset = (middle: number, length: number, space: number) =>
+      length * scale < space
+        ? (space - length * scale) / 2
+        : Math.min(0, Math.max(space - length * scale, space / 2 - middle * scale));
+    this.position.value = {
+      x: offset(x + width / 2, this.drawing.width, this.element!.clientWidth),
+      y: offset(y + height / 2, this.drawing.height, this.element!.clientHeight),
+      scale,
+      isAnimated: false,
+    };
+    this.isUserPositioned = true;
   }
 
   fit(isAnimated = true): void {
@@ -60,14 +81,15 @@ export class View {
   }
 
   /** Moves the drawing so that this part of it is visible, and stays so when the window becomes smaller. */
-  reveal(box: Box): void {
+  reveal(box: Rectangle): void {
     this.revealed = box;
+    if (this.position.value.scale < LEGIBLE) this.center(box);
     const { x, y, scale } = this.position.value;
     const { clientWidth, clientHeight } = this.element!;
     const shift = (start: number, size: number, space: number) =>
       start < 8 ? 8 - start : start + size > space - 8 ? Math.max(space - 8 - start - size, 8 - start) : 0;
-    const dx = shift(box.left * scale + x, box.width * scale, clientWidth);
-    const dy = shift(box.top * scale + y, box.height * scale, clientHeight);
+    const dx = shift(box.x * scale + x, box.width * scale, clientWidth);
+    const dy = shift(box.y * scale + y, box.height * scale, clientHeight);
     if (dx || dy) this.position.value = { x: x + dx, y: y + dy, scale, isAnimated: true };
   }
 

@@ -1,9 +1,10 @@
-// A line, area or bar chart over time.
+// A line, area or bar chart over time. Dragging on it chooses the time range of all pages, and so does the keyboard.
 import { useEffect, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
-import { time } from "../format";
+import { day, moment, span, time, timeWithSeconds } from "../format";
 import { color, isDark } from "../theme";
 import { DAY_SECONDS, dayOf } from "../usage";
+import { useBrush } from "./brush";
 
 export interface Line {
   label: string;
@@ -19,10 +20,11 @@ export interface Annotation {
   label: string;
 }
 
-interface Properties {
+export interface ChartProperties {
   title: string;
   /** Seconds of Unix time, one for each value. */
   times: number[];
+  stepSeconds: number;
   lines: Line[];
   /** Stacks the series as areas, the first at the bottom. */
   isStacked?: boolean;
@@ -33,64 +35,86 @@ interface Properties {
   softMax: number;
   /** Newest first. */
   annotations?: Annotation[];
+  height?: number;
 }
 
-const HEIGHT = 168;
-/** Seconds between the ticks of the time axis. */
-const TIME_STEPS = [60, 300, 900, 3600, 10800];
 const DAY_STEPS = [1, 2, 7, 14, 28, 91, 182].map((days) => days * DAY_SECONDS);
+/** Seconds between the ticks of the time axis. */
+const TIME_STEPS = [5, 15, 30, 60, 120, 300, 900, 1800, 3600, 10800, 21600, 43200, ...DAY_STEPS];
+const KEYS = "Arrow keys move. With Shift they select a time range, and Enter applies it.";
 
-export function Chart(properties: Properties) {
-  const { title, times, lines, isStacked = false, isDaily = false, format, softMax, annotations } = properties;
+export function Chart(properties: ChartProperties) {
+  const { title, times, stepSeconds, lines, isStacked = false, isDaily = false, format, height = 168 } = properties;
   const box = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot>(undefined);
   const [cursorIndex, setCursorIndex] = useState<number | null>(null);
   const data = [times, ...heights(lines, isStacked)] as uPlot.AlignedData;
-  const current = useRef(data);
-  current.current = data;
-  const currentAnnotations = useRef(annotations);
-  currentAnnotations.current = annotations;
+  const current = useRef({ data, ...properties });
+  current.current = { data, ...properties };
 
   useEffect(() => {
     const element = box.current!;
     const width = () => element.clientWidth;
-    const options = settings(lines, isStacked, format, softMax, setCursorIndex);
-    options.hooks = { ...options.hooks, draw: [(self) => annotate(self, currentAnnotations.current ?? [])] };
+    const options = settings(lines, isStacked, format, properties.softMax, setCursorIndex);
+    options.hooks = { ...options.hooks, draw: [(self) => annotate(self, current.current.annotations ?? [])] };
     const chart = new uPlot(
-      { ...(isDaily ? withDailyBars(options) : options), width: width(), height: HEIGHT },
-      current.current,
+      { ...(isDaily ? withDailyBars(options) : options), width: width(), height },
+      current.current.data,
       element,
     );
     plot.current = chart;
-    const observer = new ResizeObserver(() => width() && chart.setSize({ width: width(), height: HEIGHT }));
+    const observer = new ResizeObserver(() => width() && chart.setSize({ width: width(), height }));
     observer.observe(element);
     return () => {
       observer.disconnect();
       chart.destroy();
     };
   }, [isDark.value]);
-  useEffect(() => plot.current?.setData(data), [times, lines, annotations]);
+  useEffect(() => plot.current?.setData(data), [times, lines, properties.annotations]);
 
-  const at = cursorIndex ?? lastWithValue(lines);
+  const at = Math.min(cursorIndex ?? lastWithValue(lines), times.length - 1);
+  const start = times[at];
+  const when = start === undefined ? "" : isDaily ? dayOf(start) : `${span(stepSeconds)} from ${stamp(start)}`;
+  const legend = isStacked ? [...lines].reverse() : lines;
+  const brush = useBrush(plot, stepSeconds, at);
   return (
     <figure class="chart">
       <figcaption>
-        <h3>{title}</h3>
+        <b>{title}</b>
+        <small class="soft">{when}</small>
         <ul class="legend">
-          {(isStacked ? [...lines].reverse() : lines).map((line) => (
+          {legend.map((line) => (
             <li>
               <i class={`swatch ${line.color}`} />
               {line.label} <b>{value(line, at, format)}</b>
             </li>
           ))}
-          {cursorIndex !== null && times[cursorIndex] !== undefined && (
-            <li class="at">{(isDaily ? dayOf : time)(times[cursorIndex]!)}</li>
-          )}
         </ul>
       </figcaption>
-      <div ref={box} class="plot" aria-hidden="true" />
+      <div
+        ref={box}
+        class="plot"
+        style={{ height: `${height}px` }}
+        role="slider"
+        tabIndex={0}
+        aria-label={`${title}. ${KEYS}`}
+        aria-valuemin={0}
+        aria-valuemax={times.length - 1}
+        aria-valuenow={Math.max(at, 0)}
+        aria-valuetext={[when, ...legend.map((line) => `${line.label} ${value(line, at, format)}`)].join(", ")}
+        {...brush}
+      />
+      <small class="keys">{KEYS}</small>
     </figure>
   );
+}
+
+/** With the day, unless that is today. */
+const stamp = (unix: number) => (day(unix) === day(Date.now() / 1000) ? timeWithSeconds(unix) : moment(unix));
+
+function tick(unix: number, increment: number): string {
+  if (increment < 60) return timeWithSeconds(unix);
+  return increment >= DAY_SECONDS || time(unix) === "00:00" ? day(unix) : time(unix);
 }
 
 function annotate(plot: uPlot, annotations: Annotation[]) {
@@ -103,11 +127,13 @@ function annotate(plot: uPlot, annotations: Annotation[]) {
   ctx.font = `${11 * uPlot.pxRatio}px system-ui, sans-serif`;
   ctx.textAlign = "right";
   ctx.textBaseline = "top";
+  const [times] = plot.data;
+  const end = 2 * times[times.length - 1]! - times[times.length - 2]!;
   let labelledFrom = Infinity;
   for (const { time, label } of annotations) {
     // A change in the last step lies beyond the last value, which is drawn at the start of its step.
     const x = Math.min(plot.valToPos(time, "x", true), bbox.left + bbox.width);
-    if (!(x >= bbox.left)) continue;
+    if (!(x >= bbox.left) || time > end) continue;
     ctx.beginPath();
     ctx.moveTo(x, bbox.top);
     ctx.lineTo(x, bbox.top + bbox.height);
@@ -179,8 +205,15 @@ function settings(
     cursor: { y: false, drag: { x: false, y: false }, points: { show: !isStacked }, sync: { key: "service" } },
     scales: { y: { range: (_, __, highest) => [0, Math.max(highest * 1.1, softMax)] } },
     axes: [
-      { ...axis, grid: { show: false }, size: 24, space: 60, incrs: TIME_STEPS, values: (_, at) => at.map(time) },
-      { ...axis, size: 58, space: 30, values: (_, at) => at.map((value) => format(value).replace(".0", "")) },
+      {
+        ...axis,
+        grid: { show: false },
+        size: 24,
+        space: 56,
+        incrs: TIME_STEPS,
+        values: (_, at, __, ___, increment) => at.map((unix) => tick(unix, increment)),
+      },
+      { ...axis, size: 62, space: 24, values: (_, at) => at.map((value) => format(value).replace(".0", "")) },
     ],
     series: [
       {},

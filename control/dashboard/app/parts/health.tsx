@@ -1,29 +1,42 @@
 // Health, by colour, shape and word.
 import type { Health, TrafficStats } from "../api.generated";
-import { milliseconds, percent, rate } from "../format";
+import { milliseconds, percent, rate, short } from "../format";
 import { Icon } from "./icons";
 
-const words: Record<Health, string> = {
+export interface Status {
+  health: Health;
+  slow?: boolean;
+}
+
+/** A slow service looks different from one with errors. If it is failing as well, that matters more. */
+export const tone = ({ health, slow }: Status) => (slow && health === "degraded" ? "slow" : health);
+
+export const isUnhealthy = ({ health }: Status) => health !== "healthy" && health !== "idle";
+
+const words: Record<Health | "slow", string> = {
   healthy: "Healthy",
+  slow: "Slow",
   degraded: "Degraded",
   failing: "Failing",
   down: "Down",
   idle: "No requests",
 };
 
-export function HealthMark({ health }: { health: Health }) {
+export function HealthMark({ of }: { of: Status }) {
+  const name = tone(of);
   return (
-    <span class={`mark ${health}`} role="img" aria-label={words[health]} title={words[health]}>
-      <Icon name={health} />
+    <span class={`mark ${name}`} role="img" aria-label={words[name]} title={words[name]}>
+      <Icon name={name} />
     </span>
   );
 }
 
-export function HealthPill({ health }: { health: Health }) {
+export function HealthPill({ of }: { of: Status }) {
+  const name = tone(of);
   return (
-    <span class={`pill ${health}`}>
-      <Icon name={health} />
-      {words[health]}
+    <span class={`pill ${name}`}>
+      <Icon name={name} />
+      {words[name]}
     </span>
   );
 }
@@ -41,12 +54,20 @@ export function Lock({ mutualTls }: { mutualTls: boolean | null }) {
 
 /** The rate of requests, or of connections for non-HTTP traffic. */
 export function traffic(stats: TrafficStats): string {
-  const isTcp = stats.requestsPerSecond === 0 && stats.connectionsPerSecond > 0;
-  return isTcp ? `${rate(stats.connectionsPerSecond)} TCP` : rate(stats.requestsPerSecond);
+  if (stats.requestsPerSecond > 0) return rate(stats.requestsPerSecond);
+  if (stats.openConnections > 0) return `${short(stats.openConnections).replace(".0", "")} open TCP`;
+  return stats.connectionsPerSecond > 0 ? `${rate(stats.connectionsPerSecond)} TCP` : rate(0);
 }
 
-/** The error rate as a short string; undefined without errors. */
+/** An open connection and a request that gets no response are traffic, too. */
+export const hasTraffic = (stats: TrafficStats) =>
+  stats.requestsPerSecond + stats.connectionsPerSecond + stats.openConnections + stats.activeRequests > 0;
+
+/** What goes wrong, as a short string; undefined if nothing does. */
 export function failures(stats: TrafficStats): string | undefined {
+  if (stats.waitingRequests > 0) return `${stats.waitingRequests} waiting`;
+  if (stats.deniedPercent > 0 && stats.deniedPercent >= stats.errorPercent)
+    return `${percent(stats.deniedPercent)} denied`;
   if (stats.errorPercent > 0) return `${percent(stats.errorPercent)} fail`;
   if (stats.clientErrorPercent > 0) return `${percent(stats.clientErrorPercent)} rejected`;
   return undefined;

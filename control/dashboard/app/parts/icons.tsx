@@ -2,6 +2,7 @@
 
 const paths = {
   healthy: "M3.5 8.5l3 3 6-7",
+  slow: "M8 2.5a5.5 5.5 0 1 0 0 11 5.5 5.5 0 0 0 0-11M8 5.2V8l2 1.4",
   degraded: "M8 4.5v4.5M8 11.8v.2",
   failing: "M8 4v5M8 11.8v.2",
   down: "M4.5 4.5l7 7M11.5 4.5l-7 7",
@@ -23,6 +24,9 @@ const paths = {
   plus: "M8 3.5v9M3.5 8h9",
   minus: "M3.5 8h9",
   fit: "M2.5 6V2.5H6M10 2.5h3.5V6M13.5 10v3.5H10M6 13.5H2.5V10",
+  previous: "M10 3.5 5.5 8l4.5 4.5",
+  next: "M6 3.5 10.5 8 6 12.5",
+  zoomOut: "M7 2.5a4.5 4.5 0 1 0 0 9 4.5 4.5 0 0 0 0-9M10.3 10.3l3.4 3.4M5 7h4",
   arrow: "M3 8h10M9 4l4 4-4 4",
 };
 

@@ -23,7 +23,7 @@ interface Properties<Row> {
   label: string;
   columns: Column<Row>[];
   rows: Row[];
-  rowKey: (row: Row) => string;
+  rowKey: (row: Row, at: number) => string;
   sortedBy?: Sorting;
   /** The empty state. */
   empty: ComponentChildren;
@@ -46,8 +46,8 @@ export function Table<Row>({ label, columns, rows, rowKey, sortedBy, empty }: Pr
             </tr>
           </thead>
           <tbody>
-            {sorted.slice(0, limit).map((row) => (
-              <tr key={rowKey(row)}>
+            {sorted.slice(0, limit).map((row, at) => (
+              <tr key={rowKey(row, at)}>
                 {columns.map((column) => (
                   <td class={classes(column)}>{column.cell(row)}</td>
                 ))}

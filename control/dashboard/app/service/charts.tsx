@@ -1,89 +1,150 @@
-import { useMemo } from "preact/hooks";
+// Charts of a `Series`, with a mark for each change of the configuration.
 import type { ConfigChanges, Series } from "../api.generated";
 import { usePolled } from "../client";
-import { milliseconds, percent, rate } from "../format";
-import { Chart, type Line } from "../parts/chart";
+import { milliseconds, percent, rate, short, size } from "../format";
+import { Chart, type ChartProperties, type Line } from "../parts/chart";
+import { Heading } from "../parts/range_picker";
+import { describe, range } from "../time_range";
 
 const SECONDS_MIN = 120;
 const CHANGES_POLL_MS = 5000;
 
-/** The last minutes: request rate, errors and latency, with a mark for each change of the configuration. */
+type Kind = Pick<ChartProperties, "title" | "lines" | "isStacked" | "format" | "softMax">;
+
+/** The charts of HTTP and of TCP, as far as there is such traffic. */
 export function Charts({ series: all }: { series: Series }) {
-  const series = useMemo(() => sinceFirstRequest(all), [all]);
-  const times = useMemo(() => series.succeeded.map((_, at) => series.start + at * series.stepSeconds), [series]);
-  const outcomes = useMemo(() => outcomeLines(series), [series]);
-  const errors = useMemo(() => [{ label: "failed", color: "bad", values: errorPercents(series) }], [series]);
-  const latencies = useMemo(
-    () => [
-      { label: "p50", color: "accent", values: series.p50Ms },
-      { label: "p99", color: "second", values: series.p99Ms },
-    ],
-    [series],
-  );
-  const { value: history } = usePolled<ConfigChanges>("/v1/mesh/changes?before=0", CHANGES_POLL_MS);
-  const annotations = useMemo(
-    () => history?.changes.map(({ time, revision }) => ({ time, label: `revision ${revision}` })),
-    [history],
-  );
+  const { series, shared } = useSeries(all);
+  const hasTcp = hasAny(series.connections, series.openConnections, series.refusedConnections);
+  const hasHttp = !hasTcp || hasAny(...outcomes(series), series.waitingRequests);
+  const kinds = [
+    ...(hasHttp ? [requests, errors, latency] : []),
+    ...(hasAny(series.retriedAttempts) ? [retries] : []),
+    ...(hasAny(series.waitingRequests) ? [waiting] : []),
+    ...(hasTcp ? [openConnections, newConnections, throughput] : []),
+  ];
   return (
-    <section class="charts">
-      <h2 class="hidden">The last minutes</h2>
-      <Chart
-        title="Requests"
-        times={times}
-        annotations={annotations}
-        lines={outcomes}
-        isStacked
-        format={rate}
-        softMax={0.5}
-      />
-      <Chart title="Errors" times={times} annotations={annotations} lines={errors} format={percent} softMax={5} />
-      <Chart
-        title="Latency"
-        times={times}
-        annotations={annotations}
-        lines={latencies}
-        format={milliseconds}
-        softMax={10}
-      />
+    <section>
+      <Heading time={`${covered(series)} · drag on a chart to choose a time range`}>Traffic</Heading>
+      <div class="charts">
+        {kinds
+          .map((kind) => kind(series))
+          .map((chart) => (
+            <Chart key={chart.title} {...chart} {...shared} />
+          ))}
+      </div>
     </section>
   );
 }
 
-/** Leaves out the time before the first request, as long as that leaves some minutes. */
-function sinceFirstRequest(series: Series): Series {
-  const outcomes = [series.succeeded, series.clientErrors, series.serverErrors, series.noResponse];
-  const first = series.succeeded.findIndex((_, at) => outcomes.some((counts) => counts[at]! > 0));
-  const shortest = series.succeeded.length - Math.ceil(SECONDS_MIN / series.stepSeconds);
-  const skipped = Math.max(0, first === -1 ? 0 : Math.min(first, shortest));
-  const cut = <Value,>(values: Value[]) => values.slice(skipped);
-  return {
-    start: series.start + skipped * series.stepSeconds,
-    stepSeconds: series.stepSeconds,
-    succeeded: cut(series.succeeded),
-    clientErrors: cut(series.clientErrors),
-    serverErrors: cut(series.serverErrors),
-    noResponse: cut(series.noResponse),
-    p50Ms: cut(series.p50Ms),
-    p99Ms: cut(series.p99Ms),
-  };
+/** The requests of the whole mesh, in a strip above the map. */
+export function MeshChart({ series: all }: { series: Series }) {
+  const { series, shared } = useSeries(all);
+  return <Chart {...requests(series)} {...shared} title={`All requests, ${covered(series)}`} height={64} />;
 }
 
-function outcomeLines(series: Series): Line[] {
-  const perSecond = (counts: number[]) => counts.map((count) => count / series.stepSeconds);
+function useSeries(all: Series) {
+  const series = range.value.seconds === undefined ? sinceFirstTraffic(all) : all;
+  const { value: history } = usePolled<ConfigChanges>("/v1/mesh/changes?before=0", CHANGES_POLL_MS);
+  const times = series.succeeded.map((_, at) => series.start + at * series.stepSeconds);
+  const annotations = history?.changes.map(({ time, revision }) => ({ time, label: `revision ${revision}` }));
+  return { series, shared: { times, stepSeconds: series.stepSeconds, annotations } };
+}
+
+function covered({ start, stepSeconds, succeeded }: Series): string {
+  const seconds = succeeded.length * stepSeconds;
+  if (range.value.until !== undefined) return describe({ until: start + seconds, seconds });
+  // The last step is still running, so the length is rounded.
+  return describe({ seconds: Math.min(range.value.seconds ?? Infinity, Math.max(1, Math.round(seconds / 60)) * 60) });
+}
+
+const hasAny = (...lists: number[][]) => lists.some((counts) => counts.some((count) => count > 0));
+const outcomes = (series: Series) => [series.succeeded, series.clientErrors, series.serverErrors, series.noResponse];
+
+/** Leaves out the time before the first traffic, as long as that leaves some minutes. */
+function sinceFirstTraffic(series: Series): Series {
+  const { start, stepSeconds, ...lists } = series;
+  const first = series.succeeded.findIndex((_, at) => Object.values(lists).some((values) => values[at]));
+  const skipped = Math.max(0, Math.min(first, series.succeeded.length - Math.ceil(SECONDS_MIN / stepSeconds)));
+  const cut = Object.entries(lists).map(([name, values]) => [name, values.slice(skipped)]);
+  return { ...series, ...Object.fromEntries(cut), start: start + skipped * stepSeconds };
+}
+
+const perSecond = (series: Series, label: string, color: string, counts: number[]): Line => ({
+  label,
+  color,
+  values: counts.map((count) => count / series.stepSeconds),
+});
+
+const requests = (series: Series): Kind => ({
+  title: "Requests",
   // Failures are at the bottom, where they are seen best.
-  return [
-    { label: "no response", color: "second", values: perSecond(series.noResponse) },
-    { label: "failed, 5xx", color: "bad", values: perSecond(series.serverErrors) },
-    { label: "rejected, 4xx", color: "warn", values: perSecond(series.clientErrors) },
-    { label: "succeeded", color: "ok", values: perSecond(series.succeeded) },
-  ];
-}
+  lines: [
+    perSecond(series, "no response", "second", series.noResponse),
+    perSecond(series, "5xx", "bad", series.serverErrors),
+    perSecond(series, "4xx", "warn", series.clientErrors),
+    perSecond(series, "succeeded", "ok", series.succeeded),
+  ],
+  isStacked: true,
+  format: rate,
+  softMax: 0.5,
+});
 
-function errorPercents({ succeeded, clientErrors, serverErrors, noResponse }: Series): (number | null)[] {
-  return succeeded.map((count, at) => {
-    const failed = (serverErrors[at] ?? 0) + (noResponse[at] ?? 0);
-    const all = count + (clientErrors[at] ?? 0) + failed;
+function errors({ succeeded, clientErrors, serverErrors, noResponse }: Series): Kind {
+  const values = succeeded.map((count, at) => {
+    const failed = serverErrors[at]! + noResponse[at]!;
+    const all = count + clientErrors[at]! + failed;
     return all === 0 ? null : (100 * failed) / all;
   });
+  return { title: "Errors", lines: [{ label: "failed", color: "bad", values }], format: percent, softMax: 5 };
 }
+
+const latency = (series: Series): Kind => ({
+  title: "Latency",
+  lines: [
+    { label: "p50", color: "accent", values: series.p50Ms },
+    { label: "p99", color: "second", values: series.p99Ms },
+  ],
+  format: milliseconds,
+  softMax: 10,
+});
+
+const retries = (series: Series): Kind => ({
+  title: "Retries",
+  lines: [perSecond(series, "retried attempts", "warn", series.retriedAttempts)],
+  format: rate,
+  softMax: 0.5,
+});
+
+const waiting = (series: Series): Kind => ({
+  title: "Waiting requests",
+  lines: [{ label: "no response for 5 s", color: "second", values: series.waitingRequests }],
+  format: short,
+  softMax: 4,
+});
+
+const openConnections = (series: Series): Kind => ({
+  title: "Open TCP connections",
+  lines: [{ label: "peak", color: "accent", values: series.openConnections }],
+  format: short,
+  softMax: 4,
+});
+
+const newConnections = (series: Series): Kind => ({
+  title: "New TCP connections",
+  lines: [
+    perSecond(series, "all", "accent", series.connections),
+    perSecond(series, "refused", "bad", series.refusedConnections),
+  ],
+  format: rate,
+  softMax: 0.5,
+});
+
+const throughput = (series: Series): Kind => ({
+  title: "TCP throughput",
+  lines: [
+    perSecond(series, "received", "accent", series.receivedBytes),
+    perSecond(series, "sent", "second", series.sentBytes),
+  ],
+  format: (bytes) => `${size(bytes)}/s`,
+  softMax: 1000,
+});

@@ -1,58 +1,44 @@
-import type { Instance } from "../api.generated";
-import { milliseconds, percent, rate } from "../format";
+import type { Instance, Service } from "../api.generated";
+import { HealthPill } from "../parts/health";
+import { Heading } from "../parts/range_picker";
+import { statsColumns } from "../parts/stats_columns";
 import { type Column, Table } from "../parts/table";
+import { serviceLink } from "../route";
 
-const states = {
-  serving: { tone: "healthy", text: "Serving" },
-  unhealthy: { tone: "failing", text: "Unhealthy" },
-  disconnected: { tone: "idle", text: "Disconnected" },
-};
+/** An endpoint that gets requests is as healthy as those are. */
+export function InstanceHealth({ instance }: { instance: Instance }) {
+  if (instance.state === "serving") return <HealthPill of={instance} />;
+  return instance.state === "unhealthy" ? (
+    <span class="pill failing">Unhealthy</span>
+  ) : (
+    <span class="pill idle">Disconnected</span>
+  );
+}
 
-const columns: Column<Instance>[] = [
-  { title: "Workload", cell: (one) => one.workload, order: (one) => one.workload },
-  { title: "Version", cell: (one) => one.version, order: (one) => one.version, isMinor: true },
-  { title: "Address", cell: (one) => <code>{one.address}</code>, isMinor: true },
-  {
-    title: "State",
-    cell: ({ state, reason }) => (
+export function Instances({ service: { namespace, name, instances } }: { service: Service }) {
+  const workload: Column<Instance> = {
+    title: "Instance",
+    cell: (one) => (
       <>
-        <span class={`pill ${states[state].tone}`}>{states[state].text}</span> {reason}
+        <a href={serviceLink(namespace, name, { instance: one.workload })}>{one.workload}</a>{" "}
+        <span class="soft">
+          {one.version} <code>{one.address}</code>
+        </span>{" "}
+        <InstanceHealth instance={one} />
+        {one.reason && <small class="why">{one.reason}</small>}
       </>
     ),
-    order: (one) => one.state,
-  },
-  {
-    title: "Requests",
-    cell: (one) => rate(one.stats.requestsPerSecond),
-    order: (one) => one.stats.requestsPerSecond,
-    isNumber: true,
-  },
-  {
-    title: "Error rate",
-    cell: (one) => percent(one.stats.errorPercent),
-    order: (one) => one.stats.errorPercent,
-    isNumber: true,
-  },
-  {
-    title: "p99",
-    cell: (one) => milliseconds(one.stats.p99Ms),
-    order: (one) => one.stats.p99Ms ?? 0,
-    isNumber: true,
-    isMinor: true,
-  },
-];
-
-export function Instances({ instances }: { instances: Instance[] }) {
-  const empty = "This service has no endpoints. A workload appears here when its proxy has registered it.";
+    order: (one) => one.workload,
+  };
   return (
     <section>
-      <h2>Endpoints</h2>
+      <Heading>Endpoints</Heading>
       <Table
         label="Endpoints"
-        columns={columns}
+        columns={[workload, ...statsColumns]}
         rows={instances}
         rowKey={(one) => one.workload + one.address}
-        empty={empty}
+        empty="This service has no endpoints. A workload appears here when its proxy has registered it."
       />
     </section>
   );

@@ -7,7 +7,7 @@ const SHOWN_MAX = 100;
 const SHOW_EVERY_MS = 250;
 const RETRY_MS = 3000;
 
-export type TapRow = TappedRequest & { key: number };
+type TapRow = TappedRequest & { key: number };
 
 interface Tapped {
   /** The newest first. */

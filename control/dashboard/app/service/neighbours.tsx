@@ -1,47 +1,40 @@
 import type { Neighbour, Service } from "../api.generated";
-import { milliseconds } from "../format";
-import { failures, HealthMark, Lock, traffic } from "../parts/health";
+import { HealthMark, Lock } from "../parts/health";
+import { Heading } from "../parts/range_picker";
+import { statsColumns } from "../parts/stats_columns";
+import { type Column, Table } from "../parts/table";
 import { serviceLink } from "../route";
 
-/** The inbound and outbound traffic of this service. */
-export function Neighbours({ service }: { service: Service }) {
-  return (
-    <div class="pair">
-      <Side title="Inbound" neighbours={service.callers} empty="No inbound traffic in the last minutes." />
-      <Side title="Outbound" neighbours={service.callees} empty="No outbound traffic in the last minutes." />
-    </div>
-  );
-}
+const columns = (title: string): Column<Neighbour>[] => [
+  {
+    title,
+    cell: (one) => (
+      <>
+        <HealthMark of={one} />{" "}
+        {one.isService ? <a href={serviceLink(one.namespace, one.name)}>{one.name}</a> : one.name}{" "}
+        <span class="soft">{one.namespace}</span> <Lock mutualTls={one.mutualTls} />
+        {one.reason && <small class="why">{one.reason}</small>}
+      </>
+    ),
+    order: (one) => one.name,
+  },
+  ...statsColumns,
+];
 
-function Side({ title, neighbours, empty }: { title: string; neighbours: Neighbour[]; empty: string }) {
-  return (
+/** The inbound and outbound traffic of this service. Members know the outbound traffic only of all its instances. */
+export function Neighbours({ service, isInstance }: { service: Service; isInstance: boolean }) {
+  const side = (title: string, column: string, rows: Neighbour[]) => (
     <section>
-      <h2>{title}</h2>
-      {neighbours.length === 0 && <p class="empty">{empty}</p>}
-      <ul class="neighbours">
-        {neighbours.map((neighbour) => (
-          <NeighbourRow key={`${neighbour.namespace}/${neighbour.name}`} neighbour={neighbour} />
-        ))}
-      </ul>
+      <Heading>{title}</Heading>
+      <Table label={title} columns={columns(column)} rows={rows} rowKey={key} empty="No traffic in this time." />
     </section>
   );
-}
-
-function NeighbourRow({ neighbour }: { neighbour: Neighbour }) {
-  const { name, namespace, stats } = neighbour;
   return (
-    <li>
-      <HealthMark health={neighbour.health} />
-      <span class="name">
-        {neighbour.isService ? <a href={serviceLink(namespace, name)}>{name}</a> : name}{" "}
-        <span class="soft">{namespace}</span>
-      </span>
-      <Lock mutualTls={neighbour.mutualTls} />
-      <span class="figures">
-        {traffic(stats)}
-        <span class={stats.errorPercent > 0 ? "bad" : "soft"}>{failures(stats) ?? "no errors"}</span>
-        <span class="soft">{milliseconds(stats.p99Ms)}</span>
-      </span>
-    </li>
+    <>
+      {!service.isGateway && side("Inbound", "Caller", service.callers)}
+      {side(isInstance ? "Outbound of all instances" : "Outbound", "Callee", service.callees)}
+    </>
   );
 }
+
+const key = (one: Neighbour, at: number) => `${one.namespace}/${one.name} ${at}`;

@@ -1,5 +1,6 @@
 import type { Objective } from "../api.generated";
 import { duration, percent } from "../format";
+import { Heading } from "../parts/range_picker";
 import { serviceLink } from "../route";
 
 const states: Record<Objective["state"], { tone: string; text: string }> = {
@@ -9,11 +10,13 @@ const states: Record<Objective["state"], { tone: string; text: string }> = {
   "no traffic": { tone: "idle", text: "No requests" },
 };
 
+const EXHAUSTED = { tone: "failing", text: "Budget exhausted" };
+
 /** SLOs with their remaining error budgets. `withService`: names the service, on pages of more than one. */
 export function Slos({ objectives, withService = false }: { objectives: Objective[]; withService?: boolean }) {
   return (
     <section>
-      <h2>SLOs</h2>
+      <Heading time="each over its own window, until now">SLOs</Heading>
       <ul class="objectives">
         {objectives.map((one) => (
           <SloView key={`${one.namespace}/${one.name}`} objective={one} withService={withService} />
@@ -24,8 +27,9 @@ export function Slos({ objectives, withService = false }: { objectives: Objectiv
 }
 
 function SloView({ objective, withService }: { objective: Objective; withService: boolean }) {
-  const { tone, text } = states[objective.state];
   const isBudgetExhausted = objective.budgetLeftPercent < 0;
+  // The state is of the current burn rate, which is low again after an incident.
+  const { tone, text } = isBudgetExhausted && objective.state !== "fast burn" ? EXHAUSTED : states[objective.state];
   const left = isBudgetExhausted ? 100 : Math.min(100, objective.budgetLeftPercent);
   return (
     <li class={tone}>

@@ -1,54 +1,96 @@
-// Everything about one service.
+// Everything about one service or gateway, or about one instance of a service.
 import type { Service } from "../api.generated";
 import { usePolled } from "../client";
 import { plural } from "../format";
-import { HealthPill } from "../parts/health";
+import { failures, HealthPill } from "../parts/health";
 import { LoadingState } from "../parts/loading_state";
+import { link, serviceLink, withQuery } from "../route";
+import { describeHealth, pollMs, range } from "../time_range";
 import { Charts } from "./charts";
-import { Instances } from "./instances";
+import { InstanceHealth, Instances } from "./instances";
 import { Neighbours } from "./neighbours";
 import { Slos } from "./objectives";
+import { Recorder } from "./recorder";
 import { Resources } from "./resources";
+import { Routes, Statuses } from "./routes";
 import { Splits } from "./splits";
 import { Tap } from "./tap";
 
-export function ServicePage({
-  namespace,
-  name,
-  showsFailures,
-}: {
+interface Properties {
   namespace: string;
   name: string;
-  showsFailures: boolean;
-}) {
-  const path = `/v1/mesh/services/${encodeURIComponent(namespace)}/${encodeURIComponent(name)}?seconds=900`;
-  const { value: service, error } = usePolled<Service>(path);
+  instance: string | null;
+}
+
+export function ServicePage({ namespace, name, instance }: Properties) {
+  const path = `/v1/mesh/services/${encodeURIComponent(namespace)}/${encodeURIComponent(name)}`;
+  const { value: service, error } = usePolled<Service>(withQuery(path, { ...range.value, instance }), pollMs());
   if (error?.status === 404) return <Missing namespace={namespace} name={name} />;
   if (!service) return <LoadingState error={error} />;
+  const id = `${namespace}/${name}`;
+  const isWhole = instance === null;
+  const preferred = failures(service.stats) ? "failed" : "slowest";
   return (
     <div class="page">
-      <header class="title">
-        <h1>
-          {service.name} <span class="soft">{service.namespace}</span>
-        </h1>
-        <HealthPill health={service.health} />
-        {service.reason && <span>{service.reason}</span>}
-        <p class="soft">
-          {[
-            service.host,
-            ...service.ports.map((port) => `${port.number} ${port.protocol}`),
-            plural(service.endpoints, "endpoint"),
-          ].join(" · ")}
-        </p>
-      </header>
+      {isWhole ? <Title service={service} /> : <InstanceTitle service={service} workload={instance} />}
       <Charts series={service.series} />
-      <Neighbours service={service} />
-      {service.splits.length > 0 && <Splits splits={service.splits} />}
-      <Tap service={`${service.namespace}/${service.name}`} startsWithFailures={showsFailures} />
-      <Instances instances={service.instances} />
-      <Resources resources={service.resources} />
-      {service.objectives.length > 0 && <Slos objectives={service.objectives} />}
+      <Statuses statuses={service.statuses} />
+      <div class="pair">
+        <Recorder service={id} workload={instance} preferred={preferred} />
+        <Tap service={id} title={isWhole ? "Live requests" : "Live requests of all instances"} />
+      </div>
+      <Neighbours service={service} isInstance={!isWhole} />
+      <Routes service={service} />
+      {isWhole && service.splits.length > 0 && <Splits splits={service.splits} routes={service.routes} />}
+      {isWhole && !service.isGateway && <Instances service={service} />}
+      {isWhole && (!service.isGateway || service.resources.length > 0) && <Resources resources={service.resources} />}
+      {isWhole && service.objectives.length > 0 && <Slos objectives={service.objectives} />}
     </div>
+  );
+}
+
+function Title({ service }: { service: Service }) {
+  const ports = service.ports.map((port) => `${port.number} ${port.protocol}`);
+  const facts = service.isGateway
+    ? ["A gateway, with the requests that it forwards"]
+    : [service.host, ...ports, plural(service.endpoints, "endpoint")];
+  // A `Service` does not say whether it is slow, but its inbound edges do.
+  const slow = service.callers.some((caller) => caller.slow);
+  return (
+    <header class="title">
+      <h1>
+        {service.name} <span class="soft">{service.namespace}</span>
+      </h1>
+      <HealthPill of={{ health: service.health, slow }} />
+      <Reason reason={service.reason} />
+      <p class="soft">{facts.join(" · ")}</p>
+    </header>
+  );
+}
+
+function InstanceTitle({ service, workload }: { service: Service; workload: string }) {
+  const instance = service.instances.find((one) => one.workload === workload);
+  return (
+    <header class="title">
+      <h1>
+        {workload} <span class="soft">{service.namespace}</span>
+      </h1>
+      {instance ? <InstanceHealth instance={instance} /> : <HealthPill of={service} />}
+      <Reason reason={instance?.reason ?? service.reason} />
+      <p class="soft">
+        {instance ? "An instance of " : "Not a current instance of "}
+        <a href={serviceLink(service.namespace, service.name)}>{service.name}</a>
+        {[instance?.version, instance?.address].map((fact) => fact && ` · ${fact}`)}
+      </p>
+    </header>
+  );
+}
+
+function Reason({ reason }: { reason: string | undefined }) {
+  return (
+    <span>
+      {reason} <small class="soft">{describeHealth()}</small>
+    </span>
   );
 }
 
@@ -57,7 +99,7 @@ function Missing({ namespace, name }: { namespace: string; name: string }) {
     <div class="page">
       <h1>There is no service {name}</h1>
       <p>
-        The namespace {namespace} has none of this name. <a href="#/services">All services</a>
+        The namespace {namespace} has none of this name. <a href={link("#/services")}>All services</a>
       </p>
     </div>
   );

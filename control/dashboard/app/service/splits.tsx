@@ -1,8 +1,10 @@
-import type { Split } from "../api.generated";
+import type { RouteStats, Split } from "../api.generated";
 import { percent } from "../format";
+import { traffic } from "../parts/health";
+import { describe } from "../time_range";
 
 /** For each route: the configured weights, beside the observed shares. */
-export function Splits({ splits }: { splits: Split[] }) {
+export function Splits({ splits, routes }: { splits: Split[]; routes: RouteStats[] }) {
   return (
     <section>
       <h2>Traffic split</h2>
@@ -13,18 +15,30 @@ export function Splits({ splits }: { splits: Split[] }) {
         </span>
         <span>
           <i class="swatch seen" />
-          observed
+          observed, in the last minute of the time range
         </span>
       </p>
       {splits.map((split) => (
-        <SplitView key={`${split.kind} ${split.namespace}/${split.resource} ${split.match}`} split={split} />
+        <SplitView
+          key={`${split.kind} ${split.namespace}/${split.resource} ${split.match}`}
+          split={split}
+          routes={routes}
+        />
       ))}
     </section>
   );
 }
 
-function SplitView({ split }: { split: Split }) {
-  const hasNoRequests = split.destinations.every((one) => one.observedPercent === null);
+/** The traffic of its route. Envoys report no routes, so without any route it is not known. */
+function routeTraffic(split: Split, routes: RouteStats[]): string | undefined {
+  const own = routes.find(({ name }) => name === split.route);
+  if (own) return `${traffic(own.stats)}, ${describe()}`;
+  const isObserved = split.destinations.some((one) => one.observedPercent !== null);
+  return split.route && routes.length > 0 && !isObserved ? `no such requests, ${describe()}` : undefined;
+}
+
+function SplitView({ split, routes }: { split: Split; routes: RouteStats[] }) {
+  const seen = routeTraffic(split, routes);
   const lost = lostPercent(split);
   return (
     <div class="split">
@@ -32,7 +46,7 @@ function SplitView({ split }: { split: Split }) {
         {split.match}{" "}
         <span class="soft">
           {split.kind} {split.namespace}/{split.resource}
-          {hasNoRequests && " · no such requests yet"}
+          {seen && ` · ${seen}`}
         </span>
       </h3>
       <ul>
@@ -58,8 +72,7 @@ function SplitView({ split }: { split: Split }) {
       </ul>
       {lost > 0 && (
         <p class="lost">
-          <b>{percent(lost)}</b> of the requests reached none of these, for example because fault injection aborted
-          them.
+          <b>{percent(lost)}</b> of the requests reached none of these. The recorded requests say why.
         </p>
       )}
     </div>

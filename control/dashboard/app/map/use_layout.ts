@@ -1,0 +1,52 @@
+// Runs the layout in its Web Worker, because hundreds of cards take seconds.
+import ElkApi, { type ELK } from "elkjs/lib/elk-api";
+import { useEffect, useState } from "preact/hooks";
+import { covers, type Drawing } from "./cards";
+import { type Layout, place } from "./layout";
+
+export interface Arranged {
+  selectionKey: string;
+  drawing: Drawing;
+  layout: Layout;
+}
+
+// Both outlive the page, so the map is the same when the user returns to it.
+let engine: { elk: ELK; failure: Promise<never> } | undefined;
+let latest: Arranged | undefined;
+
+/** The layout of this selection. It stays while it covers the drawing. A failure goes to the error boundary. */
+export function useLayout(drawing: Drawing, selectionKey: string): Arranged | undefined {
+  const [state, setState] = useState<{ isBusy?: boolean; failure?: unknown }>({});
+  const current = latest?.selectionKey === selectionKey ? latest : undefined;
+  useEffect(() => {
+    // One layout at a time. The next one is of the newest drawing.
+    if (state.isBusy || (current && covers(current.drawing, drawing))) return;
+    setState({ isBusy: true });
+    const previous = current?.drawing.direction === drawing.direction ? current.layout : undefined;
+    arrange(drawing, previous).then(
+      (layout) => {
+        latest = { selectionKey, drawing, layout };
+        setState({});
+      },
+      (failure) => setState({ failure }),
+    );
+  }, [drawing, selectionKey, state]);
+  if (state.failure) throw new Error(`cannot arrange the map: ${(state.failure as Error).message ?? state.failure}`);
+  return current;
+}
+
+function arrange(drawing: Drawing, previous: Layout | undefined): Promise<Layout> {
+  if (!engine) {
+    const worker = new Worker("layout.js");
+    const failure = new Promise<never>((_, reject) => {
+      worker.onerror = (event) => {
+        engine = undefined;
+        worker.terminate();
+        // A script that cannot be loaded gives an event without a message.
+        reject(new Error(event.message ?? "layout.js did not load"));
+      };
+    });
+    engine = { elk: new ElkApi({ workerFactory: () => worker, algorithms: ["layered"] }), failure };
+  }
+  return Promise.race([place(engine.elk, drawing, previous), engine.failure]);
+}

@@ -1,0 +1,67 @@
+// The flight recorder: the last failed and the slowest requests of a service.
+import { useEffect, useRef, useState } from "preact/hooks";
+import type { TappedRequest } from "../api.generated";
+import { usePolled } from "../client";
+import { Heading } from "../parts/range_picker";
+import { RequestRow, requestKey } from "../requests/row";
+import { parameters, setParameters, withQuery } from "../route";
+import { chartRange, describe, pollMs } from "../time_range";
+
+const KINDS = { failed: "Last failed", slowest: "Slowest" };
+type Kind = keyof typeof KINDS;
+
+interface Properties {
+  service: string;
+  /** Only the requests of this instance. */
+  workload: string | null;
+  /** The list to show unless the URL names one. */
+  preferred: Kind;
+}
+
+export function Recorder({ service, workload, preferred }: Properties) {
+  const chosen = parameters.value.get("requests");
+  const [initial] = useState(preferred);
+  const kind = chosen === "failed" || chosen === "slowest" ? chosen : initial;
+  const section = useRef<HTMLElement>(null);
+  // "See why" leads here.
+  useEffect(() => {
+    if (chosen) section.current?.focus();
+  }, []);
+  const path = withQuery("/v1/mesh/requests", { service, workload, [kind]: "true", ...chartRange() });
+  return (
+    <section ref={section} tabIndex={-1}>
+      <Heading time={describe(chartRange())}>Recorded requests</Heading>
+      <div class="chips">
+        {(Object.keys(KINDS) as Kind[]).map((name) => (
+          <button
+            type="button"
+            class="chip"
+            aria-pressed={name === kind}
+            onClick={() => setParameters({ requests: name }, { replaces: true })}
+          >
+            {KINDS[name]}
+          </button>
+        ))}
+      </div>
+      <List key={path} path={path} service={service} empty={kind === "failed" ? "failed request" : "request"} />
+    </section>
+  );
+}
+
+function List({ path, service, empty }: { path: string; service: string; empty: string }) {
+  const { value, error } = usePolled<TappedRequest[]>(path, pollMs());
+  const list = useRef<HTMLDivElement>(null);
+  const shown = useRef(value);
+  // A row must not move away while the user reads it or is about to click it.
+  if (!shown.current?.length || !list.current?.matches(":hover, :focus-within, :has([open])")) shown.current = value;
+  if (error) return <p class="note failing">{error.message}</p>;
+  if (!shown.current) return <p class="empty">Loading …</p>;
+  if (shown.current.length === 0) return <p class="empty">The flight recorder has no {empty} from this time.</p>;
+  return (
+    <div class="requests" ref={list}>
+      {shown.current.map((request) => (
+        <RequestRow key={requestKey(request)} request={request} service={service} />
+      ))}
+    </div>
+  );
+}

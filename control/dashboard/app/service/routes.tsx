@@ -1,0 +1,58 @@
+// The traffic of a service by route, by gRPC method and by status code.
+import type { RouteStats, Service, StatusCount } from "../api.generated";
+import { percent } from "../format";
+import { HealthMark } from "../parts/health";
+import { Heading } from "../parts/range_picker";
+import { statsColumns } from "../parts/stats_columns";
+import { type Column, Table } from "../parts/table";
+
+export function Routes({ service: { routes, grpcMethods, splits } }: { service: Service }) {
+  const matches = new Map(splits.map((split) => [split.route, split.match]));
+  const table = (title: string, column: string, rows: RouteStats[]) => {
+    const name: Column<RouteStats> = {
+      title: column,
+      cell: (one) => (
+        <>
+          <HealthMark of={one} /> {one.name} <span class="soft">{matches.get(one.name)}</span>
+        </>
+      ),
+      order: (one) => one.name,
+    };
+    return (
+      rows.length > 0 && (
+        <section>
+          <Heading>{title}</Heading>
+          <Table label={title} columns={[name, ...statsColumns]} rows={rows} rowKey={(one) => one.name} empty="" />
+        </section>
+      )
+    );
+  };
+  return (
+    <>
+      {table("Routes", "Route", routes)}
+      {table("gRPC methods", "Method", grpcMethods)}
+    </>
+  );
+}
+
+const isGrpc = ({ status }: StatusCount) => status.startsWith("gRPC");
+
+export function Statuses({ statuses }: { statuses: StatusCount[] }) {
+  if (statuses.length === 0) return null;
+  // A gRPC call has an HTTP status, too.
+  const all = statuses.filter((one) => !isGrpc(one)).reduce((sum, one) => sum + one.requests, 0);
+  const tone = (status: string) => (/^[123]|Ok$/.test(status) ? "ok" : /^(4|gRPC)/.test(status) ? "warn" : "bad");
+  return (
+    <section>
+      <Heading>Status codes</Heading>
+      <ul class="statuses">
+        {statuses.map(({ status, requests }) => (
+          <li key={status}>
+            <b class={tone(status)}>{status}</b> {requests.toLocaleString("en")}{" "}
+            {all > 0 && <span class="soft">{percent((100 * requests) / all)}</span>}
+          </li>
+        ))}
+      </ul>
+    </section>
+  );
+}

@@ -1,0 +1,64 @@
+// The history of the configuration, and a rollout.
+import { ONSET } from "./mesh.mjs";
+
+const added = (field, value) => ({ field, before: "", after: JSON.stringify(value) });
+const route = ["v1", "v2"].map((subset) => ({ destination: { host: "search", subset }, weight: 50 }));
+const principals = ["cluster.local/ns/orders/sa/checkout"];
+const timeout = (before, after) => ({ field: "spec.http[0].timeout", before, after });
+
+const history = [
+  [143, 0, "Try search v2", "VirtualService catalog/search created", added("spec.http", [{ route }])],
+  [
+    142,
+    1,
+    "Least privilege",
+    "AuthorizationPolicy stock/inventory created",
+    added("spec.rules", [{ from: [{ source: { principals } }] }]),
+  ],
+  [
+    141,
+    2,
+    "",
+    "VirtualService billing/fraud configured",
+    added("spec.http[0].fault", { delay: { fixedDelay: "700ms" } }),
+  ],
+  [140, 3000, "too short", "VirtualService orders/cart configured", timeout('"1s"', '"5s"'), "rollback"],
+  [139, 3300, "Fail faster", "VirtualService orders/cart configured", timeout('"5s"', '"1s"')],
+];
+
+export const changes = (proxies) => ({
+  more: false,
+  changes: history.map(([revision, ago, message, resource, , source = "api"]) => ({
+    revision,
+    time: ONSET - ago,
+    author: "alice",
+    source,
+    message,
+    resources: [resource],
+    resourcesCount: 1,
+    namespace: resource.split(/[ /]/)[1],
+    synced: proxies,
+    lagging: 0,
+    rejecting: 0,
+    unsynced: [],
+  })),
+});
+
+export const diffs = (revision) =>
+  history.filter((one) => one[0] === revision).map(([, , , change, field]) => ({ change, fields: [field] }));
+
+/** Each rollback is a dry run of the newest change. */
+export const rollback = { revision: 0, readRevision: 143, diffs: diffs(143), errors: [], warnings: [] };
+
+export const rollouts = [
+  {
+    namespace: "accounts",
+    name: "api",
+    phase: "Progressing",
+    weight: 25,
+    steps: [5, 25, 50],
+    message: "step 2 of 3",
+    stable: { version: "v1", readyEndpoints: 3, requests: 912, errorPercent: 0.1, meanMs: 12.4 },
+    canary: { version: "v2", readyEndpoints: 1, requests: 301, errorPercent: 0, meanMs: 11.8 },
+  },
+];
