@@ -2,7 +2,8 @@
 //
 //   node bundle.mjs           once, minified
 //   node dev.mjs              serves it with live data while you work on it
-import { readdirSync, rmSync } from "node:fs";
+import { readdirSync, readFileSync, rmSync } from "node:fs";
+import { gzipSync } from "node:zlib";
 import { build } from "esbuild";
 
 const dist = new URL("dist/", import.meta.url).pathname;
@@ -31,4 +32,15 @@ export const options = {
 if (process.argv[1] === new URL(import.meta.url).pathname) {
   for (const name of readdirSync(dist)) if (name !== ".gitignore") rmSync(dist + name);
   await build(options);
+  checkSize("the first paint", ["index.html", "icon.svg", "app.js", "app.css"], 100_000);
+  checkSize("the layout of the map", ["layout.js"], 500_000);
+}
+
+/** The budgets of README.md. */
+function checkSize(what, names, bytesMax) {
+  const bytes = names.reduce((sum, name) => sum + gzipSync(readFileSync(dist + name)).length, 0);
+  if (bytes <= bytesMax) return;
+  // Otherwise the next `make` would take the bundle for finished.
+  rmSync(`${dist}index.html`);
+  throw new Error(`${what} has ${bytes} bytes compressed, but its budget is ${bytesMax}`);
 }

@@ -27,6 +27,7 @@ const types = { html: "text/html; charset=utf-8", js: "text/javascript", css: "t
 
 const bundle = await mkdtemp(join(tmpdir(), "meshstore-dashboard-"));
 const bundling = await context({ ...options, outdir: bundle, minify: false, logLevel: "info" });
+await bundling.rebuild();
 await bundling.watch();
 
 const server = createServer(async (incoming, response) => {

@@ -6,12 +6,12 @@
 import { execFileSync } from "node:child_process";
 import { parseArgs } from "node:util";
 import { chromium } from "playwright-core";
+import { driveSample } from "./sample.mjs";
+import { checkAccessibility, step, TIMEOUT } from "./steps.mjs";
 
 const text = { type: "string" };
 const { values, positionals } = parseArgs({ options: { dashboard: text, stop: text }, allowPositionals: true });
 
-/** For what takes traffic and time in the mesh. */
-const TIMEOUT = { timeout: 60_000 };
 /** A change of a route is shown within this time. */
 const CHANGE_MAX = { timeout: 5_000 };
 const OFFLINE = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-first-run"];
@@ -28,6 +28,7 @@ try {
   await showsTheHistory(page);
   await showsAFailure(page);
   await fitsAPhone(page);
+  await driveSample(page);
   if (problems.length > 0) throw new Error(problems.join("\n"));
   step("no error in the console, and no request to another host");
 } finally {
@@ -38,17 +39,12 @@ function onPath(program) {
   return execFileSync("sh", ["-c", `command -v ${program}`], { encoding: "utf8" }).trim();
 }
 
-function step(what) {
-  console.log(`✓ ${what}`);
-}
-
-/** Collects errors, and requests that leave the member. */
+/** Collects errors, and requests that leave the host of the page. */
 function watch(page) {
   const problems = [];
-  const { host } = new URL(values.dashboard);
   page.on("pageerror", (error) => problems.push(`error: ${error.stack}`));
   page.on("console", (message) => ["error", "warning"].includes(message.type()) && problems.push(`console: ${message.text()}`));
-  page.on("request", (request) => new URL(request.url()).host !== host && problems.push(`request to ${request.url()}`));
+  page.on("request", (request) => new URL(request.url()).host !== new URL(request.isNavigationRequest() ? request.url() : page.url()).host && problems.push(`request to ${request.url()}`));
   return problems;
 }
 
@@ -92,10 +88,19 @@ async function showsAChangedRoute(page) {
 
 async function showsLiveRequests(page) {
   await page.getByRole("button", { name: "Start" }).click();
-  const request = page.getByRole("group").filter({ hasText: /GET \/reviews/ });
+  const live = page.locator("section", { has: page.getByRole("heading", { name: "Live requests" }) });
+  const request = live.getByRole("group").filter({ hasText: /GET \/reviews/ });
   await request.first().click(TIMEOUT);
   await page.locator("details[open]").getByText("Request ID").waitFor(TIMEOUT);
   step("live requests show their details");
+  await page.getByRole("button", { name: "Slowest" }).click();
+  const recorded = page.locator("section", { has: page.getByRole("heading", { name: "Recorded requests" }) });
+  await recorded.getByRole("group").first().click(TIMEOUT);
+  const id = await recorded.locator("details[open] dt:text('Request ID') + dd").textContent();
+  await page.getByRole("combobox", { name: /request ID/ }).fill(id);
+  await page.getByRole("option", { name: id }).click(TIMEOUT);
+  await page.getByRole("heading", { level: 1, name: "Request" }).waitFor(TIMEOUT);
+  step("search finds a recorded request by its ID");
 }
 
 async function showsTheHistory(page) {
@@ -120,9 +125,12 @@ async function showsAFailure(page) {
   await card.getByRole("button").first().click();
   await page
     .getByRole("complementary", { name: "Details" })
-    .getByText(/Down|Failing/)
+    .getByText(/^(Down|Failing)$/)
     .waitFor(TIMEOUT);
   step("a click shows the reason");
+  await page.getByRole("region", { name: "Incidents" }).getByText(/^ratings /).waitFor(TIMEOUT);
+  await checkAccessibility(page);
+  step("the first page names it as the cause");
 }
 
 async function fitsAPhone(page) {

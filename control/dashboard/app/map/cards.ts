@@ -50,10 +50,10 @@ export const ROW_HEIGHT = 28;
 export const COLUMN_WIDTH = 68;
 const COLUMNS_HEIGHT = 42;
 const CARD_WIDTH = 164;
-/** Of a wide font. */
-const CHAR_WIDTH = 9.4;
+/** Of a wide font, in the larger size of the overview. */
+const CHAR_WIDTH = 12;
 /** Longer names are truncated. */
-const CHARS_MAX = 28;
+const CHARS_MAX = 24;
 /** The space for the label of an edge. */
 export const LABEL = { width: 116, height: 50 };
 /** More edges than this have no labels, which would double the size of the map. */
@@ -73,7 +73,7 @@ export function draw(graph: Graph, direction: Direction): Drawing {
     const rows = own.length > 1 ? own : [];
     const version = own.length === 1 ? own[0]!.name : undefined;
     const letters = Math.min(CHARS_MAX, node.name.length + (version ? version.length + 1 : 0));
-    const width = Math.max(CARD_WIDTH, letters * CHAR_WIDTH + (node.kind === "service" ? 52 : 74));
+    const width = Math.max(CARD_WIDTH, letters * CHAR_WIDTH + (node.kind === "service" ? 28 : 50));
     const around = boxesAround(node, hasClusters);
     for (const box of around) boxes.set(box.id, box);
     const ids = around.map(({ id }) => id);

@@ -88,7 +88,7 @@ function IncidentView({ incident, isFirst, statusOf }: IncidentProperties) {
         <ul class="victims" aria-label="Victims">
           {victims.slice(0, VICTIMS_MAX).map((victim) => (
             <li key={victim.id} title={victim.reason ?? undefined}>
-              <HealthMark of={statusOf(victim)} />
+              {isUnhealthy(victim) && <HealthMark of={statusOf(victim)} />}
               {hasPage(victim) ? <a href={serviceLink(victim.namespace, victim.name)}>{victim.name}</a> : victim.name}
             </li>
           ))}

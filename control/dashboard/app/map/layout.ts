@@ -45,7 +45,8 @@ export async function place(elk: Pick<ELK, "layout">, drawing: Drawing, previous
       segments.set(id, { points: points.map(absolute), label: labels?.[0] && rectangle(labels[0]) });
     }
     for (const child of node.children ?? []) {
-      (drawing.cards.has(child.id) ? layout.cards : layout.boxes).set(child.id, rectangle(child));
+      if (drawing.cards.has(child.id)) layout.cards.set(child.id, rectangle(child));
+      if (drawing.boxes.has(child.id)) layout.boxes.set(child.id, rectangle(child));
       read(child, absolute(child));
     }
   };
@@ -59,6 +60,11 @@ export async function place(elk: Pick<ELK, "layout">, drawing: Drawing, previous
 }
 
 const ROOT = "";
+const PACKED = {
+  "elk.algorithm": "box",
+  "elk.padding": "[top=0,left=0,bottom=0,right=0]",
+  "elk.spacing.nodeNode": "14",
+};
 const segmentId = (edge: Edge, at: number) => `${edge.id}\n${at}`;
 const portId = (edge: Edge, node: string) => `${edge.id}\n${node}`;
 
@@ -71,21 +77,27 @@ function elkGraph(drawing: Drawing, previous?: Layout): ElkNode {
     nodes.set(node.id, node);
   };
   const container = (id: string) => {
-    const layoutOptions = options(drawing, id === ROOT, previous !== undefined);
+    const layoutOptions = options(drawing, id, previous !== undefined);
     return { id, layoutOptions, children: [], edges: [], ports: [] };
   };
   nodes.set(ROOT, container(ROOT));
+  const connected = new Set(drawing.edges.flatMap(({ from, to }) => [from, to]));
   for (const [id, { width, height, versions, boxes }] of drawing.cards) {
     for (const [at, box] of boxes.entries()) if (!nodes.has(box)) add(boxes[at - 1] ?? ROOT, container(box));
     const layoutOptions = { "elk.portConstraints": versions.length > 0 ? "FIXED_POS" : "FIXED_SIDE" };
-    add(boxes.at(-1) ?? ROOT, { id, width, height, layoutOptions, ports: [] });
+    const parent = boxes.at(-1) ?? ROOT;
+    // Cards without edges would make the first layer long, so they are packed in a group.
+    const group = `${parent}\nisolated`;
+    if (!connected.has(id) && !nodes.has(group)) add(parent, { id: group, layoutOptions: PACKED, children: [] });
+    add(connected.has(id) ? parent : group, { id, width, height, layoutOptions, ports: [] });
   }
   for (const edge of drawing.edges) addSegments(edge, drawing, nodes);
   for (const [id, card] of drawing.cards) if (card.versions.length > 0) pinPorts(nodes.get(id)!, card, drawing);
   return nodes.get(ROOT)!;
 }
 
-function options({ direction, hasLabels }: Drawing, isRoot: boolean, keepsOrder: boolean): LayoutOptions {
+function options({ direction, hasLabels, boxes }: Drawing, id: string, keepsOrder: boolean): LayoutOptions {
+  const isRoot = id === ROOT;
   return {
     "elk.algorithm": "layered",
     "elk.direction": direction.toUpperCase(),
@@ -100,6 +112,9 @@ function options({ direction, hasLabels }: Drawing, isRoot: boolean, keepsOrder:
     // Straight edges suit a small map. In a large one they take much space, and one new card shifts many.
     "elk.layered.nodePlacement.strategy": hasLabels ? "NETWORK_SIMPLEX" : "SIMPLE",
     "elk.layered.crossingMinimization.semiInteractive": String(keepsOrder),
+    // A new edge would pack the components anew, and other layerings move cards between layers to shorten it.
+    "elk.separateConnectedComponents": String(boxes.get(id)?.kind !== "namespace"),
+    "elk.layered.layering.strategy": hasLabels ? "NETWORK_SIMPLEX" : "LONGEST_PATH_SOURCE",
     "elk.layered.thoroughness": "3",
   };
 }

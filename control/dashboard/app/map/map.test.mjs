@@ -63,6 +63,13 @@ for (const [size, direction] of [
   });
 }
 
+test("services without traffic are packed, not put into one column", async () => {
+  const drawing = draw({ ...graphOf(shop(200)), edges: [] }, "right");
+  const layout = await place(elk, drawing);
+  assertIsTrue(drawing, layout);
+  assert.ok(layout.height < 2 * layout.width, `${layout.width} by ${layout.height}`);
+});
+
 test("new metrics and a missing edge keep the layout, a new edge does not", () => {
   const graph = graphOf(shop(70));
   const all = draw(graph, "right");
@@ -78,6 +85,8 @@ test("a new caller moves few cards", async () => {
     ["orders", "orders/cart"],
     ["edge", "stock/inventory"],
     ["catalog", "accounts/api"],
+    ["stock", "stock/api"],
+    ["orders", "billing/fraud"],
   ]) {
     const mesh = shop(70);
     const id = `${namespace}/new`;

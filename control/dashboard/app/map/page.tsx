@@ -7,7 +7,7 @@ import { Command } from "../parts/command";
 import { Icon } from "../parts/icons";
 import { LoadingState } from "../parts/loading_state";
 import { setParameters, withQuery } from "../route";
-import { MeshChart } from "../service/charts";
+import { MeshCharts } from "../service/charts";
 import { chartRange, describe, pollMs, range } from "../time_range";
 import { FILTERS, type Filter, select } from "./filter";
 import { GraphView } from "./graph";
@@ -112,10 +112,10 @@ function Filters({ graph }: { graph: Graph }) {
   );
 }
 
-/** The chart of the whole mesh. A member of an earlier release has none. */
+/** The charts of the whole mesh. A member of an earlier release has none. */
 function Timeline() {
   const [isMissing, setMissing] = useState(false);
   const { value, error } = usePolled<Series>(isMissing ? null : withQuery("/v1/mesh/series", chartRange()), pollMs());
   if (error?.status === 404) setMissing(true);
-  return isMissing ? null : <div class="timeline">{value && <MeshChart series={value} />}</div>;
+  return isMissing ? null : <div class="timeline">{value && <MeshCharts series={value} />}</div>;
 }

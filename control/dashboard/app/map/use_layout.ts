@@ -1,4 +1,5 @@
 // Runs the layout in its Web Worker, because hundreds of cards take seconds.
+/*! Contains the API of elkjs, under the Eclipse Public License 2.0. See the end of layout.js. */
 import ElkApi, { type ELK } from "elkjs/lib/elk-api";
 import { useEffect, useState } from "preact/hooks";
 import { covers, type Drawing } from "./cards";

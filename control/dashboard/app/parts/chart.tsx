@@ -55,7 +55,7 @@ export function Chart(properties: ChartProperties) {
   useEffect(() => {
     const element = box.current!;
     const width = () => element.clientWidth;
-    const options = settings(lines, isStacked, format, properties.softMax, setCursorIndex);
+    const options = settings(lines, isStacked, format, properties.softMax, height, setCursorIndex);
     options.hooks = { ...options.hooks, draw: [(self) => annotate(self, current.current.annotations ?? [])] };
     const chart = new uPlot(
       { ...(isDaily ? withDailyBars(options) : options), width: width(), height },
@@ -189,6 +189,7 @@ function settings(
   isStacked: boolean,
   format: (value: number) => string,
   softMax: number,
+  height: number,
   onPoint: (at: number | null) => void,
 ): Settings {
   const painted = isStacked ? [...lines].reverse() : lines;
@@ -213,7 +214,12 @@ function settings(
         incrs: TIME_STEPS,
         values: (_, at, __, ___, increment) => at.map((unix) => tick(unix, increment)),
       },
-      { ...axis, size: 62, space: 24, values: (_, at) => at.map((value) => format(value).replace(".0", "")) },
+      {
+        ...axis,
+        size: 62,
+        space: height < 100 ? 16 : 28,
+        values: (_, at) => at.map((value) => format(value).replace(".0", "")),
+      },
     ],
     series: [
       {},

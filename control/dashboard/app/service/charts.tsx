@@ -36,10 +36,22 @@ export function Charts({ series: all }: { series: Series }) {
   );
 }
 
-/** The requests of the whole mesh, in a strip above the map. */
-export function MeshChart({ series: all }: { series: Series }) {
+/** The whole mesh, in a strip above the map. */
+export function MeshCharts({ series: all }: { series: Series }) {
   const { series, shared } = useSeries(all);
-  return <Chart {...requests(series)} {...shared} title={`All requests, ${covered(series)}`} height={64} />;
+  const counts = series.succeeded.map((_, at) => outcomes(series).reduce((sum, one) => sum + one[at]!, 0));
+  const charts = [
+    { ...requests(series), lines: [perSecond(series, "all", "ok", counts)] },
+    errors(series),
+    { ...latency(series), lines: latency(series).lines.slice(1) },
+  ];
+  return (
+    <>
+      {charts.map((chart) => (
+        <Chart key={chart.title} {...chart} {...shared} height={76} />
+      ))}
+    </>
+  );
 }
 
 function useSeries(all: Series) {
