@@ -19,17 +19,17 @@ const columns: Column<ServiceSummary>[] = [
     cell: (one) => (
       <>
         <HealthMark of={one} /> <a href={serviceLink(one.namespace, one.name)}>{one.name}</a>{" "}
+        <span class="soft">{one.namespace}</span>
         {one.reason && <small class="why">{one.reason}</small>}
       </>
     ),
     order: (one) => one.name,
   },
-  { title: "Namespace", cell: (one) => one.namespace, order: (one) => one.namespace, isMinor: true },
   { title: "Health", cell: (one) => one.health, order: (one) => urgency.indexOf(one.health), isMinor: true },
   ...statsColumns,
   { title: "Endpoints", cell: (one) => one.endpoints, order: (one) => one.endpoints, isNumber: true, isMinor: true },
 ];
-const HEALTH_COLUMN = 2;
+const HEALTH_COLUMN = 1;
 
 export function ServicesPage() {
   const { value, error } = usePolled<Services>(withQuery("/v1/mesh/services", range.value), pollMs());

@@ -47,7 +47,10 @@ export function recorded(mesh, query, until) {
   const found = callOf(mesh, query.get("id") ?? "");
   if (query.has("id")) return found ? [request(mesh, found, until - (until % 60), !!found.fault?.why)] : [];
   const failed = query.has("failed");
-  const calls = callsOf(mesh, query.get("service")).filter((one) => failed === !!at(one, until).why);
+  const calls = callsOf(
+    mesh,
+    query.get("service") ?? mesh.services.find((one) => one.name === query.get("workload"))?.id,
+  ).filter((one) => failed === !!at(one, until).why);
   const times = [0, 1, 2, 3, 4, 5].map((ago) => until - (until % 20) - ago * 20);
   const requests = times.flatMap((time) => calls.map((call) => request(mesh, call, time, failed)));
   return failed ? requests : requests.sort((a, b) => b.durationMs - a.durationMs);

@@ -1,4 +1,5 @@
-// The steps on the dashboard's sample data, which has three incidents among 66 services. They use only the keyboard, except to drag.
+// The steps on the dashboard's sample data, which has three incidents among 66 services.
+// They use only the keyboard, except to drag.
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
@@ -11,7 +12,10 @@ const DEV = new URL("../../../control/dashboard/dev.mjs", import.meta.url).pathn
 
 export async function driveSample(page) {
   const TMPDIR = mkdtempSync(join(tmpdir(), "meshstore-sample-"));
-  const server = spawn(process.execPath, [DEV, "--port", "0"], { env: { ...process.env, TMPDIR }, stdio: ["ignore", "pipe", "inherit"] });
+  const server = spawn(process.execPath, [DEV, "--port", "0"], {
+    env: { ...process.env, TMPDIR },
+    stdio: ["ignore", "pipe", "inherit"],
+  });
   const exit = once(server, "exit");
   try {
     const [link] = await Promise.race([once(server.stdout, "data"), exit]);
@@ -22,7 +26,6 @@ export async function driveSample(page) {
     await leadsToTheTrace(page);
     await choosesATimeRange(page);
     await leadsToTheRevision(page);
-    await page.close();
   } finally {
     server.kill();
     await exit;
@@ -33,7 +36,12 @@ export async function driveSample(page) {
 const press = (page, role, name) => page.getByRole(role, { name }).first().press("Enter", TIMEOUT);
 const query = (page) => new URLSearchParams(page.url().split("?")[1]);
 const hasCards = (page, count) =>
-  page.locator(".scene", { has: page.locator(`.card >> nth=${count - 1}`), hasNot: page.locator(`.card >> nth=${count}`) }).waitFor(TIMEOUT);
+  page
+    .locator(".scene", {
+      has: page.locator(`.card >> nth=${count - 1}`),
+      hasNot: page.locator(`.card >> nth=${count}`),
+    })
+    .waitFor({ state: "attached", ...TIMEOUT });
 
 async function namesTheIncidents(page) {
   await hasCards(page, 66);
@@ -75,7 +83,10 @@ async function choosesATimeRange(page) {
   await chart.dragTo(chart, { sourcePosition: { x: 0.25 * width, y: 50 }, targetPosition: { x: 0.5 * width, y: 50 } });
   const dragged = Number(query(page).get("seconds"));
   assert.ok(dragged > 200 && dragged < 400, `a drag over a third of 15 minutes has chosen ${dragged} s`);
-  await page.getByRole("heading", { name: /^Traffic.*–/ }).first().waitFor(TIMEOUT);
+  await page
+    .getByRole("heading", { name: /^Traffic.*–/ })
+    .first()
+    .waitFor(TIMEOUT);
   for (const key of ["Home", "Shift+ArrowRight", "Shift+ArrowRight", "Enter"]) await chart.press(key);
   assert.equal(query(page).get("seconds"), "15");
   await press(page, "link", /^Map$/);

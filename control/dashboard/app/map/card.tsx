@@ -16,7 +16,7 @@ interface CardProperties {
 }
 
 const kinds: Partial<Record<GraphNode["kind"], { icon: IconName; text: string }>> = {
-  client: { icon: "client", text: "Client without a sidecar" },
+  client: { icon: "client", text: "Without a sidecar" },
   gateway: { icon: "gateway", text: "Gateway" },
   external: { icon: "external", text: "External service" },
   namespace: { icon: "namespace", text: "Namespace" },

@@ -55,7 +55,7 @@ const CHAR_WIDTH = 12;
 /** Longer names are truncated. */
 const CHARS_MAX = 24;
 /** The space for the label of an edge. */
-export const LABEL = { width: 116, height: 50 };
+export const LABEL = { width: 116, height: 64 };
 /** More edges than this have no labels, which would double the size of the map. */
 const LABELS_MAX = 24;
 
@@ -128,7 +128,13 @@ function edgesBetween(graph: Graph, cards: Map<string, Card>): Edge[] {
     };
   });
   const isDrawn = (edge: Edge) => cards.has(edge.from) && cards.has(edge.to) && edge.from !== edge.to;
-  return edges.filter(isDrawn).sort((a, b) => compare(a.id, b.id));
+  // A request in flight has no version yet. Its edge to the service says nothing, unless requests wait or fail there.
+  const isEmpty = ({ to, toRow, data }: Edge) =>
+    toRow < 0 &&
+    cards.get(to)!.versions.length > 0 &&
+    data.health === "healthy" &&
+    data.stats.requestsPerSecond + data.stats.connectionsPerSecond + data.stats.openConnections === 0;
+  return edges.filter((edge) => isDrawn(edge) && !isEmpty(edge)).sort((a, b) => compare(a.id, b.id));
 }
 
 /** The same order at each refresh gives the same layout. */

@@ -7,16 +7,16 @@ test("each problem of the mesh itself is named once", () => {
   const status = { members: [{ name: "a", problem: "" }], peers: [], backends: [{ name: "otel", state: "working" }] };
   assert.deepEqual(meshProblems(graph, status), []);
   const lost = { name: "b", problem: "no response" };
-  const failing = { name: "otel", state: "failing" };
+  const paused = { name: "otel", state: "paused" };
   const peers = [{ name: "west", state: "unreachable", problems: [] }];
   assert.deepEqual(
     meshProblems(
       { ...graph, proxiesWithProblems: 1, problems: [lost] },
-      { members: [lost], peers, backends: [failing, failing] },
+      { members: [lost], peers, backends: [paused, paused] },
     ),
     [
       "Member b: no response",
-      "Telemetry backend otel is failing",
+      "Telemetry backend otel is paused",
       "Peer west: unreachable",
       "1 of 3 proxies has problems",
     ],

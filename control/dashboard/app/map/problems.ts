@@ -6,11 +6,12 @@ import { plural } from "../format";
 export function meshProblems(graph: Graph, status: MeshStatus | undefined): string[] {
   const { proxies, proxiesWithProblems } = graph;
   const members = [...graph.problems, ...(status?.members ?? [])].filter(({ problem }) => problem);
-  const backends = status?.backends.filter(({ state }) => state === "failing") ?? [];
+  // A backend is paused after repeated failures.
+  const backends = status?.backends.filter(({ state }) => state !== "working") ?? [];
   const peers = status?.peers.filter(({ state, problems }) => state === "unreachable" || problems.length > 0) ?? [];
   const problems = [
     ...new Map(members.map(({ name, problem }) => [name, `Member ${name}: ${problem}`])).values(),
-    ...backends.map(({ name }) => `Telemetry backend ${name} is failing`),
+    ...backends.map(({ name, state }) => `Telemetry backend ${name} is ${state}`),
     ...peers.map(({ name, state, problems }) => `Peer ${name}: ${problems[0] ?? state}`),
   ];
   const have = proxiesWithProblems === 1 ? "has" : "have";

@@ -26,7 +26,6 @@ const FIT_MAX = 1.15;
 const READABLE = 0.75;
 /** Below this scale, not even the names can be read. */
 const LEGIBLE = 0.33;
-const CLOSE_UP = 0.62;
 /** The drag threshold: a shorter move is a click. */
 const CLICK_MAX = 5;
 
@@ -51,7 +50,7 @@ export class View {
 
   /** Without empty space beyond the sides of the drawing, if that is large enough. */
   private center({ x, y, width, height }: Rectangle): void {
-    const scale = CLOSE_UP;
+    const scale = READABLE;
     const offset = (middle: number, length: number, space: number) =>
       length * scale < space
         ? (space - length * scale) / 2

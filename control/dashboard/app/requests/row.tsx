@@ -32,7 +32,7 @@ export function RequestRow({ request, service, hidesTrace = false }: Properties)
           <span class="soft">
             {request.source} → {request.destination}
           </span>{" "}
-          <span class={tone}>{request.details}</span>
+          <span class={tone === "ok" ? undefined : tone}>{request.details}</span>
         </span>
       </summary>
       <dl>

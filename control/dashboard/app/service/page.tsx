@@ -35,10 +35,15 @@ export function ServicePage({ namespace, name, instance }: Properties) {
       {isWhole ? <Title service={service} /> : <InstanceTitle service={service} workload={instance} />}
       <Charts series={service.series} />
       <Statuses statuses={service.statuses} />
-      <div class="pair">
-        <Recorder service={id} workload={instance} preferred={preferred} />
-        <Tap service={id} title={isWhole ? "Live requests" : "Live requests of all instances"} />
-      </div>
+      {service.isGateway ? (
+        // A gateway is the destination of no request, and the live view selects by destination.
+        <Recorder workload={name} preferred={preferred} />
+      ) : (
+        <div class="pair">
+          <Recorder service={id} workload={instance} preferred={preferred} />
+          <Tap service={id} title={isWhole ? "Live requests" : "Live requests of all instances"} />
+        </div>
+      )}
       <Neighbours service={service} isInstance={!isWhole} />
       <Routes service={service} />
       {isWhole && service.splits.length > 0 && <Splits splits={service.splits} routes={service.routes} />}
@@ -54,8 +59,8 @@ function Title({ service }: { service: Service }) {
   const facts = service.isGateway
     ? ["A gateway, with the requests that it forwards"]
     : [service.host, ...ports, plural(service.endpoints, "endpoint")];
-  // A `Service` does not say whether it is slow, but its inbound edges do.
-  const slow = service.callers.some((caller) => caller.slow);
+  // A `Service` does not say whether it is slow, but its edges do.
+  const slow = (service.isGateway ? service.callees : service.callers).some((caller) => caller.slow);
   return (
     <header class="title">
       <h1>

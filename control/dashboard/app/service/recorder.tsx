@@ -11,8 +11,9 @@ const KINDS = { failed: "Last failed", slowest: "Slowest" };
 type Kind = keyof typeof KINDS;
 
 interface Properties {
-  service: string;
-  /** Only the requests of this instance. */
+  /** As `NAMESPACE/NAME`. */
+  service?: string;
+  /** Only the requests of this instance or gateway. */
   workload: string | null;
   /** The list to show unless the URL names one. */
   preferred: Kind;
@@ -48,7 +49,7 @@ export function Recorder({ service, workload, preferred }: Properties) {
   );
 }
 
-function List({ path, service, empty }: { path: string; service: string; empty: string }) {
+function List({ path, service, empty }: { path: string; service?: string; empty: string }) {
   const { value, error } = usePolled<TappedRequest[]>(path, pollMs());
   const list = useRef<HTMLDivElement>(null);
   const shown = useRef(value);

@@ -11,7 +11,10 @@ export function Resources({ resources }: { resources: AppliedResource[] }) {
           <details key={`${kind} ${namespace}/${name}`}>
             <summary>
               <span class="kind">{kind}</span>
-              <b>{name}</b>
+              <span>
+                <span class="soft">{namespace}/</span>
+                <b>{name}</b>
+              </span>
               <span class="effect">{effect}</span>
             </summary>
             {/* biome-ignore lint/a11y/noNoninteractiveTabindex: keyboard users must be able to scroll it */}

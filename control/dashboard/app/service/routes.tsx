@@ -1,7 +1,7 @@
 // The traffic of a service by route, by gRPC method and by status code.
 import type { RouteStats, Service, StatusCount } from "../api.generated";
 import { percent } from "../format";
-import { HealthMark } from "../parts/health";
+import { HealthMark, isUnhealthy } from "../parts/health";
 import { Heading } from "../parts/range_picker";
 import { statsColumns } from "../parts/stats_columns";
 import { type Column, Table } from "../parts/table";
@@ -9,11 +9,12 @@ import { type Column, Table } from "../parts/table";
 export function Routes({ service: { routes, grpcMethods, splits } }: { service: Service }) {
   const matches = new Map(splits.map((split) => [split.route, split.match]));
   const table = (title: string, column: string, rows: RouteStats[]) => {
+    // The health of a route ignores its latency, so there is no green mark.
     const name: Column<RouteStats> = {
       title: column,
       cell: (one) => (
         <>
-          <HealthMark of={one} /> {one.name} <span class="soft">{matches.get(one.name)}</span>
+          {isUnhealthy(one) && <HealthMark of={one} />} {one.name} <span class="soft">{matches.get(one.name)}</span>
         </>
       ),
       order: (one) => one.name,
