@@ -128,12 +128,11 @@ function edgesBetween(graph: Graph, cards: Map<string, Card>): Edge[] {
     };
   });
   const isDrawn = (edge: Edge) => cards.has(edge.from) && cards.has(edge.to) && edge.from !== edge.to;
-  // A request in flight has no version yet. Its edge to the service says nothing, unless requests wait or fail there.
-  const isEmpty = ({ to, toRow, data }: Edge) =>
+  // A request in flight has no version yet. Its edge to the service says nothing, unless requests wait there.
+  const isEmpty = ({ to, toRow, data: { stats } }: Edge) =>
     toRow < 0 &&
     cards.get(to)!.versions.length > 0 &&
-    data.health === "healthy" &&
-    data.stats.requestsPerSecond + data.stats.connectionsPerSecond + data.stats.openConnections === 0;
+    stats.requestsPerSecond + stats.connectionsPerSecond + stats.openConnections + stats.waitingRequests === 0;
   return edges.filter((edge) => isDrawn(edge) && !isEmpty(edge)).sort((a, b) => compare(a.id, b.id));
 }
 

@@ -126,7 +126,7 @@ function annotate(plot: uPlot, annotations: Annotation[]) {
   ctx.setLineDash([3 * uPlot.pxRatio]);
   ctx.font = `${11 * uPlot.pxRatio}px system-ui, sans-serif`;
   ctx.textAlign = "right";
-  ctx.textBaseline = "top";
+  ctx.textBaseline = "bottom";
   const [times] = plot.data;
   const end = 2 * times[times.length - 1]! - times[times.length - 2]!;
   let labelledFrom = Infinity;
@@ -201,8 +201,8 @@ function settings(
   };
   return {
     legend: { show: false },
-    // On the right, half of the last tick label has to fit.
-    padding: [8, 18, 0, 0],
+    // The labels of annotations are on top. On the right, half of the last tick label has to fit.
+    padding: [14, 18, 0, 0],
     cursor: { y: false, drag: { x: false, y: false }, points: { show: !isStacked }, sync: { key: "service" } },
     scales: { y: { range: (_, __, highest) => [0, Math.max(highest * 1.1, softMax)] } },
     axes: [
