@@ -19,6 +19,6 @@ await build({
   jsxImportSource: "preact",
   logLevel: "warning",
 });
-const { status } = spawnSync(process.execPath, ["--test", directory], { stdio: "inherit" });
+const { status } = spawnSync(process.execPath, ["--test", directory], { cwd: absWorkingDir, stdio: "inherit" });
 rmSync(directory, { recursive: true });
 process.exitCode = status ?? 1;

@@ -25,7 +25,7 @@ const tooltip = (edge: Edge, drawing: Drawing) =>
   [calls(edge, drawing) + accessibleText(edge.data.stats), edge.data.reason].filter(Boolean).join("\n");
 
 export function EdgeLine({ edge, drawing, route, emphasis }: Properties & { route: Route }) {
-  const { path, arrow } = useMemo(() => line(route.points), [route]);
+  const { path, arrow } = useMemo(() => line(route), [route]);
   const { stats } = edge.data;
   return (
     // biome-ignore lint/a11y/noStaticElementInteractions: the details of a card have a button for each of its edges

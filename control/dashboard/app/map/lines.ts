@@ -1,22 +1,20 @@
 // The SVG paths of an edge's route.
-import type { Point } from "./layout";
+import type { Point, Route } from "./layout";
 
-const ARROW = 8;
-const CORNER_RADIUS = 8;
+export const ARROW = 8;
 
-/** The line with rounded corners, and the arrowhead at its end. */
-export function line(route: Point[]): { path: string; arrow: string } {
-  // Segments that meet at a box repeat their point.
-  const points = route.filter((point, at) => at === 0 || distance(point, route[at - 1]!) > 0.01);
+/** The line, and the arrowhead at its end. Each curve stays in the rectangle that its two points span. */
+export function line({ points, direction }: Route): { path: string; arrow: string } {
   const tip = points.at(-1)!;
   const base = towards(tip, points.at(-2)!, ARROW);
-  const corners = points.slice(1, -1).map((corner, at) => {
-    const near = (other: Point) => towards(corner, other, Math.min(CORNER_RADIUS, distance(corner, other) / 2));
-    return `L${format(near(points[at]!))}Q${format(corner)} ${format(near(points[at + 2]!))}`;
+  const curves = [...points.slice(1, -1), base].map((to, at) => {
+    const from = points[at]!;
+    const middle = direction === "right" ? { x: (from.x + to.x) / 2 } : { y: (from.y + to.y) / 2 };
+    return `C${[{ ...from, ...middle }, { ...to, ...middle }, to].map(format).join(" ")}`;
   });
   const wing = (sign: number) => ({ x: base.x + sign * (tip.y - base.y), y: base.y - sign * (tip.x - base.x) });
   return {
-    path: `M${format(points[0]!)}${corners.join("")}L${format(base)}`,
+    path: `M${format(points[0]!)}${curves.join("")}`,
     arrow: `M${[wing(0.55), tip, wing(-0.55)].map(format).join("L")}Z`,
   };
 }

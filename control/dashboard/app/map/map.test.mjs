@@ -1,13 +1,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import ELK from "elkjs/lib/elk.bundled.js";
 import { respond } from "../../sample/api.mjs";
 import { shop } from "../../sample/mesh.mjs";
-import { covers, draw } from "./cards.ts";
+import { covers, draw, HEAD_HEIGHT, ROW_HEIGHT } from "./cards.ts";
 import { select } from "./filter.ts";
 import { place } from "./layout.ts";
 
-const elk = new ELK();
 const graphOf = (mesh, query = "") => respond(mesh, new URL(`http://sample/v1/mesh/graph?${query}`));
 const only = (graph, selection) => select(graph, { focus: null, filters: [], expanded: [], ...selection });
 const names = ({ nodes }) => nodes.flatMap((node) => (node.parent ? [] : [node.name])).sort();
@@ -35,10 +33,24 @@ function assertIsTrue(drawing, layout) {
     for (const [box, around] of layout.boxes)
       assert.equal(contains(around, card), drawing.cards.get(id).boxes.includes(box), `${id} in ${box}`);
   }
-  for (const { id, from, to } of drawing.edges) {
+  const boxes = [...layout.boxes];
+  for (const [at, [id, box]] of boxes.entries())
+    for (const [other, next] of boxes.slice(at + 1)) {
+      const isNested = [...drawing.cards.values()].some(({ boxes }) => boxes.includes(id) && boxes.includes(other));
+      assert.equal(overlap(box, next), isNested, `${id} and ${other}`);
+    }
+  const side = (id, row) => {
+    const card = layout.cards.get(id);
+    if (row < 0) return card;
+    if (drawing.direction === "right")
+      return { ...card, y: card.y + HEAD_HEIGHT + row * ROW_HEIGHT, height: ROW_HEIGHT };
+    const width = card.width / drawing.cards.get(id).versions.length;
+    return { ...card, x: card.x + row * width, width };
+  };
+  for (const { id, from, fromRow, to, toRow } of drawing.edges) {
     const { points, label } = layout.edges.get(id);
-    assert.ok(contains(layout.cards.get(from), points[0]), `${id} starts at its caller`);
-    assert.ok(contains(layout.cards.get(to), points.at(-1)), `${id} ends at its callee`);
+    assert.ok(contains(side(from, fromRow), points[0]), `${id} starts at its caller`);
+    assert.ok(contains(side(to, toRow), points.at(-1)), `${id} ends at its callee`);
     assert.equal(label !== undefined, drawing.hasLabels);
     const parts = [...points.slice(1).map((point, at) => bounds(points[at], point)), ...(label ? [label] : [])];
     const hidden = cards.find(([, card]) => parts.some((part) => overlap(part, card)));
@@ -53,19 +65,19 @@ for (const [size, direction] of [
   [70, "down"],
   [500, "right"],
 ]) {
-  test(`no edge runs behind a card, and each card is in its boxes: ${size} services, ${direction}`, async () => {
+  test(`no edge runs behind a card, and each card is in its boxes: ${size} services, ${direction}`, () => {
     const mesh = shop(size);
     // Cycles, within a namespace and between two.
     for (const to of ["billing/payments@v1", "edge/web@v1"])
       mesh.calls.push({ from: "billing/fraud@v1", to, rate: 1, p50: 1 });
     const drawing = draw(graphOf(mesh), direction);
-    assertIsTrue(drawing, await place(elk, drawing));
+    assertIsTrue(drawing, place(drawing));
   });
 }
 
-test("services without traffic are packed, not put into one column", async () => {
+test("services without traffic are packed, not put into one column", () => {
   const drawing = draw({ ...graphOf(shop(200)), edges: [] }, "right");
-  const layout = await place(elk, drawing);
+  const layout = place(drawing);
   assertIsTrue(drawing, layout);
   assert.ok(layout.height < 2 * layout.width, `${layout.width} by ${layout.height}`);
 });
@@ -79,8 +91,8 @@ test("new metrics and a missing edge keep the layout, a new edge does not", () =
   assert.ok(!covers(fewer, all));
 });
 
-test("a new caller moves few cards", async () => {
-  const before = await place(elk, draw(graphOf(shop(70)), "right"));
+test("a new caller moves few cards", () => {
+  const before = place(draw(graphOf(shop(70)), "right"));
   for (const [namespace, to] of [
     ["orders", "orders/cart"],
     ["edge", "stock/inventory"],
@@ -93,7 +105,7 @@ test("a new caller moves few cards", async () => {
     mesh.services.push({ id, namespace, name: "new", cluster: "", versions: ["v1"], kind: "service" });
     mesh.calls.push({ from: `${id}@v1`, to: `${to}@v1`, rate: 1, p50: 1 });
     const drawing = draw(graphOf(mesh), "right");
-    const after = await place(elk, drawing, before);
+    const after = place(drawing, before);
     assertIsTrue(drawing, after);
     const moved = [...before.cards].filter(([id, old]) => !overlap(old, after.cards.get(id)));
     assert.ok(moved.length <= 7, `a caller of ${to} moves ${moved.length} cards off their place`);

@@ -1,9 +1,7 @@
 // Runs the layout in its Web Worker, because hundreds of cards take seconds.
-/*! Contains the API of elkjs, under the Eclipse Public License 2.0. See the end of layout.js. */
-import ElkApi, { type ELK } from "elkjs/lib/elk-api";
 import { useEffect, useState } from "preact/hooks";
 import { covers, type Drawing } from "./cards";
-import { type Layout, place } from "./layout";
+import type { Layout } from "./layout";
 
 export interface Arranged {
   selectionKey: string;
@@ -11,8 +9,7 @@ export interface Arranged {
   layout: Layout;
 }
 
-// Both outlive the page, so the map is the same when the user returns to it.
-let engine: { elk: ELK; failure: Promise<never> } | undefined;
+// It outlives the page, so the map is the same when the user returns to it.
 let latest: Arranged | undefined;
 
 /** The layout of this selection. It stays while it covers the drawing. A failure goes to the error boundary. */
@@ -37,17 +34,14 @@ export function useLayout(drawing: Drawing, selectionKey: string): Arranged | un
 }
 
 function arrange(drawing: Drawing, previous: Layout | undefined): Promise<Layout> {
-  if (!engine) {
-    const worker = new Worker("layout.js");
-    const failure = new Promise<never>((_, reject) => {
-      worker.onerror = (event) => {
-        engine = undefined;
-        worker.terminate();
-        // A script that cannot be loaded gives an event without a message.
-        reject(new Error(event.message ?? "layout.js did not load"));
-      };
-    });
-    engine = { elk: new ElkApi({ workerFactory: () => worker, algorithms: ["layered"] }), failure };
-  }
-  return Promise.race([place(engine.elk, drawing, previous), engine.failure]);
+  // A worker for each layout, so that a page cannot get the result of one that the user has left.
+  const worker = new Worker("layout.js");
+  return new Promise<Layout>((resolve, reject) => {
+    worker.onmessage = ({ data }) => resolve(data);
+    worker.onerror = (event) => {
+      // A script that cannot be loaded gives an event without a message.
+      reject(new Error(event.message ?? "layout.js did not load"));
+    };
+    worker.postMessage([drawing, previous]);
+  }).finally(() => worker.terminate());
 }

@@ -1,0 +1,116 @@
+// The layered layout of one box's children, from left to right. dagre orders each rank and straightens the links.
+import { Graph, layout } from "@dagrejs/dagre";
+import { groupBy } from "./group";
+import type { Rectangle, Size } from "./layout";
+
+/** The ends of links that cross the left or the right side of the box. */
+export const LEFT = "\nleft";
+export const RIGHT = "\nright";
+
+/** The part of an edge in one box. */
+export interface Link {
+  id: string;
+  from: string;
+  to: string;
+}
+
+/** The place of a child, or of a link in a rank that it passes. */
+export interface Slot extends Rectangle {
+  rank: number;
+}
+
+export const NODE_GAP = 14;
+const LINK_GAP = 6;
+
+/** By the longest path from a source, which a new link seldom changes. A link that closes a cycle gets to point left. */
+export function rank(links: Link[]): Map<string, number> {
+  const outgoing = groupBy(links, (link) => link.from);
+  const called = new Set(links.map((link) => link.to));
+  const entries = links.filter(({ from }) => from === LEFT || !called.has(from));
+  const ranks = new Map<string, number>();
+  const order: string[] = [];
+  const visit = (id: string) => {
+    if (ranks.has(id)) return;
+    ranks.set(id, 0);
+    for (const { to } of outgoing.get(id) ?? []) visit(to);
+    order.push(id);
+  };
+  for (const { from } of [...entries, ...links]) visit(from);
+  const done = new Set<string>();
+  for (const id of order.reverse()) {
+    done.add(id);
+    if (id === LEFT) continue;
+    for (const { to } of outgoing.get(id) ?? [])
+      if (!done.has(to)) ranks.set(to, Math.max(ranks.get(to)!, ranks.get(id)! + 1));
+  }
+  ranks.delete(LEFT);
+  ranks.delete(RIGHT);
+  return ranks;
+}
+
+interface Request {
+  /** Links are aligned with the `anchor`, which is measured from the top. */
+  nodes: Map<string, Size & { rank: number; anchor: number; previousY?: number }>;
+  /** All point right. They are sorted by their ports. */
+  links: Link[];
+  /** Absent in a large map. */
+  label?: Size;
+}
+
+/** Sets `y` but not `x`. A link has a slot in each rank between its ends; those at the sides of the box are its ports. */
+export function slots({ nodes, links, label }: Request) {
+  // dagre needs a rank between any two of nodes. Those odd ranks have the labels and the ports.
+  const ranks = new Map([...nodes].map(([id, node]) => [id, 2 + 2 * node.rank]));
+  ranks.set(RIGHT, Math.max(...ranks.values()) + 2).set(LEFT, 0);
+  const labelOf = (from: string, to: string) => (from === LEFT || to === RIGHT ? undefined : label);
+  const graph = new Graph({ multigraph: true });
+  const ranker = (inner: Graph) => {
+    for (const id of inner.nodes()) inner.node(id).rank = ranks.get(id) ?? 0;
+  };
+  graph.setGraph({ rankdir: "LR", nodesep: NODE_GAP, edgesep: LINK_GAP, ranker });
+  for (const id of [LEFT, RIGHT]) graph.setNode(id, { width: 1, height: 1 });
+  for (const [id, { width, height, anchor }] of nodes)
+    graph.setNode(id, { width, height: 2 * Math.max(anchor, height - anchor) });
+  // Among equally good orders, dagre tends to return the reverse of the one that it was given.
+  for (const { id, from, to } of links.toReversed())
+    graph.setEdge(from, to, { labelpos: "c", ...labelOf(from, to) }, id);
+  layout(graph, { constraints: previousOrder(nodes) });
+
+  const slot = (rank: number, middle: number, { width, height }: Size = { width: 0, height: 0 }): Slot => {
+    return { rank, x: 0, y: middle - height / 2, width, height };
+  };
+  const ofNodes = new Map<string, Slot>();
+  for (const [id, { width, height, anchor }] of nodes)
+    ofNodes.set(id, { rank: ranks.get(id)!, x: 0, y: graph.node(id).y - anchor, width, height });
+  const isNeeded = ({ rank }: Slot) => label || rank % 2 === 0 || rank === 1 || rank === ranks.get(RIGHT)! - 1;
+  const ofLinks = new Map<string, Slot[]>();
+  for (const { id, from, to } of links) {
+    const points: { y: number }[] = graph.edge(from, to, id).points.slice(1, -1);
+    const size = (at: number) => (at === (points.length - 1) / 2 ? labelOf(from, to) : undefined);
+    const own = points.map(({ y }, at) => slot(ranks.get(from)! + 1 + at, y, size(at)));
+    ofLinks.set(id, own.filter(isNeeded));
+  }
+  if (!label) stack([...ofNodes.values(), ...[...ofLinks.values()].flat()]);
+  return { ofNodes, ofLinks };
+}
+
+function previousOrder(nodes: Request["nodes"]) {
+  const known = [...nodes].filter(([, node]) => node.previousY !== undefined);
+  known.sort(([, a], [, b]) => a.previousY! - b.previousY!);
+  return [...groupBy(known, ([, node]) => node.rank).values()].flatMap((column) =>
+    column.slice(1).map(([right], at) => ({ left: column[at]![0], right })),
+  );
+}
+
+/** Straight links suit a small map. In a large one they take much space, and one new card shifts many. */
+function stack(all: Slot[]) {
+  for (const column of groupBy(all, (slot) => slot.rank).values()) {
+    let bottom = 0;
+    for (const slot of column.sort((a, b) => a.y - b.y)) {
+      const gap = slot.height > 0 ? NODE_GAP : LINK_GAP;
+      slot.y = bottom + gap / 2;
+      bottom += slot.height + gap;
+    }
+    for (const slot of column) slot.y -= bottom / 2;
+  }
+}
