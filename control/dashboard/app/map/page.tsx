@@ -1,5 +1,5 @@
 // The home page: incidents with their causes, and the service graph with request rates, latencies and errors.
-import { useMemo, useState } from "preact/hooks";
+import { useMemo } from "preact/hooks";
 import type { Graph, Series } from "../api.generated";
 import { usePolled } from "../client";
 import { milliseconds, percent, rate } from "../format";
@@ -112,10 +112,8 @@ function Filters({ graph }: { graph: Graph }) {
   );
 }
 
-/** The charts of the whole mesh. A member of an earlier release has none. */
+/** The charts of the whole mesh. */
 function Timeline() {
-  const [isMissing, setMissing] = useState(false);
-  const { value, error } = usePolled<Series>(isMissing ? null : withQuery("/v1/mesh/series", chartRange()), pollMs());
-  if (error?.status === 404) setMissing(true);
-  return isMissing ? null : <div class="timeline">{value && <MeshCharts series={value} />}</div>;
+  const { value } = usePolled<Series>(withQuery("/v1/mesh/series", chartRange()), pollMs());
+  return <div class="timeline">{value && <MeshCharts series={value} />}</div>;
 }

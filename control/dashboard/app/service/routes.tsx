@@ -36,12 +36,9 @@ export function Routes({ service: { routes, grpcMethods, splits } }: { service: 
   );
 }
 
-const isGrpc = ({ status }: StatusCount) => status.startsWith("gRPC");
-
 export function Statuses({ statuses }: { statuses: StatusCount[] }) {
   if (statuses.length === 0) return null;
-  // A gRPC call has an HTTP status, too.
-  const all = statuses.filter((one) => !isGrpc(one)).reduce((sum, one) => sum + one.requests, 0);
+  const all = statuses.reduce((sum, one) => sum + one.requests, 0);
   const tone = (status: string) => (/^[123]|Ok$/.test(status) ? "ok" : /^(4|gRPC)/.test(status) ? "warn" : "bad");
   return (
     <section>
