@@ -1,7 +1,9 @@
-//! Telemetry of the mesh: taps, and the backends that members send traces, logs and metrics to.
+//! Telemetry of the mesh: taps, and the backends that members send traces, logs, metrics and alerts to.
 
+mod alerts;
 mod cluster;
 mod collector;
+mod health;
 mod prometheus;
 mod slos;
 mod tap;

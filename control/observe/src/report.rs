@@ -4,7 +4,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, SocketAddr, UdpSocket},
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -94,11 +94,16 @@ impl ReportingProxy {
 }
 
 impl ObserveState {
+    /// Whether a workload can have received requests for a host.
+    pub(crate) fn may_serve(&self, own: &TrafficPeer, host: &str) -> bool {
+        is_of_namespace(own, host) && self.description.may_serve(host, &own.service_account)
+    }
+
     /// Counts the traffic of a proxy against the limits of `quota_identity`. `own`: its workload, with the account of its certificate.
     pub(crate) fn add_edges(&self, quota_identity: &SpiffeId, own: &TrafficPeer, mut edges: Vec<ReportedEdge>) {
         let mut served = BTreeMap::new();
         edges.retain(|edge| {
-            let may_serve = || self.description.may_serve(&edge.service, &own.service_account);
+            let may_serve = || self.may_serve(own, &edge.service);
             !edge.inbound || *served.entry(edge.service.clone()).or_insert_with(may_serve)
         });
         let settings = Arc::clone(&self.settings.borrow());
@@ -168,7 +173,18 @@ pub(crate) fn localized(mut peer: TrafficPeer, own: &TrustDomain) -> TrafficPeer
 fn is_own_target(target: &str, own: Option<IpAddr>) -> bool {
     let target = target.parse::<SocketAddr>().map(|target| target.ip().to_canonical());
     let Some(own) = own.map(|own| own.to_canonical()) else { return false };
-    target.is_ok_and(|ip| ip == own || (ip.is_loopback() && own.is_loopback()))
+    target.is_ok_and(|ip| ip == own || (own.is_loopback() && (ip.is_loopback() || is_of_this_host(ip))))
+}
+
+/// The kernel routes to an address of this host from that same address. Connecting a UDP socket sends nothing.
+fn is_of_this_host(ip: IpAddr) -> bool {
+    let source = || {
+        let socket =
+            UdpSocket::bind((if ip.is_ipv4() { IpAddr::from([0_u8; 4]) } else { IpAddr::from([0_u8; 16]) }, 0))?;
+        socket.connect((ip, 1))?;
+        socket.local_addr()
+    };
+    source().is_ok_and(|source| source.ip() == ip)
 }
 
 /// The edges that the proxy of `own` can have seen.
@@ -178,9 +194,13 @@ fn plausible(own: &TrafficPeer, edges: Vec<ReportedEdge>) -> impl Iterator<Item 
         let Some(traffic) = &edge.traffic else { return false };
         let Some(rest) = left.checked_sub(sum_of_counts(traffic, &edge.responses)) else { return false };
         left = rest;
-        // A Service selects only workloads of its own namespace.
-        !edge.inbound || service_of_host(&edge.service).is_none_or(|(_, namespace)| namespace == own.namespace)
+        !edge.inbound || is_of_namespace(own, &edge.service)
     })
+}
+
+/// A Service selects only workloads of its own namespace.
+fn is_of_namespace(own: &TrafficPeer, host: &str) -> bool {
+    service_of_host(host).is_none_or(|(_, namespace)| namespace == own.namespace)
 }
 
 impl Drop for ReportingProxy {
@@ -226,7 +246,7 @@ mod tests {
     use proto::mesh::{ObserveRequest, Traffic, TrafficResponse};
 
     use super::*;
-    use crate::{aggregate::range, counts::requests, history::Capacity};
+    use crate::{counts::requests, history::Capacity};
 
     #[test]
     fn impossible_counts_and_foreign_services_are_dropped() {
@@ -266,9 +286,7 @@ mod tests {
             counts.sort_unstable();
             counts
         };
-        let now = unix_time();
-        let last_minute = history.extract(range(&ObserveRequest::default(), now), now, |_| true);
-        assert_eq!(counts(last_minute.sum()), [1, 1, 2]);
+        assert_eq!(counts(history.in_memory(ObserveRequest::default(), unix_time())), [1, 1, 2]);
         assert_eq!(counts(history.totals(|_| true)), [2, 2]);
     }
 
