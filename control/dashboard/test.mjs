@@ -15,8 +15,10 @@ await build({
   bundle: true,
   format: "esm",
   platform: "node",
+  jsx: "automatic",
+  jsxImportSource: "preact",
   logLevel: "warning",
 });
-const { status } = spawnSync(process.execPath, ["--test", directory], { stdio: "inherit" });
+const { status } = spawnSync(process.execPath, ["--test", directory], { cwd: absWorkingDir, stdio: "inherit" });
 rmSync(directory, { recursive: true });
 process.exitCode = status ?? 1;

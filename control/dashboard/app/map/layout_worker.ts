@@ -1,4 +1,5 @@
-// A Web Worker for the layout, because hundreds of cards take a second.
-import { type LayoutRequest, place } from "./layout";
+// The Web Worker of the layout. Only the map loads it, after the first paint.
+/*! Contains dagre and graphlib, Copyright (c) 2012-2014 Chris Pettitt, under the MIT license: https://github.com/dagrejs/dagre */
+import { place } from "./layout";
 
-addEventListener("message", (event: MessageEvent<LayoutRequest>) => postMessage(place(event.data)));
+addEventListener("message", ({ data }: MessageEvent<Parameters<typeof place>>) => postMessage(place(...data)));
