@@ -6,11 +6,11 @@
  */
 export type TrafficStats = { requestsPerSecond: number,
 /**
- * Percent of requests without a response or with a server error, and of refused TCP connections.
+ * Percent of requests without a response, with a server error or denied, and of refused TCP connections.
  */
 errorPercent: number,
 /**
- * Percent of requests with a 4xx status, or with a gRPC status such as `NOT_FOUND`.
+ * Percent of other requests with a 4xx status, or with a gRPC status such as `NOT_FOUND`.
  */
 clientErrorPercent: number,
 /**

@@ -282,7 +282,8 @@ mod tests {
     }
 
     fn requests(succeeded: u64, server_errors: u64) -> Traffic {
-        Traffic { succeeded, server_errors, durations: vec![0, succeeded + server_errors], ..Traffic::default() }
+        let latencies = [(proto::latency_bucket(800), succeeded + server_errors)].into();
+        Traffic { succeeded, server_errors, latencies, ..Traffic::default() }
     }
 
     fn printed(edges: Vec<Edge>, output: Output) -> String {
@@ -299,8 +300,8 @@ mod tests {
             edge("shop", "orders", "v2", requests(9, 0)),
         ];
         let expected = "FROM   TO          REQ/S   ERRORS   P50      P99      TLS\n\
-                        shop   orders v1   10.0    1.0 %    0.8 ms   1.0 ms   mutual\n\
-                        shop   orders v2   0.9     0.0 %    0.8 ms   1.0 ms   mutual\n";
+                        shop   orders v1   10.0    1.0 %    0.8 ms   0.8 ms   mutual\n\
+                        shop   orders v2   0.9     0.0 %    0.8 ms   0.8 ms   mutual\n";
         assert_eq!(printed(edges.clone(), Output::Table), expected);
         let value: Value = serde_json::from_str(&printed(edges.clone(), Output::Json)).unwrap();
         assert_eq!((&value["edges"][0]["requests"], &value["edges"][0]["serverErrors"]), (&json!(100), &json!(1)));

@@ -144,7 +144,9 @@ mod tests {
 
     #[test]
     fn services_are_printed_with_rate_and_success() {
-        let traffic = Traffic { succeeded: 98, server_errors: 2, durations: vec![0, 100], ..Traffic::default() };
+        let bucket = proto::latency_bucket;
+        let latencies = [(bucket(800), 90), (bucket(1000), 10)].into();
+        let traffic = Traffic { succeeded: 98, server_errors: 2, latencies, ..Traffic::default() };
         let busy = ServiceState {
             namespace: "default".into(),
             name: "orders".into(),

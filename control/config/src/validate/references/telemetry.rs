@@ -143,7 +143,7 @@ mod objective_tests {
             ("service: books.example.com, availability: {target: 99}, window: 36h", vec![]),
             ("service: reviews", vec!["spec"]),
             ("service: reviews, availability: {target: 100}", vec!["spec.availability.target"]),
-            ("service: reviews, latency: {threshold: 200ms, target: 99}", vec!["spec.latency.threshold"]),
+            ("service: reviews, latency: {threshold: 2h, target: 99}", vec!["spec.latency.threshold"]),
             ("service: reviews, latency: {target: 99}", vec!["spec.latency.threshold"]),
             ("service: reviews, availability: {target: 99}, window: 1m", vec!["spec.window"]),
         ] {
