@@ -156,7 +156,7 @@ async fn a_slow_service_three_hops_down_is_named_with_its_revision() {
         })
         .collect();
 
-    let texts = ["fraud is slow (2", "ms of its own); it delays payments, checkout and web. It began within"];
+    let texts = ["fraud is slow (2", " s of its own); it delays payments, checkout and web. It began within"];
     let incident = wait_for_incident(&mesh, &texts).await;
     let change = mesh.mesh(&["history", "--limit", "1"]).await.unwrap();
     assert!(change.lines().nth(1).unwrap().starts_with(&format!("{} ", incident["revision"])), "{incident}\n{change}");
@@ -205,7 +205,7 @@ async fn retries_and_waiting_requests_are_counted() {
     assert!(paths.contains("/slow") && !paths.contains("4111"), "{paths}");
 
     let hang = |_| AbortOnDropHandle::new(tokio::spawn(get(shop.outbound, "pay", "/hang")));
-    let hung: Vec<_> = (0..15).map(hang).collect();
+    let waiting: Vec<_> = (0..15).map(hang).collect();
     wait_for_edge(&mesh, "pay", &json!({"waitingRequests": 15, "activeRequests": 15})).await;
     wait_for_incident(&mesh, &["pay hangs: 15 requests wait for a response", "it blocks shop."]).await;
     assert_eq!(api(&mesh, "services/default/pay").await["instances"][0]["stats"]["waitingRequests"], 15);
@@ -214,7 +214,7 @@ async fn retries_and_waiting_requests_are_counted() {
         ["meshstore_requests_active", "meshstore_request_retries_total"].map(|name| metric(&metrics, &[name])),
         [15, 20]
     );
-    drop(hung);
+    drop(waiting);
     wait_for_edge(&mesh, "pay", &json!({"noResponse": 15})).await;
 }
 
