@@ -139,13 +139,18 @@ impl LoggedRequest {
         self.inbound && is_denial(&self.details)
     }
 
-    /// Removes what may be confidential: the query, the user in the authority, and the user agent.
+    /// Removes what may be confidential: the query, path parameters such as `;jsessionid=`, the user in the authority, and the user agent.
     pub fn redact(&mut self) {
         self.path.truncate(self.path.find(['?', '#']).unwrap_or(self.path.len()));
         // A request to an HTTP proxy has a URL in place of the path.
         if let Some(at) = self.path.find("://").filter(|_| !self.path.starts_with('/')) {
             let path = self.path[at + 3..].find('/').map_or(self.path.len(), |start| at + 3 + start);
             self.path.drain(..path);
+        }
+        if self.path.contains(';') {
+            let segments =
+                self.path.split('/').map(|segment| segment.split_once(';').map_or(segment, |(name, _)| name));
+            self.path = segments.collect::<Vec<_>>().join("/");
         }
         self.authority.drain(..self.authority.rfind('@').map_or(0, |at| at + 1));
         self.user_agent.clear();
@@ -181,8 +186,12 @@ mod tests {
 
     #[test]
     fn a_redacted_request_has_no_query_and_no_user() {
-        for (path, expected) in [("/a?key=1", "/a"), ("http://me:secret@shop/a://b?c", "/a://b"), ("/a://b", "/a://b")]
-        {
+        for (path, expected) in [
+            ("/a?key=1", "/a"),
+            ("/a;id=1;b/c;jsessionid=2", "/a/c"),
+            ("http://me:secret@shop/a://b?c", "/a://b"),
+            ("/a://b", "/a://b"),
+        ] {
             let mut request =
                 LoggedRequest { path: path.into(), authority: "me:secret@shop".into(), ..Default::default() };
             request.redact();

@@ -54,9 +54,15 @@ pub(crate) fn failures(traffic: &Traffic) -> u64 {
     traffic.server_errors.saturating_add(traffic.no_response)
 }
 
-/// The connections that reached no endpoint, or were denied.
+/// The connections that reached no endpoint, were reset in place of a response, or were denied.
 pub fn refused_connections(traffic: &Traffic) -> u64 {
     traffic.failed_connections.saturating_add(traffic.denied_connections).min(traffic.connections)
+}
+
+/// The established connections, if clients have sent data and the server none at all.
+pub(crate) fn unanswered_connections(traffic: &Traffic) -> u64 {
+    let is_silent = traffic.tcp_received_bytes > 0 && traffic.tcp_sent_bytes == 0;
+    if is_silent { traffic.connections - refused_connections(traffic) } else { 0 }
 }
 
 /// The percentage of requests without a response, with a server error or denied, and of refused connections. `None` without both.

@@ -3515,7 +3515,7 @@ pub struct Traffic {
     /// An HDR histogram of the durations: requests by microseconds, which are the middle of their bucket.
     #[prost(btree_map = "uint64, uint64", tag = "13")]
     pub latencies: ::prost::alloc::collections::BTreeMap<u64, u64>,
-    /// Those of `connections` that reached no endpoint.
+    /// Those of `connections` that reached no endpoint, or that it has reset in place of a response.
     #[prost(uint64, tag = "14")]
     pub failed_connections: u64,
     /// Those of `connections`, and the requests, that the destination's proxy has denied.

@@ -3,7 +3,7 @@
 use std::{
     net::SocketAddr,
     sync::Arc,
-    time::{Instant, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 
 use http::{Extensions, HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, Version, header, request::Parts};
@@ -25,6 +25,9 @@ use crate::{
     },
 };
 
+/// A client that disconnects after it has waited this long for the rest of a response has timed out.
+const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
 /// Collects the data of a request and records it when dropped, so that a request whose client disconnects is recorded
 /// too.
 pub(crate) struct Report {
@@ -42,6 +45,10 @@ pub(crate) struct Report {
     bytes_tunnelled: u64,
     body_stats: Option<Arc<BodyStats>>,
     complete: bool,
+    /// More is due: the rest of a declared length, or the first message of a gRPC call with a deadline. Other streams may be idle.
+    is_body_due: bool,
+    /// Since when the proxy has waited for that.
+    stalled: Option<Instant>,
     _active: net::ActiveRequestGuard,
     /// Only if a log, a trace or a tap needs it.
     record: Option<Box<Record>>,
@@ -88,6 +95,8 @@ impl Report {
             bytes_tunnelled: 0,
             body_stats: None,
             complete: false,
+            is_body_due: request.headers().contains_key("grpc-timeout"),
+            stalled: None,
             _active: active,
             record: None,
             trace: None,
@@ -239,7 +248,8 @@ impl Report {
     fn update_active(&self) {
         if let Some(open) = self.open {
             let messages = self.grpc.then(|| self.messages_sent.count());
-            self.telemetry().shard(self.connection.worker).request_responds(open, self.stream_key(), messages);
+            let mut shard = self.telemetry().shard(self.connection.worker);
+            shard.request_responds(open, self.stream_key(), messages, self.stalled);
         }
     }
 
@@ -306,6 +316,7 @@ impl Report {
     pub(crate) fn responded(&mut self, status: StatusCode, headers: &HeaderMap) {
         self.status = status.as_u16();
         self.grpc_status(headers);
+        self.is_body_due = if self.grpc { self.is_body_due } else { headers.contains_key(header::CONTENT_LENGTH) };
         self.update_active();
         let elapsed = self.started.elapsed();
         if let Some(http) = self.http() {
@@ -332,6 +343,17 @@ impl Report {
         self.bytes_sent += data.len() as u64;
         if self.grpc {
             self.messages_sent.read(data);
+            self.is_body_due &= self.messages_sent.count() == 0;
+        }
+        if self.stalled.take().is_some() || self.grpc {
+            self.update_active();
+        }
+    }
+
+    /// Records that the client would take more of the body, but the endpoint has sent none.
+    pub(crate) fn awaits_body(&mut self) {
+        if self.is_body_due && self.stalled.is_none() {
+            self.stalled = Some(Instant::now());
             self.update_active();
         }
     }
@@ -374,6 +396,10 @@ impl Drop for Report {
         }
         if !self.complete {
             self.flags.add(ResponseFlags::DOWNSTREAM);
+            let awaits_client = self.body_stats.as_ref().is_some_and(|body| body.awaits_client());
+            if !awaits_client && self.stalled.is_some_and(|since| since.elapsed() >= STALL_TIMEOUT_MIN) {
+                self.flags.add(ResponseFlags::TIMEOUT);
+            }
         }
         let request_stats = self.request_stats();
         let record = self.record.take().map(|record| self.finish(*record, &request_stats));

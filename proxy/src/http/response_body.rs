@@ -292,7 +292,11 @@ impl Body for ResponseBody {
             }
             return Poll::Ready(Some(Err(BodyError::Timeout)));
         }
-        let frame = match ready!(this.poll_upstream(cx)) {
+        let polled = this.poll_upstream(cx);
+        if let (Poll::Pending, Some(report)) = (&polled, &mut this.report) {
+            report.awaits_body();
+        }
+        let frame = match ready!(polled) {
             Some(Err(error)) => {
                 (this.inner, this.pooled) = (Inner::Empty, None);
                 if !this.is_half_closed

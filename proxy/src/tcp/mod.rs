@@ -195,7 +195,9 @@ pub(crate) async fn serve(
     match attempt.outcome {
         Ok(Upstream { socket, mut timeouts, _counted, .. }) => {
             timeouts.idle = timeouts.idle.or(config.idle_timeout);
-            relay(shared, client, socket, timeouts, &report.counters).await;
+            let is_reset = relay(shared, client, socket, timeouts, &report.counters).await;
+            // Later resets are common: some servers close that way. And a client that has sent nothing is a probe.
+            report.is_reset = is_reset && matches!(report.counters.bytes(), (1.., 0));
         }
         // A captured application sees a direct connection to the server, so the failure reaches it as an error.
         Err(_) => client.reset_on_close(downstream.destination.is_some()),
@@ -208,14 +210,14 @@ pub(crate) fn report_refusal(shared: &ProxyShared, config: &TcpConfig, downstrea
     Report::begin(shared, 0, config, downstream, name).attempted(attempt);
 }
 
-/// Copies bytes both ways until both sides have closed, or one of the timeouts expires.
+/// Copies bytes both ways until both sides have closed, or one of the timeouts expires. Returns whether the endpoint has reset the connection.
 pub(crate) async fn relay(
     shared: &ProxyShared,
     client: impl ByteStream,
     endpoint: impl ByteStream,
     timeouts: TcpTimeouts,
     counters: &ByteCounters,
-) {
+) -> bool {
     let mut client = RelayedStream::new(client, None);
     let mut endpoint = RelayedStream::new(endpoint, Some(&shared.upload_backlogs));
     let idle = timeouts.idle.or(Some(shared.limits.tcp_idle_timeout).filter(|limit| !limit.is_zero()));
@@ -236,4 +238,5 @@ pub(crate) async fn relay(
         }
         Err(error) => tracing::debug!(%error, "connection closed"),
     }
+    endpoint.has_read_error
 }

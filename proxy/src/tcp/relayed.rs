@@ -24,6 +24,7 @@ pub(super) struct RelayedStream<'a, S> {
     pub(super) stream: S,
     write_error: Option<(io::Error, Pin<Box<Sleep>>)>,
     has_eof: bool,
+    pub(super) has_read_error: bool,
     backlogs: Option<&'a TaskTracker>,
     backlog: Option<TaskTrackerToken>,
 }
@@ -32,7 +33,7 @@ impl<'a, S: ByteStream> RelayedStream<'a, S> {
     /// `backlogs` counts the stream from when its peer is slower than the other side, until all is written.
     pub(super) fn new(stream: S, backlogs: Option<&'a TaskTracker>) -> Self {
         stream.reset_on_close(true);
-        Self { stream, write_error: None, has_eof: false, backlogs, backlog: None }
+        Self { stream, write_error: None, has_eof: false, has_read_error: false, backlogs, backlog: None }
     }
 
     fn write<T>(
@@ -72,7 +73,10 @@ impl<S: ByteStream> AsyncRead for RelayedStream<'_, S> {
             Err(error)
                 if error.kind() == io::ErrorKind::UnexpectedEof
                     && !self.stream.connection().is_some_and(Io::has_mesh_peer) => {}
-            Err(error) => return Poll::Ready(Err(error)),
+            Err(error) => {
+                self.has_read_error = true;
+                return Poll::Ready(Err(error));
+            }
         }
         self.has_eof = true;
         Poll::Ready(self.write_error.take().map_or(Ok(()), |(error, _)| Err(error)))

@@ -26,6 +26,8 @@ pub(super) struct Report<'a> {
     key: TcpKey,
     upstream: Option<SocketAddr>,
     pub(super) counters: Arc<ByteCounters>,
+    /// The server has reset the connection before it sent anything.
+    pub(super) is_reset: bool,
     open: Option<OpenId>,
     call: Option<OpenCall>,
 }
@@ -59,12 +61,13 @@ impl<'a> Report<'a> {
             key,
             upstream: None,
             counters: Arc::default(),
+            is_reset: false,
             open: None,
             call: None,
         }
     }
 
-    /// Counts the connection. Its key does not change from now on.
+    /// Counts the connection. The labels of its metrics do not change from now on.
     pub(super) fn attempted(&mut self, attempt: &Attempt) {
         self.upstream = attempt.endpoint;
         match &attempt.outcome {
@@ -116,7 +119,10 @@ impl Drop for Report<'_> {
     fn drop(&mut self) {
         let telemetry = &self.shared.telemetry;
         telemetry.calls[self.worker].end(&mut self.call);
-        if self.open.take().is_some_and(|open| telemetry.shard(self.worker).tcp_closed(open)) {
+        if self.is_reset {
+            self.key.flags.add(ResponseFlags::TERMINATED);
+        }
+        if self.open.take().is_some_and(|open| telemetry.shard(self.worker).tcp_closed(open, self.is_reset)) {
             telemetry.record(&self.record());
         }
         if !self.config.logs.is_empty() || telemetry.records_all() {

@@ -181,7 +181,7 @@ mod tests {
         };
         let open = telemetry.shard(0).tcp_opened(key, Arc::default());
         assert_eq!((reported(), reported()), (Some((1, 1, 0)), Some((0, 1, 0))));
-        telemetry.shard(0).tcp_closed(open);
+        telemetry.shard(0).tcp_closed(open, false);
         assert_eq!((reported(), reported()), (Some((0, 0, 1)), None));
     }
 }

@@ -112,6 +112,7 @@ pub(super) fn line(request: &LoggedRequest) -> String {
     let milliseconds = millis(request.duration_micros);
     let outcome = match (request.response_code, request.grpc_status) {
         (_, Some(status)) if status > 0 => format!("gRPC status {status}"),
+        (0, _) if protocol == "TCP" && request.response_flags == "UC" => "reset".to_owned(),
         (0, _) if protocol == "TCP" && (request.has_failed() || request.is_denied()) => "refused".to_owned(),
         (0, _) if protocol == "TCP" => "closed".to_owned(),
         (0, _) => "no response".to_owned(),

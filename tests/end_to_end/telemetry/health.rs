@@ -268,3 +268,41 @@ async fn open_and_denied_tcp_connections_are_counted() {
     let recorded = mesh.mesh(&["requests", "db", "--failed"]).await.unwrap();
     assert!(recorded.contains("shop → db TCP refused") && recorded.contains("policy[lockdown]"), "{recorded}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stalled_body_and_a_reset_connection_are_not_healthy() {
+    let mut mesh = start_mesh().await;
+    for (name, protocol) in [("files", "http"), ("db", "tcp")] {
+        let (listener, address) = listen().await;
+        start_service(&mut mesh, name, protocol, address, &[]).await;
+        tokio::spawn(async move {
+            while let Ok((mut stream, _)) = listener.accept().await {
+                tokio::spawn(async move {
+                    let is_request = stream.read(&mut [0; 8192]).await.is_ok_and(|read| read > 0);
+                    if is_request && name == "files" {
+                        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 1000\r\n\r\nabc").await.unwrap();
+                        let _closed = stream.read(&mut [0]).await;
+                    }
+                    stream.set_zero_linger().unwrap();
+                });
+            }
+        });
+        wait_for_endpoint(&mesh, name).await;
+    }
+    let to_db = free_port();
+    let shop = start_sidecar(&mut mesh, "shop", &[format!("--tcp-outbound={to_db}=db:80")]).await;
+
+    for _ in 0..10 {
+        let mut stream = eventually("a connection", || async { TcpStream::connect(to_db).await.ok() }).await;
+        stream.write_all(b"select 1").await.unwrap();
+        assert!(stream.read_exact(&mut [0]).await.is_err());
+    }
+    wait_for_edge(&mesh, "db", &json!({"refusedConnections": 10})).await;
+    wait_for_incident(&mesh, &["db is failing: 100 % of the connections fail"]).await;
+
+    let mut client = TcpStream::connect(shop.outbound).await.unwrap();
+    client.write_all(b"GET / HTTP/1.1\r\nhost: files\r\n\r\n").await.unwrap();
+    wait_for_edge(&mesh, "files", &json!({"waitingRequests": 1})).await;
+    drop(client);
+    wait_for_edge(&mesh, "files", &json!({"requests": 1, "serverErrors": 1})).await;
+}

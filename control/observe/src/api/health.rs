@@ -9,7 +9,9 @@ use types::rounded_duration;
 
 use super::types::{Health, TrafficStats};
 use crate::{
-    counts::{Proportion, error_percent, failures, is_used, quantile, requests, slower_than, timed},
+    counts::{
+        Proportion, error_percent, failures, is_used, quantile, requests, slower_than, timed, unanswered_connections,
+    },
     series::number,
 };
 
@@ -25,7 +27,7 @@ const REPEATED_MIN: u64 = 5;
 /// The quantiles of latency that are compared with the past: each with its name, the requests that the past must have to know it, and
 /// the share by which the slow requests must have grown. The median shows a slowdown for longest, since it takes longest to become the past.
 const QUANTILES: [(f64, &str, u64, f64); 3] =
-    [(0.5, "p50", 20, 0.1), (0.9, "p90", 100, 0.05), (0.99, "p99", 1000, 0.03)];
+    [(0.5, "p50", 6, 0.1), (0.9, "p90", 100, 0.05), (0.99, "p99", 1000, 0.03)];
 /// A request is slow if it takes this many times as long as before, and at least [`SLOWER_BY_MIN`] longer.
 const SLOWER_FACTOR: u32 = 3;
 const SLOWER_BY_MIN: Duration = Duration::from_millis(100);
@@ -129,7 +131,10 @@ impl HealthStatus {
     /// The same, and whether it is slower than in any of several earlier time ranges.
     pub(crate) fn against(traffic: &Traffic, past: &[&Traffic]) -> Self {
         let slow = past.iter().find_map(|past| slowdown(traffic, past));
-        Self::of(traffic).or_worse(hang(traffic, past).unwrap_or_default()).or_worse(slow.unwrap_or_default())
+        [hang(traffic, past), silence(traffic, past), slow]
+            .into_iter()
+            .flatten()
+            .fold(Self::of(traffic), Self::or_worse)
     }
 
     /// The worse of both.
@@ -197,6 +202,14 @@ fn hang(now: &Traffic, past: &[&Traffic]) -> Option<HealthStatus> {
     ))
 }
 
+/// A TCP server that used to respond, and does not although clients keep connecting. That of a one-way protocol, such as syslog, never did.
+fn silence(now: &Traffic, past: &[&Traffic]) -> Option<HealthStatus> {
+    let unanswered = unanswered_connections(now);
+    (unanswered >= REPEATED_MIN && past.iter().any(|past| past.tcp_sent_bytes > 0)).then(|| {
+        HealthStatus::new(Health::Failing, Symptom::Waiting, format!("{unanswered} connections get no response"))
+    })
+}
+
 /// Formats a latency with two significant digits, which is what the histogram knows.
 pub(super) fn approximate(latency: Duration) -> String {
     let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
@@ -249,6 +262,7 @@ mod tests {
         let usual: &[_] = &[(2000, 0, 24)];
         let cases: &[(&str, &[_], &[_], bool)] = &[
             ("a hundred times as slow", usual, &[(30, 0, 2400)], true),
+            ("a request every five seconds", &[(10, 0, 25)], &[(12, 0, 2400)], true),
             ("for ten seconds of the minute", usual, &[(100, 0, 24), (20, 0, 700)], true),
             ("a new tail", usual, &[(900, 0, 24), (100, 0, 700)], true),
             ("one slow request", usual, &[(29, 0, 24), (1, 0, 5000)], false),
@@ -261,6 +275,15 @@ mod tests {
         for (name, past, now, is_slow) in cases {
             assert_eq!(HealthStatus::against(&traffic(now), &[&traffic(past)]).is_slow(), *is_slow, "{name}");
         }
+    }
+
+    #[test]
+    fn a_silent_tcp_server_hangs_unless_it_never_responds() {
+        let silent = Traffic { connections: 60, tcp_received_bytes: 600, ..Traffic::default() };
+        let responding = Traffic { tcp_sent_bytes: 9000, ..silent.clone() };
+        assert_eq!(HealthStatus::against(&silent, &[&responding]).reason.unwrap(), "60 connections get no response");
+        assert!(!HealthStatus::against(&silent, &[&silent]).is_unhealthy());
+        assert!(!HealthStatus::against(&responding, &[&responding]).is_unhealthy());
     }
 
     #[test]

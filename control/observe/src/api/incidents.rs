@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     ObserveState,
-    counts::{failures, refused_connections, requests, slower_than},
+    counts::{failures, refused_connections, requests, slower_than, unanswered_connections},
     history::{MINUTE, SHORT, SHORT_RETENTION},
     series::number,
 };
@@ -28,7 +28,7 @@ use crate::{
 const INCIDENTS_MAX: usize = 20;
 /// Those of them whose start is looked for, which takes a query each.
 const DATED_MAX: usize = 3;
-/// The victims that a summary names.
+/// The victims, and the callees, that a summary names.
 const NAMED_MAX: usize = 4;
 
 /// An unhealthy node that no callee explains.
@@ -43,7 +43,7 @@ struct Cause<'a> {
 fn affected(symptom: Symptom, traffic: &Traffic) -> u64 {
     match symptom {
         Symptom::Slow(limit) => slower_than(traffic, limit),
-        Symptom::Waiting => traffic.waiting_requests + traffic.no_response,
+        Symptom::Waiting => traffic.waiting_requests + traffic.no_response + unanswered_connections(traffic),
         Symptom::Denials => traffic.denied_requests + traffic.denied_connections,
         Symptom::ClientErrors => traffic.client_errors,
         Symptom::Retries => traffic.retried_attempts,
@@ -130,6 +130,14 @@ fn name(node: &NodeKey) -> String {
     if node.cluster().is_empty() { name } else { format!("{name} in {}", node.cluster()) }
 }
 
+/// Formats `a, b and 3 more`. `None` without nodes.
+fn enumerate(nodes: &[&NodeKey], conjunction: &str) -> Option<String> {
+    let mut names: Vec<_> = nodes.iter().take(NAMED_MAX).map(|node| name(node)).collect();
+    names.extend((nodes.len() > NAMED_MAX).then(|| format!("{} more", nodes.len() - NAMED_MAX)));
+    let last = names.pop()?;
+    Some(if names.is_empty() { last } else { format!("{} {conjunction} {last}", names.join(", ")) })
+}
+
 impl Cause<'_> {
     /// The mean time of its slow requests, without what it has spent in calls of its own.
     fn own_time(&self, sums: &Sums, limit: Duration) -> Option<Duration> {
@@ -141,24 +149,35 @@ impl Cause<'_> {
         Duration::try_from_secs_f64(own / 1e6).ok()
     }
 
+    /// Its callees over TCP, in words. They may be the true cause, since a proxy cannot time their responses.
+    fn untimed_callees(&self, sums: &Sums) -> Option<String> {
+        let calls = sums.service_edges().filter(|(from, to, _)| *from == self.node && from != to);
+        let callees: Vec<_> =
+            calls.filter(|(.., traffic)| traffic.tcp_received_bytes > 0).map(|(_, to, _)| to).collect();
+        enumerate(&callees, "or").map(|callees| format!("in itself or in {callees}, which it calls over TCP"))
+    }
+
     fn summary(&self, sums: &Sums) -> String {
         let reason = self.status.reason.as_deref().unwrap_or_default();
+        let untimed = self.untimed_callees(sums);
         let (state, effect) = match self.status.symptom {
             Symptom::Slow(limit) => match self.own_time(sums, limit) {
-                Some(own) => (format!("is slow ({} of its own)", approximate(own)), "delays"),
+                Some(own) => {
+                    (format!("is slow ({} {})", approximate(own), untimed.as_deref().unwrap_or("of its own")), "delays")
+                }
                 None => (format!("is slow: {reason}"), "delays"),
             },
-            Symptom::Waiting => (format!("hangs: {reason}"), "blocks"),
+            Symptom::Waiting => {
+                let place = untimed.map(|place| format!(" ({place})")).unwrap_or_default();
+                (format!("hangs{place}: {reason}"), "blocks")
+            }
             Symptom::Denials => (format!("denies calls: {reason}"), "affects"),
             _ => (format!("is {}: {reason}", self.status.health), "affects"),
         };
-        let mut victims: Vec<_> = self.victims.iter().take(NAMED_MAX).map(|victim| name(victim)).collect();
-        victims.extend((self.victims.len() > NAMED_MAX).then(|| format!("{} more", self.victims.len() - NAMED_MAX)));
         let cause = name(self.node);
-        match victims.split_last() {
+        match enumerate(&self.victims, "and") {
             None => format!("{cause} {state}."),
-            Some((only, [])) => format!("{cause} {state}; it {effect} {only}."),
-            Some((last, others)) => format!("{cause} {state}; it {effect} {} and {last}.", others.join(", ")),
+            Some(victims) => format!("{cause} {state}; it {effect} {victims}."),
         }
     }
 
@@ -183,7 +202,7 @@ impl Cause<'_> {
 /// The start of the step from which a symptom shows. It maximizes the excess of bad requests from there on, as CUSUM does.
 fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
     let counts = |traffic: &Traffic| match symptom {
-        Symptom::Waiting => (u64::from(traffic.waiting_requests > 0), 1),
+        Symptom::Waiting => (u64::from(traffic.waiting_requests + unanswered_connections(traffic) > 0), 1),
         _ => (affected(symptom, traffic), requests(traffic) + traffic.connections),
     };
     let (last, _) = steps.iter().rfind(|(_, traffic)| counts(traffic).0 > 0)?;
@@ -205,13 +224,16 @@ fn onset(symptom: Symptom, steps: &BTreeMap<u64, Traffic>) -> Option<u64> {
     })
 }
 
-/// Whether a change can have affected the service to which `applied` applies. The routes and policies of other services cannot. What
+/// Whether a change can have affected the service to which `applied` applies. Telemetry, and the routes and policies of other services, cannot. What
 /// a deleted one has applied to is not known.
 fn may_affect(entry: &mesh::HistoryEntry, applied: &[config::ResourceDescription]) -> bool {
     const OF_SERVICES: [&str; 7] =
         ["Service", "VirtualService", "DestinationRule", "HTTPRoute", "GRPCRoute", "AuthorizationPolicy", "Objective"];
     let affects = |change: &mesh::Change| {
         let Some(mesh::Resource { kind, namespace, name, .. }) = &change.resource else { return false };
+        if kind.starts_with("Telemetry") {
+            return false;
+        }
         change.action() == mesh::change::Action::Deleted
             || !OF_SERVICES.contains(&kind.as_str())
             || applied.iter().any(|one| (&one.kind, &one.namespace, &one.name) == (kind, namespace, name))
@@ -339,6 +361,16 @@ mod tests {
         let slow = traffic(&[(100, 0, 700)]);
         let found = summaries(&[chain(&slow), vec![edge("payments", "fraud", slow)]].concat());
         assert_eq!(found, ["fraud is slow (700 ms of its own); it delays payments, checkout and web."]);
+    }
+
+    #[test]
+    fn a_database_is_a_suspect_if_its_caller_is_slow() {
+        let queries =
+            Traffic { open_connections: 3, tcp_received_bytes: 900, tcp_sent_bytes: 900, ..Traffic::default() };
+        let found = summaries(&[chain(&traffic(&[(100, 0, 700)])), vec![edge("payments", "pg", queries)]].concat());
+        let summary =
+            "payments is slow (690 ms in itself or in pg, which it calls over TCP); it delays checkout and web.";
+        assert_eq!(found, [summary]);
     }
 
     #[test]

@@ -67,6 +67,17 @@ impl EdgeRequests {
         self.all().map(|request| size_of::<LoggedRequest>() + request.encoded_len()).sum()
     }
 
+    /// When it is full, the oldest of the larger class goes. So 404s do not displace the few 500s.
+    fn add_failed(&mut self, request: LoggedRequest) {
+        self.failed.push_back(request);
+        if self.failed.len() > FAILED_MAX {
+            let is_4xx = |request: &LoggedRequest| request.response_code / 100 == 4;
+            let are_most_4xx = self.failed.iter().filter(|request| is_4xx(request)).count() > FAILED_MAX / 2;
+            let oldest = self.failed.iter().position(|request| is_4xx(request) == are_most_4xx);
+            self.failed.remove(oldest.unwrap_or_default());
+        }
+    }
+
     /// Whether a successful request is among the slowest.
     fn admits(&mut self, request: &LoggedRequest, now: i64) -> bool {
         if self.slowest.len() < SLOWEST_MAX {
@@ -125,8 +136,7 @@ impl Recorder {
             .or_default();
         let before = edge.bytes();
         if has_failed {
-            edge.failed.drain(..edge.failed.len().saturating_sub(FAILED_MAX - 1));
-            edge.failed.push_back(kept(request, now));
+            edge.add_failed(kept(request, now));
         } else if edge.admits(request, now) {
             edge.slowest.push(kept(request, now));
         } else {
@@ -300,6 +310,15 @@ mod tests {
         assert!(slowest.iter().map(|request| request.duration_micros).eq((91..=100).rev()));
         assert!(failed.iter().map(|request| (micros(NOW) - request.time) / 1_000_000).eq(0..20));
         assert!(found.iter().all(|request| request.path == "/pay"));
+    }
+
+    #[test]
+    fn client_errors_do_not_displace_server_errors() {
+        let mut edge = EdgeRequests::default();
+        for status in [500].into_iter().chain([404; 100]) {
+            edge.add_failed(request("pay", status, 0, Duration::ZERO));
+        }
+        assert_eq!((edge.failed.len(), edge.failed[0].response_code), (FAILED_MAX, 500));
     }
 
     #[test]

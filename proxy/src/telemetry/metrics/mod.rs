@@ -92,6 +92,7 @@ struct StreamCounts {
 struct TcpCounts {
     opened: u64,
     closed: u64,
+    reset: u64,
     received: u64,
     sent: u64,
 }
@@ -122,6 +123,7 @@ impl Counts for TcpCounts {
     fn merge(&mut self, other: &Self) {
         self.opened += other.opened;
         self.closed += other.closed;
+        self.reset += other.reset;
         self.received += other.received;
         self.sent += other.sent;
     }

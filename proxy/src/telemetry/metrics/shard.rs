@@ -44,9 +44,9 @@ pub(crate) struct OpenId(usize);
 /// A request in flight.
 pub(crate) struct ActiveRequest {
     key: StreamKey,
-    started: Instant,
+    /// Since when the server owes the head of the response, or more of its body.
+    waiting_since: Option<Instant>,
     body: Option<Arc<BodyStats>>,
-    has_response: bool,
     response_messages: u64,
     /// The messages of the request and of the response that are counted already.
     counted: [u64; 2],
@@ -54,13 +54,13 @@ pub(crate) struct ActiveRequest {
 
 impl ActiveRequest {
     pub(crate) fn new(key: StreamKey, started: Instant, body: Option<Arc<BodyStats>>) -> Self {
-        Self { key, started, body, has_response: false, response_messages: 0, counted: [0; 2] }
+        Self { key, waiting_since: Some(started), body, response_messages: 0, counted: [0; 2] }
     }
 
     /// How long it has waited for the server. A server may well wait for the rest of an upload or of a client's stream.
     fn waited(&self, now: Instant) -> Option<Duration> {
-        let is_waiting = !self.has_response && !self.body.as_ref().is_some_and(|body| body.awaits_client());
-        Some(now.duration_since(self.started)).filter(|age| is_waiting && *age >= WAITING)
+        let awaits_client = self.body.as_ref().is_some_and(|body| body.awaits_client());
+        Some(now.duration_since(self.waiting_since?)).filter(|age| !awaits_client && *age >= WAITING)
     }
 }
 
@@ -149,10 +149,17 @@ impl Shard {
         }
     }
 
-    /// The response has begun. `messages`: those of a gRPC response so far.
-    pub(crate) fn request_responds(&mut self, open: OpenId, key: StreamKey, messages: Option<u64>) {
+    /// The response has begun. `messages`: those of a gRPC response so far. `stalled`: since when more of it is due.
+    pub(crate) fn request_responds(
+        &mut self,
+        open: OpenId,
+        key: StreamKey,
+        messages: Option<u64>,
+        stalled: Option<Instant>,
+    ) {
         if let Some(request) = self.active.get_mut(open.0) {
-            (request.key, request.has_response, request.response_messages) = (key, true, messages.unwrap_or_default());
+            (request.key, request.waiting_since) = (key, stalled);
+            request.response_messages = messages.unwrap_or_default();
         }
     }
 
@@ -207,13 +214,14 @@ impl Shard {
         OpenId(self.open.insert(OpenConnection { key, bytes, counted: (0, 0) }))
     }
 
-    /// Returns whether the flight recorder should get the connection.
-    pub(crate) fn tcp_closed(&mut self, open: OpenId) -> bool {
+    /// `is_reset`: by the server, in place of a response. Returns whether the flight recorder should get the connection.
+    pub(crate) fn tcp_closed(&mut self, open: OpenId, is_reset: bool) -> bool {
         let Some(mut connection) = self.open.try_remove(open.0) else { return false };
         let entry = tcp(&mut self.connections, connection.key);
         connection.count_bytes(&mut entry.counts);
         entry.counts.closed += 1;
-        connection.key.flags != ResponseFlags::default() && entry.records_failure()
+        entry.counts.reset += u64::from(is_reset);
+        (is_reset || connection.key.flags != ResponseFlags::default()) && entry.records_failure()
     }
 
     /// Counts a connection that was closed at once. Returns whether the flight recorder should get it.
@@ -314,6 +322,7 @@ impl Shard {
             traffic.open_connections += now.opened - now.closed;
             traffic.tcp_received_bytes += now.received - before.received;
             traffic.tcp_sent_bytes += now.sent - before.sent;
+            traffic.failed_connections += now.reset - before.reset;
             if key.is_denied {
                 traffic.denied_connections += opened;
             } else if key.flags != ResponseFlags::default() {
