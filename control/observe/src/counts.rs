@@ -56,7 +56,8 @@ pub(crate) fn failures(traffic: &Traffic) -> u64 {
 
 /// The connections that reached no endpoint, were reset in place of a response, or were denied.
 pub fn refused_connections(traffic: &Traffic) -> u64 {
-    traffic.failed_connections.saturating_add(traffic.denied_connections).min(traffic.connections)
+    // The caller's proxy sees most denials as resets, so they overlap.
+    traffic.failed_connections.max(traffic.denied_connections).min(traffic.connections)
 }
 
 /// The established connections, if clients have sent data and the server none at all.
@@ -80,7 +81,7 @@ pub(crate) fn is_used(traffic: &Traffic) -> bool {
 /// Whether a connection to the peer was established.
 pub fn was_connected(traffic: &Traffic) -> bool {
     let connections = traffic.connections > traffic.failed_connections || traffic.open_connections > 0;
-    traffic.succeeded > 0 || traffic.client_errors > 0 || connections
+    traffic.succeeded > 0 || traffic.client_errors > 0 || traffic.denied_connections > 0 || connections
 }
 
 /// A share of requests from 0 to 1, with its confidence interval.
@@ -142,6 +143,6 @@ mod tests {
     #[test]
     fn a_denied_connection_is_an_error() {
         let traffic = Traffic { connections: 4, failed_connections: 1, denied_connections: 2, ..Traffic::default() };
-        assert_eq!(error_percent(&traffic), Some(75.0));
+        assert_eq!(error_percent(&traffic), Some(50.0));
     }
 }
