@@ -126,7 +126,9 @@ impl Recorder {
     /// Returns whether it keeps the request. `now`: microseconds of Unix time.
     fn add(&mut self, quota_identity: &SpiffeId, request: &LoggedRequest, now: i64) -> bool {
         let has_failed = request.has_failed() || request.is_denied();
-        if !has_failed && request.protocol == "TCP" {
+        // The source's proxy reports the same reset, and a connection has no ID to pair them by.
+        let is_duplicate = request.inbound && request.mutual_tls && request.response_flags == "UC";
+        if (!has_failed || is_duplicate) && request.protocol == "TCP" {
             return false;
         }
         let account = self.accounts.entry(quota_identity.clone()).or_default();
