@@ -129,9 +129,18 @@ impl LoggedRequest {
         if self.protocol == "TCP" {
             return !matches!(self.response_flags.as_str(), "" | "-");
         }
+        self.classified().succeeded == 0
+    }
+
+    /// With a 4xx status, or with a gRPC status that blames the client.
+    pub fn is_client_error(&self) -> bool {
+        self.classified().client_errors > 0
+    }
+
+    fn classified(&self) -> Traffic {
         let mut traffic = Traffic::default();
         *traffic.class_mut(self.response_code, self.grpc_status, &self.response_flags) = 1;
-        traffic.succeeded == 0
+        traffic
     }
 
     /// Whether the destination's proxy has denied it.

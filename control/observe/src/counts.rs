@@ -80,8 +80,9 @@ pub(crate) fn is_used(traffic: &Traffic) -> bool {
 
 /// Whether a connection to the peer was established.
 pub fn was_connected(traffic: &Traffic) -> bool {
-    let connections = traffic.connections > traffic.failed_connections || traffic.open_connections > 0;
-    traffic.succeeded > 0 || traffic.client_errors > 0 || traffic.denied_connections > 0 || connections
+    let signs = [traffic.succeeded, traffic.client_errors, traffic.open_connections, traffic.denied_connections];
+    // A connection that was reset has failed, but carried bytes.
+    signs != [0; 4] || traffic.connections > traffic.failed_connections || traffic.tcp_received_bytes > 0
 }
 
 /// A share of requests from 0 to 1, with its confidence interval.
@@ -138,6 +139,13 @@ mod tests {
                 assert!((found / number(truth) - 1.0).abs() < 0.05, "{truth} ms is shown as {found}");
             }
         }
+    }
+
+    #[test]
+    fn a_reset_connection_was_established_and_a_refused_one_was_not() {
+        let refused = Traffic { connections: 4, failed_connections: 4, ..Traffic::default() };
+        assert!(!was_connected(&refused));
+        assert!(was_connected(&Traffic { tcp_received_bytes: 32, ..refused }));
     }
 
     #[test]

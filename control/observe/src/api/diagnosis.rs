@@ -124,7 +124,7 @@ impl Diagnosis {
             {
                 *node = explained(std::mem::take(node), &edge.reason);
             }
-            // Any stranger can be denied, so only a caller with an identity counts.
+            // Any unauthenticated client can cause denials, so only a caller with an identity counts.
             if is_evident(status, &edge.traffic) && (status.symptom != Symptom::Denials || *from != NodeKey::Client) {
                 let status = HealthStatus { health: Health::Degraded, ..status.clone() };
                 *node = std::mem::take(node)

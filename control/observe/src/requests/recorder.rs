@@ -71,7 +71,7 @@ impl EdgeRequests {
     fn add_failed(&mut self, request: LoggedRequest) {
         self.failed.push_back(request);
         if self.failed.len() > FAILED_MAX {
-            let is_4xx = |request: &LoggedRequest| request.response_code / 100 == 4;
+            let is_4xx = LoggedRequest::is_client_error;
             let are_most_4xx = self.failed.iter().filter(|request| is_4xx(request)).count() > FAILED_MAX / 2;
             let oldest = self.failed.iter().position(|request| is_4xx(request) == are_most_4xx);
             self.failed.remove(oldest.unwrap_or_default());
@@ -317,8 +317,8 @@ mod tests {
     #[test]
     fn client_errors_do_not_displace_server_errors() {
         let mut edge = EdgeRequests::default();
-        for status in [500].into_iter().chain([404; 100]) {
-            edge.add_failed(request("pay", status, 0, Duration::ZERO));
+        for (status, grpc_status) in [(500, None)].into_iter().chain([(404, None), (200, Some(5))].repeat(50)) {
+            edge.add_failed(LoggedRequest { grpc_status, ..request("pay", status, 0, Duration::ZERO) });
         }
         assert_eq!((edge.failed.len(), edge.failed[0].response_code), (FAILED_MAX, 500));
     }
