@@ -18,10 +18,12 @@ impl Release {
     pub const FIRST: Self = Self { major: 0, minor: 1 };
     /// The first release with a cluster version.
     pub const WITH_CLUSTER_VERSION: Self = Self { major: 0, minor: 2 };
+    /// The first release whose ledger can have a plugged-in CA.
+    pub const WITH_PLUGGED_IN_CA: Self = Self { major: 0, minor: 3 };
     /// This binary's release. Formats that the previous release cannot read are used once the cluster version is this one.
-    pub const CURRENT: Self = Self::WITH_CLUSTER_VERSION;
+    pub const CURRENT: Self = Self::WITH_PLUGGED_IN_CA;
     /// All releases up to this one, ascending. Add a new release at the end.
-    const ALL: [Self; 2] = [Self::FIRST, Self::CURRENT];
+    const ALL: [Self; 3] = [Self::FIRST, Self::WITH_CLUSTER_VERSION, Self::CURRENT];
 
     /// The previous release, with which this one can run in a cluster; for the first release, itself.
     #[must_use]
@@ -67,7 +69,7 @@ mod tests {
 
     #[test]
     fn a_release_is_compatible_with_the_previous_one() {
-        assert_eq!(Release::CURRENT.previous(), Release::FIRST);
+        assert_eq!(Release::CURRENT.previous(), Release::WITH_CLUSTER_VERSION);
         assert_eq!(Release::FIRST.previous(), Release::FIRST);
     }
 
