@@ -72,17 +72,17 @@ mod tests {
 
     #[test]
     fn a_release_runs_at_its_own_version_and_the_one_before() {
-        let first = Release::FIRST;
+        let previous = Release::CURRENT.previous();
         let this = Release::CURRENT;
         let later = Release::from_number(this.number() + 1);
         let check = |own, version| Releases::new(own, watch::channel(None).1).check(version);
-        assert!(check(this, this).is_ok() && check(this, first).is_ok() && check(first, first).is_ok());
-        let too_old = check(first, this).unwrap_err();
-        assert!(matches!(too_old, RaftError::TooOld { release, version } if (release, version) == (first, this)));
+        assert!(check(this, this).is_ok() && check(this, previous).is_ok() && check(previous, previous).is_ok());
+        let too_old = check(previous, this).unwrap_err();
+        assert!(matches!(too_old, RaftError::TooOld { release, version } if (release, version) == (previous, this)));
         assert!(too_old.to_string().contains(&format!("start this member with release {this}")), "{too_old}");
         assert!(matches!(check(this, later), Err(RaftError::TooOld { .. })));
         // The release before `later` is this one.
-        let too_new = check(later, first).unwrap_err();
+        let too_new = check(later, previous).unwrap_err();
         assert!(matches!(too_new, RaftError::TooNew { .. }));
         assert!(too_new.to_string().ends_with(&format!("upgrade all members to {this} first")), "{too_new}");
     }

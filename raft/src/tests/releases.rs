@@ -38,9 +38,10 @@ async fn fatal(raft: &Raft<Journal>) -> RaftError {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_know_which_release_each_other_runs() {
-    let cluster = cluster_of(&[FIRST, CURRENT, CURRENT]).await;
+    let previous = CURRENT.previous();
+    let cluster = cluster_of(&[previous, CURRENT, CURRENT]).await;
     for (member, others) in
-        [(1, [(2, CURRENT), (3, CURRENT)]), (2, [(1, FIRST), (3, CURRENT)]), (3, [(1, FIRST), (2, CURRENT)])]
+        [(1, [(2, CURRENT), (3, CURRENT)]), (2, [(1, previous), (3, CURRENT)]), (3, [(1, previous), (2, CURRENT)])]
     {
         let known = cluster.raft(member).progress().into_iter().map(|other| (other.member.0, other.release));
         assert!(known.eq(others.map(|(other, release)| (other, Some(release)))), "member {member}");

@@ -67,12 +67,17 @@ impl Core {
         proposal: Proposal,
         deadline: Option<Deadline>,
     ) -> Result<state_machine::ApplyResult, ReplicateError> {
-        let needed = proposal.since();
+        self.require_version(proposal.since())?;
+        Ok(self.raft.propose_with_deadline(proposal.into_bytes(), deadline.map(|deadline| deadline.0)).await?)
+    }
+
+    /// Fails, and names the members to upgrade, if the cluster's version is below `needed`.
+    pub(crate) fn require_version(&self, needed: Release) -> Result<(), VersionTooLow> {
         let version = self.version();
         if needed > version {
-            return Err(VersionTooLow { needed, version, members: self.member_releases() }.into());
+            return Err(VersionTooLow { needed, version, members: self.member_releases() });
         }
-        Ok(self.raft.propose_with_deadline(proposal.into_bytes(), deadline.map(|deadline| deadline.0)).await?)
+        Ok(())
     }
 }
 
@@ -110,7 +115,7 @@ mod tests {
             member("e", Some(CURRENT), false),
         ];
         let text = VersionTooLow { needed: CURRENT, version: FIRST, members }.to_string();
-        let expected = "all members must run release 0.2 for this, but the cluster is at 0.1: \
+        let expected = "all members must run release 0.3 for this, but the cluster is at 0.1: \
             b runs 0.1, a runs 0.1, d is not connected, e is not connected";
         assert_eq!(text, expected);
         let text = VersionTooLow { needed: CURRENT, version: FIRST, members: vec![member("a", Some(CURRENT), true)] }

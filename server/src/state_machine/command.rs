@@ -258,7 +258,7 @@ mod tests {
         for release in [Release::FIRST, Release::CURRENT] {
             assert_eq!(Command::decode(&written, release).expect("readable"), cleanup);
         }
-        let version = ClusterCommand::Version(Release::CURRENT);
+        let version = ClusterCommand::Version(Release::WITH_CLUSTER_VERSION);
         assert_eq!(Proposal::cluster(version).into_bytes(), Bytes::from_static(b"C\x01\0\0\0\x02"));
         assert_eq!(Proposal::cluster(ClusterCommand::Probe).into_bytes(), Bytes::from_static(b"C\x02"));
     }

@@ -223,7 +223,7 @@ fn an_old_member_stops_before_a_command_that_it_cannot_decode() {
     let error = outcome.map(drop).expect_err("it cannot be decoded");
     let reported = std::error::Error::source(&error).expect("why").to_string();
     assert!(
-        reported.contains("new in release 0.2") && reported.contains("release 0.1 does not understand"),
+        reported.contains("new in release 0.3") && reported.contains("release 0.1 does not understand"),
         "{reported}"
     );
     assert_eq!(

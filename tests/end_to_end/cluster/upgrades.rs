@@ -7,7 +7,7 @@ use types::Release;
 
 use super::load::Load;
 
-/// Proposes an entry that the previous release does not know, through one member.
+/// Checks through one member that the upgrade is complete.
 async fn probe(cluster: &Cluster, at: usize) -> Result<String, String> {
     let endpoint = cluster.member(at).etcd.to_string();
     cluster.run(&["cluster", "probe", "--endpoints", &endpoint]).await
