@@ -303,7 +303,7 @@ export type Member = { name: string, address: string,
  */
 role: string,
 /**
- * Entries of the Raft log by which it is behind the foremost member.
+ * Entries of the Raft log by which it is behind the most up-to-date member.
  */
 lag: number | null, databaseBytes: number | null, problem: string, };
 

@@ -1,6 +1,6 @@
 //! Writes least-privilege `AuthorizationPolicy` resources from the observed calls.
 //!
-//! - Only a callee's own proxy is evidence, with the identity that it has verified by mutual TLS. So no report gets its sender into
+//! - Only the reports of a callee's own proxy count, with the identity that it has verified by mutual TLS. So no report gets its sender into
 //!   the policy of another workload.
 //! - A path or method that a policy would read as a pattern is never written: the caller has chosen it.
 

@@ -15,14 +15,14 @@ use crate::names::{SERVER, WEBHOOK_PORT, server_name};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Polls until `obstacle` finds none. Reports each new one.
+/// Polls until `unready_reason` finds none. Reports each new one.
 pub(super) async fn wait<F: Future<Output = Result<Option<String>, InstallError>>>(
     deadline: Instant,
     report: &dyn Fn(&str),
-    obstacle: impl Fn() -> F,
+    unready_reason: impl Fn() -> F,
 ) -> Result<(), InstallError> {
     let mut reported = String::new();
-    while let Some(reason) = obstacle().await? {
+    while let Some(reason) = unready_reason().await? {
         if Instant::now() >= deadline {
             return Err(InstallError::Timeout(reason));
         }
@@ -39,7 +39,7 @@ pub(super) async fn wait<F: Future<Output = Result<Option<String>, InstallError>
 pub(super) async fn of_servers(cluster: &Cluster, servers: u8) -> Result<Option<String>, InstallError> {
     let set = cluster.get(&own("apps/v1", "StatefulSet", SERVER)).await?;
     let mut missing = None;
-    // An update waits for the pod that it has replaced last, so the obstacle of a current pod comes first.
+    // An update waits for the pod that it has replaced last, so a current pod is reported first.
     for name in (0..servers).map(server_name) {
         let pod = cluster.get(&own("v1", "Pod", &name)).await?;
         if !is_current(&set, &pod) {
@@ -47,8 +47,8 @@ pub(super) async fn of_servers(cluster: &Cluster, servers: u8) -> Result<Option<
             continue;
         }
         let claim = cluster.get(&own("v1", "PersistentVolumeClaim", &format!("data-{name}"))).await?;
-        if let Some(obstacle) = server_obstacle(&pod, &claim) {
-            return Ok(Some(format!("{name}: {obstacle}")));
+        if let Some(unready_reason) = server_unready_reason(&pod, &claim) {
+            return Ok(Some(format!("{name}: {unready_reason}")));
         }
     }
     Ok(missing)
@@ -61,7 +61,7 @@ fn is_current(set: &Value, pod: &Value) -> bool {
         && pod["metadata"]["deletionTimestamp"].is_null()
 }
 
-fn server_obstacle(pod: &Value, claim: &Value) -> Option<String> {
+fn server_unready_reason(pod: &Value, claim: &Value) -> Option<String> {
     let container = &pod["status"]["containerStatuses"][0];
     if container["ready"] == true {
         return None;
@@ -114,13 +114,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_obstacle_is_named() {
+    fn the_unready_reason_is_named() {
         let set = json!({"metadata": {"generation": 2}, "status": {"observedGeneration": 2, "updateRevision": "new"}});
         let pod = |revision: &str, container: Value| json!({"metadata": {"labels": {"controller-revision-hash": revision}}, "status": {"containerStatuses": [container]}});
         let claim = |phase: &str| json!({"status": {"phase": phase}});
         let ready = |revision: &str| pod(revision, json!({"ready": true}));
         assert!(is_current(&set, &ready("new")) && !is_current(&set, &ready("old")) && !is_current(&set, &Value::Null));
-        assert_eq!(server_obstacle(&ready("new"), &claim("Bound")), None);
+        assert_eq!(server_unready_reason(&ready("new"), &claim("Bound")), None);
         for (pod, phase, expected) in [
             (pod("new", Value::Null), "Pending", "no default StorageClass"),
             (pod("new", json!({"state": {"waiting": {"message": "no such image"}}})), "Bound", "no such image"),
@@ -130,8 +130,8 @@ mod tests {
                 ": disk full",
             ),
         ] {
-            let obstacle = server_obstacle(&pod, &claim(phase)).unwrap();
-            assert!(obstacle.contains(expected), "{obstacle}");
+            let unready_reason = server_unready_reason(&pod, &claim(phase)).unwrap();
+            assert!(unready_reason.contains(expected), "{unready_reason}");
         }
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 /// How long a request waits before a connection is closed for it, and again before the next one.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(20);
-/// The interval for a request that has waited this long. The workload's capacity is then learned anew: it may have shrunk, and
+/// The interval for a request that has waited this long. The workload's capacity is then measured again: it may have shrunk, and
 /// connections outside the pool may use it.
 const STARVATION_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -35,7 +35,7 @@ pub(crate) struct AcceptQueue {
 
 impl AcceptQueue {
     /// Runs while the first request of a connection has no response. `evict` closes an idle connection, and returns whether there was one.
-    pub(super) async fn relieve(&self, evict: impl Fn() -> bool) {
+    pub(super) async fn evict_while_backlogged(&self, evict: impl Fn() -> bool) {
         let begun = Instant::now();
         let mut interval = EVICTION_INTERVAL;
         loop {
@@ -86,7 +86,7 @@ mod tests {
 
     /// Whether a request that waits this long, while all connections are busy, has one of them closed.
     async fn evicts(queue: &AcceptQueue, wait: Duration) -> bool {
-        assert!(timeout(wait, queue.relieve(|| false)).await.is_err());
+        assert!(timeout(wait, queue.evict_while_backlogged(|| false)).await.is_err());
         queue.take_eviction()
     }
 

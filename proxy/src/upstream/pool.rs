@@ -362,11 +362,11 @@ impl Endpoint {
     }
 
     /// Closes idle connections of all workers for a request that may wait in the workload's accept queue, until the handle is dropped.
-    pub(super) fn relieve_accept_queue(&self) -> Option<AbortOnDropHandle<()>> {
+    pub(super) fn watch_accept_queue(&self) -> Option<AbortOnDropHandle<()>> {
         let queue = self.connector.accept_queue.clone()?;
         let pools = self.pools.clone();
         let evict = move || pools.iter().any(|pool| pool.state.lock().idle.pop().is_some());
-        Some(AbortOnDropHandle::new(tokio::spawn(async move { queue.relieve(evict).await })))
+        Some(AbortOnDropHandle::new(tokio::spawn(async move { queue.evict_while_backlogged(evict).await })))
     }
 
     /// Opens a connection that is never reused.

@@ -123,7 +123,7 @@ impl Spec {
 }
 
 impl ServicePort {
-    /// Whether its requests go to this port of a program, judging by the numbers.
+    /// Whether its requests go to this port of a program, by the port numbers alone.
     fn targets(&self, number: u16) -> bool {
         match &self.target_port {
             None | Some(TargetPort::Name(_)) => self.port == number,

@@ -129,7 +129,7 @@ async fn join(member: &server::Config, pod: &OwnPod, roots: &str) -> anyhow::Res
     let response = client.join_cluster(request).await.map_err(|error| {
         anyhow!(
             "the volume is empty, and no server of the existing mesh {trust_domain} has admitted this one: {error}. If the only \
-             volume is lost, or two of three, restore a backup (docs/operations/kubernetes.md), or start anew with 'meshstore \
+             volume is lost, or two of three, restore a backup (docs/operations/kubernetes.md), or start over with 'meshstore \
              uninstall --purge'"
         )
     })?;

@@ -21,12 +21,12 @@ pub(super) fn with_problems(all: &ProxiesResponse) -> usize {
 }
 
 pub(super) async fn status(shared: &ObserveState, all: &ProxiesResponse) -> MeshStatus {
-    let foremost = all.members.iter().map(|member| member.applied_index).max().unwrap_or_default();
+    let max_applied_index = all.members.iter().map(|member| member.applied_index).max().unwrap_or_default();
     let members = all.members.iter().map(|member| Member {
         name: member.name.clone(),
         address: member.address.clone(),
         role: member.role.clone(),
-        lag: (!member.role.is_empty()).then_some(foremost - member.applied_index),
+        lag: (!member.role.is_empty()).then_some(max_applied_index - member.applied_index),
         database_bytes: (!member.role.is_empty()).then_some(member.database_bytes),
         problem: member.problem.clone(),
     });

@@ -392,7 +392,7 @@ pub(crate) struct Member {
     pub(crate) address: String,
     /// "leader", "follower" or "learner"; empty if it does not respond.
     pub(crate) role: String,
-    /// Entries of the Raft log by which it is behind the foremost member.
+    /// Entries of the Raft log by which it is behind the most up-to-date member.
     pub(crate) lag: Option<u64>,
     pub(crate) database_bytes: Option<u64>,
     pub(crate) problem: String,

@@ -112,7 +112,7 @@ fn compare(
     is_all_split: bool,
 ) -> (Sample, Verdict) {
     let thresholds = rollout.spec.thresholds();
-    let judge = |reports| {
+    let analyze_reports = |reports| {
         let sample = Sample::of(reports, rollout, is_all_split);
         let verdict = sample.verdict(&thresholds, rollout.stable_endpoints > 0);
         (sample, verdict)
@@ -120,21 +120,21 @@ fn compare(
     let confirmed = reporters.confirmed(reports.clone());
     let inbound = confirmed.edges.iter().filter(|edge| edge.inbound).cloned().collect();
     if let by_sidecars @ (_, Verdict::Worse(_)) =
-        judge(TrafficResponse { edges: inbound, ..TrafficResponse::default() })
+        analyze_reports(TrafficResponse { edges: inbound, ..TrafficResponse::default() })
     {
         return by_sidecars;
     }
     let has_identities = confirmed.edges.iter().any(|edge| edge.inbound && edge.mutual_tls);
     let unconfirmed = |reason| Verdict::Undecided(format!("{reason}, but only by unconfirmed reports"));
-    let (sample, verdict) = judge(confirmed);
+    let (sample, verdict) = analyze_reports(confirmed);
     let verdict = match verdict {
         Verdict::Worse(reason)
-            if !reporters.agree(reports.clone(), |some| matches!(judge(some).1, Verdict::Worse(_))) =>
+            if !reporters.agree(reports.clone(), |some| matches!(analyze_reports(some).1, Verdict::Worse(_))) =>
         {
             unconfirmed(reason)
         }
         // Without mTLS at the service no caller can be confirmed. Their reports can then hold a step, but not pass it.
-        Verdict::Good if !has_identities => match judge(reports).1 {
+        Verdict::Good if !has_identities => match analyze_reports(reports).1 {
             Verdict::Good => Verdict::Good,
             Verdict::Undecided(reason) | Verdict::Worse(reason) => unconfirmed(reason),
         },

@@ -259,12 +259,12 @@ fn ever_new_names_displace_no_other_account() {
 #[test]
 fn traffic_is_saved_when_the_disk_works_again() {
     let mut member = Member::new(u64::MAX);
-    let obstacle = member.directory.path().join("traffic");
-    fs::write(&obstacle, "not a directory").unwrap();
+    let blocking_file = member.directory.path().join("traffic");
+    fs::write(&blocking_file, "not a directory").unwrap();
     member.add("orders", &traffic(&[(7, 0, 1)]), START);
     assert!(member.archive.save(&member.history.closed_buckets(START + 10).0).is_err());
     assert_eq!(total(&member.last(HOUR, START + 10)).succeeded, 7);
-    fs::remove_file(obstacle).unwrap();
+    fs::remove_file(blocking_file).unwrap();
     assert_eq!(total(&member.restart(START + 20).last(HOUR, START + 20)).succeeded, 7);
 }
 
