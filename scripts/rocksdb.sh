@@ -16,6 +16,8 @@ readonly units=8
 readonly flags=(-O2 -fPIC -std=c++20 -w -include cstdint -DNDEBUG -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX
   -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT
   -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT -DLZ4=1 -DZSTD=1)
+# scripts/dist.sh names a compiler with another C++ runtime, whose archive gets its own directory.
+read -ra compiler <<<"${ROCKSDB_CXX:-${CXX:-c++}}"
 machine=$(uname -sm)
 case $machine in
 "Linux x86_64") machine_flags=(-msse4.2 -mpclmul) ;;
@@ -25,7 +27,7 @@ esac
 
 # The directory is named after the version in Cargo.lock and the flags.
 version=$(sed -n '/^name = "librocksdb-sys"$/{n;s/^version = "\(.*\)"$/\1/p}' Cargo.lock)
-dir=${MESHSTORE_CACHE:-$HOME/.cache/meshstore}/rocksdb/$version-$(printf '%s ' "${flags[@]}" "${machine_flags[@]}" | cksum | cut -d ' ' -f 1)
+dir=${MESHSTORE_CACHE:-$HOME/.cache/meshstore}/rocksdb/$version-$(printf '%s ' "${flags[@]}" "${machine_flags[@]}" ${ROCKSDB_CXX:+"$ROCKSDB_CXX"} | cksum | cut -d ' ' -f 1)
 readonly machine version dir
 
 # source_of CRATE: the directory that cargo has unpacked it to.
@@ -58,7 +60,7 @@ build() {
       for (i = 1; i <= NR; i++) printf "#include \"%s\"\n", line[i] > (dir "/unit" int((i - 1) * units / NR) ".cc") }'
   cp "$source/build_version.cc" "$work/"
   find "$work" -name '*.cc' -print0 | xargs -0 -P "$(getconf _NPROCESSORS_ONLN)" -I '{}' \
-    "${CXX:-c++}" "${flags[@]}" "${machine_flags[@]}" -I "$source/rocksdb/include" -I "$source/rocksdb" -I "$source" \
+    "${compiler[@]}" "${flags[@]}" "${machine_flags[@]}" -I "$source/rocksdb/include" -I "$source/rocksdb" -I "$source" \
     -I "$lz4/liblz4/lib" -I "$zstd/zstd/lib" -c '{}' -o '{}.o'
   ar crs "$work/librocksdb.a" "$work"/*.o
   mv "$work/librocksdb.a" "$dir/"
