@@ -19,7 +19,7 @@ TOOLS := $(HOME)/.cache/meshstore/bin
 CARGO_DENY := $(or $(wildcard $(TOOLS)/cargo-deny),cargo-deny)
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo build install image test test-long test-kubernetes bench fuzz fmt lint deny doc docs ci
+.PHONY: help setup demo build install image dist test test-long test-kubernetes test-production test-upgrade bench fuzz fmt lint deny doc docs ci
 
 help: ## Shows this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -27,9 +27,11 @@ help: ## Shows this list
 
 # Installs what is missing, for building or for testing.
 SETUP := build
-test test-long bench: SETUP := test
+test test-long test-upgrade bench: SETUP := test
 lint: SETUP := lint
 docs: SETUP := docs
+dist: SETUP := dist
+test-production: SETUP := hosts
 
 setup:
 	@scripts/setup.sh $(SETUP)
@@ -60,6 +62,9 @@ image: $(if $(IMAGE_BINARY),,setup $(dashboard)) ## Builds the container image i
 	$(if $(IMAGE_BINARY),,cargo build $(CARGO_FLAGS) --release --bin meshstore)
 	scripts/image.sh archive $(or $(IMAGE_BINARY),$(BINARY)) $(IMAGE_FILE) $(IMAGE)
 
+dist: setup $(dashboard) ## Builds a release into target/dist: tarball, .deb, image, SBOM and checksums
+	binary=$$(scripts/dist.sh binary) && scripts/dist.sh all $$binary target/dist
+
 # Tests of real processes have a time limit each (tests/harness). These bound all others; cargo names those that are slow.
 TEST_TIME_LIMIT ?= 90m
 TEST_LONG_TIME_LIMIT ?= 12h
@@ -67,7 +72,7 @@ TEST_LONG_TIME_LIMIT ?= 12h
 within = timeout --foreground --verbose --kill-after=10s $(1)
 
 # A command without credentials would use the developer's cluster.
-test test-long: export KUBECONFIG := /dev/null
+test test-long test-upgrade: export KUBECONFIG := /dev/null
 test: setup $(dashboard) ## Installs what is missing, builds, runs all tests, end to end ones too
 	node control/dashboard/test.mjs
 	cargo test $(CARGO_FLAGS) --no-run
@@ -80,6 +85,15 @@ test-long: setup $(dashboard) ## The long forms of tests: 1,000 simulated cluste
 
 test-kubernetes: build ## Tests on a real cluster that it starts, or that of KUBECONFIG; SUITE=NAME, see tests/kubernetes/README.md
 	$(call within,$(TEST_TIME_LIMIT)) tests/kubernetes/run.sh $(BINARY) $(SUITE)
+
+test-production: build ## As root: installs the .deb on hosts with systemd, and follows the book's production page
+	rm -rf target/test-production
+	DEB_COMPRESSION=none scripts/dist.sh deb $(BINARY) target/test-production
+	$(call within,$(TEST_TIME_LIMIT)) tests/production/run.py target/test-production/*.deb
+
+test-upgrade: setup $(dashboard) ## Builds the previous release, and upgrades servers and proxies from it under load
+	previous=$$(scripts/previous-release.sh) && MESHSTORE_PREVIOUS_RELEASE=$$previous \
+	  $(call within,$(TEST_TIME_LIMIT)) cargo test $(CARGO_FLAGS) --test end_to_end -- --include-ignored upgrades::
 
 bench: export ETCD := $(or $(ETCD),$(TOOLS)/etcd)
 bench: setup $(dashboard) ## Runs the benchmarks beside etcd and Envoy; one alone by BENCH=store BENCH_ARGS='--cluster put:64'

@@ -40,11 +40,8 @@ stage() { # BINARY
   "$1" completion bash >"$usr/share/bash-completion/completions/meshstore"
   "$1" completion zsh >"$usr/share/zsh/vendor-completions/_meshstore"
   "$1" completion fish >"$usr/share/fish/vendor_completions.d/meshstore.fish"
-  # Releases before 0.3, which the upgrade test packages, have no man pages.
-  if [[ $(version "$1") != 0.2.* ]]; then
-    "$1" man-pages "$usr/share/man/man1"
-    gzip -9n "$usr"/share/man/man1/*
-  fi
+  "$1" man-pages "$usr/share/man/man1"
+  gzip -9n "$usr"/share/man/man1/*
   install -D -m 644 -t "$usr/lib/systemd/system" "$repository"/deploy/systemd/*.{service,timer}
   install -D -m 644 "$repository/deploy/systemd/sysusers.conf" "$usr/lib/sysusers.d/meshstore.conf"
   install -D -m 644 -t "$usr/share/meshstore" "$repository"/deploy/{systemd/sidecar.conf,prometheus/rules.yaml}

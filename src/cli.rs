@@ -12,6 +12,7 @@ mod cluster;
 mod completion;
 mod connection;
 mod dashboard;
+mod doctor;
 mod document;
 mod duration;
 mod empty_values;
@@ -52,6 +53,7 @@ use std::{
     ffi::{OsStr, OsString},
     io::{self, Write},
     os::unix::ffi::OsStrExt,
+    path::{Path, PathBuf},
     process::ExitCode,
 };
 
@@ -92,6 +94,7 @@ enum Command {
     #[command(subcommand)]
     Federation(federation::Federation),
     Dashboard(dashboard::DashboardArgs),
+    Doctor(doctor::Args),
     /// Runs etcdctl's commands: keys, leases, locks, snapshots, members and users
     #[command(subcommand)]
     Store(Box<etcd::Command>),
@@ -107,6 +110,12 @@ enum Command {
     Completion {
         /// The shell
         shell: clap_complete::Shell,
+    },
+    /// Writes a man page for each command, for packages
+    #[command(hide = true)]
+    ManPages {
+        /// It is created if it is missing
+        directory: PathBuf,
     },
 }
 
@@ -148,9 +157,10 @@ fn parse<T: Into<OsString> + Clone>(line: impl IntoIterator<Item = T>) -> Result
 }
 
 /// Commands of other CLIs, and what they are called here.
-const FOREIGN_COMMANDS: [(&str, &str); 14] = [
+const FOREIGN_COMMANDS: [(&str, &str); 15] = [
     ("analyze", "mesh analyze"),
     ("apply", "mesh apply"),
+    ("bug-report", "doctor --bundle"),
     ("create", "mesh apply"),
     ("delete", "mesh delete"),
     ("describe", "mesh get"),
@@ -239,9 +249,16 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Dashboard(dashboard) => dashboard.run().await,
         Command::Store(command) => command.run(&cli.flags, false).await,
         Command::Etcd(command) => command.run(&cli.flags, true).await,
+        Command::Doctor(doctor) => Box::pin(doctor.run()).await,
+        Command::ManPages { directory } => write_man_pages(&directory),
         Command::Version => print_version(),
         Command::Completion { shell } => Ok(io::stdout().write_all(&completion::script(shell, &command()))?),
     }
+}
+
+fn write_man_pages(directory: &Path) -> Result<(), Failure> {
+    let written = std::fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(command(), directory));
+    written.map_err(|error| failure::unwritable(directory, &error))
 }
 
 fn print_version() -> Result<(), Failure> {

@@ -9,28 +9,28 @@ use clap::{
 pub(crate) const OVERVIEW: &str = "\
 A service mesh in one binary, on a replicated etcd v3 store
 Usage: meshstore <COMMAND>      'meshstore COMMAND --help' has examples
-
 Get started:
   demo                 Runs a demo mesh on this machine
   server               Runs the control plane and its store
   run                  Runs a program in the mesh, unchanged
   install, uninstall   Install the mesh in a Kubernetes cluster; remove it
   dashboard            Opens the dashboard
+  doctor               Checks this host and its mesh, and suggests fixes
+  version, completion  Print the version; print a script for shell completion
 Mesh:
   mesh                 Applies configuration; shows traffic, proxies and SLOs
   proxy                Runs a sidecar or a gateway
   api                  Manages API keys and products; reports their usage
   identity             Lists and revokes certificates; rotates the CA
 Clusters and hosts:
-  cluster              Creates a cluster of servers, and manages its members
-  host                 Adds hosts to the mesh
+  cluster, host        Create a cluster of servers; add hosts to its mesh
+  context              Chooses the mesh that commands use
+  backup, restore      Save a cluster in an encrypted file; restore it
   federation           Joins clusters into one mesh, and shares services
 Key-value store (etcd v3):
   get, put, del        Read, write and delete keys
   watch, txn           Watch keys; run a transaction
   store                All of etcdctl: leases, locks, snapshots, users, …
-Other:
-  version, completion  Print the version; print a script for shell completion
 ";
 
 /// Removes Markdown from all help texts, which are doc comments.

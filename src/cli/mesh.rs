@@ -25,7 +25,7 @@ mod wait;
 mod watch;
 
 pub(crate) use resources::kinds::CREATED_BY;
-pub(crate) use status::proxy_name;
+pub(crate) use status::{document as status_document, proxy_name};
 
 use self::{kubeconfig::KubernetesMesh, outcome::ChangeResult, wait::WaitFlags};
 use super::{
@@ -236,7 +236,12 @@ impl AdminFlags {
 
     /// The trust domain of the mesh.
     pub(crate) fn trust_domain(&self) -> Result<TrustDomain, Failure> {
-        Ok(read_credentials(&self.directory()?)?.trust_domain())
+        Ok(self.credentials()?.trust_domain())
+    }
+
+    /// The user's certificate, key and trust bundle.
+    pub(crate) fn credentials(&self) -> Result<Credentials, Failure> {
+        read_credentials(&self.directory()?)
     }
 
     /// A client with these credentials.
@@ -576,7 +581,7 @@ pub(crate) fn print_warnings(warnings: &[Diagnostic]) -> io::Result<()> {
 }
 
 /// A response that describes only the mesh as a whole: its cluster domain, and the resources that cannot be read.
-async fn overview(client: &Client) -> Result<GetResponse, Failure> {
+pub(super) async fn overview(client: &Client) -> Result<GetResponse, Failure> {
     // No resource has such a name.
     let empty_query = GetRequest { kind: "namespace".to_owned(), name: "-".to_owned(), ..GetRequest::default() };
     client.mesh_get(empty_query).await.map_err(failed)

@@ -1,11 +1,17 @@
 //! `cluster token create`.
 
-use super::{duration, expiry, failure::Failure, mesh::AdminFlags};
+use super::{
+    duration, expiry,
+    failure::{Failure, unwritable},
+    mesh::AdminFlags,
+};
 use client::ClientError;
 use proxy::{JoinToken, TokenSource};
 use std::{
     collections::BTreeMap,
+    fs,
     io::{self, Write},
+    path::{Path, PathBuf},
     time::Duration,
 };
 use tonic::Status;
@@ -35,13 +41,16 @@ pub(crate) struct CreateArgs {
     /// needs one
     #[arg(long, value_name = "KEY=VALUE,…", value_delimiter = ',', value_parser = label)]
     labels: Vec<(String, String)>,
+    /// Write the files `token` and `ca.crt` into this directory, such as a sidecar's volume, instead of printing the token
+    #[arg(long, value_name = "DIR")]
+    output_dir: Option<PathBuf>,
     #[command(flatten)]
     admin: AdminFlags,
 }
 
 impl Token {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let Self::Create(CreateArgs { identity: (namespace, account), ttl, labels, admin }) = self;
+        let Self::Create(CreateArgs { identity: (namespace, account), ttl, labels, output_dir, admin }) = self;
         let labels = labels.into_iter().collect();
         let client = admin.client().await?;
         let token = client.create_join_token(&namespace, &account, &labels, ttl).await?;
@@ -51,8 +60,20 @@ impl Token {
             token.spiffe_id,
             expiry::display(token.expires_at)
         )?;
-        Ok(writeln!(io::stdout(), "{}", token.token)?)
+        let Some(directory) = output_dir else { return Ok(writeln!(io::stdout(), "{}", token.token)?) };
+        let roots = fs::read(admin.roots()?)?;
+        let file = write_files(&directory, &token.token, &roots).map_err(|error| unwritable(&directory, &error))?;
+        Ok(writeln!(io::stdout(), "{}", file.display())?)
     }
+}
+
+/// Writes all that a proxy needs for its first start. Returns the token's path.
+fn write_files(directory: &Path, token: &str, roots: &[u8]) -> io::Result<PathBuf> {
+    let file = directory.join("token");
+    fs::create_dir_all(directory)?;
+    tls::write_public(&directory.join("ca.crt"), roots)?;
+    tls::write_private(&file, token.as_bytes())?;
+    Ok(file)
 }
 
 /// Creates a token with the administrator's credentials whenever a proxy's certificate has expired.

@@ -25,6 +25,7 @@ mod dashboard_api;
 mod demo;
 mod differential;
 mod disk;
+mod doctor;
 mod envoy;
 mod envoy_parity;
 mod etcdctl;

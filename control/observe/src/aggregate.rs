@@ -39,6 +39,7 @@ impl ObserveState {
             problem: problem.to_owned(),
             urls: self.dashboard.urls.clone(),
             starting,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
             ..ObservedMember::default()
         }
     }

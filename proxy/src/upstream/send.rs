@@ -97,7 +97,7 @@ pub(crate) async fn send(
         let reused = held.is_reused();
         let labels = held.labels();
         let address = held.address();
-        let _relief = if reused { None } else { endpoint.watch_accept_queue() };
+        let _accept_queue_watch = if reused { None } else { endpoint.watch_accept_queue() };
         let active = match (&held, &requester.upstreams) {
             (Checkout::H2(stream), Some(upstreams)) => Some(upstreams.add(&stream.connection.client.meter)),
             _ => None,

@@ -146,7 +146,8 @@ fn certificate(not_after: i64, now: Time) -> String {
     }
 }
 
-fn document(status: &ProxiesResponse) -> Value {
+/// The status as `-o json` prints it.
+pub(crate) fn document(status: &ProxiesResponse) -> Value {
     let members = status
         .members
         .iter()

@@ -1,0 +1,154 @@
+//! `doctor`: checks this host and its mesh, and says how to fix each finding.
+//!
+//! - It checks what its credentials allow: any host, the servers from a joined host, and the whole cluster for a user.
+//! - A check that fails or hangs is a finding. It never stops the others.
+
+mod bundle;
+mod cluster;
+mod host;
+mod servers;
+
+use std::{
+    fmt::Display,
+    io::{self, Write},
+    path::PathBuf,
+    time::Duration,
+};
+
+use serde::Serialize;
+use serde_json::json;
+use tokio::{process::Command, time::timeout};
+use types::printable;
+
+use super::{
+    document::Output,
+    failure::{Exit, Failure},
+    host::HostDir,
+    mesh::AdminFlags,
+};
+
+/// The timeout of each lookup, connection and program.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Checks this host and its mesh, and says how to fix each finding
+///
+/// On any host, it checks the kernel, nft, DNS, ports and systemd units. On a joined host, it also checks the connection to each server,
+/// the clock and the host's certificate. With a user's credentials, it checks the members, proxies, versions and expiry dates of the
+/// whole cluster. The exit code is 1 if it finds an error.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  meshstore doctor
+  meshstore doctor --bundle bug-report.json")]
+pub(crate) struct Args {
+    /// Also write a file for a bug report, with the findings, the configuration and recent logs, but without keys and tokens
+    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "meshstore-bug-report.json")]
+    bundle: Option<PathBuf>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    output: Output,
+    #[command(flatten)]
+    host: HostDir,
+    #[command(flatten)]
+    admin: AdminFlags,
+}
+
+/// The result of one check.
+#[derive(Debug, Serialize)]
+struct Finding {
+    check: &'static str,
+    severity: Severity,
+    message: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fix: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, derive_more::Display)]
+#[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
+enum Severity {
+    Ok,
+    Skipped,
+    Warning,
+    Error,
+}
+
+impl Finding {
+    fn ok(check: &'static str, message: impl Display) -> Self {
+        Self { check, severity: Severity::Ok, message: message.to_string(), fix: None }
+    }
+
+    fn skipped(check: &'static str, reason: impl Display) -> Self {
+        Self { severity: Severity::Skipped, ..Self::ok(check, reason) }
+    }
+
+    fn warning(check: &'static str, message: impl Display, fix: impl Display) -> Self {
+        Self { severity: Severity::Warning, ..Self::error(check, message, fix) }
+    }
+
+    fn error(check: &'static str, message: impl Display, fix: impl Display) -> Self {
+        Self { check, severity: Severity::Error, message: message.to_string(), fix: Some(fix.to_string()) }
+    }
+
+    fn failed(check: &'static str, failure: Failure) -> Self {
+        Self { check, severity: Severity::Error, message: failure.text, fix: failure.hint }
+    }
+
+    /// The problems that a check has found, or this finding if there are none.
+    fn unless(self, problems: impl IntoIterator<Item = Self>) -> Vec<Self> {
+        let problems = Vec::from_iter(problems);
+        if problems.is_empty() { vec![self] } else { problems }
+    }
+}
+
+impl Args {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        let joined = self.host.joined().await.transpose();
+        let client = self.admin.reader().await;
+        let has_user = client.is_ok() || self.admin.names_credentials();
+        let is_in_mesh = joined.is_some() || has_user;
+
+        let mut findings = vec![host::capture(joined.is_some()).await, host::resolver()];
+        findings.extend(host::units().await);
+        if !is_in_mesh {
+            findings.extend(host::server_ports().await);
+        }
+        match joined {
+            Some(Ok(host)) => findings.extend(host::membership(&host).await),
+            Some(Err(failure)) => findings.push(Finding::failed("host", failure)),
+            None => findings.push(Finding::skipped("host", "this user has not joined this host to a mesh")),
+        }
+        let mut reachable = None;
+        match client {
+            Ok(client) => findings.extend(cluster::check(&self.admin, reachable.insert(client)).await),
+            Err(failure) if has_user => findings.push(Finding::failed("cluster", failure)),
+            Err(_) => findings.push(Finding::skipped("cluster", "this user has no context and no credentials")),
+        }
+
+        self.output.print(&json!({"findings": findings}), &mut io::stdout(), |out| print(&findings, out))?;
+        if let Some(file) = &self.bundle {
+            bundle::write(file, &findings, reachable.as_ref()).await?;
+        }
+        if count(&findings, Severity::Error) > 0 { Err(Failure::already_printed(Exit::Error)) } else { Ok(()) }
+    }
+}
+
+fn count(findings: &[Finding], severity: Severity) -> usize {
+    findings.iter().filter(|finding| finding.severity == severity).count()
+}
+
+fn print(findings: &[Finding], out: &mut dyn Write) -> io::Result<()> {
+    for Finding { check, severity, message, fix } in findings {
+        writeln!(out, "{:<8} {check:<10} {}", severity.to_string(), printable(message))?;
+        if let Some(fix) = fix {
+            writeln!(out, "{:<19} fix: {}", "", printable(fix))?;
+        }
+    }
+    writeln!(out, "\nErrors: {}. Warnings: {}.", count(findings, Severity::Error), count(findings, Severity::Warning))
+}
+
+/// The standard output of a program; `None` if it is missing, fails or hangs.
+async fn output_of(program: &str, arguments: &[&str]) -> Option<String> {
+    let running = Command::new(program).args(arguments).kill_on_drop(true).output();
+    let output = timeout(CHECK_TIMEOUT, running).await.ok()?.ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+}
