@@ -77,6 +77,7 @@ missing_packages() {
   has go || echo golang-go
   [ "$level" = lint ] && return
   has curl || echo curl
+  has git || echo git
   has etcdctl || echo etcd-client
   has chromium || echo chromium
   has javac || echo default-jdk-headless

@@ -127,6 +127,9 @@ pub(crate) fn take_hops(headers: &mut HeaderMap, config: &HttpConfig) -> Option<
     config.edge.then(|| header.and_then(|hops| hops.to_str().ok()?.parse().ok()).unwrap_or_default())
 }
 
+/// Source: gunicorn's `secure_scheme_headers`.
+const OTHER_SCHEME_HEADERS: [&str; 2] = ["x-forwarded-ssl", "x-forwarded-protocol"];
+
 /// Sets the `x-forwarded-…` headers. A gateway appends the peer's address to `x-forwarded-for`.
 /// It trusts `x-forwarded-proto` only if a trusted proxy is in front of it.
 pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downstream: &Downstream) {
@@ -145,7 +148,9 @@ pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downst
     if config.headers.forwarded_port && (is_first_proxy || !headers.contains_key(&X_FORWARDED_PORT)) {
         headers.insert(&X_FORWARDED_PORT, downstream.info.local_address.port().into());
     }
-    if is_first_proxy || !headers.contains_key(&X_FORWARDED_PROTO) {
+    // A front proxy may have named the scheme by another header. gunicorn rejects a request in which they disagree.
+    let has_other_scheme_header = || !config.edge && OTHER_SCHEME_HEADERS.iter().any(|name| headers.contains_key(*name));
+    if is_first_proxy || !(headers.contains_key(&X_FORWARDED_PROTO) || has_other_scheme_header()) {
         let scheme = client_scheme(&downstream.info, config.edge || downstream.is_gateway);
         headers.insert(&X_FORWARDED_PROTO, HeaderValue::from_static(scheme));
     }

@@ -124,7 +124,7 @@ fn http_version(start: &[u8]) -> Poll<Option<&'static str>> {
         [b' ', b'/' | b'*', ..] if method > 0 && !start.starts_with(b"CONNECT ") => {}
         _ => return Poll::Ready(None),
     }
-    let Some(end) = memchr::memchr(b'\n', start) else {
+    let Some(end) = memchr::memchr2(b'\n', 0, start) else {
         return if start.len() < START_BYTES_MAX { Poll::Pending } else { Poll::Ready(Some("http/1.1")) };
     };
     Poll::Ready(match start[..end].trim_ascii_end() {
@@ -156,6 +156,7 @@ mod tests {
             ("OPTIONS * RTSP/1.0\r\n", Poll::Ready(None)),
             ("KEYS *\r\n", Poll::Ready(None)),
             ("PING\r\n", Poll::Ready(None)),
+            ("SCAN /tmp/upload\0", Poll::Ready(None)),
             ("get key", Poll::Ready(None)),
             ("\0\0\0\x08\x04\u{d2}\x16/", Poll::Ready(None)),
         ] {

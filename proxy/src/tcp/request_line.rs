@@ -135,6 +135,8 @@ fn first_line(start: &[u8]) -> FirstLine {
         // Servers accept methods and targets of any length.
         None if is_too_long && http::Method::from_bytes(method).is_ok() => FirstLine::Request,
         None if is_too_long => FirstLine::Other,
+        // Git and clamd end a command and its path with NUL, and wait. If a version follows after all, `TcpClient` closes the connection.
+        None if line.contains(&0) => FirstLine::Undecided,
         None if !has_space && METHODS.iter().any(|known| known.starts_with(method)) => FirstLine::LikelyRequest,
         None if is_path || (has_space && is_method && (target == b"*" || starts_with(b"http:/", target))) => {
             FirstLine::LikelyRequest
@@ -181,6 +183,9 @@ mod tests {
             ("PURGE /a HT", LikelyRequest),
             ("\r\n", Undecided),
             ("ruok", Undecided),
+            ("0023git-upload-pack /repo\0host=git\0", Undecided),
+            ("SCAN /tmp/upload\0", Undecided),
+            ("PURGE /a\0 HTTP/1.1\r\n", Request),
             ("CONNECT {\"verbose\"", Undecided),
             ("OPTIONS * RTSP/1.0\r\n", Other),
             ("KEYS *\r\n", Other),
