@@ -91,7 +91,7 @@ impl hosts_server::Hosts for Hosts {
         // The revocation comes first: it is what removes the host's access, and a retry does the rest.
         let revoked = self.ledger.revoke(Revoke::Identity(self.identity(&name)?), reason, &administrator).await?;
         let own = self.grants().await?.into_iter().filter(|record| record.key.name == name);
-        let changes: Vec<_> = own.map(|record| Change::delete(record.key).optional(true)).collect();
+        let changes: Vec<_> = own.map(|record| Change::delete(record.key).ignore_not_found(true)).collect();
         if changes.is_empty() && revoked.is_none() {
             return Err(unknown(&name));
         }

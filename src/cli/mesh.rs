@@ -365,7 +365,7 @@ pub(crate) struct ApplyArgs {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct GetArgs {
-    /// Kinds, separated by commas, such as virtualservice, virtualservices or vs; or all
+    /// Kinds, separated by commas, such as virtualservice, virtualservices or vs; all; or KIND/NAME
     kind: String,
     /// Name [default: all]
     name: Option<String>,
@@ -545,7 +545,11 @@ fn is_namespaced(resource: &Resource) -> bool {
 }
 
 impl GetArgs {
-    async fn run(self) -> Result<(), Failure> {
+    async fn run(mut self) -> Result<(), Failure> {
+        if let Some((kind, name)) = self.kind.split_once('/').filter(|_| self.name.is_none()) {
+            self.name = Some(name.to_owned());
+            self.kind = kind.to_owned();
+        }
         if self.rev != 0 && Revision::new(self.rev).is_none() {
             return Err(Failure::bad_args(format!("{} is not a revision", self.rev)));
         }

@@ -34,7 +34,12 @@ fn section(command: &Command, path: &str) -> String {
         return format!("{heading}{}.\n{inner}", command.get_about().expect("every command has a summary"));
     }
     if let Some(top) = path.strip_prefix("meshstore store ").filter(|name| super::etcd::TOP_LEVEL.contains(name)) {
-        return format!("{heading}The same as [`meshstore {top}`](#meshstore-{top}).\n");
+        let caveat = if top == "del" {
+            " But as etcdctl does, it also deletes a range that looks like a kubectl command."
+        } else {
+            ""
+        };
+        return format!("{heading}The same as [`meshstore {top}`](#meshstore-{top}).{caveat}\n");
     }
     let elsewhere =
         |flag: &Arg| SHARED.iter().find(|(shared, at)| flag.get_help_heading() == Some(shared) && *at != path);

@@ -14,7 +14,7 @@ function open(hash) {
   page.dispatchEvent(new Event("hashchange"));
 }
 
-test("a sign-in link opens the map", () => {
+test("a sign-in link opens the service graph", () => {
   assert.deepEqual(route.value, { page: "map" });
   open("#/services");
   assert.deepEqual(route.value, { page: "services" });

@@ -70,7 +70,7 @@ export function parse(hash: string): Route {
   return { page: "unknown" };
 }
 
-/** A sign-in link, "#token=…", opens the map. The token must not get into other links. */
+/** A sign-in link, "#token=…", opens the service graph. The token must not get into other links. */
 function pathOf(hash: string): string {
   return hash.startsWith("#/") ? hash.split("?")[0]! : "#/";
 }

@@ -65,7 +65,7 @@ function useFocusOnNewPage() {
 
 const titles = {
   request: "Request",
-  map: "Map",
+  map: "Graph",
   services: "Services",
   changes: "Changes",
   apis: "APIs",
@@ -122,7 +122,7 @@ function Header() {
         <span>meshstore</span>
       </a>
       <nav aria-label="Pages">
-        {tab("#/", "Map", page === "map")}
+        {tab("#/", "Graph", page === "map")}
         {tab("#/services", "Services", page === "services" || page === "service")}
         {tab("#/changes", "Changes", page === "changes")}
         {tab("#/apis", "APIs", page === "apis")}

@@ -146,7 +146,7 @@ impl MeshApi {
         }
         keys.sort_by_cached_key(|key| (key.id(), key.clone()));
         keys.dedup();
-        let changes = keys.into_iter().map(|key| Change::delete(key).optional(ignore_not_found)).collect();
+        let changes = keys.into_iter().map(|key| Change::delete(key).ignore_not_found(ignore_not_found)).collect();
         let outcome = self.commit(changes, author, attribution, dry_run, strict).await?;
         Ok(DeleteResponse {
             revision: outcome.revision.map_or(0, Revision::get),

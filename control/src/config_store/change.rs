@@ -20,7 +20,7 @@ pub struct Change {
     expected: Option<i64>,
     pub(super) lease: Option<LeaseId>,
     /// Whether the resource to delete may already be deleted.
-    pub(super) is_optional: bool,
+    pub(super) ignore_not_found: bool,
 }
 
 impl Change {
@@ -48,7 +48,7 @@ impl Change {
             origin: Origin::default(),
             expected: None,
             lease: None,
-            is_optional: false,
+            ignore_not_found: false,
         }
     }
 
@@ -71,8 +71,8 @@ impl Change {
 
     /// Lets a deletion succeed if the resource does not exist.
     #[must_use]
-    pub(crate) fn optional(self, is_optional: bool) -> Self {
-        Self { is_optional, ..self }
+    pub(crate) fn ignore_not_found(self, ignore_not_found: bool) -> Self {
+        Self { ignore_not_found, ..self }
     }
 
     /// The approximate number of bytes that it writes to the store.

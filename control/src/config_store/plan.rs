@@ -44,7 +44,7 @@ impl Planner {
         let mut plan = Plan::default();
         for (change, current) in self.changes.iter().zip(current) {
             let planned = match (&change.put, current) {
-                (None, None) if !change.is_optional => Err(not_found(change, before).into()),
+                (None, None) if !change.ignore_not_found => Err(not_found(change, before).into()),
                 _ => self.add(change, current.as_ref(), &mut plan),
             };
             plan.errors.extend(planned.err().map(|diagnostic| *diagnostic));

@@ -149,7 +149,8 @@ pub(crate) fn set_forwarded(headers: &mut HeaderMap, config: &HttpConfig, downst
         headers.insert(&X_FORWARDED_PORT, downstream.info.local_address.port().into());
     }
     // A front proxy may have named the scheme by another header. gunicorn rejects a request in which they disagree.
-    let has_other_scheme_header = || !config.edge && OTHER_SCHEME_HEADERS.iter().any(|name| headers.contains_key(*name));
+    let has_other_scheme_header =
+        || !config.edge && OTHER_SCHEME_HEADERS.iter().any(|name| headers.contains_key(*name));
     if is_first_proxy || !(headers.contains_key(&X_FORWARDED_PROTO) || has_other_scheme_header()) {
         let scheme = client_scheme(&downstream.info, config.edge || downstream.is_gateway);
         headers.insert(&X_FORWARDED_PROTO, HeaderValue::from_static(scheme));

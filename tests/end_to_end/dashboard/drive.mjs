@@ -112,7 +112,7 @@ async function showsTheHistory(page) {
 }
 
 async function showsAFailure(page) {
-  await page.getByRole("link", { name: "Map", exact: true }).click();
+  await page.getByRole("link", { name: "Graph", exact: true }).click();
   process.kill(Number(values.stop), "SIGSTOP");
   const card = page.locator(".card").filter({ hasText: "ratings" });
   const icon = card.getByRole("img", { name: /Down|Failing/ });

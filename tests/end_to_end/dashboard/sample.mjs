@@ -89,7 +89,7 @@ async function choosesATimeRange(page) {
     .waitFor(TIMEOUT);
   for (const key of ["Home", "Shift+ArrowRight", "Shift+ArrowRight", "Enter"]) await chart.press(key);
   assert.equal(query(page).get("seconds"), "15");
-  await press(page, "link", /^Map$/);
+  await press(page, "link", /^Graph$/);
   await page.getByText("No incident in the traffic").waitFor(TIMEOUT);
   assert.equal(await page.locator(".incidents .healthy").count(), 0, "the sample has a lost member");
   await page.getByRole("combobox", { name: "Time range" }).selectOption("Now");

@@ -669,7 +669,9 @@ async fn the_client_ca_of_an_envoy_gateway_asserts_no_identity_of_the_mesh() {
 async fn the_git_protocol_is_not_mistaken_for_http() {
     let Some(mut host) = Host::new(User::Nobody) else { return };
     host.start("server", "meshstore server");
-    host.run("git init repo && git -C repo -c user.name=a -c user.email=a@b commit --allow-empty -m first").await.unwrap();
+    host.run("git init repo && git -C repo -c user.name=a -c user.email=a@b commit --allow-empty -m first")
+        .await
+        .unwrap();
     host.serve("git", "--port 9418 -- git daemon --export-all --base-path=.").await;
     host.run("meshstore run --service shop -- git clone git://git/repo copy").await.unwrap();
     host.expect("git -C copy log --format=%s", "first").await;

@@ -5,7 +5,7 @@
 use resources::{
     Code, FieldError, Id, Resource, Spec, Stored,
     kinds::{
-        gateway::{Gateway, Server, ServerTls},
+        gateway::{Gateway, Server, ServerTlsSettings},
         service_entry::ServiceEntry,
         sidecar::Sidecar,
         telemetry::Telemetry,
@@ -108,7 +108,7 @@ fn servers(mesh: &Mesh, own: &Stored, gateway: &Gateway) -> Vec<FieldError> {
 
 fn share_certificate(left: &Server, right: &Server) -> bool {
     let number = |server: &Server| server.port.as_ref().map(|port| port.number);
-    let share = |(left, right): (&ServerTls, &ServerTls)| {
+    let share = |(left, right): (&ServerTlsSettings, &ServerTlsSettings)| {
         left.certificate_secrets().iter().any(|name| right.certificate_secrets().contains(name))
             || left.certificate_files().iter().any(|files| right.certificate_files().contains(files))
     };

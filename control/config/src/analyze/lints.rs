@@ -5,12 +5,12 @@ use std::fmt::Display;
 use resources::{
     Code, FieldError, Id, ROOT_NAMESPACE, Resource, Spec, intersection,
     kinds::{
-        destination_rule::{ClientTls, DestinationRule},
+        destination_rule::{ClientTlsSettings, DestinationRule},
         gateway::{Gateway, Server, admitted, gateway_id},
         request_authentication::RequestAuthentication,
         secret::Secret,
         service::Service,
-        virtual_service::{HttpMatch, HttpRoute, L4Match, TlsMatch, VirtualService, is_claim},
+        virtual_service::{HttpMatchRequest, HttpRoute, L4Match, TlsMatch, VirtualService, is_claim},
         workload_entry::{GATEWAY_TLS_MODE, TLS_MODE_LABEL, WorkloadEntry},
     },
     selects,
@@ -77,7 +77,7 @@ impl Lints<'_> {
         }
     }
 
-    fn verification(&mut self, code: Code, field: &str, tls: Option<&ClientTls>) {
+    fn verification(&mut self, code: Code, field: &str, tls: Option<&ClientTlsSettings>) {
         let Some(tls) = tls.filter(|tls| tls.originates_tls()) else { return };
         if tls.insecure_skip_verify {
             self.report(code, field, "the server's certificate is not verified", "remove insecureSkipVerify");
@@ -188,12 +188,12 @@ fn has_action(route: &HttpRoute) -> bool {
     !route.route.is_empty() || route.redirect.is_some() || route.direct_response.is_some()
 }
 
-fn http_includes(earlier: &HttpMatch, later: &HttpMatch) -> bool {
-    let rest = |matched: &HttpMatch| HttpMatch { name: String::new(), uri: None, ..matched.clone() };
+fn http_includes(earlier: &HttpMatchRequest, later: &HttpMatchRequest) -> bool {
+    let rest = |matched: &HttpMatchRequest| HttpMatchRequest { name: String::new(), uri: None, ..matched.clone() };
     let path = later.uri.as_ref().map_or(Some("/"), |uri| uri.prefix.as_deref().or(uri.exact.as_deref()));
     let prefix = earlier.uri.as_ref().map_or(Some(""), |uri| uri.prefix.as_deref());
     let has_path = earlier.uri == later.uri || prefix.zip(path).is_some_and(|(prefix, path)| path.starts_with(prefix));
-    has_path && (rest(earlier) == rest(later) || rest(earlier) == HttpMatch::default() && !later.ignore_uri_case)
+    has_path && (rest(earlier) == rest(later) || rest(earlier) == HttpMatchRequest::default() && !later.ignore_uri_case)
 }
 
 /// A wildcard shadows no exact name: the most specific server name wins, whatever the order.

@@ -32,7 +32,7 @@ use resources::{
     Protocol, Resolution, UID_ANNOTATION,
     kinds::{
         config_map::MeshConfig,
-        destination_rule::{ConnectionPool, SimpleLb, Subset},
+        destination_rule::{ConnectionPoolSettings, SimpleLb, Subset},
         service::Service,
     },
 };
@@ -187,7 +187,7 @@ pub(super) fn inbound(
     app: std::net::SocketAddr,
     protocol: Protocol,
     hosts: &[&Host],
-    pool: &ConnectionPool,
+    pool: &ConnectionPoolSettings,
 ) -> Cluster {
     let assignment = loopback_assignment(&name, app);
     let policy = Policy { pool: pool.clone(), ..Policy::default() };

@@ -35,9 +35,9 @@ use resources::{
     kinds::{
         config_map::MeshConfig,
         virtual_service::{
-            self, DerivePort, Destination, HeaderOperations, Headers, HttpBody, HttpDestination, HttpMatch,
-            HttpRedirect, HttpRoute, TcpDestination, TcpRoute, TlsMatch, TlsRoute, case_insensitive, is_authority,
-            path,
+            self, DerivePort, Destination, HeaderOperations, Headers, HttpBody, HttpMatchRequest, HttpRedirect,
+            HttpRoute, HttpRouteDestination, TcpDestination, TcpRoute, TlsMatch, TlsRoute, case_insensitive,
+            is_authority, path,
         },
     },
     selects,
@@ -154,7 +154,7 @@ pub(super) fn every_path() -> RouteMatch {
 }
 
 /// Whether a match can apply to any request of this proxy. Its gateway, port and source workload are known at compile time.
-fn applies(matched: &HttpMatch, context: Context<'_>) -> bool {
+fn applies(matched: &HttpMatchRequest, context: Context<'_>) -> bool {
     is_for_gateway(&matched.gateways, context)
         && (matched.port == 0 || matched.port == u32::from(context.port))
         && (matched.source_namespace.is_empty() || matched.source_namespace == context.namespace)
@@ -166,7 +166,7 @@ pub(super) fn is_for_gateway(gateways: &[String], context: Context<'_>) -> bool 
     gateways.is_empty() || gateways.iter().any(|name| gateway_name(name, &context.service.namespace) == context.gateway)
 }
 
-fn http_route(entry: &HttpRoute, index: usize, matched: Option<&HttpMatch>, context: Context<'_>) -> Route {
+fn http_route(entry: &HttpRoute, index: usize, matched: Option<&HttpMatchRequest>, context: Context<'_>) -> Route {
     let name = entry.route_name(matched);
     let action = if let Some(redirect) = &entry.redirect {
         route::Action::Redirect(redirect_action(redirect, context.port))
@@ -219,7 +219,7 @@ fn filter_config(entry: &HttpRoute) -> HashMap<String, Any> {
     fault.into_iter().chain(cors).collect()
 }
 
-fn route_match(matched: &HttpMatch) -> RouteMatch {
+fn route_match(matched: &HttpMatchRequest) -> RouteMatch {
     let path = match matched.uri.as_ref() {
         Some(StringMatch { exact: Some(path), .. }) => PathSpecifier::Path(path.clone()),
         Some(StringMatch { prefix: Some(prefix), .. }) => PathSpecifier::Prefix(prefix.clone()),
@@ -241,7 +241,7 @@ fn route_match(matched: &HttpMatch) -> RouteMatch {
     }
 }
 
-fn header_matchers<'a>(matched: &'a HttpMatch) -> Vec<HeaderMatcher> {
+fn header_matchers<'a>(matched: &'a HttpMatchRequest) -> Vec<HeaderMatcher> {
     let pseudo = [(":scheme", &matched.scheme), (":method", &matched.method), (":authority", &matched.authority)];
     let pseudo = pseudo.into_iter().filter_map(|(name, value)| Some(header_matcher(name, value.as_ref()?)));
     let headers =
@@ -296,7 +296,11 @@ fn route_action(entry: &HttpRoute, context: Context<'_>) -> RouteAction {
 
 /// A single destination, or several with their weights. Destinations with weight 0 are omitted.
 /// `has_authority`: the route rewrites the host, which in Istio wins over the rewrite of a destination.
-fn cluster_specifier(destinations: &[HttpDestination], has_authority: bool, context: Context<'_>) -> ClusterSpecifier {
+fn cluster_specifier(
+    destinations: &[HttpRouteDestination],
+    has_authority: bool,
+    context: Context<'_>,
+) -> ClusterSpecifier {
     if let [only] = destinations {
         return ClusterSpecifier::Cluster(destination_cluster(only.destination.as_ref(), context));
     }
@@ -304,7 +308,7 @@ fn cluster_specifier(destinations: &[HttpDestination], has_authority: bool, cont
     ClusterSpecifier::WeightedClusters(WeightedCluster { clusters: clusters.collect(), ..Default::default() })
 }
 
-fn weighted(to: &HttpDestination, has_authority: bool, context: Context<'_>) -> ClusterWeight {
+fn weighted(to: &HttpRouteDestination, has_authority: bool, context: Context<'_>) -> ClusterWeight {
     let mutations = HeaderMutations::of(to.headers.iter());
     let authority = to.headers.as_ref().filter(|_| !has_authority).and_then(set_authority);
     ClusterWeight {
@@ -456,7 +460,7 @@ pub(super) fn mirror_policies(entry: &HttpRoute, context: Context<'_>) -> Vec<Re
 }
 
 /// The JWT claim conditions of a match, as Envoy's metadata matchers.
-pub(super) fn claim_matchers(matched: &HttpMatch) -> Vec<MetadataMatcher> {
+pub(super) fn claim_matchers(matched: &HttpMatchRequest) -> Vec<MetadataMatcher> {
     let condition = |(header, value): (&String, &StringMatch), invert| {
         // Without a condition, the claim has to be present.
         let text = string_matcher(value).unwrap_or_else(|| safe_regex_matcher(".*"));

@@ -30,7 +30,7 @@ use proto::envoy::{
 use resources::{
     Protocol,
     kinds::{
-        destination_rule::{ClientTls, ClientTlsMode},
+        destination_rule::{ClientTlsMode, ClientTlsSettings},
         secret::{Certificate, Secret as StoredSecret},
     },
 };
@@ -87,7 +87,7 @@ pub(super) struct Credential {
 
 /// TLS origination to `host`, which is outside the mesh.
 pub(super) fn origination(
-    settings: &ClientTls,
+    settings: &ClientTlsSettings,
     credential: Credential,
     host: &str,
     protocol: Protocol,

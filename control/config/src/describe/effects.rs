@@ -6,7 +6,7 @@ use resources::{
     Id, MESH, ROOT_NAMESPACE, Spec, Stored, covers,
     kinds::{
         authorization_policy::{Action, AuthorizationPolicy, is_dry_run},
-        destination_rule::{ClientTlsMode, DestinationRule, LoadBalancer, SimpleLb, TrafficPolicy},
+        destination_rule::{ClientTlsMode, DestinationRule, LoadBalancerSettings, SimpleLb, TrafficPolicy},
         gateway::{Gateway, Server, gateway_id},
         gateway_api::{KubernetesGateway, ListenerSet},
         objective::Objective,
@@ -333,7 +333,7 @@ fn policy_settings(policy: &TrafficPolicy) -> Vec<String> {
     settings.into_iter().flatten().collect()
 }
 
-fn balancing(balancer: &LoadBalancer) -> Option<&'static str> {
+fn balancing(balancer: &LoadBalancerSettings) -> Option<&'static str> {
     match balancer.simple {
         SimpleLb::Unspecified => balancer.consistent_hash.as_ref().map(|_| "balance by consistent hashing"),
         SimpleLb::Passthrough => Some("do not balance the load"),

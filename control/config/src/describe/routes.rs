@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use resources::{
     Kind, Stored, StringMatch,
     kinds::virtual_service::{
-        Destination, HttpMatch, HttpRoute, L4Match, TcpDestination, TcpRoute, TlsMatch, TlsRoute, VirtualService,
+        Destination, HttpMatchRequest, HttpRoute, L4Match, TcpDestination, TcpRoute, TlsMatch, TlsRoute, VirtualService,
     },
 };
 use types::names::route_label;
@@ -118,8 +118,8 @@ fn any_of(matches: impl Iterator<Item = Vec<String>>, what: &str, index: usize) 
     if index == 0 { format!("all {what}") } else { format!("all other {what}") }
 }
 
-fn http_match(matched: &HttpMatch) -> Vec<String> {
-    let HttpMatch { uri, scheme, method, authority, headers, without_headers, query_params, port, .. } = matched;
+fn http_match(matched: &HttpMatchRequest) -> Vec<String> {
+    let HttpMatchRequest { uri, scheme, method, authority, headers, without_headers, query_params, port, .. } = matched;
     let mut conditions = Vec::new();
     for (name, condition) in [("path", uri), ("method", method), ("host", authority), ("scheme", scheme)] {
         conditions.extend(condition.as_ref().map(|condition| text_match(name, condition)));

@@ -1,4 +1,4 @@
-// A card of the map: a service with its versions, or another node.
+// A card of the service graph: a service with its versions, or another node.
 import type { GraphNode } from "../api.generated";
 import { plural } from "../format";
 import { failures, HealthMark, hasTraffic, p99, tone, traffic } from "../parts/health";

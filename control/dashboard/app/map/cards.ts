@@ -56,7 +56,7 @@ const CHAR_WIDTH = 12;
 const CHARS_MAX = 24;
 /** The space for the label of an edge. */
 export const LABEL = { width: 116, height: 64 };
-/** More edges than this have no labels, which would double the size of the map. */
+/** More edges than this have no labels, which would double the size of the service graph. */
 const LABELS_MAX = 24;
 
 export function draw(graph: Graph, direction: Direction): Drawing {

@@ -1,4 +1,4 @@
-// An edge of the map: its line, and a label with its metrics.
+// An edge of the service graph: its line, and a label with its metrics.
 import { useMemo } from "preact/hooks";
 import { accessibleText, failures, hasTraffic, Lock, p99, tone, traffic } from "../parts/health";
 import type { Drawing, Edge } from "./cards";

@@ -1,4 +1,4 @@
-// The part of the graph that the map shows.
+// The part of the graph that the service graph shows.
 import type { Graph, GraphEdge, GraphNode } from "../api.generated";
 import { tone } from "../parts/health";
 import { groupBy } from "./group";

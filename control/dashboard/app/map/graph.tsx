@@ -46,7 +46,7 @@ export function GraphView({ graph, selectionKey }: { graph: Graph; selectionKey:
   return (
     // biome-ignore lint/a11y/noStaticElementInteractions lint/a11y/useKeyWithClickEvents: Escape deselects too, see MapPage
     <div class={direction === "down" ? "canvas vertical" : "canvas"} ref={box} onClick={deselect}>
-      {layout ? <Scene drawing={drawing} layout={layout} view={view} /> : <p class="waiting">Arranging the map …</p>}
+      {layout ? <Scene drawing={drawing} layout={layout} view={view} /> : <p class="waiting">Arranging the graph …</p>}
       <div class="zoom">
         <ZoomButton icon="plus" text="Zoom in" onClick={() => view.zoomBy(1.3)} />
         <ZoomButton icon="minus" text="Zoom out" onClick={() => view.zoomBy(1 / 1.3)} />

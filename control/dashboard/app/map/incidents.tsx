@@ -8,7 +8,7 @@ import { describeHealth } from "../time_range";
 import { hasPage } from "./panel";
 import { meshProblems } from "./problems";
 
-/** More incidents would push the map off the screen. */
+/** More incidents would push the service graph off the screen. */
 const OPEN_MAX = 3;
 const VICTIMS_MAX = 8;
 /** The status lists each proxy. */

@@ -28,9 +28,9 @@ export function MapPage() {
     if (event.key === "Escape") setSelected(null);
   };
   return (
-    // biome-ignore lint/a11y/noStaticElementInteractions: handles keys that bubble up from the map's buttons
+    // biome-ignore lint/a11y/noStaticElementInteractions: handles keys that bubble up from the service graph's buttons
     <div class="map" onKeyDown={deselect}>
-      <h1 class="hidden">Map of the mesh</h1>
+      <h1 class="hidden">Service graph</h1>
       <Incidents graph={graph} isStale={error !== undefined} />
       {graph.edges.length === 0 && <Empty graph={graph} />}
       <div class="toolbar">
@@ -73,7 +73,7 @@ function Summary({ graph: { total, nodes, edges }, time }: { graph: Graph; time:
   );
 }
 
-/** The empty state of the map, with the next step. */
+/** The empty state of the service graph, with the next step. */
 function Empty({ graph }: { graph: Graph }) {
   if (range.value.until !== undefined) return <p class="note">There was no traffic at that time.</p>;
   if (graph.proxies === 0) {

@@ -1,4 +1,4 @@
-// What the user has chosen on the map. All of it is in the URL.
+// What the user has chosen on the service graph. All of it is in the URL.
 import { computed } from "@preact/signals";
 import type { GraphNode } from "../api.generated";
 import { parameters, setParameters } from "../route";

@@ -36,7 +36,7 @@ export function Charts({ series: all }: { series: Series }) {
   );
 }
 
-/** The whole mesh, in a strip above the map. */
+/** The whole mesh, in a strip above the service graph. */
 export function MeshCharts({ series: all }: { series: Series }) {
   const { series, shared } = useSeries(all);
   const counts = series.succeeded.map((_, at) => outcomes(series).reduce((sum, one) => sum + one[at]!, 0));

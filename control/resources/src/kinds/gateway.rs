@@ -10,7 +10,7 @@ use crate::{
     host::selects,
 };
 
-pub use tls::{ServerTls, TlsMode, TlsProtocol};
+pub use tls::{ServerTlsSettings, TlsMode, TlsProtocol};
 
 message! {
     /// Istio's gateway: opens ports and hosts on ingress or egress gateway proxies, and terminates TLS.
@@ -38,7 +38,7 @@ message! {
         /// An informational name; the mesh does not use it.
         name: String,
         /// TLS settings. Required for `HTTPS` and `TLS`. An HTTP server uses only `httpsRedirect`.
-        tls: Option<ServerTls>,
+        tls: Option<ServerTlsSettings>,
         /// Has no effect, as in Istio.
         default_endpoint: String,
     }
@@ -101,7 +101,7 @@ impl Server {
     }
 
     /// The TLS settings of a server for HTTPS or TLS.
-    pub fn tls(&self) -> Option<&ServerTls> {
+    pub fn tls(&self) -> Option<&ServerTlsSettings> {
         let is_tls = matches!(self.protocol(), GatewayProtocol::Https | GatewayProtocol::Tls);
         self.tls.as_ref().filter(|_| is_tls)
     }
@@ -113,7 +113,7 @@ impl Server {
 
     /// Whether clients need a certificate.
     pub fn needs_client_certificate(&self) -> bool {
-        self.tls().is_some_and(ServerTls::needs_client_certificate)
+        self.tls().is_some_and(ServerTlsSettings::needs_client_certificate)
     }
 
     /// Whether it forwards opaque TCP, without TLS.
@@ -222,7 +222,7 @@ fn check_tls(check: &mut Check, field: &str, server: &Server) {
     {
         let message = "a server without TLS can only have httpsRedirect, and only for HTTP";
         check.error(field, message, "use protocol HTTPS or TLS, or remove tls");
-    } else if *tls != (ServerTls { https_redirect: tls.https_redirect, ..ServerTls::default() }) {
+    } else if *tls != (ServerTlsSettings { https_redirect: tls.https_redirect, ..ServerTlsSettings::default() }) {
         check.warn(field, "a server for plaintext HTTP uses only httpsRedirect", "remove the other settings");
     }
 }

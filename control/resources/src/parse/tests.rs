@@ -224,8 +224,8 @@ proptest! {
             http: vec![virtual_service::HttpRoute {
                 name,
                 timeout: Some(GoDuration(std::time::Duration::from_millis(millis.into()))),
-                route: vec![virtual_service::HttpDestination { weight, ..Default::default() }],
-                r#match: vec![virtual_service::HttpMatch {
+                route: vec![virtual_service::HttpRouteDestination { weight, ..Default::default() }],
+                r#match: vec![virtual_service::HttpMatchRequest {
                     headers: [(header, StringMatch::default())].into(),
                     ..Default::default()
                 }],

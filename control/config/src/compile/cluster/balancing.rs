@@ -21,7 +21,7 @@ use proto::{
     },
     google::protobuf::UInt64Value,
 };
-use resources::kinds::destination_rule::{ConsistentHash, LoadBalancer, SimpleLb, Warmup};
+use resources::kinds::destination_rule::{ConsistentHash, LoadBalancerSettings, SimpleLb, Warmup};
 
 use super::{Destination, limits::optional_duration};
 
@@ -43,7 +43,7 @@ pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>) {
 }
 
 /// The default is least request as in Istio, not round robin as in Envoy.
-fn simple(balancer: &LoadBalancer) -> (LbPolicy, Option<LbConfig>) {
+fn simple(balancer: &LoadBalancerSettings) -> (LbPolicy, Option<LbConfig>) {
     let slow_start = balancer.slow_start().as_ref().map(slow_start);
     match balancer.simple {
         SimpleLb::Unspecified | SimpleLb::LeastConn | SimpleLb::LeastRequest => {

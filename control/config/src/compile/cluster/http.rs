@@ -27,7 +27,7 @@ use resources::{
     Protocol,
     kinds::{
         config_map::H2UpgradePolicy,
-        destination_rule::{ClientTlsMode, ConnectionPool, H2Upgrade, HttpPool},
+        destination_rule::{ClientTlsMode, ConnectionPoolSettings, H2Upgrade, HttpSettings},
     },
 };
 
@@ -65,7 +65,7 @@ impl Version {
     }
 
     /// `by_mesh`: whether HTTP/1.1 is upgraded if the pool says nothing.
-    pub(super) fn of_pool(declared: Protocol, pool: &ConnectionPool, by_mesh: bool) -> Self {
+    pub(super) fn of_pool(declared: Protocol, pool: &ConnectionPoolSettings, by_mesh: bool) -> Self {
         let http = pool.http.clone().unwrap_or_default();
         match (declared, http.h2_upgrade_policy) {
             (protocol, _) if protocol.is_http() && http.use_client_protocol => Self::Downstream,
@@ -140,7 +140,7 @@ pub(super) fn set_auto_sni(cluster: &mut Cluster, policy: &Policy, entry_names: 
     });
 }
 
-fn protocol_options(version: Version, pool: &HttpPool) -> UpstreamProtocolOptions {
+fn protocol_options(version: Version, pool: &HttpSettings) -> UpstreamProtocolOptions {
     let http2 = Http2ProtocolOptions {
         allow_connect: true,
         max_concurrent_streams: unless_zero(pool.max_concurrent_streams),

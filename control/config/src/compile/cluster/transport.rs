@@ -19,7 +19,7 @@ use proto::{
 use resources::{
     Protocol,
     kinds::{
-        destination_rule::{ClientTls, ClientTlsMode},
+        destination_rule::{ClientTlsMode, ClientTlsSettings},
         secret::Secret,
     },
 };
@@ -50,7 +50,8 @@ pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>, version:
         if let Some(policy) = backend_tls(destination.snapshot, destination.host, destination.port) {
             set_by_policy(cluster, destination, policy, protocol);
         } else if destination.snapshot.mesh_config.enable_auto_mtls != Some(false) {
-            cluster.transport_socket_matches = auto_mtls(istio_mutual(destination, &ClientTls::default(), protocol));
+            cluster.transport_socket_matches =
+                auto_mtls(istio_mutual(destination, &ClientTlsSettings::default(), protocol));
         }
         return;
     };
@@ -59,7 +60,7 @@ pub(super) fn set(cluster: &mut Cluster, destination: &Destination<'_>, version:
         ClientTlsMode::IstioMutual => cluster.transport_socket = Some(istio_mutual(destination, settings, protocol)),
         ClientTlsMode::Simple | ClientTlsMode::Mutual => match credential(destination, settings) {
             Some(credential) => {
-                let mut settings = ClientTls::clone(settings);
+                let mut settings = ClientTlsSettings::clone(settings);
                 // Source: Istio's `buildUpstreamTLSSettings`.
                 if settings.subject_alt_names.is_empty() {
                     settings.subject_alt_names.clone_from(&destination.host.subject_alt_names);
@@ -80,7 +81,7 @@ fn set_by_policy(cluster: &mut Cluster, destination: &Destination<'_>, policy: B
         return;
     }
     let certificate = client_certificate(snapshot, &caller.namespace, &caller.labels).map(|(id, _)| names::secret(&id));
-    let settings = ClientTls { sni, subject_alt_names: names, ..ClientTls::default() };
+    let settings = ClientTlsSettings { sni, subject_alt_names: names, ..ClientTlsSettings::default() };
     let credential = Credential { ca_certificates, certificate, ..Credential::default() };
     cluster.transport_socket = Some(tls::origination(&settings, credential, &host.name, protocol));
 }
@@ -102,9 +103,9 @@ fn auto_mtls(mutual_tls: TransportSocket) -> Vec<TransportSocketMatch> {
     ]
 }
 
-fn istio_mutual(destination: &Destination<'_>, settings: &ClientTls, protocol: Protocol) -> TransportSocket {
+fn istio_mutual(destination: &Destination<'_>, settings: &ClientTlsSettings, protocol: Protocol) -> TransportSocket {
     let Destination { host, port, trust_domain, .. } = destination;
-    let ClientTls { subject_alt_names: names, sni, .. } = settings.clone();
+    let ClientTlsSettings { subject_alt_names: names, sni, .. } = settings.clone();
     let identities = if names.is_empty() { endpoint::identities(host, trust_domain) } else { names };
     // No certificate of the mesh has any other name. Dropping the name instead could leave a list that accepts more.
     let identity = |name: String| {
@@ -127,7 +128,7 @@ fn resolve_alias(uri: String, own: &TrustDomain) -> String {
 }
 
 /// What the caller gets of the secret that `settings` name. `None` if it lacks what the mode needs.
-fn credential(destination: &Destination<'_>, settings: &ClientTls) -> Option<Credential> {
+fn credential(destination: &Destination<'_>, settings: &ClientTlsSettings) -> Option<Credential> {
     let Destination { snapshot, caller, .. } = destination;
     let name = &settings.credential_name;
     if name.is_empty() {

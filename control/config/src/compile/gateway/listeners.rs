@@ -10,7 +10,7 @@ use proto::envoy::{
 use resources::{
     Id, Protocol, covers,
     kinds::{
-        gateway::{ServerTls, TlsMode},
+        gateway::{ServerTlsSettings, TlsMode},
         gateway_api::ListenerProtocol,
     },
 };
@@ -116,12 +116,12 @@ fn transport_socket(gateways: Gateways<'_>, listener: &Listener<'_>) -> Option<T
     let termination = listener.termination.as_ref()?;
     let mesh = &gateways.compiled.snapshot.mesh_config;
     let protocol = if listener.protocol == ListenerProtocol::Https { Protocol::Http } else { Protocol::Tcp };
-    let settings = ServerTls {
+    let settings = ServerTlsSettings {
         mode: termination.mode,
         credential_names: termination.secrets.iter().map(|(id, _)| names::secret(id)).collect(),
         ca_cert_credential_name: listener_name(listener),
         insecure_skip_verify: termination.allow_insecure_fallback,
-        ..ServerTls::default()
+        ..ServerTlsSettings::default()
     };
     Some(match settings.mode {
         TlsMode::IstioMutual => tls::istio_mutual(&settings, gateways.compiled.trust_domain(), protocol, mesh),

@@ -17,7 +17,7 @@ use proto::envoy::{
 };
 use resources::{
     Id, Protocol, intersection,
-    kinds::gateway::{GatewayProtocol, Server, ServerTls, TlsMode},
+    kinds::gateway::{GatewayProtocol, Server, ServerTlsSettings, TlsMode},
 };
 
 use super::{
@@ -36,7 +36,7 @@ const CA_SUFFIX: &str = "-cacert";
 
 /// The servers of a port with the same settings.
 struct ServerGroup<'a> {
-    settings: &'a ServerTls,
+    settings: &'a ServerTlsSettings,
     protocol: GatewayProtocol,
     servers: PortServers<'a>,
     /// The server names that belong to them. None belongs to two groups.
@@ -190,7 +190,7 @@ pub(super) fn misdirected() -> Route {
 }
 
 /// The secrets that a server names. `None` if one of them is missing in the proxy's namespace.
-pub(super) fn secrets_of(gateways: Gateways<'_>, settings: &ServerTls) -> Option<Vec<WireSecret>> {
+pub(super) fn secrets_of(gateways: Gateways<'_>, settings: &ServerTlsSettings) -> Option<Vec<WireSecret>> {
     let find = |name: &str| gateways.compiled.snapshot.secret(&gateways.proxy.namespace, name);
     let certificate = |name: &str| tls::certificate_secret(name, find(name)?);
     let ca_certificates = |name: &str| {

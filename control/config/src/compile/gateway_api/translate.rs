@@ -14,8 +14,8 @@ use resources::{
             Precedence, Redirect, Rewrite, Rule, Scheme,
         },
         virtual_service::{
-            CorsPolicy, HeaderOperations, HttpDestination, HttpDirectResponse, HttpMatch, HttpMirror, HttpRedirect,
-            HttpRetry, HttpRewrite, HttpRoute as HttpEntry, RegexRewrite, UnmatchedPreflights,
+            CorsPolicy, HeaderOperations, HttpDirectResponse, HttpMatchRequest, HttpMirror, HttpRedirect, HttpRetry,
+            HttpRewrite, HttpRoute as HttpEntry, HttpRouteDestination, RegexRewrite, UnmatchedPreflights,
         },
     },
 };
@@ -57,7 +57,7 @@ pub(super) struct Translation<'a> {
 struct BackendShare<'a> {
     runtime_fraction: Option<u32>,
     /// Empty if there is no valid backend.
-    destinations: Vec<HttpDestination>,
+    destinations: Vec<HttpRouteDestination>,
     /// The backend's own filters.
     filters: &'a [Filter],
 }
@@ -106,13 +106,13 @@ impl<'a> Translation<'a> {
         backends.into_iter().map(share).collect()
     }
 
-    fn destination(&self, backend: &Backend<'_>) -> Option<HttpDestination> {
+    fn destination(&self, backend: &Backend<'_>) -> Option<HttpRouteDestination> {
         let destination =
             self.resolver.destination(self.route, backend, self.listener_context.attachment_point).ok()?;
-        Some(HttpDestination { destination: Some(destination), weight: backend.weight, headers: None })
+        Some(HttpRouteDestination { destination: Some(destination), weight: backend.weight, headers: None })
     }
 
-    fn entry(&self, matched: &HttpMatch, share: &BackendShare<'_>) -> HttpEntry {
+    fn entry(&self, matched: &HttpMatchRequest, share: &BackendShare<'_>) -> HttpEntry {
         let mut entry = HttpEntry {
             name: self.name.clone(),
             r#match: vec![matched.clone()],
@@ -152,7 +152,7 @@ impl<'a> Translation<'a> {
         HttpEntry { timeout: timeouts.request, retries: Some(retries), ..HttpEntry::default() }
     }
 
-    fn add_filter(&self, entry: &mut HttpEntry, filter: &Filter, matched: &HttpMatch) {
+    fn add_filter(&self, entry: &mut HttpEntry, filter: &Filter, matched: &HttpMatchRequest) {
         if let Some(modifier) = &filter.request_header_modifier {
             modify(entry.headers.get_or_insert_default().request.get_or_insert_default(), modifier);
         }
@@ -177,7 +177,7 @@ impl<'a> Translation<'a> {
         Some(HttpMirror { destination, percentage: Some(Percent { value: mirror.percentage() }) })
     }
 
-    fn redirect(&self, redirect: &Redirect, matched: &HttpMatch) -> HttpRedirect {
+    fn redirect(&self, redirect: &Redirect, matched: &HttpMatchRequest) -> HttpRedirect {
         let path = redirect.path.as_ref();
         HttpRedirect {
             scheme: redirect.scheme.map(Scheme::name).unwrap_or_default().to_owned(),
@@ -230,7 +230,7 @@ fn by_name(headers: &[Header]) -> BTreeMap<String, String> {
     headers.iter().rev().map(|Header { name, value }| (name.to_ascii_lowercase(), value.replace('%', "%%"))).collect()
 }
 
-fn rewrite(rewrite: &mut HttpRewrite, own: &Rewrite, matched: &HttpMatch) {
+fn rewrite(rewrite: &mut HttpRewrite, own: &Rewrite, matched: &HttpMatchRequest) {
     if let Some(hostname) = &own.hostname {
         rewrite.authority.clone_from(hostname);
     }
@@ -245,7 +245,7 @@ fn new_path(modifier: &PathModifier) -> Option<String> {
 }
 
 /// What replaces the part of the path that `matched` takes: the whole path, or a prefix with its slash.
-fn new_prefix(modifier: &PathModifier, matched: &HttpMatch) -> Option<String> {
+fn new_prefix(modifier: &PathModifier, matched: &HttpMatchRequest) -> Option<String> {
     let new = modifier.replace_prefix_match.as_ref()?.trim_end_matches('/');
     let has_slash = matched.uri.as_ref()?.prefix.is_some();
     Some(if has_slash || new.is_empty() { format!("{new}/") } else { new.to_owned() })

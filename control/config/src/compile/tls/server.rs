@@ -17,7 +17,7 @@ use resources::{
     Protocol,
     kinds::{
         config_map::{CIPHER_SUITES, CURVES, MeshConfig, TlsConfig, TlsVersion},
-        gateway::{ServerTls, TlsMode, TlsProtocol},
+        gateway::{ServerTlsSettings, TlsMode, TlsProtocol},
     },
 };
 use types::TrustDomain;
@@ -27,12 +27,12 @@ use crate::compile::wire::{boolean, exact_matcher, prefix_matcher, transport_soc
 
 /// The TLS settings of a sidecar's inbound port. Clients need a certificate of the trust domain.
 pub(crate) fn downstream(trust_domain: &TrustDomain, protocol: Protocol, mesh: &MeshConfig) -> TransportSocket {
-    istio_mutual(&ServerTls::default(), trust_domain, protocol, mesh)
+    istio_mutual(&ServerTlsSettings::default(), trust_domain, protocol, mesh)
 }
 
 /// The mesh mTLS settings of a gateway server, which may restrict the clients.
 pub(crate) fn istio_mutual(
-    settings: &ServerTls,
+    settings: &ServerTlsSettings,
     trust_domain: &TrustDomain,
     protocol: Protocol,
     mesh: &MeshConfig,
@@ -46,7 +46,7 @@ pub(crate) fn istio_mutual(
 }
 
 /// The TLS settings of a gateway towards clients outside the mesh.
-pub(crate) fn edge(settings: &ServerTls, protocol: Protocol, mesh: &MeshConfig) -> TransportSocket {
+pub(crate) fn edge(settings: &ServerTlsSettings, protocol: Protocol, mesh: &MeshConfig) -> TransportSocket {
     let secrets = settings.certificate_secrets();
     let files = settings.certificate_files().into_iter().filter(|_| secrets.is_empty());
     let certificate = |(chain, key)| TlsCertificate {
@@ -79,7 +79,7 @@ fn alpn(protocol: Protocol) -> Vec<String> {
 }
 
 /// A server's own settings have precedence over the mesh's defaults.
-fn parameters(settings: &ServerTls, defaults: Option<&TlsConfig>) -> TlsParameters {
+fn parameters(settings: &ServerTlsSettings, defaults: Option<&TlsConfig>) -> TlsParameters {
     let defaults = defaults.cloned().unwrap_or_default();
     let max =
         if settings.max_protocol_version == TlsProtocol::V1_2 { WireVersion::TlSv12 } else { WireVersion::TlSv13 };
@@ -99,7 +99,7 @@ fn parameters(settings: &ServerTls, defaults: Option<&TlsConfig>) -> TlsParamete
 }
 
 /// The validation context for client certificates.
-fn validation(settings: &ServerTls) -> ValidationContextType {
+fn validation(settings: &ServerTlsSettings) -> ValidationContextType {
     let mut checks = CertificateValidationContext {
         match_typed_subject_alt_names: settings.subject_alt_names.iter().map(|name| san_matcher(name)).collect(),
         verify_certificate_spki: settings.verify_certificate_spki.clone(),

@@ -10,8 +10,9 @@ use resources::{
     kinds::{
         config_map::MeshConfig,
         destination_rule::{
-            ClientTls, ConnectionPool, DestinationRule, LOCALITY_LABELS, LoadBalancer, LocalityLbSetting,
-            OutlierDetection, PortPolicy, ProxyProtocol, RetryBudget, Subset, TrafficPolicy, Tunnel,
+            ClientTlsSettings, ConnectionPoolSettings, DestinationRule, LOCALITY_LABELS, LoadBalancerSettings,
+            LocalityLbSetting, OutlierDetection, PortTrafficPolicy, ProxyProtocol, RetryBudget, Subset, TrafficPolicy,
+            Tunnel,
         },
         health_check::HealthCheck,
     },
@@ -23,10 +24,10 @@ use crate::mesh::Port;
 /// The traffic policy of a cluster. Unset blocks have their defaults.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Policy {
-    pub(crate) load_balancer: LoadBalancer,
-    pub(crate) pool: ConnectionPool,
+    pub(crate) load_balancer: LoadBalancerSettings,
+    pub(crate) pool: ConnectionPoolSettings,
     pub(crate) outliers: Option<OutlierDetection>,
-    pub(crate) tls: Option<Box<ClientTls>>,
+    pub(crate) tls: Option<Box<ClientTlsSettings>>,
     pub(crate) tunnel: Option<Box<Tunnel>>,
     pub(crate) proxy_protocol: Option<ProxyProtocol>,
     pub(crate) retry_budget: Option<RetryBudget>,
@@ -107,7 +108,8 @@ impl Policy {
         self.tunnel = over.tunnel.clone().or(self.tunnel.take());
         self.proxy_protocol = over.proxy_protocol.clone().or(self.proxy_protocol.take());
         self.retry_budget = over.retry_budget.clone().or(self.retry_budget.take());
-        let is_port = |setting: &&PortPolicy| setting.port.as_ref().is_some_and(|on| on.number == u32::from(port));
+        let is_port =
+            |setting: &&PortTrafficPolicy| setting.port.as_ref().is_some_and(|on| on.number == u32::from(port));
         if let Some(setting) = over.port_level_settings.iter().find(is_port) {
             *self = Self {
                 load_balancer: *setting.load_balancer.clone().unwrap_or_default(),

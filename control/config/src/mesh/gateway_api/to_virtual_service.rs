@@ -4,7 +4,9 @@ use resources::{
     StringMatch,
     kinds::{
         gateway_api::{AttachmentPoint, Path, Route, Rule},
-        virtual_service::{HttpDestination, HttpMatch, HttpRoute, TcpDestination, TcpRoute, VirtualService},
+        virtual_service::{
+            HttpMatchRequest, HttpRoute, HttpRouteDestination, TcpDestination, TcpRoute, VirtualService,
+        },
     },
 };
 
@@ -32,7 +34,7 @@ impl Resolver<'_> {
                 .map(|to| (self.destination(route.id, to, parent.attachment_point()).ok(), to.weight));
             if route.is_l7() {
                 let route = backends
-                    .map(|(destination, weight)| HttpDestination { destination, weight, headers: None })
+                    .map(|(destination, weight)| HttpRouteDestination { destination, weight, headers: None })
                     .collect();
                 converted.http.push(HttpRoute {
                     r#match: matches(rule),
@@ -49,12 +51,12 @@ impl Resolver<'_> {
     }
 }
 
-fn matches(rule: &Rule<'_>) -> Vec<HttpMatch> {
+fn matches(rule: &Rule<'_>) -> Vec<HttpMatchRequest> {
     let all = rule.matches.iter().flat_map(|matched| match &matched.path {
         Path::Prefix(prefix) => {
             let uri =
                 (!prefix.is_empty()).then(|| StringMatch { prefix: Some(prefix.clone()), ..StringMatch::default() });
-            vec![HttpMatch { uri, ..matched.rest.clone() }]
+            vec![HttpMatchRequest { uri, ..matched.rest.clone() }]
         }
         Path::Exact(_) | Path::Regex(_) => matched.alternatives(),
     });

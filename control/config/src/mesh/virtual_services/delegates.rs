@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use resources::{
     Id, StringMatch,
-    kinds::virtual_service::{Delegate, HttpMatch, HttpRoute, VirtualService},
+    kinds::virtual_service::{Delegate, HttpMatchRequest, HttpRoute, VirtualService},
     visible,
 };
 
@@ -91,7 +91,7 @@ fn merge(outer: HttpRoute, inner: HttpRoute) -> Option<HttpRoute> {
 }
 
 /// `None` unless each inner match lies within an outer one.
-fn merge_matches(outer: &[HttpMatch], inner: &[HttpMatch]) -> Option<Vec<HttpMatch>> {
+fn merge_matches(outer: &[HttpMatchRequest], inner: &[HttpMatchRequest]) -> Option<Vec<HttpMatchRequest>> {
     if outer.is_empty() || inner.is_empty() {
         return Some([outer, inner].concat());
     }
@@ -102,14 +102,14 @@ fn merge_matches(outer: &[HttpMatch], inner: &[HttpMatch]) -> Option<Vec<HttpMat
     Some(inner.iter().map(within).collect::<Option<Vec<_>>>()?.concat())
 }
 
-fn merge_match(outer: &HttpMatch, inner: &HttpMatch) -> Option<HttpMatch> {
+fn merge_match(outer: &HttpMatchRequest, inner: &HttpMatchRequest) -> Option<HttpMatchRequest> {
     if outer.uri.is_some() && inner.uri.is_some() && inner.ignore_uri_case && !outer.ignore_uri_case {
         return None;
     }
     let text = |outer: &Option<StringMatch>, inner: &Option<StringMatch>| {
         narrowed(outer, inner, |outer, inner| outer.iter().zip(inner).all(|(outer, inner)| includes(outer, inner)))
     };
-    Some(HttpMatch {
+    Some(HttpMatchRequest {
         name: joined(&outer.name, &inner.name),
         stat_prefix: narrowed(&outer.stat_prefix, &inner.stat_prefix, |_, _| true)?,
         uri: text(&outer.uri, &inner.uri)?,
@@ -165,13 +165,13 @@ fn joined(outer: &str, inner: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use resources::kinds::virtual_service::HttpMatch;
+    use resources::kinds::virtual_service::HttpMatchRequest;
 
     use super::merge_match;
 
     #[test]
     fn a_delegate_can_only_narrow_the_match_of_its_root() {
-        let read = |text: &str| serde_saphyr::from_str::<HttpMatch>(&format!("{{{text}}}")).expect("a match");
+        let read = |text: &str| serde_saphyr::from_str::<HttpMatchRequest>(&format!("{{{text}}}")).expect("a match");
         for (outer, inner, expected) in [
             ("uri: {prefix: /a}", "uri: {exact: /a/b}", Some("uri: {exact: /a/b}")),
             ("uri: {prefix: /a}", "port: 80", Some("uri: {prefix: /a}, port: 80")),

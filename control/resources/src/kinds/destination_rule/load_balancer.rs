@@ -17,7 +17,7 @@ const COOKIE_TTL_YEARS_MAX: u64 = 200;
 
 message! {
     /// How a client proxy chooses an endpoint.
-    LoadBalancer {
+    LoadBalancerSettings {
         /// The load balancing algorithm. Default: `LEAST_REQUEST`.
         simple: SimpleLb,
         /// Session affinity by consistent hashing. Mutually exclusive with `simple`.
@@ -124,7 +124,7 @@ message! {
     }
 }
 
-impl LoadBalancer {
+impl LoadBalancerSettings {
     /// Slow start, in whichever form it is written.
     pub fn slow_start(&self) -> Option<Warmup> {
         let deprecated =

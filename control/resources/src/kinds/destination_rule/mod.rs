@@ -12,7 +12,7 @@ use crate::document::{
     field::{enumeration, message},
 };
 
-pub use load_balancer::{ConsistentHash, LoadBalancer, SimpleLb, Warmup};
+pub use load_balancer::{ConsistentHash, LoadBalancerSettings, SimpleLb, Warmup};
 pub(super) use locality::ISTIO_LOCALITY_LABEL;
 pub use locality::{Distance, LOCALITY_LABELS, Locality, LocalityLbSetting};
 pub(crate) use validate::check_pool;
@@ -56,16 +56,16 @@ message! {
     /// How client proxies connect to endpoints.
     TrafficPolicy {
         /// The load balancing algorithm, session affinity and locality settings. Default: least request.
-        load_balancer: Option<Box<LoadBalancer>>,
+        load_balancer: Option<Box<LoadBalancerSettings>>,
         /// Circuit breaker thresholds and connection timeouts. Default: no limits.
-        connection_pool: Option<Box<ConnectionPool>>,
+        connection_pool: Option<Box<ConnectionPoolSettings>>,
         /// Ejects failing endpoints from load balancing. Default: off.
         outlier_detection: Option<OutlierDetection>,
         /// TLS to the endpoints. Default: auto mTLS, which uses mTLS for endpoints with a sidecar and plaintext for
         /// others.
-        tls: Option<Box<ClientTls>>,
+        tls: Option<Box<ClientTlsSettings>>,
         /// Overrides for single ports. An entry replaces all four blocks above: what it omits is not inherited.
-        port_level_settings: Vec<PortPolicy>,
+        port_level_settings: Vec<PortTrafficPolicy>,
         /// Tunnels TCP connections through the host, which is an HTTP proxy.
         tunnel: Option<Box<Tunnel>>,
         /// Sends a PROXY protocol header on each connection, except to endpoints reached by auto mTLS. Default: off.
@@ -109,34 +109,34 @@ message! {
 
 message! {
     /// The traffic policy of one port. It inherits nothing from the enclosing policy's four blocks.
-    PortPolicy {
+    PortTrafficPolicy {
         /// Required. The port of the service.
         port: Option<PortSelector>,
         /// The load balancer for this port. Default: least request.
-        load_balancer: Option<Box<LoadBalancer>>,
+        load_balancer: Option<Box<LoadBalancerSettings>>,
         /// Circuit breaking limits and timeouts for this port. Default: no limits.
-        connection_pool: Option<Box<ConnectionPool>>,
+        connection_pool: Option<Box<ConnectionPoolSettings>>,
         /// Outlier detection for this port. Default: off.
         outlier_detection: Option<OutlierDetection>,
         /// TLS for this port. Default: auto mTLS.
-        tls: Option<Box<ClientTls>>,
+        tls: Option<Box<ClientTlsSettings>>,
     }
 }
 
 message! {
     /// Circuit breaking and connection settings. The limits are per proxy, port and subset. A request over
     /// a limit gets status 503 with the response flag `UO`.
-    ConnectionPool {
+    ConnectionPoolSettings {
         /// Settings for all connections, HTTP included.
-        tcp: Option<TcpPool>,
+        tcp: Option<TcpSettings>,
         /// Settings for HTTP/1.1, HTTP/2 and gRPC.
-        http: Option<HttpPool>,
+        http: Option<HttpSettings>,
     }
 }
 
 message! {
     /// Settings for all connections.
-    TcpPool {
+    TcpSettings {
         /// Maximum number of open connections to the destination. Default: unlimited.
         max_connections: u32,
         /// The timeout for connecting, including the TLS handshake. Default: `connectTimeout` of the `MeshConfig`, else
@@ -167,7 +167,7 @@ message! {
 
 message! {
     /// Settings for HTTP connections and requests.
-    HttpPool {
+    HttpSettings {
         /// Maximum number of pending requests, which wait for a connection, in any HTTP version. Default: unlimited.
         http1_max_pending_requests: u32,
         /// Maximum number of active requests to the destination, in any HTTP version. Default: unlimited.
@@ -248,7 +248,7 @@ message! {
 message! {
     /// TLS from the client proxy to the endpoints: mesh mTLS, or TLS origination. Files are absolute paths on the
     /// proxy's host.
-    ClientTls {
+    ClientTlsSettings {
         /// Which kind of TLS to use.
         mode: ClientTlsMode,
         /// The server certificate must have one of these names: SPIFFE IDs for `ISTIO_MUTUAL`; DNS names, wildcards or URIs
@@ -310,7 +310,7 @@ impl ConfigKind for DestinationRule {
 
     const UNSUPPORTED: &'static [Unsupported] = &[
         Unsupported::rejected(
-            "LoadBalancer",
+            "LoadBalancerSettings",
             &["zoneAwareLbSetting"],
             "a proxy does not know the zones of the other clients: use localityLbSetting",
         ),
@@ -345,7 +345,7 @@ impl DestinationRule {
     }
 
     /// The TLS settings that name a secret, at all levels.
-    pub fn credentials(&self) -> impl Iterator<Item = &ClientTls> {
+    pub fn credentials(&self) -> impl Iterator<Item = &ClientTlsSettings> {
         let of_ports = self.policies().flat_map(|policy| &policy.port_level_settings).map(|port| &port.tls);
         let all = self.policies().map(|policy| &policy.tls).chain(of_ports);
         all.filter_map(Option::as_deref).filter(|tls| !tls.credential_name.is_empty())

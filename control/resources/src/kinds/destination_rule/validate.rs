@@ -5,8 +5,8 @@ use std::{net::IpAddr, time::Duration};
 use types::{is_dns_name, names::SNI_BYTES_MAX};
 
 use super::{
-    ClientTls, ClientTlsMode, ConnectionPool, DestinationRule, LoadBalancer, OutlierDetection, PortPolicy,
-    TcpKeepalive, TrafficPolicy,
+    ClientTlsMode, ClientTlsSettings, ConnectionPoolSettings, DestinationRule, LoadBalancerSettings, OutlierDetection,
+    PortTrafficPolicy, TcpKeepalive, TrafficPolicy,
 };
 use crate::{document::GoDuration, kinds::check::Check};
 
@@ -73,7 +73,7 @@ fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) 
             Some(port) => check.port(format_args!("{field}.port.number"), port.number),
             None => check.error(&field, "portLevelSettings need a port", ""),
         }
-        if *port == (PortPolicy { port: port.port.clone(), ..PortPolicy::default() }) {
+        if *port == (PortTrafficPolicy { port: port.port.clone(), ..PortTrafficPolicy::default() }) {
             let message = "an entry without settings would only cancel the policy for this port, including its TLS";
             check.error(&field, message, "add a setting, or remove the entry");
         } else if port.tls.is_none() && policy.tls.as_ref().is_some_and(|tls| tls.originates_tls()) {
@@ -87,15 +87,15 @@ fn check_policy(check: &mut Check, field: &str, policy: Option<&TrafficPolicy>) 
     }
 }
 
-fn check_balancer(check: &mut Check, field: &str, balancer: Option<&LoadBalancer>) {
+fn check_balancer(check: &mut Check, field: &str, balancer: Option<&LoadBalancerSettings>) {
     if let Some(balancer) = balancer {
         balancer.validate(check, &format!("{field}.loadBalancer"));
     }
 }
 
 /// Checks the `connectionPool` at `field`.
-pub(crate) fn check_pool(check: &mut Check, field: &str, pool: Option<&ConnectionPool>) {
-    let Some(ConnectionPool { tcp, http }) = pool else { return };
+pub(crate) fn check_pool(check: &mut Check, field: &str, pool: Option<&ConnectionPoolSettings>) {
+    let Some(ConnectionPoolSettings { tcp, http }) = pool else { return };
     if let Some(tcp) = tcp {
         check.duration(format_args!("{field}.tcp.connectTimeout"), tcp.connect_timeout);
         check.duration(format_args!("{field}.tcp.maxConnectionDuration"), tcp.max_connection_duration);
@@ -160,14 +160,14 @@ fn check_outlier_detection(check: &mut Check, field: &str, outliers: Option<&Out
     }
 }
 
-impl ClientTls {
+impl ClientTlsSettings {
     /// Whether the mode is for a server outside the mesh.
     pub fn originates_tls(&self) -> bool {
         matches!(self.mode, ClientTlsMode::Simple | ClientTlsMode::Mutual)
     }
 }
 
-fn check_tls(check: &mut Check, field: &str, tls: Option<&ClientTls>) {
+fn check_tls(check: &mut Check, field: &str, tls: Option<&ClientTlsSettings>) {
     let Some(tls) = tls else { return };
     let field = format!("{field}.tls");
     let originates_tls = tls.originates_tls();
@@ -209,13 +209,13 @@ fn check_tls(check: &mut Check, field: &str, tls: Option<&ClientTls>) {
     }
 }
 
-fn files(tls: &ClientTls) -> impl Iterator<Item = &String> {
+fn files(tls: &ClientTlsSettings) -> impl Iterator<Item = &String> {
     [&tls.client_certificate, &tls.private_key, &tls.ca_certificates, &tls.ca_crl]
         .into_iter()
         .filter(|file| !file.is_empty())
 }
 
-fn check_files(check: &mut Check, field: &str, tls: &ClientTls) {
+fn check_files(check: &mut Check, field: &str, tls: &ClientTlsSettings) {
     let has = [&tls.client_certificate, &tls.private_key].map(|file| !file.is_empty());
     if tls.mode == ClientTlsMode::Mutual && has != [true; 2] {
         let suggestion = "name a secret in credentialName, or use SIMPLE if the server needs no client certificate";

@@ -17,7 +17,7 @@ use crate::{
         FieldError, Id, Kind, Resource, Spec, Stored,
         acme_issuer::acme_hosts,
         check::Check,
-        destination_rule::{ClientTls, ClientTlsMode, DestinationRule},
+        destination_rule::{ClientTlsMode, ClientTlsSettings, DestinationRule},
         gateway_api::{AttachmentPoint, Backend, BackendValidation, Route},
         peer_authentication::MutualTlsMode,
         proxy_settings::ProxySettings,
@@ -242,8 +242,9 @@ impl EditorScope {
     fn destination_rule(&self, rule: &DestinationRule, check: &mut Check) {
         self.host("spec.host", &rule.host, MAKE_NAMESPACE_LOCAL, check);
         // Secrets and files are those of the caller. Other names let it present its certificate to another workload.
-        let is_plain = |tls: &ClientTls| {
-            tls.mode != ClientTlsMode::Disable && *tls == ClientTls { mode: tls.mode, ..ClientTls::default() }
+        let is_plain = |tls: &ClientTlsSettings| {
+            tls.mode != ClientTlsMode::Disable
+                && *tls == ClientTlsSettings { mode: tls.mode, ..ClientTlsSettings::default() }
         };
         for policy in rule.policies() {
             let mut settings = policy.port_level_settings.iter().map(|port| &port.tls).chain([&policy.tls]).flatten();

@@ -15,7 +15,7 @@ const SHA256_BYTES: usize = 32;
 message! {
     /// TLS settings of a gateway server. Secrets are in the namespace of the gateway proxy, and take precedence over
     /// files. Files are PEM, on the proxy's host.
-    ServerTls {
+    ServerTlsSettings {
         /// Redirects every plaintext request to HTTPS with status 301. Only for HTTP servers.
         https_redirect: bool,
         /// Whether the gateway terminates TLS, and whether clients need a certificate.
@@ -102,7 +102,7 @@ enumeration! {
     }
 }
 
-impl ServerTls {
+impl ServerTlsSettings {
     /// Whether the gateway presents a certificate of a `Secret` or a file.
     pub(crate) fn has_certificate(&self) -> bool {
         self.mode == TlsMode::Simple || self.verifies_clients()

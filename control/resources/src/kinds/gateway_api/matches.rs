@@ -8,7 +8,7 @@ use crate::{
         StringMatch,
         field::{enumeration, message},
     },
-    kinds::{check::Check, virtual_service::HttpMatch},
+    kinds::{check::Check, virtual_service::HttpMatchRequest},
 };
 
 const METHODS: [&str; 9] = ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"];
@@ -99,7 +99,7 @@ message! {
 pub struct Match {
     pub path: Path,
     /// The other conditions.
-    pub rest: HttpMatch,
+    pub rest: HttpMatchRequest,
     pub rank: Precedence,
 }
 
@@ -133,7 +133,7 @@ enum PathPrecedence {
 }
 
 impl Match {
-    fn new(path: Path, rest: HttpMatch) -> Self {
+    fn new(path: Path, rest: HttpMatchRequest) -> Self {
         let rank = Precedence {
             path: match &path {
                 Path::Exact(_) => PathPrecedence::Exact,
@@ -149,7 +149,7 @@ impl Match {
     }
 
     /// The same as matches of a virtual service, whose prefixes are not segment-aware: `/a` becomes the path `/a` and the prefix `/a/`.
-    pub fn alternatives(&self) -> Vec<HttpMatch> {
+    pub fn alternatives(&self) -> Vec<HttpMatchRequest> {
         let below = |path: &str| StringMatch { prefix: Some(format!("{path}/")), ..StringMatch::default() };
         let uris = match &self.path {
             Path::Exact(path) => vec![MatchType::Exact.of(path)],
@@ -157,7 +157,7 @@ impl Match {
             Path::Prefix(path) if path.is_empty() => vec![below(path)],
             Path::Prefix(path) => vec![MatchType::Exact.of(path), below(path)],
         };
-        uris.into_iter().map(|uri| HttpMatch { uri: Some(uri), ..self.rest.clone() }).collect()
+        uris.into_iter().map(|uri| HttpMatchRequest { uri: Some(uri), ..self.rest.clone() }).collect()
     }
 }
 
@@ -179,11 +179,11 @@ impl From<&HttpRouteMatch> for Match {
             PathType::Exact => Path::Exact(value.to_owned()),
             PathType::Regex => Path::Regex(value.to_owned()),
         };
-        let rest = HttpMatch {
+        let rest = HttpMatchRequest {
             method: matched.method.as_deref().map(|method| MatchType::Exact.of(method)),
             headers: by_name(&matched.headers, header_name),
             query_params: by_name(&matched.query_params, str::to_owned),
-            ..HttpMatch::default()
+            ..HttpMatchRequest::default()
         };
         Self::new(path, rest)
     }
@@ -192,7 +192,10 @@ impl From<&HttpRouteMatch> for Match {
 impl From<&GrpcRouteMatch> for Match {
     fn from(matched: &GrpcRouteMatch) -> Self {
         let path = matched.method.as_ref().map_or(Path::Prefix(String::new()), MethodMatch::path);
-        Self::new(path, HttpMatch { headers: by_name(&matched.headers, header_name), ..HttpMatch::default() })
+        Self::new(
+            path,
+            HttpMatchRequest { headers: by_name(&matched.headers, header_name), ..HttpMatchRequest::default() },
+        )
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{
-    ConfigKind, Names, check::Check, destination_rule::ConnectionPool, service_entry::WorkloadSelector,
+    ConfigKind, Names, check::Check, destination_rule::ConnectionPoolSettings, service_entry::WorkloadSelector,
     virtual_service::Destination,
 };
 use crate::{
@@ -34,7 +34,7 @@ message! {
         /// namespace.
         egress: Vec<EgressListener>,
         /// Circuit breaking and connection settings from the sidecar to its application. Default: no limits.
-        inbound_connection_pool: Option<ConnectionPool>,
+        inbound_connection_pool: Option<ConnectionPoolSettings>,
         /// What happens to traffic for unknown hosts. Default: `outboundTrafficPolicy` of the `MeshConfig`, else
         /// `ALLOW_ANY`.
         outbound_traffic_policy: Option<OutboundTrafficPolicy>,
@@ -54,7 +54,7 @@ message! {
         /// Default: the application's port on `127.0.0.1`.
         default_endpoint: String,
         /// Replaces `inboundConnectionPool` for this port.
-        connection_pool: Option<ConnectionPool>,
+        connection_pool: Option<ConnectionPoolSettings>,
     }
 }
 

@@ -57,9 +57,9 @@ message! {
         /// The route name in access logs. Default: `default`.
         name: String,
         /// Conditions, of which one must hold. Default: every request.
-        r#match: Vec<HttpMatch>,
+        r#match: Vec<HttpMatchRequest>,
         /// The destinations, which share the requests by weight.
-        route: Vec<HttpDestination>,
+        route: Vec<HttpRouteDestination>,
         /// Responds with a redirect.
         redirect: Option<HttpRedirect>,
         /// Responds with a fixed status and body.
@@ -93,7 +93,7 @@ message! {
 
 message! {
     /// Matches a request if all conditions that are set hold.
-    HttpMatch {
+    HttpMatchRequest {
         /// Appended to the route name in access logs.
         name: String,
         /// The prefix of Envoy's per-route statistics. The built-in proxy ignores it.
@@ -128,7 +128,7 @@ message! {
 
 message! {
     /// One destination of an HTTP route.
-    HttpDestination {
+    HttpRouteDestination {
         /// Required. The service to forward to.
         destination: Option<Destination>,
         /// Its share is this weight divided by the sum of all weights. A single destination gets everything. Default:
@@ -410,7 +410,7 @@ impl ConfigKind for VirtualService {
 
 impl HttpRoute {
     /// The name in xDS, metrics and logs of the route for one of its matches.
-    pub fn route_name(&self, matched: Option<&HttpMatch>) -> String {
+    pub fn route_name(&self, matched: Option<&HttpMatchRequest>) -> String {
         let name = if self.name.is_empty() { "default" } else { &self.name };
         match matched.map(|matched| matched.name.as_str()) {
             Some(part) if !part.is_empty() => format!("{name}.{part}"),

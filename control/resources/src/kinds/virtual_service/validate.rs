@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{
-    Destination, HeaderOperations, Headers, HttpDirectResponse, HttpFault, HttpMatch, HttpRedirect, HttpRetry,
+    Destination, HeaderOperations, Headers, HttpDirectResponse, HttpFault, HttpMatchRequest, HttpRedirect, HttpRetry,
     HttpRoute, TcpDestination, TcpRoute, TlsRoute, VirtualService, claims, delegate, grpc_status, is_authority, mirror,
 };
 use crate::{
@@ -236,7 +236,7 @@ fn direct_response(check: &mut Check, field: &str, response: &HttpDirectResponse
     }
 }
 
-fn http_match(check: &mut Check, field: &str, matched: &HttpMatch) {
+fn http_match(check: &mut Check, field: &str, matched: &HttpMatchRequest) {
     let parts = [
         ("uri", &matched.uri),
         ("scheme", &matched.scheme),
