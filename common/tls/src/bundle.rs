@@ -5,11 +5,16 @@
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use rustls::{
-    RootCertStore, pki_types::CertificateDer, server::WebPkiClientVerifier, server::danger::ClientCertVerifier,
+    CertificateError, Error,
+    pki_types::{CertificateDer, UnixTime},
 };
 use types::TrustDomain;
 
-use crate::{CredentialsError, Revocations, RootId, peer, pem, provider};
+use crate::{
+    CredentialsError, Revocations, RootId,
+    anchor::{Anchor, Usage},
+    peer, pem,
+};
 
 /// The roots of one trust domain: one, or several during a rotation. A clone shares them.
 #[derive(Clone, derive_more::Debug)]
@@ -19,9 +24,7 @@ pub struct TrustBundle {
     roots: Vec<CertificateDer<'static>>,
     /// In the same order. The control plane sends the root of the active CA first.
     pub(crate) root_ids: Vec<RootId>,
-    /// The trust anchors for webpki, and its client certificate verifier for them.
-    pub(crate) anchors: Arc<RootCertStore>,
-    pub(crate) client_verifier: Arc<dyn ClientCertVerifier>,
+    pub(crate) anchors: Arc<[Anchor]>,
     /// What another trust domain has revoked. Those of our own are in the credentials, since they change apart from the roots.
     pub(crate) revocations: Revocations,
 }
@@ -29,16 +32,44 @@ pub struct TrustBundle {
 impl TrustBundle {
     /// The roots of `trust_domain`, as DER.
     pub fn new(trust_domain: TrustDomain, roots: Vec<CertificateDer<'static>>) -> Result<Self, CredentialsError> {
-        let mut anchors = RootCertStore::empty();
-        for root in &roots {
-            anchors.add(root.clone()).map_err(|error| CredentialsError::Root(error.to_string()))?;
+        Self::with_anchors(trust_domain, roots, Anchor::root)
+    }
+
+    /// Parses CAs outside the mesh that issue certificates to workloads of `trust_domain`, PEM. CAs that these have signed are not trusted.
+    pub fn external(trust_domain: TrustDomain, issuers: &[u8]) -> Result<Self, CredentialsError> {
+        Self::with_anchors(trust_domain, pem::certificates(issuers, "the text")?, Anchor::issuer)
+    }
+
+    fn with_anchors(
+        trust_domain: TrustDomain,
+        roots: Vec<CertificateDer<'static>>,
+        anchor: fn(&CertificateDer<'static>) -> Result<Anchor, CredentialsError>,
+    ) -> Result<Self, CredentialsError> {
+        if roots.is_empty() {
+            return Err(CredentialsError::Root("none is given".to_owned()));
         }
-        let anchors = Arc::new(anchors);
-        let client_verifier = WebPkiClientVerifier::builder_with_provider(anchors.clone(), provider())
-            .build()
-            .map_err(|error| CredentialsError::Root(error.to_string()))?;
-        let root_ids = roots.iter().filter_map(RootId::of_root).collect();
-        Ok(Self { trust_domain, roots, root_ids, anchors, client_verifier, revocations: Revocations::default() })
+        let anchors: Arc<[Anchor]> = roots.iter().map(anchor).collect::<Result<_, _>>()?;
+        let root_ids = anchors.iter().map(|anchor| anchor.id).collect();
+        Ok(Self { trust_domain, roots, root_ids, anchors, revocations: Revocations::default() })
+    }
+
+    /// Checks the signatures, validity and extended key usage of a chain.
+    pub(crate) fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        usage: Usage,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let id = RootId::of_leaf(leaf, intermediates);
+        let named = self.anchors.iter().filter(|anchor| anchor.id == id);
+        let verified = named.map(|anchor| anchor.verify(leaf, intermediates, usage, now)).reduce(Result::or);
+        verified.unwrap_or(Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)))
+    }
+
+    /// Whether any of the certificates is its own issuer.
+    pub fn has_self_signed(&self) -> bool {
+        self.roots.iter().any(|root| peer::parse(root).is_ok_and(|root| root.subject() == root.issuer()))
     }
 
     /// Parses PEM roots. Each root states its trust domain as a URI SAN, `spiffe://TRUST_DOMAIN`; it must be the same for all.
@@ -100,6 +131,8 @@ impl TrustBundle {
 pub struct TrustBundles {
     own: TrustBundle,
     federated: BTreeMap<TrustDomain, TrustBundle>,
+    /// See [`TrustBundle::external`].
+    pub(crate) external: Vec<TrustBundle>,
 }
 
 impl TrustBundles {
@@ -123,12 +156,18 @@ impl TrustBundles {
     /// Replaces the roots of all other trust domains. Those for our own are ignored.
     pub(crate) fn with_federated(&self, federated: impl Iterator<Item = TrustBundle>) -> Self {
         let federated = federated.filter(|other| other.trust_domain != self.own.trust_domain);
-        Self { own: self.own.clone(), federated: federated.map(|other| (other.trust_domain.clone(), other)).collect() }
+        Self { federated: federated.map(|other| (other.trust_domain.clone(), other)).collect(), ..self.clone() }
     }
 
-    /// Whether this is the root of the active CA of any trust domain.
+    /// The external CAs of this trust domain that include `root`.
+    pub(crate) fn external_with(&self, trust_domain: &TrustDomain, root: RootId) -> Option<&TrustBundle> {
+        self.external.iter().find(|bundle| bundle.trust_domain == *trust_domain && bundle.root_ids.contains(&root))
+    }
+
+    /// Whether this is the root of the active CA of any trust domain, or an external CA.
     pub(crate) fn is_active(&self, root: RootId) -> bool {
         std::iter::once(&self.own).chain(self.federated.values()).any(|bundle| bundle.root_ids.first() == Some(&root))
+            || self.external.iter().any(|bundle| bundle.root_ids.contains(&root))
     }
 
     /// The roots of our own trust domain.
@@ -145,6 +184,6 @@ impl TrustBundles {
 impl From<TrustBundle> for TrustBundles {
     /// Our own trust domain alone.
     fn from(own: TrustBundle) -> Self {
-        Self { own, federated: BTreeMap::new() }
+        Self { own, federated: BTreeMap::new(), external: Vec::new() }
     }
 }

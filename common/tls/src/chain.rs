@@ -8,7 +8,7 @@ use rustls::{
 };
 use types::SpiffeId;
 
-use crate::{CredentialsError, TrustBundle, peer};
+use crate::{CredentialsError, TrustBundle, anchor::Usage, peer};
 
 impl TrustBundle {
     /// Verifies a certificate chain against these roots, as that of a peer. `chain`: the leaf first, then the
@@ -25,11 +25,11 @@ impl TrustBundle {
             return Err(CredentialsError::TrustDomain { found, expected });
         }
         let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
-        match self.client_verifier.verify_client_cert(leaf, others, UnixTime::since_unix_epoch(now)) {
-            Ok(_) if peer::serial(chain).is_some_and(|serial| self.revocations.contains(&serial)) => {
+        match self.verify(leaf, others, Usage::ClientAuth, UnixTime::since_unix_epoch(now)) {
+            Ok(()) if peer::serial(chain).is_some_and(|serial| self.revocations.contains(&serial)) => {
                 Err(CredentialsError::Untrusted("it was revoked".to_owned()))
             }
-            Ok(_) => Ok(id),
+            Ok(()) => Ok(id),
             Err(Error::InvalidCertificate(error)) => Err(CredentialsError::Untrusted(reason(&error))),
             Err(error) => Err(CredentialsError::Untrusted(error.to_string())),
         }

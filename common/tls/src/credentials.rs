@@ -66,11 +66,14 @@ impl State {
     /// A certificate also counts as revoked if its root or its trust domain is not trusted any more.
     fn status(&self, certificate: &WatchedCertificate) -> CertificateStatus {
         let WatchedCertificate { federated, serial, roots } = certificate;
-        let bundle = federated.as_ref().map_or(Some(self.bundles.own()), |trust_domain| self.bundles.get(trust_domain));
-        let Some(bundle) = bundle else { return CertificateStatus::Revoked };
+        let trust_domain = federated.as_ref().unwrap_or_else(|| self.bundles.own().trust_domain());
+        let external = roots.first().and_then(|root| self.bundles.external_with(trust_domain, *root));
+        let Some(bundle) = external.or_else(|| self.bundles.get(trust_domain)) else {
+            return CertificateStatus::Revoked;
+        };
         if self.revoked_by(bundle).contains(serial) || roots.iter().any(|root| !bundle.root_ids.contains(root)) {
             CertificateStatus::Revoked
-        } else if roots.iter().any(|root| bundle.root_ids.first() != Some(root)) {
+        } else if external.is_none() && roots.iter().any(|root| bundle.root_ids.first() != Some(root)) {
             CertificateStatus::Superseded
         } else {
             CertificateStatus::Current
@@ -168,6 +171,25 @@ impl Credentials {
         self.change(replace).expect("our own bundle and certificate are the same");
     }
 
+    /// Trusts these [external CAs](TrustBundle::external), and no more. Open connections with certificates of others are closed.
+    pub fn replace_external(&self, external: &[TrustBundle]) {
+        let address = |bundle: &TrustBundle| bundle.anchors.as_ptr();
+        if self.0.state.load().bundles.external.iter().map(address).eq(external.iter().map(address)) {
+            return;
+        }
+        let replace = |state: &State| {
+            let mut bundles = state.bundles.clone();
+            bundles.external = external.to_vec();
+            State::new(bundles, state.svid.clone(), state.revocations.clone())
+        };
+        self.change(replace).expect("our own bundle and certificate are the same");
+    }
+
+    /// Whether any external CA is trusted.
+    pub fn has_external(&self) -> bool {
+        !self.0.state.load().bundles.external.is_empty()
+    }
+
     /// Signals when a peer's certificate is revoked, or its root is removed. `chain`: what the peer has presented. `None` if it
     /// presents no certificate of the mesh.
     pub fn watch_revocation(&self, chain: &[CertificateDer<'_>]) -> Option<RevocationWatch> {
@@ -176,13 +198,19 @@ impl Credentials {
 
     /// The same, but not for the removal of its root: for a connection that can get a certificate of another CA.
     pub fn watch_crl(&self, chain: &[CertificateDer<'_>]) -> Option<RevocationWatch> {
-        self.watch_chain(chain, Vec::new())
+        let root = RootId::of_chain(chain);
+        // Only its CA shows that the trust domain of an external peer is trusted.
+        let is_external = self.0.state.load().bundles.external.iter().any(|bundle| bundle.root_ids.contains(&root));
+        self.watch_chain(chain, Vec::from_iter(is_external.then_some(root)))
     }
 
     /// The same as [`Self::watch_revocation`] for a leaf of our own trust domain without its intermediate, as Envoy reports it.
     /// Unless it has the issuer of our own certificate, its root is one of the others, and the removal of any of them counts.
     pub fn watch_revocation_of_leaf(&self, leaf: &CertificateDer<'_>) -> Option<RevocationWatch> {
         let chain = std::slice::from_ref(leaf);
+        if let Some(root) = RootId::of_directly_issued(&peer::parse(leaf).ok()?) {
+            return self.watch_chain(chain, vec![root]);
+        }
         let state = self.state();
         let own = state.svid.as_ref();
         let mut roots = state.bundles.own().root_ids.clone();
@@ -236,7 +264,9 @@ impl Credentials {
     /// Removes the root of our certificate `own`: a server of the mesh with the chain `server` does not trust it. A server presents a
     /// certificate of the oldest CA that it trusts. If ours is newer, the server only lags, and nothing changes.
     pub fn mark_untrusted(&self, own: &Svid, server: &[CertificateDer<'_>]) {
-        let created = peer::ca_not_before(own.chain()).zip(peer::ca_not_before(server));
+        let anchors = self.bundle().anchors;
+        let not_before = |root| anchors.iter().find(|anchor| anchor.id == root).map(|anchor| anchor.not_before);
+        let created = not_before(own.root()).zip(not_before(RootId::of_chain(server)));
         if RootId::of_chain(server) == own.root() || created.is_none_or(|(ours, theirs)| ours > theirs) {
             return;
         }

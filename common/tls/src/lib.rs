@@ -6,6 +6,7 @@
 //!
 //! - Inside the mesh a peer's identity is the one SPIFFE ID of its certificate; host names are ignored.
 //! - A peer's certificate is checked by the roots of the trust domain that it names, never by another domain's.
+//! - A CA outside the mesh proves only the identities of workloads, and only to [`ExpectedPeer::OrExternal`].
 //! - Credentials are read at each handshake. Rotating them needs no new configuration and no restart.
 //! - A revoked certificate is rejected, and connections that use it are closed: see [`Revocations`] and [`RevocationWatch`].
 //! - A certificate whose root has left the trust bundle counts as revoked, since no CRL lists it any more.
@@ -15,6 +16,7 @@
 //!
 //! Envoy as a client offers TLS 1.2 at most unless its `tls_params` raise `tls_maximum_protocol_version` to `TLSv1_3`.
 
+mod anchor;
 mod bundle;
 mod chain;
 mod config;
@@ -40,10 +42,10 @@ pub use handshake_error::{
     CERTIFICATE_REQUIRED, PLAINTEXT_SERVER, UNKNOWN_CA, handshake_error, is_rejected_as_revoked,
     is_rejected_as_untrusted, mentions_revocation, mentions_untrusted,
 };
-pub use peer::{PeerError, PeerInfo, RootId, not_after, peer_id};
+pub use peer::{ISSUING_CA_NAME, PeerError, PeerInfo, RootId, not_after, peer_id, subject_key_identifier};
 pub use pem::{
-    certificate_pem, certificates_in_file, private_key_pem, read_pem_file, revocation_list_pem, spki_hash,
-    write_private, write_public,
+    certificate_pem, certificate_request_pem, certificates, certificates_in_file, private_key, private_key_pem,
+    read_pem_file, revocation_list_pem, spki_hash, write_private, write_public,
 };
 pub use pinned::{CaCertHash, pinned_client_config};
 pub use policy::{Policy, Version};

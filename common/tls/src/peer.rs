@@ -52,21 +52,33 @@ pub enum PeerError {
     Unexpected(SpiffeId),
 }
 
-/// Identifies a root by a hash of its subject, which names its key. The default is that of no root.
+/// The common name of the intermediate below a self-signed root of the mesh.
+pub const ISSUING_CA_NAME: &str = "meshstore issuing";
+
+/// Identifies a trust anchor. The default is that of none.
+///
+/// For a self-signed root of the mesh, it is a hash of the subject, which names the key. The anchor of any other CA issues leaves
+/// directly. Its hash also covers the key identifier, since successive intermediates of a company often have the same subject.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RootId(pub [u8; 16]);
 
 impl RootId {
-    /// The root of a verified chain, leaf first. A CA of the mesh has at most one intermediate.
+    /// The root of a verified chain, leaf first. At most one intermediate is between the leaf and its anchor.
     ///
     /// A peer can add any certificates to its chain. The verified intermediate is among those with the name of the leaf's issuer,
     /// so the chain has no root unless they agree.
     pub fn of_chain(chain: &[CertificateDer<'_>]) -> Self {
-        let mut parsed = chain.iter().map(parse);
-        let Some(Ok(leaf)) = parsed.next() else { return Self::default() };
+        chain.split_first().map_or_else(Self::default, |(leaf, intermediates)| Self::of_leaf(leaf, intermediates))
+    }
+
+    pub(crate) fn of_leaf(leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Self {
+        let Ok(leaf) = parse(leaf) else { return Self::default() };
+        if let Some(direct) = Self::of_directly_issued(&leaf) {
+            return direct;
+        }
         let issuer = leaf.issuer().as_raw();
         let mut root = None;
-        for certificate in parsed {
+        for certificate in intermediates.iter().map(parse) {
             let Ok(certificate) = certificate else { return Self::default() };
             let named = Self::of_name(certificate.issuer().as_raw());
             if certificate.subject().as_raw() == issuer && *root.get_or_insert(named) != named {
@@ -76,8 +88,26 @@ impl RootId {
         root.unwrap_or_else(|| Self::of_name(issuer))
     }
 
+    /// The anchor that has issued `leaf` without an intermediate, if it names one.
+    pub(crate) fn of_directly_issued(leaf: &X509Certificate<'_>) -> Option<Self> {
+        if leaf.issuer().iter_common_name().any(|name| name.as_slice() == ISSUING_CA_NAME.as_bytes()) {
+            return None;
+        }
+        let key = leaf.iter_extensions().find_map(|extension| match extension.parsed_extension() {
+            ParsedExtension::AuthorityKeyIdentifier(authority) => authority.key_identifier.as_ref(),
+            _ => None,
+        })?;
+        Some(Self::of_name(&[leaf.issuer().as_raw(), key.0].concat()))
+    }
+
+    /// That of a CA as the direct issuer of leaves. `None` if it has no subject key identifier.
+    pub(crate) fn of_issuer(ca: &X509Certificate<'_>) -> Option<Self> {
+        subject_key_identifier(ca).map(|key| Self::of_name(&[ca.subject().as_raw(), key].concat()))
+    }
+
     pub(crate) fn of_root(root: &CertificateDer<'_>) -> Option<Self> {
-        parse(root).ok().map(|root| Self::of_name(root.subject().as_raw()))
+        let root = parse(root).ok()?;
+        if issues_only_leaves(&root) { Self::of_issuer(&root) } else { Some(Self::of_name(root.subject().as_raw())) }
     }
 
     fn of_name(name: &[u8]) -> Self {
@@ -146,9 +176,17 @@ pub(crate) fn issuer(chain: &[CertificateDer<'_>]) -> Option<Vec<u8>> {
     Some(parse(chain.first()?).ok()?.issuer().as_raw().to_vec())
 }
 
-/// When the leaf's issuing CA was created, in seconds of Unix time.
-pub(crate) fn ca_not_before(chain: &[CertificateDer<'_>]) -> Option<i64> {
-    Some(parse(chain.get(1)?).ok()?.validity().not_before.timestamp())
+/// The subject key identifier of a certificate.
+pub fn subject_key_identifier<'a>(certificate: &X509Certificate<'a>) -> Option<&'a [u8]> {
+    certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
+        ParsedExtension::SubjectKeyIdentifier(key) => Some(key.0),
+        _ => None,
+    })
+}
+
+/// Whether a CA's path length constraint is 0.
+pub(crate) fn issues_only_leaves(ca: &X509Certificate<'_>) -> bool {
+    ca.basic_constraints().ok().flatten().is_some_and(|constraints| constraints.value.path_len_constraint == Some(0))
 }
 
 /// Parses one certificate. Trailing bytes are an error.

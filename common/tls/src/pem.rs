@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 use crate::{CredentialsError, peer};
 
 /// All certificates of `text`, in order; at least one. `origin` names the text in errors.
-pub(crate) fn certificates(text: &[u8], origin: &str) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
+pub fn certificates(text: &[u8], origin: &str) -> Result<Vec<CertificateDer<'static>>, CredentialsError> {
     let problem = |problem| CredentialsError::Pem { origin: origin.to_owned(), problem };
     let certificates = CertificateDer::pem_slice_iter(text)
         .collect::<Result<Vec<_>, _>>()
@@ -26,7 +26,7 @@ pub(crate) fn certificates(text: &[u8], origin: &str) -> Result<Vec<CertificateD
 }
 
 /// The one private key of `text`: PKCS#8, SEC1 or PKCS#1.
-pub(crate) fn private_key(text: &[u8], origin: &str) -> Result<PrivateKeyDer<'static>, CredentialsError> {
+pub fn private_key(text: &[u8], origin: &str) -> Result<PrivateKeyDer<'static>, CredentialsError> {
     let problem = "holds no PRIVATE KEY";
     PrivateKeyDer::from_pem_slice(text).map_err(|_| CredentialsError::Pem { origin: origin.to_owned(), problem })
 }
@@ -80,6 +80,11 @@ pub fn spki_hash(path: &Path) -> Result<[u8; 32], CredentialsError> {
 /// One revocation list as PEM. `der`: the list's bytes.
 pub fn revocation_list_pem(der: &[u8]) -> String {
     encode("X509 CRL", der)
+}
+
+/// A certificate signing request as PEM. `der`: its bytes.
+pub fn certificate_request_pem(der: &[u8]) -> String {
+    encode("CERTIFICATE REQUEST", der)
 }
 
 /// One certificate as PEM. `der`: the certificate's bytes.

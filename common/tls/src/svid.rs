@@ -99,11 +99,9 @@ impl Svid {
         self.root
     }
 
-    /// Whether the chain names this root as its last issuer. Checks no signature.
+    /// Whether the chain names this root as its trust anchor. Checks no signature.
     pub fn is_issued_under(&self, root: &CertificateDer<'_>) -> bool {
-        let top = self.certified.cert.last().and_then(|top| peer::parse(top).ok());
-        let root = peer::parse(root).ok();
-        top.zip(root).is_some_and(|(top, root)| top.issuer() == root.subject())
+        RootId::of_root(root) == Some(self.root)
     }
 
     /// The chain, leaf first, DER.

@@ -9,19 +9,13 @@ use std::sync::Arc;
 
 use rustls::{
     CertificateError, DistinguishedName, Error, OtherError,
-    client::{
-        danger::{ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor,
-    },
+    client::danger::{ServerCertVerified, ServerCertVerifier},
     pki_types::{CertificateDer, ServerName, UnixTime},
-    server::{
-        ParsedCertificate,
-        danger::{ClientCertVerified, ClientCertVerifier},
-    },
+    server::danger::{ClientCertVerified, ClientCertVerifier},
 };
 use types::{Namespace, ServiceAccount, SpiffeId};
 
-use crate::{Credentials, PeerError, TrustBundle, TrustBundles, credentials::State, peer, provider};
+use crate::{Credentials, PeerError, RootId, TrustBundle, TrustBundles, anchor::Usage, peer};
 
 /// Whether clients need a certificate. If a client sends one, it is always checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,13 +41,19 @@ pub enum ExpectedPeer {
     OneOf(Vec<SpiffeId>),
     /// The workloads among these: no host, administrator or other identity of [`types::RESERVED_NAMESPACES`].
     Workloads(Box<ExpectedPeer>),
+    /// These, and all workloads with a certificate of an [external CA](TrustBundle::external). The caller checks the identities of the latter.
+    OrExternal(Box<ExpectedPeer>),
 }
 
 impl ExpectedPeer {
+    fn accepts_external(&self) -> bool {
+        if let Self::Workloads(among) = self { among.accepts_external() } else { matches!(self, Self::OrExternal(_)) }
+    }
+
     fn check(&self, found: SpiffeId, bundles: &TrustBundles) -> Result<(), PeerError> {
         match self {
             Self::Workloads(_) if found.is_reserved() => Err(PeerError::Unexpected(found)),
-            Self::Workloads(among) => among.check(found, bundles),
+            Self::Workloads(among) | Self::OrExternal(among) => among.check(found, bundles),
             Self::OneOf(ids) if !ids.contains(&found) => Err(PeerError::Unexpected(found)),
             Self::OwnTrustDomainOr(namespace, account) if found.account() == Some((namespace, account)) => Ok(()),
             Self::OwnTrustDomain | Self::OwnTrustDomainOr(..)
@@ -79,21 +79,35 @@ impl Verifier {
         Arc::new(Self { credentials: credentials.clone(), expect, client_auth })
     }
 
-    /// The roots that must verify `leaf`, if its identity is accepted. Whether they do is for the caller to check.
-    fn roots<'a>(&self, leaf: &CertificateDer<'_>, bundles: &'a TrustBundles) -> Result<&'a TrustBundle, Error> {
-        let find = || {
-            let id = peer::leaf_id(&peer::parse(leaf)?)?;
-            let bundle = bundles.get(id.trust_domain()).ok_or_else(|| other_trust_domain(&id, bundles))?;
-            self.expect.check(id, bundles)?;
-            Ok(bundle)
-        };
-        find().map_err(certificate_error)
+    fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        usage: Usage,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let state = self.credentials.state();
+        let bundle = self.roots(leaf, &state.bundles).map_err(certificate_error)?;
+        bundle.verify(leaf, intermediates, usage, now)?;
+        let is_revoked = state.revoked_by(bundle).reject_if_revoked(leaf);
+        if is_revoked { Err(Error::InvalidCertificate(CertificateError::Revoked)) } else { Ok(()) }
     }
-}
 
-fn check_revocation(leaf: &CertificateDer<'_>, bundle: &TrustBundle, state: &State) -> Result<(), Error> {
-    let is_revoked = state.revoked_by(bundle).reject_if_revoked(leaf);
-    if is_revoked { Err(Error::InvalidCertificate(CertificateError::Revoked)) } else { Ok(()) }
+    /// The roots that must verify `leaf`, if its identity is accepted.
+    fn roots<'a>(&self, leaf: &CertificateDer<'_>, bundles: &'a TrustBundles) -> Result<&'a TrustBundle, PeerError> {
+        let leaf = peer::parse(leaf)?;
+        let id = peer::leaf_id(&leaf)?;
+        if self.expect.accepts_external()
+            && !id.is_reserved()
+            && let Some(issuer) = RootId::of_directly_issued(&leaf)
+            && let Some(external) = bundles.external_with(id.trust_domain(), issuer)
+        {
+            return Ok(external);
+        }
+        let bundle = bundles.get(id.trust_domain()).ok_or_else(|| other_trust_domain(&id, bundles))?;
+        self.expect.check(id, bundles)?;
+        Ok(bundle)
+    }
 }
 
 fn other_trust_domain(found: &SpiffeId, bundles: &TrustBundles) -> PeerError {
@@ -113,13 +127,7 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let state = self.credentials.state();
-        let bundle = self.roots(leaf, &state.bundles)?;
-        let parsed = ParsedCertificate::try_from(leaf)?;
-        let algorithms = provider().signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &bundle.anchors, intermediates, now, algorithms)?;
-        check_revocation(leaf, bundle, &state)?;
-        Ok(ServerCertVerified::assertion())
+        self.verify(leaf, intermediates, Usage::ServerAuth, now).map(|()| ServerCertVerified::assertion())
     }
 
     crate::verify_handshake_signatures!();
@@ -145,11 +153,7 @@ impl ClientCertVerifier for Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let state = self.credentials.state();
-        let bundle = self.roots(leaf, &state.bundles)?;
-        let verified = bundle.client_verifier.verify_client_cert(leaf, intermediates, now)?;
-        check_revocation(leaf, bundle, &state)?;
-        Ok(verified)
+        self.verify(leaf, intermediates, Usage::ClientAuth, now).map(|()| ClientCertVerified::assertion())
     }
 
     crate::verify_handshake_signatures!();

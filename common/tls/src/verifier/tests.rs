@@ -3,7 +3,7 @@ use rustls::{ClientConfig, ServerConfig, version::TLS13};
 
 use super::*;
 use crate::{
-    H2, TrustBundle, client_config, config, peer_id, server_config,
+    H2, TrustBundle, client_config, config, peer_id, provider, server_config,
     testing::{Issued, TestCa, handshake, send_hello, uri},
 };
 
