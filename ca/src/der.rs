@@ -81,6 +81,10 @@ pub(crate) fn printable_string(text: &str) -> Vec<u8> {
     element(PRINTABLE_STRING, text.as_bytes())
 }
 
+pub(crate) fn null() -> Vec<u8> {
+    vec![0x05, 0x00]
+}
+
 pub(crate) fn boolean_true() -> Vec<u8> {
     vec![0x01, 0x01, 0xff]
 }

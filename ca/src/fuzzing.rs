@@ -121,6 +121,7 @@ fn parse_command(kind: u8, at: u64, next: &mut impl FnMut() -> u8) -> Option<Led
             issuing: Bytes::from_static(b"next"),
             issuer_key_id: issuer(next()),
             issuer_not_after: expires(next()),
+            plugged_in: None,
             sealed_key: Bytes::from_static(b"sealed"),
             sealed_active_key: Bytes::from_static(b"sealed too"),
             requested: next() % 2 == 1,

@@ -18,11 +18,11 @@ use std::{
 use proto::audited;
 use proto::{
     ca::{
-        CreateCredentialRequest, CreateCredentialResponse, CreateJoinTokenRequest, CreateJoinTokenResponse,
-        DeleteJoinTokenRequest, DeleteJoinTokenResponse, IssueCertificateRequest, IssueCertificateResponse,
-        ListCasRequest, ListCasResponse, ListIssuedRequest, ListIssuedResponse, ListJoinTokensRequest,
-        ListJoinTokensResponse, ProveRequest, ProveResponse, RevokeRequest, RevokeResponse, RotateCaRequest,
-        RotateCaResponse,
+        CreateCaCsrRequest, CreateCaCsrResponse, CreateCredentialRequest, CreateCredentialResponse,
+        CreateJoinTokenRequest, CreateJoinTokenResponse, DeleteJoinTokenRequest, DeleteJoinTokenResponse,
+        IssueCertificateRequest, IssueCertificateResponse, ListCasRequest, ListCasResponse, ListIssuedRequest,
+        ListIssuedResponse, ListJoinTokensRequest, ListJoinTokensResponse, PlugInCaRequest, PlugInCaResponse,
+        ProveRequest, ProveResponse, RevokeRequest, RevokeResponse, RotateCaRequest, RotateCaResponse,
         certificate_authority_server::{CertificateAuthority, CertificateAuthorityServer},
     },
     istio_ca::{
@@ -45,12 +45,14 @@ use crate::{
     ledger::{AttestedPod, IssuedRecord, Rejection},
     log::LogError,
     registration_policy::RegistrationPolicy,
-    signer::SignError,
+    signer::{ExternalCa, SignError},
     token::JoinToken,
 };
 
 /// Longest accepted message: a certificate signing request, and space for Istio's metadata.
 const MESSAGE_BYTES_MAX: usize = 2 * CSR_BYTES_MAX;
+/// The same for administrators, who send the files of a plugged-in CA.
+const ADMIN_MESSAGE_BYTES_MAX: usize = 128 << 10;
 
 /// Authenticates Kubernetes pods.
 #[tonic::async_trait]
@@ -78,7 +80,7 @@ pub fn ca_admin_service(
     issuer: Arc<Issuer>,
     proxies: LaggingProxies,
 ) -> CertificateAuthorityServer<impl CertificateAuthority> {
-    CertificateAuthorityServer::new(CaAdminService(issuer, proxies)).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    CertificateAuthorityServer::new(CaAdminService(issuer, proxies)).max_decoding_message_size(ADMIN_MESSAGE_BYTES_MAX)
 }
 
 struct CertificateService {
@@ -242,8 +244,25 @@ impl CertificateAuthority for CaAdminService {
     async fn rotate_ca(&self, request: Request<RotateCaRequest>) -> Result<Response<RotateCaResponse>, Status> {
         let administrator = self.require_admin(&request)?;
         let step = request.get_ref().step();
-        rotation::rotate(&self.0, step, &administrator).await.map_err(status)?;
+        rotation::rotate(&self.0, request.into_inner(), &administrator).await.map_err(status)?;
         Ok(audited(RotateCaResponse {}, format!("rotated the CA: {}", step.as_str_name().to_lowercase())))
+    }
+
+    async fn create_ca_csr(
+        &self,
+        request: Request<CreateCaCsrRequest>,
+    ) -> Result<Response<CreateCaCsrResponse>, Status> {
+        self.require_admin(&request)?;
+        let csr = self.0.ca_csr().await.map_err(status)?;
+        Ok(audited(CreateCaCsrResponse { csr }, "requested the CSR for a plugged-in CA".to_owned()))
+    }
+
+    async fn plug_in_ca(&self, request: Request<PlugInCaRequest>) -> Result<Response<PlugInCaResponse>, Status> {
+        let administrator = self.require_admin(&request)?;
+        let PlugInCaRequest { cert_chain, root_cert, key } = request.into_inner();
+        let reason = format!("plugged in by {administrator}");
+        self.0.plug_in(ExternalCa { cert_chain, root_cert, key }, reason).await.map_err(status)?;
+        Ok(audited(PlugInCaResponse {}, "plugged in a CA".to_owned()))
     }
 
     async fn list_cas(&self, request: Request<ListCasRequest>) -> Result<Response<ListCasResponse>, Status> {
@@ -301,6 +320,7 @@ fn bearer_token<T>(request: &Request<T>) -> Result<Option<&str>, Status> {
 fn status(error: IssueError) -> Status {
     match error {
         IssueError::Csr(error) => Status::invalid_argument(error.to_string()),
+        IssueError::PlugIn(error) => Status::invalid_argument(error.to_string()),
         IssueError::Invalid(text) => Status::invalid_argument(text),
         IssueError::NotFound(text) => Status::not_found(text),
         IssueError::Unauthenticated => Status::unauthenticated(error.to_string()),

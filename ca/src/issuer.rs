@@ -9,11 +9,13 @@
 //!   at most as many threads as there are cores.
 
 mod admin;
+mod bundle_clients;
 mod bundle_publisher;
 mod credential;
 mod jwt_svids;
 mod ledger_clock;
 mod member_tokens;
+mod plugged_in;
 mod proofs;
 mod rate_limits;
 mod revocation;
@@ -25,6 +27,7 @@ mod workloads;
 use std::{net::IpAddr, num::NonZero, sync::Arc, thread, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::info;
 use types::{Namespace, ServiceAccount, SpiffeId, TrustDomain, UserRole};
@@ -46,7 +49,7 @@ use crate::{
         LedgerResponse, LedgerView, Profile, Rejection, TrustedCa, WITH_LABELS, in_lineage_of, is_server,
     },
     log::{Log, LogError},
-    signer::{CaError, CaSigner, SignError, generate, random_serial},
+    signer::{CaError, CaSigner, PlugInError, SignError, SigningKey, random_serial},
     time::Time,
     token::JoinToken,
 };
@@ -68,7 +71,7 @@ types::limits! {
         pub admin_ttl: Duration = Duration::from_hours(365 * 24),
         /// Lifetime of hosts' certificates. A host that runs no workload for this long has to join again.
         pub host_ttl: Duration = Duration::from_hours(30 * 24),
-        /// How long a CA issues certificates before it is rotated automatically.
+        /// How long a self-signed CA issues certificates before it is rotated automatically.
         pub ca_ttl: Duration = Duration::from_hours(365 * 24),
         /// How long a CA rotation waits for connected proxies that do not acknowledge the new root.
         pub ca_acknowledgement_timeout: Duration = Duration::from_hours(1),
@@ -105,6 +108,9 @@ pub enum IssueError {
         /// The identity in the request.
         requested: Box<SpiffeId>,
     },
+    /// The files of a plugged-in CA are unusable.
+    #[error(transparent)]
+    PlugIn(#[from] PlugInError),
     /// The ledger rejected the request.
     #[error(transparent)]
     Rejected(#[from] Rejection),
@@ -155,6 +161,8 @@ pub struct Issuer {
     rate_limits: IssueRateLimits,
     requests: Semaphore,
     crypto: Semaphore,
+    /// When this member's SPIFFE bundle endpoint was last fetched.
+    bundle_fetched: Mutex<Option<Time>>,
 }
 
 /// A request for a certificate whose caller is authenticated.
@@ -173,7 +181,16 @@ impl Issuer {
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
         let requests = Semaphore::new(limits.certificate_requests_max);
         let rate_limits = IssueRateLimits::new(&limits);
-        Self { log, ledger, ca, limits, rate_limits, requests, crypto: Semaphore::new(cores) }
+        Self {
+            log,
+            ledger,
+            ca,
+            limits,
+            rate_limits,
+            requests,
+            crypto: Semaphore::new(cores),
+            bundle_fetched: Mutex::default(),
+        }
     }
 
     /// The ledger of issued certificates.
@@ -304,11 +321,11 @@ impl Issuer {
         ips: Vec<IpAddr>,
         ttl: Duration,
     ) -> Result<Credential, IssueError> {
-        let (key, pkcs8) = generate()?;
-        let spki = crate::signer::public_key_info(&key)?.0.into();
+        let key = SigningKey::generate()?;
+        let spki = key.spki.into();
         let certificate =
             self.record_and_sign(IssueRequest { caller: Caller::Admin, spiffe_id, dns, ips, spki, ttl }).await?;
-        Ok(Credential::new(certificate, pkcs8.as_ref()))
+        Ok(Credential::new(certificate, &key.pkcs8))
     }
 
     /// Creates a join token for a service account. `labels`: those that a workload with the token must have. `ttl`: as
@@ -379,8 +396,9 @@ impl Issuer {
         roots.sort_by_key(|one| one.issuer_key_id != record.issuer_key_id);
         let issuing =
             roots.first().filter(|one| one.issuer_key_id == record.issuer_key_id).ok_or(SignError::NotOurKey)?;
+        let parents = issuing.parents().to_vec();
         let issuing = issuing.issuing.clone();
-        Ok(Certificate { record, leaf, issuing, roots: roots.into_iter().map(|one| one.root).collect() })
+        Ok(Certificate { record, leaf, issuing, parents, roots: roots.into_iter().map(|one| one.root).collect() })
     }
 
     async fn commit(&self, request: IssueRequest) -> Result<LeafIndex, IssueError> {

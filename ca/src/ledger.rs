@@ -20,6 +20,7 @@ mod lineage;
 mod listing;
 mod member_token;
 pub(crate) mod merkle;
+mod plugged_in;
 mod proofs;
 mod prune;
 mod record;
@@ -38,8 +39,8 @@ use engine::{Batch, Engine, EngineError, Keyspace};
 use types::{SYSTEM_NAMESPACE, SpiffeId};
 
 pub(crate) use self::{
-    command::WITH_LABELS, lineage::in_lineage_of, member_token::NO_MEMBER, prune::RECORD_GRACE,
-    revocation::RevokedCertificate,
+    command::WITH_LABELS, lineage::in_lineage_of, member_token::NO_MEMBER, plugged_in::PARENTS_MAX,
+    prune::RECORD_GRACE, revocation::RevokedCertificate,
 };
 pub use self::{
     command::{
@@ -50,6 +51,7 @@ pub use self::{
     listing::{Issued, IssuedPage, IssuedQuery},
     member_token::MemberToken,
     merkle::TreeHead,
+    plugged_in::{PendingCsr, PluggedIn},
     record::{IssuedRecord, LeafIndex},
     rejection::Rejection,
     revocation::{Revocation, RevocationTarget, Revoke},
@@ -71,7 +73,7 @@ const KEYSPACE: Keyspace = Keyspace::new("ledger");
 /// The most that one entry advances the ledger's time. It limits the effect of a leader whose clock is ahead.
 pub(crate) const CLOCK_STEP_MAX: Duration = Duration::from_hours(1);
 /// Longest certificate of a CA, bytes of DER.
-const CA_BYTES_MAX: usize = 4096;
+pub(crate) const CA_BYTES_MAX: usize = 4096;
 
 /// The result of a command.
 pub type Outcome = Result<LedgerResponse, Rejection>;
@@ -161,6 +163,8 @@ impl Ledger {
             LedgerCommand::Admit(admit) => self.check_admit(admit),
             LedgerCommand::PrepareCa(new) => self.check_preparation(new).map(Accepted::Record),
             LedgerCommand::AdvanceRotation(step) => self.check_step(step).map(Accepted::Record),
+            LedgerCommand::CreateCaCsr(pending) => self.check_csr(pending),
+            LedgerCommand::BundleFetched { time } => self.time_after(*time).map(Accepted::Record).map_err(Into::into),
             LedgerCommand::ClaimApp(claim) => self.check_claim(claim).map(Accepted::Record),
             LedgerCommand::Revoke(revoke) => self.check_revocation(revoke).map(Accepted::Record),
             // Without a time, so that it works in a ledger that is far behind the clock.
@@ -267,6 +271,8 @@ impl Ledger {
             LedgerCommand::Admit(admit) => response = self.put_admission(batch, &admit)?,
             LedgerCommand::PrepareCa(new) => self.prepare_ca(batch, position, new)?,
             LedgerCommand::AdvanceRotation(step) => self.advance_rotation(batch, time, &step)?,
+            LedgerCommand::CreateCaCsr(pending) => self.rows.put(batch, key::PENDING_CSR.to_vec(), pending.encode()),
+            LedgerCommand::BundleFetched { .. } => self.put_bundle_fetch(batch, time),
             LedgerCommand::ClaimApp(ClaimApp { spiffe_id, app, time: _ }) => self.put_app(batch, &spiffe_id, &app),
             LedgerCommand::Revoke(revoke) => response = self.revoke(batch, leaf_index, time, revoke)?,
             LedgerCommand::RevokeTokens => self.revoke_tokens(batch)?,

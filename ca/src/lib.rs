@@ -14,12 +14,14 @@
 //! - Private keys and tokens never appear in the ledger, in logs, in errors or in `Debug`.
 //!
 //! - The CA is rotated automatically, or when an administrator requests it: see `issuer::rotation`.
+//!   The next CA may be an intermediate of an external root: see `signer::plugged_in`.
 //!
 //! - A revocation is a ledger entry, too. Proxies receive it as a CRL that each member signs: see [`Issuer::trust_bundle`].
 //!
 //! Signatures are not recorded. Signing an entry twice may give two valid signatures of the same bytes, since ECDSA generates
 //! a new nonce each time. Recording them would cost a second log entry for each certificate.
 
+mod algorithm;
 mod bundle;
 mod codec;
 mod csr;
@@ -48,12 +50,12 @@ pub use ledger::{
     Admit, AdvanceRotation, AttestedPod, AttestedWorkload, CaInit, CaPhase, Caller, ClaimApp, CreateMemberToken,
     CreateToken, DecodeError, Delegator, DeleteToken, Issue, Issued, IssuedPage, IssuedQuery, IssuedRecord, Labels,
     LeafIndex, Ledger, LedgerCommand, LedgerError, LedgerResponse, LedgerView, Lineage, MemberToken, Outcome,
-    PrepareCa, Profile, Rejection, Revocation, RevocationTarget, Revoke, RotationStep, TokenId, TreeHead, TrustedCa,
-    UnusedToken, UnusedTokens,
+    PendingCsr, PluggedIn, PrepareCa, Profile, Rejection, Revocation, RevocationTarget, Revoke, RotationStep, TokenId,
+    TreeHead, TrustedCa, UnusedToken, UnusedTokens,
 };
 pub use log::{Log, LogError};
 pub use registration_policy::RegistrationPolicy;
-pub use signer::{CaError, CaKeys, CaSigner, KeyStore, MemberCa, SignError, recovery_credential};
+pub use signer::{CaError, CaKeys, CaSigner, KeyStore, MemberCa, PlugInError, SignError, recovery_credential};
 pub use time::Time;
 pub use token::JoinToken;
 

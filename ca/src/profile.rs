@@ -7,17 +7,19 @@
 
 use std::net::IpAddr;
 
+use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use types::{SpiffeId, TrustDomain};
+use x509_parser::certificate::X509Certificate;
 
-use crate::{der, time::Time};
+use crate::{algorithm::Algorithm, der, time::Time};
 
 /// Identifies a key: the leftmost 160 bits of SHA-256 over its bits. Source: RFC 7093, section 2, method 1.
 pub(crate) type KeyId = [u8; 20];
 /// A certificate's serial number: random and positive.
 pub(crate) type Serial = [u8; 16];
 
-const ECDSA_WITH_SHA256: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03, 0x02];
+const EXTENSION_REQUEST: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x09, 0x0e];
 const COMMON_NAME: &[u8] = &[0x55, 0x04, 0x03];
 const SERIAL_NUMBER: &[u8] = &[0x55, 0x04, 0x05];
 const SUBJECT_KEY_ID: &[u8] = &[0x55, 0x1d, 0x0e];
@@ -34,12 +36,36 @@ const DIGITAL_SIGNATURE: (u8, u8) = (7, 0x80);
 /// Bits 5 and 6, keyCertSign and cRLSign.
 const CERTIFICATE_SIGNING: (u8, u8) = (1, 0x06);
 
+/// What certificates and CRLs say about the CA that signs them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct IssuerFields {
+    /// The CA's subject, DER.
+    pub(crate) name: Bytes,
+    /// The CA's subject key identifier.
+    pub(crate) key_identifier: Bytes,
+    pub(crate) algorithm: Algorithm,
+}
+
+impl IssuerFields {
+    /// Those of a CA that the mesh has generated.
+    pub(crate) fn generated(tier: Tier, key: &KeyId) -> Self {
+        Self { name: ca_name(tier, key).into(), key_identifier: key.to_vec().into(), algorithm: Algorithm::P256Sha256 }
+    }
+
+    /// Those of any CA. `None` if it has no subject key identifier, or an unsupported key.
+    pub(crate) fn of(ca: &X509Certificate<'_>) -> Option<Self> {
+        Some(Self {
+            name: ca.subject().as_raw().to_vec().into(),
+            key_identifier: tls::subject_key_identifier(ca)?.to_vec().into(),
+            algorithm: Algorithm::of(ca.public_key())?,
+        })
+    }
+}
+
 /// The content of a workload's certificate.
 pub(crate) struct Leaf<'a> {
     pub(crate) serial: &'a Serial,
-    /// The issuing certificate's subject, DER.
-    pub(crate) issuer: &'a [u8],
-    pub(crate) issuer_key_id: &'a KeyId,
+    pub(crate) issuer: &'a IssuerFields,
     pub(crate) not_before: Time,
     pub(crate) not_after: Time,
     pub(crate) spiffe_id: &'a SpiffeId,
@@ -57,7 +83,7 @@ pub(crate) fn leaf_tbs(leaf: &Leaf<'_>) -> Vec<u8> {
         extension(BASIC_CONSTRAINTS, true, &der::sequence(&[])),
         extension(EXTENDED_KEY_USAGE, false, &der::sequence(&[der::oid(SERVER_AUTH), der::oid(CLIENT_AUTH)])),
         subject_key_id(leaf.subject_key),
-        authority_key_id(leaf.issuer_key_id),
+        authority_key_id(&leaf.issuer.key_identifier),
         // Must be critical, since the subject is empty.
         extension(SUBJECT_ALT_NAME, true, &subject_alt_names(leaf)),
     ];
@@ -97,32 +123,68 @@ pub(crate) struct CaCertificate<'a> {
 
 /// The to-be-signed bytes of a CA's certificate.
 pub(crate) fn ca_tbs(certificate: &CaCertificate<'_>) -> Vec<u8> {
-    let mut constraints = vec![der::boolean_true()];
-    let mut extensions = vec![key_usage(CERTIFICATE_SIGNING)];
-    if certificate.tier == Tier::Issuing {
-        constraints.push(der::integer(&[0])); // pathLenConstraint 0: it may sign leaves only
-    }
-    extensions.push(extension(BASIC_CONSTRAINTS, true, &der::sequence(&constraints)));
+    let mut extensions = ca_extensions(certificate.tier);
     extensions.push(subject_key_id(certificate.subject_key));
     if certificate.tier == Tier::Issuing {
         extensions.push(authority_key_id(certificate.root_key));
     }
-    let name = der::sequence(&[uri(&format!("spiffe://{}", certificate.trust_domain))]);
-    extensions.push(extension(SUBJECT_ALT_NAME, false, &name));
+    extensions.push(trust_domain_name(certificate.trust_domain));
     let names = Names {
-        issuer: &ca_name(Tier::Root, certificate.root_key),
+        issuer: &IssuerFields::generated(Tier::Root, certificate.root_key),
         subject: &ca_name(certificate.tier, certificate.subject_key),
     };
     let validity = (certificate.not_before, certificate.not_after);
     tbs(certificate.serial, names, validity, certificate.spki, &extensions)
 }
 
+/// The to-be-signed bytes of a plugged-in CA's trust anchor: a self-signed certificate with the CA's name and key.
+pub(crate) fn anchor_tbs(
+    ca: &IssuerFields,
+    spki: &[u8],
+    serial: &Serial,
+    trust_domain: &TrustDomain,
+    validity: (Time, Time),
+) -> Vec<u8> {
+    let mut extensions = ca_extensions(Tier::Issuing);
+    extensions.extend([subject_key_id(&ca.key_identifier), trust_domain_name(trust_domain)]);
+    tbs(serial, Names { issuer: ca, subject: &ca.name }, validity, spki, &extensions)
+}
+
+/// The to-be-signed bytes of the request for a plugged-in CA's certificate. Source: RFC 2986, section 4.1.
+pub(crate) fn ca_request_tbs(spki: &[u8], key: &KeyId, trust_domain: &TrustDomain) -> Vec<u8> {
+    let mut extensions = ca_extensions(Tier::Issuing);
+    extensions.extend([subject_key_id(key), trust_domain_name(trust_domain)]);
+    let requested = der::sequence(&[der::oid(EXTENSION_REQUEST), der::set(&der::sequence(&extensions))]);
+    der::sequence(&[
+        der::integer(&[0]),
+        name("meshstore intermediate CA", key),
+        spki.to_vec(),
+        der::explicit(0, &requested),
+    ])
+}
+
+fn ca_extensions(tier: Tier) -> Vec<Vec<u8>> {
+    let mut constraints = vec![der::boolean_true()];
+    if tier == Tier::Issuing {
+        constraints.push(der::integer(&[0])); // pathLenConstraint 0: it may sign leaves only
+    }
+    vec![key_usage(CERTIFICATE_SIGNING), extension(BASIC_CONSTRAINTS, true, &der::sequence(&constraints))]
+}
+
+fn trust_domain_name(trust_domain: &TrustDomain) -> Vec<u8> {
+    extension(SUBJECT_ALT_NAME, false, &der::sequence(&[uri(&format!("spiffe://{trust_domain}"))]))
+}
+
 /// A CA's subject name. It contains the key's identifier, so that verifiers find the issuer by name alone.
-pub(crate) fn ca_name(tier: Tier, key: &KeyId) -> Vec<u8> {
+fn ca_name(tier: Tier, key: &KeyId) -> Vec<u8> {
     let title = match tier {
         Tier::Root => "meshstore root",
-        Tier::Issuing => "meshstore issuing",
+        Tier::Issuing => tls::ISSUING_CA_NAME,
     };
+    name(title, key)
+}
+
+fn name(title: &str, key: &KeyId) -> Vec<u8> {
     let attribute = |kind, value| der::set(&der::sequence(&[der::oid(kind), value]));
     der::sequence(&[
         attribute(COMMON_NAME, der::utf8_string(title)),
@@ -130,9 +192,9 @@ pub(crate) fn ca_name(tier: Tier, key: &KeyId) -> Vec<u8> {
     ])
 }
 
-/// Assembles a certificate from the signed bytes and their signature.
-pub(crate) fn certificate(tbs: &[u8], signature: &[u8]) -> Vec<u8> {
-    der::sequence(&[tbs.to_vec(), algorithm(), der::bit_string(0, signature)])
+/// Assembles a certificate, CRL or CSR from the signed bytes and their signature.
+pub(crate) fn certificate(tbs: &[u8], algorithm: Algorithm, signature: &[u8]) -> Vec<u8> {
+    der::sequence(&[tbs.to_vec(), algorithm.identifier(), der::bit_string(0, signature)])
 }
 
 /// The key's identifier; `None` if `spki` is not a public key in DER.
@@ -148,7 +210,7 @@ pub(crate) fn decode_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
 
 #[derive(Clone, Copy)]
 struct Names<'a> {
-    issuer: &'a [u8],
+    issuer: &'a IssuerFields,
     subject: &'a [u8],
 }
 
@@ -156,17 +218,13 @@ fn tbs(serial: &Serial, names: Names<'_>, validity: (Time, Time), spki: &[u8], e
     der::sequence(&[
         der::explicit(0, &der::integer(&[2])), // version 3
         der::integer(serial),
-        algorithm(),
-        names.issuer.to_vec(),
+        names.issuer.algorithm.identifier(),
+        names.issuer.name.to_vec(),
         der::sequence(&[der::time(validity.0), der::time(validity.1)]),
         names.subject.to_vec(),
         spki.to_vec(),
         der::explicit(3, &der::sequence(extensions)),
     ])
-}
-
-pub(crate) fn algorithm() -> Vec<u8> {
-    der::sequence(&[der::oid(ECDSA_WITH_SHA256)])
 }
 
 pub(crate) fn extension(id: &[u8], critical: bool, value: &[u8]) -> Vec<u8> {
@@ -178,11 +236,11 @@ fn key_usage((unused_bits, bits): (u8, u8)) -> Vec<u8> {
     extension(KEY_USAGE, true, &der::bit_string(unused_bits, &[bits]))
 }
 
-fn subject_key_id(key: &KeyId) -> Vec<u8> {
+fn subject_key_id(key: &[u8]) -> Vec<u8> {
     extension(SUBJECT_KEY_ID, false, &der::octet_string(key))
 }
 
-pub(crate) fn authority_key_id(key: &KeyId) -> Vec<u8> {
+pub(crate) fn authority_key_id(key: &[u8]) -> Vec<u8> {
     extension(AUTHORITY_KEY_ID, false, &der::sequence(&[der::implicit(0, key)]))
 }
 

@@ -5,14 +5,13 @@
 //! - A leaf is the hash of a ledger entry. The entry of a certificate is: its time (8 bytes), the length of the command (4
 //!   bytes), the command, and SHA-256 of the certificate's `tbsCertificate`.
 
-use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use x509_parser::{certificate::X509Certificate, prelude::FromDer, time::ASN1Time};
 
 use crate::{
+    algorithm::Algorithm,
     codec::Reader,
-    der,
     ledger::{
         TreeHead,
         merkle::{leaf, node},
@@ -23,9 +22,6 @@ type Hash = [u8; 32];
 
 /// The first bytes of the command that issues a certificate.
 const ISSUE: &[u8] = &[1, 2];
-
-/// `SignatureAndHashAlgorithm` of RFC 5246, section 7.4.1.4.1: SHA-256 and ECDSA.
-const ECDSA_SHA256: &[u8] = &[4, 3];
 
 /// Why a proof is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,7 +58,7 @@ pub struct SignedTreeHead {
     pub head: TreeHead,
     /// When it was signed, in milliseconds since the Unix epoch.
     pub timestamp: u64,
-    /// The signature, as `DigitallySigned` of RFC 5246, section 4.7: ECDSA with P-256 and SHA-256.
+    /// The signature, as `DigitallySigned` of RFC 5246, section 4.7.
     pub signature: Bytes,
     /// The certificate of the key that signed it, DER.
     pub issuing: Bytes,
@@ -78,9 +74,9 @@ impl SignedTreeHead {
     }
 
     /// Adds algorithm and length to a signature in DER.
-    pub(crate) fn digitally_signed(signature: &[u8]) -> Bytes {
-        let length = u16::try_from(signature.len()).expect("an ECDSA signature is short");
-        [ECDSA_SHA256, &length.to_be_bytes(), signature].concat().into()
+    pub(crate) fn digitally_signed(algorithm: Algorithm, signature: &[u8]) -> Bytes {
+        let length = u16::try_from(signature.len()).expect("a signature has at most 8192 bits");
+        [&algorithm.tls_code()[..], &length.to_be_bytes(), signature].concat().into()
     }
 
     /// Checks that a key of the mesh has signed it. `roots`: the mesh's root certificates, DER.
@@ -100,7 +96,8 @@ impl SignedTreeHead {
             return Err(ProofError::Signer);
         }
         let signed = Self::signed_bytes(&self.head, self.timestamp);
-        let signature = self.signature.strip_prefix(ECDSA_SHA256).and_then(|rest| rest.split_first_chunk());
+        let algorithm = Algorithm::of(issuing.public_key()).ok_or(ProofError::Signature)?;
+        let signature = self.signature.strip_prefix(&algorithm.tls_code()).and_then(|rest| rest.split_first_chunk());
         let signature = signature.filter(|(length, rest)| usize::from(u16::from_be_bytes(**length)) == rest.len());
         match signature {
             Some((_, signature)) if is_signed(&issuing, &signed, signature) => Ok(()),
@@ -117,8 +114,7 @@ fn parse<'a>(der: &'a [u8], what: &'static str) -> Result<X509Certificate<'a>, P
 }
 
 fn is_signed(by: &X509Certificate<'_>, message: &[u8], signature: &[u8]) -> bool {
-    let key = der::public_key_bits(by.public_key().raw);
-    key.is_some_and(|key| UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, key).verify(message, signature).is_ok())
+    Algorithm::of(by.public_key()).is_some_and(|algorithm| algorithm.verifies(by.public_key().raw, message, signature))
 }
 
 /// The serial number of a certificate, as the ledger writes it: lower-case hexadecimal. `certificate`: DER.

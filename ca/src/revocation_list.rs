@@ -5,7 +5,7 @@
 use crate::{
     der,
     ledger::RevokedCertificate,
-    profile::{self, KeyId, Tier},
+    profile::{self, IssuerFields, KeyId},
     time::Time,
 };
 
@@ -15,6 +15,7 @@ const CRL_NUMBER: &[u8] = &[0x55, 0x1d, 0x14];
 pub(crate) struct RevocationList<'a> {
     /// The issuing key that signs the list.
     pub(crate) issuer_key_id: &'a KeyId,
+    pub(crate) issuer: &'a IssuerFields,
     /// The CRL number, which increases monotonically.
     pub(crate) number: u64,
     pub(crate) this_update: Time,
@@ -30,13 +31,13 @@ impl RevocationList<'_> {
         let revoked: Vec<_> =
             own.map(|revoked| der::sequence(&[der::integer(&revoked.serial), der::time(revoked.time)])).collect();
         let extensions = [
-            profile::authority_key_id(self.issuer_key_id),
+            profile::authority_key_id(&self.issuer.key_identifier),
             profile::extension(CRL_NUMBER, false, &der::integer(&self.number.to_be_bytes())),
         ];
         der::sequence(&[
             der::integer(&[1]), // version 2
-            profile::algorithm(),
-            profile::ca_name(Tier::Issuing, self.issuer_key_id),
+            self.issuer.algorithm.identifier(),
+            self.issuer.name.to_vec(),
             der::time(self.this_update),
             der::time(self.next_update),
             // An empty list must be absent.

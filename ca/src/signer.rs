@@ -11,26 +11,26 @@
 //! - Keys have neither `Debug` nor `Serialize`. On disk they are encrypted (see [`KeyStore`]).
 
 mod jwt;
+mod key;
 mod key_store;
 mod members;
+mod plugged_in;
 mod shared_secret;
 mod successor;
 mod tree_head;
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
-use aws_lc_rs::{
-    encoding::AsDer,
-    rand::SystemRandom,
-    signature::{ECDSA_P256_SHA256_ASN1, ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair, UnparsedPublicKey},
-};
 use bytes::Bytes;
 use jsonwebtoken::jwk::Jwk;
 use parking_lot::Mutex;
 
 pub(crate) use jwt::JwtKey;
+pub(crate) use key::SigningKey;
 pub use key_store::{CaKeys, KeyStore};
 pub use members::{MemberCa, recovery_credential};
+pub(crate) use plugged_in::ExternalCa;
+pub use plugged_in::PlugInError;
 
 use self::shared_secret::SharedSecret;
 use crate::{
@@ -114,7 +114,7 @@ pub enum SignError {
 pub struct CaSigner {
     shared: SharedSecret,
     /// The issuing keys that were used, by identifier. The others are in the ledger, encrypted.
-    keys: Mutex<BTreeMap<KeyId, Arc<EcdsaKeyPair>>>,
+    keys: Mutex<BTreeMap<KeyId, Arc<SigningKey>>>,
     ledger: LedgerView,
     signed: Mutex<BTreeMap<LeafIndex, Bytes>>,
 }
@@ -124,8 +124,7 @@ impl CaSigner {
     pub fn open(keys: &KeyStore, ledger: LedgerView) -> Result<Self, CaError> {
         let key = keys.issuing_key()?;
         let shared = keys.shared_secret()?;
-        let (_, key_id) = public_key_info(&key)?;
-        let keys = Mutex::new(BTreeMap::from([(key_id, Arc::new(key))]));
+        let keys = Mutex::new(BTreeMap::from([(key.id, Arc::new(key))]));
         Ok(Self { shared, keys, ledger, signed: Mutex::default() })
     }
 
@@ -133,13 +132,13 @@ impl CaSigner {
     ///
     /// # Errors
     /// [`SignError::NotOurKey`] if this member does not have it, nor the ledger.
-    fn key(&self, id: &KeyId) -> Result<Arc<EcdsaKeyPair>, SignError> {
+    fn key(&self, id: &KeyId) -> Result<Arc<SigningKey>, SignError> {
         if let Some(key) = self.keys.lock().get(id) {
             return Ok(Arc::clone(key));
         }
         let trusted = self.ledger.trusted_cas()?;
         let named = trusted.iter().find(|one| one.issuer_key_id == *id).ok_or(SignError::NotOurKey)?;
-        let key = Arc::new(self.unseal(named).ok_or(SignError::NotOurKey)?);
+        let key = Arc::new(self.unseal(id, &named.sealed_key).ok_or(SignError::NotOurKey)?);
         let mut keys = self.keys.lock();
         keys.retain(|known, _| trusted.iter().any(|one| one.issuer_key_id == *known));
         keys.insert(*id, Arc::clone(&key));
@@ -162,19 +161,18 @@ impl CaSigner {
     }
 
     /// The key of the active CA.
-    fn active_key(&self) -> Result<Arc<EcdsaKeyPair>, SignError> {
+    fn active_key(&self) -> Result<Arc<SigningKey>, SignError> {
         self.key(&self.ledger.ca_init()?.ok_or(SignError::NotOurKey)?.issuer_key_id)
     }
 
-    /// The certificate, DER, that the entry records. Takes about 0.3 ms of CPU time: do not call it on an async
+    /// The certificate, DER, that the entry records. Takes about 0.3 ms of CPU time, more with RSA: do not call it on an async
     /// worker. A repeated call may return another signature of the same bytes.
     pub fn sign(&self, leaf_index: LeafIndex) -> Result<Bytes, SignError> {
         if let Some(certificate) = self.signed.lock().get(&leaf_index) {
             return Ok(certificate.clone());
         }
         let record = self.ledger.issued(leaf_index)?.ok_or(SignError::NotIssued(leaf_index))?;
-        let signature = sign_checked(&*self.key(&record.issuer_key_id)?, &record.tbs).ok_or(SignError::Fault)?;
-        let certificate = Bytes::from(profile::certificate(&record.tbs, &signature));
+        let certificate = Bytes::from(self.key(&record.issuer_key_id)?.sign_x509(&record.tbs).ok_or(SignError::Fault)?);
         let mut signed = self.signed.lock();
         signed.insert(leaf_index, certificate.clone());
         if signed.len() > SIGNED_MAX {
@@ -195,39 +193,15 @@ impl CaSigner {
         let this_update = self.ledger.ca_init()?.map_or(ca.since, |ca_init| ca_init.time).saturating_sub(BACKDATE);
         let list = RevocationList {
             issuer_key_id: &ca.issuer_key_id,
+            issuer: &ca.issuer_fields(),
             number,
             this_update,
             next_update: ca.issuer_not_after,
             revoked,
         };
-        let tbs = list.tbs();
-        let signature = sign_checked(&*self.key(&ca.issuer_key_id)?, &tbs).ok_or(SignError::Fault)?;
-        Ok(tls::revocation_list_pem(&profile::certificate(&tbs, &signature)))
+        let signed = self.key(&ca.issuer_key_id)?.sign_x509(&list.tbs()).ok_or(SignError::Fault)?;
+        Ok(tls::revocation_list_pem(&signed))
     }
-}
-
-/// Signs, and verifies the signature. `None` if either fails.
-fn sign_checked(key: &EcdsaKeyPair, message: &[u8]) -> Option<Vec<u8>> {
-    let signature = key.sign(&SystemRandom::new(), message).ok()?;
-    let public = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, key.public_key().as_ref());
-    public.verify(message, signature.as_ref()).ok()?;
-    Some(signature.as_ref().to_vec())
-}
-
-/// The public key as `SubjectPublicKeyInfo`, DER, and its identifier.
-pub(crate) fn public_key_info(key: &EcdsaKeyPair) -> Result<(Vec<u8>, KeyId), CaError> {
-    let failed = CaError::Crypto("encode the public key");
-    let Ok(spki) = key.public_key().as_der() else { return Err(failed) };
-    let spki = spki.as_ref().to_vec();
-    let key_id = profile::key_id(&spki).ok_or(failed)?;
-    Ok((spki, key_id))
-}
-
-/// Generates a P-256 key: the pair, and its PKCS#8 form, which is zeroed when dropped.
-pub(crate) fn generate() -> Result<(EcdsaKeyPair, aws_lc_rs::pkcs8::Document), CaError> {
-    let algorithm = &ECDSA_P256_SHA256_ASN1_SIGNING;
-    let made = EcdsaKeyPair::generate(algorithm).and_then(|key| key.to_pkcs8v1().map(|pkcs8| (key, pkcs8)));
-    made.map_err(|_| CaError::Crypto("make a key"))
 }
 
 /// Random bytes from the operating system.

@@ -7,13 +7,13 @@ use crate::{
     transport::{Retry, rpc},
 };
 pub use proto::ca::{
-    RevokeResponse, TrustedCa, revoke_request::Target as RevocationTarget, rotate_ca_request::Step as RotationStep,
-    trusted_ca::Phase as CaPhase,
+    PlugInCaRequest, RevokeResponse, TrustedCa, revoke_request::Target as RevocationTarget,
+    rotate_ca_request::Step as RotationStep, trusted_ca::Phase as CaPhase,
 };
 use proto::{
     ca::{
-        CreateCredentialRequest, CreateJoinTokenRequest, ListCasRequest, RevokeRequest, RotateCaRequest,
-        certificate_authority_client::CertificateAuthorityClient,
+        CreateCaCsrRequest, CreateCredentialRequest, CreateJoinTokenRequest, ListCasRequest, RevokeRequest,
+        RotateCaRequest, certificate_authority_client::CertificateAuthorityClient,
     },
     istio_ca::{IstioCertificateRequest, istio_certificate_service_client::IstioCertificateServiceClient},
 };
@@ -103,13 +103,30 @@ impl Client {
         rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::revoke(request))
     }
 
-    /// Starts a CA rotation, or forces its next step without waiting for proxies or workloads.
+    /// Starts a CA rotation, or forces its next step without waiting for proxies or workloads. `self_signed`: whether the new CA may
+    /// replace a plugged-in one.
     ///
     /// # Errors
     /// [`ClientError::Denied`] unless the caller is the administrator.
-    pub async fn rotate_ca(&self, step: RotationStep) -> Result<(), ClientError> {
-        let request = RotateCaRequest { step: step.into() };
+    pub async fn rotate_ca(&self, step: RotationStep, self_signed: bool) -> Result<(), ClientError> {
+        let request = RotateCaRequest { step: step.into(), self_signed };
         rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::rotate_ca(request)).map(drop)
+    }
+
+    /// The certificate signing request for a plugged-in CA, PEM.
+    ///
+    /// # Errors
+    /// [`ClientError::Denied`] unless the caller is the administrator.
+    pub async fn create_ca_csr(&self) -> Result<String, ClientError> {
+        Ok(rpc!(self, Retry::Always, CertificateAuthorityClient::create_ca_csr(CreateCaCsrRequest {}))?.csr)
+    }
+
+    /// Starts a rotation to a plugged-in CA.
+    ///
+    /// # Errors
+    /// The caller is not the administrator, or the CA is unusable.
+    pub async fn plug_in_ca(&self, request: PlugInCaRequest) -> Result<(), ClientError> {
+        rpc!(self, Retry::IfUnsent, CertificateAuthorityClient::plug_in_ca(request)).map(drop)
     }
 
     /// The CAs that the mesh trusts, oldest first.

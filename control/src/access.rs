@@ -85,6 +85,8 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
             "Revoke",
             "ListIssued",
             "RotateCa",
+            "CreateCaCsr",
+            "PlugInCa",
             "ListCas",
             "Prove",
         ],

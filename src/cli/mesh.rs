@@ -228,8 +228,8 @@ impl AdminFlags {
         let directory = self.directory()?;
         if let Some(mesh) = self.kubernetes() {
             Box::pin(mesh.issue()).await?;
-        } else if let Some(svid) = read_credentials(&directory)?.svid() {
-            credential::renew(client, &svid, &directory).await?;
+        } else {
+            credential::renew(client, &directory).await?;
         }
         self.client_with(&read_credentials(&directory)?)
     }

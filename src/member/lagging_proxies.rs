@@ -2,15 +2,24 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use ca::{LaggingProxies, LaggingUnknown};
+use ca::{LaggingProxies, LaggingUnknown, LedgerView};
 use observe::ObserveService;
 use proto::mesh::ProxiesResponse;
+use types::Release;
 
 /// Queries all members for their proxies.
-pub(super) fn lagging_proxies(observe: ObserveService) -> LaggingProxies {
+pub(super) fn lagging_proxies(observe: ObserveService, ledger: LedgerView) -> LaggingProxies {
     Arc::new(move |entries| {
         let observe = observe.clone();
-        Box::pin(async move { with_stale_trust_bundle(observe.all_proxies().await, entries) })
+        let is_plugged_in =
+            ledger.trusted_cas().is_ok_and(|all| all.last().is_some_and(|next| next.plugged_in.is_some()));
+        Box::pin(async move {
+            let all = observe.all_proxies().await;
+            if is_plugged_in {
+                check_releases(&all)?;
+            }
+            with_stale_trust_bundle(all, entries)
+        })
     })
 }
 
@@ -20,6 +29,21 @@ pub(super) fn all_proxies(observe: ObserveService) -> federation::AllProxies {
         let observe = observe.clone();
         Box::pin(async move { observe.all_proxies().await })
     })
+}
+
+/// A proxy of an earlier release acknowledges the trust anchor of a plugged-in CA, but takes its certificates for revoked.
+fn check_releases(all: &ProxiesResponse) -> Result<(), LaggingUnknown> {
+    let earlier = format!("meshstore-proxy/{}.", Release::WITH_PLUGGED_IN_CA.previous());
+    let connected = all.proxies.iter().filter(|proxy| proxy.disconnected_seconds == 0);
+    match connected.filter_map(|proxy| proxy.state.as_ref()).find(|state| state.client_version.starts_with(&earlier)) {
+        Some(state) => Err(LaggingUnknown::EarlierRelease(name(&state.spiffe_id, &state.id))),
+        None => Ok(()),
+    }
+}
+
+/// A proxy chooses its name, but not its identity.
+fn name(spiffe_id: &str, node_id: &str) -> String {
+    format!("{} ({spiffe_id})", node_id.split('~').nth(2).unwrap_or("-"))
 }
 
 /// The names of the connected proxies whose trust bundle version is below `entries`, a size of the ledger.
@@ -35,8 +59,6 @@ fn with_stale_trust_bundle(all: ProxiesResponse, entries: u64) -> Result<Vec<Str
         *version = (*version).max(state.trust_bundle_version);
     }
     let lagging = versions.into_iter().filter(|(_, version)| version.unsigned_abs() < entries);
-    // A proxy chooses its name, but not its identity.
-    let name = |spiffe_id: &str, id: &str| format!("{} ({spiffe_id})", id.split('~').nth(2).unwrap_or("-"));
     Ok(lagging.map(|((spiffe_id, id), _)| name(&spiffe_id, &id)).collect())
 }
 
@@ -45,6 +67,21 @@ mod tests {
     use proto::mesh::{ObservedMember, ObservedProxy, ProxyState};
 
     use super::*;
+
+    #[test]
+    fn a_plugged_in_ca_waits_for_proxies_of_the_previous_release() {
+        for (version, is_ready) in
+            [("meshstore-proxy/0.2.1", false), ("meshstore-proxy/0.3.0", true), ("envoy/1.40.0", true)]
+        {
+            let state = Some(ProxyState { client_version: version.to_owned(), ..Default::default() });
+            let proxies = vec![ObservedProxy { state, ..Default::default() }];
+            assert_eq!(
+                check_releases(&ProxiesResponse { proxies, ..Default::default() }).is_ok(),
+                is_ready,
+                "{version}"
+            );
+        }
+    }
 
     #[test]
     fn connected_proxies_with_a_stale_trust_bundle_are_named() {

@@ -225,7 +225,8 @@ impl MeshPort {
             limits: limits.federation.clone(),
             stop: stop.clone(),
         });
-        let lagging_proxies = federation.with_lagging_peers(lagging_proxies(observe.clone()));
+        let lagging_proxies =
+            federation.with_lagging_peers(lagging_proxies(observe.clone(), identity.issuer.ledger().clone()));
         let history = History::new(client.clone());
         // `control::authorize` decides which clients may call which method.
         let routes = with_control_plane(membership, &control, &history, &identity.issuer, pods, &lagging_proxies)

@@ -43,7 +43,11 @@ fn a_request_signed_by_another_key_is_rejected() {
     let theirs = request_der(&csr()).unwrap();
     let (_, ours) = X509CertificationRequest::from_der(&ours).unwrap();
     let (_, theirs) = X509CertificationRequest::from_der(&theirs).unwrap();
-    let mixed = crate::profile::certificate(ours.certification_request_info.raw, &theirs.signature_value.data);
+    let mixed = crate::profile::certificate(
+        ours.certification_request_info.raw,
+        crate::algorithm::Algorithm::P256Sha256,
+        &theirs.signature_value.data,
+    );
     let pem = tls::certificate_pem(&mixed).replace("CERTIFICATE", "CERTIFICATE REQUEST");
     assert_eq!(public_key(&pem), Err(CsrError::Signature));
 }

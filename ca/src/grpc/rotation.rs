@@ -1,21 +1,36 @@
 //! The rotation of the CA, for administrators.
 
-use proto::ca::{ListCasResponse, TrustedCa, rotate_ca_request::Step, trusted_ca::Phase};
+use proto::ca::{ListCasResponse, RotateCaRequest, TrustedCa, rotate_ca_request::Step, trusted_ca::Phase};
 use types::SpiffeId;
 
 use crate::{
     issuer::{CaStatus, IssueError, Issuer, LaggingProxies},
-    ledger::{CaPhase, RotationStep},
+    ledger::{CaPhase, LedgerView, RotationStep},
 };
 
 /// Maximum number of names in a response.
 const NAMES_MAX: usize = 20;
+/// The same for hosts and users, each of which needs an action.
+const LOCKED_OUT_MAX: usize = 1000;
 
 /// Takes the step that `administrator` requests.
-pub(super) async fn rotate(issuer: &Issuer, step: Step, administrator: &SpiffeId) -> Result<(), IssueError> {
+pub(super) async fn rotate(
+    issuer: &Issuer,
+    request: RotateCaRequest,
+    administrator: &SpiffeId,
+) -> Result<(), IssueError> {
     let reason = format!("requested by {administrator}");
+    let step = request.step();
     let (phase, next) = match step {
-        Step::Prepare => return issuer.prepare_ca(true, reason).await,
+        Step::Prepare => {
+            let active = issuer.read(LedgerView::active_ca).await?;
+            if !request.self_signed && active.is_some_and(|active| active.plugged_in.is_some()) {
+                return Err(IssueError::Invalid(
+                    "the mesh has a plugged-in CA: give the next one by --cert-chain or --cacerts, or leave its root by --self-signed".to_owned(),
+                ));
+            }
+            return issuer.prepare_ca(true, reason).await;
+        }
         Step::Activate => (CaPhase::Prepared, RotationStep::Activate),
         Step::Remove => (CaPhase::Old, RotationStep::Remove),
     };
@@ -39,7 +54,9 @@ pub(super) async fn list(issuer: &Issuer, proxies: &LaggingProxies) -> Result<Li
 }
 
 fn listed(status: CaStatus) -> TrustedCa {
-    let CaStatus { ca, mut waits_for } = status;
+    let CaStatus { ca, mut waits_for, locks_out, bundle_refresh_until } = status;
+    let external_root = ca.plugged_in.as_ref().map(|_| ca.parents().last().unwrap_or(&ca.issuing));
+    let external_root = external_root.and_then(|root| x509_parser::parse_x509_certificate(root).ok());
     let waits_for_total = i64::try_from(waits_for.len()).unwrap_or(i64::MAX);
     waits_for.truncate(NAMES_MAX);
     let phase = match ca.phase {
@@ -54,5 +71,8 @@ fn listed(status: CaStatus) -> TrustedCa {
         not_after: ca.issuer_not_after.to_wire(),
         waits_for,
         waits_for_total,
+        external_root: external_root.map(|(_, root)| root.subject().to_string()).unwrap_or_default(),
+        locks_out: locks_out.into_iter().take(LOCKED_OUT_MAX).collect(),
+        bundle_refresh_until: bundle_refresh_until.map_or(0, crate::Time::to_wire),
     }
 }

@@ -15,19 +15,25 @@ pub struct Certificate {
     pub leaf: Bytes,
     /// The issuing certificate, which signed it.
     pub issuing: Bytes,
-    /// The roots of the mesh. The first one signed the issuing certificate. There are several during a CA rotation.
+    /// The certificates above that of a plugged-in CA, up to the external root.
+    pub parents: Vec<Bytes>,
+    /// The roots of the mesh. The first one verifies this certificate. There are several during a CA rotation.
     pub roots: Vec<Bytes>,
 }
 
 impl Certificate {
-    /// The leaf, the issuing certificate, and all roots to trust, as one PEM string each.
+    /// Each certificate of the chain as one PEM string, and then one with all roots to trust.
     pub fn chain_pem(&self) -> Vec<String> {
-        vec![tls::certificate_pem(&self.leaf), tls::certificate_pem(&self.issuing), self.roots_pem()]
+        self.presented().chain([self.roots_pem()]).collect()
     }
 
-    /// The leaf and the issuing certificate as one PEM string, as a TLS server or client sends them.
+    /// The chain as one PEM string, as a TLS server or client sends it.
     pub fn presented_chain_pem(&self) -> String {
-        tls::certificate_pem(&self.leaf) + &tls::certificate_pem(&self.issuing)
+        self.presented().collect()
+    }
+
+    fn presented(&self) -> impl Iterator<Item = String> {
+        [&self.leaf, &self.issuing].into_iter().chain(&self.parents).map(|der| tls::certificate_pem(der))
     }
 
     /// The roots, PEM, for the trust bundles of peers.

@@ -2,7 +2,7 @@
 //!
 //! - A rotation takes four steps, each an entry in the ledger: the new CA is prepared, then active; the previous one
 //!   is old, and stays trusted until its certificates are renewed; then it is removed.
-//! - It begins when an administrator requests it, or automatically when the active CA reaches the limit `ca-ttl`.
+//! - It begins when an administrator requests it, or automatically when a self-signed CA reaches the limit `ca-ttl`.
 //! - The new CA issues nothing until all connected proxies have acknowledged its root: a proxy without the root would
 //!   reject every peer with a new certificate. An administrator can force the step. A proxy that never acknowledges
 //!   delays it only by the limit `ca-acknowledgement-timeout`.
@@ -10,6 +10,7 @@
 //!   of each step.
 
 use std::{
+    collections::{BTreeSet, HashSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -20,7 +21,7 @@ use tracing::{info, warn};
 
 use super::{IssueError, Issuer};
 use crate::{
-    ledger::{AdvanceRotation, CaPhase, IssuedRecord, LedgerCommand, Rejection, RotationStep, TrustedCa},
+    ledger::{AdvanceRotation, CaPhase, IssuedRecord, LedgerCommand, PrepareCa, Rejection, RotationStep, TrustedCa},
     signer::KeyStore,
     time::Time,
 };
@@ -57,6 +58,9 @@ pub enum LaggingUnknown {
     /// This member cannot query the peer clusters now, or some of them lack the root.
     #[error("{0}")]
     Peers(String),
+    /// The acknowledgement of this proxy means nothing, since its release cannot use a plugged-in CA.
+    #[error("the upgrade of proxies that cannot use a plugged-in CA, such as {0}")]
+    EarlierRelease(String),
 }
 
 /// A CA, and what its next step waits for.
@@ -66,6 +70,10 @@ pub struct CaStatus {
     pub ca: TrustedCa,
     /// The proxies that have not acknowledged its root, or the identities that use its certificates.
     pub waits_for: Vec<String>,
+    /// The hosts and users that its removal would lock out now.
+    pub locks_out: BTreeSet<String>,
+    /// Until when its activation waits for the clients of the SPIFFE bundle endpoint.
+    pub bundle_refresh_until: Option<Time>,
 }
 
 /// Keeps this member's keys up to date, and takes the steps of a rotation that are due. Runs until it is dropped.
@@ -86,8 +94,19 @@ pub async fn run_rotation(issuer: Arc<Issuer>, keys: KeyStore, proxies: LaggingP
                 issuer.store_keys(&keys, trusted.clone()).await?;
                 stored.clone_from(&trusted);
             }
+            issuer.record_bundle_fetch().await?;
             let Some(latest) = trusted.last() else { return Ok(None) };
             if latest.phase == CaPhase::Prepared {
+                if latest.issuer_not_after <= Time::now() {
+                    issuer
+                        .advance_rotation(latest.issuer_key_id, RotationStep::Remove, "it has expired".to_owned())
+                        .await?;
+                    return Ok(None);
+                }
+                if issuer.bundle_refresh_until(latest)?.is_some() {
+                    acknowledged_since = None;
+                    return Ok(None);
+                }
                 // A bundle's version is a ledger size, so the first one with this root is the entry's leaf index plus one.
                 let lagging = proxies(latest.leaf_index.get() + 1)
                     .await
@@ -157,6 +176,10 @@ impl Issuer {
         let ca_init = self.ca_init()?;
         let ca = Arc::clone(&self.ca);
         let new = self.run_blocking(move || ca.successor(&ca_init, Time::now(), requested, reason)).await??;
+        self.propose_ca(new).await
+    }
+
+    pub(super) async fn propose_ca(&self, new: PrepareCa) -> Result<(), IssueError> {
         let key = const_hex::encode(new.issuer_key_id);
         let reason = new.reason.clone();
         self.log.propose(LedgerCommand::PrepareCa(new)).await??;
@@ -220,6 +243,7 @@ impl Issuer {
     pub async fn rotation_status(&self, proxies: &LaggingProxies) -> Result<Vec<CaStatus>, IssueError> {
         let mut all = Vec::new();
         for ca in self.ledger.trusted_cas()? {
+            let mut locks_out = BTreeSet::new();
             let waits_for = match ca.phase {
                 CaPhase::Active => Vec::new(),
                 CaPhase::Prepared => {
@@ -227,12 +251,29 @@ impl Issuer {
                 }
                 CaPhase::Old => {
                     let in_use = self.in_use(ca.issuer_key_id).await?;
+                    locks_out = self.hosts_and_users(&in_use).await?;
                     in_use.iter().map(|one| format!("{} until {}", one.spiffe_id, one.not_after.rfc3339())).collect()
                 }
             };
-            all.push(CaStatus { ca, waits_for });
+            all.push(CaStatus { bundle_refresh_until: self.bundle_refresh_until(&ca)?, ca, waits_for, locks_out });
         }
         Ok(all)
+    }
+
+    /// The hosts and users among the holders of an old CA's certificates. A user may have several credentials, but a host that has
+    /// joined again has only its new certificate.
+    async fn hosts_and_users(&self, old: &[IssuedRecord]) -> Result<BTreeSet<String>, IssueError> {
+        let active = self.in_use(self.ca_init()?.issuer_key_id).await?;
+        let rejoined: HashSet<_> = active.iter().filter_map(|record| record.spiffe_id.host()).collect();
+        let hosts = old.iter().filter_map(|record| record.spiffe_id.host()).filter(|host| !rejoined.contains(host));
+        let users = old
+            .iter()
+            .filter(|record| record.spiffe_id.user().is_some())
+            .filter_map(|record| record.spiffe_id.account());
+        Ok(hosts
+            .map(|host| format!("host {host}"))
+            .chain(users.map(|(_, account)| format!("user {account}")))
+            .collect())
     }
 
     async fn store_keys(&self, keys: &KeyStore, trusted: Vec<TrustedCa>) -> Result<(), IssueError> {
@@ -257,7 +298,11 @@ impl Issuer {
     }
 
     /// Why the active CA must be rotated now; `None` if it need not.
-    fn is_due(&self, active: &TrustedCa) -> Option<String> {
+    pub(crate) fn is_due(&self, active: &TrustedCa) -> Option<String> {
+        // Verifiers outside the mesh depend on its root, so only an administrator replaces it.
+        if active.plugged_in.is_some() {
+            return None;
+        }
         let now = Time::now();
         let age = now.since(active.since);
         let left = active.issuer_not_after.since(now);

@@ -84,7 +84,9 @@ impl ServerIdentity {
         loop {
             // A revoked certificate is rotated at once.
             let _either = timeout(CHECK_INTERVAL, replaced.changed()).await;
-            let is_fresh = issued.elapsed() < TTL / 2 && !credentials.is_revoked();
+            // The expiry of a plugged-in CA can shorten it.
+            let lifetime = credentials.svid().map_or(TTL, |svid| svid.validity().lifetime());
+            let is_fresh = issued.elapsed() < lifetime / 2 && !credentials.is_revoked();
             if is_fresh && self.is_signed_by_oldest_ca(&credentials) {
                 continue;
             }

@@ -287,6 +287,22 @@ async fn a_rotation_waits_for_a_proxy_only_for_a_bounded_time() {
     rotation.abort();
 }
 
+#[tokio::test]
+async fn every_member_waits_for_the_clients_of_any_bundle_endpoint() {
+    let setup = TestCa::new();
+    let other = Issuer::new(setup.log.clone(), setup.ledger.clone(), setup.issuer.ca.clone(), Limits::default());
+    setup.issuer.prepare_ca(true, "a test".to_owned()).await.unwrap();
+    let prepared = setup.ledger.trusted_cas().unwrap().pop().unwrap();
+    assert_eq!(other.bundle_refresh_until(&prepared).unwrap(), None);
+    let entries = setup.ledger.tree_head().unwrap().size;
+    for _ in 0..3 {
+        setup.issuer.note_bundle_fetch();
+        setup.issuer.record_bundle_fetch().await.unwrap();
+    }
+    assert_eq!(setup.ledger.tree_head().unwrap().size, entries + 1);
+    assert_eq!(other.bundle_refresh_until(&prepared).unwrap().unwrap().since(prepared.since), Duration::from_mins(15));
+}
+
 /// Prepares a CA and activates it.
 async fn rotate(issuer: &Issuer) {
     issuer.prepare_ca(true, "a test".to_owned()).await.unwrap();

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 use bytes::Bytes;
 use types::{Release, SpiffeId, TrustDomain, pod};
 
-use super::Revoke;
+use super::{PendingCsr, PluggedIn, Revoke};
 use crate::{
     codec::{DecodeError, Reader, Writer},
     profile::{KeyId, Serial},
@@ -43,6 +43,13 @@ pub enum LedgerCommand {
     PrepareCa(PrepareCa),
     /// Activates a CA, or removes it.
     AdvanceRotation(AdvanceRotation),
+    /// Stores the key for a plugged-in CA, unless there is one.
+    CreateCaCsr(PendingCsr),
+    /// Tells all members that the SPIFFE bundle endpoint has clients, for which a rotation waits.
+    BundleFetched {
+        /// The proposer's clock.
+        time: Time,
+    },
     /// Only in old logs: gave a value of the label `app` to a service account.
     ClaimApp(ClaimApp),
     /// Revokes certificates.
@@ -91,9 +98,9 @@ pub struct CaInit {
     pub time: Time,
     /// The trust domain that it issues certificates for.
     pub trust_domain: TrustDomain,
-    /// The self-signed root, DER.
+    /// The self-signed root, or the trust anchor of a plugged-in CA, DER.
     pub root: Bytes,
-    /// The issuing certificate, DER, signed by the root.
+    /// The issuing certificate, DER.
     pub issuing: Bytes,
     /// The identifier of the issuing key.
     pub issuer_key_id: [u8; 20],
@@ -106,14 +113,16 @@ pub struct CaInit {
 pub struct PrepareCa {
     /// The proposer's clock.
     pub time: Time,
-    /// The self-signed root, DER. Its private key is discarded.
+    /// The self-signed root, whose private key is discarded, or the trust anchor of a plugged-in CA, DER.
     pub root: Bytes,
-    /// The issuing certificate, DER, signed by the root.
+    /// The issuing certificate, DER.
     pub issuing: Bytes,
     /// The identifier of the issuing key.
     pub issuer_key_id: [u8; 20],
     /// When the issuing certificate expires.
     pub issuer_not_after: Time,
+    /// `None` for a self-signed CA.
+    pub plugged_in: Option<PluggedIn>,
     /// The issuing key.
     pub sealed_key: Bytes,
     /// The issuing key of the CA that is active now. Empty if it is lost: see `CaSigner::newer_on_disk`.
@@ -272,6 +281,9 @@ impl LedgerCommand {
     /// The first release with this command. All members must run it before the command is proposed.
     pub fn since(&self) -> Release {
         match self {
+            Self::PrepareCa(PrepareCa { plugged_in: Some(_), .. })
+            | Self::CreateCaCsr(_)
+            | Self::BundleFetched { .. } => Release::WITH_PLUGGED_IN_CA,
             Self::CreateToken(CreateToken { labels: Some(_), .. })
             | Self::Issue(
                 Issue { profile: Profile::SvidV2, .. }
@@ -328,7 +340,13 @@ impl LedgerCommand {
             Self::Admit(Admit { time, token_hash, nonce, member }) => {
                 out.byte(5).time(*time).array(token_hash).array(nonce).u64(*member);
             }
-            Self::PrepareCa(new) => new.write(out.byte(10)),
+            Self::PrepareCa(new) => new.write(out.byte(if new.plugged_in.is_some() { 14 } else { 10 })),
+            Self::CreateCaCsr(pending) => {
+                out.byte(15).bytes(&pending.encode());
+            }
+            Self::BundleFetched { time } => {
+                out.byte(16).time(*time);
+            }
             Self::AdvanceRotation(AdvanceRotation { time, issuer_key_id, step, reason }) => {
                 out.byte(11).time(*time).array(issuer_key_id).byte((*step == RotationStep::Remove).into()).text(reason);
             }
@@ -378,7 +396,7 @@ impl LedgerCommand {
             }),
             8 => Self::ClaimApp(ClaimApp { time: input.time()?, spiffe_id: input.spiffe_id()?, app: input.text()? }),
             9 => Self::RevokeTokens,
-            10 => Self::PrepareCa(PrepareCa::read(&mut input)?),
+            kind @ (10 | 14) => Self::PrepareCa(PrepareCa::read(&mut input, kind == 14)?),
             11 => Self::AdvanceRotation(AdvanceRotation {
                 time: input.time()?,
                 issuer_key_id: input.array()?,
@@ -387,6 +405,8 @@ impl LedgerCommand {
             }),
             13 => Self::DeleteToken(DeleteToken { time: input.time()?, token_hash: input.array()? }),
             12 => Self::Revoke(Revoke::read(&mut input)?),
+            15 => Self::CreateCaCsr(PendingCsr::decode(&input.bytes()?)?),
+            16 => Self::BundleFetched { time: input.time()? },
             _ => return Err(input.error()),
         };
         input.finish()?;
@@ -432,6 +452,7 @@ impl PrepareCa {
             issuing,
             issuer_key_id,
             issuer_not_after,
+            plugged_in,
             sealed_key,
             sealed_active_key,
             requested,
@@ -439,9 +460,12 @@ impl PrepareCa {
         } = self;
         out.time(*time).bytes(root).bytes(issuing).array(issuer_key_id).time(*issuer_not_after);
         out.bytes(sealed_key).bytes(sealed_active_key).byte((*requested).into()).text(reason);
+        if let Some(plugged_in) = plugged_in {
+            plugged_in.write(out);
+        }
     }
 
-    fn read(input: &mut Reader<'_>) -> Result<Self, DecodeError> {
+    fn read(input: &mut Reader<'_>, is_plugged_in: bool) -> Result<Self, DecodeError> {
         Ok(Self {
             time: input.time()?,
             root: input.bytes()?,
@@ -452,6 +476,7 @@ impl PrepareCa {
             sealed_active_key: input.bytes()?,
             requested: input.flag()?,
             reason: input.text()?,
+            plugged_in: is_plugged_in.then(|| PluggedIn::read(input)).transpose()?,
         })
     }
 }

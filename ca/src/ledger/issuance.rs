@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The shortest and the longest lifetime of a workload's certificate.
-const TTL_MIN: Duration = Duration::from_mins(1);
+pub(super) const TTL_MIN: Duration = Duration::from_mins(1);
 const TTL_MAX: Duration = Duration::from_hours(366 * 24);
 /// Maximum number of DNS and IP SANs in one certificate.
 const NAMES_MAX: usize = 64;
@@ -43,7 +43,7 @@ impl Ledger {
     pub(super) fn check_issue(&self, issue: &Issue) -> Result<Accepted, CheckError> {
         let signer = self.signer(issue)?;
         let time = self.time_after(issue.time)?;
-        check_well_formed(issue, signer?, time)?;
+        check_well_formed(issue, &signer?, time)?;
         self.check_trust_domain(&issue.spiffe_id)?;
         if let Some(leaf_index) = self.previous_response(issue, time)? {
             return Ok(Accepted::Duplicate(LedgerResponse::Issued(leaf_index)));
@@ -112,7 +112,7 @@ impl Ledger {
         issue: &Issue,
     ) -> Result<[u8; 32], LedgerError> {
         let signer = self.signer(issue)?.expect("checked: this CA may issue it");
-        let mut record = build(signer, position, issue);
+        let mut record = build(&signer, position, issue);
         match &issue.caller {
             Caller::Token(hash) | Caller::TracedToken(hash) => {
                 let token = self.token(hash)?.expect("checked: the token is there");
@@ -147,13 +147,12 @@ impl Ledger {
 }
 
 /// Builds the record of one certificate, with the exact to-be-signed bytes.
-fn build(signer: Signer, position: Position, issue: &Issue) -> IssuedRecord {
+fn build(signer: &Signer, position: Position, issue: &Issue) -> IssuedRecord {
     let not_before = position.time.saturating_sub(issue.profile.backdate());
     let not_after = position.time.saturating_add(ttl(issue)).min(signer.not_after);
     let tbs = profile::leaf_tbs(&Leaf {
         serial: &issue.serial,
-        issuer: &profile::ca_name(profile::Tier::Issuing, &signer.key),
-        issuer_key_id: &signer.key,
+        issuer: &signer.fields,
         not_before,
         not_after,
         spiffe_id: &issue.spiffe_id,
@@ -180,7 +179,7 @@ fn build(signer: Signer, position: Position, issue: &Issue) -> IssuedRecord {
 }
 
 /// The checks that need no state except the [`CaInit`](crate::CaInit).
-fn check_well_formed(issue: &Issue, signer: Signer, time: Time) -> Result<(), Rejection> {
+fn check_well_formed(issue: &Issue, signer: &Signer, time: Time) -> Result<(), Rejection> {
     require_valid("serial", (0x01..0x80).contains(&issue.serial[0]))?;
     require_valid("ttl", (TTL_MIN..=TTL_MAX).contains(&ttl(issue)))?;
     require_valid("public key", issue.spki.len() <= SPKI_BYTES_MAX && profile::key_id(&issue.spki).is_some())?;

@@ -196,6 +196,8 @@ pub(super) mod key {
     pub(in crate::ledger) const HEAD: &[u8] = b"h";
     pub(in crate::ledger) const CA_INIT: &[u8] = b"g";
     pub(in crate::ledger) const TRUSTED_CAS: &[u8] = b"u";
+    pub(in crate::ledger) const PENDING_CSR: &[u8] = b"j";
+    pub(in crate::ledger) const BUNDLE_FETCHED: &[u8] = b"f";
     pub(in crate::ledger) const ISSUED: u8 = b'i';
     pub(in crate::ledger) const TOKEN: u8 = b't';
     /// Indexes of tokens, certificates and member tokens by expiry time.

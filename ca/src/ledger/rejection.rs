@@ -57,7 +57,7 @@ pub enum Rejection {
     #[error("the serial number is in use: try again")]
     SerialTaken,
     /// The issuing certificate has expired, or is about to.
-    #[error("the CA's issuing certificate expires at {}", .0.rfc3339())]
+    #[error("the CA's issuing certificate expires at {}: replace it with 'meshstore identity rotate'", .0.rfc3339())]
     IssuerExpires(Time),
     /// A rotation is already in progress.
     #[error("a CA rotation is already in progress: 'meshstore identity rotate --status' shows its state")]

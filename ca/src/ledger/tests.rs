@@ -420,6 +420,7 @@ fn next(key: u8, issuer_not_after: Time) -> PrepareCa {
         issuing: Bytes::from_static(b"next issuing"),
         issuer_key_id: [key; 20],
         issuer_not_after,
+        plugged_in: None,
         sealed_key: Bytes::from_static(b"sealed"),
         sealed_active_key: Bytes::from_static(b"sealed too"),
         requested: true,
@@ -532,6 +533,7 @@ fn any_command() -> impl Strategy<Value = LedgerCommand> {
         1 => publication,
         2 => step,
         2 => claim,
+        1 => any_time().prop_map(|time| LedgerCommand::BundleFetched { time }),
         1 => Just(LedgerCommand::RevokeTokens),
         1 => (0..4_u8).prop_map(delete_token),
     ]

@@ -7,15 +7,16 @@
 //!   connected proxies, which apply must not read: see `issuer::rotation`.
 //! - The row has the issuing keys, encrypted with a secret that all members share. So each member can sign, whenever it joined.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use engine::Batch;
 
 use super::{
-    CheckError, KEYSPACE, Ledger, LedgerError, LedgerView, Position, Rejection,
+    CheckError, KEYSPACE, Ledger, LedgerError, LedgerView, PluggedIn, Position, Rejection,
     command::{AdvanceRotation, CaInit, PrepareCa, RotationStep},
-    is_server,
+    is_server, is_system,
+    issuance::TTL_MIN,
     listing::{Issued, IssuedQuery},
     record::{IssuedRecord, LeafIndex, key},
     require_valid,
@@ -23,16 +24,18 @@ use super::{
 use crate::{
     codec::{DecodeError, Reader, Writer},
     ledger::{CA_BYTES_MAX, Caller, Issue},
-    profile::KeyId,
+    profile::{IssuerFields, Tier},
     time::Time,
 };
 
 /// Maximum number of CAs at once: the active one, the next one, and earlier ones whose certificates are in use.
 const CAS_MAX: usize = 8;
-/// Longest encrypted key, bytes.
-const SEALED_BYTES_MAX: usize = 1024;
+/// Longest encrypted key, bytes: RSA with 8192 bits takes 4.7 KiB.
+pub(super) const SEALED_BYTES_MAX: usize = 8192;
 /// Longest reason, bytes.
 const REASON_BYTES_MAX: usize = 1024;
+/// Lifetime of the certificates that an expired plugged-in CA issues to servers and users.
+const RECOVERY_TTL: Duration = Duration::from_hours(1);
 
 /// The phase of a CA in a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,14 +51,16 @@ pub enum CaPhase {
 /// A CA that the mesh trusts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TrustedCa {
-    /// The self-signed root, DER.
+    /// The self-signed root, or the trust anchor of a plugged-in CA, DER.
     pub root: Bytes,
-    /// The issuing certificate, DER, signed by the root.
+    /// The issuing certificate, DER.
     pub issuing: Bytes,
     /// The identifier of the issuing key.
     pub issuer_key_id: [u8; 20],
-    /// When the issuing certificate expires.
+    /// When the issuing certificate or one above it expires.
     pub issuer_not_after: Time,
+    /// `None` for a self-signed CA.
+    pub plugged_in: Option<PluggedIn>,
     /// Its rotation phase.
     pub phase: CaPhase,
     /// When that began.
@@ -69,6 +74,18 @@ pub struct TrustedCa {
 }
 
 impl TrustedCa {
+    /// The certificates above the issuing one that a workload presents, DER.
+    pub(crate) fn parents(&self) -> &[Bytes] {
+        self.plugged_in.as_ref().map_or(&[], |plugged_in| &plugged_in.parents)
+    }
+
+    pub(crate) fn issuer_fields(&self) -> IssuerFields {
+        match &self.plugged_in {
+            Some(plugged_in) => plugged_in.fields.clone(),
+            None => IssuerFields::generated(Tier::Issuing, &self.issuer_key_id),
+        }
+    }
+
     /// Whether no member has its key: the ledger was restored from a backup that is older than the next CA.
     pub(crate) fn is_lost(&self) -> bool {
         self.phase == CaPhase::Old && self.sealed_key.is_empty()
@@ -76,9 +93,9 @@ impl TrustedCa {
 }
 
 /// The signer of a certificate, as its bytes name it.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Signer {
-    pub(super) key: KeyId,
+    pub(super) fields: IssuerFields,
     pub(super) not_after: Time,
 }
 
@@ -93,6 +110,17 @@ impl LedgerView {
             Some(row) => Ok(decode(&row)?),
             None => Ok(super::view::ca_init(&engine)?.iter().map(first).collect()),
         }
+    }
+
+    /// The CA that issues; `None` before it is initialized.
+    pub(crate) fn active_ca(&self) -> Result<Option<TrustedCa>, LedgerError> {
+        Ok(self.trusted_cas()?.into_iter().find(|one| one.phase == CaPhase::Active))
+    }
+
+    /// When a member has last recorded a request to its SPIFFE bundle endpoint.
+    pub(crate) fn bundle_fetched(&self) -> Result<Option<Time>, LedgerError> {
+        let row = self.engine().get(KEYSPACE, key::BUNDLE_FETCHED)?;
+        Ok(row.map(|row| Reader::new(&row, "bundle fetch row").time()).transpose()?)
     }
 
     /// The valid certificates that a CA has signed and that were not renewed, newest first, except for those of the
@@ -135,19 +163,30 @@ impl Ledger {
     /// The signer that the request names, if it may sign it. That is the active CA. The servers' own certificates may
     /// come from any that is not new: clients that trust only an earlier root have to accept them.
     pub(super) fn signer(&self, issue: &Issue) -> Result<Result<Signer, Rejection>, LedgerError> {
-        let Some(ca_init) = &self.ca_init else { return Ok(Err(Rejection::NoCa)) };
-        if issue.issuer_key_id == ca_init.issuer_key_id {
-            return Ok(Ok(Signer { key: ca_init.issuer_key_id, not_after: ca_init.issuer_not_after }));
+        if self.ca_init.is_none() {
+            return Ok(Err(Rejection::NoCa));
         }
-        if issue.caller != Caller::Admin || !is_server(&issue.spiffe_id) {
+        let is_for_server = issue.caller == Caller::Admin && is_server(&issue.spiffe_id);
+        let named = self.trusted_cas()?.into_iter().find(|one| one.issuer_key_id == issue.issuer_key_id);
+        let Some(ca) = named.filter(|one| one.phase == CaPhase::Active || (one.phase == CaPhase::Old && is_for_server))
+        else {
             return Ok(Err(Rejection::WrongIssuer));
-        }
-        let trusted_cas = self.trusted_cas()?;
-        let named = trusted_cas.iter().find(|one| one.issuer_key_id == issue.issuer_key_id);
-        let signer = named.filter(|one| one.phase == CaPhase::Old);
-        Ok(signer
-            .map(|one| Signer { key: one.issuer_key_id, not_after: one.issuer_not_after })
-            .ok_or(Rejection::WrongIssuer))
+        };
+        // Only an administrator can replace an expired plugged-in CA, and needs a server for that. Both verify by its trust anchor.
+        let now = issue.time.max(self.head.time);
+        let has_expired = ca.plugged_in.is_some() && ca.issuer_not_after < now.saturating_add(TTL_MIN);
+        let not_after = if has_expired && is_system(&issue.spiffe_id) {
+            now.saturating_add(RECOVERY_TTL)
+        } else {
+            ca.issuer_not_after
+        };
+        Ok(Ok(Signer { fields: ca.issuer_fields(), not_after }))
+    }
+
+    pub(super) fn put_bundle_fetch(&mut self, batch: &mut Batch, time: Time) {
+        let mut row = Writer::default();
+        row.time(time);
+        self.rows.put(batch, key::BUNDLE_FETCHED.to_vec(), row.finish());
     }
 
     pub(super) fn check_preparation(&self, new: &PrepareCa) -> Result<Time, CheckError> {
@@ -157,6 +196,7 @@ impl Ledger {
             && sized(&new.issuing, CA_BYTES_MAX)
             && sized(&new.sealed_key, SEALED_BYTES_MAX)
             && new.sealed_active_key.len() <= SEALED_BYTES_MAX
+            && new.plugged_in.as_ref().is_none_or(PluggedIn::is_well_formed)
             && new.reason.len() <= REASON_BYTES_MAX;
         require_valid("CA", is_well_formed && new.issuer_not_after > time)?;
         let trusted_cas = self.trusted_cas()?;
@@ -179,11 +219,15 @@ impl Ledger {
         if let Some(active) = trusted_cas.iter_mut().find(|one| one.phase == CaPhase::Active) {
             active.sealed_key = new.sealed_active_key;
         }
+        if self.pending_csr()?.is_some_and(|pending| pending.key_id == new.issuer_key_id) {
+            self.rows.delete(batch, key::PENDING_CSR.to_vec());
+        }
         trusted_cas.push(TrustedCa {
             root: new.root,
             issuing: new.issuing,
             issuer_key_id: new.issuer_key_id,
             issuer_not_after: new.issuer_not_after,
+            plugged_in: new.plugged_in,
             phase: CaPhase::Prepared,
             since: position.time,
             leaf_index: position.leaf_index,
@@ -250,6 +294,7 @@ fn first(ca_init: &CaInit) -> TrustedCa {
         issuing: ca_init.issuing.clone(),
         issuer_key_id: ca_init.issuer_key_id,
         issuer_not_after: ca_init.issuer_not_after,
+        plugged_in: None,
         phase: CaPhase::Active,
         since: ca_init.time,
         leaf_index: LeafIndex::new(0),
@@ -266,6 +311,7 @@ fn encode(trusted_cas: &[TrustedCa]) -> Bytes {
             issuing,
             issuer_key_id,
             issuer_not_after,
+            plugged_in: _,
             phase,
             since,
             leaf_index,
@@ -280,17 +326,24 @@ fn encode(trusted_cas: &[TrustedCa]) -> Bytes {
         out.bytes(root).bytes(issuing).array(issuer_key_id).time(*issuer_not_after);
         out.byte(phase).time(*since).u64(leaf_index.get()).byte((*requested).into()).bytes(sealed_key)
     });
+    // After the list, so that a row without a plugged-in CA has the format of release 0.2.
+    for (index, one) in (0..).zip(trusted_cas) {
+        if let Some(plugged_in) = &one.plugged_in {
+            plugged_in.write(out.byte(index));
+        }
+    }
     out.finish()
 }
 
 fn decode(bytes: &[u8]) -> Result<Vec<TrustedCa>, DecodeError> {
     let mut input = Reader::new(bytes, "trusted CAs row");
-    let trusted_cas = input.list(|input| {
+    let mut trusted_cas = input.list(|input| {
         Ok(TrustedCa {
             root: input.bytes()?,
             issuing: input.bytes()?,
             issuer_key_id: input.array()?,
             issuer_not_after: input.time()?,
+            plugged_in: None,
             phase: match input.byte()? {
                 0 => CaPhase::Prepared,
                 1 => CaPhase::Active,
@@ -303,5 +356,9 @@ fn decode(bytes: &[u8]) -> Result<Vec<TrustedCa>, DecodeError> {
             sealed_key: input.bytes()?,
         })
     })?;
-    input.finish().map(|()| trusted_cas)
+    while !input.is_empty() {
+        let one = trusted_cas.get_mut(usize::from(input.byte()?)).ok_or(input.error())?;
+        one.plugged_in = Some(PluggedIn::read(&mut input)?);
+    }
+    Ok(trusted_cas)
 }

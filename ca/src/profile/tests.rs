@@ -6,8 +6,7 @@ use crate::testing::{START, id, spki, time, trust_domain};
 fn leaf() -> Vec<u8> {
     leaf_tbs(&Leaf {
         serial: &[0x5a; 16],
-        issuer: &ca_name(Tier::Issuing, &[7; 20]),
-        issuer_key_id: &[7; 20],
+        issuer: &IssuerFields::generated(Tier::Issuing, &[7; 20]),
         not_before: time(START - 60),
         not_after: time(START + 86_400),
         spiffe_id: &id("default", "reviews"),

@@ -5,9 +5,8 @@
 
 use aws_lc_rs::{
     agreement::{ECDH_P256, PrivateKey},
-    encoding::{AsBigEndian, AsDer, EcPrivateKeyBin, Pkcs8V1Der},
+    encoding::{AsDer, Pkcs8V1Der},
     hkdf::{HKDF_SHA256, Salt},
-    signature::EcdsaKeyPair,
 };
 use jsonwebtoken::{
     Algorithm, EncodingKey, Header,
@@ -16,7 +15,7 @@ use jsonwebtoken::{
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use super::CaError;
+use super::{CaError, SigningKey};
 
 /// The domain separation label of this key derivation.
 const PURPOSE: &[u8] = b"meshstore JWT-SVIDs 1";
@@ -32,7 +31,7 @@ pub(crate) struct JwtKey {
 
 impl JwtKey {
     /// The key that belongs to an issuing key.
-    pub(super) fn derive(issuing: &EcdsaKeyPair) -> Result<Self, CaError> {
+    pub(super) fn derive(issuing: &SigningKey) -> Result<Self, CaError> {
         let failed = || CaError::Crypto("derive the JWT signing key");
         let secret = EncodingKey::from_ec_der(derive(issuing).ok_or_else(failed)?.as_ref());
         let mut public = Jwk::from_encoding_key(&secret, Algorithm::ES256).map_err(|_| failed())?;
@@ -48,9 +47,8 @@ impl JwtKey {
     }
 }
 
-fn derive(issuing: &EcdsaKeyPair) -> Option<Pkcs8V1Der<'static>> {
-    let secret: EcPrivateKeyBin<'_> = issuing.private_key().as_be_bytes().ok()?;
-    let derived = Salt::new(HKDF_SHA256, &[]).extract(secret.as_ref());
+fn derive(issuing: &SigningKey) -> Option<Pkcs8V1Der<'static>> {
+    let derived = Salt::new(HKDF_SHA256, &[]).extract(&issuing.keying_material()?);
     (0..ATTEMPTS).find_map(|attempt| {
         let mut scalar = Zeroizing::new([0; 32]);
         derived.expand(&[PURPOSE, &[attempt]], HKDF_SHA256).ok()?.fill(&mut *scalar).ok()?;
@@ -64,11 +62,10 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::signer::generate;
 
     #[test]
     fn a_jwt_is_verified_by_the_published_key() {
-        let (issuing, _) = generate().unwrap();
+        let issuing = SigningKey::generate().unwrap();
         let [one, same] = [(); 2].map(|()| JwtKey::derive(&issuing).unwrap());
         assert_eq!(one.public, same.public, "every member derives the same key");
         let token = one.sign(&json!({ "aud": ["db"], "exp": 4_000_000_000_u64 })).unwrap();
@@ -78,6 +75,6 @@ mod tests {
             decode::<Value>(&token, &DecodingKey::from_jwk(key).unwrap(), &validation).is_ok()
         };
         assert!(verify(&same.public));
-        assert!(!verify(&JwtKey::derive(&generate().unwrap().0).unwrap().public));
+        assert!(!verify(&JwtKey::derive(&SigningKey::generate().unwrap()).unwrap().public));
     }
 }

@@ -16,28 +16,25 @@ use std::{
     time::Duration,
 };
 
-use aws_lc_rs::{
-    aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey},
-    signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair},
-};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
 use bytes::Bytes;
 use types::TrustDomain;
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 use zeroize::Zeroizing;
 
-use super::{CaError, generate, public_key_info, random, random_serial, shared_secret::SharedSecret, sign_checked};
+use super::{CaError, SigningKey, random, random_serial, shared_secret::SharedSecret};
 use crate::{
     ledger::{CaInit, TrustedCa},
-    profile::{self, CaCertificate, KeyId, Tier},
+    profile::{self, CaCertificate, IssuerFields, KeyId, Tier},
     time::Time,
 };
 
 const DAY: Duration = Duration::from_hours(24);
 /// Lifetime of both certificates. CAs are rotated much earlier; a cluster that was shut down for years still
 /// starts.
-const LIFETIME: Duration = DAY.saturating_mul(3650);
+pub(super) const LIFETIME: Duration = DAY.saturating_mul(3650);
 /// How far `notBefore` is backdated, to tolerate clock skew.
-const BACKDATE: Duration = Duration::from_mins(3);
+pub(super) const BACKDATE: Duration = Duration::from_mins(3);
 
 const ROOT_KEY: &str = "root.key.sealed";
 const ISSUING_KEY: &str = "issuing.key.sealed";
@@ -47,13 +44,15 @@ const SHARED_SECRET: &str = "shared.key.sealed";
 const ACTIVE: &str = "active";
 const ROOT_CERTIFICATE: &str = "root.der";
 const ISSUING_CERTIFICATE: &str = "issuing.der";
+/// The certificates above a plugged-in CA, if there are any.
+const PARENTS: &str = "parents.pem";
 
 /// The magic number of every encrypted file; the digit is the version.
 const MAGIC: &[u8] = b"meshstore-sealed-1\n";
 const NONCE_BYTES: usize = 12;
 const KEK_BYTES: usize = 32;
 /// Longest file that is read, bytes.
-const FILE_BYTES_MAX: usize = 16 << 10;
+const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// The issuing key, the CA's certificates and the members' secret, as a new member receives them. The root key is not
 /// included. Send it only over an authenticated and encrypted connection. The secrets are zeroed when this is dropped,
@@ -127,6 +126,11 @@ impl KeyStore {
                 create_dir_atomically(&directory, |staging| {
                     write_new(&staging.join(ROOT_CERTIFICATE), &active.root)?;
                     write_new(&staging.join(ISSUING_CERTIFICATE), &active.issuing)?;
+                    if !active.parents().is_empty() {
+                        let parents: String =
+                            active.parents().iter().map(|parent| tls::certificate_pem(parent)).collect();
+                        write_new(&staging.join(PARENTS), parents.as_bytes())?;
+                    }
                     write_new(&staging.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, pkcs8)?)
                 })?;
             }
@@ -169,10 +173,21 @@ impl KeyStore {
     }
 
     /// Decrypts the issuing key.
-    pub(super) fn issuing_key(&self) -> Result<EcdsaKeyPair, CaError> {
+    pub(super) fn issuing_key(&self) -> Result<SigningKey, CaError> {
         let pkcs8 = self.issuing_pkcs8()?;
-        let malformed = |_| CaError::Content { path: self.dir.join(ISSUING_KEY), expected: "a P-256 key" };
-        EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &pkcs8).map_err(malformed)
+        SigningKey::parse(&pkcs8)
+            .ok_or_else(|| CaError::Content { path: self.dir.join(ISSUING_KEY), expected: "a private key" })
+    }
+
+    /// The certificates above the active CA, if it is plugged in.
+    pub(super) fn parents(&self) -> Result<Vec<Bytes>, CaError> {
+        let path = self.current()?.join(PARENTS);
+        if path.symlink_metadata().is_err() {
+            return Ok(Vec::new());
+        }
+        let parents = tls::certificates(&read_private(&path)?, PARENTS);
+        let parents = parents.map_err(|_| CaError::Content { path, expected: "a certificate chain" })?;
+        Ok(parents.iter().map(|parent| Bytes::copy_from_slice(parent)).collect())
     }
 
     fn issuing_pkcs8(&self) -> Result<Zeroizing<Vec<u8>>, CaError> {
@@ -193,9 +208,8 @@ impl KeyStore {
     /// [`CaError::Content`] if key and certificates do not belong together; otherwise the disk's error.
     pub fn import(&self, given: &CaKeys) -> Result<(), CaError> {
         let malformed = || CaError::Content { path: self.dir.clone(), expected: "a CA's keys" };
-        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &given.issuing_key);
-        let (_, key) = public_key_info(&key.map_err(|_| malformed())?)?;
-        if IssuerInfo::of(&given.issuing).is_none_or(|info| info.key != key) {
+        let key = SigningKey::parse(&given.issuing_key).ok_or_else(malformed)?;
+        if IssuerInfo::of(&given.issuing).is_none_or(|info| info.key != key.id) {
             return Err(malformed());
         }
         let shared = SharedSecret::of(&given.shared_secret).ok_or_else(malformed)?;
@@ -224,20 +238,20 @@ impl KeyStore {
             root,
             issuing,
             issuer_key_id: issuer.key,
-            issuer_not_after: issuer.not_after,
+            issuer_not_after: super::plugged_in::chain_not_after(issuer.not_after, &self.parents()?),
         })
     }
 
     fn make(&self, trust_domain: &TrustDomain, now: Time) -> Result<(), CaError> {
         let kek = self.make_kek()?;
-        let (root_key, root_pkcs8) = generate()?;
-        let (issuing_key, issuing_pkcs8) = generate()?;
+        let root_key = SigningKey::generate()?;
+        let issuing_key = SigningKey::generate()?;
         let certificate = |tier| ca_certificate(tier, trust_domain, now, &root_key, &issuing_key);
         create_dir_atomically(&self.dir, |staging| {
             write_new(&staging.join(ROOT_CERTIFICATE), &certificate(Tier::Root)?)?;
             write_new(&staging.join(ISSUING_CERTIFICATE), &certificate(Tier::Issuing)?)?;
-            write_new(&staging.join(ROOT_KEY), &seal(&kek, ROOT_KEY, root_pkcs8.as_ref())?)?;
-            write_new(&staging.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, issuing_pkcs8.as_ref())?)?;
+            write_new(&staging.join(ROOT_KEY), &seal(&kek, ROOT_KEY, &root_key.pkcs8)?)?;
+            write_new(&staging.join(ISSUING_KEY), &seal(&kek, ISSUING_KEY, &issuing_key.pkcs8)?)?;
             let shared: Zeroizing<[u8; SharedSecret::BYTES]> = Zeroizing::new(random()?);
             write_new(&staging.join(SHARED_SECRET), &seal(&kek, SHARED_SECRET, &shared[..])?)
         })
@@ -266,6 +280,7 @@ impl KeyStore {
 /// The fields of the issuing certificate that the ledger needs.
 pub(super) struct IssuerInfo {
     pub(super) key: KeyId,
+    pub(super) fields: IssuerFields,
     pub(super) not_before: Time,
     pub(super) not_after: Time,
 }
@@ -276,6 +291,7 @@ impl IssuerInfo {
         let time = |timestamp| u64::try_from(timestamp).ok().and_then(Time::new);
         Some(Self {
             key: profile::key_id(certificate.public_key().raw)?,
+            fields: IssuerFields::of(&certificate)?,
             not_before: time(certificate.validity.not_before.timestamp())?,
             not_after: time(certificate.validity.not_after.timestamp())?,
         })
@@ -297,27 +313,24 @@ pub(super) fn ca_certificate(
     tier: Tier,
     trust_domain: &TrustDomain,
     now: Time,
-    root: &EcdsaKeyPair,
-    issuing: &EcdsaKeyPair,
+    root: &SigningKey,
+    issuing: &SigningKey,
 ) -> Result<Vec<u8>, CaError> {
     let subject = match tier {
         Tier::Root => root,
         Tier::Issuing => issuing,
     };
-    let (spki, subject_key) = public_key_info(subject)?;
-    let (_, root_key) = public_key_info(root)?;
     let tbs = profile::ca_tbs(&CaCertificate {
         tier,
         serial: &random_serial()?,
         trust_domain,
         not_before: now.saturating_sub(BACKDATE),
         not_after: now.saturating_add(LIFETIME),
-        spki: &spki,
-        subject_key: &subject_key,
-        root_key: &root_key,
+        spki: &subject.spki,
+        subject_key: &subject.id,
+        root_key: &root.id,
     });
-    let signature = sign_checked(root, &tbs).ok_or(CaError::Crypto("sign a CA certificate"))?;
-    Ok(profile::certificate(&tbs, &signature))
+    root.sign_x509(&tbs).ok_or(CaError::Crypto("sign a CA certificate"))
 }
 
 /// Encrypts a key. `name` is the associated data (AAD), so that encrypted files cannot be swapped.

@@ -10,15 +10,14 @@
 
 use std::time::Duration;
 
-use aws_lc_rs::signature::EcdsaKeyPair;
 use bytes::Bytes;
 use tls::{Svid, TrustBundle};
 use types::{SpiffeId, TrustDomain};
 
-use super::{CaError, KeyStore, generate, public_key_info, random_serial, sign_checked};
+use super::{CaError, KeyStore, SigningKey, key_store::IssuerInfo, random_serial};
 use crate::{
     ledger::CaInit,
-    profile::{self, Leaf, Tier},
+    profile::{self, Leaf},
     time::Time,
 };
 
@@ -32,7 +31,7 @@ const RECOVERY_LIFETIME: Duration = Duration::from_mins(5);
 #[derive(derive_more::Debug)]
 #[debug("MemberCa {{ cluster: {:?}, .. }}", self.cluster())]
 pub struct MemberCa {
-    key: EcdsaKeyPair,
+    key: SigningKey,
     ca_init: CaInit,
 }
 
@@ -65,32 +64,30 @@ impl MemberCa {
     /// # Errors
     /// [`CaError::Crypto`] if the cryptographic library fails.
     pub fn issue(&self, id: &SpiffeId, ttl: Duration, now: Time) -> Result<(TrustBundle, Svid), CaError> {
-        let (key, pkcs8) = generate()?;
+        let key = SigningKey::generate()?;
         let leaf = self.sign(id, &key, ttl, now)?;
         let presented = tls::certificate_pem(&leaf) + &tls::certificate_pem(&self.ca_init.issuing);
         let unusable = |_| CaError::Crypto("use a certificate of our own");
         let bundle = TrustBundle::from_pem(tls::certificate_pem(&self.ca_init.root).as_bytes()).map_err(unusable)?;
-        let key = tls::private_key_pem(pkcs8.as_ref());
+        let key = tls::private_key_pem(&key.pkcs8);
         Ok((bundle, Svid::from_pem(presented.as_bytes(), key.as_bytes()).map_err(unusable)?))
     }
 
-    fn sign(&self, id: &SpiffeId, key: &EcdsaKeyPair, ttl: Duration, now: Time) -> Result<Bytes, CaError> {
-        let (spki, subject_key) = public_key_info(key)?;
-        let CaInit { issuer_key_id, issuer_not_after, .. } = &self.ca_init;
+    fn sign(&self, id: &SpiffeId, key: &SigningKey, ttl: Duration, now: Time) -> Result<Bytes, CaError> {
+        let read = |certificate| IssuerInfo::of(certificate).ok_or(CaError::Crypto("read a certificate of our own"));
         let tbs = profile::leaf_tbs(&Leaf {
             serial: &random_serial()?,
-            issuer: &profile::ca_name(Tier::Issuing, issuer_key_id),
-            issuer_key_id,
+            issuer: &read(&self.ca_init.issuing)?.fields,
             not_before: now.saturating_sub(BACKDATE),
-            not_after: now.saturating_add(ttl).min(*issuer_not_after),
+            // The anchor outlives an expired plugged-in CA, which a recovery credential is needed to replace.
+            not_after: now.saturating_add(ttl).min(read(&self.ca_init.root)?.not_after),
             spiffe_id: id,
             dns: &[],
             ips: &[],
-            spki: &spki,
-            subject_key: &subject_key,
+            spki: &key.spki,
+            subject_key: &key.id,
         });
-        let signature = sign_checked(&self.key, &tbs).ok_or(CaError::Crypto("sign a member's certificate"))?;
-        Ok(profile::certificate(&tbs, &signature).into())
+        self.key.sign_x509(&tbs).map(Into::into).ok_or(CaError::Crypto("sign a member's certificate"))
     }
 }
 

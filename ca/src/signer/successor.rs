@@ -1,16 +1,13 @@
 //! Generates the next CA of a rotation, and reads the keys of those that the ledger lists.
 
-use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair};
 use bytes::Bytes;
-use zeroize::Zeroizing;
 
 use super::{
-    CaError, CaSigner, SignError, generate,
+    CaError, CaSigner, SignError, SigningKey,
     key_store::{IssuerInfo, KeyStore, ca_certificate},
-    public_key_info,
 };
 use crate::{
-    ledger::{CaInit, CaPhase, PrepareCa, TrustedCa},
+    ledger::{CaInit, CaPhase, PluggedIn, PrepareCa, TrustedCa},
     profile::{KeyId, Tier},
     time::Time,
 };
@@ -25,21 +22,21 @@ impl CaSigner {
         requested: bool,
         reason: String,
     ) -> Result<PrepareCa, CaError> {
-        let (root_key, _) = generate()?;
-        let (issuing_key, pkcs8) = generate()?;
+        let root_key = SigningKey::generate()?;
+        let issuing_key = SigningKey::generate()?;
         let certificate = |tier| ca_certificate(tier, &active.trust_domain, now, &root_key, &issuing_key);
         let root = certificate(Tier::Root)?;
         let issuing = certificate(Tier::Issuing)?;
         let info = IssuerInfo::of(&issuing).ok_or(CaError::Crypto("read a certificate of our own"))?;
-        let own = self.key(&active.issuer_key_id).map_err(|_| CaError::Crypto("read the issuing key"))?;
         Ok(PrepareCa {
             time: now,
             root: root.into(),
             issuing: issuing.into(),
             issuer_key_id: info.key,
             issuer_not_after: info.not_after,
-            sealed_key: self.encrypt(&name(&info.key), pkcs8.as_ref())?.into(),
-            sealed_active_key: self.encrypt(&name(&active.issuer_key_id), &pkcs8_of(&own)?)?.into(),
+            plugged_in: None,
+            sealed_key: self.seal(&issuing_key)?,
+            sealed_active_key: self.seal_active(active)?,
             requested,
             reason,
         })
@@ -53,19 +50,23 @@ impl CaSigner {
         now: Time,
     ) -> Result<Option<PrepareCa>, CaError> {
         let own = keys.ca_init()?;
-        let begin = |issuing: &[u8]| IssuerInfo::of(issuing).map(|info| info.not_before);
+        // The root shows when the mesh got a CA. The certificate of a plugged-in one may be much older.
+        let begin = |root: &[u8]| IssuerInfo::of(root).map(|info| info.not_before);
         if own.trust_domain != active.trust_domain
             || own.issuer_key_id == active.issuer_key_id
-            || begin(&own.issuing) < begin(&active.issuing)
+            || begin(&own.root) < begin(&active.root)
         {
             return Ok(None);
         }
         let seal = |id: &KeyId| match self.key(id) {
-            Ok(key) => Ok(self.encrypt(&name(id), &pkcs8_of(&key)?)?.into()),
+            Ok(key) => self.seal(&key),
             Err(_) => Ok(Bytes::new()),
         };
+        let anchor = IssuerInfo::of(&own.root).filter(|root| root.key == own.issuer_key_id);
+        let parents = keys.parents()?;
         Ok(Some(PrepareCa {
             time: now,
+            plugged_in: anchor.map(|anchor| PluggedIn { fields: anchor.fields, parents }),
             sealed_key: seal(&own.issuer_key_id)?,
             sealed_active_key: seal(&active.issuer_key_id)?,
             root: own.root,
@@ -86,23 +87,25 @@ impl CaSigner {
             SignError::NotOurKey => CaError::Crypto("decrypt the issuing key: another cluster encrypted it"),
             _ => CaError::Crypto("read the issuing key"),
         })?;
-        keys.store_active(active, &pkcs8_of(&key)?)
+        keys.store_active(active, &key.pkcs8)
     }
 
-    /// The issuing key in the ledger; `None` if it cannot be decrypted here.
-    pub(super) fn unseal(&self, ca: &TrustedCa) -> Option<EcdsaKeyPair> {
-        let pkcs8 = self.decrypt(&name(&ca.issuer_key_id), &ca.sealed_key).ok()?;
-        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &pkcs8).ok()?;
-        public_key_info(&key).is_ok_and(|(_, id)| id == ca.issuer_key_id).then_some(key)
+    /// Encrypts an issuing key for the ledger.
+    pub(super) fn seal(&self, key: &SigningKey) -> Result<Bytes, CaError> {
+        self.encrypt(&name(&key.id), &key.pkcs8).map(Into::into)
+    }
+
+    pub(super) fn seal_active(&self, active: &CaInit) -> Result<Bytes, CaError> {
+        self.seal(&*self.key(&active.issuer_key_id).map_err(|_| CaError::Crypto("read the issuing key"))?)
+    }
+
+    /// An issuing key of the ledger; `None` if it cannot be decrypted here.
+    pub(super) fn unseal(&self, id: &KeyId, sealed: &[u8]) -> Option<SigningKey> {
+        SigningKey::parse(&self.decrypt(&name(id), sealed).ok()?).filter(|key| key.id == *id)
     }
 }
 
 /// The associated data (AAD) with which the key is encrypted.
 fn name(key: &KeyId) -> String {
     format!("issuing key {}", const_hex::encode(key))
-}
-
-fn pkcs8_of(key: &EcdsaKeyPair) -> Result<Zeroizing<Vec<u8>>, CaError> {
-    let pkcs8 = key.to_pkcs8v1().map_err(|_| CaError::Crypto("encode the issuing key"))?;
-    Ok(Zeroizing::new(pkcs8.as_ref().to_vec()))
 }

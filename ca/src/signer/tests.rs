@@ -116,7 +116,7 @@ async fn private_keys_do_not_leak() {
     let admin = types::SpiffeId::admin(trust_domain());
     let issued = setup.issuer.issue_own(admin, vec![], vec![], Duration::from_hours(1)).await.unwrap();
     let ca = CaSigner::open(&setup.keys, setup.ledger.clone()).unwrap();
-    let issuing = setup.keys.issuing_key().unwrap().to_pkcs8v1().unwrap();
+    let issuing = setup.keys.issuing_key().unwrap().pkcs8;
     let ours = rustls::pki_types::pem::PemObject::from_pem_slice(issued.key_pem().as_bytes());
     let ours: rustls::pki_types::PrivatePkcs8KeyDer<'_> = ours.unwrap();
 
@@ -125,7 +125,7 @@ async fn private_keys_do_not_leak() {
     for file in fs::read_dir(setup.dir.path().join("ca")).unwrap() {
         seen.push(fs::read(file.unwrap().path()).unwrap());
     }
-    for trace in [encodings_of(issuing.as_ref()), encodings_of(ours.secret_pkcs8_der())].concat() {
+    for trace in [encodings_of(&issuing), encodings_of(ours.secret_pkcs8_der())].concat() {
         assert!(!seen.iter().any(|bytes| bytes.windows(trace.len()).any(|window| window == trace)));
     }
 }

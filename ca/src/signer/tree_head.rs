@@ -4,7 +4,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::{CaSigner, SignError, sign_checked};
+use super::{CaSigner, SignError};
 use crate::proof::SignedTreeHead;
 
 impl CaSigner {
@@ -13,13 +13,15 @@ impl CaSigner {
     /// # Errors
     /// See [`SignError`].
     pub fn sign_tree_head(&self) -> Result<SignedTreeHead, SignError> {
-        let ca_init = self.ledger.ca_init()?.ok_or(SignError::NotOurKey)?;
-        let key = self.key(&ca_init.issuer_key_id)?;
+        let active = self.ledger.active_ca()?.ok_or(SignError::NotOurKey)?;
+        let key = self.key(&active.issuer_key_id)?;
         let head = self.ledger.tree_head()?;
         let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
         let timestamp = u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX);
-        let signature = sign_checked(&key, &SignedTreeHead::signed_bytes(&head, timestamp));
-        let signature = SignedTreeHead::digitally_signed(&signature.ok_or(SignError::Fault)?);
-        Ok(SignedTreeHead { head, timestamp, signature, issuing: ca_init.issuing })
+        let signature = key.sign(&SignedTreeHead::signed_bytes(&head, timestamp));
+        let signature = SignedTreeHead::digitally_signed(key.algorithm, &signature.ok_or(SignError::Fault)?);
+        // Verifiers have only the trust bundle, which lacks the root of a plugged-in CA. Its anchor has the same key.
+        let issuing = if active.plugged_in.is_some() { active.root } else { active.issuing };
+        Ok(SignedTreeHead { head, timestamp, signature, issuing })
     }
 }

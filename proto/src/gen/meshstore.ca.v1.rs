@@ -278,6 +278,9 @@ pub struct ListIssuedResponse {
 pub struct RotateCaRequest {
     #[prost(enumeration = "rotate_ca_request::Step", tag = "1")]
     pub step: i32,
+    /// Lets PREPARE replace a plugged-in CA with a self-signed one.
+    #[prost(bool, tag = "2")]
+    pub self_signed: bool,
 }
 /// Nested message and enum types in `RotateCaRequest`.
 pub mod rotate_ca_request {
@@ -327,6 +330,28 @@ pub mod rotate_ca_request {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateCaResponse {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateCaCsrRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateCaCsrResponse {
+    /// PKCS#10, PEM.
+    #[prost(string, tag = "1")]
+    pub csr: ::prost::alloc::string::String,
+}
+/// All fields are PEM.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlugInCaRequest {
+    /// The CA's certificate, then any intermediates above it.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub cert_chain: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub root_cert: ::prost::bytes::Bytes,
+    /// Secret. Empty for the key of CreateCaCsr.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub key: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlugInCaResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListCasRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TrustedCa {
@@ -345,6 +370,15 @@ pub struct TrustedCa {
     pub waits_for: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(int64, tag = "6")]
     pub waits_for_total: i64,
+    /// The subject of a plugged-in CA's root. Empty for a self-signed CA.
+    #[prost(string, tag = "7")]
+    pub external_root: ::prost::alloc::string::String,
+    /// The hosts and users that the removal of this old CA would lock out, such as `host vm-1`. At most 1000.
+    #[prost(string, repeated, tag = "8")]
+    pub locks_out: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Unix seconds until which this prepared CA waits for clients of the SPIFFE bundle endpoint; 0 if it does not.
+    #[prost(int64, tag = "9")]
+    pub bundle_refresh_until: i64,
 }
 /// Nested message and enum types in `TrustedCa`.
 pub mod trusted_ca {
@@ -738,6 +772,63 @@ pub mod certificate_authority_client {
                 );
             self.inner.unary(req, path, codec).await
         }
+        /// Returns a certificate signing request for a plugged-in CA. It stays the same until its certificate is plugged in.
+        pub async fn create_ca_csr(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateCaCsrRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateCaCsrResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.ca.v1.CertificateAuthority/CreateCaCsr",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new(
+                        "meshstore.ca.v1.CertificateAuthority",
+                        "CreateCaCsr",
+                    ),
+                );
+            self.inner.unary(req, path, codec).await
+        }
+        /// Starts a rotation to a CA whose certificate comes from outside the mesh.
+        pub async fn plug_in_ca(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PlugInCaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlugInCaResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/meshstore.ca.v1.CertificateAuthority/PlugInCa",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("meshstore.ca.v1.CertificateAuthority", "PlugInCa"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
         /// Lists the trusted CAs, and what each waits for.
         pub async fn list_cas(
             &mut self,
@@ -863,6 +954,22 @@ pub mod certificate_authority_server {
             request: tonic::Request<super::RotateCaRequest>,
         ) -> std::result::Result<
             tonic::Response<super::RotateCaResponse>,
+            tonic::Status,
+        >;
+        /// Returns a certificate signing request for a plugged-in CA. It stays the same until its certificate is plugged in.
+        async fn create_ca_csr(
+            &self,
+            request: tonic::Request<super::CreateCaCsrRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateCaCsrResponse>,
+            tonic::Status,
+        >;
+        /// Starts a rotation to a CA whose certificate comes from outside the mesh.
+        async fn plug_in_ca(
+            &self,
+            request: tonic::Request<super::PlugInCaRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PlugInCaResponse>,
             tonic::Status,
         >;
         /// Lists the trusted CAs, and what each waits for.
@@ -1320,6 +1427,98 @@ pub mod certificate_authority_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RotateCaSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.ca.v1.CertificateAuthority/CreateCaCsr" => {
+                    #[allow(non_camel_case_types)]
+                    struct CreateCaCsrSvc<T: CertificateAuthority>(pub Arc<T>);
+                    impl<
+                        T: CertificateAuthority,
+                    > tonic::server::UnaryService<super::CreateCaCsrRequest>
+                    for CreateCaCsrSvc<T> {
+                        type Response = super::CreateCaCsrResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CreateCaCsrRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as CertificateAuthority>::create_ca_csr(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CreateCaCsrSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/meshstore.ca.v1.CertificateAuthority/PlugInCa" => {
+                    #[allow(non_camel_case_types)]
+                    struct PlugInCaSvc<T: CertificateAuthority>(pub Arc<T>);
+                    impl<
+                        T: CertificateAuthority,
+                    > tonic::server::UnaryService<super::PlugInCaRequest>
+                    for PlugInCaSvc<T> {
+                        type Response = super::PlugInCaResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PlugInCaRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as CertificateAuthority>::plug_in_ca(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PlugInCaSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -567,6 +567,9 @@ pub struct JoinedHost {
     /// Its registered workloads, `NAMESPACE/NAME`.
     #[prost(string, repeated, tag = "5")]
     pub workloads: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether a rotation has removed the CA of its certificate. It has to join again.
+    #[prost(bool, tag = "6")]
+    pub locked_out: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrainHostRequest {

@@ -170,6 +170,7 @@ impl HttpService {
     /// Public keys only, so any client may read it.
     async fn bundle(&self) -> Response<Body> {
         let Some(issuer) = self.issuer.clone() else { return response::not_found() };
+        issuer.note_bundle_fetch();
         match tokio::task::spawn_blocking(move || issuer.bundle()).await {
             Ok(Ok(text)) => response::json(StatusCode::OK, text),
             Ok(Err(error)) => response::text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),

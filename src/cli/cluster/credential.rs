@@ -196,7 +196,7 @@ pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, dir
     if now < svid.validity().half_life() || now >= expires_at {
         return false;
     }
-    match renew(client, &svid, directory).await {
+    match renew(client, directory).await {
         Ok(()) => true,
         Err(failure) => {
             if expires_at.duration_since(now).is_ok_and(|left| left < EXPIRY_WARNING) {
@@ -214,17 +214,13 @@ pub(crate) async fn renew_if_due(client: &Client, credentials: &Credentials, dir
 }
 
 /// Rotates the certificate in `directory`, and the roots beside it. The key stays.
-pub(crate) async fn renew(client: &Client, current: &Svid, directory: &Path) -> Result<(), Failure> {
+pub(crate) async fn renew(client: &Client, directory: &Path) -> Result<(), Failure> {
     let [certificate, key_file, roots_file] = ["admin.crt", "admin.key", "ca.crt"].map(|name| directory.join(name));
     let key = fs::read_to_string(&key_file)?;
     let pair = KeyPair::from_pem(&key).map_err(unusable_key)?;
     let chain = client.renew_credential(&csr(&pair)?).await?;
     let (chain_pem, roots) = split(&chain)?;
-    let renewed = Svid::from_pem(chain_pem.as_bytes(), key.as_bytes()).map_err(Failure::bad_args)?;
-    // A server of the previous release issues certificates for a day only.
-    if renewed.validity().not_after < current.validity().not_after {
-        return Err(Failure::error("this server cannot renew it: all members must run this release"));
-    }
+    Svid::from_pem(chain_pem.as_bytes(), key.as_bytes()).map_err(Failure::bad_args)?;
     // The roots first: they include the earlier ones.
     tls::write_public(&roots_file, roots.as_bytes()).map_err(|error| unwritable(&roots_file, &error))?;
     tls::write_private(&certificate, chain_pem.as_bytes()).map_err(|error| unwritable(&certificate, &error))

@@ -5,6 +5,7 @@
 mod bundle;
 mod issue;
 mod list;
+mod plugged_in;
 mod proof_file;
 pub(super) mod revocation_warnings;
 mod revoke;
@@ -22,6 +23,8 @@ pub(crate) enum Identity {
     List(list::ListArgs),
     Revoke(revoke::RevokeArgs),
     Rotate(rotate::RotateArgs),
+    Csr(plugged_in::CsrArgs),
+    Renew(rotate::RenewArgs),
     Show(show::ShowArgs),
     Issue(issue::IssueArgs),
     Tokens(tokens::TokensArgs),
@@ -35,6 +38,8 @@ impl Identity {
             Self::List(arguments) => arguments.run().await,
             Self::Revoke(arguments) => arguments.run().await,
             Self::Rotate(arguments) => arguments.run().await,
+            Self::Csr(arguments) => arguments.run().await,
+            Self::Renew(arguments) => arguments.run().await,
             Self::Show(arguments) => arguments.run().await,
             Self::Issue(arguments) => arguments.run().await,
             Self::Tokens(arguments) => arguments.run().await,

@@ -324,7 +324,10 @@ impl ObserveState {
         let issuers =
             svid.chain().iter().skip(1).chain(bundle.roots().iter().filter(|root| svid.is_issued_under(root)));
         if let Some(not_after) = issuers.filter_map(|issuer| certificates::expiry(issuer, now)).min() {
-            let description = format!("It is valid until {}, and its rotation is overdue.", timestamp(not_after));
+            let description = format!(
+                "It is valid until {}. Replace it with 'meshstore identity rotate': a plugged-in CA is not rotated automatically.",
+                timestamp(not_after)
+            );
             found.add(
                 rules::CA_CERTIFICATE,
                 &[],

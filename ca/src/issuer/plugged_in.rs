@@ -1,0 +1,47 @@
+//! Starts the rotation to a plugged-in CA. Its further steps are those of any rotation.
+
+use std::sync::Arc;
+
+use types::Release;
+
+use super::{IssueError, Issuer};
+use crate::{
+    ledger::{LedgerCommand, Rejection},
+    signer::ExternalCa,
+    time::Time,
+};
+
+impl Issuer {
+    /// The request for a plugged-in CA's certificate, PEM. It stays the same until that certificate is plugged in.
+    pub(crate) async fn ca_csr(&self) -> Result<String, IssueError> {
+        self.require_plugged_in_release()?;
+        let trust_domain = self.trust_domain()?;
+        let ca = Arc::clone(&self.ca);
+        let new = self.run_blocking(move || ca.generate_csr(&trust_domain, Time::now())).await??;
+        self.log.propose(LedgerCommand::CreateCaCsr(new)).await??;
+        let pending = self.ledger.pending_csr()?.ok_or(Rejection::RotationInProgress)?;
+        Ok(tls::certificate_request_pem(&pending.csr))
+    }
+
+    /// Validates a CA, and prepares it as the next one. `reason`: for the ledger.
+    pub(crate) async fn plug_in(&self, external: ExternalCa, reason: String) -> Result<(), IssueError> {
+        self.require_plugged_in_release()?;
+        // Another member may have created the CSR.
+        self.log.read_barrier().await?;
+        let active = self.ca_init()?;
+        let ca = Arc::clone(&self.ca);
+        let new = self.run_blocking(move || ca.plugged_in_successor(&external, &active, Time::now(), reason)).await??;
+        self.propose_ca(new).await
+    }
+
+    fn require_plugged_in_release(&self) -> Result<(), IssueError> {
+        let version = self.log.release();
+        let needed = Release::WITH_PLUGGED_IN_CA;
+        if version < needed {
+            return Err(IssueError::Invalid(format!(
+                "a plugged-in CA needs the cluster version {needed}, but it is {version}: upgrade all members first"
+            )));
+        }
+        Ok(())
+    }
+}
