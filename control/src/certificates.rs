@@ -53,6 +53,9 @@ pub trait CertificateLedger: Debug + Send + Sync {
     /// Whether a certificate is revoked, as far as this member has applied the ledger.
     fn is_revoked(&self, serial: &[u8; 16]) -> bool;
 
+    /// Whether a rotation has removed the CA of a certificate.
+    fn is_ca_removed(&self, serial: &[u8; 16]) -> bool;
+
     /// A certificate, even if another member has issued it a moment ago.
     async fn certificate(&self, serial: &[u8; 16]) -> Result<Option<IssuedCertificate>, Status>;
 

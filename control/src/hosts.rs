@@ -53,7 +53,10 @@ impl hosts_server::Hosts for Hosts {
         for certificate in &certificates {
             if let Some(name) = certificate.spiffe_id.host() {
                 let host = hosts.entry(name).or_default();
-                host.expires_at = host.expires_at.max(certificate.expires_at);
+                if !self.ledger.is_ca_removed(&certificate.serial) {
+                    host.expires_at = host.expires_at.max(certificate.expires_at);
+                }
+                host.locked_out = host.expires_at == 0;
             }
         }
         for (name, workload) in workloads(&compiled.snapshot) {

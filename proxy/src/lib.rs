@@ -53,7 +53,8 @@ mod worker;
 pub use agent::{
     AccessLogTarget, AppRoute, AppRouteV6, Capture, Config, HealthCheck, HotRestart, IdentityError, InboundPort,
     InvalidHealthCheck, InvalidServerAddress, JoinToken, Limits, NamedFds, OutboundUser, PodProbe, Program, ProxyError,
-    Role, ServerAddress, ServersUnreachable, SocketRequest, TcpOutbound, TokenSource, host_credentials, saved_servers,
+    Role, ServerAddress, ServersUnreachable, SocketRequest, TcpOutbound, TokenSource, host_credentials,
+    keep_host_renewed, renew_host, saved_servers,
 };
 pub use capture::{Egress, Handshake, Unreachable};
 pub use listener::{listen, local_users::is_own_user};

@@ -28,8 +28,6 @@ use super::{
 const PREFIX: &str = "meshstore-host-";
 /// The file in the host's directory that says which mesh it has joined.
 const FILE: &str = "host.json";
-/// How often a running workload checks whether the host's certificate has to be renewed.
-const RENEWAL_INTERVAL: Duration = Duration::from_hours(1);
 const ADD_HINT: &str = "run 'meshstore host add' where the administrator's credentials are, and its output here";
 
 /// Adds, lists, drains and removes the hosts on which 'meshstore run' works
@@ -38,6 +36,7 @@ pub(crate) enum Host {
     #[command(alias = "invite")]
     Add(AddArgs),
     Join(JoinArgs),
+    Renew(RenewArgs),
     List(manage::ListArgs),
     Drain(manage::DrainArgs),
     Uncordon(manage::UncordonArgs),
@@ -81,6 +80,17 @@ pub(crate) struct JoinArgs {
     /// The join token; other users of this machine can see it on the command line, but not in the environment
     #[arg(env = "MESHSTORE_INVITATION", hide_env_values = true)]
     token: super::password::Secret,
+    #[command(flatten)]
+    dir: HostDir,
+}
+
+/// Renews the certificate and the trust bundle of this host
+///
+/// Running workloads do that automatically. A host without any needs this command during a CA rotation.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:
+  meshstore host renew")]
+pub(crate) struct RenewArgs {
     #[command(flatten)]
     dir: HostDir,
 }
@@ -136,6 +146,7 @@ impl Host {
         match self {
             Self::Add(arguments) => arguments.run().await,
             Self::Join(arguments) => Box::pin(arguments.run()).await,
+            Self::Renew(arguments) => Box::pin(arguments.run()).await,
             Self::List(arguments) => arguments.run().await,
             Self::Drain(arguments) => arguments.run().await,
             Self::Uncordon(arguments) => arguments.run().await,
@@ -204,6 +215,17 @@ impl JoinArgs {
     }
 }
 
+impl RenewArgs {
+    async fn run(self) -> Result<(), Failure> {
+        let not_joined =
+            || Failure::bad_args(format!("{} has no host identity", self.dir.path().display())).hint(ADD_HINT);
+        let host = self.dir.joined().await?.ok_or_else(not_joined)?;
+        let hint = format!("if 'meshstore host list' shows this host as locked out, {ADD_HINT}");
+        proxy::renew_host(&host.config, None).await.map_err(|error| Failure::error(error).hint(hint))?;
+        Ok(writeln!(io::stdout(), "the certificate and trust bundle of {} are renewed", host.config.service_account)?)
+    }
+}
+
 impl HostDir {
     fn path(&self) -> PathBuf {
         self.host_dir.clone().unwrap_or_else(Self::default_path)
@@ -262,20 +284,9 @@ impl JoinedHost {
 /// Runs `work`, and meanwhile keeps the certificate of the host valid, if there is one.
 pub(super) async fn renewing<T>(host: Option<JoinedHost>, work: impl Future<Output = T>) -> T {
     let Some(host) = host else { return work.await };
-    let renew = async {
-        loop {
-            tokio::time::sleep(RENEWAL_INTERVAL).await;
-            // The proxy needs them if its own certificate expires.
-            let renewed = proxy::host_credentials(&host.config).await;
-            let shared = renewed.and_then(|new| Ok(host.credentials.replace(new.bundle(), new.svid().as_ref())?));
-            if let Err(error) = shared {
-                tracing::error!(%error, "no more workloads can start on this host");
-            }
-        }
-    };
     tokio::select! {
         done = work => done,
-        never = renew => never,
+        never = Box::pin(proxy::keep_host_renewed(&host.config, &host.credentials)) => match never {},
     }
 }
 

@@ -26,6 +26,12 @@ impl CertificateLedger for IssuerLedger {
         self.0.ledger().revocation(serial).is_ok_and(|revocation| revocation.is_some())
     }
 
+    fn is_ca_removed(&self, serial: &[u8; 16]) -> bool {
+        let ledger = self.0.ledger();
+        let Ok(Some(record)) = ledger.record(serial) else { return false };
+        ledger.trusted_cas().is_ok_and(|trusted| trusted.iter().all(|ca| ca.issuer_key_id != record.issuer_key_id))
+    }
+
     async fn certificate(&self, serial: &[u8; 16]) -> Result<Option<IssuedCertificate>, Status> {
         Ok(self.0.record(serial).await.map_err(|error| status(&error))?.map(certificate))
     }

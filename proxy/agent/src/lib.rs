@@ -30,7 +30,10 @@ pub use app_network::AppNetwork;
 pub use counters::IssuanceCounters;
 pub use error::{ProxyError, cannot};
 pub use hot_restart::{HotRestart, NamedFds};
-pub use identity::{CRL_FILE, IDENTITY_FILE, Identity, IdentityError, ROOTS_FILE, TrustStore, host_credentials};
+pub use identity::{
+    CRL_FILE, IDENTITY_FILE, Identity, IdentityError, ROOTS_FILE, TrustStore, host_credentials, keep_host_renewed,
+    renew_host,
+};
 pub use node::{metadata, node};
 pub use problems::{ProblemSource, Problems};
 pub use servers::{ServerConnection, ServerConnections, Servers, ServersUnreachable, saved_servers};

@@ -106,13 +106,21 @@ impl ListArgs {
                 return writeln!(out, "No hosts. 'meshstore host add --help' shows how to add one.");
             }
             let rows: Vec<_> = hosts.iter().map(row).collect();
-            table::columns(&["NAME", "STATE", "WORKLOADS", "SERVICE ACCOUNTS", "EXPIRES"], &rows, out)
+            table::columns(&["NAME", "STATE", "WORKLOADS", "SERVICE ACCOUNTS", "EXPIRES"], &rows, out)?;
+            if hosts.iter().any(|host| host.locked_out) {
+                writeln!(
+                    out,
+                    "A host that is locked out has missed a CA rotation. Add it again with 'meshstore host add'."
+                )?;
+            }
+            Ok(())
         })
     }
 }
 
 fn state(host: &JoinedHost) -> &'static str {
     match (host.drained, host.expires_at) {
+        _ if host.locked_out => "locked out",
         (true, _) => "drained",
         (false, 0) => "not joined",
         (false, _) => "joined",

@@ -1,20 +1,23 @@
 //! The identity of a host that has joined the mesh. It attests the first certificates of the host's workloads.
 //!
 //! - No process belongs to the host. Its certificate is valid for weeks, and each of its workloads renews it when it is due.
+//! - A host has no SDS stream. It learns of a CA rotation from the proxies of its workloads, and gets the roots with a new certificate.
 
-use std::{
-    io,
-    time::{Duration, SystemTime},
-};
+use std::{convert::Infallible, io, time::Duration};
 
-use tls::Credentials;
-use tokio::time::sleep;
+use tasks::Backoff;
+use tls::{Credentials, TrustBundle};
+use tokio::time::{sleep, timeout};
 
 use super::{Attestation, FIRST_KEY_FILE, Identity, IdentityError, new_key, request};
 use crate::{servers::Servers, settings::Config, state_dir::StateDir};
 
 /// A certificate of this age is renewed.
 const RENEWAL_AGE: Duration = Duration::from_hours(24);
+/// How often a running workload checks that age.
+const CHECK_INTERVAL: Duration = Duration::from_hours(1);
+/// The backoff while the host has other roots than its proxy.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(5));
 /// How often, and how long, a workload waits for another one that uses the host's directory.
 const LOCK_ATTEMPTS: usize = 1_000;
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -24,8 +27,14 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// # Errors
 /// The token is rejected, or without one, the directory has no valid certificate. A failed renewal is only logged.
 pub async fn host_credentials(config: &Config) -> Result<Credentials, IdentityError> {
-    let identity = Identity::load(config, lock(config).await?)?;
-    let is_due = |not_before: SystemTime| not_before.elapsed().is_ok_and(|age| age > RENEWAL_AGE);
+    let dir = lock(config).await?;
+    let identity = match Identity::load(config, dir.clone()) {
+        // A host that has missed a CA rotation knows none of its new token's roots. Its certificate still has to have the same identity.
+        Err(IdentityError::OtherMesh(_)) if config.token.is_some() => {
+            Identity::with_bundle(config, dir, TrustBundle::from_pem(&config.trust_bundle)?)?
+        }
+        loaded => loaded?,
+    };
     match (&config.token, identity.credentials.svid()) {
         (Some(token), _) => {
             // The control plane would reject a connection that presents a revoked certificate.
@@ -34,7 +43,7 @@ pub async fn host_credentials(config: &Config) -> Result<Credentials, IdentityEr
             identity.dir.remove(FIRST_KEY_FILE)?;
         }
         (None, None) => return Err(IdentityError::HostExpired),
-        (None, Some(svid)) if is_due(svid.validity().not_before) => {
+        (None, Some(_)) if is_due(&identity) => {
             if let Err(error) = obtain(&identity, &new_key()?, Attestation::Certificate).await {
                 tracing::warn!(%error, "cannot renew the certificate of this host");
             }
@@ -42,6 +51,54 @@ pub async fn host_credentials(config: &Config) -> Result<Credentials, IdentityEr
         (None, Some(_)) => {}
     }
     Ok(identity.credentials)
+}
+
+/// Renews the host's certificate and roots, unless the certificate is recent and the roots are `expected`.
+///
+/// # Errors
+/// The host has no valid certificate, or the control plane issues none.
+pub async fn renew_host(config: &Config, expected: Option<&TrustBundle>) -> Result<Credentials, IdentityError> {
+    let identity = Identity::load(config, lock(config).await?)?;
+    identity.credentials.svid().ok_or(IdentityError::HostExpired)?;
+    if is_due(&identity) || expected.is_none_or(|expected| expected.roots() != identity.credentials.bundle().roots()) {
+        obtain(&identity, &new_key()?, Attestation::Certificate).await?;
+    }
+    Ok(identity.credentials)
+}
+
+/// Renews the host's certificate daily, and at each step of a CA rotation. `shared`: the [`Config::host`] of a running proxy, which
+/// keeps their roots current, and needs their certificate if its own expires.
+pub async fn keep_host_renewed(config: &Config, shared: &Credentials) -> Infallible {
+    let mut rotations = shared.rotations();
+    let mut saved = shared.bundle();
+    let mut backoff = RETRY;
+    loop {
+        let roots_change = async {
+            while shared.bundle().roots() == saved.roots() {
+                rotations.changed().await;
+            }
+        };
+        let _either = timeout(CHECK_INTERVAL, roots_change).await;
+        let expected = shared.bundle();
+        let renewed = renew_host(config, Some(&expected)).await.and_then(|renewed| {
+            shared.replace_svid(&renewed.svid().ok_or(IdentityError::HostExpired)?)?;
+            Ok(renewed.bundle())
+        });
+        match renewed {
+            Ok(bundle) => saved = bundle,
+            Err(error) => tracing::warn!(%error, "cannot renew the certificate of this host"),
+        }
+        if saved.roots() == expected.roots() {
+            backoff.reset();
+        } else {
+            backoff.sleep().await;
+        }
+    }
+}
+
+fn is_due(identity: &Identity) -> bool {
+    let age = identity.credentials.svid().and_then(|svid| svid.validity().not_before.elapsed().ok());
+    age.is_some_and(|age| age > RENEWAL_AGE)
 }
 
 async fn lock(config: &Config) -> io::Result<StateDir> {

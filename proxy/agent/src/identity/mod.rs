@@ -30,7 +30,7 @@ use std::{
 
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use tasks::Backoff;
-use tls::{Credentials, CredentialsError, Svid, Validity};
+use tls::{Credentials, CredentialsError, Svid, TrustBundle, Validity};
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use tonic::Code;
 use types::SpiffeId;
@@ -44,7 +44,7 @@ use crate::{
 };
 
 pub use self::{
-    host::host_credentials,
+    host::{host_credentials, keep_host_renewed, renew_host},
     trust_store::{CRL_FILE, ROOTS_FILE, TrustStore},
 };
 pub(crate) use self::{
@@ -207,7 +207,15 @@ pub struct Identity {
 impl Identity {
     /// Loads the trust bundle, and the certificate of an earlier run if it is still valid.
     pub fn load(config: &Config, dir: StateDir) -> Result<Self, IdentityError> {
-        let bundle = trust_store::load(&config.trust_bundle, &dir)?;
+        let bundle = match (trust_store::load(&config.trust_bundle, &dir), &config.host) {
+            // The host has followed a CA rotation while this workload was stopped.
+            (Err(IdentityError::OtherMesh(_)), Some(host)) => host.bundle(),
+            (bundle, _) => bundle?,
+        };
+        Self::with_bundle(config, dir, bundle)
+    }
+
+    fn with_bundle(config: &Config, dir: StateDir, bundle: TrustBundle) -> Result<Self, IdentityError> {
         let expected = config.spiffe_id(bundle.trust_domain());
         let saved = dir.read(IDENTITY_FILE)?.as_deref().and_then(parse_certificate);
         if let Some(found) = saved.as_ref().map(Svid::id).filter(|found| **found != expected) {
@@ -218,10 +226,11 @@ impl Identity {
         let svid = saved.filter(|saved| saved.validity().not_after > SystemTime::now());
         let credentials = Credentials::new(bundle, svid)?;
         credentials.replace_revocations(&trust_store::load_revocations(&dir)?);
-        if credentials.is_revoked() {
+        if credentials.is_revoked() || (config.host.is_some() && credentials.is_ca_removed()) {
             credentials.clear_svid();
         }
-        let trust_store = TrustStore::new(credentials.clone(), config.trust_bundle.clone(), dir.clone());
+        let trust_store =
+            TrustStore::new(credentials.clone(), config.host.clone(), config.trust_bundle.clone(), dir.clone());
         Ok(Self { credentials, trust_store, dir, config: config.clone() })
     }
 

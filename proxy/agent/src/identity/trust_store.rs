@@ -28,6 +28,8 @@ pub struct TrustStore(Arc<Inner>);
 
 struct Inner {
     credentials: Credentials,
+    /// Those of the joined host, which follow the proxy's roots.
+    host: Option<Credentials>,
     configured: Vec<u8>,
     dir: StateDir,
     saving: Mutex<()>,
@@ -60,8 +62,8 @@ pub(super) fn load_revocations(dir: &StateDir) -> Result<Revocations, IdentityEr
 }
 
 impl TrustStore {
-    pub(super) fn new(credentials: Credentials, configured: Vec<u8>, dir: StateDir) -> Self {
-        Self(Arc::new(Inner { credentials, configured, dir, saving: Mutex::new(()) }))
+    pub(super) fn new(credentials: Credentials, host: Option<Credentials>, configured: Vec<u8>, dir: StateDir) -> Self {
+        Self(Arc::new(Inner { credentials, host, configured, dir, saving: Mutex::new(()) }))
     }
 
     /// Trusts these roots, and no others, from the next handshake on, and closes connections with revoked certificates.
@@ -74,6 +76,9 @@ impl TrustStore {
         let revoked = Revocations::from_pem(crls)?;
         self.0.credentials.replace_bundle(&bundle)?;
         self.0.credentials.replace_revocations(&revoked);
+        if let Some(host) = &self.0.host {
+            host.replace_bundle(&bundle)?;
+        }
         self.0.dir.write(CRL_FILE, crls)?;
         Ok(self.save()?)
     }
@@ -86,7 +91,7 @@ impl TrustStore {
 
     /// Writes the current trust bundle to disk. Blocks for some milliseconds.
     pub fn save(&self) -> io::Result<()> {
-        let Inner { credentials, configured, dir, saving } = &*self.0;
+        let Inner { credentials, configured, dir, saving, .. } = &*self.0;
         let _saving = saving.lock();
         // An Envoy needs the file, even if it is empty.
         if dir.read(CRL_FILE)?.is_none() {
@@ -122,7 +127,7 @@ mod tests {
     fn start(dir: &Path, configured: &str) -> Result<TrustStore, IdentityError> {
         let dir = StateDir::open(dir, &crate::HotRestart::default())?;
         let credentials = Credentials::new(load(configured.as_bytes(), &dir)?, None)?;
-        Ok(TrustStore::new(credentials, configured.into(), dir))
+        Ok(TrustStore::new(credentials, None, configured.into(), dir))
     }
 
     fn trusted(trust_store: &TrustStore) -> String {
