@@ -95,7 +95,7 @@ pub use record::{HttpRecord, Record};
 pub use request::{DryRun, FilterRequest, LocalReply};
 pub use retry::RetryPolicy;
 pub use route::{Route, RouteTable};
-pub use secret::{MeshRoots, Secret, SecretContent};
+pub use secret::{EXTERNAL_CAS_SECRET, MeshRoots, Secret, SecretContent};
 pub use tls_context::{DownstreamTls, TlsOrigination, Transport};
 pub use tracing::{SpanTarget, Tracing};
 pub use verdict::{Verdict, connection_verdict, request_verdict};

@@ -3,7 +3,7 @@
 use std::{mem, sync::Arc};
 
 use proto::envoy::extensions::transport_sockets::tls::v3::{
-    CertificateValidationContext, Secret as WireSecret, TlsCertificate, secret::Type,
+    CertificateValidationContext, Secret as WireSecret, SpiffeCertValidatorConfig, TlsCertificate, secret::Type,
 };
 use rustls::{
     pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem::PemObject},
@@ -15,8 +15,11 @@ use types::{TrustDomain, names::API_SHARD_PREFIX};
 
 use super::{
     ApiClientShard,
-    wire::{XdsError, inline, reject_unread_fields},
+    wire::{XdsError, inline, reject_unread_fields, unpack},
 };
+
+/// The secret with the `caCertificates` of the `MeshConfig`. It exists only if there are any.
+pub const EXTERNAL_CAS_SECRET: &str = "EXTERNAL_CAS";
 
 /// The trust domain whose trust bundle a secret of this name holds.
 pub(super) fn federated_domain(secret: &str) -> Option<&str> {
@@ -65,6 +68,8 @@ pub enum SecretContent {
     CaCertificates(Arc<dyn ClientCertVerifier>),
     /// The roots and CRLs of another trust domain.
     Federated(TrustBundle),
+    /// CAs outside the mesh whose workloads are trusted.
+    ExternalCas(Vec<TrustBundle>),
     /// Clients of API products, and the digests of their keys.
     ApiClients(Arc<ApiClientShard>),
 }
@@ -82,6 +87,9 @@ impl Secret {
         }
         let content = match wire.r#type.take() {
             Some(Type::TlsCertificate(certificate)) => SecretContent::certificate(certificate)?,
+            Some(Type::ValidationContext(context)) if wire.name == EXTERNAL_CAS_SECRET => {
+                SecretContent::external_cas(context)?
+            }
             Some(Type::ValidationContext(context)) => SecretContent::ca_certificates(context)?,
             Some(Type::GenericSecret(generic)) if wire.name.starts_with(API_SHARD_PREFIX) => {
                 SecretContent::ApiClients(Arc::new(ApiClientShard::decode(&inline("secret", generic.secret)?)?))
@@ -100,6 +108,20 @@ impl SecretContent {
     /// The bundle, if it is that of another trust domain.
     pub fn federated(&self) -> Option<&TrustBundle> {
         if let Self::Federated(bundle) = self { Some(bundle) } else { None }
+    }
+
+    /// The format is that of Envoy's SPIFFE certificate validator.
+    fn external_cas(mut wire: CertificateValidationContext) -> Result<Self, XdsError> {
+        let validator = wire.custom_validator_config.take().and_then(|validator| validator.typed_config);
+        let validator: SpiffeCertValidatorConfig =
+            unpack(&validator.ok_or(XdsError::Missing("custom_validator_config"))?)?;
+        reject_unread_fields(&wire)?;
+        let bundles = validator.trust_domains.into_iter().map(|domain| {
+            let name = TrustDomain::parse(&domain.name).map_err(|error| XdsError::invalid("name", error))?;
+            TrustBundle::external(name, &inline("trust_bundle", domain.trust_bundle)?)
+                .map_err(|error| XdsError::invalid("trust_bundle", error))
+        });
+        bundles.collect::<Result<_, _>>().map(Self::ExternalCas)
     }
 
     fn ca_certificates(mut wire: CertificateValidationContext) -> Result<Self, XdsError> {

@@ -124,8 +124,8 @@ pub enum Peers {
     Any,
     /// Exactly these.
     OneOf(Vec<SpiffeId>),
-    /// SPIFFE IDs with this prefix.
-    Prefix(String),
+    /// SPIFFE IDs with one of these prefixes.
+    Prefixes(Vec<String>),
     /// Identities of another trust domain.
     Federated {
         /// The secret with its trust bundle, `spiffe://TRUST_DOMAIN`.
@@ -141,7 +141,7 @@ impl Peers {
         match self {
             Self::Any => true,
             Self::OneOf(peers) => peers.contains(peer),
-            Self::Prefix(prefix) => peer.to_string().starts_with(prefix),
+            Self::Prefixes(prefixes) => prefixes.iter().any(|prefix| peer.to_string().starts_with(prefix)),
             Self::Federated { roots, among } => {
                 federated_domain(roots) == Some(peer.trust_domain().as_str()) && among.accept(peer)
             }
@@ -151,8 +151,9 @@ impl Peers {
     /// The check during the handshake. [`Self::accept`] decides the rest.
     pub fn expect(&self) -> tls::ExpectedPeer {
         match self {
-            Self::Any | Self::Prefix(_) => tls::ExpectedPeer::OwnTrustDomain,
-            Self::OneOf(peers) => tls::ExpectedPeer::OneOf(peers.clone()),
+            Self::Any => tls::ExpectedPeer::OwnTrustDomain,
+            Self::Prefixes(_) => tls::ExpectedPeer::OrExternal(tls::ExpectedPeer::OwnTrustDomain.into()),
+            Self::OneOf(peers) => tls::ExpectedPeer::OrExternal(tls::ExpectedPeer::OneOf(peers.clone()).into()),
             Self::Federated { .. } => tls::ExpectedPeer::AnyTrustDomain,
         }
     }
@@ -396,10 +397,10 @@ fn peers(mut wire: CertificateValidationContext) -> Result<Peers, XdsError> {
     reject_unread_fields(&wire)?;
     exact.sort();
     exact.dedup();
-    match (exact.is_empty(), prefixes.pop()) {
-        (true, None) => Ok(Peers::Any),
-        (false, None) => Ok(Peers::OneOf(exact)),
-        (true, Some(prefix)) if prefixes.is_empty() => Ok(Peers::Prefix(prefix)),
-        _ => Err(XdsError::Unsupported("more than one prefix of subject alternative names".to_owned())),
+    match (exact.is_empty(), prefixes.is_empty()) {
+        (true, true) => Ok(Peers::Any),
+        (false, true) => Ok(Peers::OneOf(exact)),
+        (true, false) => Ok(Peers::Prefixes(prefixes)),
+        (false, false) => Err(XdsError::Unsupported("both exact subject alternative names and prefixes".to_owned())),
     }
 }

@@ -21,7 +21,7 @@ use proto::google::protobuf::Any;
 use tokio::{sync::watch, time::sleep_until};
 use tokio_util::sync::CancellationToken;
 use types::names::ROOTS_SECRET;
-use xds::{MeshRoots, XdsError, unpack};
+use xds::{EXTERNAL_CAS_SECRET, MeshRoots, SecretContent, XdsError, unpack};
 
 use crate::{
     listener::Listeners,
@@ -176,6 +176,10 @@ impl Client {
         let built = self.builder.build(Instant::now());
         let federated = built.snapshot.secrets.values().filter_map(|secret| secret.federated().cloned());
         self.shared.credentials.replace_federated(&federated.collect::<Vec<_>>());
+        self.shared.credentials.replace_external(match built.snapshot.secrets.get(EXTERNAL_CAS_SECRET) {
+            Some(SecretContent::ExternalCas(bundles)) => bundles,
+            _ => &[],
+        });
         self.shared.snapshot.store(built.snapshot);
         self.shared.awaited_hosts.snapshot_replaced.notify_waiters();
         let unused = |port| format!("no Service uses inbound port {port}: check its selector, --labels and --inbound");

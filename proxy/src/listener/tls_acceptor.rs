@@ -46,7 +46,11 @@ impl TlsServer {
                     tls::server_config(&shared.credentials, auth, expected, alpn)
                 };
                 let auth = if *require_client_certificate { ClientAuth::Required } else { ClientAuth::Optional };
-                let alpn: Vec<&[u8]> = alpn.iter().map(Vec::as_slice).collect();
+                let mut alpn: Vec<&[u8]> = alpn.iter().map(Vec::as_slice).collect();
+                // An Istio sidecar that takes the port for TCP offers no version of HTTP.
+                if !alpn.is_empty() {
+                    alpn.push(b"istio");
+                }
                 let internal =
                     [reauthentication::ALPN, peer_metadata::ALPN].map(|one| config(ClientAuth::Required, &[one]));
                 Self { config: config(auth, &alpn), internal: internal.into(), clients }
@@ -110,7 +114,10 @@ impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let all = self.0.iter().filter_map(|secret| match secret.content()? {
             SecretContent::Certificate(certificate) => Some(certificate),
-            SecretContent::CaCertificates(_) | SecretContent::Federated(_) | SecretContent::ApiClients(_) => None,
+            SecretContent::CaCertificates(_)
+            | SecretContent::Federated(_)
+            | SecretContent::ExternalCas(_)
+            | SecretContent::ApiClients(_) => None,
         });
         let rank = |certificate: &CertifiedKey| {
             let is_usable = certificate.key.choose_scheme(hello.signature_schemes()).is_some();

@@ -200,11 +200,11 @@ impl SnapshotBuilder {
         self.hosts.retain(|table| self.routes.contains_key(table));
     }
 
-    /// The mesh's trust bundle, and the secrets that accepted listeners and clusters refer to.
+    /// The mesh's trust bundle, its external CAs, and the secrets that accepted listeners and clusters refer to.
     fn secret_names(&self) -> HashSet<Arc<str>> {
         let referred = self.listeners.values().flat_map(|(config, _)| config.secret_names());
         let of_clusters = self.clusters.values().flat_map(|(config, _)| config.secret_names().cloned());
-        referred.chain(of_clusters).chain([ROOTS_SECRET.into()]).collect()
+        referred.chain(of_clusters).chain([ROOTS_SECRET.into(), xds::EXTERNAL_CAS_SECRET.into()]).collect()
     }
 
     /// Notified when DNS has resolved other endpoints. Build again then.

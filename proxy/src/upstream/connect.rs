@@ -153,6 +153,7 @@ impl Endpoint {
         let is_mesh_tcp = offered.is_empty() && settings.is_proxy && matches!(settings.transport, Transport::Tls(_));
         let metadata = self.telemetry.own_metadata().filter(|_| is_mesh_tcp);
         offered.extend(metadata.map(|_| peer_metadata::ALPN.to_vec()));
+        let offered = [self.connector.istio_alpn(http), offered].concat();
         let mut tls = connector.with_alpn(offered).connect(name.clone(), tcp).await.map_err(ConnectFailure::Tls)?;
         if let Transport::Origination(_) = self.connector.settings.transport {
             return Ok(Connected {
@@ -205,6 +206,16 @@ impl Endpoint {
 }
 
 impl Connector {
+    /// The ALPN protocols by which an Istio sidecar in `PERMISSIVE` mode tells mutual TLS from the application's own TLS. None unless
+    /// the endpoint can be such a sidecar. Source: `pilot/pkg/networking/core/filterchain_options.go` of Istio.
+    fn istio_alpn(&self, http: Option<HttpVersion>) -> Vec<Vec<u8>> {
+        if !matches!(self.settings.transport, Transport::Tls(_)) || !self.credentials.has_external() {
+            return Vec::new();
+        }
+        let http = http.map(|version| if matches!(version, HttpVersion::H2) { "istio-h2" } else { "istio-http/1.1" });
+        http.into_iter().chain(["istio"]).map(Into::into).collect()
+    }
+
     /// Opens a TCP connection, and sends the PROXY protocol's header if the cluster has that.
     async fn dial(&self, address: SocketAddr, client: Option<ClientAddresses>) -> io::Result<TcpStream> {
         let mut tcp = self.network.connect(address, self.source_for(client)).await?;
@@ -227,7 +238,7 @@ impl Connector {
     ) -> io::Result<TlsStream<TcpStream>> {
         let Ok(Some((connector, name))) = &self.tls else { return Err(io::ErrorKind::Unsupported.into()) };
         let tcp = self.dial(address, client).await?;
-        let offered = [alpn(connector, http), vec![reauthentication::ALPN.to_vec()]].concat();
+        let offered = [self.istio_alpn(http), alpn(connector, http), vec![reauthentication::ALPN.to_vec()]].concat();
         connector.with_alpn(offered).connect(name.clone(), tcp).await
     }
 }

@@ -59,7 +59,7 @@ pub(crate) struct Authorization {
     jwt: Option<HttpFilter>,
     /// The mesh's trust domain and its aliases.
     trust_domains: Vec<String>,
-    /// The trust domains of peers, unless they are aliases.
+    /// The trust domains of peers and of external CAs, unless they are aliases.
     federated: Vec<String>,
 }
 
@@ -83,6 +83,7 @@ impl Authorization {
         let policies = authorization_policies(snapshot, namespace, labels);
         let trust_domains = snapshot.mesh_config.trust_domains(&compiled.trust_domain);
         let peers = snapshot.all::<ClusterPeer>().map(|(_, peer)| peer.trust_domain.clone());
+        let peers = peers.chain(snapshot.mesh_config.external_trust_domains(&compiled.trust_domain));
         Self {
             providers: Providers::new(&policies, snapshot, &compiled.registry, is_envoy),
             policies,

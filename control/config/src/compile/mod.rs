@@ -355,6 +355,7 @@ impl Compiled {
         };
         secrets.extend(cluster::transport::secrets(&self.mesh, proxy));
         secrets.extend(Peer::all(&self.snapshot).iter().filter(|peer| peer.is_trusted()).map(tls::peer_bundle_secret));
+        secrets.extend(tls::external_cas_secret(&self.snapshot.mesh_config.external_cas(&self.trust_domain)));
         cluster::tcp::add_to_listeners(&mut listeners, &self.mesh, proxy);
         let (api_secrets, filters) = rate_limits::add(&mut listeners, proxy, self, &authorization);
         telemetry::add(&mut listeners, proxy, self);

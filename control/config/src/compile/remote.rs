@@ -102,7 +102,8 @@ pub(super) fn transports(destination: &Destination<'_>, protocol: Protocol) -> V
     let transport = |Remote { peer, import, subset, .. }| {
         let accounts = format!("spiffe://{}/ns/{}/sa/", peer.trust_domain(), destination.host.namespace());
         let identities: Vec<_> = import.service_accounts.iter().map(|account| format!("{accounts}{account}")).collect();
-        let accept = if identities.is_empty() { SanPolicy::Prefix(accounts) } else { SanPolicy::OneOf(identities) };
+        let accept =
+            if identities.is_empty() { SanPolicy::Prefixes(vec![accounts]) } else { SanPolicy::OneOf(identities) };
         TransportSocketMatch {
             name: format!("{PEER_KEY}-{}", peer.name()),
             r#match: Some(fields([(PEER_KEY, text(peer.name()))])),

@@ -9,8 +9,8 @@ use proto::envoy::{
     config::{
         cluster::v3::Cluster,
         core::v3::{
-            ApiVersion, ConfigSource, DataSource, PathConfigSource, TransportSocket, WatchedDirectory,
-            config_source::ConfigSourceSpecifier, data_source, transport_socket,
+            ApiVersion, ConfigSource, DataSource, PathConfigSource, TransportSocket, TypedExtensionConfig,
+            WatchedDirectory, config_source::ConfigSourceSpecifier, data_source, transport_socket,
         },
         listener::v3::Listener,
     },
@@ -18,9 +18,9 @@ use proto::envoy::{
         raw_buffer::v3::RawBuffer,
         tls::v3::{
             CertificateValidationContext, CommonTlsContext, DownstreamTlsContext, SdsSecretConfig, Secret,
-            SubjectAltNameMatcher, TlsCertificate, TlsParameters, UpstreamTlsContext,
+            SpiffeCertValidatorConfig, SubjectAltNameMatcher, TlsCertificate, TlsParameters, UpstreamTlsContext,
             common_tls_context::{CombinedCertificateValidationContext, ValidationContextType},
-            secret,
+            secret, spiffe_cert_validator_config,
             subject_alt_name_matcher::SanType,
             tls_parameters::TlsProtocol,
         },
@@ -38,7 +38,7 @@ use types::names::ROOTS_SECRET;
 
 use super::{
     EncodedResource,
-    wire::{edit, exact_matcher, from_ads, inline, number, prefix_matcher, transport_socket},
+    wire::{any, edit, exact_matcher, from_ads, inline, number, prefix_matcher, transport_socket},
 };
 use crate::mesh::Peer;
 
@@ -54,8 +54,8 @@ const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 pub(super) enum SanPolicy {
     /// Servers with one of these SPIFFE IDs.
     OneOf(Vec<String>),
-    /// Servers whose SPIFFE ID has this prefix.
-    Prefix(String),
+    /// Servers whose SPIFFE ID has one of these prefixes.
+    Prefixes(Vec<String>),
 }
 
 /// The upstream TLS context.
@@ -65,7 +65,7 @@ pub(super) fn upstream(accept: &SanPolicy, server_name: String, protocol: Protoc
     sni.truncate(sni.floor_char_boundary(types::names::SNI_BYTES_MAX));
     let names = match accept {
         SanPolicy::OneOf(uris) => uris.iter().map(|uri| san(exact_matcher(uri))).collect(),
-        SanPolicy::Prefix(prefix) => vec![san(prefix_matcher(prefix))],
+        SanPolicy::Prefixes(prefixes) => prefixes.iter().map(|prefix| san(prefix_matcher(prefix))).collect(),
     };
     let common_tls_context = Some(common(names, client_alpn(protocol)));
     transport_socket(
@@ -189,6 +189,21 @@ pub fn roots_secret(roots: &str, crls: &str) -> Secret {
 pub(super) fn peer_bundle_secret(peer: &Peer) -> Secret {
     let (roots, crls) = peer.trust_bundle();
     Secret { name: peer_bundle_name(peer), ..roots_secret(roots, crls) }
+}
+
+/// The CAs outside the mesh, as a configuration of Envoy's SPIFFE certificate validator. `None` without any.
+pub(super) fn external_cas_secret(bundles: &[::tls::TrustBundle]) -> Option<Secret> {
+    let trust_domains = bundles.iter().map(|bundle| spiffe_cert_validator_config::TrustDomain {
+        name: bundle.trust_domain().to_string(),
+        trust_bundle: inline(bundle.to_pem().into()),
+        ..Default::default()
+    });
+    let config = SpiffeCertValidatorConfig { trust_domains: trust_domains.collect(), ..Default::default() };
+    let validator =
+        TypedExtensionConfig { name: "envoy.tls.cert_validator.spiffe".to_owned(), typed_config: Some(any(&config)) };
+    let context = CertificateValidationContext { custom_validator_config: Some(validator), ..Default::default() };
+    let name = xds::EXTERNAL_CAS_SECRET.to_owned();
+    (!bundles.is_empty()).then_some(Secret { name, r#type: Some(secret::Type::ValidationContext(context)) })
 }
 
 fn peer_bundle_name(peer: &Peer) -> String {

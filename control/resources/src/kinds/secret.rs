@@ -183,7 +183,11 @@ impl ConfigKind for Secret {
             && self.mac_key().is_none()
             && self.webhook_url().is_none()
         {
-            check.unused("proxies read tls.crt with tls.key, and ca.crt");
+            check.unused(if self.get("ca-cert.pem").is_some() {
+                "delete it, and plug in this CA with: meshstore identity rotate --cacerts DIR"
+            } else {
+                "proxies read tls.crt with tls.key, and ca.crt"
+            });
         }
         if let Some(Certificate { chain, key, name }) = certificate
             && let Err(error) = tls::web::check_certificate(&chain, &key)

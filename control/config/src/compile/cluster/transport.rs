@@ -113,12 +113,27 @@ fn istio_mutual(destination: &Destination<'_>, settings: &ClientTls, protocol: P
     let identities: Vec<_> = identities.into_iter().map(identity).collect();
     // Without endpoints, their service accounts are not known yet. Accept any service account of the service's namespace.
     let accept = if identities.is_empty() {
-        SanPolicy::Prefix(format!("spiffe://{trust_domain}/ns/{}/sa/", host.namespace()))
+        SanPolicy::Prefixes(with_aliases(
+            vec![format!("spiffe://{trust_domain}/ns/{}/sa/", host.namespace())],
+            destination,
+        ))
     } else {
-        SanPolicy::OneOf(identities)
+        SanPolicy::OneOf(with_aliases(identities, destination))
     };
     let sni = if sni.is_empty() { server_name(port, destination.subset_name(), &host.name) } else { sni };
     tls::upstream(&accept, sni, protocol)
+}
+
+/// Adds the same paths in those aliases of our trust domain that an external CA issues for. Source: Istio's `ExpandWithTrustDomains`.
+fn with_aliases(uris: Vec<String>, destination: &Destination<'_>) -> Vec<String> {
+    let Destination { snapshot, trust_domain, .. } = destination;
+    let mut aliases = snapshot.mesh_config.external_trust_domains(trust_domain);
+    aliases.retain(|external| snapshot.mesh_config.trust_domains(trust_domain).contains(external));
+    let own = format!("spiffe://{trust_domain}/");
+    let paths = uris.iter().filter_map(|uri| uri.strip_prefix(&own));
+    let expanded: Vec<_> =
+        paths.flat_map(|path| aliases.iter().map(move |alias| format!("spiffe://{alias}/{path}"))).collect();
+    uris.into_iter().chain(expanded).collect()
 }
 
 /// A SPIFFE ID as configuration names it, in which `cluster.local` means our own trust domain, as in Istio.

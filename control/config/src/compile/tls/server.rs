@@ -25,7 +25,7 @@ use types::TrustDomain;
 use super::{by_ads, ca_secret_name, certificate_name, common, file_source, san};
 use crate::compile::wire::{boolean, exact_matcher, prefix_matcher, transport_socket};
 
-/// The TLS settings of a sidecar's inbound port. Clients need a certificate of the trust domain.
+/// The TLS settings of a sidecar's inbound port. Clients need a certificate of the trust domain, or of an external CA.
 pub(crate) fn downstream(trust_domain: &TrustDomain, protocol: Protocol, mesh: &MeshConfig) -> TransportSocket {
     istio_mutual(&ServerTls::default(), trust_domain, protocol, mesh)
 }
@@ -38,7 +38,10 @@ pub(crate) fn istio_mutual(
     mesh: &MeshConfig,
 ) -> TransportSocket {
     let names = match &settings.subject_alt_names[..] {
-        [] => vec![san(prefix_matcher(format!("spiffe://{trust_domain}/")))],
+        [] => {
+            let trusted = std::iter::once(trust_domain.to_string()).chain(mesh.external_trust_domains(trust_domain));
+            trusted.map(|trusted| san(prefix_matcher(format!("spiffe://{trusted}/")))).collect()
+        }
         names => names.iter().map(exact_matcher).map(san).collect(),
     };
     let tls_params = Some(parameters(settings, mesh.mesh_mtls.as_ref()));

@@ -3,7 +3,8 @@
 use types::{ClusterDomain, TrustDomain};
 
 use super::{
-    ForwardClientCert, H2UpgradePolicy, LogEncoding, MESH, TlsConfig,
+    DEFAULT_TRUST_DOMAIN, ForwardClientCert, H2UpgradePolicy, LogEncoding, MESH, TlsConfig,
+    ca_certificates::{self, CertificateData},
     defaults::{self, InboundTrafficPolicy},
     provider::{self, ExtensionProvider},
     proxy_headers::ProxyHeaders,
@@ -58,6 +59,9 @@ message! {
         trust_domain: String,
         /// Aliases of the trust domain, which authorization policies may use in `principals` and `trustDomains`.
         trust_domain_aliases: Vec<String>,
+        /// CAs outside the mesh whose workloads can call those of the mesh and be called by them, with mTLS. Only the built-in proxy
+        /// trusts them, and the control plane never does.
+        ca_certificates: Vec<CertificateData>,
         /// The DNS suffix of Services; Istio's Helm value `global.proxy.clusterDomain`. Start proxies with the same
         /// `--cluster-domain`. Default: `cluster.local`.
         cluster_domain: String,
@@ -170,6 +174,7 @@ impl MeshConfig {
     pub(super) fn validate(&self, unused: &[String], check: &mut Check) {
         provider::validate(&self.extension_providers, unused, check);
         telemetry::validate_settings(self, check);
+        ca_certificates::validate(&self.ca_certificates, check);
         defaults::validate(self, check);
         tls_algorithms::validate(self, check);
         self.proxy_headers().validate(check);
@@ -225,6 +230,13 @@ impl MeshConfig {
 
     /// The trust domain `own` and its aliases.
     pub fn trust_domains(&self, own: &TrustDomain) -> Vec<String> {
-        std::iter::once(own.to_string()).chain(self.trust_domain_aliases.iter().cloned()).collect()
+        let mut all: Vec<_> =
+            std::iter::once(own.to_string()).chain(self.trust_domain_aliases.iter().cloned()).collect();
+        // In a policy, this name means the mesh's own trust domain. A `DENY` has to match the workloads that really have it, too.
+        let default = DEFAULT_TRUST_DOMAIN.to_owned();
+        if !all.contains(&default) && self.ca_certificates.iter().any(|ca| ca.trust_domains.contains(&default)) {
+            all.push(default);
+        }
+        all
     }
 }

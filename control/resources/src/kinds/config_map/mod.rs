@@ -5,6 +5,7 @@
 //! - One with the key `ca.crt` holds CA certificates, which resources of the Gateway API refer to.
 //! - All others are accepted with a warning, since they are often in one file with an application's Service.
 
+mod ca_certificates;
 mod defaults;
 mod mesh_config;
 mod provider;

@@ -17,7 +17,13 @@ const fn proxy(names: &'static [&'static str], reason: &'static str) -> Unsuppor
 }
 
 pub(super) const SETTINGS: &[Unsupported] = &[
-    mesh(&["ca", "caCertificates"], OWN_CA),
+    mesh(&["ca"], OWN_CA),
+    Unsupported::ignored("CertificateData", &["certSigners"], OWN_CA),
+    Unsupported::ignored(
+        "CertificateData",
+        &["spiffeBundleUrl"],
+        "bundles are not fetched: put the certificates into pem",
+    ),
     mesh(&["certificates", "verifyCertificateAtClient"], DEPRECATED),
     mesh(&["configSources"], "the store is the only source of configuration"),
     mesh(&["defaultTrafficPolicy"], "a DestinationRule for the host * in istio-system has the defaults of all hosts"),

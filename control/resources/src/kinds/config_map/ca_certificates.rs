@@ -1,0 +1,77 @@
+//! `caCertificates` of the `MeshConfig`: CAs outside the mesh, such as that of an Istio mesh, whose workloads are trusted.
+
+use std::collections::BTreeSet;
+
+use tls::{CredentialsError, TrustBundle};
+use types::TrustDomain;
+
+use super::{DEFAULT_TRUST_DOMAIN, MESH, MeshConfig};
+use crate::{
+    document::field::message,
+    kinds::{check::Check, secret::has_key},
+};
+
+/// Maximum number of entries, and of the trust domains of one. Every proxy gets each combination.
+const ENTRIES_MAX: usize = 16;
+
+message! {
+    /// A CA outside the mesh.
+    CertificateData {
+        /// The certificate of the CA that signs the workloads' certificates, in PEM: Istio's `ca-cert.pem`. Unlike in Istio,
+        /// other CAs that it has signed are not trusted.
+        pem: String,
+        /// The trust domains of its workloads. `cluster.local` becomes an alias of the mesh's own. Default: the mesh's trust domain
+        /// and its aliases.
+        trust_domains: Vec<String>,
+    }
+}
+
+impl CertificateData {
+    fn bundle(&self, trust_domain: &str) -> Option<Result<TrustBundle, CredentialsError>> {
+        let trust_domain = TrustDomain::parse(trust_domain).ok().filter(|_| !self.pem.is_empty())?;
+        Some(TrustBundle::external(trust_domain, self.pem.as_bytes()))
+    }
+}
+
+impl MeshConfig {
+    /// The CAs outside the mesh, for each of their trust domains. `own`: that of the mesh.
+    pub fn external_cas(&self, own: &TrustDomain) -> Vec<TrustBundle> {
+        self.by_trust_domain(own).filter_map(|(trust_domain, ca)| ca.bundle(&trust_domain)?.ok()).collect()
+    }
+
+    /// Their trust domains, except for `own`.
+    pub fn external_trust_domains(&self, own: &TrustDomain) -> BTreeSet<String> {
+        self.by_trust_domain(own).map(|(trust_domain, _)| trust_domain).filter(|other| other != own.as_str()).collect()
+    }
+
+    fn by_trust_domain(&self, own: &TrustDomain) -> impl Iterator<Item = (String, &CertificateData)> {
+        self.ca_certificates.iter().filter(|ca| !ca.pem.is_empty()).flat_map(move |ca| {
+            let named = if ca.trust_domains.is_empty() { self.trust_domains(own) } else { ca.trust_domains.clone() };
+            named.into_iter().map(move |trust_domain| (trust_domain, ca))
+        })
+    }
+}
+
+pub(super) fn validate(all: &[CertificateData], check: &mut Check) {
+    if all.len() > ENTRIES_MAX || all.iter().any(|ca| ca.trust_domains.len() > ENTRIES_MAX) {
+        let message = format!("at most {ENTRIES_MAX} entries with {ENTRIES_MAX} trust domains each are allowed");
+        return check.error(format_args!("data.{MESH}.caCertificates"), message, "");
+    }
+    for (index, ca) in all.iter().enumerate() {
+        let field = |name: &str| format!("data.{MESH}.caCertificates[{index}].{name}");
+        for error in ca.trust_domains.iter().filter_map(|name| TrustDomain::parse(name).err()) {
+            check.error(field("trustDomains"), error.to_string(), "");
+        }
+        if has_key(ca.pem.as_bytes()) {
+            check.error(field("pem"), "this contains a private key", "remove the key");
+        }
+        let suggestion = "use the certificate of the CA that signs the workloads' certificates: Istio's ca-cert.pem";
+        match ca.bundle(DEFAULT_TRUST_DOMAIN) {
+            Some(Err(error)) => check.warn(field("pem"), format!("this CA is not trusted: {error}"), suggestion),
+            Some(Ok(bundle)) if bundle.has_self_signed() => {
+                check.warn(field("pem"), "this is a root, and the intermediates below it are not trusted", suggestion);
+            }
+            _ => {}
+        }
+    }
+}
