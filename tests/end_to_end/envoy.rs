@@ -3,12 +3,14 @@
 
 mod authorization;
 mod bootstrap;
+mod company_ca;
 mod edge_tls;
 mod ext_authz;
 mod forwarded;
 mod generated;
 pub(crate) mod headers;
 mod identity;
+mod istio_sidecar;
 mod jwt;
 mod proxy_protocol;
 pub(crate) mod revocation;

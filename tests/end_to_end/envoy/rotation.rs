@@ -1,4 +1,5 @@
-//! The CA is rotated under constant load, between our proxies and an Envoy. No request fails.
+//! The CA is rotated under constant load, between our proxies and an Envoy: to a plugged-in CA, to the next one, and back to a
+//! self-signed root. No request fails.
 
 use std::{
     net::SocketAddr,
@@ -11,7 +12,7 @@ use std::{
 use harness::{Mesh, eventually, free_port};
 use serde_json::Value;
 
-use super::{envoy_binary, get, headers::start_proxy};
+use super::{company_ca::cacerts, envoy_binary, get, headers::start_proxy};
 
 const ROUTES: &str = "
 apiVersion: networking.istio.io/v1
@@ -113,8 +114,14 @@ async fn no_request_fails_during_a_ca_rotation() {
         listed.iter().map(|one| (text(one, "key"), text(one, "phase"))).collect()
     };
     let before = list_cas().await;
-    for _ in 0..2 {
-        let followed = mesh.command("identity", &["rotate"]).await.unwrap();
+    let first = format!("--cacerts={}", cacerts(&mesh, "first").await);
+    let second = format!("--cacerts={}", cacerts(&mesh, "second").await);
+    for next in [&first, &second, "--self-signed"] {
+        // From the first revocation on, Envoy needs a CRL of each CA.
+        mesh.command("identity", &["issue", "default/batch", "--out", &mesh.path("batch")]).await.unwrap();
+        mesh.command("identity", &["revoke", "default/batch", "--reason=test"]).await.unwrap();
+        std::fs::remove_dir_all(mesh.path("batch")).unwrap();
+        let followed = mesh.command("identity", &["rotate", next, "--follow=90"]).await.unwrap();
         assert!(followed.contains("is removed: it is no longer trusted"), "{followed}");
     }
     eventually("only the last CA is left", || async {

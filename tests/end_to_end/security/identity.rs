@@ -319,7 +319,7 @@ pub(super) async fn remove_ca_now(mesh: &Mesh) {
     mesh.command("identity", &["rotate", "--follow=0"]).await.unwrap();
     // It fails if the mesh was faster. `--remove-now` fails unless either has activated the CA.
     let _activated = mesh.command("identity", &["rotate", "--activate-now", "--follow=0"]).await;
-    mesh.command("identity", &["rotate", "--remove-now", "--follow=0"]).await.unwrap();
+    mesh.command("identity", &["rotate", "--remove-now", "--force", "--follow=0"]).await.unwrap();
     eventually("the administrator is accepted", || async { mesh.mesh(&["status"]).await.ok() }).await;
 }
 
@@ -347,8 +347,56 @@ async fn a_proxy_exits_when_its_ca_is_removed_before_it_renews() {
     .await;
     sidecar.process.borrow().signal(Signal::STOP);
     let _activated = mesh.command("identity", &["rotate", "--activate-now", "--follow=0"]).await;
-    mesh.command("identity", &["rotate", "--remove-now", "--follow=0"]).await.unwrap();
+    mesh.command("identity", &["rotate", "--remove-now", "--force", "--follow=0"]).await.unwrap();
     sidecar.process.borrow().signal(Signal::CONT);
     let log = sidecar.fails().await;
     assert!(log.contains("the CA of this proxy's certificate was removed") && log.contains("host add"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rotation_renews_busy_hosts_and_names_those_that_it_would_lock_out() {
+    let mesh = Mesh::start(&[]).await;
+    for host in ["busy", "idle", "off"] {
+        join_host(&mesh, host, &["--service-accounts=web,job"]).await;
+    }
+    mesh.command("cluster", &["credential", "create", "alice", "--credentials-dir", &mesh.path("alice")])
+        .await
+        .unwrap();
+    Sidecar::on_host(&mesh, "busy", "job", &[]).logs("workload registered").await;
+    let web = Sidecar::on_host(&mesh, "busy", "web", &[]);
+    web.logs("workload registered").await;
+
+    crate::envoy::get(mesh.client_address(), "localhost", "/.well-known/spiffe/bundle").await.unwrap();
+    let printed = mesh.command("identity", &["rotate"]).await.unwrap();
+    assert!(
+        printed.contains("Clients of the SPIFFE bundle endpoint have until") && !printed.contains("is active"),
+        "{printed}"
+    );
+    mesh.command("identity", &["rotate", "--activate-now", "--follow=0"]).await.unwrap();
+    eventually("the busy host has renewed", || async {
+        let status = mesh.command("identity", &["rotate", "--status"]).await.unwrap();
+        status.contains("lock out: host idle, host off, user admin-alice\n").then_some(())
+    })
+    .await;
+
+    let run = async |args: &[&str]| harness::outcome(Command::new(meshstore()).args(args)).await.unwrap();
+    run(&["host", "renew", "--host-dir", &mesh.path("idle")]).await;
+    run(&["identity", "renew", "--credentials", &mesh.path("alice"), "--server", &mesh.address().to_string()]).await;
+    let refusal = mesh.command("identity", &["rotate", "--remove-now"]).await.unwrap_err();
+    assert!(refusal.contains("lock out: host off\n") && refusal.contains("--force"), "{refusal}");
+    mesh.command("identity", &["rotate", "--remove-now", "--force"]).await.unwrap();
+    let states = async || {
+        let listed = mesh.command("host", &["list", "-o", "json"]).await.unwrap();
+        let listed: serde_json::Value = serde_json::from_str(&listed).unwrap();
+        [0, 1, 2].map(|index| listed["hosts"][index]["state"].clone())
+    };
+    assert_eq!(states().await, ["joined", "joined", "locked out"]);
+    join_host(&mesh, "off", &["--service-accounts=web,job"]).await;
+    assert_eq!(states().await, ["joined"; 3]);
+
+    eventually("the busy host drops the old root", || async {
+        (TrustBundle::from_file(mesh.path("busy/roots.pem").as_ref()).unwrap().roots().len() == 1).then_some(())
+    })
+    .await;
+    Sidecar::on_host(&mesh, "busy", "job", &[]).logs("workload registered").await;
 }

@@ -241,7 +241,7 @@ webhook_availability() {
   cli identity rotate --follow 1
   eventually is_replaced
   # It fails if the mesh has removed the old CA already.
-  cli identity rotate --remove-now || true
+  cli identity rotate --remove-now --force || true
   eventually lacks "$root" webhook_roots
   expect meshstore-proxy injected_containers
   defer k delete pod/rotated --wait=false
