@@ -45,7 +45,7 @@ use crate::{
     ledger::{AttestedPod, IssuedRecord, Rejection},
     log::LogError,
     registration_policy::RegistrationPolicy,
-    signer::{ExternalCa, SignError},
+    signer::{ExternalCa, PlugInError, SignError},
     token::JoinToken,
 };
 
@@ -320,6 +320,8 @@ fn bearer_token<T>(request: &Request<T>) -> Result<Option<&str>, Status> {
 fn status(error: IssueError) -> Status {
     match error {
         IssueError::Csr(error) => Status::invalid_argument(error.to_string()),
+        IssueError::PlugIn(PlugInError::Keys(error)) => status(error.into()),
+        IssueError::PlugIn(PlugInError::Ledger(error)) => status(error.into()),
         IssueError::PlugIn(error) => Status::invalid_argument(error.to_string()),
         IssueError::Invalid(text) => Status::invalid_argument(text),
         IssueError::NotFound(text) => Status::not_found(text),

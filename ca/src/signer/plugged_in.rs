@@ -20,8 +20,7 @@ use super::{
     random_serial,
 };
 use crate::{
-    IssueError,
-    ledger::{CaInit, PendingCsr, PluggedIn, PrepareCa},
+    ledger::{CaInit, LedgerError, PendingCsr, PluggedIn, PrepareCa},
     profile::{self, IssuerFields, Leaf},
     time::Time,
 };
@@ -64,6 +63,12 @@ pub enum PlugInError {
         "a workload's certificate would not verify against the root ({0}): each CA of the chain must allow serverAuth, clientAuth and this path length"
     )]
     Unverifiable(webpki::Error),
+    /// This member cannot sign or encrypt.
+    #[error(transparent)]
+    Keys(#[from] CaError),
+    /// This member cannot read its ledger.
+    #[error(transparent)]
+    Ledger(#[from] LedgerError),
 }
 
 /// The files of a CA, PEM.
@@ -91,12 +96,12 @@ impl CaSigner {
         active: &CaInit,
         now: Time,
         reason: String,
-    ) -> Result<PrepareCa, IssueError> {
+    ) -> Result<PrepareCa, PlugInError> {
         let trust_domain = &active.trust_domain;
         let chain = chain::Chain::build(external, trust_domain, now)?;
         let info = IssuerInfo::of(&chain.issuing).ok_or(PlugInError::UnsupportedKey)?;
         if self.ledger.trusted_cas()?.iter().any(|trusted| trusted.issuer_key_id == info.key) {
-            return Err(PlugInError::KeyInUse.into());
+            return Err(PlugInError::KeyInUse);
         }
         let key = if external.key.is_empty() {
             let pending = self.ledger.pending_csr()?;
@@ -114,8 +119,7 @@ impl CaSigner {
         let leaf = trial_leaf(&key, &info.fields, trust_domain, now)?;
         chain.verify(&leaf, now)?;
         let at = std::time::UNIX_EPOCH + Duration::from_secs(now.get());
-        let bundle = TrustBundle::from_pem(tls::certificate_pem(&anchor).as_bytes());
-        bundle.and_then(|bundle| bundle.verify_chain(&[leaf], at)).map_err(PlugInError::from)?;
+        TrustBundle::from_pem(tls::certificate_pem(&anchor).as_bytes())?.verify_chain(&[leaf], at)?;
 
         Ok(PrepareCa {
             time: now,

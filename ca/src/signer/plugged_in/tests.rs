@@ -4,7 +4,7 @@ use std::{fs, process::Command, sync::Arc, time::SystemTime};
 
 use super::*;
 use crate::{
-    CaPhase, Certificate, Issuer, LedgerCommand, Limits, Rejection, RevocationTarget, RotationStep,
+    CaPhase, Certificate, IssueError, Issuer, LedgerCommand, Limits, Rejection, RevocationTarget, RotationStep,
     testing::{TestCa, TestLog, csr, empty_key_store, id, trust_domain},
 };
 
