@@ -24,6 +24,7 @@ mod proofs;
 mod prune;
 mod record;
 mod rejection;
+mod restored;
 mod revocation;
 mod rows;
 mod tokens;

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use tracing::{info, warn};
 
-use super::IssueError;
+use super::{IssueError, Issuer};
 use crate::{
     ledger::{CLOCK_STEP_MAX, LedgerCommand, LedgerResponse, LedgerView, Rejection},
     log::Log,
@@ -28,6 +28,13 @@ pub async fn keep_ledger_time(log: Arc<dyn Log>, ledger: LedgerView) {
         if let Err(error) = catch_up(&*log, &ledger, Time::now()).await {
             warn!(%error, "cannot advance the ledger's time");
         }
+    }
+}
+
+impl Issuer {
+    /// Advances the ledger's time once, where [`keep_ledger_time`] does not run: a restored ledger is as old as its backup.
+    pub async fn advance_ledger_time(&self) -> Result<(), IssueError> {
+        catch_up(&*self.log, &self.ledger, Time::now()).await
     }
 }
 

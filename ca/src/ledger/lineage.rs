@@ -17,7 +17,7 @@ use types::SpiffeId;
 
 use super::{
     Caller, CheckError, Issue, IssuedRecord, LeafIndex, Ledger, LedgerError, LedgerView, RECORD_GRACE, Rejection,
-    RevocationTarget, is_system, record::key, rows::Rows,
+    RevocationTarget, is_system, record::key, restored, rows::Rows,
 };
 use crate::{
     codec::{DecodeError, Reader, Writer},
@@ -155,7 +155,7 @@ impl Ledger {
     /// Checks that the caller's certificate may have this descendant.
     pub(super) fn check_lineage(&self, issue: &Issue) -> Result<(), CheckError> {
         let Some(serial) = issue.caller.parent() else { return Ok(()) };
-        if self.is_revoked(serial)? {
+        if self.is_revoked(serial)? || restored::is_revoked(&self.rows, serial)? {
             return Err(Rejection::CertificateRevoked.into());
         }
         let lineage = self.with_serial(serial)?.and_then(|parent| parent.lineage);
@@ -211,17 +211,18 @@ impl Ledger {
     }
 
     pub(super) fn with_serial(&self, serial: &Serial) -> Result<Option<IssuedRecord>, LedgerError> {
-        record_of(&self.rows, serial)
+        restored::record_or_ancestor(&self.rows, serial)
     }
 }
 
 impl LedgerView {
     /// The record of the certificate with this serial number, unless it was deleted after the certificate expired.
+    /// For a renewal that a restored backup lacks, it is that of its ancestor, with this serial number.
     ///
     /// # Errors
     /// [`LedgerError`] if the ledger cannot be read.
     pub fn record(&self, serial: &[u8; 16]) -> Result<Option<IssuedRecord>, LedgerError> {
-        record_of(&Rows::new(self.engine()), serial)
+        restored::record_or_ancestor(&Rows::new(self.engine()), serial)
     }
 
     /// The valid certificates of joined hosts, and those that descend from them. Reads the whole ledger.

@@ -122,3 +122,28 @@ fn a_delegated_certificate_does_not_renew_itself() {
     assert_eq!(ca.renew(&ca.delegator(&issued, 3).unwrap(), 4), Err(Rejection::NotRenewable));
     ca.renew(&ca.issue(admin(), id("meshstore-system", "admin-ann"), 5).unwrap(), 6).unwrap();
 }
+
+#[test]
+fn a_renewal_that_a_restored_backup_lacks_keeps_its_host_until_it_is_revoked() {
+    let ca = Fixture::new();
+    let host = ca.issue(Caller::Admin, id("meshstore-hosts", "one"), 1).unwrap();
+    let [workload, revoked] = [2, 3].map(|number| ca.delegator(&host, number).unwrap());
+    ca.revoke(RevocationTarget::Serial(revoked.1)).unwrap();
+    let unrecorded = |(id, serial): &TestCertificate| (id.clone(), in_lineage_of(serial, [9; 16]));
+    let host_of = |(_, serial): &TestCertificate| ca.view.record(serial).unwrap().and_then(|one| one.host().cloned());
+    assert_eq!(host_of(&unrecorded(&workload)), None);
+
+    // All certificates of the backup have expired by then.
+    let restored_at = START + 10 * 3600;
+    Ledger::retain_lineages(&ca.log.engine, crate::testing::time(restored_at)).unwrap();
+    wait_until(&ca.log, restored_at);
+    assert_eq!(host_of(&unrecorded(&workload)).as_ref(), Some(&host.0));
+    assert_eq!(host_of(&unrecorded(&revoked)), None);
+    assert_eq!(host_of(&ca.renew(&unrecorded(&workload), 4).unwrap()).as_ref(), Some(&host.0));
+
+    ca.revoke(RevocationTarget::Identity(host.0)).unwrap();
+    assert_eq!(ca.renew(&unrecorded(&workload), 5), Err(Rejection::CertificateRevoked));
+    assert_eq!(host_of(&unrecorded(&workload)), None);
+    wait_until(&ca.log, restored_at + 3 * 3600);
+    assert!(!ca.log.rows().iter().any(|(row, _)| row[0] == key::RESTORED));
+}
