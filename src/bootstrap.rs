@@ -68,6 +68,8 @@ pub(crate) struct Bootstrapped {
     pub(crate) tokens: Vec<PathBuf>,
     /// The hash of the issuing certificate, which joining members pin.
     pub(crate) ca_cert_hash: CaCertHash,
+    /// Whether a restored mesh is in the middle of a CA rotation.
+    pub(crate) is_rotating: bool,
     /// Names of new members, and the secret with which each joins.
     pub(crate) member_tokens: Vec<(String, JoinToken)>,
 }
@@ -123,16 +125,19 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
     let limits = ca::Limits::default();
     let admin_ttl = limits.admin_ttl;
     let issuer = Issuer::new(log, member.ledger(), signer, limits);
+    issuer.advance_ledger_time().await?;
+    issuer.adopt_newer_ca(&key_store).await?;
     let credentials = write_admin(&issuer, admin_ttl, &settings.credentials_dir).await?;
     let tokens = write_tokens(&issuer, settings).await?;
-    let ca_init = member.ledger().ca_init()?.context("the CA was created above")?;
     let mut member_tokens = Vec::new();
     for name in &settings.new_members {
         let (token, _) = issuer.create_member_token(name.clone(), false, Some(TOKEN_TTL)).await?;
         member_tokens.push((name.clone(), token));
     }
-    let ca_cert_hash = CaCertHash::of(&ca_init.issuing);
-    Ok(Bootstrapped { trust_domain, credentials, tokens, ca_cert_hash, member_tokens })
+    // During a rotation, the servers' certificates are not those of the active CA.
+    let ca_cert_hash = CaCertHash::of(&issuer.oldest_ca()?.issuing);
+    let is_rotating = member.ledger().trusted_cas()?.len() > 1;
+    Ok(Bootstrapped { trust_domain, credentials, tokens, ca_cert_hash, is_rotating, member_tokens })
 }
 
 /// Warns that `--mtls` was given where no mesh is created.

@@ -5,12 +5,15 @@
 //!   bootstrap` in `crate::bootstrap`. Commands also own their files: credentials, join tokens and proofs.
 //! - Results go to standard output. Errors go to standard error, with a hint where one helps. Exit codes are etcdctl's.
 
+mod addresses;
 mod api;
+mod backup;
 mod bool_flags;
 mod bootstrap;
 mod cluster;
 mod completion;
 mod connection;
+mod context;
 mod dashboard;
 mod document;
 mod duration;
@@ -37,6 +40,7 @@ mod reference;
 mod run;
 mod server;
 mod server_flag;
+mod server_unit;
 mod signals;
 mod token;
 
@@ -83,6 +87,10 @@ enum Command {
     Proxy(Box<proxy::Proxy>),
     #[command(subcommand)]
     Cluster(cluster::Cluster),
+    #[command(subcommand)]
+    Context(context::Command),
+    Backup(backup::BackupArgs),
+    Restore(Box<backup::RestoreArgs>),
     #[command(subcommand)]
     Mesh(mesh::Mesh),
     #[command(subcommand)]
@@ -232,6 +240,9 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Internal(helper) => helper.run().map_err(run::helper_failed),
         Command::Proxy(proxy) => Box::pin(proxy.run()).await,
         Command::Cluster(cluster) => Box::pin(cluster.run(&cli.flags)).await,
+        Command::Context(command) => Box::pin(command.run()).await,
+        Command::Backup(arguments) => Box::pin(arguments.run()).await,
+        Command::Restore(arguments) => Box::pin(arguments.run()).await,
         Command::Mesh(mesh) => mesh.run().await,
         Command::Api(api) => api.run().await,
         Command::Federation(federation) => federation.run().await,

@@ -38,8 +38,8 @@ impl Password {
         self.0.is_empty()
     }
 
-    /// The password as text, for requests only.
-    pub(crate) fn expose_secret(&self) -> String {
+    /// The password as text. Never print it.
+    pub fn expose_secret(&self) -> String {
         self.0.to_string()
     }
 }

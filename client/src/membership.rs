@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use proto::member::membership_client::MembershipClient;
-pub use proto::member::{JoinRequest, JoinResponse};
+pub use proto::member::{IssuingCa, JoinRequest, JoinResponse, MemberAddresses};
 
 use crate::{
     Client, ClientError,
@@ -40,6 +40,14 @@ pub struct MemberToken {
 }
 
 impl Client {
+    /// The addresses of all members, from a mesh port.
+    ///
+    /// # Errors
+    /// [`ClientError::Rejected`] before release 0.3.
+    pub async fn member_addresses(&self) -> Result<Vec<MemberAddresses>, ClientError> {
+        Ok(rpc!(self, Retry::Always, MembershipClient::list_addresses(proto::member::ListAddressesRequest {}))?.members)
+    }
+
     /// Creates a join token for a new member.
     ///
     /// # Errors

@@ -5,17 +5,22 @@ use crate::{
     transport::{Retry, rpc},
 };
 use bytes::{Bytes, BytesMut};
-use proto::etcdserverpb::{self as pb, maintenance_client::MaintenanceClient};
+use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
+use proto::{
+    etcdserverpb::{self as pb, maintenance_client::MaintenanceClient},
+    member::{BackupRequest, IssuingCa, membership_client::MembershipClient},
+};
 use sha2::{Digest, Sha256};
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 /// The length of the checksum.
 const DIGEST_BYTES: usize = 32;
 
 /// A snapshot download.
-#[derive(Debug)]
+#[derive(derive_more::Debug)]
 pub struct Snapshot {
-    chunks: Streaming<pb::SnapshotResponse>,
+    #[debug(skip)]
+    chunks: BoxStream<'static, Result<pb::SnapshotResponse, Status>>,
     check: ChecksumVerifier,
     remaining: u64,
 }
@@ -27,7 +32,19 @@ impl Client {
     /// See [`ClientError`].
     pub async fn snapshot(&self) -> Result<Snapshot, ClientError> {
         let chunks = rpc!(self, Retry::Always, MaintenanceClient::snapshot(pb::SnapshotRequest {}))?;
-        Ok(Snapshot { chunks, check: ChecksumVerifier::default(), remaining: 0 })
+        Ok(Snapshot { chunks: chunks.boxed(), check: ChecksumVerifier::default(), remaining: 0 })
+    }
+
+    /// Downloads the CA's private keys and a snapshot from a mesh port. The snapshot's size is not reported.
+    ///
+    /// # Errors
+    /// [`ClientError::Denied`] unless the caller is an administrator; [`ClientError::Rejected`] before release 0.3.
+    pub async fn backup(&self) -> Result<(IssuingCa, Snapshot), ClientError> {
+        let mut messages = rpc!(self, Retry::Always, MembershipClient::backup(BackupRequest {}))?;
+        let first = messages.message().await.map_err(|status| incomplete(&status))?;
+        let keys = first.and_then(|first| first.keys).ok_or(ClientError::Protocol("a backup without the CA's keys"))?;
+        let chunks = messages.map_ok(|message| pb::SnapshotResponse { blob: message.snapshot, ..Default::default() });
+        Ok((keys, Snapshot { chunks: chunks.boxed(), check: ChecksumVerifier::default(), remaining: 0 }))
     }
 }
 
@@ -38,7 +55,7 @@ impl Snapshot {
     /// [`ClientError::Unavailable`] if the connection is lost, [`ClientError::Protocol`] if the checksum does not
     /// match. The snapshot is then useless.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
-        match self.chunks.message().await.map_err(|status| incomplete(&status))? {
+        match self.chunks.try_next().await.map_err(|status| incomplete(&status))? {
             Some(chunk) => {
                 self.remaining = chunk.remaining_bytes;
                 self.check.add(&chunk.blob);

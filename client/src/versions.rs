@@ -21,6 +21,8 @@ pub struct Versions {
     pub cluster_version: String,
     /// The releases of the other members by ID, `MAJOR.MINOR`, as far as they are known.
     pub members: BTreeMap<u64, String>,
+    /// The advertised `HOST:PORT` of the member's mesh port. `None` without a mesh, and before release 0.3.
+    pub mesh_address: Option<String>,
 }
 
 impl Client {
@@ -30,10 +32,11 @@ impl Client {
     /// See [`ClientError`].
     pub async fn versions(&self) -> Result<Option<Versions>, ClientError> {
         match rpc!(self, Retry::Always, UpgradeClient::versions(pb::VersionsRequest {})) {
-            Ok(pb::VersionsResponse { version, cluster_version, members }) => {
+            Ok(pb::VersionsResponse { version, cluster_version, members, mesh_address }) => {
                 let known = members.into_iter().filter(|member| !member.release.is_empty());
                 let members = known.map(|member| (member.id, member.release)).collect();
-                Ok(Some(Versions { version, cluster_version, members }))
+                let mesh_address = Some(mesh_address).filter(|address| !address.is_empty());
+                Ok(Some(Versions { version, cluster_version, members, mesh_address }))
             }
             Err(ClientError::Rejected { code: Code::Unimplemented, .. }) => Ok(None),
             Err(error) => Err(error),

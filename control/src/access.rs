@@ -1,4 +1,4 @@
-//! Authorization of the gRPC methods of the mesh port.
+//! Authorization of the gRPC methods of the mesh port, and of a client port with the mesh's certificates.
 //!
 //! - The table is checked before a request's body is read. A method without an entry is not served.
 //! - It is about callers of the mesh's own trust domain. Those of other clusters reach only `federation`'s services for peers.
@@ -73,7 +73,8 @@ const METHODS: &[(&str, &[&str], Callers)] = &[
         Users(Administrator),
     ),
     ("meshstore.mesh.v1.Hosts", &["ListHosts", "DrainHost", "RemoveHost"], Users(Administrator)),
-    ("meshstore.member.v1.Membership", &["CreateMemberToken"], Users(Administrator)),
+    ("meshstore.member.v1.Membership", &["CreateMemberToken", "Backup"], Users(Administrator)),
+    ("meshstore.member.v1.Membership", &["ListAddresses"], Users(Viewer)),
     (
         "meshstore.ca.v1.CertificateAuthority",
         &[
@@ -110,6 +111,29 @@ pub fn authorize(path: &str, peer: &PeerInfo) -> Result<(), Status> {
         UsersAndMembers => require_user(&id()?, Viewer),
         Users(min_role) => require_user(&id()?, *min_role),
     }
+}
+
+/// Checks that the peer may request this gRPC method or HTTP path of a client port that has its certificate from the mesh's CA.
+/// The dashboard's paths are not checked here: they have their own sign-in.
+///
+/// # Errors
+/// `Unauthenticated` without a certificate, otherwise `PermissionDenied`.
+pub fn authorize_client_port(path: &str, peer: &PeerInfo) -> Result<(), Status> {
+    let min_role = match path {
+        "/health"
+        | "/livez"
+        | "/readyz"
+        | "/version"
+        | "/.well-known/spiffe/bundle"
+        | "/grpc.health.v1.Health/Check" => return Ok(()),
+        _ if path.starts_with("/livez/") || path.starts_with("/readyz/") => return Ok(()),
+        "/metrics"
+        | "/etcdserverpb.Cluster/MemberList"
+        | "/etcdserverpb.Maintenance/Status"
+        | "/meshstore.upgrade.v1.Upgrade/Versions" => Viewer,
+        _ => Administrator,
+    };
+    require_user(&peer::identity(Some(peer))?, min_role)
 }
 
 fn require_workload(id: &SpiffeId) -> Result<(), Status> {

@@ -152,10 +152,9 @@ impl Claim<'_> {
                 labels_flag(wanted)
             );
         };
-        // `host add` replaces the grant.
         let all = grant.labels.clone().into_iter().chain(wanted.clone()).collect();
         format!(
-            "run 'meshstore host add {host} --namespace {namespace} --service-accounts \"{}\"{}'; the host need not join again",
+            "run 'meshstore host add {host} --namespace {namespace} --service-accounts \"{}\"{} --replace'; the host need not join again",
             grant.service_accounts.join(","),
             labels_flag(&all)
         )

@@ -53,7 +53,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use types::TrustDomain;
 
-pub use access::authorize;
+pub use access::{authorize, authorize_client_port};
 pub use ads::Ads;
 pub use api::{ConnectedProxies, MeshApi, Preview};
 pub use certificates::{CertificateLedger, IssuedCertificate, Revoke, SharedLedger};

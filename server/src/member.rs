@@ -41,7 +41,7 @@ use crate::{
     },
     http::{self, HttpEndpoints, HttpService, allowed_origins::HttpAccess},
     identity::member_file::Identity,
-    join::service::JoinService,
+    join::service::{JoinService, MeshAddresses},
     leases::{expiry, key_cleanup},
     peers::{
         certificates::PeerSecurity, connections::Connections, members_only::MembersOnly,
@@ -357,8 +357,16 @@ impl Member {
         &self,
         issuer: Arc<Issuer>,
         pods: Option<Arc<dyn ca::PodAttestor>>,
+        mesh_addresses: MeshAddresses,
     ) -> MembershipServer<impl Membership> {
-        MembershipServer::new(JoinService { core: Arc::clone(&self.core), issuer, pods })
+        MembershipServer::new(JoinService {
+            core: Arc::clone(&self.core),
+            issuer,
+            pods,
+            mesh_addresses,
+            state: self.state.clone(),
+            snapshots: self.snapshots.clone(),
+        })
     }
 
     /// The CA's ledger as this member has applied it.

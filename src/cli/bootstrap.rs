@@ -1,7 +1,16 @@
 //! `cluster bootstrap`: creates a cluster and its mesh.
 
-use super::{cluster, failure::Failure, logging::Logging, mesh::default_mesh_address, server::MemberFlags, token};
-use crate::bootstrap::{self, MtlsMode, Settings};
+use super::{
+    addresses::{Host, SavedAddresses},
+    cluster,
+    context::{self, ConfigFile, ContextExport},
+    failure::Failure,
+    logging::Logging,
+    mesh::{CREDENTIALS, default_mesh_address},
+    server::MemberFlags,
+    server_unit, token,
+};
+use crate::bootstrap::{self, Bootstrapped, MtlsMode, Settings};
 use std::{
     io::{self, Write},
     path::PathBuf,
@@ -10,29 +19,41 @@ use types::{Namespace, ServiceAccount, TrustDomain};
 
 /// Creates a cluster and its mesh on this host
 ///
-/// Writes the administrator's credentials and join tokens for workloads, and prints the command with which the next
-/// member joins. The server of the data directory must not be running. It keeps the name and the peer URLs given here.
+/// Writes the administrator's credentials, and prints the commands with which the next members join. The server of the
+/// data directory must not be running. It keeps the name and the addresses given here.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(
-    after_help = "Examples: a cluster of one, and three tokens for the account orders; the first of three members
-  meshstore cluster bootstrap --data-dir default.meshstore --credentials-dir credentials --join-token default/orders=3
-  meshstore cluster bootstrap --name a --initial-advertise-peer-urls https://10.0.0.1:2380 --member-token b --member-token c"
+    after_help = "Examples: the first of three servers; the same without systemd; a server on loopback, and three tokens for orders
+  sudo meshstore cluster bootstrap --advertise 10.0.0.1 --start
+  meshstore cluster bootstrap --advertise 10.0.0.1 --data-dir data
+  meshstore cluster bootstrap --data-dir default.meshstore --credentials-dir credentials --join-token default/orders=3"
 )]
 pub(crate) struct Args {
+    /// IP address or DNS name at which other hosts reach this one. The mesh's CA then secures all ports, the credentials are
+    /// saved as a context, and --name defaults to the host name
+    #[arg(long, value_name = "HOST", conflicts_with_all = ["initial_advertise_peer_urls", "advertise_client_urls", "join_endpoint"])]
+    advertise: Option<Host>,
+    /// Run the member by the package's systemd unit, with its data in /var/lib/meshstore/server; needs root
+    #[arg(long, requires = "advertise", conflicts_with_all = ["data_dir", "wal_dir"])]
+    start: bool,
+    /// Name of the new context [default: the trust domain]
+    #[arg(long, value_name = "NAME", global = true, requires = "advertise", conflicts_with = "credentials_dir")]
+    context: Option<String>,
     /// Name of the mesh's trust domain, the first part of every identity [default: mesh- and 12 random digits]
     #[arg(long, value_name = "NAME", value_parser = TrustDomain::parse)]
     trust_domain: Option<TrustDomain>,
     /// Whether the workloads of the new mesh accept plaintext [default: strict]
     #[arg(long, value_name = "MODE", value_enum)]
     mtls: Option<MtlsMode>,
-    /// Where admin.crt, admin.key, ca.crt and tokens/ are written
-    #[arg(long, value_name = "DIR", default_value = "credentials")]
-    credentials_dir: PathBuf,
+    /// Where admin.crt, admin.key, ca.crt and tokens/ are written [default: credentials; with --advertise, a context]
+    #[arg(long, value_name = "DIR")]
+    credentials_dir: Option<PathBuf>,
     /// Make COUNT join tokens for a service account, by default 1; may be repeated
     #[arg(long = "join-token", value_name = "NAMESPACE/SERVICE_ACCOUNT[=COUNT]", value_parser = join)]
     join: Vec<(Namespace, ServiceAccount, usize)>,
-    /// Make a join token for a member of this name, valid for a day; may be repeated [default: member-2, if the peer URL is https]
+    /// Make a join token for a member of this name, valid for a day; may be repeated [default: member-2 if the peer URL is
+    /// https, and with --advertise also member-3]
     #[arg(long = "member-token", alias = "invite", value_name = "NAME", value_parser = super::cluster::member_name)]
     new_members: Vec<String>,
     /// Address of this member's mesh port, for new members [default: the host of the peer URL, port 15012]
@@ -54,6 +75,9 @@ fn join(text: &str) -> Result<(Namespace, ServiceAccount, usize), String> {
 impl Args {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         self.logging.start()?;
+        if let Some(host) = self.advertise.clone() {
+            return Box::pin(self.run_at(host)).await;
+        }
         let endpoint = self.join_endpoint.clone();
         let settings = self.resolve()?;
         let done = bootstrap::run(&settings).await?;
@@ -72,23 +96,32 @@ impl Args {
             "\nStart this member so that others can reach it:\n  meshstore server --data-dir {data_dir} \
              --listen-mesh-addr {endpoint} --initial-cluster-state existing\nThen run this on the next host (each token works once, within a day):"
         )?;
-        for (name, token) in &done.member_tokens {
-            let ca_cert_hash = done.ca_cert_hash.to_string();
-            let line = cluster::JoinCommand {
-                endpoint: &endpoint,
-                name,
-                token: token.expose_secret(),
-                ca_cert_hash: &ca_cert_hash,
-            };
-            writeln!(stdout, "{line}")?;
+        print_join_commands(&done, &endpoint, false)
+    }
+
+    async fn run_at(self, host: Host) -> Result<(), Failure> {
+        let has_context = self.credentials_dir.is_none();
+        if has_context && !self.join.is_empty() {
+            let failure = Failure::bad_args("with --advertise, --join-token needs --credentials-dir");
+            return Err(failure.hint("or create tokens later, by 'meshstore cluster token create'"));
         }
-        Ok(())
+        let first = FirstMember { host, start: self.start, has_context, context: self.context.clone() };
+        let settings = self.resolve()?;
+        first.prepare().await?;
+        first.create(settings).await
     }
 
     fn resolve(self) -> Result<Settings, Failure> {
         self.member.check()?;
-        let member = self.member.resolve();
+        let mut member = self.member.resolve();
         let mut new_members = self.new_members;
+        if let Some(host) = &self.advertise {
+            let name = self.member.has_name().then(|| member.name.clone());
+            member = first_member_config(member, name, host, self.start)?;
+            if new_members.is_empty() {
+                new_members = next_members(&member.name);
+            }
+        }
         match mesh_endpoint(&member) {
             Some(_) if new_members.is_empty() => new_members.push("member-2".to_owned()),
             None if !new_members.is_empty() => {
@@ -101,11 +134,108 @@ impl Args {
             member,
             trust_domain: self.trust_domain,
             mtls: self.mtls,
-            credentials_dir: self.credentials_dir,
+            credentials_dir: self.credentials_dir.unwrap_or_else(|| CREDENTIALS.into()),
             join: self.join,
             new_members,
         })
     }
+}
+
+/// The first member of a cluster that other hosts reach: a new one, or one that is restored from a backup.
+pub(super) struct FirstMember {
+    pub(super) host: Host,
+    /// `--start`.
+    pub(super) start: bool,
+    /// Whether the credentials become a context, instead of files in [`Settings::credentials_dir`].
+    pub(super) has_context: bool,
+    /// The name of that context.
+    pub(super) context: Option<String>,
+}
+
+impl FirstMember {
+    /// Checks what it can, before the data directory is written.
+    pub(super) async fn prepare(&self) -> Result<(), Failure> {
+        self.host.check()?;
+        self.context.as_deref().map_or(Ok(()), context::check_name)?;
+        if self.start {
+            server_unit::prepare(&self.host).await?;
+        }
+        if self.has_context {
+            ConfigFile::find().edit(|_| Ok(()))?;
+        }
+        Ok(())
+    }
+
+    /// Bootstraps the data directory, saves addresses and credentials, starts the member, and prints the join commands.
+    pub(super) async fn create(self, mut settings: Settings) -> Result<(), Failure> {
+        let config = ConfigFile::find();
+        let staging = self.has_context.then(|| tempfile::tempdir_in(config.credentials_root())).transpose()?;
+        if let Some(staging) = &staging {
+            staging.path().clone_into(&mut settings.credentials_dir);
+        }
+        let done = bootstrap::run(&settings).await?;
+        SavedAddresses::of(&self.host).save(&settings.member.data_dir)?;
+        writeln!(io::stderr(), "{} is the first member of the mesh {}.", settings.member.name, done.trust_domain)?;
+        if let Some(staging) = staging {
+            let name = self.context.clone().unwrap_or_else(|| done.trust_domain.to_string());
+            let export = ContextExport::of_member(name, &self.host, staging.path())?;
+            context::announce(&config, &config.add_beside_others(export)?)?;
+        } else {
+            writeln!(io::stderr(), "The administrator's credentials are in {}.", settings.credentials_dir.display())?;
+        }
+        if self.start {
+            server_unit::start(&self.host, done.ca_cert_hash, false).await?;
+        } else {
+            server_unit::print_command(&settings.member.data_dir)?;
+        }
+        if done.is_rotating {
+            writeln!(
+                io::stderr(),
+                "A CA rotation is in progress, and continues. If it had already finished in the old cluster, proxies trust only \
+                 the new CA: then run 'meshstore identity rotate --remove-now' after the other members have joined."
+            )?;
+        }
+        writeln!(io::stderr(), "\nRun one of these on each of the other servers. Each works once, within a day:")?;
+        print_join_commands(&done, &self.host.mesh_address(), self.start)
+    }
+}
+
+/// Gives `member` the addresses of `host`, and its name: the given one, else the one that it has, else the host name.
+pub(super) fn first_member_config(
+    member: server::Config,
+    name: Option<String>,
+    host: &Host,
+    start: bool,
+) -> Result<server::Config, Failure> {
+    let data_dir = if start { server_unit::DATA_DIR.into() } else { member.data_dir };
+    let name = name
+        .or_else(|| Some(server::last_boot(&data_dir).ok()??.name))
+        .or_else(|| cluster::member_name(nix::unistd::gethostname().ok()?.to_str()?).ok())
+        .ok_or_else(|| Failure::bad_args("the host name is not a valid member name").hint("give --name"))?;
+    Ok(server::Config {
+        name,
+        data_dir,
+        advertise_peer_urls: vec![host.peer_url()],
+        advertise_client_urls: vec![host.client_url()],
+        ..member
+    })
+}
+
+/// Names for the two members that make a cluster of three.
+pub(super) fn next_members(first: &str) -> Vec<String> {
+    (2..=4).map(|number| format!("member-{number}")).filter(|name| name != first).take(2).collect()
+}
+
+fn print_join_commands(done: &Bootstrapped, endpoint: &str, start: bool) -> Result<(), Failure> {
+    let ca_cert_hash = &done.ca_cert_hash.to_string();
+    for (name, token) in &done.member_tokens {
+        writeln!(
+            io::stdout(),
+            "{}",
+            cluster::JoinCommand { endpoint, name, token: token.expose_secret(), ca_cert_hash, start }
+        )?;
+    }
+    Ok(())
 }
 
 /// The member's mesh port, on the host of its https peer URL; `None` without such a URL.

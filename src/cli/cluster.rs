@@ -64,7 +64,7 @@ impl Cluster {
             Self::Probe => probe(&context.await?).await,
             Self::Promote(one) => promote(&context.await?, &one.member).await,
             Self::Remove(one) => remove(&context.await?, &one.member).await,
-            Self::Replace(command) => command.run(Context::new(&flags.with_server_as_mesh_port()).await?).await,
+            Self::Replace(command) => command.run(flags.with_server_as_mesh_port()).await,
             Self::Transfer(one) => transfer(&context.await?, &one.member).await,
             Self::Token(token) => token.run().await,
             Self::Credential(credential) => credential.run().await,

@@ -1,7 +1,9 @@
 //! etcdctl's connection flags, with its environment variables and defaults.
 
 use super::{
-    bool_flags, duration,
+    bool_flags,
+    context::{self, ConfigFile, MeshContext},
+    duration,
     failure::{Exit, Failure},
     file_flags::FileFlags,
     output::{Format, Printer},
@@ -25,6 +27,9 @@ pub(crate) struct ConnectionFlags {
     /// etcdctl's name for --server [env: `ETCDCTL_ENDPOINTS`]
     #[arg(long, value_name = "URL,…", value_delimiter = ',')]
     pub(crate) endpoints: Option<Vec<String>>,
+    /// Context of 'meshstore context list' [env: `MESHSTORE_CONTEXT`] [default: the current one, without endpoints and certificates]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) context: Option<String>,
     /// PEM file of the trusted CAs; enables TLS [env: `ETCDCTL_CACERT`] [default: the system trust store]
     #[arg(long, value_name = "FILE")]
     pub(crate) cacert: Option<PathBuf>,
@@ -119,9 +124,9 @@ impl ConnectionFlags {
         flags.get_arguments().map(|flag| flag.clone().global(true)).collect()
     }
 
-    /// The same for a command that also connects to a mesh port, which its own `--server` names.
+    /// The same for a command that also connects to a mesh port, which its own `--server` and `--context` name.
     pub(crate) fn without_server() -> Vec<clap::Arg> {
-        Self::global().into_iter().filter(|flag| flag.get_id() != "server").collect()
+        Self::global().into_iter().filter(|flag| flag.get_id() != "server" && flag.get_id() != "context").collect()
     }
 
     /// The flags of such a command.
@@ -129,10 +134,72 @@ impl ConnectionFlags {
         Self { server: None, mesh_ports: self.server.as_ref().map(|list| list.join(",")), ..self.clone() }
     }
 
+    /// Adds the endpoints and the certificate of a context, if one applies by the rules in [`context`].
+    pub(crate) async fn with_context(self, env: impl Fn(&str) -> Option<String>) -> Result<Self, Failure> {
+        let env = Environment(|name: &str| env(name).filter(|value| !value.is_empty() && self.context.is_none()));
+        let has_credentials = self.cacert.is_some()
+            || self.cert.is_some()
+            || ["CACERT", "CERT"].iter().any(|name| env.get(name).is_some())
+            || (env.0)("MESHSTORE_CREDENTIALS").is_some();
+        if has_credentials && self.context.is_none() {
+            return Ok(self);
+        }
+        let named = self.named_endpoints(&env)?;
+        let found = match self.context.clone().or_else(context::of_variable) {
+            // The variable may name a context of the kubeconfig.
+            Some(name) if self.context.is_none() && named.is_some() => ConfigFile::find().read()?.get(&name).cloned(),
+            Some(name) => Some(ConfigFile::find().read()?.require(&name)?.clone()),
+            None => context::current()?,
+        };
+        let has_endpoints = |context: &MeshContext| {
+            let has = |one: &String| {
+                context.endpoints.iter().any(|own| own == one || own.strip_prefix("https://") == Some(one))
+            };
+            named.iter().flatten().all(has)
+        };
+        let Some(context) = found.filter(|context| self.context.is_some() || has_endpoints(context)) else {
+            return Ok(self);
+        };
+        let [cert, key, cacert] = crate::bootstrap::admin_files(&context.credentials).map(Some);
+        let endpoints = match named {
+            Some(named) => named,
+            None => Box::pin(context.refreshed()).await.client_urls()?.to_vec(),
+        };
+        Ok(Self {
+            endpoints: Some(endpoints),
+            cacert: self.cacert.or(cacert),
+            cert: self.cert.or(cert),
+            key: self.key.or(key),
+            ..self
+        })
+    }
+
+    /// The endpoints that a flag or a variable names.
+    fn named_endpoints(
+        &self,
+        env: &Environment<impl Fn(&str) -> Option<String>>,
+    ) -> Result<Option<Vec<String>>, Failure> {
+        let listed = env.get("ENDPOINTS").map(|list| list.split(',').map(str::to_owned).collect());
+        let of_flag =
+            self.server.as_ref().map(|list| list.iter().map(|server| server_flag::store_endpoint(server)).collect());
+        if let Some(endpoints) = self.endpoints.clone().or(of_flag).or(listed) {
+            return Ok(Some(endpoints));
+        }
+        let of_mesh_ports =
+            |list: String| list.split_terminator(',').map(server_flag::store_endpoint_of_mesh_address).collect();
+        self.named_mesh_ports(env).map(of_mesh_ports).transpose()
+    }
+
+    fn named_mesh_ports(&self, env: &Environment<impl Fn(&str) -> Option<String>>) -> Option<String> {
+        self.mesh_ports.clone().or_else(|| (env.0)(server_flag::VARIABLE)).filter(|list| !list.is_empty())
+    }
+
     /// Resolves flags, then environment variables, then defaults. Prompts for a missing password.
     pub(crate) async fn resolve(self, env: impl Fn(&str) -> Option<String>) -> Result<Connection, Failure> {
         let env = Environment(env);
         let default = Connection::default();
+        let endpoints = self.named_endpoints(&env)?.unwrap_or(default.endpoints);
+        let mesh_ports = self.named_mesh_ports(&env);
         let cert = self.cert.or_else(|| env.path("CERT"));
         let key = self.key.or_else(|| env.path("KEY"));
         let identity = match (cert, key) {
@@ -140,11 +207,8 @@ impl ConnectionFlags {
             (Some(cert), Some(key)) => Some((cert, key)),
             _ => return Err(Failure::bad_args("--cert and --key must be given together")),
         };
-        let listed = env.get("ENDPOINTS").map(|list| list.split(',').map(str::to_owned).collect());
-        let of_flag = self.server.map(|list| list.iter().map(|server| server_flag::store_endpoint(server)).collect());
-        let mesh_ports = self.mesh_ports.or_else(|| (env.0)(server_flag::VARIABLE)).filter(|list| !list.is_empty());
         if let (None, None, Some(endpoints), Some(servers)) =
-            (&self.endpoints, &of_flag, env.get("ENDPOINTS"), &mesh_ports)
+            (&self.endpoints, &self.server, env.get("ENDPOINTS"), &mesh_ports)
             && !server_flag::share_a_host(&endpoints, servers)
         {
             // A variable that is left over from another cluster would send writes there unnoticed.
@@ -153,13 +217,6 @@ impl ConnectionFlags {
                 "Warning: using ETCDCTL_ENDPOINTS ({endpoints}), not the server {servers}"
             ));
         }
-        let endpoints: Vec<String> = match (self.endpoints.or(of_flag).or(listed), mesh_ports) {
-            (Some(endpoints), _) => endpoints,
-            (None, Some(list)) => {
-                list.split_terminator(',').map(server_flag::store_endpoint_of_mesh_address).collect::<Result<_, _>>()?
-            }
-            (None, None) => default.endpoints,
-        };
         let endpoints: Vec<_> = endpoints.iter().map(|endpoint| endpoint.trim().to_owned()).collect();
         let secure = endpoints.iter().any(|endpoint| endpoint.starts_with("https://"))
             || identity.is_some()

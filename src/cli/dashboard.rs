@@ -1,5 +1,7 @@
 //! `dashboard`: signs in to the dashboard of the mesh.
 
+mod forwarder;
+
 use std::{
     io::{self, Write},
     time::Duration,
@@ -7,10 +9,11 @@ use std::{
 
 use client::mesh::SignInRequest;
 
+use self::forwarder::Forwarder;
 use super::{
     duration,
     failure::Failure,
-    mesh::{AdminFlags, failed},
+    mesh::{AdminFlags, failed, read_credentials},
     server_flag::CLIENT_PORT,
     signals::until_stopped,
 };
@@ -25,11 +28,14 @@ use crate::browser;
   meshstore dashboard --token --ttl 4000h --credentials credentials-prometheus > prometheus.token
 
 The link signs in one browser, within ten minutes. It opens the dashboard of the member that --server names.
-In Kubernetes, the command forwards a local port to a server until Ctrl-C.")]
+With a context and in Kubernetes, the command forwards a local port to a server until Ctrl-C.")]
 pub(crate) struct DashboardArgs {
     /// Do not open a browser
     #[arg(long)]
     no_open: bool,
+    /// Local port that is forwarded with a context [default: a free one]
+    #[arg(long, conflicts_with = "token")]
+    port: Option<u16>,
     /// Print a token for scripts and for Prometheus instead, which works on every member
     #[arg(long)]
     token: bool,
@@ -56,18 +62,23 @@ impl DashboardArgs {
                 failure.hint("start it with --advertise-client-urls")
             })?,
         };
+        let forwarder = Forwarder::open(&url, &read_credentials(&self.admin.directory()?)?, self.port).await?;
+        let url = forwarder.as_ref().map_or(url, |forwarder| format!("http://{}", forwarder.address));
         // Browsers do not send the URL fragment, so that no log has the token.
         let link = format!("{}/dashboard/#token={}", url.trim_end_matches('/'), response.token);
         writeln!(io::stdout(), "{link}")?;
         if !self.no_open {
             browser::open(&link);
         }
-        if self.admin.kubernetes().is_none() {
+        if self.admin.kubernetes().is_none() && forwarder.is_none() {
             return Ok(());
         }
-        writeln!(io::stderr(), "Forwarding to the server's pod. Press Ctrl-C to stop.")?;
+        writeln!(io::stderr(), "Forwarding to the server. Press Ctrl-C to stop.")?;
         until_stopped(|stop| async move {
-            stop.cancelled().await;
+            match forwarder {
+                Some(forwarder) => stop.run_until_cancelled(forwarder.serve()).await.unwrap_or(Ok(()))?,
+                None => stop.cancelled().await,
+            }
             Ok(())
         })
         .await

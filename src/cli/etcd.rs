@@ -20,7 +20,7 @@ mod maintenance;
 mod member;
 mod mirror;
 mod role;
-mod snapshot;
+pub(super) mod snapshot;
 mod tokenizer;
 mod txn;
 mod user;
@@ -90,9 +90,14 @@ pub(crate) struct Context {
 }
 
 impl Context {
-    /// Resolves the flags and etcdctl's environment variables. Prompts for a missing password.
+    /// Resolves the flags, etcdctl's environment variables and the context. Prompts for a missing password.
     pub(crate) async fn new(flags: &ConnectionFlags) -> Result<Self, Failure> {
-        Ok(Self { connection: flags.clone().resolve(|name| std::env::var(name).ok()).await?, is_top_level: false })
+        Self::without_context(Box::pin(flags.clone().with_context(|name| std::env::var(name).ok())).await?).await
+    }
+
+    /// The same from flags and variables alone.
+    pub(crate) async fn without_context(flags: ConnectionFlags) -> Result<Self, Failure> {
+        Ok(Self { connection: flags.resolve(|name| std::env::var(name).ok()).await?, is_top_level: false })
     }
 
     pub(crate) fn client(&self) -> Result<Client, Failure> {

@@ -3,7 +3,7 @@
 mod manage;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs,
     io::{self, Write},
     path::PathBuf,
@@ -11,9 +11,10 @@ use std::{
 };
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use client::{Client, mesh::GetRequest};
 use proxy::{Config, IdentityError, JoinToken, ServerAddress};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use tls::Credentials;
 use types::{HOSTS_NAMESPACE, Namespace, ServiceAccount};
 
@@ -63,9 +64,12 @@ pub(crate) struct AddArgs {
     /// Namespace of these service accounts
     #[arg(short, long, default_value = "default", value_parser = Namespace::parse)]
     namespace: Namespace,
-    /// Mesh ports of the members, as the host reaches them [default: those of --server]
+    /// Mesh ports of the members, as the host reaches them [default: those of --server, or of the context]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     advertise: Vec<ServerAddress>,
+    /// Replace a different grant that the host has in this namespace; certificates that the new one does not cover are revoked
+    #[arg(long)]
+    replace: bool,
     /// Time until the join token expires [default: 1h]
     #[arg(long, value_name = "TIME", value_parser = duration::parse_ttl)]
     ttl: Option<Duration>,
@@ -159,6 +163,9 @@ impl AddArgs {
             "metadata": {"name": self.host.as_str(), "namespace": self.namespace.as_str()},
             "spec": {"serviceAccounts": self.service_accounts, "labels": BTreeMap::from_iter(self.labels), "drained": drained},
         });
+        if !self.replace {
+            check_unchanged(&client, &self.namespace, &self.host, &grant).await?;
+        }
         apply_one(&client, &format!("HostGrant {}", self.host), &grant).await?;
         let token = client.create_join_token(&hosts(), &self.host, &[].into(), self.ttl).await.map_err(failed)?;
         let membership = HostBootstrap {
@@ -183,6 +190,39 @@ impl AddArgs {
         let encoded = json!(HostToken { membership, token: token.token }).to_string();
         Ok(writeln!(io::stdout(), "meshstore host join {PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(encoded))?)
     }
+}
+
+/// Fails, with the difference, if the host has a grant that allows something else than `grant`.
+async fn check_unchanged(
+    client: &Client,
+    namespace: &Namespace,
+    host: &ServiceAccount,
+    grant: &Value,
+) -> Result<(), Failure> {
+    let request = GetRequest {
+        kind: "hostgrant".to_owned(),
+        namespace: namespace.to_string(),
+        name: host.to_string(),
+        revision: 0,
+    };
+    let Some(stored) = client.mesh_get(request).await.map_err(failed)?.resources.pop() else { return Ok(()) };
+    let old = allowed_by(&serde_json::from_str(&stored.json).map_err(Failure::error)?);
+    let new = allowed_by(grant);
+    if old == new {
+        return Ok(());
+    }
+    let removed = old.difference(&new).map(|line| format!("\n  - {line}"));
+    let difference: String = removed.chain(new.difference(&old).map(|line| format!("\n  + {line}"))).collect();
+    let failure = Failure::error(format!("this would change the existing HostGrant {namespace}/{host}:{difference}"));
+    Err(failure.hint("name all that the host may run, and add --replace; workloads of a removed service account lose their certificates"))
+}
+
+/// One line for each service account and each label of a `HostGrant`.
+fn allowed_by(grant: &Value) -> BTreeSet<String> {
+    let accounts = grant["spec"]["serviceAccounts"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let labels = grant["spec"]["labels"].as_object().into_iter().flatten();
+    let labels = labels.map(|(key, value)| format!("label {key}={}", value.as_str().unwrap_or_default()));
+    accounts.map(|account| format!("service account {account}")).chain(labels).collect()
 }
 
 impl JoinArgs {

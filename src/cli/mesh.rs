@@ -30,6 +30,7 @@ pub(crate) use status::proxy_name;
 use self::{kubeconfig::KubernetesMesh, outcome::ChangeResult, wait::WaitFlags};
 use super::{
     cluster::credential,
+    context::{self, ConfigFile, MeshContext},
     document::Output,
     failure::Failure,
     server_flag::{self, ServerFlag, of_variable},
@@ -41,6 +42,7 @@ use client::{
         ResourceName, Source,
     },
 };
+use futures_util::future::OptionFuture;
 use kubernetes::ServerPod;
 use proxy::ServerAddress;
 use std::{
@@ -60,8 +62,8 @@ pub(super) const CREDENTIALS: &str = "credentials";
 const DEPRECATED_VARIABLE: &str = "MESHSTORE_MESH_ENDPOINT";
 /// A port-forward first connects to the API server, and that to the kubelet.
 const FORWARD_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const CREDENTIALS_HINT: &str =
-    "give its directory by --credentials or MESHSTORE_CREDENTIALS; 'meshstore cluster bootstrap' writes it";
+const CREDENTIALS_HINT: &str = "run 'meshstore context import FILE', or give its directory by --credentials or MESHSTORE_CREDENTIALS; 'meshstore cluster \
+     bootstrap' writes it for the user who runs it";
 
 /// Connects to a mesh port as an administrator.
 #[derive(Clone, Debug, clap::Args)]
@@ -75,9 +77,16 @@ pub(crate) struct AdminFlags {
     /// Directory with `admin.crt`, `admin.key` and `ca.crt` of 'meshstore cluster bootstrap' [default: credentials, if it exists]
     #[arg(long, value_name = "DIR", env = "MESHSTORE_CREDENTIALS")]
     credentials: Option<PathBuf>,
-    /// Context of the kubeconfig whose mesh to use [default: the current one, without a server and credentials]
-    #[arg(long, value_name = "NAME")]
+    /// Context of 'meshstore context list', or else of the kubeconfig [env: `MESHSTORE_CONTEXT`] [default: the current one,
+    /// without a server and credentials]
+    #[arg(long, value_name = "NAME", global = true)]
     context: Option<String>,
+    /// Set by the first client, so that a command never changes its mesh.
+    #[arg(skip)]
+    mesh_context: Arc<OnceCell<Option<MeshContext>>>,
+    /// Use a context only if `--context` or its variable names one.
+    #[arg(skip)]
+    pub(crate) ignores_current_context: bool,
     /// Set by the first client, if that uses the kubeconfig.
     #[arg(skip)]
     kubernetes: Arc<OnceCell<KubernetesMesh>>,
@@ -98,12 +107,41 @@ impl AdminFlags {
             let failure = Failure::bad_args("the address at which other hosts reach the mesh in Kubernetes is unknown");
             return Err(failure.hint("expose port 15012 of the servers, and give that address by --advertise"));
         }
-        Ok(self.named_servers()?.unwrap_or_else(|| vec![default_mesh_address().into()]))
+        match (self.named_servers()?, self.mesh_context()?) {
+            (Some(named), _) => Ok(named),
+            (None, Some(context)) => context.server_addresses(),
+            (None, None) => Ok(vec![default_mesh_address().into()]),
+        }
     }
 
-    /// The servers that a flag or a variable names.
+    /// The context that the command uses, by the rules in [`context`]. `None` for one of the kubeconfig.
+    pub(crate) fn mesh_context(&self) -> Result<Option<MeshContext>, Failure> {
+        if let Some(selected) = self.mesh_context.get() {
+            return Ok(selected.clone());
+        }
+        let found = match self.context_name() {
+            Some(name) => ConfigFile::find().read()?.get(&name).cloned(),
+            None if self.credentials.is_some() || self.ignores_current_context => None,
+            None => context::current()?,
+        };
+        let named = self.named_servers()?;
+        let has_server = |context: &MeshContext| {
+            named.as_ref().is_none_or(|named| named.iter().any(|server| context.servers.contains(&server.to_string())))
+        };
+        Ok(found.filter(|context| self.context.is_some() || has_server(context)))
+    }
+
+    /// `--context`, else its variable unless credentials are named.
+    fn context_name(&self) -> Option<String> {
+        self.context.clone().or_else(|| context::of_variable().filter(|_| self.credentials.is_none()))
+    }
+
+    /// The servers that a flag or a variable names. `--context` overrides the variables.
     fn named_servers(&self) -> Result<Option<Vec<ServerAddress>>, Failure> {
-        let sources = [self.mesh_endpoint.clone(), self.server.addresses()?, of_variable(DEPRECATED_VARIABLE)?];
+        let mut sources = vec![self.mesh_endpoint.clone(), self.server.given()?];
+        if self.context.is_none() {
+            sources.extend([self.server.addresses()?, of_variable(DEPRECATED_VARIABLE)?]);
+        }
         Ok(sources.into_iter().find(|list| !list.is_empty()))
     }
 
@@ -114,6 +152,9 @@ impl AdminFlags {
 
     /// Whether to look for the mesh by the kubeconfig. `--context` overrides the variables and `./credentials`.
     fn uses_kubeconfig(&self) -> Result<bool, Failure> {
+        if self.mesh_context()?.is_some() {
+            return Ok(false);
+        }
         if self.context.is_none() {
             return Ok(self.named_servers()?.is_none() && self.own_directory().is_none());
         }
@@ -124,10 +165,17 @@ impl AdminFlags {
     }
 
     async fn open_kubernetes(&self) -> Result<KubernetesMesh, Failure> {
-        match ServerPod::find(self.context.clone()).await {
+        match ServerPod::find(self.context_name()).await {
             Ok(Some(pod)) => KubernetesMesh::open(pod).await,
+            Ok(None) if let Some(name) = self.context_name() => Err(context::unknown(&name)),
             Ok(None) => Err(no_credentials()),
-            Err(error) if self.context.is_some() => Err(error.into()),
+            Err(error) if let Some(name) = self.context_name() => {
+                let failure = Failure::from(error);
+                Err(Failure {
+                    text: format!("'meshstore context list' has no {name}. Tried the {}", failure.text),
+                    ..failure
+                })
+            }
             // The user may not have meant Kubernetes at all.
             Err(error) => {
                 let reason = error.to_string();
@@ -138,9 +186,10 @@ impl AdminFlags {
         }
     }
 
-    /// The first of them.
-    pub(crate) fn first_server(&self) -> Result<String, Failure> {
-        Ok(self.servers()?.first().map(ToString::to_string).unwrap_or_default())
+    /// The mesh ports in a join command: all of a context, else the first, which release 0.2 can parse too.
+    pub(crate) fn join_endpoints(&self) -> Result<String, Failure> {
+        let count = if self.mesh_context()?.is_some() { usize::MAX } else { 1 };
+        Ok(self.servers()?.iter().take(count).map(ToString::to_string).collect::<Vec<_>>().join(","))
     }
 
     /// The same flags, with more servers to fail over to.
@@ -211,6 +260,8 @@ impl AdminFlags {
 
     /// The same for a command that changes nothing. It prints no context.
     pub(crate) async fn reader(&self) -> Result<Client, Failure> {
+        let selected = self.mesh_context()?.map(|context| Box::pin(context.refreshed()));
+        self.mesh_context.get_or_init(|| OptionFuture::from(selected)).await;
         if self.uses_kubeconfig()? {
             let mesh = Box::pin(self.kubernetes.get_or_try_init(|| Box::pin(self.open_kubernetes()))).await?;
             return self.client_with(&read_credentials(&mesh.directory)?);
@@ -241,9 +292,7 @@ impl AdminFlags {
 
     /// A client with these credentials.
     pub(crate) fn client_with(&self, credentials: &Credentials) -> Result<Client, Failure> {
-        let server = SpiffeId::server(credentials.trust_domain());
-        let tls = tls::client_config(credentials, ExpectedPeer::OneOf(vec![server]), tls::H2);
-        let mut config = Config { tls: Some(tls), ..Config::default() };
+        let mut config = mesh_port_config(credentials);
         if let Some(mesh) = self.kubernetes() {
             config.endpoints = vec![mesh.address.to_string()];
             config.connect_timeout = FORWARD_CONNECT_TIMEOUT;
@@ -262,13 +311,17 @@ impl AdminFlags {
 
     /// The directory with the credentials.
     pub(crate) fn directory(&self) -> Result<PathBuf, Failure> {
+        if let Some(context) = self.mesh_context()? {
+            return Ok(context.credentials);
+        }
         let cached = self.kubernetes().map(|mesh| mesh.directory.clone());
         cached.or_else(|| self.own_directory().filter(|_| self.context.is_none())).ok_or_else(no_credentials)
     }
 
     /// The directory that the user has named, or the default one if it has a certificate.
     fn own_directory(&self) -> Option<PathBuf> {
-        let default = || Some(PathBuf::from(CREDENTIALS)).filter(|directory| directory.join("admin.crt").exists());
+        let default =
+            || (context::has_local_credentials() && self.context_name().is_none()).then(|| CREDENTIALS.into());
         self.credentials.clone().or_else(default)
     }
 }
@@ -277,7 +330,17 @@ fn no_credentials() -> Failure {
     Failure::bad_args("this command needs the administrator's certificate").hint(CREDENTIALS_HINT)
 }
 
-fn read_credentials(directory: &Path) -> Result<Credentials, Failure> {
+/// The configuration of a client that verifies the servers' SPIFFE ID, with the default endpoints.
+pub(crate) fn mesh_port_config(credentials: &Credentials) -> Config {
+    let server = SpiffeId::server(credentials.trust_domain());
+    Config {
+        tls: Some(tls::client_config(credentials, ExpectedPeer::OneOf(vec![server]), tls::H2)),
+        ..Config::default()
+    }
+}
+
+/// Reads a user's certificate, key and roots.
+pub(crate) fn read_credentials(directory: &Path) -> Result<Credentials, Failure> {
     let file = |name| directory.join(name);
     let credentials = Credentials::from_files(&file("admin.crt"), &file("admin.key"), &file("ca.crt"));
     credentials.map_err(|error| Failure::bad_args(format!("--credentials: {error}")))

@@ -40,7 +40,10 @@ use tls::CredentialsError;
 use traces::TraceFlags;
 use tracing::warn;
 
-use super::{empty_values, failure::Failure, file_flags::FileFlags, limits::change_limits, logging::Logging, signals};
+use super::{
+    addresses::SavedAddresses, empty_values, failure::Failure, file_flags::FileFlags, limits::change_limits,
+    logging::Logging, signals,
+};
 use crate::{
     allocator,
     bootstrap::{MtlsMode, warn_of_unused_mtls_flag},
@@ -177,10 +180,10 @@ impl Args {
     /// Resolves flags and defaults.
     fn resolve(self) -> Result<Settings, Failure> {
         let Self {
-            member: flags,
+            member: mut flags,
             initial_cluster,
             peers,
-            ports,
+            mut ports,
             client_tls,
             auth,
             kubernetes,
@@ -191,9 +194,15 @@ impl Args {
         } = self;
         flags.check()?;
         let client_cert_auth = client_tls.requires_client_certificates();
-        let client_tls = client_tls.resolve()?;
-        let listeners = ports.listeners(client_tls.is_some())?;
+        let mut client_tls = client_tls.resolve()?;
         let mut member = flags.resolve();
+        if let Some(saved) = SavedAddresses::load(&member.data_dir)? {
+            ports.default_to(saved, &mut flags.advertise_client_urls);
+            if ports.has_https() {
+                client_tls.get_or_insert((ClientCertificate::MeshCa, tls::Policy::default()));
+            }
+        }
+        let listeners = ports.listeners(client_tls.is_some())?;
         let mode = flags.auto_compaction_mode.unwrap_or_default();
         member.store.auto_compaction = auto_compaction::parse(mode, flags.auto_compaction_retention.as_deref())?;
         member.auth = auth.resolve(client_cert_auth);
@@ -238,7 +247,7 @@ impl Args {
 fn file_flags(settings: &Settings) -> FileFlags {
     let clients = settings.client_tls.as_ref().and_then(|(certificate, _)| match certificate {
         ClientCertificate::Files(files) => Some(files),
-        ClientCertificate::SelfSigned { .. } => None,
+        ClientCertificate::SelfSigned { .. } | ClientCertificate::MeshCa => None,
     });
     let certificate = clients.and_then(|files| files.certificates.first());
     let peers = settings.member.peer_files.as_ref();

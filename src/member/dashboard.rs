@@ -58,8 +58,9 @@ fn is_browser(request: &Request<Body>) -> bool {
     request.method() == Method::GET && request.headers().get_all(header::ACCEPT).iter().any(accepts_html)
 }
 
-fn text(status: StatusCode, text: &'static str) -> Response<Body> {
-    let mut response = Response::new(Body::new(http_body_util::Full::from(text)));
+/// A response in plain text.
+pub(super) fn text(status: StatusCode, text: impl Into<bytes::Bytes>) -> Response<Body> {
+    let mut response = Response::new(Body::new(http_body_util::Full::new(text.into())));
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
     response

@@ -22,6 +22,8 @@ use server::{GrpcService, HttpService, ResponseBody, ResponseFuture};
 use tls::PeerInfo;
 use tonic::{Status, body::Body};
 
+use super::dashboard::text;
+
 /// Client-streaming and bidirectional gRPC methods.
 const STREAMS: [&str; 8] = [
     "/envoy.service.accesslog.v3.AccessLogService/StreamAccessLogs",
@@ -43,7 +45,7 @@ pub(super) struct Services {
     pub(super) http: Option<HttpService>,
     /// For clients of other trust domains, instead of the two above. Those compare service accounts only, and would mistake a server of a federated trust domain for one of our own.
     pub(super) federated: Option<GrpcService>,
-    /// Decides whether a peer may call a method of `grpc`, by its path.
+    /// Decides whether a peer may call a method of `grpc`, or request a path of `http` outside the dashboard.
     pub(super) authorize: Option<Authorize>,
     /// The most memory of one decoded gRPC message.
     pub(super) decoded_bytes_max: Option<usize>,
@@ -95,6 +97,10 @@ pub(super) struct Dispatcher {
 }
 
 impl Dispatcher {
+    fn authorize(&self, path: &str) -> Result<(), Status> {
+        self.services.authorize.map_or(Ok(()), |authorize| authorize(path, &self.peer))
+    }
+
     /// Whether the request's origin is not allowed on this port (CORS). Without an HTTP service, none is.
     fn rejects_origin<B>(&self, request: &Request<B>) -> bool {
         let rejects = |http: &HttpService| http.rejects_origin(request.headers());
@@ -114,10 +120,17 @@ impl Service<Request<Incoming>> for Dispatcher {
         let request = RequestBody::wrap(request, self.budget.as_ref(), body_kind, decoding);
         let response = match (&self.services.grpc, &self.services.http) {
             (Some(grpc), _) if is_grpc(&request) && !self.rejects_origin(&request) => {
-                match self.services.authorize.map_or(Ok(()), |authorize| authorize(request.uri().path(), &self.peer)) {
+                match self.authorize(request.uri().path()) {
                     Ok(()) => ServiceFuture::Grpc(grpc.handle(request)),
                     Err(denied) => ServiceFuture::Http(Box::pin(std::future::ready(denied.into_http()))),
                 }
+            }
+            (_, Some(_))
+                if !observe::is_dashboard_path(request.uri().path())
+                    && let Err(denied) = self.authorize(request.uri().path()) =>
+            {
+                let response = text(StatusCode::FORBIDDEN, format!("{}\n", denied.message()));
+                ServiceFuture::Http(Box::pin(std::future::ready(response)))
             }
             (_, Some(http)) => {
                 let http = http.clone();

@@ -14,11 +14,11 @@ use std::{
 
 use ca::{CaSigner, Issuer, KeyStore, RegistrationPolicy, ServerIdentity};
 use client::Client;
-use control::{Cipher, CipherError, Control, History, OwnServer, ServerEntry};
+use control::{Cipher, CipherError, Control, Directory, History, OwnServer, ServerEntry};
 use federation::Federation;
 use net::{HttpServer, Security};
 use observe::DashboardAccess;
-use server::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MetricsCollector, workload_ca_keys};
+use server::{CONTROL_PLANE_TXN_OPS_MAX, GrpcService, Member, MeshAddresses, MetricsCollector, workload_ca_keys};
 use tasks::{Supervisor, TaskGroup};
 use tls::ClientAuth;
 use tokio::time::timeout;
@@ -35,6 +35,8 @@ use super::{
     lagging_proxies::{all_proxies, lagging_proxies},
 };
 
+/// Lifetime of the port's certificate.
+const CERTIFICATE_TTL: Duration = Duration::from_hours(24);
 /// How long a stopping member waits until backends have received the last telemetry.
 const FLUSH_MAX: Duration = Duration::from_secs(2);
 /// How long it tries to release its locks. Without a quorum it cannot.
@@ -57,6 +59,8 @@ pub(super) struct MeshPort {
     cipher: Cipher,
     /// The service that lets members join.
     membership: Routes,
+    /// Set when the port opens, for that service.
+    directory: Arc<OnceLock<Directory>>,
     supervisor: Supervisor,
     /// The tasks of the mesh. They stop after the xDS streams, so that the last telemetry is exported.
     tasks: TaskGroup,
@@ -91,7 +95,12 @@ impl MeshPort {
             Issuer::new(member.ledger_log(), member.ledger(), Arc::clone(&signer), settings.limits.issuing.clone());
         let server = ServerEntry { name: settings.member.name.clone(), address: settings.advertise_mesh.clone() };
         let name = settings.kubernetes.is_some().then(kubernetes::server_host);
-        let identity = ServerIdentity { issuer: Arc::new(issuer), address: settings.listen_mesh.ip(), name };
+        let identity = ServerIdentity {
+            issuer: Arc::new(issuer),
+            addresses: Some(settings.listen_mesh.ip()).into_iter().filter(|ip| !ip.is_unspecified()).collect(),
+            names: ["localhost".to_owned()].into_iter().chain(name).collect(),
+            ttl: CERTIFICATE_TTL,
+        };
         let tasks = member.supervisor().group(CancellationToken::new());
         // After a long stop of the cluster, nothing is issued until the ledger's time has caught up.
         member.keep_ledger_time(&tasks);
@@ -100,13 +109,16 @@ impl MeshPort {
         let authz_cache =
             ratelimit::AuthzCacheService::start(ext_authz_cache_bytes_max, account_ext_authz_cache_bytes_max, &tasks);
         let client = Client::in_process(member.control_plane_routes());
-        let membership = History::new(client.clone()).audited(member.membership(Arc::clone(&identity.issuer), pods));
+        let directory = Arc::default();
+        let membership = member.membership(Arc::clone(&identity.issuer), pods, mesh_addresses(Arc::clone(&directory)));
+        let membership = History::new(client.clone()).audited(membership);
         Ok(Some(Self {
             own_server: OwnServer { member: member.id().to_string(), server },
             listener: bind(settings.listen_mesh, "--listen-mesh-addr")?,
             client,
             cipher: cipher(signer),
             membership: Routes::new(membership),
+            directory,
             supervisor: member.supervisor().clone(),
             tasks,
             key_store,
@@ -171,6 +183,7 @@ impl MeshPort {
             ..control::Config::new(identity.issuer.trust_domain()?)
         };
         let control = Control::start(client.clone(), config, &supervisor);
+        self.directory.get_or_init(|| control.directory.clone());
         let rate_limits = ratelimit::Config {
             store: client.clone(),
             connected: control.connected.clone(),
@@ -292,6 +305,10 @@ fn with_control_plane(
         .add_service(control.mesh())
         .add_service(history.audited(control.hosts().expect("the control plane has a ledger")))
         .add_service(control.workloads())
+}
+
+fn mesh_addresses(directory: Arc<OnceLock<Directory>>) -> MeshAddresses {
+    Arc::new(move |member| Some(directory.get()?.servers().remove(&member.to_string())?.address))
 }
 
 fn registration_policy(registrations: control::RegistrationAuthorizer) -> RegistrationPolicy {

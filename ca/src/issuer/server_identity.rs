@@ -13,8 +13,6 @@ use types::SpiffeId;
 use super::{IssueError, Issuer};
 use crate::{ledger::Rejection, signer::KeyStore};
 
-/// Lifetime of the certificate.
-const TTL: Duration = Duration::from_hours(24);
 /// How often the certificate is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The backoff after a failed renewal.
@@ -38,10 +36,12 @@ pub enum ServerIdentityError {
 pub struct ServerIdentity {
     /// The CA of this member.
     pub issuer: Arc<Issuer>,
-    /// The address of the mesh port. The certificate names it, unless it is unspecified.
-    pub address: IpAddr,
-    /// A DNS name that the certificate has besides `localhost`.
-    pub name: Option<String>,
+    /// The certificate's IP SANs.
+    pub addresses: Vec<IpAddr>,
+    /// Its DNS SANs.
+    pub names: Vec<String>,
+    /// Its lifetime.
+    pub ttl: Duration,
 }
 
 impl ServerIdentity {
@@ -54,7 +54,7 @@ impl ServerIdentity {
         let mut waiting = false;
         while self.issuer.ledger().ca_init().map_err(IssueError::from)?.is_none() {
             if !std::mem::replace(&mut waiting, true) {
-                info!("mesh port waits for the log of the cluster");
+                info!("the server's certificate waits for the log of the cluster");
             }
             backoff.sleep().await;
         }
@@ -67,7 +67,7 @@ impl ServerIdentity {
                 Ok((bundle, svid)) => return Ok(Credentials::new(bundle, Some(svid))?),
                 Err(ServerIdentityError::Issue(error)) if is_transient(&error) => {
                     if !std::mem::replace(&mut waiting, true) {
-                        info!(%error, "mesh port waits for the cluster");
+                        info!(%error, "the server's certificate waits for the cluster");
                     }
                     backoff.sleep().await;
                 }
@@ -84,7 +84,7 @@ impl ServerIdentity {
         loop {
             // A revoked certificate is rotated at once.
             let _either = timeout(CHECK_INTERVAL, replaced.changed()).await;
-            let is_fresh = issued.elapsed() < TTL / 2 && !credentials.is_revoked();
+            let is_fresh = issued.elapsed() < self.ttl / 2 && !credentials.is_revoked();
             if is_fresh && self.is_signed_by_oldest_ca(&credentials) {
                 continue;
             }
@@ -103,9 +103,7 @@ impl ServerIdentity {
 
     async fn issue(&self) -> Result<(TrustBundle, Svid), ServerIdentityError> {
         let id = SpiffeId::server(self.issuer.trust_domain()?);
-        let addresses = Some(self.address).filter(|ip| !ip.is_unspecified());
-        let names = ["localhost".to_owned()].into_iter().chain(self.name.clone()).collect();
-        Ok(self.issuer.issue_own(id, names, addresses.into_iter().collect(), TTL).await?.for_tls()?)
+        Ok(self.issuer.issue_own(id, self.names.clone(), self.addresses.clone(), self.ttl).await?.for_tls()?)
     }
 
     /// Whether the CA that all clients trust has signed the certificate. Joining members check it against

@@ -74,6 +74,8 @@ pub struct Config {
     pub wal_dir: Option<PathBuf>,
     /// The URLs at which clients reach this member, as `MemberList` shows them. Default `http://localhost:2379`.
     pub advertise_client_urls: Vec<String>,
+    /// The `HOST:PORT` at which proxies reach this member, as `Versions` shows it. Default none: there is no mesh.
+    pub advertise_mesh_address: Option<String>,
     /// The URLs at which other members reach this one. In a new cluster they determine the member's id, together with
     /// the token. Default `http://localhost:2380`.
     pub advertise_peer_urls: Vec<String>,
@@ -127,6 +129,7 @@ impl Default for Config {
             name: "default".to_owned(),
             data_dir: PathBuf::from("default.meshstore"),
             wal_dir: None,
+            advertise_mesh_address: None,
             advertise_client_urls: vec!["http://localhost:2379".to_owned()],
             advertise_peer_urls: vec!["http://localhost:2380".to_owned()],
             initial_cluster: InitialCluster::Single,

@@ -148,7 +148,8 @@ pub fn create_joined_member(
     Ok(joined)
 }
 
-fn ca_keys_from_wire(given: &pb::IssuingCa) -> CaKeys {
+/// Converts keys from their protobuf message.
+pub fn ca_keys_from_wire(given: &pb::IssuingCa) -> CaKeys {
     CaKeys {
         root: given.root.clone(),
         issuing: given.issuing.clone(),

@@ -1,4 +1,4 @@
-//! The service with which members join.
+//! The service with which members join, and with which users list them and back up the cluster.
 //!
 //! - Only an administrator can create join tokens. Only the holder of one can join.
 //! - In Kubernetes, a server's pod joins with its service account token instead. It replaces the member of its name, whose
@@ -8,7 +8,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use ca::{AttestedPod, IssueError, Issuer, JoinToken, PodAttestor, Rejection};
+use ca::{AttestedPod, IssueError, Issuer, JoinToken, KeyStore, PodAttestor, Rejection};
+use engine::EngineDir;
+use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 use proto::member::{self as pb, membership_server::Membership};
 use raft::{ChangeError, Member, MemberId, Node};
 use tls::{CaCertHash, PeerInfo};
@@ -22,12 +24,16 @@ use crate::{
     core::Core,
     identity::ids,
     join::{data_dir::wire_ca, is_member_name},
+    snapshot::{self, stream::SnapshotSlots},
     storage::ca_keys::{member_ca_keys, workload_ca_keys},
     wire::{
         members::{has_any, learners, wire_member},
         status::{name_taken, not_changed, peer_port_disabled, too_many_learners},
     },
 };
+
+/// Looks up the `HOST:PORT` of a member's mesh port, which only the control plane knows.
+pub type MeshAddresses = Arc<dyn Fn(MemberId) -> Option<String> + Send + Sync>;
 
 /// The service.
 #[derive(Clone)]
@@ -36,6 +42,9 @@ pub(crate) struct JoinService {
     pub(crate) issuer: Arc<Issuer>,
     /// Without it, service account tokens are rejected.
     pub(crate) pods: Option<Arc<dyn PodAttestor>>,
+    pub(crate) mesh_addresses: MeshAddresses,
+    pub(crate) state: EngineDir,
+    pub(crate) snapshots: SnapshotSlots,
 }
 
 impl JoinService {
@@ -46,7 +55,7 @@ impl JoinService {
         if peer.is_administrator() && *peer.trust_domain() == trust_domain {
             return Ok(());
         }
-        info!(spiffe_id = %peer, "refused to create a join token: the caller is not the administrator");
+        info!(spiffe_id = %peer, "refused a call: the caller is not the administrator");
         Err(Status::permission_denied("only the cluster's administrator can do this"))
     }
 
@@ -80,21 +89,6 @@ impl JoinService {
         Ok(created.map_err(|error| token_error(&error))?.0)
     }
 
-    /// The keys of the cluster's CAs, which all members have.
-    async fn keys(&self) -> Result<[pb::IssuingCa; 2], Status> {
-        let data_dir = self.core.config.data_dir.clone();
-        let unseal = move || {
-            let [workloads, members] =
-                [workload_ca_keys(&data_dir), member_ca_keys(&data_dir)].map(|keys| keys.export());
-            Ok([wire_ca(&workloads?), wire_ca(&members?)])
-        };
-        let unsealed: Result<_, ca::CaError> =
-            tokio::task::spawn_blocking(unseal).await.map_err(|_| Status::unavailable("interrupted"))?;
-        unsealed.map_err(|error| {
-            Status::failed_precondition(format!("this member cannot read the cluster's keys: {error}"))
-        })
-    }
-
     /// Adds the member as a learner, unless it was added already.
     async fn add_member(&self, id: MemberId, node: Node) -> Result<(), Status> {
         match self.core.raft.add_learner(id, node).await {
@@ -111,6 +105,33 @@ impl JoinService {
 
 #[tonic::async_trait]
 impl Membership for JoinService {
+    type BackupStream = BoxStream<'static, Result<pb::BackupResponse, Status>>;
+
+    async fn backup(&self, request: Request<pb::BackupRequest>) -> Result<Response<Self::BackupStream>, Status> {
+        self.require_admin(&request)?;
+        // A member without a leader would deliver an old state, night after night.
+        self.core.wait_for_read_index().await?;
+        // The keys first: if a rotation replaces them meanwhile, the snapshot has the later ones.
+        let keys = Some(export(workload_ca_keys(&self.core.config.data_dir)).await?);
+        let first = tokio_stream::once(Ok(pb::BackupResponse { keys, ..Default::default() }));
+        let chunks = snapshot::stream::stream(&self.core, self.state.clone(), &self.snapshots)
+            .map_ok(|chunk| pb::BackupResponse { keys: None, snapshot: chunk.blob });
+        Ok(proto::audited(first.chain(chunks).boxed(), "took a backup with the CA's keys".to_owned()))
+    }
+
+    async fn list_addresses(
+        &self,
+        _request: Request<pb::ListAddressesRequest>,
+    ) -> Result<Response<pb::ListAddressesResponse>, Status> {
+        let addresses = |member: Member| pb::MemberAddresses {
+            mesh_address: (self.mesh_addresses)(member.id).unwrap_or_default(),
+            client_urls: member.node.client_urls,
+        };
+        Ok(Response::new(pb::ListAddressesResponse {
+            members: self.core.raft.members().into_iter().map(addresses).collect(),
+        }))
+    }
+
     async fn create_member_token(
         &self,
         request: Request<pb::CreateMemberTokenRequest>,
@@ -175,7 +196,8 @@ impl Membership for JoinService {
             return Err(name_taken(&name, other.id));
         }
         // Read before the join token is used, since it may fail.
-        let [workloads, peers] = self.keys().await?;
+        let workloads = export(workload_ca_keys(&self.core.config.data_dir)).await?;
+        let peers = export(member_ca_keys(&self.core.config.data_dir)).await?;
         let id = ids::added_member_id(&urls, unix_time());
         let id = MemberId(self.issuer.admit(&token, nonce, id.0).await.map_err(|error| token_error(&error))?);
         let node = Node { name: name.clone(), peer_urls: urls, auto_promote: !record.learner, ..Node::default() };
@@ -190,6 +212,15 @@ impl Membership for JoinService {
             peers: Some(peers),
         }))
     }
+}
+
+/// The keys of a CA, which all members have.
+async fn export(keys: KeyStore) -> Result<pb::IssuingCa, Status> {
+    let unsealed =
+        tokio::task::spawn_blocking(move || keys.export()).await.map_err(|_| Status::unavailable("interrupted"))?;
+    let unreadable =
+        |error| Status::failed_precondition(format!("this member cannot read the cluster's keys: {error}"));
+    Ok(wire_ca(&unsealed.map_err(unreadable)?))
 }
 
 /// Rejects an invalid name, and one that another member has.

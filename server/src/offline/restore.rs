@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ca::{LedgerView, UnusedTokens};
+use ca::{CaKeys, Ledger, LedgerView, Time, UnusedTokens};
 use raft::{ClusterId, MemberId};
 use store::Loaded;
 use types::{Release, TrustDomain};
@@ -27,6 +27,7 @@ use crate::{
         read::SnapshotFile,
     },
     storage::{
+        ca_keys::workload_ca_keys,
         data_dir::{STATE, open_state},
         log_dir,
     },
@@ -45,6 +46,8 @@ pub struct RestoreOptions {
     /// Add this to the revision, and compact everything before. So clients that saw later revisions than those in the
     /// file never see the revision decrease.
     pub bump_revision: Option<u64>,
+    /// The keys of the mesh's CA, which a snapshot does not have.
+    pub ca_keys: Option<CaKeys>,
 }
 
 /// What was restored.
@@ -126,7 +129,15 @@ fn load(
     let source = SnapshotFile::open(&restore.snapshot, !restore.skip_hash_check, verified)?;
     let state = open_state(dir.join(STATE)).map_err(member_error)?.engine();
     check_release(&source, restore.config.release)?;
-    load_snapshot(&source, &state, restore.bump_revision, progress)
+    let loaded = load_snapshot(&source, &state, restore.bump_revision, progress)?;
+    // Members of earlier releases would ignore these rows, and so apply renewals differently.
+    if restore.config.release >= Release::WITH_PLUGGED_IN_CA {
+        Ledger::retain_lineages(&state, Time::now()).map_err(|error| member_error(error.into()))?;
+    }
+    if let Some(keys) = &restore.ca_keys {
+        workload_ca_keys(dir).import(keys).map_err(|error| member_error(error.into()))?;
+    }
+    Ok(loaded)
 }
 
 /// The restored cluster gets a new version. But this release must be able to read the file.

@@ -122,6 +122,7 @@ fn restore_of(dir: &Path) -> RestoreOptions {
         config: config(&dir.join("new")),
         skip_hash_check: false,
         bump_revision: None,
+        ca_keys: None,
     }
 }
 

@@ -30,6 +30,7 @@ impl Upgrade for UpgradeService {
         Ok(Response::new(pb::VersionsResponse {
             version: binary_version(self.0.config.release),
             cluster_version: self.0.version().to_string(),
+            mesh_address: self.0.config.advertise_mesh_address.clone().unwrap_or_default(),
             members: self.0.member_releases().into_iter().map(wire_member).collect(),
         }))
     }

@@ -20,6 +20,7 @@ use tls::{Credentials, Svid};
 use types::UserRole;
 
 use crate::cli::{
+    context::{ContextExport, reachable_addresses},
     duration,
     failure::{Failure, unwritable},
     mesh::{AdminFlags, apply_one, print_warnings},
@@ -35,9 +36,9 @@ pub(crate) enum Credential {
     ///
     /// They are valid for a year. Each command that uses them renews them in time.
     #[command(
-        after_help = "Examples: for alice, who then runs 'meshstore mesh status --credentials credentials-alice'; for the team of a namespace; for
+        after_help = "Examples: for alice, who then runs 'meshstore context import alice.yaml'; for the team of a namespace; for
 reading only; if all have expired
-  meshstore cluster credential create alice
+  meshstore cluster credential create alice --file alice.yaml
   meshstore cluster credential create bob --role editor --namespaces shop --hostnames shop.example.com
   meshstore cluster credential create prometheus --role viewer
   meshstore cluster credential create admin --data-dir default.meshstore"
@@ -78,6 +79,9 @@ pub(crate) struct CreateArgs {
     /// New directory for admin.crt, admin.key and ca.crt [default: credentials-NAME]
     #[arg(long, value_name = "DIR")]
     credentials_dir: Option<PathBuf>,
+    /// Write one new file for 'meshstore context import' instead, with the credentials and the servers' addresses
+    #[arg(long, value_name = "FILE", conflicts_with = "credentials_dir")]
+    file: Option<PathBuf>,
     /// Data directory of a running member on this host, instead of --credentials: if every administrator's certificate has
     /// expired
     #[arg(long, value_name = "DIR", conflicts_with_all = ["credentials", "context"])]
@@ -101,20 +105,28 @@ impl Credential {
 
 impl CreateArgs {
     async fn run(self) -> Result<(), Failure> {
-        let Self { name, role, namespaces, hostnames, credentials_dir, data_dir, admin } = self;
+        let Self { name, role, namespaces, hostnames, credentials_dir, file, data_dir, mut admin } = self;
         if role != UserRole::Editor && !namespaces.is_empty() {
             let failure = Failure::bad_args(format!("--namespaces does not confine the role {}", role.name()));
             return Err(failure.hint("add --role editor"));
         }
         let directory = credentials_dir.unwrap_or_else(|| PathBuf::from(format!("credentials-{name}")));
-        if directory.join("admin.key").exists() {
+        if let Some(file) = file.as_ref().filter(|file| file.exists()) {
+            return Err(Failure::bad_args(format!("{} already exists", file.display())).hint("give another --file"));
+        }
+        if file.is_none() && directory.join("admin.key").exists() {
             let failure = Failure::bad_args(format!("{} has credentials already", directory.display()));
             return Err(failure.hint("give another --credentials-dir"));
         }
         let key = KeyPair::generate().map_err(unusable_key)?;
+        admin.ignores_current_context = data_dir.is_some();
         let client = match data_dir {
             Some(data_dir) => admin.client_with(&recovery(&data_dir)?)?,
             None => admin.client().await?,
+        };
+        let export = match file {
+            Some(file) => Some((file, export_addresses(&admin, &client).await?)),
+            None => None,
         };
         if role == UserRole::Editor {
             let mut others = granted_namespaces(&client, &name).await?;
@@ -137,6 +149,28 @@ impl CreateArgs {
             print_warnings(&apply_one(&client, &format!("EditorGrant {name}"), &grant).await?)?;
         }
         let chain = client.create_credential(role, &name, &csr(&key)?, None).await?;
+        if let Some((file, (servers, endpoints))) = export {
+            let (client_certificate, roots) = split(&chain)?;
+            let client_key = key.serialize_pem();
+            let svid = Svid::from_pem(client_certificate.as_bytes(), client_key.as_bytes()).map_err(Failure::error)?;
+            let mesh =
+                admin.mesh_context()?.map_or_else(|| svid.id().trust_domain().to_string(), |context| context.name);
+            ContextExport {
+                name: mesh,
+                servers,
+                endpoints,
+                certificate_authority: roots.to_owned(),
+                client_certificate,
+                client_key,
+            }
+            .write(&file)?;
+            let file = file.display();
+            writeln!(
+                io::stderr(),
+                "This file has a private key. Give it to {name}, who runs: meshstore context import {file}"
+            )?;
+            return Ok(writeln!(io::stdout(), "{file}")?);
+        }
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o755)
@@ -148,6 +182,17 @@ impl CreateArgs {
         }
         Ok(())
     }
+}
+
+/// The mesh ports and the client URLs for another user's context.
+async fn export_addresses(admin: &AdminFlags, client: &Client) -> Result<(Vec<String>, Vec<String>), Failure> {
+    if let Some(context) = admin.mesh_context()? {
+        return Ok((context.servers, context.endpoints));
+    }
+    let named: Vec<_> = admin.servers()?.iter().map(ToString::to_string).collect();
+    let (servers, endpoints) =
+        reachable_addresses(client.member_addresses().await?, named.first().map_or("", String::as_str));
+    Ok((if servers.is_empty() { named } else { servers }, endpoints))
 }
 
 /// Writes a user's certificate, key and roots into a directory. Returns their paths.

@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, Write},
-    net::{SocketAddr, ToSocketAddrs},
+    net::ToSocketAddrs,
     path::PathBuf,
 };
 
@@ -11,20 +11,23 @@ use tls::CaCertHash;
 use types::{Namespace, ServiceAccount};
 
 use super::member_name;
-use crate::cli::{failure::Failure, logging::Logging, password::Secret};
-
-/// The default peer port.
-const PEER_PORT: u16 = 2380;
+use crate::cli::{
+    addresses::{Host, SavedAddresses},
+    failure::Failure,
+    logging::Logging,
+    password::Secret,
+    server_unit,
+};
 
 /// Joins a cluster with a join token, and creates this member's data directory
 ///
-/// Start its server afterwards. It is promoted to a voter when it has caught up. If this command is interrupted, run it again.
+/// The data directory keeps the addresses, so the server needs no flags for them. The member is promoted to a voter when it has caught up. If this command is interrupted, run it again.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(after_help = "Example: 'meshstore cluster add' prints the whole command
   meshstore cluster join 10.0.0.1:15012 --name b --token meshstore-join-… --ca-cert-hash 5f…")]
 pub(crate) struct JoinArgs {
-    /// Mesh port of a member
+    /// Mesh port of a member, or of several, separated by commas
     #[arg(value_name = "HOST:PORT")]
     endpoint: String,
     /// Name of this member, which the token was created for
@@ -39,7 +42,13 @@ pub(crate) struct JoinArgs {
     /// Data directory; it must not exist yet, or be empty
     #[arg(long, value_name = "DIR", env = "ETCD_DATA_DIR", default_value = "default.meshstore")]
     data_dir: PathBuf,
-    /// URLs where other members reach this one [default: this host's address, port 2380]
+    /// IP address or DNS name at which other hosts reach this one [default: its address on the route to the cluster]
+    #[arg(long, value_name = "HOST")]
+    advertise: Option<Host>,
+    /// Run the member by the package's systemd unit, with its data in /var/lib/meshstore/server; needs root
+    #[arg(long, conflicts_with = "data_dir")]
+    start: bool,
+    /// URLs where other members reach this one [default: --advertise, port 2380]
     #[arg(long, value_name = "URL,…", value_delimiter = ',', env = "ETCD_INITIAL_ADVERTISE_PEER_URLS")]
     initial_advertise_peer_urls: Option<Vec<String>>,
     #[command(flatten)]
@@ -51,18 +60,27 @@ fn ca_cert_hash(text: &str) -> Result<CaCertHash, String> {
 }
 
 impl JoinArgs {
-    pub(crate) async fn run(self) -> Result<(), Failure> {
+    pub(crate) async fn run(mut self) -> Result<(), Failure> {
         self.logging.start()?;
+        let host = self.host()?;
+        if self.start {
+            server_unit::prepare(&host).await?;
+            self.data_dir = server_unit::DATA_DIR.into();
+        }
         if let Some(server::LastBoot { name, .. }) = server::last_boot(&self.data_dir).map_err(anyhow::Error::from)? {
             let failure = Failure::bad_args(format!(
                 "data directory {} belongs to member {name} already",
                 self.data_dir.display()
             ));
-            return Err(failure.hint("start it with 'meshstore server', or give another --data-dir"));
+            return Err(failure.hint(if self.start {
+                "start it with 'systemctl enable --now meshstore-server', or move the directory away to join again"
+            } else {
+                "start it with 'meshstore server', or give another --data-dir"
+            }));
         }
         let peer_urls = match self.initial_advertise_peer_urls.clone() {
             Some(urls) => urls,
-            None => vec![self.own_url()?],
+            None => vec![host.peer_url()],
         };
         let client = self.client()?;
         let nonce = server::join_nonce(&self.data_dir).map_err(anyhow::Error::from)?;
@@ -73,38 +91,52 @@ impl JoinArgs {
             peer_urls: peer_urls.clone(),
         };
         let response = client.join_cluster(request).await.map_err(join_failed)?;
+        SavedAddresses::of(&host).save(&self.data_dir)?;
         let joined = server::create_joined_member(&self.data_dir, &self.name, &peer_urls, &response);
         let joined = joined.map_err(anyhow::Error::from)?;
-        let (data_dir, name) = (self.data_dir.display(), &self.name);
+        let name = &self.name;
         let role = if response.learner {
             "stays a learner until 'meshstore cluster promote'"
         } else {
             "is promoted to a voter when it has caught up"
         };
         writeln!(io::stdout(), "{name} is member {} of cluster {}; it {role}", joined.member, joined.cluster)?;
-        // With this state, it never creates a new cluster, not even if its disk is not mounted.
-        let start = format!("meshstore server --data-dir {data_dir} --initial-cluster-state existing");
-        Ok(writeln!(io::stderr(), "Start it with: {start}")?)
+        if self.start {
+            server_unit::start(&host, self.ca_cert_hash, response.learner).await
+        } else {
+            server_unit::print_command(&self.data_dir)
+        }
     }
 
     fn client(&self) -> Result<Client, Failure> {
         let tls = tls::pinned_client_config(self.ca_cert_hash, Namespace::system(), ServiceAccount::server(), tls::H2);
-        let config = Config { endpoints: vec![self.endpoint.clone()], tls: Some(tls), ..Config::default() };
+        let config = Config {
+            endpoints: self.endpoint.split(',').map(str::to_owned).collect(),
+            tls: Some(tls),
+            ..Config::default()
+        };
         Client::connect(&config).map_err(Failure::bad_args)
     }
 
-    /// The URL with this host's address on the route to the cluster.
-    fn own_url(&self) -> Result<String, Failure> {
+    /// `--advertise`, else the host of the peer URL, else this host's address on the route to the cluster.
+    fn host(&self) -> Result<Host, Failure> {
+        if let Some(host) = &self.advertise {
+            return host.check().map(|()| host.clone());
+        }
+        if let Some(host) = self.initial_advertise_peer_urls.iter().flatten().find_map(|url| Host::of(url)) {
+            return Ok(host);
+        }
         let unknown = |error: io::Error| {
             let failure = Failure::bad_args(format!(
                 "cannot find this host's source address for the route to {}: {error}",
                 self.endpoint
             ));
-            failure.hint("give --initial-advertise-peer-urls https://HOST:2380")
+            failure.hint("give --advertise HOST")
         };
-        let other = || self.endpoint.to_socket_addrs()?.next().ok_or(io::ErrorKind::AddrNotAvailable.into());
+        let first = self.endpoint.split(',').next().unwrap_or_default();
+        let other = || first.to_socket_addrs()?.next().ok_or(io::ErrorKind::AddrNotAvailable.into());
         let own = other().and_then(net::source_address).map_err(unknown)?;
-        Ok(format!("https://{}", SocketAddr::new(own, PEER_PORT)))
+        Ok(Host::Ip(own))
     }
 }
 
@@ -138,12 +170,18 @@ mod tests {
     fn the_printed_command_can_be_parsed() {
         let hash = CaCertHash::of(b"x").to_string();
         let token = "meshstore-join-secret";
-        let line = super::super::JoinCommand { endpoint: "127.0.0.1:15012", name: "b", token, ca_cert_hash: &hash }
-            .to_string();
+        let line = super::super::JoinCommand {
+            endpoint: "127.0.0.1:15012",
+            name: "b",
+            token,
+            ca_cert_hash: &hash,
+            start: true,
+        }
+        .to_string();
         let words: Vec<_> = line.strip_prefix("meshstore cluster ").unwrap().split(' ').collect();
         let args = Line::try_parse_from(words).unwrap().args;
         assert_eq!((args.name.as_str(), args.ca_cert_hash.to_string()), ("b", hash));
-        assert_eq!(args.own_url().unwrap(), "https://127.0.0.1:2380");
+        assert_eq!(args.host().unwrap().peer_url(), "https://127.0.0.1:2380");
         assert!(!format!("{args:?}").contains("secret"));
     }
 }

@@ -10,13 +10,22 @@ use std::{
 
 use client::{Client, ClientError, MemberInfo, StatusResponse, Versions};
 use futures_util::future::join_all;
-use tokio::time::timeout;
+use tokio::{net::TcpStream, time::timeout};
 
 use super::{display_name, render};
-use crate::cli::{document::Output, etcd::Context, failure::Failure, output::Format};
+use crate::cli::{
+    addresses::{Host, is_loopback},
+    document::Output,
+    etcd::Context,
+    failure::Failure,
+    output::Format,
+};
 
 /// Timeout for a linearizable member list. It is long enough for several elections.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Timeout for a connection to a mesh port.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member and its status.
 #[derive(Debug)]
@@ -46,6 +55,16 @@ pub(super) struct MemberStatus {
     pub(super) latency: Duration,
     /// `None`: it is an etcd.
     pub(super) versions: Option<Versions>,
+    pub(super) mesh_port: Result<(), MeshPortError>,
+}
+
+/// Why proxies cannot fail over to a member, and how to fix it.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MeshPortError {
+    #[error("its mesh port {0} is on loopback. Restart it with --listen-mesh-addr 0.0.0.0:15012")]
+    Loopback(String),
+    #[error("its mesh port {0} does not respond. Check the firewall, --listen-mesh-addr and --advertise-mesh-addr")]
+    NoResponse(String),
 }
 
 /// All members and their status.
@@ -97,13 +116,18 @@ impl ClusterStatus {
         self.leader().is_some_and(|leader| followed.is_some_and(|followed| followed != leader))
     }
 
+    /// A linearizable read proves a quorum, even if this host cannot reach the other members.
     pub(super) fn has_quorum(&self) -> bool {
         let (voters, healthy) = self.voters();
-        healthy > voters / 2
+        !self.unconfirmed || (healthy > voters / 2 && self.leader().is_some())
     }
 }
 
 impl MemberReport {
+    pub(super) fn mesh_port_error(&self) -> Option<&MeshPortError> {
+        self.response.as_ref().ok()?.mesh_port.as_ref().err()
+    }
+
     pub(super) fn status(&self) -> Option<&StatusResponse> {
         self.response.as_ref().ok().map(|response| &response.status)
     }
@@ -123,7 +147,7 @@ pub(super) async fn run(context: &Context) -> Result<(), Failure> {
         Format::Table | Format::Simple | Format::Fields => Output::Table,
     };
     render::print(&cluster, output, &mut io::stdout().lock())?;
-    if cluster.has_quorum() && cluster.leader().is_some() {
+    if cluster.has_quorum() {
         return Ok(());
     }
     let failure = Failure::error("the cluster has no quorum, and cannot write");
@@ -138,10 +162,11 @@ async fn query(context: &Context) -> Result<ClusterStatus, Failure> {
         Ok(Ok(list)) => (list, false),
         _ => (client.member_list_serializable().await?, true),
     };
+    let is_one_host = is_one_host(&list.members);
     let query = async |member: MemberInfo| {
         let response = match context.connection.client_of(member.client_urls.clone()) {
             _ if member.client_urls.is_empty() => Err(Unreachable::NotStarted),
-            Ok(client) => query_member(&client, member.id).await,
+            Ok(client) => query_member(&client, member.id, is_one_host).await,
             Err(failure) => Err(Unreachable::Failed(failure.to_string())),
         };
         MemberReport { member, response }
@@ -153,7 +178,7 @@ async fn query(context: &Context) -> Result<ClusterStatus, Failure> {
 }
 
 /// The first request opens the connection, the second measures the round trip.
-async fn query_member(client: &Client, member: u64) -> Result<MemberStatus, Unreachable> {
+async fn query_member(client: &Client, member: u64, is_one_host: bool) -> Result<MemberStatus, Unreachable> {
     let failed = |error: ClientError| Unreachable::Failed(error.to_string());
     let versions = client.versions().await.map_err(failed)?;
     let started = Instant::now();
@@ -162,5 +187,27 @@ async fn query_member(client: &Client, member: u64) -> Result<MemberStatus, Unre
     if status.header.member_id != member {
         return Err(Unreachable::WrongMember);
     }
-    Ok(MemberStatus { status, latency: started.elapsed(), versions })
+    let latency = started.elapsed();
+    let mesh_port = match versions.as_ref().and_then(|versions| versions.mesh_address.clone()) {
+        Some(address) => check_mesh_port(address, is_one_host).await,
+        None => Ok(()),
+    };
+    Ok(MemberStatus { status, latency, versions, mesh_port })
+}
+
+async fn check_mesh_port(address: String, is_one_host: bool) -> Result<(), MeshPortError> {
+    if is_loopback(&address) {
+        return if is_one_host { Ok(()) } else { Err(MeshPortError::Loopback(address)) };
+    }
+    match timeout(CONNECT_TIMEOUT, TcpStream::connect(&address)).await {
+        Ok(Ok(_)) => Ok(()),
+        _ => Err(MeshPortError::NoResponse(address)),
+    }
+}
+
+fn is_one_host(members: &[MemberInfo]) -> bool {
+    let urls = members.iter().filter_map(|member| member.peer_urls.first());
+    let mut hosts: Vec<_> = urls.filter(|url| !is_loopback(url)).map(|url| Host::of(url)).collect();
+    hosts.dedup();
+    hosts.len() <= 1
 }

@@ -10,6 +10,7 @@ use super::{
     members::{ClusterStatus, MemberReport, MemberStatus, Unreachable},
 };
 use crate::cli::{
+    addresses::is_loopback,
     document::Output,
     failure::Failure,
     output::{size, table},
@@ -26,7 +27,21 @@ pub(super) fn print(cluster: &ClusterStatus, output: Output, out: &mut dyn Write
             header.extend(["ID", "TERM", "INDEX", "PEER URLS", "CLIENT URLS"]);
         }
         let rows: Vec<_> = cluster.members.iter().map(|report| row(cluster, report, header.len())).collect();
-        table::columns(&header, &rows, out)
+        table::columns(&header, &rows, out)?;
+        cluster.members.iter().filter_map(advice).try_for_each(|line| writeln!(out, "{}", types::printable(&line)))
+    })
+}
+
+/// What to do about a member that proxies or this command cannot reach.
+fn advice(report: &MemberReport) -> Option<String> {
+    let member = &report.member;
+    let name = display_name(member);
+    if let Some(error) = report.mesh_port_error() {
+        return Some(format!("Proxies cannot use {name}: {error}"));
+    }
+    let on_loopback = |urls: &[String]| !urls.is_empty() && urls.iter().all(|url| is_loopback(url));
+    (report.response.is_err() && on_loopback(&member.client_urls) && !on_loopback(&member.peer_urls)).then(|| {
+        format!("Cannot check {name} from here: its client URL is on loopback. Run this command on its host, or see docs/operations/cluster.md")
     })
 }
 
@@ -34,8 +49,13 @@ pub(super) fn print(cluster: &ClusterStatus, output: Output, out: &mut dyn Write
 fn summary(cluster: &ClusterStatus) -> String {
     let (voters, healthy) = cluster.voters();
     let quorum = voters / 2 + 1;
+    let unusable =
+        cluster.members.iter().filter(|report| !report.member.is_learner && report.mesh_port_error().is_some());
+    let unusable: Vec<_> = unusable.map(|report| display_name(&report.member)).collect();
     let tolerance = match healthy.checked_sub(quorum) {
+        None if cluster.has_quorum() => "the cluster has a quorum, but this host cannot check the others".to_owned(),
         None => format!("NO QUORUM: {quorum} must be healthy"),
+        Some(_) if !unusable.is_empty() => format!("but proxies cannot fail over to {}", unusable.join(", ")),
         Some(0) if voters == 1 => "no fault tolerance with a single member".to_owned(),
         Some(0) => "no more may fail".to_owned(),
         Some(tolerance) => format!("{tolerance} more may fail"),
@@ -101,6 +121,7 @@ fn health(cluster: &ClusterStatus, report: &MemberReport) -> String {
         }
         Ok(_) if cluster.is_diverged(report) => "does not follow the leader".to_owned(),
         Ok(_) if lag(cluster, report).is_some_and(|lag| lag > LAG_MAX) => "lagging".to_owned(),
+        Ok(MemberStatus { mesh_port: Err(_), .. }) => "mesh port unreachable".to_owned(),
         Ok(_) => "healthy".to_owned(),
     }
 }
@@ -143,6 +164,7 @@ fn member(cluster: &ClusterStatus, report: &MemberReport) -> Value {
     });
     match &report.response {
         Ok(MemberStatus { status, latency, .. }) => {
+            value["meshAddress"] = json!(report.versions().and_then(|versions| versions.mesh_address.as_ref()));
             value["lag"] = json!(lag(cluster, report));
             value["version"] = json!(version(cluster, report));
             value["etcdVersion"] = json!(status.version);
@@ -171,7 +193,12 @@ mod tests {
 
     fn versions(version: &str, cluster_version: &str) -> Versions {
         let members = BTreeMap::from([(4, "0.1".to_owned())]);
-        Versions { version: version.to_owned(), cluster_version: cluster_version.to_owned(), members }
+        Versions {
+            version: version.to_owned(),
+            cluster_version: cluster_version.to_owned(),
+            members,
+            mesh_address: None,
+        }
     }
 
     fn report(id: u64, name: &str, applied: Option<u64>) -> MemberReport {
@@ -193,6 +220,7 @@ mod tests {
             status: status(applied),
             latency: Duration::from_micros(1_250),
             versions: Some(versions),
+            mesh_port: Ok(()),
         });
         MemberReport {
             member: MemberInfo {
@@ -273,10 +301,19 @@ mod tests {
     }
 
     #[test]
+    fn a_confirmed_member_list_proves_a_quorum() {
+        let mut members = vec![report(1, "a", Some(50)), report(2, "b", None), report(3, "c", None)];
+        members[1].member.client_urls = vec!["http://localhost:2379".to_owned()];
+        let text = printed(&ClusterStatus { id: 0xc, unconfirmed: false, members }, Output::Table);
+        assert!(text.contains("the cluster has a quorum") && !text.contains("may fail"), "{text}");
+        assert!(text.contains("Cannot check b") && !text.contains("Cannot check c"), "{text}");
+    }
+
+    #[test]
     fn the_summary_shows_the_fault_tolerance() {
         let summary = |healthy: usize, all: usize| {
             let members = (0..all).map(|at| report(at as u64 + 1, "x", (at < healthy).then_some(50))).collect();
-            summary_of(&ClusterStatus { id: 0xc, unconfirmed: false, members })
+            summary_of(&ClusterStatus { id: 0xc, unconfirmed: healthy <= all / 2, members })
         };
         assert!(summary(1, 1).ends_with("no fault tolerance with a single member"));
         assert!(summary(3, 3).ends_with("1 more may fail"));

@@ -36,7 +36,7 @@ impl Snapshot {
 }
 
 /// The failure for an error of a snapshot in `file`, with a hint.
-fn snapshot_failure(file: &Path, error: SnapshotError) -> Failure {
+pub(crate) fn snapshot_failure(file: &Path, error: SnapshotError) -> Failure {
     use SnapshotError::{
         Busy, ChecksumMismatch, Entry, File, LaterRelease, Load, MountPoint, Newer, NoDigest, NotEmpty, UnvalidatedKeys,
     };

@@ -11,7 +11,7 @@ use std::{
 use server::workload_ca_keys;
 
 use super::Args;
-use crate::cli::{failure::Failure, mesh::CREDENTIALS};
+use crate::cli::{context::ConfigFile, failure::Failure, mesh::CREDENTIALS, server_unit};
 
 /// The state directories of proxies: the default, and those of the units in `deploy/`.
 const STATE_DIRS: [&str; 2] = ["meshstore-proxy", "/var/lib/meshstore-sidecar"];
@@ -37,13 +37,16 @@ impl Args {
         let beside_credentials = credentials.as_ref().map(|directory| directory.join(".."));
         let searched =
             [PathBuf::from(".")].into_iter().chain(beside_credentials).flat_map(|parent| subdirectories(&parent));
-        let usual =
-            [CREDENTIALS, DATA_DIR].map(PathBuf::from).into_iter().chain(env::var_os("ETCD_DATA_DIR").map(Into::into));
+        let usual = [CREDENTIALS, DATA_DIR, server_unit::DATA_DIR]
+            .map(PathBuf::from)
+            .into_iter()
+            .chain(env::var_os("ETCD_DATA_DIR").map(Into::into));
         let found =
             searched.chain(usual).filter(|directory| has_admin_key(directory) || workload_ca_keys(directory).exists());
         let named = [credentials.clone(), self.state_dir.clone(), self.token_file.clone()].into_iter().flatten();
         let all = found
             .chain(named)
+            .chain([ConfigFile::find(), ConfigFile::in_home()].iter().flat_map(context_directories).collect::<Vec<_>>())
             .chain(self.host.known_paths())
             .chain(STATE_DIRS.map(Into::into))
             .chain(self.hide.clone());
@@ -63,6 +66,13 @@ impl Args {
         }
         Ok(hidden)
     }
+}
+
+/// The credentials of all contexts, also of those that this command does not use.
+fn context_directories(file: &ConfigFile) -> Vec<PathBuf> {
+    let root = file.credentials_root();
+    let named = file.read().unwrap_or_default().contexts.into_iter().map(|context| context.credentials);
+    named.filter(|directory| !directory.starts_with(&root)).chain([root.clone()]).collect()
 }
 
 fn has_admin_key(directory: &Path) -> bool {

@@ -130,6 +130,11 @@ impl MemberFlags {
         }
     }
 
+    /// Whether `--name` is given.
+    pub(crate) fn has_name(&self) -> bool {
+        self.name.is_some()
+    }
+
     /// As in etcd, 0 stands for the default, and shorter intervals are raised to the shortest.
     fn progress_interval(&self) -> Option<Duration> {
         let interval = self.watch_progress_notify_interval.filter(|interval| !interval.is_zero())?;

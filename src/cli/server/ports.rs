@@ -11,7 +11,12 @@ use server::HttpAccess;
 
 use super::variable;
 use crate::{
-    cli::{duration, failure::Failure, mesh::default_mesh_address},
+    cli::{
+        addresses::{SavedAddresses, is_loopback},
+        duration,
+        failure::Failure,
+        mesh::default_mesh_address,
+    },
     member::{Listener, Purpose},
 };
 
@@ -82,6 +87,24 @@ impl PortFlags {
     pub(super) fn is_default(&self) -> bool {
         let urls = [&self.listen_client_urls, &self.listen_client_http_urls, &self.listen_metrics_urls];
         urls.iter().all(|urls| urls.is_none())
+    }
+
+    /// Uses the saved addresses where no flag is given. A port that a flag moves is not advertised at its saved address.
+    pub(super) fn default_to(&mut self, saved: SavedAddresses, advertise_client_urls: &mut Option<Vec<String>>) {
+        if self.listen_client_urls.is_none() {
+            self.listen_client_urls = Some(saved.listen_client_urls);
+            advertise_client_urls.get_or_insert(saved.advertise_client_urls);
+        }
+        if self.listen_mesh_addr.is_none() {
+            self.listen_mesh_addr = Some(saved.listen_mesh_addr);
+            self.advertise_mesh_addr.get_or_insert(saved.advertise_mesh_addr);
+        }
+    }
+
+    /// Whether any listener of the client port needs a certificate.
+    pub(super) fn has_https(&self) -> bool {
+        let urls = [&self.listen_client_urls, &self.listen_client_http_urls, &self.listen_metrics_urls];
+        urls.into_iter().flatten().flatten().any(|url| url.starts_with("https://"))
     }
 
     /// The listeners of the client port. `tls`: there is a certificate.
@@ -166,11 +189,6 @@ fn host_port(text: &str) -> Result<String, String> {
         Ok(authority) if is_valid(&authority) => Ok(text.to_owned()),
         _ => Err(format!("{text:?} is not HOST:PORT")),
     }
-}
-
-fn is_loopback(host: &str) -> bool {
-    let host = host.trim_matches(['[', ']']);
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 /// This host's address on the default route, or loopback without one.

@@ -43,7 +43,8 @@ const METHODS: &[(&str, &str, &str)] = &[
     ("meshstore.federation.v1.Federation", "ListPeers", "vea"),
     ("meshstore.federation.v1.PeeringTokens", "Accept", "nwhvea"),
     ("meshstore.federation.v1.Peering", "WatchUpdates ConfirmTrustBundle", "p"),
-    ("meshstore.member.v1.Membership", "CreateMemberToken", "a"),
+    ("meshstore.member.v1.Membership", "CreateMemberToken Backup", "a"),
+    ("meshstore.member.v1.Membership", "ListAddresses", "vea"),
     ("meshstore.member.v1.Membership", "Join", "nwhvea"),
     // The peer port serves these.
     ("meshstore.member.v1.Peers", "ListMembers Hash Renew LeaseTimeToLive", ""),

@@ -4,15 +4,18 @@ use std::process::{Command, Output};
 
 use super::{Requirement, assert_no_panic, skip, watchdog};
 
-/// A `KUBECONFIG` without a cluster. A command without credentials would otherwise use that of the developer.
-pub(crate) const NO_KUBECONFIG: &str = "/dev/null";
+/// An environment without contexts. A command without credentials would otherwise use those of the developer.
+pub(crate) const NO_CONTEXTS: [(&str, &str); 3] =
+    [("KUBECONFIG", "/dev/null"), ("MESHSTORE_CONFIG", "/dev/null"), ("MESHSTORE_CONTEXT", "")];
 
 /// Runs a command, and fails the test if it prints a panic.
 pub async fn output(command: &mut tokio::process::Command) -> Output {
     watchdog::arm();
     let source = format!("{:?}", command.as_std());
-    if command.as_std().get_envs().all(|(name, _)| name != "KUBECONFIG") {
-        command.env("KUBECONFIG", NO_KUBECONFIG);
+    for (variable, value) in NO_CONTEXTS {
+        if command.as_std().get_envs().all(|(name, _)| name != variable) {
+            command.env(variable, value);
+        }
     }
     let output = command.kill_on_drop(true).output().await.unwrap_or_else(|error| panic!("{source}: {error}"));
     // A shell may have redirected the errors.
@@ -29,7 +32,11 @@ pub async fn outcome(command: &mut tokio::process::Command) -> Result<String, St
 
 /// Runs a program. Returns its output, or why it failed.
 pub fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
-    let output = Command::new(program).args(arguments).output().map_err(|error| format!("{program}: {error}"))?;
+    let output = Command::new(program)
+        .args(arguments)
+        .envs(NO_CONTEXTS)
+        .output()
+        .map_err(|error| format!("{program}: {error}"))?;
     if output.status.success() {
         Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     } else {

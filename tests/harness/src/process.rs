@@ -37,7 +37,7 @@ impl Process {
         let demo = arguments.iter().skip_while(|word| *word != "demo").skip_while(|word| *word != "--dir").nth(1);
         let log = Log::create(dir.join(format!("{name}.log")));
         let mut command = Command::new(program.as_ref());
-        command.env("KUBECONFIG", crate::commands::NO_KUBECONFIG);
+        command.envs(crate::commands::NO_CONTEXTS);
         command.args(&arguments).stdin(Stdio::null()).stdout(log.stdio()).stderr(log.stdio());
         let child = command.spawn().unwrap_or_else(|error| panic!("cannot start {name}: {error}"));
         Self { name: name.to_owned(), child, log, demo: demo.map(PathBuf::from) }

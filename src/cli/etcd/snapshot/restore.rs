@@ -85,7 +85,7 @@ impl Args {
             ..::server::Config::default()
         };
         let skip_hash_check = self.skip_hash_check;
-        Ok(RestoreOptions { snapshot: self.file, config, skip_hash_check, bump_revision })
+        Ok(RestoreOptions { snapshot: self.file, config, skip_hash_check, bump_revision, ca_keys: None })
     }
 }
 
