@@ -4,4 +4,5 @@
 mod failures;
 mod guide;
 mod load;
+mod operations;
 mod testbed;

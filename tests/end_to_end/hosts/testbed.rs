@@ -56,7 +56,10 @@ impl Testbed {
     /// The arguments that run a shell script on a host, in its directory.
     fn argv(&self, host: Ipv4Addr, script: &str) -> Vec<String> {
         let path = search_path();
-        let script = format!("cd '{}'\nexport PATH='{path}'\n{script}", self.dir(host).display());
+        let script = format!(
+            "cd '{}'\nexport PATH='{path}' MESHSTORE_CONFIG=home/config MESHSTORE_HOST_DIR=home/host\n{script}",
+            self.dir(host).display()
+        );
         self.network
             .within(self.index(host))
             .into_iter()
@@ -82,6 +85,11 @@ impl Testbed {
         let HostProcess { host, command, .. } =
             self.processes.remove(name).unwrap_or_else(|| panic!("{name} never ran"));
         self.start(name, host, &command);
+    }
+
+    /// What a process has printed so far.
+    pub(super) fn log(&self, name: &str) -> String {
+        self.processes[name].process.log()
     }
 
     /// Whether a process was started.

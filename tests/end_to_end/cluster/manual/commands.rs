@@ -22,7 +22,7 @@ impl Sections {
     }
 
     fn backup() -> Self {
-        Self::of("operations/backup.md", "## Back up a cluster")
+        Self::of("operations/backup.md", "## Save a snapshot of a cluster")
     }
 
     fn upgrade() -> Self {
@@ -42,7 +42,8 @@ impl Commands {
     pub(super) fn of_a_single_server() -> Self {
         Self::of(&[
             page("operations/server.md"),
-            Sections::backup().single,
+            // `hosts/operations.rs` runs what comes before.
+            Sections::backup().single.split_once("## Save a snapshot").unwrap().1.to_owned(),
             Sections::migration().single,
             Sections::upgrade().single,
             page("operations/storage.md"),
@@ -50,8 +51,13 @@ impl Commands {
     }
 
     pub(super) fn of_a_cluster() -> Self {
+        let cluster = page("operations/cluster.md");
+        // `hosts/operations.rs` runs what comes before.
+        let (_, rest) = cluster.split_once("## Add a member").unwrap();
+        let (tasks, setup) = rest.split_once("## Use your own certificates").unwrap();
         Self::of(&[
-            page("operations/cluster.md"),
+            setup.to_owned(),
+            tasks.to_owned(),
             page("operations/members.md"),
             Sections::upgrade().cluster,
             Sections::backup().cluster,
