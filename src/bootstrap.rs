@@ -20,7 +20,7 @@ use std::{
 use anyhow::{Context, ensure};
 use ca::{CaSigner, Issuer, JoinToken, LedgerCommand, Time};
 use client::{Client, Get};
-use control::DefaultPolicy;
+use control::{DefaultPolicy, Directory};
 use server::{Member, workload_ca_keys};
 use tls::CaCertHash;
 use types::{Namespace, ServiceAccount, TrustDomain};
@@ -89,6 +89,7 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<Bootstrapped> {
 
 async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Bootstrapped> {
     let key_store = workload_ca_keys(&settings.member.data_dir);
+    let client = Client::in_process(member.control_plane_routes());
     let log = member.ledger_log();
     let own = member.ledger().ca_init()?.map(|ca_init| ca_init.trust_domain);
     check_credentials(&settings.credentials_dir, own.or(key_store.trust_domain()?).as_ref())?;
@@ -101,9 +102,9 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
         if settings.mtls.is_some() {
             warn_of_unused_mtls_flag();
         }
+        Directory::clear(&client).await?;
         existing
     } else {
-        let client = Client::in_process(member.control_plane_routes());
         let policy = DefaultPolicy::default();
         // An interrupted run may have written the policy, after the keys of the CA.
         check_no_mesh_keys(&client, key_store.exists().then(|| policy.key())).await?;

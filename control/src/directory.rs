@@ -11,7 +11,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use client::{Client, ClientError, Get, Op, Put, Txn};
+use client::{Client, ClientError, Delete, Get, Op, Put, Txn};
 use serde::{Deserialize, Serialize};
 use tasks::TaskGroup;
 use tokio::{
@@ -68,6 +68,12 @@ struct DirectoryState {
 }
 
 impl Directory {
+    /// Deletes all entries. Those in a restored backup would list the old members for a minute, also beside new ones at the same
+    /// addresses. A running member writes its entry again.
+    pub async fn clear(client: &Client) -> Result<(), ClientError> {
+        client.delete(Delete::prefix(KEY_PREFIX)).await.map(drop)
+    }
+
     /// The members that were alive within the last minute, by their ID. Empty until the first read.
     pub fn servers(&self) -> BTreeMap<String, ServerEntry> {
         self.state.borrow().servers.clone()

@@ -218,6 +218,8 @@ async fn a_gateway_returns_after_a_restore_in_the_middle_of_a_ca_rotation() {
     testbed.fails(FIRST, &restore.replace("file passphrase", "file wrong"), "passphrase is wrong").await;
     testbed.form_cluster(&restore, &[SECOND]).await;
     testbed.prints(CLIENT, "curl -s localhost:8000", "first").await;
+    let status = testbed.succeeds(FIRST, "meshstore mesh status").await;
+    assert!(status.matches("default/gateway").count() <= 1, "the old member is still listed: {status}");
 
     testbed.succeeds(FIRST, "meshstore identity rotate --remove-now --follow 0").await;
     testbed.prints(FIRST, &format!("{ETCDCTL} endpoint health 2>&1"), "10.0.0.2:2379 is healthy").await;
