@@ -20,7 +20,7 @@ use std::{
 use anyhow::{Context, ensure};
 use ca::{CaSigner, Issuer, JoinToken, LedgerCommand, Time};
 use client::{Client, Get};
-use control::DefaultPolicy;
+use control::{DefaultPolicy, Directory};
 use server::{Member, workload_ca_keys};
 use tls::CaCertHash;
 use types::{Namespace, ServiceAccount, TrustDomain};
@@ -68,6 +68,8 @@ pub(crate) struct Bootstrapped {
     pub(crate) tokens: Vec<PathBuf>,
     /// The hash of the issuing certificate, which joining members pin.
     pub(crate) ca_cert_hash: CaCertHash,
+    /// Whether a restored mesh is in the middle of a CA rotation.
+    pub(crate) is_rotating: bool,
     /// Names of new members, and the secret with which each joins.
     pub(crate) member_tokens: Vec<(String, JoinToken)>,
 }
@@ -87,6 +89,7 @@ pub(crate) async fn run(settings: &Settings) -> anyhow::Result<Bootstrapped> {
 
 async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Bootstrapped> {
     let key_store = workload_ca_keys(&settings.member.data_dir);
+    let client = Client::in_process(member.control_plane_routes());
     let log = member.ledger_log();
     let own = member.ledger().ca_init()?.map(|ca_init| ca_init.trust_domain);
     check_credentials(&settings.credentials_dir, own.or(key_store.trust_domain()?).as_ref())?;
@@ -99,9 +102,9 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
         if settings.mtls.is_some() {
             warn_of_unused_mtls_flag();
         }
+        Directory::clear(&client).await?;
         existing
     } else {
-        let client = Client::in_process(member.control_plane_routes());
         let policy = DefaultPolicy::default();
         // An interrupted run may have written the policy, after the keys of the CA.
         check_no_mesh_keys(&client, key_store.exists().then(|| policy.key())).await?;
@@ -123,16 +126,19 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
     let limits = ca::Limits::default();
     let admin_ttl = limits.admin_ttl;
     let issuer = Issuer::new(log, member.ledger(), signer, limits);
+    issuer.advance_ledger_time().await?;
+    issuer.adopt_newer_ca(&key_store).await?;
     let credentials = write_admin(&issuer, admin_ttl, &settings.credentials_dir).await?;
     let tokens = write_tokens(&issuer, settings).await?;
-    let ca_init = member.ledger().ca_init()?.context("the CA was created above")?;
     let mut member_tokens = Vec::new();
     for name in &settings.new_members {
         let (token, _) = issuer.create_member_token(name.clone(), false, Some(TOKEN_TTL)).await?;
         member_tokens.push((name.clone(), token));
     }
-    let ca_cert_hash = CaCertHash::of(&ca_init.issuing);
-    Ok(Bootstrapped { trust_domain, credentials, tokens, ca_cert_hash, member_tokens })
+    // During a rotation, the servers' certificates are not those of the active CA.
+    let ca_cert_hash = CaCertHash::of(&issuer.oldest_ca()?.issuing);
+    let is_rotating = member.ledger().trusted_cas()?.len() > 1;
+    Ok(Bootstrapped { trust_domain, credentials, tokens, ca_cert_hash, is_rotating, member_tokens })
 }
 
 /// Warns that `--mtls` was given where no mesh is created.

@@ -25,6 +25,7 @@ mod proofs;
 mod prune;
 mod record;
 mod rejection;
+mod restored;
 mod revocation;
 mod rows;
 mod tokens;
