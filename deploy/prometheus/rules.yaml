@@ -134,7 +134,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "The certificate of the CA or of its root is expiring."
-      description: "Its rotation is overdue."
+      description: "Replace it with 'meshstore identity rotate': a plugged-in CA is not rotated automatically."
   - alert: MeshSecretCertificateExpiring
     expr: max by (cluster, namespace, secret) (meshstore_secret_certificate_expiring) == 1
     labels: {severity: warning}

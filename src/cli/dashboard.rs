@@ -13,7 +13,7 @@ use self::forwarder::Forwarder;
 use super::{
     duration,
     failure::Failure,
-    mesh::{AdminFlags, failed, read_credentials},
+    mesh::{AdminFlags, failed},
     server_flag::CLIENT_PORT,
     signals::until_stopped,
 };
@@ -62,7 +62,7 @@ impl DashboardArgs {
                 failure.hint("start it with --advertise-client-urls")
             })?,
         };
-        let forwarder = Forwarder::open(&url, &read_credentials(&self.admin.directory()?)?, self.port).await?;
+        let forwarder = Forwarder::open(&url, &self.admin.credentials()?, self.port).await?;
         let url = forwarder.as_ref().map_or(url, |forwarder| format!("http://{}", forwarder.address));
         // Browsers do not send the URL fragment, so that no log has the token.
         let link = format!("{}/dashboard/#token={}", url.trim_end_matches('/'), response.token);

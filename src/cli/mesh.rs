@@ -235,6 +235,11 @@ impl AdminFlags {
         Ok(servers)
     }
 
+    /// Whether the user has selected any credentials, usable or not.
+    pub(crate) fn names_credentials(&self) -> bool {
+        self.context_name().is_some() || self.own_directory().is_some() || !matches!(self.mesh_context(), Ok(None))
+    }
+
     /// Whether there are all credentials of an administrator.
     pub(crate) fn has_credentials(&self) -> bool {
         // The roots are written last.

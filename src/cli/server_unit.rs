@@ -76,7 +76,8 @@ pub(super) async fn start(host: &Host, ca_cert_hash: CaCertHash, stays_learner: 
          on port {PEER_PORT}, and run 'systemctl restart {UNIT}'"
     );
     run("chown", &["-R", &format!("{USER}:"), DATA_DIR]).await?;
-    run("systemctl", &["enable", "--now", UNIT]).await.map_err(|failure| failure.hint(&hint))?;
+    // The unit has no start timeout, so this command waits with its own.
+    run("systemctl", &["enable", "--now", "--no-block", UNIT]).await.map_err(|failure| failure.hint(&hint))?;
     let tls = tls::pinned_client_config(ca_cert_hash, Namespace::system(), ServiceAccount::server(), tls::H2);
     let client = HttpClient::new(Connector::tls(tls));
     let url = format!("{}/{}", host.client_url(), if stays_learner { "livez" } else { "readyz" });

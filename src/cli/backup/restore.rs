@@ -48,6 +48,9 @@ pub(crate) struct RestoreArgs {
     /// Name of this member [default: the host name]
     #[arg(long, value_parser = member_name)]
     name: Option<String>,
+    /// Make a join token for a member of this name, valid for a day; may be repeated [default: member-2 and member-3]
+    #[arg(long = "member-token", value_name = "NAME", value_parser = member_name)]
+    new_members: Vec<String>,
     /// Name of the context with the new administrator's credentials [default: the trust domain]
     #[arg(long, value_name = "NAME", global = true)]
     context: Option<String>,
@@ -91,7 +94,7 @@ impl RestoreArgs {
             io::stderr(),
             "Restored. Unused join tokens are revoked. Repeat the revocations that you made after the backup."
         )?;
-        let new_members = next_members(&member.name);
+        let new_members = if self.new_members.is_empty() { next_members(&member.name) } else { self.new_members };
         first
             .create(Settings {
                 member,
