@@ -7,7 +7,7 @@ mod propagation;
 mod state;
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     time::{Duration, Instant},
 };
 
@@ -69,6 +69,11 @@ impl Reports {
 
     pub(crate) fn put(&mut self, key: &ProxyKey, stream: u64, report: &ProxyReport) {
         if !self.proxies.contains_key(key) && !self.has_capacity(&key.quota_identity) {
+            return;
+        }
+        // After a hot restart, the replaced process still reports the traffic of its connections. The state is that of the current one.
+        let is_current = |last: &LastReport| last.stream != stream && !last.stopping && last.disconnected.is_none();
+        if report.stopping && self.proxies.get(key).is_some_and(is_current) {
             return;
         }
         let truncate = |text: &String| text.chars().take(PROBLEM_LENGTH_MAX).collect::<String>();
@@ -138,13 +143,18 @@ impl Reports {
             metrics_address: reported.map(|reported| reported.metrics_address.clone()).unwrap_or_default(),
             unhealthy: reported.map(|reported| reported.unhealthy.clone()).unwrap_or_default(),
         };
-        let mut all: Vec<_> = connected
-            .into_iter()
-            .map(|state| {
-                let reported = reports.remove(&(state.spiffe_id.clone(), state.id.clone()));
-                observed(state, reported)
-            })
-            .collect();
+        // Of the processes of one proxy, the last to connect gets the report. A hot restart has replaced the others.
+        let mut current = HashSet::new();
+        let mut all = Vec::new();
+        for state in connected.into_iter().rev() {
+            let key = (state.spiffe_id.clone(), state.id.clone());
+            let reported = reports.remove(&key);
+            let mut proxy = observed(state, reported);
+            proxy.stopping |= current.contains(&key);
+            current.extend(reported.map(|_| key));
+            all.push(proxy);
+        }
+        all.reverse();
         let disconnected = reports.into_iter().filter(|(_, reported)| reported.disconnected.is_some());
         all.extend(disconnected.map(|((spiffe_id, id), reported)| {
             observed(ProxyState { id, spiffe_id, ..ProxyState::default() }, Some(reported))
