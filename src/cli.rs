@@ -41,7 +41,7 @@ mod signals;
 mod token;
 
 use crate::browser;
-use capture::HelperProcess;
+use capture::{HELPER_COMMAND, HelperProcess};
 use clap::{
     CommandFactory, FromArgMatches, Parser,
     error::{ContextKind, ContextValue, ErrorKind},
@@ -97,9 +97,6 @@ enum Command {
     Store(Box<etcd::Command>),
     #[command(flatten)]
     Etcd(Box<etcd::Command>),
-    /// Processes that 'meshstore run' starts
-    #[command(subcommand, hide = true)]
-    Internal(HelperProcess),
     /// Prints the version
     Version,
     /// Prints a completion script for a shell
@@ -116,7 +113,18 @@ pub(crate) async fn run() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return print_parse_error(&error),
     };
-    match Box::pin(execute(cli)).await {
+    exit_code(Box::pin(execute(cli)).await)
+}
+
+/// Runs a helper process of `run` or of a hot restart, if the command line names one.
+pub(crate) fn run_helper() -> Option<ExitCode> {
+    std::env::args_os().nth(1).filter(|command| command == HELPER_COMMAND)?;
+    Some(exit_code(HelperProcess::parse_from(std::env::args_os().skip(1)).run().map_err(run::helper_failed)))
+}
+
+/// Prints the error of a command, and returns its exit code.
+fn exit_code(outcome: Result<(), Failure>) -> ExitCode {
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             // If standard error is closed, only the exit code is left.
@@ -229,7 +237,6 @@ async fn execute(cli: Cli) -> Result<(), Failure> {
         Command::Uninstall(arguments) => Box::pin(arguments.run()).await,
         Command::Host(host) => host.run().await,
         Command::DeprecatedHost(deprecated) => host::Host::from(deprecated).run().await,
-        Command::Internal(helper) => helper.run().map_err(run::helper_failed),
         Command::Proxy(proxy) => Box::pin(proxy.run()).await,
         Command::Cluster(cluster) => Box::pin(cluster.run(&cli.flags)).await,
         Command::Mesh(mesh) => mesh.run().await,

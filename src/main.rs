@@ -9,9 +9,14 @@ mod member;
 
 use std::process::ExitCode;
 
-#[tokio::main]
-async fn main() -> ExitCode {
+fn main() -> ExitCode {
     capture::open_files::raise_limit();
+    // A helper process changes its namespaces, which the kernel allows only before the runtime starts threads.
+    cli::run_helper().unwrap_or_else(run_command)
+}
+
+#[tokio::main]
+async fn run_command() -> ExitCode {
     tasks::exit_with_parent::watch();
     cli::run().await
 }

@@ -35,6 +35,8 @@ use tokio_rustls::{
 };
 use types::SpiffeId;
 
+use crate::generations::{Predecessors, Secret};
+
 /// The ALPN protocol of the second connection.
 pub(crate) const ALPN: &[u8] = b"meshstore-reauth/1";
 /// The label of the TLS exporter. RFC 5705, section 4, leaves those with this prefix to private use.
@@ -44,8 +46,6 @@ const RETRY_MIN: Duration = Duration::from_millis(250);
 /// How often a connection with a certificate of a superseded CA is reauthenticated or replaced, at least. The control plane removes
 /// that CA no sooner than three times this after the last renewal.
 pub(crate) const ROTATION_INTERVAL: Duration = Duration::from_secs(2);
-
-type Secret = [u8; 32];
 
 /// Keying material that both ends export from one TLS connection (RFC 8446, section 7.5).
 #[derive(Clone, Copy)]
@@ -141,15 +141,29 @@ impl InboundBindings {
         &self,
         mut stream: server::TlsStream<TcpStream>,
         credentials: &Credentials,
+        predecessors: &Predecessors,
     ) -> io::Result<()> {
         let key = read_secret(&mut stream).await?;
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-        let identity = tls::peer_id(chain).map_err(io::Error::other)?;
-        let response = self.renew(&key, &identity, PeerCertificate::new(chain, Some(credentials)));
+        let mut response = self.reauthenticate(&key, chain, credentials);
+        if response.is_none() {
+            response = predecessors.reauthenticate(key, chain.iter().map(|der| der.to_vec()).collect()).await;
+        }
         let response =
             response.ok_or_else(|| io::Error::other("the client has no such connection to reauthenticate"))?;
         write_secret(&mut stream, &response).await?;
         stream.shutdown().await
+    }
+
+    /// Binds a connection to a chain that a handshake has verified. Returns the server's half of its channel binding, or `None` if
+    /// this identity has no such connection.
+    pub(crate) fn reauthenticate(
+        &self,
+        key: &Secret,
+        chain: &[CertificateDer<'_>],
+        credentials: &Credentials,
+    ) -> Option<Secret> {
+        self.renew(key, &tls::peer_id(chain).ok()?, PeerCertificate::new(chain, Some(credentials)))
     }
 
     fn renew(&self, key: &Secret, identity: &SpiffeId, certificate: Option<PeerCertificate>) -> Option<Secret> {

@@ -32,7 +32,7 @@ pub(crate) struct Reporter {
     pub(crate) shared: Arc<ProxyShared>,
     /// The address of the port with the metrics.
     pub(crate) metrics: Option<SocketAddr>,
-    /// The proxy is shutting down. It still serves for a while.
+    /// The proxy is shutting down, or a hot restart has replaced it. It still serves for a while.
     pub(crate) stopping: CancellationToken,
 }
 

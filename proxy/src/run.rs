@@ -1,15 +1,15 @@
 //! Starts a proxy, runs it and stops it.
 
 use std::{
-    convert::Infallible,
     io,
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use agent::{Agent, AppNetwork, Config, Identity, ProxyError, Role, StateDir, cannot};
 use arc_swap::ArcSwap;
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::OptionFuture};
 use limiter::{Limiter, UsageCounters};
 use tasks::TaskGroup;
 use tokio::{
@@ -26,6 +26,7 @@ use crate::{
     body::MirrorBudget,
     capture::{self, CaptureState, Egress},
     envoy,
+    generations::{Predecessors, serve_successor},
     listener::Listeners,
     rate_limits,
     reauthentication::InboundBindings,
@@ -42,14 +43,15 @@ use crate::{
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// A proxy without inbound ports stops after this time, in which its last report is sent.
 const LAST_REPORT_DELAY: Duration = Duration::from_millis(100);
-/// How long a replaced proxy still reports. Most of the requests that it has accepted finish in this time.
+/// How long a replaced proxy runs at least. Its DNS queries and its calls of the admin port and the Workload API finish in this time.
 const HANDOVER_DELAY: Duration = Duration::from_secs(2);
 /// How long the data of a client that has exited waits for its server. Linux retransmits for about as long. A service must restart sooner.
 const BACKLOG_TIMEOUT: Duration = Duration::from_mins(15);
 /// Grace period for forwarding the data that an application sent before it exited.
 const LAST_BYTES_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs a proxy until `stop` or until it is replaced, then drains connections for the time that [`Limits`](crate::Limits) allow.
+/// Runs a proxy until `stop`, then drains connections for the time that [`Limits`](crate::Limits) allow. A proxy that a hot restart has
+/// replaced also returns after its last connection.
 ///
 /// # Errors
 /// [`ProxyError`] if the proxy cannot start, if the control plane rejects its identity or its workload permanently, or
@@ -96,8 +98,9 @@ pub async fn run_captured(
         rate_limits::spawn_saved_usage(usage_dir.clone(), agent.connections.clone(), &exclusive);
     }
     shared.authz_cache.clone().connect(agent.connections.clone(), &tasks);
-    let reporter = Reporter { config: config.clone(), shared: shared.clone(), metrics, stopping: stop.clone() };
-    reporter.spawn(agent.connections.clone(), &exclusive);
+    let stopping = stop.child_token();
+    let reporter = Reporter { config: config.clone(), shared: shared.clone(), metrics, stopping: stopping.clone() };
+    reporter.spawn(agent.connections.clone(), &tasks);
     exclusive.spawn_graceful(
         "configuration-cache",
         ads::persist(dir.clone(), client.resources.clone(), exclusive.stop_token().clone()),
@@ -113,10 +116,31 @@ pub async fn run_captured(
         () = config.hot_restart.replaced.cancelled() => None,
         error = agent.failure() => Some(error),
     };
-    let is_replaced = config.hot_restart.replaced.is_cancelled();
-    if is_replaced {
+    // It stays open until this function returns, which the current process waits for when it stops.
+    let successor = config.hot_restart.take_successor();
+    let aborted = if config.hot_restart.replaced.is_cancelled() {
         // The child process keeps the workload's entry.
         agent.stop_without_deregistering();
+        stopping.cancel();
+        let should_drain = stop.child_token();
+        let reauthenticate = |key: &_, chain: Vec<Vec<u8>>| {
+            let chain: Vec<_> = chain.into_iter().map(Into::into).collect();
+            shared.bindings.reauthenticate(key, &chain, &shared.credentials)
+        };
+        let released = successor.as_ref().map(|socket| serve_successor(socket, &should_drain, reauthenticate));
+        let drained = async {
+            should_drain.cancelled().await;
+            draining.cancel();
+            drain(&workers, &shared.upload_backlogs, &config).await
+        };
+        tokio::select! {
+            () = finish_connections(&workers, &exclusive) => {}
+            _ = drained => {}
+            Some(()) = OptionFuture::from(released) => {}
+            // Such as a revocation. The error is returned below.
+            _ = config.supervisor.fatal() => {}
+        }
+        workers.drain(Duration::ZERO).await + workers.program_connections.len()
     } else {
         ready.set(false);
         // Without members, stopping takes longer than a container's grace period. The last save replaces this one.
@@ -126,11 +150,8 @@ pub async fn run_captured(
             status.pre_stop().await;
         }
         deregister_and_wait(failure.as_ref(), &mut agent, &config).await;
-    }
-    draining.cancel();
-    let aborted = tokio::select! {
-        aborted = drain(&workers, &shared.upload_backlogs, &config) => aborted,
-        never = hand_over(&exclusive), if is_replaced => match never {},
+        draining.cancel();
+        drain_with_predecessors(&workers, &shared, &config).await
     };
     rate_limits::flush(&shared, &agent.connections).await;
     updates.shutdown().await;
@@ -145,11 +166,27 @@ pub async fn run_captured(
     failure.or_else(|| agent.failure().now_or_never()).map_or(Ok(()), Err)
 }
 
-/// Stops the tasks of a replaced proxy that would compete with its child process. It stays connected to the control plane while it drains.
-async fn hand_over(exclusive: &TaskGroup) -> Infallible {
+/// Stops the tasks of a replaced proxy that would compete with its child process, and waits until its last connection has closed.
+async fn finish_connections(workers: &Workers, exclusive: &TaskGroup) {
     tokio::time::sleep(HANDOVER_DELAY).await;
     exclusive.stop_token().cancel();
-    std::future::pending().await
+    workers.drain(Duration::MAX).await;
+    workers.program_connections.close();
+    workers.program_connections.wait().await;
+}
+
+/// As [`drain`], while the processes that this one has replaced do the same.
+async fn drain_with_predecessors(workers: &Workers, shared: &ProxyShared, config: &Config) -> usize {
+    let mut own = pin!(drain(workers, &shared.upload_backlogs, config));
+    let mut others = pin!(shared.predecessors.drain());
+    tokio::select! {
+        () = &mut others => own.await,
+        aborted = &mut own => {
+            // Those that take longer exit with this process.
+            let _late = timeout(config.limits.drain_timeout, others).await;
+            aborted
+        }
+    }
 }
 
 /// The data plane. It has no listeners until the ADS client applies a configuration.
@@ -191,6 +228,7 @@ impl DataPlane {
             credentials,
             connections: net::ConnectionTable::new("connections-max", limits.client_connections()),
             bindings: InboundBindings::default(),
+            predecessors: Predecessors::new(config.hot_restart.clone()),
             limits: limits.clone(),
             limiter: Limiter::new(limits.buckets_max),
             usage: UsageCounters::default(),
@@ -208,8 +246,12 @@ impl DataPlane {
         let captured = CaptureState::new(config, &resolver);
         if let Some(state) = captured.clone() {
             let egress = Egress { shared: shared.clone(), state };
+            egress.load_names().map_err(cannot("take over the names that the application has resolved"))?;
             let _unused = decisions.send(egress.clone());
-            let served = exclusive.stop_token().clone().run_until_cancelled_owned(capture::serve_dns(egress));
+            // Without its configuration, this process would deny the names that its parent still resolves.
+            let ready = config.hot_restart.is_taking_over().then(|| config.ready.clone().cancelled_owned());
+            let served = OptionFuture::from(ready).then(|_| capture::serve_dns(egress));
+            let served = exclusive.stop_token().clone().run_until_cancelled_owned(served);
             exclusive.spawn_fallible("dns-server", served.map(|served| served.unwrap_or(Ok(()))));
         }
         let swept = shared.clone();
@@ -259,7 +301,9 @@ async fn drain(workers: &Workers, upload_backlogs: &TaskTracker, config: &Config
             if program.exited.is_cancelled() && !config.has_inbound() { BACKLOG_TIMEOUT } else { limits.drain_timeout };
         // Only the application closes its streams, so the application gets its signal while the streams are open.
         program.exited.run_until_cancelled(workers.drain(limits.program_signal_delay)).await;
-        program.should_exit.cancel();
+        if !config.hot_restart.replaced.is_cancelled() {
+            program.should_exit.cancel();
+        }
         program.exited.cancelled().await;
         workers.program_connections.close();
         upload_backlogs.close();

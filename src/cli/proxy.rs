@@ -1,5 +1,7 @@
 //! `proxy sidecar` and `proxy gateway`: the data plane.
 
+mod reload;
+
 use super::{
     duration,
     failure::{Failure, unreadable},
@@ -14,20 +16,27 @@ use crate::{allocator, host_address};
 use capture::{FailClosedRules, HotRestarter, Rules, pod::Redirect};
 use config::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME};
 use futures_util::future::OptionFuture;
-use proxy::{AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, OutboundUser, PodProbe, Role, TcpOutbound};
+use proxy::{
+    AccessLogTarget, Config, HealthCheck, InboundPort, JoinToken, OutboundUser, PodProbe, Role, ServerAddress,
+    TcpOutbound,
+};
 use std::{
     collections::BTreeMap,
     fs,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},
     time::Duration,
 };
+use tokio::{net::lookup_host, sync::oneshot, time::timeout};
 use tokio_util::sync::CancellationToken;
 use types::{ClusterDomain, Namespace, ServiceAccount};
 
+/// Timeout for resolving the name of a server.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Runs a proxy of the mesh: sidecar or gateway
 ///
-/// On SIGUSR2, a proxy hot-restarts: it hands its sockets to a new process of the installed binary. No request fails.
+/// On 'meshstore proxy reload' or SIGUSR2, a proxy hot-restarts: it hands its sockets to a new process of the installed binary. No request fails.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Proxy {
     /// Runs the sidecar of one workload
@@ -44,6 +53,7 @@ pub(crate) enum Proxy {
   meshstore proxy gateway --trust-bundle ca.crt --token-file token --name ingress \\
       --service-account gateway --labels istio=ingressgateway")]
     Gateway(GatewayArgs),
+    Reload(reload::Args),
     /// Removes the rules that block a captured service after its sidecar was killed or has failed
     #[command(after_help = "Example: the service is then open to plaintext, without any policy
   meshstore proxy cleanup reviews-vm-1")]
@@ -67,7 +77,7 @@ pub(crate) struct CleanupArgs {
 pub(crate) struct SidecarArgs {
     #[command(flatten)]
     proxy: ProxyArgs,
-    /// Ports of a running service whose inbound connections are redirected to the sidecar, which listens 10000 ports higher;
+    /// Ports of a running service whose inbound connections are redirected to the sidecar, which listens 10000 ports higher if that is free;
     /// needs root or `CAP_NET_ADMIN`
     #[arg(long, value_name = "PORT", num_args = 1.., value_delimiter = ',', conflicts_with_all = ["envoy", "pod"])]
     capture: Vec<u16>,
@@ -114,6 +124,11 @@ pub(crate) struct GatewayArgs {
 }
 
 impl GatewayArgs {
+    async fn run(self) -> Result<(), Failure> {
+        let (join_config, host, restarter) = self.proxy.start().await?;
+        serve_until_stopped(self.resolve(join_config)?, None, host, restarter).await
+    }
+
     fn resolve(self, join_config: Config) -> Result<Config, Failure> {
         let Self { mut proxy, trusted_proxies, east_west } = self;
         if east_west.is_some() {
@@ -181,7 +196,7 @@ pub(crate) struct ProxyArgs {
     /// meshstore-proxy/NAME]
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
-    /// Admin address, with /ready, /metrics and /certs [default: 127.0.0.1:15000]
+    /// Admin address, with /ready, /metrics and /certs; if the default is in use, the first free port from 15100 [default: 127.0.0.1:15000]
     #[arg(long, value_name = "IP:PORT")]
     admin: Option<SocketAddr>,
     /// Address that serves only the metrics, for a Prometheus on another host
@@ -206,15 +221,18 @@ pub(crate) struct ProxyArgs {
 impl Proxy {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
-            Self::Sidecar(sidecar) => Box::pin(sidecar.run()).await,
-            Self::Gateway(gateway) => {
-                let (join_config, host, restarter) = gateway.proxy.start().await?;
-                Box::pin(serve_until_stopped(gateway.resolve(join_config)?, None, host, restarter)).await
-            }
+            Self::Sidecar(sidecar) => Box::pin(sidecar.run()).await.inspect_err(report_failure),
+            Self::Gateway(gateway) => Box::pin(gateway.run()).await.inspect_err(report_failure),
+            Self::Reload(reload) => reload.run().await,
             Self::Cleanup(CleanupArgs { name, namespace }) => Ok(FailClosedRules::of(&namespace, &name)?.release()?),
             Self::Redirect(redirect) => Ok(redirect.install()?),
         }
     }
+}
+
+/// In the new process of a hot restart, passes the failure to `meshstore proxy reload`.
+pub(super) fn report_failure(failure: &Failure) {
+    HotRestarter::report_failure(&failure.text);
 }
 
 async fn serve_until_stopped(
@@ -240,20 +258,22 @@ async fn serve(
         (None, true) => Some("a container exits with its first process"),
         (None, false) => None,
     };
+    let (decisions, egress) = oneshot::channel();
     let when_ready = stop.run_until_cancelled(async {
         if let Some(reason) = refusal {
             restarter.refuse(reason).await;
             return Ok(());
         }
         ready.cancelled().await;
+        let egress = egress.await.ok();
         let rules_lost = rules.map(|rules| rules.enforce(&restarter.hot_restart)).transpose()?;
         tokio::select! {
-            () = restarter.run() => Ok(()),
+            () = restarter.run(egress.as_ref()) => Ok(()),
             Some(error) = OptionFuture::from(rules_lost) => Err(error),
         }
     });
     tokio::select! {
-        result = proxy::run(config, stop.clone()) => result.map_err(failed),
+        result = proxy::run_captured(config, stop.clone(), decisions) => result.map_err(failed),
         Some(Err(error)) = when_ready => Err(Failure::error(format!("cannot capture connections: {error}"))),
     }
 }
@@ -287,15 +307,27 @@ impl SidecarArgs {
         request_service(&mut config.labels);
         let fail_closed = FailClosedRules::of(&config.namespace, &config.name)?;
         let cleanup = format!("meshstore proxy cleanup {} --namespace {}", config.name, config.namespace);
-        let replaced = config.hot_restart.replaced.clone();
+        let hot_restart = config.hot_restart.clone();
         let route = capture::host_route(config.address.into_iter().chain(host_address::find()), self.publish_loopback);
+        // A hot restart keeps the addresses, which in release 0.2 are IPv4.
+        let own = if hot_restart.is_taking_over() {
+            Vec::new()
+        } else {
+            own_addresses(config.address, &config.servers).await
+        };
         let served = async {
-            let rules = Rules::prepare(&mut config, &self.capture, self.capture_user.as_deref(), route)?;
+            let rules = Rules::prepare(
+                &mut config,
+                &self.capture,
+                self.capture_user.as_deref(),
+                wildcard_address(&own),
+                route,
+            )?;
             serve_until_stopped(config, Some(rules), host, restarter).await
         };
         match Box::pin(served).await {
-            // The rules belong to the child process now.
-            outcome if replaced.is_cancelled() => outcome,
+            // The rules belong to the other process of a hot restart.
+            outcome if !hot_restart.is_current() => outcome,
             Ok(()) => Ok(fail_closed.remove()?),
             Err(failure) => {
                 if fail_closed.exists() {
@@ -305,6 +337,18 @@ impl SidecarArgs {
             }
         }
     }
+}
+
+/// The addresses that a workload may register: that of `--address`, and those of this host on its routes to the first server.
+pub(super) async fn own_addresses(given: Option<IpAddr>, servers: &[ServerAddress]) -> Vec<IpAddr> {
+    let resolved = async { timeout(LOOKUP_TIMEOUT, lookup_host(servers.first()?.to_string())).await.ok()?.ok() };
+    let routed = resolved.await.into_iter().flatten().filter_map(|server| net::source_address(server).ok());
+    given.into_iter().chain(routed).collect()
+}
+
+/// Where a sidecar with these addresses listens for other hosts. The IPv6 wildcard accepts IPv4, too.
+pub(super) fn wildcard_address(own: &[IpAddr]) -> IpAddr {
+    if own.iter().any(IpAddr::is_ipv6) { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
 }
 
 /// Lets the control plane create the workload's Service, if there is none.
@@ -337,7 +381,7 @@ impl ProxyArgs {
     /// Prepares the process. Returns the settings with which the proxy joins the mesh, and its host if that has joined.
     async fn start(&self) -> Result<(Config, Option<JoinedHost>, HotRestarter), Failure> {
         allocator::disable_huge_pages();
-        let restarter = HotRestarter::open()?;
+        let restarter = HotRestarter::open().await?;
         self.logging.start()?;
         let host = if self.trust_bundle.is_none() { self.host.joined().await? } else { None };
         let join_config = Config { hot_restart: restarter.hot_restart.clone(), ..self.join_config(host.as_ref())? };
@@ -364,6 +408,10 @@ impl ProxyArgs {
         let service_account = self.service_account.unwrap_or(default.service_account);
         let name = self.name.unwrap_or_else(|| default_name(&service_account, &host_name()));
         let servers = self.server.addresses()?;
+        let admin = match (self.admin, default.admin) {
+            (None, Some(usual)) if !self.pod => Some(capture::default_port(&default.hot_restart, "admin port", usual)?),
+            (given, usual) => given.or(usual),
+        };
         Ok(Config {
             servers: if servers.is_empty() { default.servers } else { servers },
             namespace: self.namespace.unwrap_or(default.namespace),
@@ -375,7 +423,7 @@ impl ProxyArgs {
             service_account,
             workload_api: self.workload_api,
             dns_resolver: self.dns_resolver,
-            admin: self.admin.or(default.admin),
+            admin,
             metrics: self.metrics,
             access_log: self.access_log.map(access_log),
             envoy: self.envoy,

@@ -1,22 +1,29 @@
 //! `run`: a program in the mesh, unchanged.
 
+mod reload;
 mod secrets;
 mod service;
 
-use self::service::{Port, default_ports, service_ports};
+use self::{
+    reload::ChosenSettings,
+    service::{Port, default_ports, service_ports},
+};
 use super::{
     failure::{Exit, Failure},
     host::{self, HostDir, JoinedHost},
     limits::change_limits,
     logging::Logging,
     mesh::AdminFlags,
-    proxy::{request_service, token_config},
+    proxy::{own_addresses, report_failure, request_service, token_config, wildcard_address},
     token::{label, token_source},
 };
 use crate::{allocator, host_address};
-use capture::{Launch, NetworkNamespace, NetworkSettings, ReservedPort};
+use capture::{
+    HotRestarter, Launch, NamespaceSockets, NetworkNamespace, NetworkSettings, ProgramUser, port_candidates,
+    reserve_port,
+};
 use futures_util::future::select_ok;
-use proxy::{Config, HealthCheck, InboundPort, JoinToken, Limits, ServerAddress};
+use proxy::{Config, HealthCheck, HotRestart, InboundPort, JoinToken, Limits, OutboundUser, Program, ServerAddress};
 use rand::RngExt;
 use std::{
     collections::BTreeMap,
@@ -29,7 +36,7 @@ use std::{
     time::Duration,
 };
 use tokio::{
-    net::{TcpStream, lookup_host},
+    net::TcpStream,
     time::{sleep, timeout},
 };
 use types::{ClusterDomain, Namespace, ServiceAccount};
@@ -46,7 +53,8 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
 ///
 /// The program calls services of the mesh by their names, and others reach it by the name of its service, all by mutual
 /// TLS. It runs in its own network namespace, where all its traffic passes its sidecar. UDP is not encrypted. The
-/// mesh's credentials, keys and tokens are hidden from the program.
+/// mesh's credentials, keys and tokens are hidden from the program. 'meshstore proxy reload' upgrades the sidecar
+/// while the program runs.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("log_level", |level| level.default_value("warn")))]
 #[command(after_help = "Examples: a program that serves on port 9080; one that only calls others
@@ -54,6 +62,7 @@ const START_INTERVAL: Duration = Duration::from_millis(50);
   meshstore run --service shop -- curl http://reviews:9080/
 
 On another host than that of the server, run 'meshstore host join' first.")]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent flags")]
 pub(crate) struct Args {
     /// Service of the program, by whose name others call it; created if there is none
     #[arg(long, value_name = "NAME", value_parser = service_name)]
@@ -70,7 +79,7 @@ pub(crate) struct Args {
     /// UDP port on which the program serves, repeatable; it is open to all that reach this host, without mTLS or policies
     #[arg(long = "udp-port", value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     udp_ports: Vec<u16>,
-    /// Ports on which the sidecar may listen for other hosts, for a firewall [default: each --port, or any if that is in use]
+    /// Ports on which the sidecar may listen for other hosts, for a firewall [default: each --port, or if that is in use, 15100-15399]
     #[arg(long, value_name = "FIRST-LAST", value_parser = port_range)]
     proxy_ports: Option<RangeInclusive<u16>>,
     /// Let callers also reach a --port that the program binds to 127.0.0.1 only
@@ -79,6 +88,12 @@ pub(crate) struct Args {
     /// TCP and UDP ports on this host's 127.0.0.1 that the program may reach, such as that of a local database
     #[arg(long, value_name = "PORT,…", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
     allow_host_loopback: Vec<u16>,
+    /// User as whom the program runs, with its groups and HOME; needs root, as whom the sidecar keeps running
+    #[arg(long, value_name = "USER")]
+    user: Option<String>,
+    /// Run only the proxy, as the new process of a hot restart
+    #[arg(long, hide = true)]
+    proxy_only: bool,
     /// If the program daemonizes, run until the daemon exits [default: only with a --port or --udp-port]
     #[arg(long)]
     wait_for_daemon: bool,
@@ -153,8 +168,8 @@ enum CaptureMode {
     ProxyVariables,
 }
 
-fn default_health_check(network: Option<&NetworkNamespace>) -> HealthCheck {
-    network.map_or(HealthCheck::Tcp { port: None }, NetworkNamespace::listening_health_check)
+fn default_health_check(sockets: Option<&NamespaceSockets>) -> HealthCheck {
+    sockets.map_or(HealthCheck::Tcp { port: None }, NamespaceSockets::listening_health_check)
 }
 
 fn service_name(name: &str) -> Result<String, &'static str> {
@@ -166,67 +181,56 @@ impl Args {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         self.logging.start()?;
         allocator::disable_huge_pages();
-        let mut limits = Limits::default();
-        change_limits(&self.limits, &mut [&mut limits])?;
+        let restarter = HotRestarter::open_for_program(self.proxy_only_arguments()).await?;
+        if self.proxy_only {
+            return Box::pin(self.run_proxy_only(restarter)).await.inspect_err(report_failure);
+        }
+        let hot_restart = restarter.hot_restart.clone();
+        let workers = self.limits()?.worker_count();
+        let user = self.user.as_deref().map(ProgramUser::find).transpose();
+        let user = user.map_err(|error| Failure::bad_args(format!("--user: {error:#}")))?;
         let needs_host = self.trust_bundle.is_none() && !self.admin.has_credentials();
         let host = if needs_host { self.host.joined().await? } else { None };
         let (join_config, ports) = self.join_config(host.as_ref()).await?;
         let named = self.admin.server_flag().addresses()?;
         let servers = if named.is_empty() { join_config.servers.clone() } else { named };
-        let network = self.network(limits.worker_count(), &servers).await?;
-        // Without a network namespace, the program itself binds its port.
+        let own = own_addresses(self.address, &servers).await;
+        let network = self.network(workers, &own, &hot_restart).await?;
+        let sockets = NamespaceSockets::open(&hot_restart, &self.udp_ports)?;
         let has_namespace = network.is_some();
         let temporary = if has_namespace || self.state_dir.is_some() { None } else { Some(tempfile::tempdir()?) };
-        let in_memory = network.as_ref().map(NetworkNamespace::directory);
-        let directory =
-            self.state_dir.clone().or(in_memory).or(temporary.as_ref().map(|directory| directory.path().to_owned()));
-        let bind = if self.address.is_none() && servers.iter().all(ServerAddress::is_loopback) {
-            Ipv4Addr::LOCALHOST
+        let http_outbound = if has_namespace {
+            NamespaceSockets::PORT
         } else {
-            Ipv4Addr::UNSPECIFIED
+            reserve_port(&hot_restart, Ipv4Addr::LOCALHOST.into(), port_candidates(None))?
         };
-        let outbound = if has_namespace { None } else { Some(ReservedPort::find(Ipv4Addr::LOCALHOST, None)?) };
-        let http_outbound = outbound.as_ref().map_or(NetworkNamespace::PORT, |port| port.number);
-        let preferred = ports.iter().map(|port| Some(port.number).filter(|_| has_namespace));
-        let reserved_ports: Vec<_> =
-            preferred.map(|preferred| self.reserve_port(bind, preferred)).collect::<Result<_, _>>()?;
-        let inbound = ports.into_iter().zip(&reserved_ports).map(|(port, own)| inbound(port, own, bind)).collect();
-        let app_route = if let Some(network) = &network {
-            network.route(self.publish_loopback)
-        } else {
-            capture::host_route(self.address.into_iter().chain(host_address::find()), self.publish_loopback)
-        };
-        let with_api = network.as_ref().filter(|_| !self.no_workload_api);
-        let config = Config {
-            servers,
+        let is_single_host = self.address.is_none() && servers.iter().all(ServerAddress::is_loopback);
+        let bind = if is_single_host { Ipv4Addr::LOCALHOST.into() } else { wildcard_address(&own) };
+        let inbound = ports.into_iter().map(|port| self.inbound(port, bind, has_namespace, &hot_restart));
+        let chosen = ChosenSettings {
             name: self.name.clone().unwrap_or_else(|| self.random_name()),
-            workload_api: with_api.map(NetworkNamespace::workload_api),
-            namespace: self.namespace.clone(),
-            cluster_domain: self.cluster_domain.clone(),
-            service_account: self.account()?,
-            address: self.address,
-            inbound,
-            dynamic_ports: self.ports.iter().filter(|range| range.start() < range.end()).cloned().flatten().collect(),
-            health: self.health.clone().unwrap_or_else(|| default_health_check(network.as_ref())),
-            http_outbound: Some(http_outbound),
-            app_route: Some(app_route),
-            capture: network.as_ref().map(NetworkNamespace::capture),
-            state_dir: directory.unwrap_or_default(),
-            admin: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
-            metrics: self.metrics_address(),
-            limits,
-            ..join_config
+            labels: join_config.labels.clone(),
+            servers: servers.iter().map(ToString::to_string).collect(),
+            inbound: inbound.collect::<Result<_, _>>()?,
+            http_outbound,
+            uid: user.as_ref().map(ProgramUser::uid),
+            temporary_dir: temporary.as_ref().map(|directory| directory.path().to_owned()),
+            uses_host: host.is_some(),
         };
+        chosen.save(&hot_restart)?;
+        let config = self.config(chosen, sockets.as_ref(), Config { hot_restart, ..join_config })?;
+        let with_api = network.as_ref().filter(|_| !self.no_workload_api);
         let mut variables = if has_namespace { Vec::new() } else { proxy_variables(http_outbound) };
         variables.extend(with_api.map(|network| ("SPIFFE_ENDPOINT_SOCKET", network.workload_api_endpoint())));
         let start_timeout = Some(self.start_timeout).filter(|limit| !limit.is_zero());
         let launch = Launch {
             command: &self.command,
             variables: &variables,
+            user: user.as_ref(),
             start_timeout,
             waits_for_daemon: self.wait_for_daemon,
         };
-        let status = Box::pin(host::renewing(host, capture::run(config, launch, network))).await;
+        let status = Box::pin(host::renewing(host, capture::run(config, launch, network, sockets, restarter))).await;
         match status.map_err(|error| Failure::error(types::error_chain(error.as_ref())))? {
             Some(status) if status.success() => Ok(()),
             Some(status) => {
@@ -241,14 +245,74 @@ impl Args {
         }
     }
 
-    /// A port for the sidecar: `preferred`, if that is free and allowed.
-    fn reserve_port(&self, bind: Ipv4Addr, preferred: Option<u16>) -> Result<ReservedPort, Failure> {
-        let Some(range) = &self.proxy_ports else { return Ok(ReservedPort::find(bind, preferred)?) };
-        let candidates = preferred.filter(|port| range.contains(port)).into_iter().chain(range.clone());
-        ReservedPort::first_free(bind, candidates).map_err(|error| {
-            let message = format!("no port from {} to {} is free: {error}", range.start(), range.end());
-            Failure::error(message).hint("give --proxy-ports one port for each --port of each program on this host")
+    fn limits(&self) -> Result<Limits, Failure> {
+        let mut limits = Limits::default();
+        change_limits(&self.limits, &mut [&mut limits])?;
+        Ok(limits)
+    }
+
+    /// The settings of the proxy, which are the same after a hot restart.
+    fn config(
+        &self,
+        chosen: ChosenSettings,
+        sockets: Option<&NamespaceSockets>,
+        join_config: Config,
+    ) -> Result<Config, Failure> {
+        let app_route = if let Some(sockets) = sockets {
+            sockets.route(self.publish_loopback)
+        } else {
+            capture::host_route(self.address.into_iter().chain(host_address::find()), self.publish_loopback)
+        };
+        let in_memory = sockets.map(NamespaceSockets::directory);
+        let servers = chosen.servers.iter().map(|server| server.parse().map_err(Failure::error));
+        Ok(Config {
+            servers: servers.collect::<Result<_, _>>()?,
+            name: chosen.name,
+            labels: chosen.labels,
+            workload_api: sockets.filter(|_| !self.no_workload_api).map(NamespaceSockets::workload_api),
+            namespace: self.namespace.clone(),
+            cluster_domain: self.cluster_domain.clone(),
+            service_account: self.account()?,
+            address: self.address,
+            inbound: chosen.inbound,
+            dynamic_ports: self.ports.iter().filter(|range| range.start() < range.end()).cloned().flatten().collect(),
+            health: self.health.clone().unwrap_or_else(|| default_health_check(sockets)),
+            http_outbound: Some(chosen.http_outbound),
+            outbound_users: chosen.uid.map(OutboundUser::Uid).into_iter().collect(),
+            app_route: Some(app_route),
+            program: Some(Program { uid: chosen.uid, ..Program::default() }),
+            state_dir: self.state_dir.clone().or(in_memory).or(chosen.temporary_dir).unwrap_or_default(),
+            admin: Some(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))),
+            metrics: self.metrics_address(),
+            limits: self.limits()?,
+            ..join_config
         })
+    }
+
+    /// Where the sidecar accepts the callers of a port: at the same number, if that is free and allowed.
+    fn inbound(
+        &self,
+        port: Port,
+        bind: IpAddr,
+        has_namespace: bool,
+        hot_restart: &HotRestart,
+    ) -> Result<InboundPort, Failure> {
+        // Without a network namespace, the program itself binds its port.
+        let preferred = has_namespace.then_some(port.number);
+        let own = if let Some(range) = &self.proxy_ports {
+            let candidates = preferred.filter(|port| range.contains(port)).into_iter().chain(range.clone());
+            reserve_port(hot_restart, bind, candidates).map_err(|error| {
+                let message = format!("no port from {} to {} is free: {error}", range.start(), range.end());
+                Failure::error(message).hint("give --proxy-ports one port for each --port of each program on this host")
+            })?
+        } else {
+            reserve_port(hot_restart, bind, port_candidates(preferred))?
+        };
+        Ok(InboundPort { name: port.name, protocol: port.protocol, bind: (bind, own).into(), app_port: port.number })
+    }
+
+    fn admin_with_saved_servers(&self) -> Result<AdminFlags, Failure> {
+        self.admin.with_fallback(self.state_dir.as_deref().map(proxy::saved_servers).unwrap_or_default())
     }
 
     /// Behind NAT, `--address` is not an address of this host, and has no default port.
@@ -291,8 +355,7 @@ impl Args {
     /// Creates a token, and the Service if there is none.
     async fn admin_config(&self) -> Result<(Config, Vec<Port>), Failure> {
         let labels = self.labels();
-        let saved = self.state_dir.as_deref().map(proxy::saved_servers).unwrap_or_default();
-        let admin = &self.admin.with_fallback(saved)?;
+        let admin = &self.admin_with_saved_servers()?;
         self.wait_for_server(&admin.servers()?).await;
         if !self.admin.has_credentials() {
             let failure =
@@ -333,7 +396,12 @@ impl Args {
     }
 
     /// The program's network namespace, unless it uses proxy variables.
-    async fn network(&self, workers: usize, servers: &[ServerAddress]) -> Result<Option<NetworkNamespace>, Failure> {
+    async fn network(
+        &self,
+        workers: usize,
+        own_addresses: &[IpAddr],
+        hot_restart: &HotRestart,
+    ) -> Result<Option<NetworkNamespace>, Failure> {
         if self.capture == CaptureMode::ProxyVariables {
             if !self.hide.is_empty() {
                 return Err(Failure::bad_args("--hide needs a mount namespace").hint("omit --capture proxy-variables"));
@@ -342,8 +410,7 @@ impl Args {
         }
         let hidden = self.hidden_paths()?;
         // The address that the workload registers.
-        let preferred: Vec<_> =
-            self.address.into_iter().chain(advertise_address(servers).await).chain(host_address::find()).collect();
+        let preferred: Vec<_> = own_addresses.iter().copied().chain(host_address::find()).collect();
         let settings = NetworkSettings {
             namespace: &self.namespace,
             domain: &self.cluster_domain,
@@ -352,15 +419,8 @@ impl Args {
             hidden: &hidden,
             host_loopback_ports: &self.allow_host_loopback,
         };
-        match NetworkNamespace::open(&settings).await {
-            Ok(mut network) => {
-                for port in &self.udp_ports {
-                    let failed =
-                        |error| Failure::error(format!("--udp-port {port}: cannot open it on this host: {error}"));
-                    network.publish_udp(*port).await.map_err(failed)?;
-                }
-                Ok(Some(network))
-            }
+        match NetworkNamespace::open(&settings, hot_restart).await {
+            Ok(network) => Ok(Some(network)),
             Err(error) if self.capture == CaptureMode::Auto && self.hide.is_empty() => {
                 let reason = types::printable(&format!("{error:#}")).to_string();
                 writeln!(
@@ -399,12 +459,6 @@ pub(super) fn helper_failed(error: anyhow::Error) -> Failure {
     Failure { exit: Exit::Command(code), ..error.into() }
 }
 
-/// This host's address on the route to the first server.
-async fn advertise_address(servers: &[ServerAddress]) -> Option<IpAddr> {
-    let mut addresses = timeout(START_DEADLINE, lookup_host(servers.first()?.to_string())).await.ok()?.ok()?;
-    net::source_address(addresses.find(SocketAddr::is_ipv4)?).ok()
-}
-
 /// Parses `FIRST-LAST`, or one port.
 fn port_range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
@@ -422,12 +476,6 @@ fn served_ports(text: &str) -> Result<RangeInclusive<u16>, String> {
 fn instance_name(text: &str) -> Result<String, &'static str> {
     let is_label = Namespace::parse(text).is_ok();
     is_label.then(|| text.to_owned()).ok_or("use at most 63 lower-case letters, digits and '-', such as db-0")
-}
-
-/// Where the proxy accepts requests for a port of the program.
-fn inbound(port: Port, own: &ReservedPort, bind: Ipv4Addr) -> InboundPort {
-    let bind = (bind, own.number).into();
-    InboundPort { name: port.name, protocol: port.protocol, bind, app_port: port.number }
 }
 
 /// The standard environment variables for an HTTP proxy.

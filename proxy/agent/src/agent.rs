@@ -4,14 +4,15 @@
 //!       workload's health and register it.
 //! Out:  the first failure of any task that makes the proxy exit.
 
-use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tasks::TaskGroup;
+use tls::{Credentials, Svid};
 use tokio::{
     sync::{Notify, watch},
     task::JoinHandle,
-    time::timeout,
+    time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -19,7 +20,7 @@ use crate::{
     counters::IssuanceCounters,
     error::{ProxyError, cannot},
     health::HealthChecker,
-    identity::Identity,
+    identity::{IDENTITY_FILE, Identity},
     problems::Problems,
     register::{Registration, watch_probes},
     servers::{ServerConnections, Servers, keep_connected},
@@ -27,6 +28,9 @@ use crate::{
     state_dir::StateDir,
     workload_api::WorkloadApiTasks,
 };
+
+/// How often a replaced proxy looks for a renewed certificate.
+const CERTIFICATE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The agent of one workload.
 pub struct Agent {
@@ -75,8 +79,12 @@ impl Agent {
         if credentials.svid().is_some() {
             let servers = servers.clone();
             let cause = cause.clone();
+            let replaced = config.hot_restart.replaced.clone();
+            let dir = dir.clone();
             tasks.spawn("certificate-renewal", async move {
-                let Err(error) = identity.renew(&servers, &counters).await;
+                let Some(Err(error)) = replaced.run_until_cancelled(identity.renew(&servers, &counters)).await else {
+                    return follow_renewals(&dir, &credentials).await;
+                };
                 cause.lock().get_or_insert(error.into());
             });
         }
@@ -166,5 +174,19 @@ impl Agent {
                 "not all proxies acknowledged that the workload was deregistered: some may still send requests"
             );
         }
+    }
+}
+
+/// In a replaced proxy: uses each certificate that the current process saves. If both renewed the same certificate, a CA rotation
+/// would wait only for the first of them.
+async fn follow_renewals(dir: &StateDir, credentials: &Credentials) {
+    let mut last = Vec::new();
+    loop {
+        sleep(CERTIFICATE_POLL_INTERVAL).await;
+        let Some(pem) = dir.read(IDENTITY_FILE).ok().flatten().filter(|pem| *pem != last) else { continue };
+        if let Err(error) = Svid::from_pem(&pem, &pem).and_then(|svid| credentials.replace_svid(&svid)) {
+            tracing::warn!(%error, "cannot use the renewed certificate, open connections close when the old one expires");
+        }
+        last = pem;
     }
 }

@@ -2,10 +2,24 @@
 //!
 //! - Both processes use the same sockets. So no connection is refused, and none is lost in the accept queue.
 //! - The workload stays registered: the child process continues the registration.
+//! - A replaced process keeps its connections. It has a socket to the current process, whose end each hot restart passes on. It exits
+//!   when that end is closed.
 
-use std::{collections::BTreeMap, io, os::fd::OwnedFd, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io,
+    os::{fd::OwnedFd, unix::fs::FileExt},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 
 use parking_lot::Mutex;
+use rustix::fs::{MemfdFlags, memfd_create};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::net::UnixDatagram;
 use tokio_util::sync::CancellationToken;
 
 /// File descriptors by their purpose. Releases must agree on these names.
@@ -15,14 +29,94 @@ pub type NamedFds = BTreeMap<String, Vec<OwnedFd>>;
 #[derive(Clone, Debug, Default)]
 pub struct HotRestart {
     files: Option<Arc<Mutex<NamedFds>>>,
-    /// Cancelled when a child process is ready. The proxy then drains and exits.
+    is_taking_over: Arc<AtomicBool>,
+    successor: Arc<Mutex<Option<UnixDatagram>>>,
+    /// Cancelled when a child process is ready. The proxy then stops accepting, and exits after its last connection.
     pub replaced: CancellationToken,
 }
 
 impl HotRestart {
+    /// The name of the sockets to the replaced processes, the oldest first.
+    pub const PREDECESSORS: &str = "predecessors";
+
     /// For a proxy that can be replaced. `inherited`: the file descriptors of its parent process, if it has one.
     pub fn new(inherited: NamedFds) -> Self {
-        Self { files: Some(Arc::new(Mutex::new(inherited))), replaced: CancellationToken::new() }
+        let is_taking_over = Arc::new(AtomicBool::new(!inherited.is_empty()));
+        Self { files: Some(Arc::new(Mutex::new(inherited))), is_taking_over, ..Self::default() }
+    }
+
+    /// Whether a parent process still serves, and continues if this one fails.
+    pub fn is_taking_over(&self) -> bool {
+        self.is_taking_over.load(Relaxed)
+    }
+
+    /// Records that the parent process has stopped accepting.
+    pub fn mark_taken_over(&self) {
+        self.is_taking_over.store(false, Relaxed);
+    }
+
+    /// Whether this process is responsible for the workload, and neither its parent nor its child.
+    pub fn is_current(&self) -> bool {
+        !self.is_taking_over() && !self.replaced.is_cancelled()
+    }
+
+    /// Leaves all file descriptors to the child process, to which `successor` is connected.
+    pub fn mark_replaced(&self, successor: UnixDatagram) {
+        *self.successor.lock() = Some(successor);
+        self.replaced.cancel();
+        self.close(|_| true);
+    }
+
+    /// The socket of a replaced proxy to the current process.
+    pub fn take_successor(&self) -> Option<UnixDatagram> {
+        self.successor.lock().take()
+    }
+
+    /// Duplicates of the file descriptors of this name, if there are any.
+    ///
+    /// # Errors
+    /// The process is out of file descriptors.
+    pub fn get<T: From<OwnedFd>>(&self, name: &str) -> io::Result<Vec<T>> {
+        let Some(files) = &self.files else { return Ok(Vec::new()) };
+        duplicate(files.lock().get(name).map_or(&[], Vec::as_slice))
+    }
+
+    /// The first of them.
+    ///
+    /// # Errors
+    /// There is none, or the process is out of file descriptors.
+    pub fn require<T: From<OwnedFd>>(&self, name: &str) -> io::Result<T> {
+        let first = self.get(name)?.into_iter().next();
+        first.ok_or_else(|| io::Error::other(format!("the proxy has not received the file descriptor {name:?}")))
+    }
+
+    /// Keeps more file descriptors for a child process.
+    pub fn keep(&self, more: NamedFds) {
+        if let Some(files) = &self.files {
+            files.lock().extend(more);
+        }
+    }
+
+    /// Keeps a value for a child process, as JSON in a memory file that both share.
+    ///
+    /// # Errors
+    /// The process is out of file descriptors or of memory.
+    pub fn save(&self, name: &str, value: &impl Serialize) -> io::Result<()> {
+        let file = self.open(name, || Ok(File::from(memfd_create(name, MemfdFlags::CLOEXEC)?)))?;
+        let json = serde_json::to_vec(value)?;
+        file.write_all_at(&json, 0)?;
+        file.set_len(json.len() as u64)
+    }
+
+    /// The value that this process or an earlier one has [saved](Self::save).
+    ///
+    /// # Errors
+    /// It is not a `T`, or the process is out of file descriptors.
+    pub fn load<T: DeserializeOwned>(&self, name: &str) -> io::Result<Option<T>> {
+        let Some(file) = self.get::<File>(name)?.pop() else { return Ok(None) };
+        let mut json = vec![0; file.metadata()?.len().try_into().map_err(io::Error::other)?];
+        file.read_exact_at(&mut json, 0)?;
+        Ok(Some(serde_json::from_slice(&json)?))
     }
 
     /// The parent process's file descriptors of this name, or else those that `open` returns.

@@ -1,30 +1,68 @@
 //! Passes file descriptors between two of our processes over a Unix socket (`SCM_RIGHTS`).
 
 use std::{
-    io::{IoSlice, IoSliceMut},
+    io::{self, IoSlice, IoSliceMut},
     mem::MaybeUninit,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
 };
 
+use proxy::NamedFds;
 use rustix::{
-    io::retry_on_intr,
+    io::{ioctl_fionbio, retry_on_intr},
     net::{
-        RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage, SendFlags,
-        recvmsg, sendmsg,
+        AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
+        SendFlags, SocketFlags, SocketType, recvmsg, sendmsg, socketpair,
     },
 };
+use tokio::{io::Interest, net::UnixDatagram};
 
 /// Maximum number of file descriptors in a message. Linux allows 253.
-pub(crate) const FDS_MAX: usize = 128;
+const FDS_MAX: usize = 128;
 /// Bytes of a message; longer ones are truncated.
 const MESSAGE_BYTES_MAX: usize = 4_096;
+/// The message after the last of [`NamedFds`].
+const END: &str = "end";
+
+/// Two connected, blocking sockets that keep the boundaries of messages.
+pub(crate) fn pair() -> io::Result<(OwnedFd, OwnedFd)> {
+    Ok(socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?)
+}
+
+/// Makes one of them asynchronous. Tokio has no type for `SOCK_SEQPACKET`, whose messages are read as datagrams are.
+pub(crate) fn into_async(socket: OwnedFd) -> io::Result<UnixDatagram> {
+    ioctl_fionbio(&socket, true)?;
+    UnixDatagram::from_std(socket.into())
+}
+
+/// Sends file descriptors with their names.
+pub(crate) async fn send_named(socket: &UnixDatagram, all: &NamedFds) -> io::Result<()> {
+    for (name, files) in all {
+        for some in files.chunks(FDS_MAX) {
+            let some: Vec<_> = some.iter().map(AsFd::as_fd).collect();
+            socket.async_io(Interest::WRITABLE, || send(socket, name, &some)).await?;
+        }
+    }
+    socket.async_io(Interest::WRITABLE, || send(socket, END, &[])).await
+}
+
+/// Receives what [`send_named`] has sent.
+pub(crate) async fn receive_named(socket: &UnixDatagram) -> io::Result<NamedFds> {
+    let mut all = NamedFds::new();
+    loop {
+        match receive(socket).await? {
+            (name, _) if name.is_empty() => return Err(io::ErrorKind::UnexpectedEof.into()),
+            (name, _) if name == END => return Ok(all),
+            (name, files) => all.entry(name).or_default().extend(files),
+        }
+    }
+}
 
 /// Sends a non-empty message and file descriptors.
-pub(crate) fn send(socket: impl AsFd, text: &str, fds: &[BorrowedFd<'_>]) -> std::io::Result<()> {
+pub(crate) fn send(socket: impl AsFd, text: &str, fds: &[BorrowedFd<'_>]) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_MAX))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !fds.is_empty() && !control.push(SendAncillaryMessage::ScmRights(fds)) {
-        return Err(std::io::ErrorKind::InvalidInput.into());
+        return Err(io::ErrorKind::InvalidInput.into());
     }
     let text = [IoSlice::new(&text.as_bytes()[..text.len().min(MESSAGE_BYTES_MAX)])];
     sendmsg(socket, &text, &mut control, SendFlags::NOSIGNAL)?;
@@ -32,7 +70,22 @@ pub(crate) fn send(socket: impl AsFd, text: &str, fds: &[BorrowedFd<'_>]) -> std
 }
 
 /// Receives a message and file descriptors. The message is empty when the other process has exited.
-pub(crate) fn receive(socket: impl AsFd) -> std::io::Result<(String, Vec<OwnedFd>)> {
+pub(crate) async fn receive(socket: &UnixDatagram) -> io::Result<(String, Vec<OwnedFd>)> {
+    loop {
+        match socket.async_io(Interest::READABLE, || try_receive(socket)).await {
+            // The other process has exited with unread messages. The kernel reports that once, before its last messages.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => {}
+            received => return received,
+        }
+    }
+}
+
+/// The socket that a parent process has passed as standard input.
+pub(crate) fn parent_socket() -> io::Result<UnixDatagram> {
+    into_async(io::stdin().as_fd().try_clone_to_owned()?)
+}
+
+fn try_receive(socket: impl AsFd) -> io::Result<(String, Vec<OwnedFd>)> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS_MAX))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut text = vec![0; MESSAGE_BYTES_MAX];

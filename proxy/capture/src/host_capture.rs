@@ -10,7 +10,7 @@ mod fail_closed;
 
 use std::{
     io::{self, BufRead, BufReader, Write},
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket},
     os::unix::process::CommandExt,
     process::{ChildStdin, Command, Stdio},
     sync::Arc,
@@ -23,12 +23,13 @@ use tokio::{io::Interest, net::unix::pipe};
 pub use self::fail_closed::FailClosedRules;
 use crate::{
     host_network::uid_of,
-    run::{SYSTEM_PATH, run_with_input},
+    reserved_port::{default_port, reserve_name},
+    subprocess::{SYSTEM_PATH, nft},
 };
 
-/// The proxy listens at this offset from a captured port, unless `--inbound` names another port.
+/// The proxy listens at this offset from a captured port, unless that is in use or `--inbound` names another port.
 const PORT_OFFSET: u16 = 10_000;
-/// The port for the service's own connections, unless `--http-outbound` names another.
+/// The port for the service's own connections, unless it is in use or `--http-outbound` names another.
 const OUTBOUND_PORT: u16 = 15_001;
 /// The fwmark of packets that bypass the rules: those from the proxy to the service, and the service's datagrams while its proxy runs.
 /// It is Istio's. Only a process with `CAP_NET_ADMIN` or `CAP_NET_RAW` can set a mark.
@@ -52,7 +53,7 @@ pub struct Rules {
 
 impl Rules {
     /// Prepares a proxy for the connections to `ports`, and for those of `user`. They are rejected from now on, and not redirected
-    /// yet. `route` is the route to the service.
+    /// yet. The proxy listens on `bind`, and `route` is the route to the service.
     ///
     /// # Errors
     /// The user is unknown, a port is in use, or the system would not accept the rules.
@@ -60,6 +61,7 @@ impl Rules {
         config: &mut Config,
         ports: &[u16],
         user: Option<&str>,
+        bind: IpAddr,
         mut route: AppRoute,
     ) -> anyhow::Result<Self> {
         let uid = user.map(captured_uid).transpose()?;
@@ -69,12 +71,13 @@ impl Rules {
         route.explicit_ports =
             config.inbound.iter().map(|port| port.app_port).filter(|port| !ports.contains(port)).collect();
         config.app_route = Some(route);
-        let inbound: Vec<_> = ports.iter().map(|port| (*port, inbound_port(config, *port))).collect();
+        let inbound = ports.iter().map(|port| Ok((*port, inbound_port(config, bind, *port)?)));
+        let inbound = inbound.collect::<anyhow::Result<Vec<_>>>()?;
         let outbound = uid.map(|uid| open_outbound(config, uid)).transpose()?;
         let chains = chains(&inbound, outbound.as_ref());
         let table = format!("inet meshstore-{}", std::process::id());
         let command = format!("table {table} {{ flags owner; {chains} }}\n");
-        run_with_input("nft", &["--check", "-f", "-"], &command).context(REQUIREMENTS)?;
+        nft(&["--check", "-f", "-"], &command).context(REQUIREMENTS)?;
         Ok(Self { table, command })
     }
 
@@ -120,15 +123,25 @@ async fn reader_exited(commands: pipe::Sender) -> io::Error {
 }
 
 /// The port where the proxy accepts the connections to a port of the service.
-fn inbound_port(config: &mut Config, app_port: u16) -> u16 {
+fn inbound_port(config: &mut Config, ip: IpAddr, app_port: u16) -> anyhow::Result<u16> {
     if let Some(given) = config.inbound.iter().find(|port| port.app_port == app_port) {
-        return given.bind.port();
+        return Ok(given.bind.port());
     }
-    let proxy_port = app_port.checked_add(PORT_OFFSET).unwrap_or_else(|| app_port - PORT_OFFSET);
+    capture_exclusively(config, &format!("port {app_port}"))?;
+    let usual = app_port.checked_add(PORT_OFFSET).unwrap_or_else(|| app_port - PORT_OFFSET);
     let name = format!("auto-{app_port}");
-    let bind = (Ipv4Addr::UNSPECIFIED, proxy_port).into();
+    let bind = default_port(&config.hot_restart, &format!("inbound port for {app_port}"), (ip, usual).into())?;
     config.inbound.push(InboundPort { name, protocol: "auto".to_owned(), bind, app_port });
-    proxy_port
+    Ok(bind.port())
+}
+
+/// Fails if another sidecar captures the same port or user. Both would find free ports, but only one would get the connections.
+fn capture_exclusively(config: &Config, what: &str) -> anyhow::Result<()> {
+    if config.hot_restart.is_taking_over() {
+        return Ok(());
+    }
+    reserve_name(&config.hot_restart, format!("meshstore-capture {what}"))
+        .with_context(|| format!("another sidecar of this host captures {what}: stop it first"))
 }
 
 /// The UID of the user to capture.
@@ -145,6 +158,11 @@ fn captured_uid(user: &str) -> anyhow::Result<u32> {
 /// Opens the sockets for the connections and DNS queries of a user.
 fn open_outbound(config: &mut Config, uid: u32) -> anyhow::Result<Outbound> {
     config.outbound_users.push(OutboundUser::Uid(uid));
+    if config.http_outbound.is_none() {
+        capture_exclusively(config, &format!("user {uid}"))?;
+        let usual = (Ipv4Addr::LOCALHOST, OUTBOUND_PORT).into();
+        config.http_outbound = Some(default_port(&config.hot_restart, "outbound port", usual)?.port());
+    }
     let (port, capture) = open_sockets(config, 0)?;
     let dns_udp = capture.dns_udp.as_ref().map(UdpSocket::local_addr).transpose()?.map_or(0, |address| address.port());
     Ok(Outbound { uid, port, dns_udp, dns_tcp: capture.dns_tcp.local_addr()?.port() })

@@ -1,10 +1,8 @@
 //! Applications that share the host's network namespace with their proxy.
 
-use std::{
-    net::{IpAddr, Ipv4Addr, UdpSocket},
-    process::Command,
-};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
+use nix::unistd::User;
 use proxy::AppRoute;
 use types::names::INBOUND_SOURCE;
 
@@ -28,8 +26,7 @@ pub fn host_route(candidates: impl IntoIterator<Item = IpAddr>, publishes_loopba
     }
 }
 
-/// The UID of a user, given by name or number. `id` also resolves users through NSS.
+/// The UID of a user, given by name or number.
 pub fn uid_of(user: &str) -> Option<u32> {
-    let named = || String::from_utf8(Command::new("id").args(["-u", "--", user]).output().ok()?.stdout).ok();
-    user.parse().ok().or_else(|| named()?.trim().parse().ok())
+    user.parse().ok().or_else(|| Some(User::from_name(user).ok()??.uid.as_raw()))
 }

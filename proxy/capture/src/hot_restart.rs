@@ -1,137 +1,202 @@
-//! Hot restart: replaces a running proxy by a new process of the installed binary, on SIGUSR2.
+//! Hot restart: replaces a running proxy by a new process of the installed binary, on `meshstore proxy reload` or SIGUSR2.
 //!
 //! The proxy re-executes its own command line, and sends its file descriptors to the new process, one message for each name. Both
 //! accept connections until the new one reports that it is ready.
 //!
 //! - If the new process fails or takes too long, the old one continues as before.
+//! - The old process keeps its connections until they close. At most [`PREDECESSORS_MAX`] such processes run.
 
-use std::{
-    env, io,
-    os::fd::{AsFd, OwnedFd},
-    path::{Path, PathBuf},
-    time::Duration,
-};
+pub(crate) mod launcher;
+pub(crate) mod reload;
 
-use anyhow::{Context, bail};
-use proxy::{HotRestart, NamedFds};
-use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
-use tasks::{
-    exit_with_parent,
-    systemd::{self, NotifyState},
+use std::{env, ffi::OsString, io, os::fd::OwnedFd, path::PathBuf, time::Duration};
+
+use anyhow::{Context, anyhow, bail};
+use proxy::{Egress, HotRestart, NamedFds};
+use rustix::{
+    io::ioctl_fionbio,
+    net::{RecvFlags, recv},
 };
+use tasks::systemd::{self, NotifyState};
 use tokio::{
-    process::{Child, Command},
+    net::UnixDatagram,
     signal::unix::{Signal, SignalKind, signal},
     time::timeout,
 };
 
-use crate::fd_passing::{FDS_MAX, receive, send};
+use self::{
+    launcher::NewProcess,
+    reload::{ReloadListener, ReloadRequest, Reloaded},
+};
+use crate::fd_passing::{into_async, pair, parent_socket, receive, receive_named, send, send_named};
 
-/// With this variable, standard input is a socket to the parent process.
+/// With this variable, standard input is a socket to the parent process. Its value is the parent's version.
 const VARIABLE: &str = "MESHSTORE_UPGRADE";
-/// The parent process's last message, and the child process's only one.
-const END: &str = "end";
+/// The value of release 0.2, which neither sends nor accepts a version after [`READY`].
+const UNVERSIONED: &str = "1";
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The message of a new process that is ready, followed by its version. Any other message says why it has failed.
 const READY: &str = "ready";
-/// How long a child process may take to become ready.
+/// How long a new process may take to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Replaced processes that keep their connections. One more hot restart ends the oldest, as `mworker-max-reloads` does in `HAProxy`.
+const PREDECESSORS_MAX: usize = 8;
 
 /// This process between its parent process and its child process.
 pub struct HotRestarter {
     /// The file descriptors of the proxy, by name.
     pub hot_restart: HotRestart,
-    has_parent: bool,
+    parent: Option<UnixDatagram>,
     /// Found at the start: once the file is replaced, the kernel no longer reports its path.
     binary: PathBuf,
-    requests: Signal,
+    arguments: Vec<OsString>,
+    requests: ReloadListener,
+    /// SIGUSR2, if the proxy is the main process of its service. `meshstore run` stays that process, and forwards the signal.
+    signals: Option<Signal>,
 }
 
 impl HotRestarter {
-    /// Inherits the file descriptors of the parent process, if there is one.
-    pub fn open() -> anyhow::Result<Self> {
-        let has_parent = env::var_os(VARIABLE).is_some();
-        let inherited = if has_parent { inherit()? } else { NamedFds::new() };
+    /// For a sidecar or a gateway. Inherits the file descriptors of the parent process, if there is one.
+    pub async fn open() -> anyhow::Result<Self> {
+        let signals = signal(SignalKind::user_defined2())?;
+        Self::new(env::args_os().skip(1).collect(), Some(signals)).await
+    }
+
+    /// The same for `meshstore run`. With `arguments`, the binary runs only the proxy.
+    pub async fn open_for_program(arguments: Vec<OsString>) -> anyhow::Result<Self> {
+        Self::new(arguments, None).await
+    }
+
+    async fn new(arguments: Vec<OsString>, signals: Option<Signal>) -> anyhow::Result<Self> {
+        let parent = env::var_os(VARIABLE).map(|_| parent_socket()).transpose()?;
+        let hot_restart = HotRestart::new(match &parent {
+            Some(parent) => receive_named(parent).await.context("cannot take the sockets of the running proxy")?,
+            None => NamedFds::new(),
+        });
         // `argv[0]` may be a symlink that points to the next release later.
         let invoked = env::args_os().next().map(PathBuf::from).filter(|path| path.is_absolute());
         let binary = invoked.map_or_else(env::current_exe, Ok).context("cannot find the path of this binary")?;
-        let requests = signal(SignalKind::user_defined2())?;
-        Ok(Self { hot_restart: HotRestart::new(inherited), has_parent, binary, requests })
+        // Clients know a socket by the PID that has bound it, which has to be that of the main process.
+        let socket = if signals.is_some() { reload::bind() } else { hot_restart.open("reload requests", reload::bind) };
+        let requests =
+            socket.and_then(ReloadListener::new).context("cannot open the socket for 'meshstore proxy reload'")?;
+        Ok(Self { hot_restart, parent, binary, arguments, requests, signals })
     }
 
-    /// Logs, at each signal, the reason why this proxy cannot be replaced.
+    /// Tells the parent process why this one has failed, if that still waits for it.
+    pub fn report_failure(reason: &str) {
+        if env::var_os(VARIABLE).is_some() {
+            let _not_waiting = send(io::stdin(), reason, &[]);
+        }
+    }
+
+    /// Rejects each request, with the reason why this proxy cannot be replaced.
     pub async fn refuse(mut self, reason: &str) {
-        while self.requests.recv().await.is_some() {
+        loop {
+            let request = self.next_request().await;
             tracing::error!(reason, "no hot restart: restart the proxy instead");
-        }
-    }
-
-    /// Reports that the proxy is ready. Then handles the signal, until it is replaced.
-    pub async fn run(mut self) {
-        if !self.has_parent {
-            systemd::notify(NotifyState::Ready);
-        } else if let Err(error) = send(io::stdin(), READY, &[]) {
-            tracing::warn!(%error, "the old process has exited");
-        }
-        while self.requests.recv().await.is_some() {
-            match start_child(&self.binary, &self.hot_restart).await {
-                Ok(pid) => {
-                    tracing::info!(pid, "replaced by a new process, draining open connections");
-                    systemd::notify(NotifyState::MainPid(pid));
-                    return self.hot_restart.replaced.cancel();
-                }
-                Err(error) => {
-                    tracing::error!(error = format!("{error:#}"), "hot restart failed, this process keeps serving");
-                }
+            if let Some(request) = request {
+                request.respond(&Err(anyhow!("{reason}: restart the proxy instead"))).await;
             }
         }
     }
-}
 
-fn inherit() -> anyhow::Result<NamedFds> {
-    let mut all = NamedFds::new();
-    loop {
-        match receive(io::stdin()).context("cannot take the sockets of the running proxy")? {
-            (name, _) if name.is_empty() => bail!("the running proxy exited during the hot restart"),
-            (name, _) if name == END => return Ok(all),
-            (name, files) => all.entry(name).or_default().extend(files),
+    /// Reports that the proxy is ready. Then handles requests, until it is replaced. `egress`: that of a captured workload.
+    pub async fn run(mut self, egress: Option<&Egress>) {
+        self.take_over(egress).await;
+        loop {
+            let request = self.next_request().await;
+            let outcome = self.replace(egress).await;
+            if let Err(error) = &outcome {
+                tracing::error!(error = format!("{error:#}"), "hot restart failed, this process keeps serving");
+            }
+            if let Some(request) = request {
+                request.respond(&outcome).await;
+            }
+            if outcome.is_ok() {
+                return;
+            }
+        }
+    }
+
+    /// `None` for a signal.
+    async fn next_request(&mut self) -> Option<ReloadRequest> {
+        tokio::select! {
+            request = self.requests.accept() => Some(request),
+            Some(()) = async { self.signals.as_mut()?.recv().await } => None,
+        }
+    }
+
+    async fn take_over(&mut self, egress: Option<&Egress>) {
+        let Some(parent) = self.parent.take() else { return self.notify(NotifyState::Ready) };
+        let is_unversioned = env::var(VARIABLE).is_ok_and(|version| version == UNVERSIONED);
+        let message = if is_unversioned { READY.to_owned() } else { format!("{READY} {VERSION}") };
+        if let Err(error) = send(&parent, &message, &[]) {
+            tracing::warn!(%error, "the old process has exited");
+        }
+        // The parent closes the socket when it has stopped accepting.
+        let _closed = receive(&parent).await;
+        self.hot_restart.mark_taken_over();
+        if let Some(Err(error)) = egress.map(Egress::load_names) {
+            tracing::warn!(%error, "cannot take over the names that were resolved during the hot restart");
+        }
+    }
+
+    async fn replace(&self, egress: Option<&Egress>) -> anyhow::Result<Reloaded> {
+        let save_names = || egress.map_or(Ok(()), Egress::save_names).context("cannot save the resolved names");
+        save_names()?;
+        let mut files = self.hot_restart.files()?;
+        let predecessors = files.entry(HotRestart::PREDECESSORS.to_owned()).or_default();
+        predecessors.retain(is_connected);
+        let (successor, own) = pair()?;
+        let successor = into_async(successor)?;
+        ioctl_fionbio(&own, true)?;
+        predecessors.push(own);
+        let evicted = predecessors.drain(..predecessors.len().saturating_sub(PREDECESSORS_MAX)).count();
+
+        let started = timeout(READY_TIMEOUT, self.start_child(&files)).await;
+        let started =
+            started.unwrap_or_else(|_| Err(anyhow!("it is not ready after {READY_TIMEOUT:?}: see the proxy's log")));
+        let (mut child, new_version) =
+            started.with_context(|| format!("the new {} has failed", self.binary.display()))?;
+        child.orphan().await?;
+        // Again, for the names that the application has resolved meanwhile.
+        save_names()?;
+        self.hot_restart.mark_replaced(successor);
+        let pid = child.release();
+        self.notify(NotifyState::MainPid(pid));
+        tracing::info!(pid, "replaced by a new process, keeping open connections until they close");
+        if evicted > 0 {
+            tracing::warn!(max = PREDECESSORS_MAX, "too many replaced processes, the oldest closes its connections");
+        }
+        Ok(Reloaded { old_version: VERSION.to_owned(), new_version, proxy_pid: pid })
+    }
+
+    /// Starts the new process, and returns it with its version when it is ready.
+    async fn start_child(&self, files: &NamedFds) -> anyhow::Result<(NewProcess, String)> {
+        let child = NewProcess::start(&self.binary, &self.arguments).await?;
+        match send_named(&child.socket, files).await {
+            // The process has exited, and the next message says why.
+            Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => {}
+            sent => sent.context("cannot pass the sockets")?,
+        }
+        let (response, _) = receive(&child.socket).await?;
+        match response.strip_prefix(READY) {
+            Some("") => Ok((child, "0.2".to_owned())),
+            Some(version) => Ok((child, version.trim().to_owned())),
+            None if response.is_empty() => bail!("it was killed"),
+            None => bail!(response),
+        }
+    }
+
+    fn notify(&self, state: NotifyState<'_>) {
+        if self.signals.is_some() {
+            systemd::notify(state);
         }
     }
 }
 
-/// Kills a process when dropped, unless it is `None`.
-struct KillOnDrop(Option<Child>);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        // An error means that it has exited.
-        let _exited = self.0.as_mut().map(Child::start_kill);
-    }
-}
-
-/// Starts the new process, and returns its PID when it is ready.
-async fn start_child(binary: &Path, hot_restart: &HotRestart) -> anyhow::Result<u32> {
-    let (socket, theirs) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-    let files = hot_restart.files()?;
-    let started = Command::new(binary)
-        .args(env::args_os().skip(1))
-        .env(VARIABLE, "1")
-        .env_remove(exit_with_parent::VARIABLE)
-        .stdin(theirs)
-        .spawn();
-    let mut child = KillOnDrop(Some(started.with_context(|| format!("cannot run {}", binary.display()))?));
-    let response = timeout(READY_TIMEOUT, tokio::task::spawn_blocking(move || hand_over(&socket, &files))).await;
-    if !response.context("the new process did not become ready in time")??.is_ok_and(|response| response == READY) {
-        bail!("the new process has exited: see its log");
-    }
-    child.0.take().and_then(|process| process.id()).context("the new process has exited")
-}
-
-/// Sends the file descriptors, and waits for the response.
-fn hand_over(socket: &OwnedFd, all: &NamedFds) -> io::Result<String> {
-    for (name, files) in all {
-        for some in files.chunks(FDS_MAX) {
-            send(socket, name, &some.iter().map(AsFd::as_fd).collect::<Vec<_>>())?;
-        }
-    }
-    send(socket, END, &[])?;
-    Ok(receive(socket)?.0)
+/// Whether the process at the other end may still run.
+fn is_connected(socket: &OwnedFd) -> bool {
+    !matches!(recv(socket, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT), Ok((0, _)))
 }

@@ -9,9 +9,10 @@
 //! - [`HotRestarter`] hands the sockets of a running proxy over to its child process.
 //! - Namespaces and redirects are removed by the kernel when their processes exit, even after SIGKILL. The [`FailClosedRules`] stay,
 //!   so that no traffic bypasses the sidecar.
-//! - Helper processes re-execute the calling binary. It has to run [`HelperProcess`] as its subcommand `internal`.
+//! - Helper processes re-execute the calling binary. It has to run [`HelperProcess`] for [`HELPER_COMMAND`], before it starts a thread.
 
 mod fd_passing;
+mod helper_process;
 mod host_capture;
 mod host_network;
 mod hot_restart;
@@ -19,9 +20,17 @@ pub mod open_files;
 pub mod pod;
 mod reserved_port;
 mod run;
+mod subprocess;
 
+pub use helper_process::HelperProcess;
 pub use host_capture::{FailClosedRules, Rules};
 pub use host_network::{host_route, uid_of};
-pub use hot_restart::HotRestarter;
-pub use reserved_port::ReservedPort;
-pub use run::{HelperProcess, Launch, NetworkNamespace, NetworkSettings, run};
+pub use hot_restart::{
+    HotRestarter,
+    reload::{Reloaded, RunningProxy},
+};
+pub use reserved_port::{default_port, port_candidates, reserve_port};
+pub use run::{
+    Launch, NamespaceSockets, NetworkNamespace, NetworkSettings, ProgramUser, check_support, run, run_proxy_only,
+};
+pub use subprocess::HELPER_COMMAND;

@@ -19,7 +19,7 @@ use types::{
     pod::{CANARY, DNS_PORT, INBOUND_PORT, OUTBOUND_PORT, PROXY_UID, STATUS_PORT},
 };
 
-use crate::{host_capture::open_sockets, host_network::host_route, run::run_with_input};
+use crate::{host_capture::open_sockets, host_network::host_route, subprocess::nft};
 
 /// The virtual IPs that the sidecar's DNS proxy gives to names of the mesh.
 const VIRTUAL_IPS: &str = "240.0.0.0/4";
@@ -69,7 +69,7 @@ impl Redirect {
     /// Installs the rules in this network namespace. It replaces earlier ones in the same transaction.
     pub fn install(&self) -> anyhow::Result<()> {
         let resolv_conf = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-        run_with_input("nft", &["-f", "-"], &self.script(&name_servers(&resolv_conf)))
+        nft(&["-f", "-"], &self.script(&name_servers(&resolv_conf)))
             .context("cannot redirect the pod's connections, which needs nftables and CAP_NET_ADMIN")
     }
 

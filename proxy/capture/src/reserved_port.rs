@@ -1,61 +1,94 @@
-//! Free ports for the proxies of applications that may start at the same time.
+//! Free ports for the proxies of one host, which may start at the same time.
+//!
+//! A reservation is an abstract socket with the port in its name. A hot restart passes it on, and the kernel removes it with the proxy.
 
 use std::{
     io,
-    net::{Ipv4Addr, TcpListener},
+    net::{IpAddr, SocketAddr, TcpListener},
+    ops::RangeInclusive,
     os::{
         linux::net::SocketAddrExt,
-        unix::net::{SocketAddr, UnixListener},
+        unix::net::{SocketAddr as UnixAddr, UnixListener},
     },
 };
 
-/// Attempts to find a free port that no other command has just found.
-const ATTEMPTS: usize = 16;
+use anyhow::Context;
+use proxy::HotRestart;
 
-/// A port that the proxy of this process will bind. Until it is dropped, no other command takes it.
-pub struct ReservedPort {
-    /// The port.
-    pub number: u16,
-    /// An abstract socket whose name reserves the port. The kernel removes it when the process exits.
-    _reservation: UnixListener,
+/// The ports that replace one that is in use. Unlike ephemeral ports, a firewall can name them. Istio uses none of them.
+const FALLBACK_PORTS: RangeInclusive<u16> = 15_100..=15_399;
+/// Attempts to find an ephemeral port that no other proxy has just found.
+const EPHEMERAL_ATTEMPTS: usize = 16;
+
+/// The preferred port, then 15100 to 15399, then any.
+pub fn port_candidates(preferred: Option<u16>) -> impl Iterator<Item = u16> {
+    preferred.into_iter().chain(FALLBACK_PORTS).chain([0; EPHEMERAL_ATTEMPTS])
 }
 
-impl ReservedPort {
-    /// The preferred port if it is free, or else any free one.
-    pub fn find(bind: Ipv4Addr, preferred: Option<u16>) -> io::Result<Self> {
-        Self::first_free(bind, preferred.into_iter().chain([0; ATTEMPTS]))
-    }
-
-    /// The first of these ports that is free.
-    pub fn first_free(bind: Ipv4Addr, candidates: impl Iterator<Item = u16>) -> io::Result<Self> {
-        let mut last = io::ErrorKind::AddrInUse.into();
-        for port in candidates {
-            match Self::take(bind, port) {
-                Ok(found) => return Ok(found),
-                Err(error) => last = error,
-            }
-        }
-        Err(last)
-    }
-
-    fn take(bind: Ipv4Addr, port: u16) -> io::Result<Self> {
+/// Reserves the first of these ports that is free. No other proxy chooses it while `hot_restart` exists.
+///
+/// # Errors
+/// That of the last candidate.
+pub fn reserve_port(hot_restart: &HotRestart, bind: IpAddr, candidates: impl Iterator<Item = u16>) -> io::Result<u16> {
+    let take = |port| {
         let number = TcpListener::bind((bind, port))?.local_addr()?.port();
-        let name = SocketAddr::from_abstract_name(format!("meshstore-run-port-{number}"))?;
-        Ok(Self { number, _reservation: UnixListener::bind_addr(&name)? })
+        reserve_name(hot_restart, format!("meshstore-run-port-{number}")).map(|()| number)
+    };
+    let mut last = io::ErrorKind::AddrInUse.into();
+    for port in candidates {
+        match take(port) {
+            Ok(number) => return Ok(number),
+            Err(error) => last = error,
+        }
     }
+    Err(last)
+}
+
+/// Takes a name that only one proxy of this host can have.
+pub(crate) fn reserve_name(hot_restart: &HotRestart, name: String) -> io::Result<()> {
+    let reservation = UnixListener::bind_addr(&UnixAddr::from_abstract_name(&name)?)?;
+    hot_restart.keep([(name, vec![reservation.into()])].into());
+    Ok(())
+}
+
+/// The address for a port that no flag names: `usual` if it is free, or else another port. A hot restart keeps the choice, by the name
+/// `purpose`.
+///
+/// # Errors
+/// No port is free.
+pub fn default_port(hot_restart: &HotRestart, purpose: &str, usual: SocketAddr) -> anyhow::Result<SocketAddr> {
+    if hot_restart.is_taking_over() {
+        // Release 0.2 saves nothing, and always has the usual port.
+        return Ok(hot_restart.load(purpose)?.unwrap_or(usual));
+    }
+    let port = reserve_port(hot_restart, usual.ip(), port_candidates(Some(usual.port())));
+    let address = SocketAddr::new(usual.ip(), port.with_context(|| format!("cannot find a free {purpose}"))?);
+    if address != usual {
+        tracing::info!(purpose, %usual, %address, "the usual port is in use, listening on another");
+    }
+    hot_restart.save(purpose, &address)?;
+    Ok(address)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
+    use proxy::NamedFds;
+
     use super::*;
 
     #[test]
-    fn a_port_that_was_found_is_not_found_again() {
-        let first = ReservedPort::find(Ipv4Addr::LOCALHOST, None).expect("a free port");
-        let second = ReservedPort::find(Ipv4Addr::LOCALHOST, Some(first.number)).expect("a free port");
-        assert_ne!(first.number, second.number);
-        let number = first.number;
+    fn each_proxy_gets_its_own_port_and_keeps_it() {
+        let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let usual = taken.local_addr().unwrap();
+        let port = |proxy: &HotRestart| default_port(proxy, "port", usual).unwrap();
+        let first = HotRestart::new(NamedFds::new());
+        let chosen = port(&first);
+        assert!(FALLBACK_PORTS.contains(&chosen.port()));
+        let restarted = HotRestart::new(first.files().unwrap());
         drop(first);
-        assert_eq!(ReservedPort::find(Ipv4Addr::LOCALHOST, Some(number)).expect("a free port").number, number);
+        assert_eq!(port(&restarted), chosen);
+        assert_ne!(port(&HotRestart::new(NamedFds::new())), chosen);
     }
 }

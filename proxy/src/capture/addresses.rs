@@ -62,6 +62,12 @@ impl AddressAllocator {
         (matching.all(|other| other == host) && self.of(&host) == address).then(|| host.into())
     }
 
+    /// The hosts, the oldest first. In this order, another allocator resolves their hash collisions in the same way.
+    pub(super) fn hosts(&self) -> Vec<String> {
+        let table = self.table.lock();
+        table.oldest_first.iter().filter_map(|slot| table.hosts.get(slot)).map(ToString::to_string).collect()
+    }
+
     /// Whether any host with an address matches.
     pub(super) fn any(&self, matches: impl Fn(&str) -> bool) -> bool {
         self.table.lock().hosts.values().any(|host| matches(host))

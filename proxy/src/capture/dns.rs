@@ -74,6 +74,8 @@ pub(crate) async fn serve_dns(egress: Egress) -> io::Result<()> {
                 }
             }
             Some(_) = tasks.join_next() => {}
+            // The child process reads the sockets now. The queries in flight still get their responses.
+            () = egress.state.hot_restart.replaced.cancelled() => return std::future::pending().await,
         }
     }
 }

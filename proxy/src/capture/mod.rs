@@ -20,6 +20,7 @@ mod names;
 mod pod;
 mod reachability;
 mod records;
+mod resolved_names;
 
 use std::{
     collections::HashMap,
@@ -29,7 +30,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use agent::{Capture, Config};
+use agent::{Capture, Config, HotRestart};
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
@@ -70,6 +71,7 @@ pub(crate) fn redirected_from(stream: &TcpStream) -> Option<SocketAddr> {
 /// What the proxy knows of a captured application.
 pub(crate) struct CaptureState {
     sockets: Arc<Capture>,
+    hot_restart: HotRestart,
     is_in_pod: bool,
     names: MeshNames,
     resolver: Resolver,
@@ -96,6 +98,7 @@ impl CaptureState {
         let own_ports = config.inbound.iter().filter_map(|port| Some(SocketAddr::new(host_address?, port.app_port)));
         Some(Arc::new(Self {
             sockets: config.capture.clone()?,
+            hot_restart: config.hot_restart.clone(),
             is_in_pod: config.is_in_pod(),
             names: MeshNames::new(config),
             resolver: resolver.clone(),

@@ -53,7 +53,7 @@ pub(super) struct MeshNames {
     pub(super) domain: ClusterDomain,
     own_name: String,
     own_address: Option<Ipv4Addr>,
-    addresses: AddressAllocator,
+    pub(super) addresses: AddressAllocator,
 }
 
 impl MeshNames {

@@ -48,7 +48,9 @@ pub(crate) struct AcceptLoop {
     pub(crate) worker: usize,
     pub(crate) current: Arc<ArcSwap<ListenerGeneration>>,
     pub(crate) connections: TaskTracker,
-    /// Cancelled when the listener accepts no more connections.
+    /// Cancelled when the listener accepts no more connections. HTTP clients are asked to reconnect.
+    pub(super) stop_accepting: CancellationToken,
+    /// Cancelled when its connections get the drain timeout, too. A hot restart does not do that.
     pub(crate) closed: CancellationToken,
     /// Cancelled when the listener gets no more configuration.
     pub(super) removed: CancellationToken,
@@ -100,7 +102,7 @@ impl AcceptLoop {
     pub(crate) async fn run(self, listener: TcpListener) {
         let this = Arc::new(self);
         let mut has_warned = false;
-        while let Some(accepted) = this.closed.run_until_cancelled(accept(&listener)).await {
+        while let Some(accepted) = this.stop_accepting.run_until_cancelled(accept(&listener)).await {
             let Some((stream, address)) = accepted else { continue };
             // Before anything else, since the client may close its socket soon.
             if let Err(error) = this.check_user(&stream, address) {
@@ -187,7 +189,7 @@ impl AcceptLoop {
         downstream.labels = downstream.labels_of(metadata, &self.shared.telemetry);
         self.set_client_principals(&chain, &io, &mut downstream.info);
         let drain = self.closed.child_token();
-        let http_drain = drain.child_token();
+        let http_drain = self.stop_accepting.child_token();
         // A caller with a proxy learns from the control plane that the pod terminates.
         let is_plain_inbound = identity.is_none() && generation.config.direction == Direction::Inbound;
         let app_stopping = self.shared.app_stopping.as_deref().filter(|_| is_plain_inbound).map(|stopping| {
@@ -252,6 +254,7 @@ impl AcceptLoop {
         let limit = self.shared.limits.drain_timeout;
         let Some(mut certificate) = certificate else {
             drain.cancelled().await;
+            http_drain.cancel();
             self.drain_timeout().await;
             return CloseReason::Drained;
         };
@@ -270,6 +273,7 @@ impl AcceptLoop {
                 }
             };
         }
+        http_drain.cancel();
         tokio::select! {
             biased;
             () = certificate.revoked() => CloseReason::Revoked,
@@ -307,7 +311,7 @@ impl AcceptLoop {
                 metadata: None,
             }));
         };
-        let ProxyShared { credentials, bindings, limits, .. } = &*self.shared;
+        let ProxyShared { credentials, bindings, predecessors, limits, .. } = &*self.shared;
         let server = generation.tls.get(context).ok_or(CloseReason::NoChain)?;
         let handshake = timeout(limits.tls_handshake_timeout, server.accept(stream)).await;
         let mut stream = handshake.map_err(|_| CloseReason::TlsTimeout)??;
@@ -320,7 +324,8 @@ impl AcceptLoop {
             return Err(tls::PeerError::Unexpected(peer.clone()).into());
         }
         if is_in_mesh && session.alpn_protocol() == Some(reauthentication::ALPN) {
-            let exchange = timeout(limits.tls_handshake_timeout, bindings.serve(stream, credentials)).await;
+            let exchange =
+                timeout(limits.tls_handshake_timeout, bindings.serve(stream, credentials, predecessors)).await;
             exchange.map_err(|_| CloseReason::TlsTimeout)??;
             return Ok(None);
         }

@@ -135,11 +135,19 @@ fn access_secrets(
 struct OpenListener {
     address: SocketAddr,
     current: Arc<ArcSwap<ListenerGeneration>>,
+    stop_accepting: CancellationToken,
     stop: CancellationToken,
     /// It stays open when the proxy stops accepting.
     outlives_drain: bool,
     /// Notifies its connections that they get no more configuration.
     _removed: DropGuard,
+}
+
+impl OpenListener {
+    fn close(&self) {
+        self.stop_accepting.cancel();
+        self.stop.cancel();
+    }
 }
 
 /// A listener whose port cannot be bound.
@@ -193,7 +201,7 @@ impl Listeners {
             let removed = is_removed(name, listener.address);
             if removed {
                 tracing::info!(listener = %name, address = %listener.address, "listener closed");
-                listener.stop.cancel();
+                listener.close();
                 self.hot_restart.close(|name| name == hot_restart_name(listener.address));
             }
             !removed
@@ -210,7 +218,7 @@ impl Listeners {
                         listener.current.swap(Arc::new(next)).replaced.cancel();
                     }
                 }
-                None if self.is_closed => {}
+                None if self.is_closed || self.hot_restart.replaced.is_cancelled() => {}
                 None if self.failed.get(&config.name).is_some_and(|failed| now < failed.next) => {}
                 None => match self.open(workers, config) {
                     Ok(listener) => {
@@ -279,6 +287,7 @@ impl Listeners {
         let listener = OpenListener {
             address: config.address,
             current: Arc::new(ArcSwap::from_pointee(ListenerGeneration::new(config.clone(), &self.shared))),
+            stop_accepting: self.hot_restart.replaced.child_token(),
             stop: CancellationToken::new(),
             outlives_drain,
             _removed: removed.clone().drop_guard(),
@@ -287,7 +296,7 @@ impl Listeners {
         let is_egress = self.users.is_some() && config.direction == Direction::Outbound;
         let drain_timeout = self.shared.limits.drain_timeout;
         let removal_grace = if is_egress { drain_timeout } else { drain_timeout.min(REMOVAL_GRACE) };
-        let loops = self.shared.telemetry.supervisor.group(listener.stop.clone());
+        let loops = self.shared.telemetry.supervisor.group(listener.stop_accepting.clone());
         for (index, worker, socket) in sockets {
             let accept = accept::AcceptLoop {
                 shared: self.shared.clone(),
@@ -298,6 +307,7 @@ impl Listeners {
                 } else {
                     worker.connections.clone()
                 },
+                stop_accepting: listener.stop_accepting.clone(),
                 closed: listener.stop.clone(),
                 removed: removed.clone(),
                 removal_grace,
@@ -328,7 +338,7 @@ impl Listeners {
         self.is_closed = true;
         self.failed.clear();
         for listener in self.open.values().filter(|listener| !listener.outlives_drain) {
-            listener.stop.cancel();
+            listener.close();
         }
         self.close_unused();
     }

@@ -56,7 +56,7 @@ pub(super) struct ActiveConnection<'a> {
     pub(super) is_charged: bool,
     /// Cancelled when the connection should close after its current requests.
     pub(super) drain: CancellationToken,
-    /// A child of `drain`. By itself it asks an HTTP client for a new connection, without a drain timeout.
+    /// Follows `drain`. By itself it asks an HTTP client for a new connection, without a drain timeout.
     pub(super) http_drain: CancellationToken,
     /// See [`HttpConnection::server_down`].
     pub(super) server_down: CancellationToken,

@@ -15,8 +15,8 @@ use crate::cli::{failure::Failure, mesh::CREDENTIALS};
 
 /// The state directories of proxies: the default, and those of the units in `deploy/`.
 const STATE_DIRS: [&str; 2] = ["meshstore-proxy", "/var/lib/meshstore-sidecar"];
-/// The data directory that the manual uses.
-const DATA_DIR: &str = "/var/lib/meshstore";
+/// The data directories of the manual and of the package.
+const DATA_DIRS: [&str; 2] = ["/var/lib/meshstore", "/var/lib/meshstore/server"];
 /// Entries of a directory that are searched for data directories and credentials.
 const ENTRIES_MAX: usize = 4_096;
 
@@ -37,8 +37,11 @@ impl Args {
         let beside_credentials = credentials.as_ref().map(|directory| directory.join(".."));
         let searched =
             [PathBuf::from(".")].into_iter().chain(beside_credentials).flat_map(|parent| subdirectories(&parent));
-        let usual =
-            [CREDENTIALS, DATA_DIR].map(PathBuf::from).into_iter().chain(env::var_os("ETCD_DATA_DIR").map(Into::into));
+        let usual = [CREDENTIALS]
+            .into_iter()
+            .chain(DATA_DIRS)
+            .map(PathBuf::from)
+            .chain(env::var_os("ETCD_DATA_DIR").map(Into::into));
         let found =
             searched.chain(usual).filter(|directory| has_admin_key(directory) || workload_ca_keys(directory).exists());
         let named = [credentials.clone(), self.state_dir.clone(), self.token_file.clone()].into_iter().flatten();

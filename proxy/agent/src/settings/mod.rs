@@ -40,7 +40,7 @@ pub enum Role {
 }
 
 /// A listener that forwards the workload's clients to the workload. Policy decides whether it requires mutual TLS.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct InboundPort {
     /// Port name, as a Service's `targetPort` refers to it.
     pub name: String,
@@ -131,6 +131,8 @@ pub enum AccessLogTarget {
 /// The program that `meshstore run` starts. They signal each other by cancellation tokens.
 #[derive(Clone, Debug, Default)]
 pub struct Program {
+    /// Its user, if that is not the proxy's.
+    pub uid: Option<u32>,
     /// The program is registered for service discovery.
     pub registered: CancellationToken,
     /// The program gets no new requests: it should exit. Its own connections still work.

@@ -34,7 +34,7 @@ pub(super) const STOPPING: &str = "the proxy is stopping";
 /// The identities that this proxy can give to workloads.
 pub(super) struct Identities {
     own: Credentials,
-    /// The effective UID of this process.
+    /// The user who gets the proxy's own identity, besides root.
     uid: u32,
     entries: watch::Receiver<KnownEntries>,
     issued: Arc<SvidCache>,
@@ -62,11 +62,12 @@ impl CurrentIdentities {
 impl Identities {
     pub(super) fn new(
         own: Credentials,
+        program_uid: Option<u32>,
         entries: watch::Receiver<KnownEntries>,
         issued: Arc<SvidCache>,
         stop: CancellationToken,
     ) -> Self {
-        let uid = rustix::process::geteuid().as_raw();
+        let uid = program_uid.unwrap_or_else(|| rustix::process::geteuid().as_raw());
         let log = Mutex::new(RateLimiter::new(1, LOG_INTERVAL, USERS_MAX));
         Self { own, uid, entries, issued, log, stop }
     }

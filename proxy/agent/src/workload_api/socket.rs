@@ -33,7 +33,7 @@ use crate::hot_restart::HotRestart;
 /// Backoff after an accept that failed, for example for lack of file descriptors.
 const ACCEPT_BACK_OFF: Duration = Duration::from_millis(50);
 
-/// The socket. Its file is removed with it, unless a child process serves on it.
+/// The socket. Its file is removed with it, unless the other process of a hot restart serves on it.
 pub(super) struct Socket {
     listener: UnixListener,
     path: PathBuf,
@@ -94,7 +94,7 @@ impl Socket {
 impl Drop for Socket {
     fn drop(&mut self) {
         // Without the file, clients see at once that the API is down. It may have been removed already.
-        if !self.hot_restart.replaced.is_cancelled() {
+        if self.hot_restart.is_current() {
             let _ = fs::remove_file(&self.path);
         }
     }

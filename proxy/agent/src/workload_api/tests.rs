@@ -106,7 +106,7 @@ fn identities(credentials: &Credentials, directory: &Path) -> (watch::Sender<ent
     let issued = SvidCache::new(Servers::load(&[], credentials, dir).expect("loaded"), tasks::Supervisor::default());
     let known = watch::Sender::new(Some(Arc::default()));
     let identities =
-        Identities::new(credentials.clone(), known.subscribe(), Arc::new(issued), CancellationToken::new());
+        Identities::new(credentials.clone(), None, known.subscribe(), Arc::new(issued), CancellationToken::new());
     (known, Arc::new(identities))
 }
 

@@ -11,7 +11,7 @@ use anyhow::{Context, bail};
 use types::Namespace;
 
 use super::MARK;
-use crate::run::{SYSTEM_PATH, run_with_input};
+use crate::subprocess::{SYSTEM_PATH, nft};
 
 const PREFIX: &str = "meshstore-guard.";
 
@@ -36,7 +36,7 @@ impl FailClosedRules {
     /// Blocks `ports`, and the egress of the user `uid`. Replaces an earlier table in the same transaction.
     pub(super) fn install(&self, ports: &[u16], uid: Option<u32>) -> anyhow::Result<()> {
         let script = format!("{}table inet {} {{\n{}}}\n", self.deletion(), self.table, rules(ports, uid));
-        run_with_input("nft", &["-f", "-"], &script)
+        nft(&["-f", "-"], &script)
     }
 
     /// Unblocks the service's ports and its user's egress.
@@ -44,7 +44,7 @@ impl FailClosedRules {
     /// # Errors
     /// `nft` has failed.
     pub fn remove(&self) -> anyhow::Result<()> {
-        run_with_input("nft", &["-f", "-"], &self.deletion())
+        nft(&["-f", "-"], &self.deletion())
     }
 
     /// As [`remove`](Self::remove), for a sidecar that no longer runs.

@@ -29,6 +29,7 @@ use tokio::{
     task::JoinSet,
     time::{Instant, interval},
 };
+use tokio_util::sync::CancellationToken;
 
 use super::{packets::PacketWriter, published::PublishedPort, rules::PROXY_PORT};
 
@@ -68,7 +69,7 @@ pub(super) fn open(loopback: IpAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Relays the datagrams that arrive at such a socket.
+/// Relays the datagrams that arrive at such a socket. After `replaced`, it only relays the responses of its flows.
 ///
 /// # Errors
 /// The socket cannot be read.
@@ -77,6 +78,7 @@ pub(super) async fn serve(
     packets: Arc<PacketWriter>,
     egress: Egress,
     published: Arc<[Arc<PublishedPort>]>,
+    replaced: CancellationToken,
 ) -> io::Result<()> {
     let socket = UdpSocket::from_std(socket)?;
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
@@ -85,11 +87,12 @@ pub(super) async fn serve(
     let mut flows = JoinSet::new();
     let mut queries = JoinSet::new();
     loop {
-        let received = socket.async_io(Interest::READABLE, || receive(&socket, &mut buffer)).await?;
+        let next = socket.async_io(Interest::READABLE, || receive(&socket, &mut buffer));
+        let Some(received) = replaced.run_until_cancelled(next).await else { return std::future::pending().await };
         while let Some(ended) = flows.try_join_next().or_else(|| queries.try_join_next()) {
             ended?;
         }
-        let Some((length, client, server)) = received else { continue };
+        let Some((length, client, server)) = received? else { continue };
         if published.iter().any(|port| port.respond(client, server, &buffer[..length])) {
             continue;
         }

@@ -13,6 +13,7 @@ use rustix::{
     net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with},
 };
 use tokio::{net::UdpSocket, task::JoinSet};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     echo::EchoRequest,
@@ -64,11 +65,16 @@ pub(super) fn open_nflog() -> io::Result<OwnedFd> {
     }
 }
 
-/// Accepts, resets or drops each SYN, and relays echo requests.
+/// Accepts, resets or drops each SYN, and relays echo requests. After `replaced`, it only finishes those that it has read.
 ///
 /// # Errors
 /// The NFLOG socket cannot be read.
-pub(super) async fn serve(log: OwnedFd, packets: Arc<PacketWriter>, egress: Egress) -> io::Result<()> {
+pub(super) async fn serve(
+    log: OwnedFd,
+    packets: Arc<PacketWriter>,
+    egress: Egress,
+    replaced: CancellationToken,
+) -> io::Result<()> {
     // Tokio has no type for netlink, whose datagrams are read in the same way.
     let log = UdpSocket::from_std(log.into())?;
     let mut buffer = vec![0; MESSAGE_BYTES_MAX];
@@ -83,7 +89,7 @@ pub(super) async fn serve(log: OwnedFd, packets: Arc<PacketWriter>, egress: Egre
                 pending.remove(&(syn.client, syn.server));
                 syn.finish(handshake, &packets);
             }
-            received = log.recv(&mut buffer) => {
+            Some(received) = replaced.run_until_cancelled(log.recv(&mut buffer)) => {
                 let length = match received {
                     // Packets were lost. The application's kernel retransmits them.
                     Err(error) if Errno::from_io_error(&error) == Some(Errno::NOBUFS) => continue,
@@ -105,6 +111,7 @@ pub(super) async fn serve(log: OwnedFd, packets: Arc<PacketWriter>, egress: Egre
                     }
                 }
             }
+            else => return std::future::pending().await,
         }
     }
 }

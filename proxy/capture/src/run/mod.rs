@@ -8,57 +8,48 @@
 //!   passed to the proxy, which runs in this process, in the host's namespace. The kernel removes the namespace with its last
 //!   process.
 //! - There are three processes: this one, the program, and the [`namespace_holder`]. When one exits, for any reason, so
-//!   do the others.
+//!   do the others. A hot restart moves the proxy to a fourth, for which the same holds: see [`sidecar`].
 //! - Where network namespaces are unavailable, environment variables point the program to its proxy.
 
 mod addresses;
 mod datagrams;
 mod echo;
 mod handshakes;
-mod namespace_holder;
+mod interfaces;
+pub(crate) mod namespace_holder;
+mod namespace_sockets;
+mod namespaces;
 mod network;
 mod notifications;
 mod packets;
 mod processes;
-mod program;
+pub(crate) mod program;
 mod published;
 mod rules;
+mod sidecar;
 mod signals;
+mod user;
 
-use std::{ffi::OsString, process::ExitStatus, time::Duration};
+use std::{ffi::OsString, process::ExitStatus, sync::Arc, time::Duration};
 
 use anyhow::{Context, anyhow};
-use proxy::{Config, Program, ProxyError};
+use proxy::{Config, Program};
 use rustix::process::Signal;
 use tasks::systemd::{self, NotifyState};
-use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
+use tokio::{task::JoinHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::namespace_holder::{SYSTEM_PATH, run_with_input};
-pub use self::network::{NetworkNamespace, NetworkSettings};
-use self::{processes::ProgramProcess, signals::Signals};
+pub use self::{
+    namespace_sockets::NamespaceSockets,
+    network::{NetworkNamespace, NetworkSettings, check_support},
+    sidecar::run_proxy_only,
+    user::ProgramUser,
+};
+use self::{processes::ProgramProcess, sidecar::Sidecar, signals::Signals};
+use crate::hot_restart::HotRestarter;
 
 /// Grace period for deregistering the workload, when a signal aborts the drain.
 const ABORT_DELAY: Duration = Duration::from_secs(3);
-
-/// The processes that `meshstore run` starts besides the program.
-#[derive(Debug, clap::Subcommand)]
-pub enum HelperProcess {
-    /// Holds the network namespace of a program
-    NamespaceHolder(namespace_holder::Args),
-    /// Executes the program
-    Program(program::Args),
-}
-
-impl HelperProcess {
-    /// Runs the helper process.
-    pub fn run(self) -> anyhow::Result<()> {
-        match self {
-            Self::NamespaceHolder(args) => namespace_holder::run(&args),
-            Self::Program(args) => Err(program::run(&args)),
-        }
-    }
-}
 
 /// What to run.
 #[derive(Debug)]
@@ -67,14 +58,16 @@ pub struct Launch<'a> {
     pub command: &'a [OsString],
     /// They are added to its environment.
     pub variables: &'a [(&'a str, String)],
+    /// Its user. `None` for that of this process.
+    pub user: Option<&'a ProgramUser>,
     /// How long the proxy may take to get its certificate and its configuration. `None` for no limit.
     pub start_timeout: Option<Duration>,
     /// Whether a daemon that it forks counts as the program, although it has no port.
     pub waits_for_daemon: bool,
 }
 
-/// Runs the program with its proxy, until the program exits. With a `network`, the program runs in that namespace. Returns `None` if
-/// a signal came before the program was started.
+/// Runs the program with its proxy, until the program exits. With a `network`, the program runs in that namespace, and the proxy uses
+/// its `sockets`. Returns `None` if a signal came before the program was started.
 ///
 /// # Errors
 /// The proxy or the program cannot run, or the proxy has exited before the program.
@@ -82,28 +75,29 @@ pub async fn run(
     mut config: Config,
     launch: Launch<'_>,
     mut network: Option<NetworkNamespace>,
+    sockets: Option<NamespaceSockets>,
+    restarter: HotRestarter,
 ) -> anyhow::Result<Option<ExitStatus>> {
-    let program = Program::default();
-    config.program = Some(program.clone());
+    let program = config.program.get_or_insert_default().clone();
+    let sockets = sockets.map(Arc::new);
     let is_server = !config.inbound.is_empty();
     let ready = config.ready.clone();
     let tasks = config.supervisor.group(CancellationToken::new());
     let stop = CancellationToken::new();
     let mut signals = Signals::install()?;
-    let (decisions, egress) = oneshot::channel();
-    let mut proxy = tokio::spawn(proxy::run_captured(config, stop.clone(), decisions));
-    let started = async {
+    let started = CancellationToken::new();
+    let sidecar = Sidecar { config, sockets: sockets.clone(), restarter, stop: stop.clone(), started: started.clone() };
+    let mut proxy = tokio::spawn(sidecar.run_first(program.clone()));
+    let start = async {
         ready.cancelled().await;
-        if let Some(network) = &network {
-            network.serve_packets(&egress.await?, &tasks)?;
-        }
-        let notifying = network.as_ref().filter(|_| std::env::var_os("NOTIFY_SOCKET").is_some());
-        let notify_socket = notifying.map(|network| network.relay_notifications(&tasks)).transpose()?;
-        program::start(launch.command, network.as_ref(), launch.variables, notify_socket)
+        let notifying = network.as_ref().zip(sockets.as_ref()).filter(|_| std::env::var_os("NOTIFY_SOCKET").is_some());
+        let notify_socket =
+            notifying.map(|(network, sockets)| notifications::start(network, sockets, &tasks)).transpose()?;
+        program::start(&launch, network.as_ref(), notify_socket)
     };
     let limit = launch.start_timeout.unwrap_or(Duration::MAX);
     let child = tokio::select! {
-        child = timeout(limit, started) => child.unwrap_or_else(|_| Err(not_ready(limit))).map(Some),
+        child = timeout(limit, start) => child.unwrap_or_else(|_| Err(not_ready(limit))).map(Some),
         result = &mut proxy => Err(early_exit(result)),
         // The proxy has failed, and returns its error only when it has no program to wait for.
         () = program.should_exit.cancelled() => {
@@ -114,12 +108,13 @@ pub async fn run(
     };
     let status = match child {
         Ok(Some(child)) => {
+            started.cancel();
             signals.handle_remaining();
             if !is_server {
                 program.registered.cancel();
             }
             // A client may leave a helper behind, such as a build daemon, that no process waits for.
-            let has_ports = is_server || network.as_ref().is_some_and(NetworkNamespace::has_udp_ports);
+            let has_ports = is_server || sockets.as_deref().is_some_and(NamespaceSockets::has_udp_ports);
             let netns = network.as_ref().map(NetworkNamespace::identity);
             let holder = network.as_ref().and_then(NetworkNamespace::holder_pid);
             let process = ProgramProcess::new(child, netns, holder, has_ports || launch.waits_for_daemon);
@@ -159,7 +154,7 @@ fn not_ready(limit: Duration) -> anyhow::Error {
 async fn supervise(
     mut process: ProgramProcess,
     signals: &mut Signals,
-    proxy: &mut JoinHandle<Result<(), ProxyError>>,
+    proxy: &mut JoinHandle<anyhow::Result<()>>,
     mut network: Option<&mut NetworkNamespace>,
     (program, stop): (&Program, &CancellationToken),
 ) -> anyhow::Result<ExitStatus> {
@@ -197,9 +192,9 @@ async fn supervise(
 }
 
 /// Why the proxy has exited before the program.
-fn early_exit(result: Result<Result<(), ProxyError>, tokio::task::JoinError>) -> anyhow::Error {
+fn early_exit(result: Result<anyhow::Result<()>, tokio::task::JoinError>) -> anyhow::Error {
     match result {
-        Ok(Err(error)) => error.into(),
+        Ok(Err(error)) => error,
         Ok(Ok(())) => anyhow!("the proxy exited early"),
         Err(error) => anyhow::Error::from(error).context("the proxy has failed"),
     }

@@ -1,5 +1,5 @@
-//! The namespace holder: the first process of an application's network namespace. It configures the namespace and keeps it
-//! alive.
+//! The namespace holder: the first process of an application's network namespace. It creates and configures the namespace, and
+//! keeps it alive.
 //!
 //! - A socket belongs to the network namespace in which it was created. The holder creates those that the proxy needs,
 //!   and passes them to it.
@@ -8,43 +8,60 @@
 
 use std::{
     fs,
-    io::{self, Seek, Write},
+    io::{self, Seek},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::{
         fd::{AsFd, OwnedFd},
         unix::fs::{FileExt, PermissionsExt},
     },
     path::{Path, PathBuf},
-    process::{Command, Stdio},
     thread,
     time::Duration,
 };
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use nix::{libc::IPPROTO_RAW, unistd::gethostname};
+use proxy::NamedFds;
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, MountAttrFlags, MountFlags, UnmountFlags, fsconfig_create, fsmount, fsopen, mount,
     mount_bind, unmount,
 };
 use socket2::{Domain, SockRef, Socket, Type};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::{
+    runtime,
+    signal::unix::{SignalKind, signal},
+};
 use types::names::NAME_SERVER;
 
 use super::{
-    addresses, datagrams, handshakes,
+    addresses, datagrams, handshakes, interfaces, namespaces,
     processes::{netns_of, terminate_all},
     rules::{self, DNS_LISTENER_PORT, INJECTED_MARK, PROXY_PORT},
 };
-use crate::fd_passing::{receive, send};
+use crate::{
+    fd_passing::{parent_socket, receive, send, send_named},
+    subprocess::{NftMissing, nft},
+};
+
+/// The names of the file descriptors that the holder opens. Those with one for each address family have IPv4 first.
+pub(super) mod fd {
+    pub(crate) const STATE_DIRECTORY: &str = "namespace state directory";
+    pub(crate) const API_DIRECTORY: &str = "namespace API directory";
+    pub(crate) const NFLOG: &str = "namespace NFLOG";
+    pub(crate) const DNS: &str = "namespace DNS";
+    pub(crate) const RAW: &str = "namespace raw sockets";
+    pub(crate) const DATAGRAMS: &str = "namespace datagrams";
+    pub(crate) const CONNECTIONS: &str = "namespace connections";
+}
 
 /// Sockets that the proxy gets at a time, for connections to the application.
 const SOCKETS: usize = 16;
-/// The PATH for `ip` and `nft`. A user's own PATH may lack the `sbin` directories.
-pub(crate) const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/sbin:/sbin:/usr/local/bin:/usr/bin:/bin";
+const KERNEL_MODULES: &str = "capture needs the kernel modules nft_tproxy, nft_socket, nft_limit, nft_log and nfnetlink_log: load them with modprobe";
 /// The first message of a holder that has succeeded, without and with IPv6 in its namespace.
 pub(super) const READY: &str = "ready";
 pub(super) const READY_WITH_IPV6: &str = "ready with IPv6";
-/// The request for sockets of IPv6. Any other message is one for IPv4.
+/// The request for sockets of IPv6. Any other message is one for IPv4. A request carries the socket for its response, since several
+/// processes send requests after a hot restart.
 pub(super) const IPV6_SOCKETS: &str = "IPv6 sockets";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// How often [`FileMounts`] are checked.
@@ -79,6 +96,9 @@ pub(super) fn inherited_sysctls() -> impl Iterator<Item = String> {
 /// The arguments of the namespace holder.
 #[derive(Debug, clap::Args)]
 pub struct Args {
+    /// Create a user namespace, too
+    #[arg(long)]
+    user_namespace: bool,
     /// The application's namespace in the mesh
     #[arg(long)]
     namespace: String,
@@ -110,12 +130,13 @@ pub struct Args {
     sysctl: Vec<String>,
 }
 
-/// Configures the namespace, and holds it while the process at the other end of standard input lives.
-pub(super) fn run(args: &Args) -> anyhow::Result<()> {
-    // A supervisor that signals all processes at once, as systemd does, still gets a graceful shutdown.
-    let _ignored = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::hangup())?];
-    let proxy = io::stdin();
-    let held = hold(&proxy, args);
+/// Creates the namespace, and holds it while the other end of standard input is open.
+pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
+    if let Err(error) = namespaces::create(args.user_namespace) {
+        // This process may still be in the host's network namespace, whose processes it must not terminate.
+        return Ok(send(io::stdin(), &format!("{error:#}"), &[])?);
+    }
+    let held = runtime::Builder::new_current_thread().enable_all().build()?.block_on(hold(args));
     // The mount may be missing. Whatever fails here leaves only an empty directory.
     let _unmounted = unmount(&args.api_directory, UnmountFlags::DETACH);
     let _removed = fs::remove_dir(&args.api_directory);
@@ -123,17 +144,24 @@ pub(super) fn run(args: &Args) -> anyhow::Result<()> {
     held
 }
 
-fn hold(proxy: &io::Stdin, args: &Args) -> anyhow::Result<()> {
-    match prepare(args) {
-        Ok((text, files)) => send(proxy, text, &files.iter().map(AsFd::as_fd).collect::<Vec<_>>())?,
-        Err(error) => return Ok(send(proxy, &format!("{error:#}"), &[])?),
+async fn hold(args: &Args) -> anyhow::Result<()> {
+    // A supervisor that signals all processes at once, as systemd does, still gets a graceful shutdown.
+    let _ignored = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::hangup())?];
+    let proxy = parent_socket()?;
+    match prepare(args).await {
+        Ok((text, files)) => {
+            send(&proxy, text, &[])?;
+            send_named(&proxy, &files).await?;
+        }
+        Err(error) => return Ok(send(&proxy, &format!("{error:#}"), &[])?),
     }
     // An error is treated as EOF.
-    while let Some((request, _)) = receive(proxy).ok().filter(|(request, _)| !request.is_empty()) {
+    while let Some((request, reply_to)) = receive(&proxy).await.ok().filter(|(request, _)| !request.is_empty()) {
         let domain = if request == IPV6_SOCKETS { Domain::IPV6 } else { Domain::IPV4 };
         let sockets = (0..SOCKETS).map(|_| transparent_socket(domain)).collect::<io::Result<Vec<_>>>()?;
-        if send(proxy, "sockets", &sockets.iter().map(AsFd::as_fd).collect::<Vec<_>>()).is_err() {
-            break;
+        if let Some(reply_to) = reply_to.first() {
+            // A replaced proxy may have exited.
+            let _exited = send(reply_to, "sockets", &sockets.iter().map(AsFd::as_fd).collect::<Vec<_>>());
         }
     }
     Ok(())
@@ -147,8 +175,8 @@ fn transparent_socket(domain: Domain) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Sets up the namespace. Returns the first message, with the file descriptors in the order in which `NetworkNamespace` takes them.
-fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
+/// Sets up the namespace. Returns the first message, and the file descriptors that follow it.
+async fn prepare(args: &Args) -> anyhow::Result<(&'static str, NamedFds)> {
     // A user namespace rejects the host's range, of which it has only this group.
     let group = rustix::process::getgid().as_raw();
     let _default = fs::write("/proc/sys/net/ipv4/ping_group_range", format!("{group} {group}"));
@@ -156,14 +184,7 @@ fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
         // In a container, `/proc/sys` may be read-only.
         let _default = fs::write(path, value);
     }
-    let has_interfaces = run_with_input("ip", &["-batch", "-"], &rules::interface_commands(&args.interfaces)).is_ok();
-    let interfaces: &[String] = if has_interfaces { &args.interfaces } else { &[] };
-    run_with_input("ip", &["-batch", "-"], &rules::ipv4_commands(&args.addresses, interfaces))?;
-    let has_ipv6_route = !args.ipv6_addresses.is_empty();
-    let has_ipv6 = match run_with_input("ip", &["-6", "-batch", "-"], &rules::ipv6_commands(&args.ipv6_addresses)) {
-        Err(error) if has_ipv6_route => return Err(error),
-        added => added.is_ok(),
-    };
+    let has_ipv6 = interfaces::configure(&args.addresses, &args.interfaces, &args.ipv6_addresses).await?;
     let (name_servers, resolv_conf) = use_own_dns(&args.namespace, &args.cluster_domain)
         .context("cannot bind-mount the application's resolv.conf")?;
     let table = rules::Table {
@@ -172,8 +193,8 @@ fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
         name_servers: &name_servers,
         host_loopback_ports: &args.host_loopback_ports,
     };
-    run_with_input("nft", &["-f", "-"], &table.rules())
-        .context("capture needs the kernel modules nft_tproxy, nft_socket, nft_limit, nft_log and nfnetlink_log")?;
+    nft(&["-f", "-"], &table.rules())
+        .map_err(|error| if error.is::<NftMissing>() { error } else { error.context(KERNEL_MODULES) })?;
     let hosts = use_own_hostname(args.addresses[0]).context("cannot bind-mount the application's /etc/hosts")?;
     for path in &args.hide {
         hide(path).with_context(|| format!("cannot hide {} from the application", path.display()))?;
@@ -190,24 +211,26 @@ fn prepare(args: &Args) -> anyhow::Result<(&'static str, Vec<OwnedFd>)> {
     thread::Builder::new().name("mounts".to_owned()).spawn(move || mounts.maintain())?;
     // Only this application sees the socket, so no other gets its identity.
     mount("tmpfs", &args.api_directory, "tmpfs", MountFlags::NOSUID, c"mode=0755").context("cannot mount a tmpfs")?;
-    let mut files = vec![
-        directory().context("cannot mount a tmpfs")?,
-        fs::File::open(&args.api_directory)?.into(),
-        handshakes::open_nflog().context("cannot open the NFLOG socket")?,
-    ];
-    files.extend(listeners((Ipv4Addr::LOCALHOST, DNS_LISTENER_PORT).into(), 1)?);
-    let loopback_v6 = has_ipv6_route.then_some(IpAddr::from(Ipv6Addr::LOCALHOST));
-    for loopback in [Ipv4Addr::LOCALHOST.into()].into_iter().chain(loopback_v6) {
+    Ok((if has_ipv6 { READY_WITH_IPV6 } else { READY }, open_files(args)?))
+}
+
+fn open_files(args: &Args) -> anyhow::Result<NamedFds> {
+    let mut files = NamedFds::new();
+    let mut add = |name: &str, more: Vec<OwnedFd>| files.entry(name.to_owned()).or_default().extend(more);
+    add(fd::STATE_DIRECTORY, vec![directory().context("cannot mount a tmpfs, which needs Linux 5.2")?]);
+    add(fd::API_DIRECTORY, vec![fs::File::open(&args.api_directory)?.into()]);
+    add(fd::NFLOG, vec![handshakes::open_nflog().context("cannot open the NFLOG socket").context(KERNEL_MODULES)?]);
+    add(fd::DNS, listeners((Ipv4Addr::LOCALHOST, DNS_LISTENER_PORT).into(), 1)?);
+    let ipv6 = (!args.ipv6_addresses.is_empty()).then_some((IpAddr::from(Ipv6Addr::LOCALHOST), 1));
+    for (loopback, count) in [(Ipv4Addr::LOCALHOST.into(), args.listeners)].into_iter().chain(ipv6) {
         let address = SocketAddr::new(loopback, PROXY_PORT);
         let raw = Socket::new(Domain::for_address(address), Type::RAW.nonblocking(), Some(IPPROTO_RAW.into()))?;
         raw.set_mark(INJECTED_MARK)?;
-        files.extend([raw.into(), datagrams::open(loopback)?.into()]);
+        add(fd::RAW, vec![raw.into()]);
+        add(fd::DATAGRAMS, vec![datagrams::open(loopback)?.into()]);
+        add(fd::CONNECTIONS, listeners(address, count)?);
     }
-    files.extend(listeners((Ipv4Addr::LOCALHOST, PROXY_PORT).into(), args.listeners)?);
-    if let Some(loopback) = loopback_v6 {
-        files.extend(listeners((loopback, PROXY_PORT).into(), 1)?);
-    }
-    Ok((if has_ipv6 { READY_WITH_IPV6 } else { READY }, files))
+    Ok(files)
 }
 
 /// The files that the application sees differently. When the host replaces one by a rename, the kernel detaches the mount over it.
@@ -276,27 +299,6 @@ fn listeners(address: SocketAddr, count: usize) -> anyhow::Result<Vec<OwnedFd>> 
     let listeners = proxy::listen(address, count).with_context(|| format!("cannot listen on {address}"))?;
     listeners.iter().try_for_each(|listener| SockRef::from(listener).set_ip_transparent_v4(true))?;
     Ok(listeners.into_iter().map(Into::into).collect())
-}
-
-/// Runs a command with this input.
-pub(crate) fn run_with_input(program: &str, arguments: &[&str], input: &str) -> anyhow::Result<()> {
-    let mut command = Command::new(program);
-    command.args(arguments).env("PATH", SYSTEM_PATH).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let mut child = match command.spawn() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let package = if program == "nft" { "nftables" } else { "iproute2" };
-            bail!("{program} is not installed: install the package {package}")
-        }
-        spawned => spawned.with_context(|| format!("cannot run {program}"))?,
-    };
-    // If it fails, its own error has the reason.
-    let _written = child.stdin.take().map(|mut stdin| stdin.write_all(input.as_bytes()));
-    let output = child.wait_with_output()?;
-    if !output.status.success() {
-        let text = String::from_utf8_lossy(&output.stderr);
-        bail!("{program} failed: {}", text.lines().next().unwrap_or_default());
-    }
-    Ok(())
 }
 
 /// A detached tmpfs mount. The kernel removes it when the last process that uses it has exited.

@@ -1,23 +1,33 @@
 //! Relays a program's `sd_notify` messages. systemd accepts them only from the main process of a unit, which is `meshstore run`.
 
-use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
+use std::{fs, io, os::unix::fs::PermissionsExt, path::PathBuf};
 
-use tasks::systemd::{self, NotifyState};
+use tasks::{
+    TaskGroup,
+    systemd::{self, NotifyState},
+};
 use tokio::net::UnixDatagram;
 
+use super::{NamespaceSockets, NetworkNamespace, namespace_sockets::spawn};
+
+/// The file name of the socket, beside that of the Workload API.
+const SOCKET: &str = "notify.sock";
 /// The others concern the main process, or readiness, which is that of the workload in the mesh.
 const RELAYED: [&str; 4] = ["WATCHDOG=", "WATCHDOG_USEC=", "STATUS=", "EXTEND_TIMEOUT_USEC="];
 /// Source: systemd's `NOTIFY_BUFFER_MAX`.
 const MESSAGE_BYTES_MAX: usize = 4_096;
 
-/// Binds the socket. The program may change its user before it sends.
-pub(super) fn open(path: &Path) -> io::Result<UnixDatagram> {
-    let socket = UnixDatagram::bind(path)?;
+/// Starts the task that relays the messages. Returns the path of its socket, for the program.
+pub(super) fn start(network: &NetworkNamespace, sockets: &NamespaceSockets, tasks: &TaskGroup) -> io::Result<PathBuf> {
+    let path = sockets.workload_api().with_file_name(SOCKET);
+    let socket = UnixDatagram::bind(&path)?;
+    // The program may run as another user.
     fs::set_permissions(path, fs::Permissions::from_mode(0o666))?;
-    Ok(socket)
+    spawn(tasks, "notifications", relay(socket));
+    Ok(network.api_mount_point.path().join(SOCKET))
 }
 
-pub(super) async fn relay(socket: UnixDatagram) -> io::Result<()> {
+async fn relay(socket: UnixDatagram) -> io::Result<()> {
     let mut message = vec![0; MESSAGE_BYTES_MAX];
     loop {
         let length = socket.recv(&mut message).await?;

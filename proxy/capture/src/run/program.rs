@@ -1,4 +1,4 @@
-//! Starts the program with the environment, working directory, user and standard streams of this process.
+//! Starts the program with the environment, working directory, user and standard streams of this process, unless `--user` names another user.
 
 use std::{
     ffi::OsString,
@@ -15,12 +15,12 @@ use rustix::{
     stdio::dup2_stdout,
     thread::{CapabilitySet, remove_capability_from_bounding_set},
 };
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 
-use super::network::NetworkNamespace;
-use crate::open_files;
+use super::{Launch, NetworkNamespace, ProgramUser, namespaces};
+use crate::{open_files, subprocess};
 
-/// Executes the program in the current network namespace.
+/// The arguments of the helper process that executes the program.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The program's working directory
@@ -29,9 +29,15 @@ pub struct Args {
     /// Its limit of open files (`RLIMIT_NOFILE`)
     #[arg(long)]
     open_files: Option<u64>,
-    /// Deny it access to the files and the memory of other processes
+    /// The PID of the namespace holder, whose namespaces it enters
     #[arg(long)]
-    isolated: bool,
+    holder: Option<u32>,
+    /// Enter the holder's user namespace, too
+    #[arg(long)]
+    user_namespace: bool,
+    /// Its user
+    #[arg(long)]
+    user: Option<String>,
     /// The program and its arguments
     #[arg(last = true, required = true)]
     command: Vec<OsString>,
@@ -39,23 +45,18 @@ pub struct Args {
 
 /// Starts the program.
 pub(super) fn start(
-    command: &[OsString],
+    launch: &Launch<'_>,
     network: Option<&NetworkNamespace>,
-    variables: &[(&str, String)],
     notify_socket: Option<PathBuf>,
 ) -> anyhow::Result<Child> {
-    let binary = std::env::current_exe().context("cannot find the path of this binary")?;
-    let mut helper = match network {
-        Some(network) => {
-            let mut enter = network.enter();
-            enter.arg(binary);
-            enter
-        }
-        None => Command::new(binary),
-    };
-    helper.args(["internal", "program"]);
-    if network.is_some() {
-        helper.arg("--isolated");
+    let mut helper = subprocess::helper("program");
+    if let Some(user) = launch.user {
+        helper.arg("--user").arg(user.name()).envs(user.variables());
+    }
+    if let Some(network) = network {
+        let holder = network.holder_pid().context("the namespace holder has exited")?;
+        helper.arg("--holder").arg(holder.as_raw_pid().to_string());
+        helper.args(network.has_user_namespace.then_some("--user-namespace"));
         // Otherwise a signal to this process's group would reach the program twice, and before it has deregistered. Under a
         // terminal it stays in the group, for job control.
         if File::open("/dev/tty").is_err() {
@@ -68,7 +69,7 @@ pub(super) fn start(
     if let Some(files) = open_files::initial() {
         helper.arg("--open-files").arg(files.to_string());
     }
-    helper.arg("--").args(command).envs(variables.iter().map(|(name, value)| (name, value)));
+    helper.arg("--").args(launch.command).envs(launch.variables.iter().map(|(name, value)| (name, value)));
     if std::env::var_os("LISTEN_FDS").is_some() {
         tracing::warn!(
             "connections to the sockets that systemd has passed bypass the sidecar: they have no mTLS and no policies"
@@ -79,7 +80,7 @@ pub(super) fn start(
     if let Some(socket) = notify_socket {
         helper.env("NOTIFY_SOCKET", socket);
     }
-    let child = helper.spawn().with_context(|| format!("cannot run {}", helper.as_std().get_program().display()))?;
+    let child = helper.spawn().context("cannot start the program")?;
     // From now on, stdout is the program's alone: its reader gets EOF when the program closes it, and no access log of the proxy.
     if let Err(error) = dup2_stdout(io::stderr()) {
         tracing::warn!(%error, "cannot leave stdout to the program");
@@ -88,22 +89,10 @@ pub(super) fn start(
 }
 
 /// Executes the program. Returns only if that fails.
-pub(super) fn run(args: &Args) -> anyhow::Error {
+pub(crate) fn run(args: &Args) -> anyhow::Error {
     let Some((program, arguments)) = args.command.split_first() else { return anyhow!("no program is given") };
-    // When `meshstore run` is killed, the program is killed as well.
-    let ready = set_parent_process_death_signal(Some(Signal::TERM)).map_err(io::Error::from);
-    let in_directory = args.directory.as_ref().map_or(Ok(()), std::env::set_current_dir);
-    if let Err(error) = ready.and(in_directory) {
-        return anyhow::Error::from(error).context("cannot prepare the program");
-    }
-    if let Some(files) = args.open_files {
-        // This process has raised its own limit, which the program must not inherit.
-        let _kept = setrlimit(Resource::Nofile, Rlimit { current: Some(files), ..getrlimit(Resource::Nofile) });
-    }
-    if args.isolated {
-        // With this capability, root would find the hidden files below /proc/PID/root. Other users get an error here: their user
-        // namespace has the same effect.
-        let _unprivileged = remove_capability_from_bounding_set(CapabilitySet::SYS_PTRACE);
+    if let Err(error) = prepare(args) {
+        return error.context("cannot prepare the program");
     }
     // systemd passes sockets and a watchdog to one PID, which is that of `meshstore run`.
     let parent = parent_id().to_string();
@@ -112,4 +101,26 @@ pub(super) fn run(args: &Args) -> anyhow::Error {
     let own = names.map(|name| (name, std::process::id().to_string()));
     let error = StdCommand::new(program).args(arguments).envs(own).exec();
     anyhow::Error::from(error).context(format!("cannot run {}", program.display()))
+}
+
+fn prepare(args: &Args) -> anyhow::Result<()> {
+    // In the host's namespaces, where a directory service is reachable.
+    let user = args.user.as_deref().map(ProgramUser::find).transpose()?;
+    if let Some(holder) = args.holder {
+        namespaces::enter(holder, args.user_namespace).context("cannot enter its namespaces")?;
+        // With this capability, root would find the hidden files below /proc/PID/root.
+        let _unprivileged = remove_capability_from_bounding_set(CapabilitySet::SYS_PTRACE);
+    }
+    if let Some(directory) = &args.directory {
+        std::env::set_current_dir(directory)?;
+    }
+    if let Some(files) = args.open_files {
+        // This process has raised its own limit, which the program must not inherit.
+        let _kept = setrlimit(Resource::Nofile, Rlimit { current: Some(files), ..getrlimit(Resource::Nofile) });
+    }
+    if let Some(user) = user {
+        user.assume()?;
+    }
+    // When `meshstore run` is killed, the program is killed as well. This comes last, since a change of credentials resets it.
+    Ok(set_parent_process_death_signal(Some(Signal::TERM))?)
 }

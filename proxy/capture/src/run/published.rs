@@ -18,8 +18,10 @@ use nix::{
         sockopt::Ipv4PacketInfo,
     },
 };
+use proxy::HotRestart;
 use quick_cache::sync::Cache;
 use tokio::{io::Interest, net::UdpSocket};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     datagrams::{DATAGRAM_BYTES_MAX, IDLE_TIMEOUT},
@@ -50,21 +52,29 @@ struct Client {
 
 impl PublishedPort {
     /// Opens `port` on all IPv4 addresses of the host. `app_address`: the application's address.
-    pub(super) async fn open(app_address: Ipv4Addr, port: u16) -> io::Result<Self> {
-        let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
+    pub(super) fn open(hot_restart: &HotRestart, app_address: Ipv4Addr, port: u16) -> io::Result<Self> {
+        let bind = || std::net::UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port));
+        let socket = hot_restart.open(&format!("UDP port {port}"), bind)?;
+        socket.set_nonblocking(true)?;
+        let socket = UdpSocket::from_std(socket)?;
         setsockopt(&socket, Ipv4PacketInfo, &true)?;
         Ok(Self { socket, application: (app_address, port).into(), clients: Cache::new(CLIENTS_MAX) })
     }
 
-    /// Passes the datagrams of clients to the application.
+    /// Passes the datagrams of clients to the application. After `replaced`, it reads no more.
     ///
     /// # Errors
     /// The socket cannot be read.
-    pub(super) async fn serve(self: Arc<Self>, packets: Arc<PacketWriter>) -> io::Result<()> {
+    pub(super) async fn serve(
+        self: Arc<Self>,
+        packets: Arc<PacketWriter>,
+        replaced: CancellationToken,
+    ) -> io::Result<()> {
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {
-            let received = self.socket.async_io(Interest::READABLE, || self.receive(&mut buffer)).await?;
-            let Some((length, client)) = received else { continue };
+            let next = self.socket.async_io(Interest::READABLE, || self.receive(&mut buffer));
+            let Some(received) = replaced.run_until_cancelled(next).await else { return std::future::pending().await };
+            let Some((length, client)) = received? else { continue };
             let mut visible = SocketAddr::from(client.address);
             if visible.ip().is_loopback() {
                 visible.set_ip(self.application.ip());

@@ -1,14 +1,11 @@
-//! The interfaces, routes and nftables rules of an application's network namespace.
+//! The nftables rules of an application's network namespace.
 //!
 //! The default route points to loopback, so every packet re-enters at `prerouting`. There TPROXY diverts it to a socket of the proxy,
 //! with its addresses unchanged. Nothing needs connection tracking, whose entries would expire under an idle connection.
 
-use std::{
-    collections::BTreeSet,
-    net::{Ipv4Addr, Ipv6Addr},
-};
+use std::net::{Ipv4Addr, Ipv6Addr};
 
-use super::addresses::{CALLER_V6, OWN_V6};
+use super::addresses::OWN_V6;
 
 /// The port of the proxy's TCP and UDP sockets, and that of its TCP socket for DNS. IANA has assigned neither, so that the application
 /// can bind every assigned port.
@@ -20,46 +17,6 @@ pub(super) const INBOUND_MARK: u32 = 1;
 pub(super) const INJECTED_MARK: u32 = 2;
 /// The NFLOG group that gets the SYN of each connection, and ICMP echo requests.
 pub(super) const LOG_GROUP: u16 = 1;
-
-/// Commands of `ip`. `addresses` is not empty, and each is on the interface at its position, or else on loopback.
-pub(super) fn ipv4_commands(addresses: &[Ipv4Addr], interfaces: &[String]) -> String {
-    let mut commands = vec!["link set lo up".to_owned()];
-    for (at, address) in addresses.iter().enumerate() {
-        let device = interfaces.get(at).map_or("lo", String::as_str);
-        commands.push(format!("address add {address}/32 dev {device}"));
-        if device != "lo" {
-            // For a socket with `SO_BINDTODEVICE`, which cannot take the default route. A local route points to loopback, too.
-            commands.push(format!("route add local default dev {device} src {address} table main metric {}", at + 1));
-        }
-    }
-    commands.extend(addresses.first().map(|own| format!("route add default dev lo src {own}")));
-    commands.join("\n") + "\n"
-}
-
-/// Commands of `ip` that create interfaces with the names of the host's. Applications look for their address there. They carry no packets.
-pub(super) fn interface_commands(interfaces: &[String]) -> String {
-    let distinct: BTreeSet<_> = interfaces.iter().filter(|name| *name != "lo").collect();
-    let commands = distinct.into_iter().enumerate().flat_map(|(at, name)| {
-        [
-            format!("link add name {name} type veth peer name mesh-peer{at}\n"),
-            format!("link set dev {name} up\n"),
-            format!("link set dev mesh-peer{at} up\n"),
-        ]
-    });
-    commands.collect()
-}
-
-/// Commands of `ip -6`. Without `addresses`, connections to other hosts fail at once.
-pub(super) fn ipv6_commands(addresses: &[Ipv6Addr]) -> String {
-    if !addresses.is_empty() {
-        // On loopback, an application can bind them, but does not advertise them: the sidecar accepts only IPv4.
-        let added =
-            addresses.iter().chain([&OWN_V6]).map(|address| format!("address add {address}/128 dev lo nodad\n"));
-        return added.chain(["route add local default dev lo\n".to_owned()]).collect();
-    }
-    // Only the proxy needs the address then. If an interface had it, applications such as NATS would advertise it.
-    format!("route add local {OWN_V6} dev lo\nroute add local {CALLER_V6} dev lo\n")
-}
 
 /// What the nftables rules depend on.
 pub(super) struct Table<'a> {

@@ -1,0 +1,30 @@
+//! The entry point of the helper processes.
+
+use crate::{
+    hot_restart::launcher,
+    run::{namespace_holder, program},
+};
+
+/// A helper process, parsed from [`HELPER_COMMAND`](crate::HELPER_COMMAND) and the arguments after it.
+#[derive(Debug, clap::Parser)]
+pub enum HelperProcess {
+    /// Holds the network namespace of a program
+    NamespaceHolder(namespace_holder::Args),
+    /// Executes the program
+    Program(program::Args),
+    /// Starts the new process of a hot restart
+    Launcher(launcher::Args),
+}
+
+impl HelperProcess {
+    /// Runs it. The process must have only one thread, or the kernel does not let it change its namespaces.
+    pub fn run(self) -> anyhow::Result<()> {
+        // Otherwise `top` shows it as `exe`.
+        let _cosmetic = rustix::thread::set_name(c"meshstore");
+        match self {
+            Self::NamespaceHolder(args) => namespace_holder::run(&args),
+            Self::Program(args) => Err(program::run(&args)),
+            Self::Launcher(args) => Ok(launcher::run(&args)?),
+        }
+    }
+}

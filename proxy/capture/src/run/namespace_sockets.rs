@@ -1,0 +1,181 @@
+//! The network namespace of one application, as a process of its proxy uses it.
+//!
+//! The first process and those after a hot restart take all of it from [`HotRestart`], in the same way.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    os::fd::{AsFd, AsRawFd, OwnedFd},
+    path::PathBuf,
+    sync::Arc,
+};
+
+use anyhow::Context;
+use proxy::{AppRoute, AppRouteV6, Capture, Egress, HealthCheck, HotRestart, SocketRequest};
+use serde::{Deserialize, Serialize};
+use tasks::TaskGroup;
+use tokio::sync::mpsc;
+
+use super::{
+    addresses::{CALLER, CALLER_V6, OWN_V6},
+    datagrams, handshakes,
+    namespace_holder::{IPV6_SOCKETS, fd},
+    packets::PacketWriter,
+    published::PublishedPort,
+    rules::INBOUND_MARK,
+};
+use crate::fd_passing::{into_async, pair, receive, send};
+
+/// The names of the [`NamespaceLayout`], and of the socket to the namespace holder.
+pub(super) const LAYOUT: &str = "namespace layout";
+pub(super) const HOLDER_SOCKET: &str = "namespace holder";
+/// The file name of the socket of the Workload API.
+pub(super) const API_SOCKET: &str = "api.sock";
+/// Maximum number of pending socket requests.
+const REQUESTS_MAX: usize = 64;
+
+/// What was decided when the namespace was created. Later releases have to read it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct NamespaceLayout {
+    pub(super) holder_pid: u32,
+    /// At least one.
+    pub(super) addresses: Vec<Ipv4Addr>,
+    pub(super) ipv6_addresses: Vec<Ipv6Addr>,
+    pub(super) has_ipv6: bool,
+    pub(super) host_loopback_ports: Vec<u16>,
+}
+
+/// The sockets and directories by which a proxy serves an application in its network namespace.
+#[derive(Debug)]
+pub struct NamespaceSockets {
+    hot_restart: HotRestart,
+    layout: NamespaceLayout,
+    state_directory: OwnedFd,
+    api_directory: OwnedFd,
+    udp_ports: Arc<[Arc<PublishedPort>]>,
+}
+
+impl NamespaceSockets {
+    /// The port by which the control plane knows the listener of the application's connections. It is Istio's.
+    pub const PORT: u16 = 15_001;
+
+    /// `None` if the application has no network namespace. The datagrams for the host's `udp_ports` go to the same ports of the application.
+    ///
+    /// # Errors
+    /// A UDP port is in use, or needs privileges.
+    pub fn open(hot_restart: &HotRestart, udp_ports: &[u16]) -> anyhow::Result<Option<Self>> {
+        let Some(layout) = hot_restart.load::<NamespaceLayout>(LAYOUT)? else { return Ok(None) };
+        let publish = |&port| {
+            let published = PublishedPort::open(hot_restart, layout.addresses[0], port).map(Arc::new);
+            published.with_context(|| format!("--udp-port {port}: cannot open it on this host"))
+        };
+        Ok(Some(Self {
+            hot_restart: hot_restart.clone(),
+            state_directory: hot_restart.require(fd::STATE_DIRECTORY)?,
+            api_directory: hot_restart.require(fd::API_DIRECTORY)?,
+            udp_ports: udp_ports.iter().map(publish).collect::<anyhow::Result<_>>()?,
+            layout,
+        }))
+    }
+
+    pub(super) fn has_udp_ports(&self) -> bool {
+        !self.udp_ports.is_empty()
+    }
+
+    /// The route from the proxy to the application.
+    pub fn route(&self, publishes_loopback: bool) -> AppRoute {
+        let NamespaceLayout { addresses, ipv6_addresses, has_ipv6, .. } = &self.layout;
+        let other_ipv4 = addresses[1..].iter().copied().map(IpAddr::V4);
+        AppRoute {
+            source: CALLER,
+            destination: addresses[0],
+            other_destinations: other_ipv4.chain(ipv6_addresses.iter().copied().map(IpAddr::V6)).collect(),
+            ipv6: has_ipv6.then_some(AppRouteV6 { source: CALLER_V6, destination: OWN_V6 }),
+            mark: Some(INBOUND_MARK),
+            publishes_loopback,
+            explicit_ports: Vec::new(),
+        }
+    }
+
+    /// The path of the socket of the Workload API, for the proxy.
+    pub fn workload_api(&self) -> PathBuf {
+        PathBuf::from(format!("/proc/self/fd/{}/{API_SOCKET}", self.api_directory.as_raw_fd()))
+    }
+
+    /// The health check that looks for the application's listening sockets.
+    pub fn listening_health_check(&self) -> HealthCheck {
+        HealthCheck::Listening { proc_net: format!("/proc/{}/net", self.layout.holder_pid).into() }
+    }
+
+    /// A tmpfs directory that only the processes of the proxy can reach. It is removed when the last one exits.
+    pub fn directory(&self) -> PathBuf {
+        PathBuf::from(format!("/proc/self/fd/{}/proxy", self.state_directory.as_raw_fd()))
+    }
+
+    /// The sockets for the data plane. Starts the task that gets more of them from the namespace holder.
+    pub(super) fn capture(&self, tasks: &TaskGroup) -> io::Result<Arc<Capture>> {
+        let (sockets, requests) = mpsc::channel(REQUESTS_MAX);
+        tasks.spawn("program-sockets", forward_sockets(self.hot_restart.require(HOLDER_SOCKET)?, requests));
+        Ok(Arc::new(Capture {
+            connections: self.hot_restart.get(fd::CONNECTIONS)?,
+            dns_udp: None,
+            dns_tcp: self.hot_restart.require(fd::DNS)?,
+            sockets: Some(sockets),
+            host_loopback_ports: self.layout.host_loopback_ports.clone(),
+        }))
+    }
+
+    /// Starts the tasks that handle the application's handshakes and datagrams. Once the proxy is replaced, they read no new ones.
+    pub(super) fn serve_packets(&self, egress: &Egress, tasks: &TaskGroup) -> io::Result<()> {
+        let Self { hot_restart, udp_ports, .. } = self;
+        let replaced = &hot_restart.replaced;
+        let ipv6 = hot_restart.get(fd::RAW)?.into_iter().nth(1);
+        let packets = Arc::new(PacketWriter { ipv4: hot_restart.require(fd::RAW)?, ipv6 });
+        let log = hot_restart.require(fd::NFLOG)?;
+        spawn(tasks, "handshakes", handshakes::serve(log, packets.clone(), egress.clone(), replaced.clone()));
+        for socket in hot_restart.get(fd::DATAGRAMS)? {
+            let relay = datagrams::serve(socket, packets.clone(), egress.clone(), udp_ports.clone(), replaced.clone());
+            spawn(tasks, "datagrams", relay);
+        }
+        for port in udp_ports.iter() {
+            spawn(tasks, "udp-port", port.clone().serve(packets.clone(), replaced.clone()));
+        }
+        Ok(())
+    }
+}
+
+/// Runs a task until its group stops. Its error is fatal.
+pub(super) fn spawn(
+    tasks: &TaskGroup,
+    name: &'static str,
+    task: impl Future<Output = io::Result<()>> + Send + 'static,
+) {
+    let task = tasks.stop_token().clone().run_until_cancelled_owned(task);
+    tasks.spawn_fallible(name, async { task.await.unwrap_or(Ok(())) });
+}
+
+/// Forwards sockets of the namespace holder to the data plane. A request that gets none fails its connection.
+async fn forward_sockets(holder: OwnedFd, mut requests: mpsc::Receiver<SocketRequest>) {
+    let mut by_family = [Vec::new(), Vec::new()];
+    while let Some(request) = requests.recv().await {
+        let sockets = &mut by_family[usize::from(request.is_ipv6)];
+        if sockets.is_empty() {
+            match request_sockets(&holder, request.is_ipv6).await {
+                Ok(more) => *sockets = more,
+                Err(error) => tracing::debug!(%error, "cannot get sockets of the program's network namespace"),
+            }
+        }
+        if let Some(socket) = sockets.pop() {
+            // The connection may not be needed any more.
+            let _unused = request.response.send(socket);
+        }
+    }
+}
+
+async fn request_sockets(holder: &OwnedFd, is_ipv6: bool) -> io::Result<Vec<OwnedFd>> {
+    let (response, reply_to) = pair()?;
+    send(holder, if is_ipv6 { IPV6_SOCKETS } else { "sockets" }, &[reply_to.as_fd()])?;
+    // So the response is EOF if the holder exits.
+    drop(reply_to);
+    Ok(receive(&into_async(response)?).await?.1)
+}

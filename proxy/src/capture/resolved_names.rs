@@ -1,0 +1,49 @@
+//! Passes the names that an application has resolved to the next process of a hot restart. The application keeps their addresses, and
+//! the configuration alone does not say which name below a wildcard, or which external host, an address stands for.
+
+use std::{io, net::IpAddr};
+
+use serde::{Deserialize, Serialize};
+
+use super::Egress;
+
+const HOT_RESTART_NAME: &str = "resolved names";
+
+#[derive(Default, Serialize, Deserialize)]
+struct ResolvedNames {
+    /// The hosts that have a virtual IP, the oldest first.
+    mesh: Vec<String>,
+    /// Addresses outside the mesh with their names, the oldest first.
+    external: Vec<(IpAddr, Vec<String>)>,
+}
+
+impl Egress {
+    /// Saves the names for the child process.
+    ///
+    /// # Errors
+    /// The process is out of file descriptors or of memory.
+    pub fn save_names(&self) -> io::Result<()> {
+        let external = self.state.resolved.iter();
+        let external =
+            external.map(|(address, names)| (address, names.iter().rev().map(ToString::to_string).collect()));
+        let names = ResolvedNames { mesh: self.state.names.addresses.hosts(), external: external.collect() };
+        self.state.hot_restart.save(HOT_RESTART_NAME, &names)
+    }
+
+    /// Adds the names that the parent process has saved, if there is one.
+    ///
+    /// # Errors
+    /// They cannot be read.
+    pub fn load_names(&self) -> io::Result<()> {
+        let ResolvedNames { mesh, external } = self.state.hot_restart.load(HOT_RESTART_NAME)?.unwrap_or_default();
+        for host in mesh {
+            self.state.names.addresses.of(&host);
+        }
+        for (address, names) in external {
+            for name in names {
+                self.state.record_resolved(&name, address);
+            }
+        }
+        Ok(())
+    }
+}
