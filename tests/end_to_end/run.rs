@@ -7,7 +7,10 @@ mod graceful_shutdown;
 pub(crate) mod host;
 mod killed;
 mod languages;
+mod previous_release;
 mod protocols;
+mod reload;
+mod system;
 mod transparency;
 mod zero_downtime;
 

@@ -119,6 +119,34 @@ impl Host {
         fs::copy(program, self.dir.path().join(program.file_name().unwrap())).unwrap();
     }
 
+    /// Replaces the host's `meshstore` by a rename, as a package manager does.
+    pub(crate) fn upgrade(&self, binary: &str) {
+        let new = self.dir.path().join("meshstore.new");
+        // A rename leaves it behind if both names are the same file. The copy must not overwrite that.
+        let _absent = fs::remove_file(&new);
+        fs::hard_link(binary, &new).or_else(|_| fs::copy(binary, &new).map(drop)).unwrap();
+        fs::rename(new, self.dir.path().join("meshstore")).unwrap();
+    }
+
+    /// Reloads a proxy, and returns the PID of its new process.
+    pub(crate) async fn reload(&self, pid: u32) -> u32 {
+        let output = self.run(&format!("meshstore proxy reload {pid} -o json")).await.unwrap();
+        let reloaded = &serde_json::from_str::<serde_json::Value>(&output).unwrap()["proxies"][0];
+        assert_eq!(reloaded["newVersion"], env!("CARGO_PKG_VERSION"));
+        reloaded["newProxyPid"].as_u64().unwrap().try_into().unwrap()
+    }
+
+    /// Waits until a process that prints `served` again and again has made more progress. It must not have failed.
+    pub(crate) async fn served(&self, name: &str) {
+        let count = || {
+            let log = self.log(name);
+            assert!(!log.contains("Traceback"), "{name}: {log}");
+            log.matches("served").count()
+        };
+        let before = count();
+        eventually(&format!("{name} is served"), || async { (count() > before + 1).then_some(()) }).await;
+    }
+
     /// The arguments that run a shell command on the host as its user.
     fn argv(&self, command: &str) -> Vec<String> {
         let id = self.user.id();
@@ -189,6 +217,12 @@ fn running(dir: &Path) -> Vec<u32> {
     let entries = fs::read_dir("/proc").unwrap().flatten();
     let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     ids.filter(|id| fs::read_link(format!("/proc/{id}/cwd")).is_ok_and(|path| path.starts_with(dir))).collect()
+}
+
+/// Waits until a process has exited that is no child of the test.
+pub(crate) async fn exited(process: u32) {
+    eventually(&format!("process {process} exits"), || async { fs::read_link(format!("/proc/{process}/cwd")).err() })
+        .await;
 }
 
 /// SIGKILL.

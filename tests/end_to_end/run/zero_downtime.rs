@@ -17,19 +17,8 @@ END";
 const STRICT: &str =
     "{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: all}, spec: {mtls: {mode: STRICT}}}";
 
-/// Waits until the process `load` has been served some more.
-async fn served(host: &Host) {
-    let count = || {
-        let log = host.log("load");
-        assert!(!log.contains("Error"), "{log}");
-        log.matches("served").count()
-    };
-    let before = count();
-    eventually("more requests are served", || async { (count() > before + 1).then_some(()) }).await;
-}
-
 async fn stop_load(host: &mut Host) {
-    served(host).await;
+    host.served("load").await;
     host.write("stop", "");
     assert!(host.process("load").wait().success(), "{}", host.log("load"));
 }
@@ -40,7 +29,7 @@ async fn requests_survive_quick_changes_and_the_removal_of_an_endpoint() {
     host.start("server", "meshstore server");
     host.serve("web", "--port 8080 -- python3 web.py").await;
     host.start("load", "meshstore run --service shop -- python3 load.py web:8080");
-    served(&host).await;
+    host.served("load").await;
     host.write("change.sh", CHANGE);
     host.run("for number in $(seq 30); do sh change.sh $number || exit; done").await.unwrap();
     host.start("next", "meshstore run --service web --version next --port 8080 -- python3 web.py");
@@ -75,7 +64,7 @@ async fn a_running_service_is_captured_and_its_proxy_upgraded() {
 
     // This client has no proxy that would retry a request.
     first.start("load", "python3 load.py 10.0.0.2:8080");
-    served(&first).await;
+    first.served("load").await;
     let entries = "meshstore mesh get workloadentries -o json | grep resourceVersion";
     let registered = first.run(entries).await.unwrap();
     second.run("mv meshstore good && cp /bin/false meshstore").await.unwrap();
@@ -88,7 +77,7 @@ async fn a_running_service_is_captured_and_its_proxy_upgraded() {
         signal(proxy, Signal::USR2);
         let child = || async { second.log("sidecar").split("pid=").nth(upgrade + 1)?.lines().next()?.parse().ok() };
         proxy = eventually("the hot restart's child", child).await;
-        served(&first).await;
+        first.served("load").await;
     }
     assert!(second.process("sidecar").wait().success());
     stop_load(&mut first).await;

@@ -1,0 +1,106 @@
+//! What proxies need of their host: programs, users, ports and address families.
+
+use harness::eventually;
+
+use super::host::{Host, User};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn run_needs_no_other_program_than_nft() {
+    let Some(mut host) = Host::new(User::Root) else { return };
+    host.start("server", "meshstore server");
+    host.serve("web", "--port 8080 -- python3 web.py").await;
+    let run = "meshstore run --capture namespace --service shop -- curl --silent http://web:8080/";
+    let without = |programs: &str, command: &str| {
+        let hide = format!("for file in $(which -a {programs}); do mount --bind /bin/false $file; done");
+        format!("unshare --mount sh -c '{hide}; {command}'")
+    };
+    host.run("chown -R nobody .").await.unwrap();
+    for user in ["", "setpriv --reuid nobody --regid nogroup --clear-groups"] {
+        host.expect(&without("ip unshare nsenter id", &format!("{user} {run}")), "python, called by shop").await;
+    }
+
+    let no_nft = format!("unshare --mount sh -c 'mount -t tmpfs tmpfs $(dirname $(which nft)); {run}'");
+    let error = host.run(&no_nft).await.unwrap_err();
+    assert!(error.contains("install the package nftables") && !error.contains("kernel modules"), "{error}");
+    let forbidden = format!("chown -R root . && unshare -Ur sh -c 'echo 0 > /proc/sys/user/max_net_namespaces; {run}'");
+    let error = host.run(&forbidden).await.unwrap_err();
+    assert!(error.contains("set the sysctl user.max_net_namespaces"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_runs_as_another_user_without_the_hosts_key() {
+    let Some([mut first, mut second]) = Host::several(User::Root) else { return };
+    first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
+    first.serve("web", "--port 8080 -- python3 web.py").await;
+    second
+        .join(&first.run("meshstore host add vm --service-accounts shop --server 10.0.0.1:15012").await.unwrap())
+        .await;
+    let user =
+        second.run("chmod o+rx . && ls host/identity.pem >&2 && id daemon && echo daemon ~daemon").await.unwrap();
+    let program =
+        "id; echo $USER $HOME; cat host/identity.pem /proc/$PPID/cwd/host/identity.pem; curl --silent http://web:8080/";
+    for capture in ["namespace", "proxy-variables"] {
+        let run = format!("meshstore run --service shop --capture {capture} --user daemon -- sh -c '{program}'");
+        second.expect(&run, &format!("{user}python, called by shop")).await;
+    }
+    let error = second.run("meshstore run --service shop --user nbody -- true").await.unwrap_err();
+    assert!(error.contains("this host has no user \"nbody\""), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn further_sidecars_find_free_ports_and_keep_them() {
+    let Some([mut first, mut second]) = Host::several(User::Root) else { return };
+    first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
+    first.serve("web", "--port 8080 -- python3 web.py").await;
+    let add = "meshstore host add vm --service-accounts nobody,daemon,bin --server 10.0.0.1:15012";
+    second.join(&first.run(add).await.unwrap()).await;
+    second.run("ip route add default via 10.0.0.1").await.unwrap();
+    second.start("web", "python3 web.py");
+    second.start("in-the-way", "python3 -m http.server 18080");
+    second.expect("ss -Htln | wc -l", "2").await;
+    let sidecar = |user: &str| format!("meshstore proxy sidecar --service-account {user} --labels app={user}");
+    let users = [("nobody", "--capture 8080"), ("daemon", ""), ("bin", "")];
+    for (user, flags) in users {
+        second.start(user, &format!("{} --capture-user {user} {flags}", sidecar(user)));
+    }
+    let ports_when_serving = async || {
+        for (user, _) in users {
+            let call = format!("setpriv --reuid {user} curl --silent --max-time 5 http://web:8080/");
+            second.expect(&call, &format!("python, called by {user}")).await;
+        }
+        first
+            .expect("meshstore run --service shop -- curl --silent http://nobody:8080/", "python, called by shop")
+            .await;
+        second.run("ss -Htln | awk '{print $4}' | sort -u").await.unwrap()
+    };
+    let ports = ports_when_serving().await;
+    second.run("meshstore proxy reload --all").await.unwrap();
+    assert_eq!(ports_when_serving().await, ports);
+
+    for (flags, expected) in [
+        ("--admin 127.0.0.1:15000", "give another --admin"),
+        ("--capture-user 4242 --http-outbound 15001", "give another --http-outbound"),
+        ("--capture 8080", "another sidecar of this host captures port 8080"),
+    ] {
+        let error = second.run(&format!("{} --name other {flags}", sidecar("bin"))).await.unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn workloads_on_an_ipv6_only_host_serve() {
+    let Some([mut first, mut second]) = Host::several(User::Root) else { return };
+    first.run("ip address add fd00::1/64 dev eth0 nodad").await.unwrap();
+    second.run("ip -4 address flush dev eth0 && ip address add fd00::2/64 dev eth0 nodad").await.unwrap();
+    first.start("server", "meshstore server --listen-mesh-addr [::]:15012");
+    let add = "meshstore host add vm --service-accounts web,captured --advertise [fd00::1]:15012";
+    second.join(&eventually("a join token", || async { first.run(add).await.ok() }).await).await;
+    second.start("service", "python3 web.py");
+    second.start("captured", "meshstore proxy sidecar --service-account captured --labels app=captured --capture 8080");
+    first.registered("captured").await;
+    second.start("web", "meshstore run --service web --port 8080 -- python3 web.py");
+    for service in ["captured", "web"] {
+        let call = format!("meshstore run --service shop -- curl --silent --max-time 5 http://{service}:8080/");
+        first.expect(&call, "python, called by shop").await;
+    }
+}
