@@ -15,8 +15,8 @@ use crate::cli::{context::ConfigFile, failure::Failure, mesh::CREDENTIALS, serve
 
 /// The state directories of proxies: the default, and those of the units in `deploy/`.
 const STATE_DIRS: [&str; 2] = ["meshstore-proxy", "/var/lib/meshstore-sidecar"];
-/// The data directory that the manual uses.
-const DATA_DIR: &str = "/var/lib/meshstore";
+/// The data directories of the manual and of the package.
+const DATA_DIRS: [&str; 2] = ["/var/lib/meshstore", server_unit::DATA_DIR];
 /// Entries of a directory that are searched for data directories and credentials.
 const ENTRIES_MAX: usize = 4_096;
 
@@ -37,9 +37,10 @@ impl Args {
         let beside_credentials = credentials.as_ref().map(|directory| directory.join(".."));
         let searched =
             [PathBuf::from(".")].into_iter().chain(beside_credentials).flat_map(|parent| subdirectories(&parent));
-        let usual = [CREDENTIALS, DATA_DIR, server_unit::DATA_DIR]
-            .map(PathBuf::from)
+        let usual = [CREDENTIALS]
             .into_iter()
+            .chain(DATA_DIRS)
+            .map(PathBuf::from)
             .chain(env::var_os("ETCD_DATA_DIR").map(Into::into));
         let found =
             searched.chain(usual).filter(|directory| has_admin_key(directory) || workload_ca_keys(directory).exists());
