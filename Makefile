@@ -94,7 +94,7 @@ test-production: build ## As root: installs the .deb on hosts with systemd, and 
 
 test-upgrade: setup $(dashboard) ## Builds the previous release, and upgrades servers and proxies from it under load
 	previous=$$(scripts/previous-release.sh) && MESHSTORE_PREVIOUS_RELEASE=$$previous \
-	  $(call within,$(TEST_TIME_LIMIT)) cargo test $(CARGO_FLAGS) --test end_to_end -- --include-ignored upgrades::
+	  $(call within,$(TEST_TIME_LIMIT)) cargo test $(CARGO_FLAGS) --test end_to_end -- --include-ignored upgrades:: previous_release::
 
 bench: export ETCD := $(or $(ETCD),$(TOOLS)/etcd)
 bench: setup $(dashboard) ## Runs the benchmarks beside etcd and Envoy; one alone by BENCH=store BENCH_ARGS='--cluster put:64'

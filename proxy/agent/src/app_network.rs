@@ -18,7 +18,10 @@ use tokio::{
 };
 use types::names::INBOUND_SOURCE;
 
-use crate::settings::{AppRoute, Config, SocketRequest};
+use crate::{
+    outbound_sockets,
+    settings::{AppRoute, Config, SocketRequest},
+};
 
 /// A port is open, but the application has bound it to loopback only.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -60,7 +63,7 @@ impl AppNetwork {
     /// # Errors
     /// The OS error. That of a refused connection says if the port is bound to loopback only.
     pub async fn connect(&self, address: SocketAddr, source: Option<Ipv4Addr>) -> io::Result<TcpStream> {
-        let Some(workload) = &self.0 else { return TcpStream::connect(address).await };
+        let Some(workload) = &self.0 else { return outbound_sockets::connect(address).await };
         workload.connect(address, source, false).await
     }
 

@@ -16,6 +16,7 @@ mod hot_restart;
 mod identity;
 mod listening_sockets;
 mod node;
+pub mod outbound_sockets;
 pub mod probe;
 mod problems;
 mod readiness;

@@ -8,7 +8,7 @@
 
 use std::{
     io,
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{Ipv4Addr, SocketAddr},
     pin::pin,
     sync::Arc,
     time::Duration,
@@ -271,8 +271,7 @@ fn is_external_with_suffix(name: &str, domain: &str) -> bool {
 }
 
 async fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let any = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await?;
+    let socket = agent::outbound_sockets::udp_for(server)?;
     socket.connect(server).await?;
     socket.send(query).await?;
     let mut response = vec![0; MESSAGE_BYTES_MAX];
@@ -287,7 +286,7 @@ async fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 async fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect(server).await?;
+    let mut stream = agent::outbound_sockets::connect(server).await?;
     write(&mut stream, query).await?;
     read(&mut stream).await
 }

@@ -14,7 +14,10 @@ use super::Args;
 use crate::cli::{context::ConfigFile, failure::Failure, mesh::CREDENTIALS, server_unit};
 
 /// The state directories of proxies: the default, and those of the units in `deploy/`.
-const STATE_DIRS: [&str; 2] = ["meshstore-proxy", "/var/lib/meshstore-sidecar"];
+const STATE_DIRS: [&str; 4] =
+    ["meshstore-proxy", "/var/lib/meshstore-sidecar", "/var/lib/meshstore-gateway", "/var/lib/meshstore-run"];
+/// The files of `meshstore-backup.service`, which together give the CA's keys.
+const BACKUP_PATHS: [&str; 2] = ["/var/backups/meshstore", "/etc/meshstore/backup-passphrase"];
 /// The data directories of the manual and of the package.
 const DATA_DIRS: [&str; 2] = ["/var/lib/meshstore", server_unit::DATA_DIR];
 /// Entries of a directory that are searched for data directories and credentials.
@@ -50,6 +53,7 @@ impl Args {
             .chain([ConfigFile::find(), ConfigFile::in_home()].iter().flat_map(context_directories).collect::<Vec<_>>())
             .chain(self.host.known_paths())
             .chain(STATE_DIRS.map(Into::into))
+            .chain(BACKUP_PATHS.map(Into::into))
             .chain(self.hide.clone());
         // What this user cannot reach, the program cannot either.
         let mut hidden: Vec<_> = all.filter_map(|path| path.canonicalize().ok()).collect();

@@ -48,6 +48,19 @@ async fn a_program_runs_as_another_user_without_the_hosts_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_firewall_sees_the_user_of_the_program() {
+    let Some([mut first, mut second]) = Host::several(User::Root) else { return };
+    first.start("server", "meshstore server");
+    second.start("metadata", "python3 -m http.server 80");
+    let only_root =
+        "table inet guard { chain out { type filter hook output priority 0; tcp dport 80 meta skuid != 0 reject; }; }";
+    first.run(&format!("chmod o+rx . && nft '{only_root}'")).await.unwrap();
+    let call = |flags| format!("meshstore run --service shop {flags} -- curl -so /dev/null 10.0.0.2; echo $?");
+    first.expect(&call(""), "0").await;
+    first.expect(&call("--user daemon"), "7").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn further_sidecars_find_free_ports_and_keep_them() {
     let Some([mut first, mut second]) = Host::several(User::Root) else { return };
     first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");

@@ -9,7 +9,7 @@
 
 use std::{
     io::{self, IoSliceMut},
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket as StdUdpSocket},
+    net::{IpAddr, SocketAddr, UdpSocket as StdUdpSocket},
     os::fd::AsRawFd,
     sync::Arc,
     time::Duration,
@@ -197,7 +197,7 @@ impl Flow {
                 break (port, datagram, target);
             }
         };
-        let socket = open_upstream(target).await?;
+        let socket = open_upstream(target)?;
         self.send(&socket, PortMapping { port, target }, &first).await;
         let mut checks = interval(POLICY_INTERVAL);
         let mut last_used = Instant::now();
@@ -292,9 +292,8 @@ fn server_port(mappings: &[PortMapping], address: SocketAddr) -> Option<u16> {
 }
 
 /// A socket on the host for the address family of `target`. It gets ICMP errors, although it is not connected.
-async fn open_upstream(target: SocketAddr) -> io::Result<UdpSocket> {
-    let any: IpAddr = if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).await?;
+fn open_upstream(target: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = proxy::outbound_sockets::udp_for(target)?;
     if target.is_ipv4() {
         setsockopt(&socket, Ipv4RecvErr, &true)?;
     } else {

@@ -79,6 +79,9 @@ impl Sidecar {
     /// Runs the proxy in this process, until it has stopped, or is replaced and has no more connections.
     async fn serve(self) -> anyhow::Result<()> {
         let Self { mut config, sockets, restarter, stop, started } = self;
+        if let Some(uid) = config.program.as_ref().and_then(|program| program.uid) {
+            proxy::outbound_sockets::set_owner(uid);
+        }
         let tasks = config.supervisor.group(CancellationToken::new());
         // It is dropped after the tasks are stopped, one of which serves its requests.
         let capture = sockets.as_ref().map(|sockets| sockets.capture(&tasks)).transpose()?;
