@@ -65,6 +65,7 @@ missing_packages() {
     has systemd-nspawn || echo systemd-container
     has debootstrap || echo debootstrap
     has ip || echo iproute2
+    has pgrep || echo procps
     has ssh-keygen || echo openssh-client
     has python3 || echo python3
     return

@@ -22,7 +22,7 @@ use types::{Namespace, ServiceAccount, TrustDomain};
 /// Writes the administrator's credentials, and prints the commands with which the next members join. The server of the
 /// data directory must not be running. It keeps the name and the addresses given here.
 #[derive(Debug, clap::Args)]
-#[command(mut_arg("log_level", |level| level.default_value("warn")))]
+#[command(mut_arg("log_level", |level| level.default_value("warn,openraft=error")))]
 #[command(
     after_help = "Examples: the first of three servers; the same without systemd; a server on loopback, and three tokens for orders
   sudo meshstore cluster bootstrap --advertise 10.0.0.1 --start

@@ -10,7 +10,7 @@ from pathlib import Path
 
 CACHE = Path(os.environ.get("MESHSTORE_CACHE", Path.home() / ".cache/meshstore"))
 IMAGE = CACHE / "hosts/bookworm"
-PACKAGES = "systemd,systemd-sysv,dbus,nftables,python3,curl,openssh-server,redis-server"
+PACKAGES = "systemd,systemd-sysv,dbus,ca-certificates,nftables,python3,curl,openssh-server,redis-server"
 TIMEOUT_SECONDS = 180
 
 
@@ -61,7 +61,7 @@ class Host:
         self.directory = directory / name
         self.root = self.directory / "root"
         self.nspawn = None
-        shell(f"""mkdir {self.directory} && cd {self.directory} && mkdir root upper work
+        shell(f"""mkdir {self.directory} && cd {self.directory} && mkdir root upper work && touch console.log
             mount -t overlay overlay -o lowerdir={IMAGE},upperdir=upper,workdir=work root
             cp -a ../ssh/. root/root/.ssh
             echo {name} > root/etc/hostname
@@ -78,10 +78,11 @@ class Host:
     def power_on(self):
         """Boots the host, and waits until its units have started."""
         # Each systemd needs a cgroup of its own.
-        boot = f"""mkdir -p /sys/fs/cgroup/{self.name}
-            echo $$ > /sys/fs/cgroup/{self.name}/cgroup.procs
+        cgroup = f"/sys/fs/cgroup/{self.directory.parent.name}-{self.name}"
+        boot = f"""mkdir -p {cgroup}
+            echo $$ > {cgroup}/cgroup.procs
             ip link set {self.name} up
-            exec systemd-nspawn --boot --directory {self.root} --machine {self.name} --register=no --keep-unit \
+            exec systemd-nspawn --boot --directory {self.root} --machine {self.name} --register=no --keep-unit --capability=CAP_NET_ADMIN \
                 --console=pipe --resolv-conf=off --link-journal=no --network-namespace-path=/run/netns/{self.name} \
                 > {self.directory}/console.log 2>&1"""
         self.nspawn = subprocess.Popen(["sh", "-ec", boot], stdin=subprocess.DEVNULL)
@@ -95,9 +96,9 @@ class Host:
 
     def spawn(self, script, **options):
         """Starts commands in a shell of root."""
-        init = Path(f"/proc/{self.nspawn.pid}/task/{self.nspawn.pid}/children").read_text().split()
+        init = subprocess.getoutput(f"pgrep --parent {self.nspawn.pid} --exact systemd")
         assert init, f"{self.name} is off: {(self.directory / 'console.log').read_text()}"
-        enter = ["nsenter", "--all", "--target", init[-1], "--root", "--wd"]
+        enter = ["nsenter", "--all", "--target", init, "--root", "--wd"]
         environment = {"HOME": "/root", "PATH": "/usr/sbin:/usr/bin", "LANG": "C.UTF-8"}
         return subprocess.Popen([*enter, "bash", "-ec", f"cd; {script}"], env=environment, text=True, **options)
 

@@ -209,7 +209,7 @@ fn chains(inbound: &[(u16, u16)], outbound: Option<&Outbound>) -> String {
                     "{of_user} udp dport 53 redirect to :{dns_udp}; {of_user} tcp dport 53 redirect to :{dns_tcp};"
                 ),
                 format!("meta skuid {uid} meta l4proto tcp redirect to :{port};"),
-                format!("meta skuid {uid} meta l4proto {{ udp, icmp, ipv6-icmp }} meta mark set {MARK};"),
+                format!("meta skuid {uid} meta l4proto {{ udp, icmp, icmpv6 }} meta mark set {MARK};"),
             ]
         });
     // Of several tables, the caller's has to come first: see the priorities.

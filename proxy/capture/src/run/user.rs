@@ -47,7 +47,7 @@ impl ProgramUser {
         if geteuid() != *uid {
             let assumed = setgroups(&self.groups).and_then(|()| setgid(*gid)).and_then(|()| setuid(*uid));
             assumed.with_context(|| {
-                format!("cannot become {name}, which needs CAP_SETUID, CAP_SETGID and CAP_SYS_ADMIN")
+                format!("cannot become {name}, which needs CAP_SETUID, CAP_SETGID, CAP_SYS_ADMIN and CAP_NET_ADMIN")
             })?;
         }
         Ok(())
