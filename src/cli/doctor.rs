@@ -9,6 +9,7 @@ mod host;
 mod servers;
 
 use std::{
+    collections::HashSet,
     fmt::Display,
     io::{self, Write},
     path::PathBuf,
@@ -123,6 +124,10 @@ impl Args {
             Err(failure) if has_user => findings.push(Finding::failed("cluster", failure)),
             Err(_) => findings.push(Finding::skipped("cluster", "this user has no context and no credentials")),
         }
+
+        // A joined host and its user check the same servers.
+        let mut seen = HashSet::new();
+        findings.retain(|finding| seen.insert(finding.message.clone()));
 
         self.output.print(&json!({"findings": findings}), &mut io::stdout(), |out| print(&findings, out))?;
         if let Some(file) = &self.bundle {

@@ -171,7 +171,7 @@ async fn certificates(client: &Client) -> Vec<Finding> {
 /// `now`: Unix time in seconds.
 fn expiry_dates(cas: &[TrustedCa], hosts: &[JoinedHost], now: i64) -> Vec<Finding> {
     let of_ca = cas.iter().filter(|ca| ca.phase() == Phase::Active).map(|ca| {
-        let message = format!("the CA expires at {}", expiry::display(ca.not_after));
+        let message = format!("the CA expires in {} days", (ca.not_after - now).max(0) / DAY_SECONDS);
         if ca.not_after - now > CA_WARNING_SECONDS {
             return Finding::ok("expiry", message);
         }

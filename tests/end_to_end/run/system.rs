@@ -61,6 +61,23 @@ async fn the_firewall_sees_the_user_of_the_program() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_captured_user_can_publish_a_port_on_loopback() {
+    let Some([mut first, mut second]) = Host::several(User::Root) else { return };
+    first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");
+    first.expect("meshstore mesh get services >/dev/null && echo up", "up").await;
+    second
+        .join(&first.run("meshstore host add vm --service-accounts web --server 10.0.0.1:15012").await.unwrap())
+        .await;
+    second.run("ip route add default via 10.0.0.1 && chmod o+rx .").await.unwrap();
+    second.start("web", "setpriv --reuid daemon python3 -m http.server --bind 127.0.0.1 --directory /usr 8080");
+    let flags = "--service-account web --labels app=web --capture 8080 --capture-user daemon --publish-loopback";
+    second.start("sidecar", &format!("meshstore proxy sidecar {flags}"));
+    first.registered("web").await;
+    first.expect("meshstore run --service shop -- curl -so /dev/null -w '%{http_code}' web:8080", "200").await;
+    first.run("curl --max-time 5 10.0.0.2:8080").await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn further_sidecars_find_free_ports_and_keep_them() {
     let Some([mut first, mut second]) = Host::several(User::Root) else { return };
     first.start("server", "meshstore server --listen-mesh-addr 0.0.0.0:15012");

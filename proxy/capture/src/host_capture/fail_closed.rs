@@ -103,9 +103,9 @@ fn rules(ports: &[u16], uid: Option<u32>) -> String {
          }}
          chain input {{
            type filter hook input priority 0
+           iif lo meta mark {MARK} meta l4proto tcp ct mark set {MARK}
            iif lo ip daddr 127.0.0.0/8 accept
            iif lo ip6 daddr ::1 accept
-           iif lo meta mark {MARK} meta l4proto tcp ct mark set {MARK}
            iif lo meta mark {MARK} accept
            tcp dport @uncaptured_tcp jump refuse
            iif != lo udp dport @uncaptured_udp ct direction original drop
