@@ -289,7 +289,7 @@ mod tests {
     #[test]
     fn the_default_log_level_is_warn() {
         let level = |line: &[&str]| Line::try_parse_from(line).unwrap().args.logging.level().to_owned();
-        assert_eq!(level(&["bootstrap"]), "warn");
+        assert_eq!(level(&["bootstrap"]), "warn,openraft=error");
         assert_eq!(level(&["bootstrap", "--log-level", "debug"]), "debug");
     }
 
