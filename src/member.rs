@@ -177,7 +177,7 @@ pub(crate) async fn run(settings: Settings, stop: CancellationToken) -> anyhow::
             .http
             .map(|http| http.with_bundle(issuer.clone()).with_web_ui(Arc::new(site)).with_metrics(metrics.clone()));
         let server = HttpServer { http2: settings.http2, ..settings.limits.http_server(security) };
-        let services = Services { http, ..services };
+        let services = Services { http, ledger: Some(member.ledger()), ..services };
         match mesh_certificate.clone().filter(|_| secure) {
             Some(certificate) => {
                 listeners

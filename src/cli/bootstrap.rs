@@ -192,7 +192,8 @@ impl FirstMember {
             writeln!(
                 io::stderr(),
                 "A CA rotation is in progress, and continues. If it had already finished in the old cluster, proxies trust only \
-                 the new CA: then run 'meshstore identity rotate --remove-now' after the other members have joined."
+                 the new CA: then finish it here, after the other members have joined:\n  \
+                 meshstore identity rotate --activate-now --follow 0; meshstore identity rotate --remove-now --force"
             )?;
         }
         writeln!(io::stderr(), "\nRun one of these on each of the other servers. Each works once, within a day:")?;

@@ -14,6 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ca::LedgerView;
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::{body::Incoming, service::Service};
@@ -47,6 +48,8 @@ pub(super) struct Services {
     pub(super) federated: Option<GrpcService>,
     /// Decides whether a peer may call a method of `grpc`, or request a path of `http` outside the dashboard.
     pub(super) authorize: Option<Authorize>,
+    /// With it, users whose certificates a restore has lost are rejected.
+    pub(super) ledger: Option<LedgerView>,
     /// The most memory of one decoded gRPC message.
     pub(super) decoded_bytes_max: Option<usize>,
 }
@@ -55,7 +58,16 @@ type Authorize = fn(&str, &PeerInfo) -> Result<(), Status>;
 
 impl Services {
     pub(super) fn new(grpc: Option<GrpcService>, http: Option<HttpService>) -> Self {
-        Self { grpc, http, federated: None, authorize: None, decoded_bytes_max: None }
+        Self { grpc, http, federated: None, authorize: None, ledger: None, decoded_bytes_max: None }
+    }
+
+    /// A user's certificate lasts for a year. One that cannot be revoked must not keep its access.
+    fn is_lost_user(&self, peer: &PeerInfo) -> bool {
+        let serial = peer.serial.filter(|_| peer.spiffe_id.as_ref().is_some_and(|id| id.user().is_some()));
+        self.ledger
+            .as_ref()
+            .zip(serial)
+            .is_some_and(|(ledger, serial)| ledger.is_lost_by_restore(&serial).unwrap_or(true))
     }
 }
 
@@ -79,6 +91,7 @@ impl Router for Services {
         Dispatcher {
             services: if is_federated { for_federated() } else { self.clone() },
             peer: connection.peer().clone(),
+            is_lost_user: self.is_lost_user(connection.peer()),
             secure: connection.is_tls(),
             activity: connection.activity(),
             budget,
@@ -91,6 +104,7 @@ impl Router for Services {
 pub(super) struct Dispatcher {
     services: Services,
     peer: PeerInfo,
+    is_lost_user: bool,
     secure: bool,
     activity: Arc<Activity>,
     budget: Option<Arc<ConnectionBudget>>,
@@ -98,6 +112,11 @@ pub(super) struct Dispatcher {
 
 impl Dispatcher {
     fn authorize(&self, path: &str) -> Result<(), Status> {
+        if self.is_lost_user {
+            return Err(Status::permission_denied(
+                "this credential is newer than the backup from which the cluster was restored: an administrator has to create a new one",
+            ));
+        }
         self.services.authorize.map_or(Ok(()), |authorize| authorize(path, &self.peer))
     }
 

@@ -261,10 +261,12 @@ impl MeshPort {
             ca::run_rotation(Arc::clone(&issuer), key_store.clone(), Arc::clone(&lagging_proxies))
         });
         let known = Some(credentials.clone());
+        let ledger = Some(identity.issuer.ledger().clone());
         tasks.spawn("server-certificate", identity.renew(credentials));
         let [grpc, federated] = [routes, federation.routes_for_peers()].map(GrpcService::uncounted).map(Some);
         let decoded_bytes_max = Some(limits.control.decoded_bytes_max);
-        let services = Services { grpc, http: None, federated, authorize: Some(control::authorize), decoded_bytes_max };
+        let services =
+            Services { grpc, http: None, federated, authorize: Some(control::authorize), ledger, decoded_bytes_max };
         federation.start(&tasks);
         let server = HttpServer { credentials: known, ..limits.http_server(Security::Mesh(tls)) };
         let listening = supervisor.group(stop.clone());

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use engine::Batch;
+use tls::LINEAGE_ID_BYTES;
 use types::SpiffeId;
 
 use super::{
@@ -24,8 +25,6 @@ use crate::{
     profile::Serial,
 };
 
-/// The bytes of a serial number that a renewal keeps. The other 64 bits are random.
-const LINEAGE_ID_BYTES: usize = 8;
 /// Maximum number of delegators of a certificate. A host, a proxy on it and that proxy's workload need two.
 const DELEGATORS_MAX: usize = 4;
 /// See the module.

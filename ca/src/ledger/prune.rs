@@ -50,6 +50,9 @@ impl Ledger {
             self.rows.delete(batch, request);
         }
         self.prune_revoked(batch, &record.serial)?;
+        if self.rows.get(&key::restored(&record.serial))?.is_some() {
+            self.rows.delete(batch, key::restored(&record.serial));
+        }
         self.rows.delete(batch, key::serial(&record.serial));
         self.rows.delete(batch, key::entry(leaf_index));
         self.rows.delete(batch, key::issued(leaf_index));

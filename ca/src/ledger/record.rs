@@ -211,8 +211,12 @@ pub(super) mod key {
     /// The keys of certificates that have descendants, and their index by expiry time.
     pub(in crate::ledger) const PARENT_KEY: u8 = b'p';
     pub(in crate::ledger) const PARENT_KEY_EXPIRY: u8 = b'q';
-    /// Copies of the records in a restored backup, by serial number. [`PARENT_KEY_EXPIRY`] indexes them, too.
+    /// The serial numbers whose records a restore has retained.
     pub(in crate::ledger) const RESTORED: u8 = b'R';
+
+    pub(in crate::ledger) fn restored(serial: &[u8; 16]) -> Vec<u8> {
+        join(RESTORED, &[serial])
+    }
 
     fn join(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
         [&[kind], &parts.concat()[..]].concat()

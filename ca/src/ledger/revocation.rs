@@ -254,14 +254,16 @@ impl Ledger {
             self.for_candidates(revoke, |record| lineages.extend(record.lineage_with_key(&revoke.target)))?;
         }
         self.for_candidates(revoke, |record| {
-            if record.not_after > time && revoke.target.matches(&record, &lineages) {
+            if revoke.target.matches(&record, &lineages) {
                 matching.push(record);
             }
         })?;
         // Of those that are revoked already, the first revocation counts.
         let mut all = Vec::with_capacity(matching.len());
         for record in matching {
-            if self.rows.get(&key::revoked(&record.serial))?.is_none() {
+            // An expired certificate of a restored backup stands for its renewals.
+            let is_in_use = record.not_after > time || self.rows.get(&key::restored(&record.serial))?.is_some();
+            if is_in_use && !self.is_revoked(&record.serial)? {
                 all.push(record);
             }
         }

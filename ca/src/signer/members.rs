@@ -75,8 +75,10 @@ impl MemberCa {
 
     fn sign(&self, id: &SpiffeId, key: &SigningKey, ttl: Duration, now: Time) -> Result<Bytes, CaError> {
         let read = |certificate| IssuerInfo::of(certificate).ok_or(CaError::Crypto("read a certificate of our own"));
+        let mut serial = random_serial()?;
+        serial[0] = profile::UNRECORDED_SERIAL_PREFIX;
         let tbs = profile::leaf_tbs(&Leaf {
-            serial: &random_serial()?,
+            serial: &serial,
             issuer: &read(&self.ca_init.issuing)?.fields,
             not_before: now.saturating_sub(BACKDATE),
             // The anchor outlives an expired plugged-in CA, which a recovery credential is needed to replace.

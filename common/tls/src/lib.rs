@@ -51,7 +51,7 @@ pub use pinned::{CaCertHash, pinned_client_config};
 pub use policy::{Policy, Version};
 pub use provider::provider;
 pub use revocation_watch::RevocationWatch;
-pub use revocations::Revocations;
+pub use revocations::{LINEAGE_ID_BYTES, Revocations};
 #[doc(hidden)]
 pub use rustls;
 pub use svid::{Svid, Validity};

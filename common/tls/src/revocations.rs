@@ -2,9 +2,11 @@
 //!
 //! - The CRLs come from the control plane, as the roots do. So their signatures are not checked again.
 //! - Serial numbers are random and of 16 bytes. So within a trust domain, the issuer need not be compared.
+//! - A renewal keeps the start of the serial number, and the CA revokes all renewals together. So an entry covers them too, also
+//!   those that a ledger lacks after a restore.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -16,10 +18,13 @@ use x509_parser::{prelude::FromDer, revocation_list::CertificateRevocationList};
 
 use crate::{CredentialsError, peer};
 
+/// The bytes of a serial number that a renewal keeps. The other 64 bits are random.
+pub const LINEAGE_ID_BYTES: usize = 8;
+
 /// The serial numbers of revoked certificates. Clones share them.
 #[derive(Clone, Default, derive_more::Debug)]
 #[debug("Revocations({})", _0.len())]
-pub struct Revocations(Arc<HashMap<[u8; 16], AtomicBool>>);
+pub struct Revocations(Arc<BTreeMap<[u8; 16], AtomicBool>>);
 
 impl Revocations {
     /// Parses the CRLs of some CAs, PEM. Empty text has none.
@@ -31,7 +36,7 @@ impl Revocations {
             origin: "revocation lists".to_owned(),
             problem: "this is not a revocation list of the mesh",
         };
-        let mut serials = HashMap::new();
+        let mut serials = BTreeMap::new();
         for list in CertificateRevocationListDer::pem_slice_iter(text) {
             let list = list.map_err(|_| malformed())?;
             let Ok(([], list)) = CertificateRevocationList::from_der(&list) else { return Err(malformed()) };
@@ -52,14 +57,22 @@ impl Revocations {
 
     /// Whether the certificate with this serial number is revoked.
     pub fn contains(&self, serial: &[u8; 16]) -> bool {
-        self.0.contains_key(serial)
+        self.entry(serial).is_some()
+    }
+
+    /// The first entry in the lineage of this serial number.
+    fn entry(&self, serial: &[u8; 16]) -> Option<&AtomicBool> {
+        let [first, last] = [0, 0xff].map(|fill| {
+            let mut bound = *serial;
+            bound[LINEAGE_ID_BYTES..].fill(fill);
+            bound
+        });
+        self.0.range(first..=last).next().map(|(_, was_rejected)| was_rejected)
     }
 
     /// All serial numbers, in order.
     pub fn serials(&self) -> Vec<[u8; 16]> {
-        let mut serials: Vec<_> = self.0.keys().copied().collect();
-        serials.sort_unstable();
-        serials
+        self.0.keys().copied().collect()
     }
 
     /// Whether this certificate of a peer is revoked. Logs the first attempt to use it.
@@ -68,7 +81,7 @@ impl Revocations {
             return false;
         }
         let chain = std::slice::from_ref(leaf);
-        let Some(was_rejected) = peer::serial(chain).and_then(|serial| self.0.get(&serial)) else { return false };
+        let Some(was_rejected) = peer::serial(chain).and_then(|serial| self.entry(&serial)) else { return false };
         if !was_rejected.swap(true, Relaxed)
             && let Ok(id) = peer::peer_id(chain)
         {

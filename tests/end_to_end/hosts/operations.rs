@@ -177,6 +177,30 @@ async fn only_the_dashboard_is_forwarded(testbed: &mut Testbed) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn no_credential_escapes_revocation_by_a_restore() {
+    let Some(mut testbed) = Testbed::build(&[FIRST]) else { return };
+    let [passphrase, backup, _, _, restore] = commands("operations/backup.md", "## Save a snapshot");
+    testbed.form_cluster("meshstore cluster bootstrap --advertise 10.0.0.1 --data-dir data", &[]).await;
+    let create = |user: &str| format!("meshstore cluster credential create {user}");
+    let by = |user: &str, command: &str| format!("meshstore {command} --credentials credentials-{user}");
+    for command in [create("renewed"), passphrase, backup, by("renewed", "identity renew"), create("later")] {
+        testbed.succeeds(FIRST, &command).await;
+    }
+    testbed.kill("10.0.0.1");
+    testbed.succeeds(FIRST, "rm -r data").await;
+    testbed.form_cluster(&restore, &[]).await;
+
+    testbed.succeeds(FIRST, &by("renewed", "host list")).await;
+    testbed.fails(FIRST, &by("later", "host list"), "newer than the backup").await;
+    let files =
+        "--cacert credentials-later/ca.crt --cert credentials-later/admin.crt --key credentials-later/admin.key";
+    testbed.fails(FIRST, &format!("meshstore put key value {files}"), "newer than the backup").await;
+    testbed.succeeds(FIRST, "meshstore identity revoke meshstore-system/admin-renewed --reason stolen").await;
+    testbed.retry(FIRST, &format!("! {} 2>&1", by("renewed", "host list")), |error| error.contains("revoked")).await;
+    testbed.succeeds(FIRST, &format!("{} --data-dir data", create("recovered"))).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_gateway_returns_after_a_restore_in_the_middle_of_a_ca_rotation() {
     let Some(mut testbed) = Testbed::build(&[FIRST, SECOND, CLIENT]) else { return };
     let [passphrase, backup, verify, scheduled, restore] = commands("operations/backup.md", "## Save a snapshot");

@@ -142,6 +142,7 @@ fn a_renewal_that_a_restored_backup_lacks_keeps_its_host_until_it_is_revoked() {
     assert_eq!(host_of(&ca.renew(&unrecorded(&workload), 4).unwrap()).as_ref(), Some(&host.0));
 
     ca.revoke(RevocationTarget::Identity(host.0)).unwrap();
+    assert!(ca.view.revocation(&host.1).unwrap().is_some(), "the CRL needs an entry for the host's renewals");
     assert_eq!(ca.renew(&unrecorded(&workload), 5), Err(Rejection::CertificateRevoked));
     assert_eq!(host_of(&unrecorded(&workload)), None);
     wait_until(&ca.log, restored_at + 3 * 3600);
