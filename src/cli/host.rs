@@ -310,10 +310,18 @@ impl HostBootstrap {
 }
 
 impl JoinedHost {
+    /// The members that a proxy of this host has seen last. Empty before its first workload.
+    pub(super) fn discovered_servers(&self) -> Vec<ServerAddress> {
+        proxy::saved_servers(&self.config.state_dir)
+    }
+
     /// The servers, trust bundle and credentials with which a proxy of this host joins the mesh.
     pub(super) fn join_config(&self) -> Config {
+        let mut discovered = self.discovered_servers();
+        discovered.retain(|server| !self.config.servers.contains(server));
         Config {
-            servers: self.config.servers.clone(),
+            servers: [self.config.servers.clone(), discovered].concat(),
+            host_dir: Some(self.config.state_dir.clone()),
             trust_bundle: self.credentials.bundle().to_pem().into_bytes(),
             host: Some(self.credentials.clone()),
             ..Config::default()

@@ -408,8 +408,11 @@ impl ProxyArgs {
         let service_account = self.service_account.unwrap_or(default.service_account);
         let name = self.name.unwrap_or_else(|| default_name(&service_account, &host_name()));
         let servers = self.server.addresses()?;
+        let state_dir = self.state_dir.unwrap_or_else(|| default.state_dir.join(&name));
         let admin = match (self.admin, default.admin) {
-            (None, Some(usual)) if !self.pod => Some(capture::default_port(&default.hot_restart, "admin port", usual)?),
+            (None, Some(usual)) if !self.pod => {
+                Some(capture::default_port(&default.hot_restart, &state_dir, "admin port", usual)?)
+            }
             (given, usual) => given.or(usual),
         };
         Ok(Config {
@@ -418,7 +421,7 @@ impl ProxyArgs {
             cluster_domain: self.cluster_domain,
             labels: BTreeMap::from_iter(self.labels),
             address: self.address,
-            state_dir: self.state_dir.unwrap_or_else(|| default.state_dir.join(&name)),
+            state_dir,
             name,
             service_account,
             workload_api: self.workload_api,

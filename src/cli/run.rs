@@ -307,6 +307,9 @@ impl Args {
                 let message = format!("no port from {} to {} is free: {error}", range.start(), range.end());
                 Failure::error(message).hint("give --proxy-ports one port for each --port of each program on this host")
             })?
+        } else if let Some((state_dir, usual)) = self.state_dir.as_ref().zip(preferred) {
+            capture::default_port(hot_restart, state_dir, &format!("inbound port for {usual}"), (bind, usual).into())?
+                .port()
         } else {
             reserve_port(hot_restart, bind, port_candidates(preferred))?
         };

@@ -145,11 +145,27 @@ def follow_page(hosts, package, directory):
     guide.load.check()
     print(f"{guide.load.count} requests, none failed")
 
+    print("\n== Programs start without any server")
+    for name in NAMES[:3]:
+        hosts[name].run("systemctl stop meshstore-server")
+    hosts["app-2"].run("systemctl restart meshstore-run@reviews")
+    for name in NAMES[:3]:
+        hosts[name].run("systemctl start --no-block meshstore-server")
+
+    print("\n== A joined host learns of a new server, and needs none of the first three")
+    hosts["admin"].run(eventually(lambda: hosts["admin"].run("meshstore cluster add server-4 2>/dev/null")))
+    eventually(lambda: hosts["app-2"].run("meshstore doctor | grep 10.0.0.7"))
+    hosts["app-2"].run("""for last in 1 2 3; do
+          nft "table ip block { chain out { type filter hook output priority 0; ip daddr 10.0.0.$last reject; }; }"
+        done
+        meshstore run --service reviews -- true""")
+
     print("\n== A service does not start without its sidecar, and purging the package keeps the data")
     hosts["app-1"].run("""systemctl stop redis-server meshstore-sidecar@redis-server
         echo FLAGS=--unknown > /etc/meshstore/redis-server.env
         ! systemctl start redis-server""")
     eventually(lambda: hosts["app-1"].run("meshstore doctor | grep 'sidecar@redis-server.service has failed'"))
+    hosts["app-1"].run("apt-get purge -y meshstore; systemctl reset-failed; systemctl restart redis-server")
     hosts["server-3"].run("apt-get purge -y meshstore; ls /var/lib/meshstore/server/*; ! systemctl is-active meshstore-server")
 
 

@@ -41,6 +41,9 @@ use crate::{
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
 /// A new workload waits this long for the name of one that has stopped. Then the name is in use, and the proxy exits.
 const NAME_WAIT: Duration = Duration::from_secs(30);
+/// A ready program counts as started after this time, also without a registration. Otherwise systemd's start timeout would kill it
+/// while the control plane is down, or while its host is drained.
+const START_WAIT: Duration = Duration::from_secs(20);
 /// Keep-alive messages per registration TTL.
 const KEEP_ALIVES: u32 = 3;
 
@@ -94,12 +97,23 @@ impl Registration {
         let mut deregistered_at = 0;
         let mut backoff = BACKOFF;
         let mut was_registered = false;
+        let mut start_deadline = None;
         let mut name_taken = None::<Instant>;
         loop {
             if !may_be_registered && stop.run_until_cancelled(self.until_ready(ready, true)).await.is_none() {
                 return Ok(deregistered_at);
             }
-            let connection = self.connections.next().await;
+            let deadline = *start_deadline.get_or_insert_with(|| Instant::now() + START_WAIT);
+            let connection = tokio::select! {
+                () = sleep(deadline.saturating_duration_since(Instant::now())) => {
+                    self.report_started();
+                    self.connections.next().await
+                }
+                connection = self.connections.next() => connection,
+            };
+            if Instant::now() >= deadline {
+                self.report_started();
+            }
             // A request without a response may have arrived.
             may_be_registered = true;
             match self.keep_alive(&connection, ready, &mut was_registered, &stop).await {
@@ -126,6 +140,12 @@ impl Registration {
                     stop.run_until_cancelled(backoff.sleep()).await;
                 }
             }
+        }
+    }
+
+    fn report_started(&self) {
+        if let Some(program) = &self.config.program {
+            program.registered.cancel();
         }
     }
 
@@ -178,9 +198,7 @@ impl Registration {
         let ttl = next(&mut responses).await?.ttl_seconds;
         let ttl = Duration::from_secs(u64::try_from(ttl).unwrap_or(0).max(1));
         *was_registered = true;
-        if let Some(program) = &self.config.program {
-            program.registered.cancel();
-        }
+        self.report_started();
         self.problems.set(ProblemSource::Registration, None);
         tracing::info!(ttl_seconds = ttl.as_secs(), "workload registered");
         loop {

@@ -3,13 +3,17 @@
 //! A reservation is an abstract socket with the port in its name. A hot restart passes it on, and the kernel removes it with the proxy.
 
 use std::{
-    io,
+    fs, io,
     net::{IpAddr, SocketAddr, TcpListener},
     ops::RangeInclusive,
     os::{
         linux::net::SocketAddrExt,
-        unix::net::{SocketAddr as UnixAddr, UnixListener},
+        unix::{
+            fs::DirBuilderExt,
+            net::{SocketAddr as UnixAddr, UnixListener},
+        },
     },
+    path::Path,
 };
 
 use anyhow::Context;
@@ -52,19 +56,29 @@ pub(crate) fn reserve_name(hot_restart: &HotRestart, name: String) -> io::Result
 }
 
 /// The address for a port that no flag names: `usual` if it is free, or else another port. A hot restart keeps the choice, by the name
-/// `purpose`.
+/// `purpose`. So does the state directory: its saved configuration has the port, and the proxies of a host start in any order.
 ///
 /// # Errors
 /// No port is free.
-pub fn default_port(hot_restart: &HotRestart, purpose: &str, usual: SocketAddr) -> anyhow::Result<SocketAddr> {
+pub fn default_port(
+    hot_restart: &HotRestart,
+    state_dir: &Path,
+    purpose: &str,
+    usual: SocketAddr,
+) -> anyhow::Result<SocketAddr> {
     if hot_restart.is_taking_over() {
         // Release 0.2 saves nothing, and always has the usual port.
         return Ok(hot_restart.load(purpose)?.unwrap_or(usual));
     }
-    let port = reserve_port(hot_restart, usual.ip(), port_candidates(Some(usual.port())));
+    let file = state_dir.join(purpose.replace(' ', "-"));
+    let last = fs::read_to_string(&file).ok().and_then(|text| text.parse().ok()).unwrap_or(usual.port());
+    let port = reserve_port(hot_restart, usual.ip(), [last].into_iter().chain(port_candidates(Some(usual.port()))));
     let address = SocketAddr::new(usual.ip(), port.with_context(|| format!("cannot find a free {purpose}"))?);
-    if address != usual {
-        tracing::info!(purpose, %usual, %address, "the usual port is in use, listening on another");
+    if address.port() != last {
+        tracing::info!(purpose, usual = last, %address, "the usual port is in use, listening on another");
+        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(state_dir);
+        let saved = created.and_then(|()| fs::write(&file, address.port().to_string()));
+        saved.with_context(|| format!("cannot use the state directory {}", state_dir.display()))?;
     }
     hot_restart.save(purpose, &address)?;
     Ok(address)
@@ -82,13 +96,17 @@ mod tests {
     fn each_proxy_gets_its_own_port_and_keeps_it() {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let usual = taken.local_addr().unwrap();
-        let port = |proxy: &HotRestart| default_port(proxy, "port", usual).unwrap();
+        let state = tempfile::tempdir().unwrap();
+        let port = |proxy: &HotRestart| default_port(proxy, state.path(), "port", usual).unwrap();
         let first = HotRestart::new(NamedFds::new());
         let chosen = port(&first);
         assert!(FALLBACK_PORTS.contains(&chosen.port()));
         let restarted = HotRestart::new(first.files().unwrap());
         drop(first);
         assert_eq!(port(&restarted), chosen);
-        assert_ne!(port(&HotRestart::new(NamedFds::new())), chosen);
+        let other = port(&HotRestart::new(NamedFds::new()));
+        assert_ne!(other, chosen);
+        drop((taken, restarted));
+        assert_eq!(port(&HotRestart::new(NamedFds::new())), other, "after a reboot");
     }
 }

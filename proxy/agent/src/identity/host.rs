@@ -112,7 +112,7 @@ async fn lock(config: &Config) -> io::Result<StateDir> {
 }
 
 async fn obtain(identity: &Identity, key: &rcgen::KeyPair, attestation: Attestation<'_>) -> Result<(), IdentityError> {
-    let servers = Servers::load(&identity.config.servers, &identity.credentials, identity.dir.clone())?;
+    let servers = Servers::load(&identity.config.servers, &identity.credentials, identity.dir.clone(), None)?;
     let issued = request(&servers, &identity.id(), key, attestation).await?;
     // A host has no SDS stream that would push removed roots. The response has the whole trust bundle.
     identity.trust_store.replace(issued.root.as_bytes(), b"")?;

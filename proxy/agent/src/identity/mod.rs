@@ -395,7 +395,7 @@ impl Identity {
         // The control plane rejects a connection that presents the expired certificate.
         let presenting = |svid| {
             let credentials = Credentials::new(self.credentials.bundle(), svid)?;
-            Ok::<_, IdentityError>((Servers::load(&servers.all(), &credentials, self.dir.clone())?, credentials))
+            Ok::<_, IdentityError>((Servers::load(&servers.all(), &credentials, self.dir.clone(), None)?, credentials))
         };
         if let Some(host) = &self.config.host {
             let own = host.svid().filter(|svid| !has_expired(svid)).ok_or(IdentityError::HostExpired)?;

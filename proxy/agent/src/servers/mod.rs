@@ -14,6 +14,7 @@ mod connection;
 use std::{
     io,
     net::SocketAddr,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -72,6 +73,7 @@ pub struct Servers(Arc<Inner>);
 
 struct Inner {
     configured: Vec<ServerAddress>,
+    host_dir: Option<PathBuf>,
     known: Mutex<KnownServers>,
     credentials: Credentials,
     connector: Connector,
@@ -97,8 +99,16 @@ pub(crate) struct Connection {
 }
 
 /// The members that an earlier run with this state directory has discovered. Empty if their file cannot be read.
-pub fn saved_servers(state_dir: &std::path::Path) -> Vec<ServerAddress> {
+pub fn saved_servers(state_dir: &Path) -> Vec<ServerAddress> {
     parse_saved(&std::fs::read(state_dir.join(FILE)).unwrap_or_default())
+}
+
+/// The next workload of the host has no state yet, and the members in the host's join token may all have been replaced.
+fn save_for_host(host_dir: &Path, lines: &str) -> io::Result<()> {
+    // All proxies of the host write it at the same moment.
+    let lock = std::fs::File::open(host_dir)?;
+    lock.lock()?;
+    tls::write_private(&host_dir.join(FILE), lines.as_bytes())
 }
 
 fn parse_saved(saved: &[u8]) -> Vec<ServerAddress> {
@@ -106,12 +116,18 @@ fn parse_saved(saved: &[u8]) -> Vec<ServerAddress> {
 }
 
 impl Servers {
-    /// The configured servers, and those that an earlier run discovered.
-    pub(crate) fn load(configured: &[ServerAddress], credentials: &Credentials, dir: StateDir) -> io::Result<Self> {
+    /// The configured servers, and those that an earlier run discovered. `host_dir`: that of the joined host, if any.
+    pub(crate) fn load(
+        configured: &[ServerAddress],
+        credentials: &Credentials,
+        dir: StateDir,
+        host_dir: Option<PathBuf>,
+    ) -> io::Result<Self> {
         let discovered = parse_saved(&dir.read(FILE)?.unwrap_or_default());
         let expect = ExpectedPeer::OneOf(vec![SpiffeId::server(credentials.trust_domain())]);
         Ok(Self(Arc::new(Inner {
             configured: configured.to_vec(),
+            host_dir,
             known: Mutex::new(KnownServers { discovered, failed: None }),
             credentials: credentials.clone(),
             connector: Connector::mesh(credentials, expect),
@@ -206,9 +222,15 @@ impl Servers {
             return;
         }
         let lines = discovered.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
-        self.0.known.lock().discovered = discovered;
+        self.0.known.lock().discovered.clone_from(&discovered);
+        let host_dir = self.0.host_dir.clone();
         let dir = self.0.dir.clone();
-        let saved = tokio::task::spawn_blocking(move || dir.write(FILE, lines.as_bytes())).await;
+        let saved = tokio::task::spawn_blocking(move || {
+            dir.write(FILE, lines.as_bytes())?;
+            let outdated = host_dir.filter(|host_dir| saved_servers(host_dir) != discovered);
+            outdated.map_or(Ok(()), |host_dir| save_for_host(&host_dir, &lines))
+        })
+        .await;
         if let Ok(Err(error)) = saved {
             tracing::warn!(%error, "cannot save the control plane's addresses to the state directory");
         }
@@ -220,7 +242,7 @@ mod tests {
     use super::*;
     use proto::mesh::Server;
 
-    fn servers(dir: &std::path::Path) -> Servers {
+    fn servers(dir: &Path) -> Servers {
         let key = rcgen::KeyPair::generate().expect("a key");
         let mut root = rcgen::CertificateParams::default();
         root.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -230,7 +252,7 @@ mod tests {
         let credentials = Credentials::new(tls::TrustBundle::from_pem(pem.as_bytes()).expect("a bundle"), None);
         let configured = ["10.0.0.1:15012".parse().expect("an address")];
         let dir = StateDir::open(dir, &crate::HotRestart::default()).expect("a directory");
-        Servers::load(&configured, &credentials.expect("credentials"), dir).expect("loaded")
+        Servers::load(&configured, &credentials.expect("credentials"), dir, None).expect("loaded")
     }
 
     fn sorted(servers: &Servers) -> Vec<String> {

@@ -133,7 +133,7 @@ pub enum AccessLogTarget {
 pub struct Program {
     /// Its user, if that is not the proxy's.
     pub uid: Option<u32>,
-    /// The program is registered for service discovery.
+    /// The program is registered for service discovery, or is ready and has waited for that long enough.
     pub registered: CancellationToken,
     /// The program gets no new requests: it should exit. Its own connections still work.
     pub should_exit: CancellationToken,
@@ -217,6 +217,8 @@ pub struct Config {
     pub token: Option<JoinToken>,
     /// In place of a token: the credentials of a host that may run this workload. Default none.
     pub host: Option<Credentials>,
+    /// The directory of that host, where the proxy also saves the members that it discovers.
+    pub host_dir: Option<PathBuf>,
     /// Provides a token if the certificate has expired. Default none.
     pub token_source: Option<TokenSource>,
     /// In a Kubernetes pod: the file with its service account token, which authenticates each CSR. Such a proxy does not register,
@@ -296,6 +298,7 @@ impl Default for Config {
             trust_bundle: Vec::new(),
             token: None,
             host: None,
+            host_dir: None,
             token_source: None,
             pod_token: None,
             name: "proxy".to_owned(),

@@ -103,7 +103,8 @@ impl Proxy {
 /// The identities of a proxy without registration entries, and without a control plane.
 fn identities(credentials: &Credentials, directory: &Path) -> (watch::Sender<entries::KnownEntries>, Arc<Identities>) {
     let dir = StateDir::open(&directory.join("state"), &crate::HotRestart::default()).expect("a directory");
-    let issued = SvidCache::new(Servers::load(&[], credentials, dir).expect("loaded"), tasks::Supervisor::default());
+    let issued =
+        SvidCache::new(Servers::load(&[], credentials, dir, None).expect("loaded"), tasks::Supervisor::default());
     let known = watch::Sender::new(Some(Arc::default()));
     let identities =
         Identities::new(credentials.clone(), None, known.subscribe(), Arc::new(issued), CancellationToken::new());
