@@ -104,7 +104,7 @@ async fn refresh(
                         has_keys = false;
                     }
                     let effect = if has_keys { "its last JWKS stays in use" } else { "its JWTs are rejected" };
-                    warn!(%url, %error, "cannot fetch the JWKS of an issuer, {effect}");
+                    warn!(url = %loggable(&url), %error, "cannot fetch the JWKS of an issuer, {effect}");
                     backoff.next_delay()
                 }
             };
@@ -127,6 +127,10 @@ async fn store(
         return Ok(());
     }
     client.write_fenced(fence, vec![Op::put(format!("{KEY_PREFIX}{url}"), keys)]).await?;
-    info!(%url, "fetched a new JWKS");
+    info!(url = %loggable(url), "fetched a new JWKS");
     Ok(())
+}
+
+fn loggable(url: &str) -> String {
+    resources::kinds::redacted_url(url).unwrap_or_else(|| url.to_owned())
 }

@@ -82,6 +82,7 @@ pub(super) async fn start(host: &Host, ca_cert_hash: CaCertHash, stays_learner: 
     let client = HttpClient::new(Connector::tls(tls));
     let url = format!("{}/{}", host.client_url(), if stays_learner { "livez" } else { "readyz" });
     let request = http::Request::get(&url).body(Bytes::new()).map_err(Failure::error)?;
+    writeln!(io::stderr(), "Waiting until this member is ready. Members must reach each other on port {PEER_PORT}.")?;
     let mut reason = "no response".to_owned();
     let ready = async {
         while let Err(error) = client.fetch(request.clone(), 4096).await {

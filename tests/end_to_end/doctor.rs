@@ -16,6 +16,7 @@ spec:
   http:
   - match: [{headers: {x-admin: {exact: hunter2}}, queryParams: {key: {exact: hunter2}}}]
     headers: {request: {set: {authorization: Bearer hunter2, x-partner: hunter2}}}
+    rewrite: {uri: '/?key=hunter2'}
     route: [{destination: {host: billing}}]
 ";
 

@@ -76,7 +76,7 @@ impl Fetcher {
     }
 
     async fn get(&self, url: &str) -> Result<Bytes, FetchError> {
-        let malformed = || FetchError::Url(url.to_owned());
+        let malformed = || FetchError::Url(super::loggable(url));
         let request = Request::get(url).header(header::ACCEPT, "application/json");
         let request = request.body(Bytes::new()).map_err(|_| malformed())?;
         if !matches!(request.uri().scheme_str(), Some("http" | "https")) {

@@ -71,6 +71,9 @@ fn redacted(resource: &str) -> Value {
 fn redact(value: &mut Value, is_free_form: bool) {
     match value {
         Value::String(text) if is_free_form => "REDACTED".clone_into(text),
+        Value::String(text) if let Some((path, _)) = text.split_once('?').filter(|(_, query)| query.contains('=')) => {
+            *text = format!("{path}?REDACTED");
+        }
         Value::Array(items) => items.iter_mut().for_each(|item| redact(item, is_free_form)),
         Value::Object(fields) => {
             let is_pair = fields.contains_key("value");

@@ -34,12 +34,16 @@ pub(super) async fn check(admin: &AdminFlags, client: &Client) -> Vec<Finding> {
         mesh_ports(admin, known).await.unwrap_or_else(|failure| vec![Finding::failed("servers", failure)]);
     match status {
         Ok(status) => {
-            let (quorum, certificates) = tokio::join!(quorum(client), certificates(client));
+            let (quorum, incidents, certificates) =
+                tokio::join!(quorum(client), incidents(client), certificates(client));
             findings.extend(quorum);
-            findings.extend(members(&status.members));
+            // The status omits a member that has been down for a minute. Release 0.2 cannot list it.
+            let total = client.member_addresses().await.map_or(0, |all| all.len());
+            findings.extend(members(&status.members, total));
             findings.push(versions(&status));
             findings.extend(proxies(&status.proxies));
             findings.extend(endpoints(&status.proxies));
+            findings.extend(incidents);
             findings.extend(certificates);
         }
         Err(error) => findings.push(Finding::failed("cluster", failed(error))),
@@ -79,7 +83,7 @@ async fn quorum(client: &Client) -> Vec<Finding> {
     Finding::ok("store", format!("it has a quorum, at revision {}", overview.revision)).unless(unreadable)
 }
 
-fn members(members: &[ObservedMember]) -> Vec<Finding> {
+fn members(members: &[ObservedMember], total: usize) -> Vec<Finding> {
     let is_on_one_host = members.iter().all(is_loopback);
     let mut problems = Vec::new();
     for member @ ObservedMember { name, problem, .. } in members {
@@ -94,11 +98,13 @@ fn members(members: &[ObservedMember]) -> Vec<Finding> {
         }
     }
     let voters = members.iter().filter(|member| member.role != "learner").count();
-    if voters < 3 {
-        let message =
-            format!("the control plane is not highly available: that needs 3 running voters, and it has {voters}");
-        let fix =
-            "start those that 'meshstore cluster members' shows as unreachable, or add one: meshstore cluster add NAME";
+    if members.len() < total {
+        let message = format!("only {} of {total} members serve proxies", members.len());
+        let fix = "'meshstore cluster members' names the others. Start them, and open port 2380 between all members";
+        problems.push(Finding::error("members", message, fix));
+    } else if voters < 3 {
+        let message = format!("the control plane is not highly available: that needs 3 voters, and it has {voters}");
+        let fix = "add members: meshstore cluster add NAME";
         problems.push(Finding::warning("members", message, fix));
     }
     Finding::ok("members", format!("{voters} voters respond")).unless(problems)
@@ -156,6 +162,17 @@ fn endpoints(proxies: &[ObservedProxy]) -> Vec<Finding> {
         )
     });
     Finding::ok("endpoints", "no proxy reports an unreachable or ejected endpoint").unless(problems)
+}
+
+/// The incidents of `mesh top`. They also show an endpoint behind a firewall, after its callers have exited.
+async fn incidents(client: &Client) -> Vec<Finding> {
+    let services = match client.mesh_services(proto::mesh::ObserveRequest::default()).await {
+        Ok(services) => services,
+        Err(error) => return vec![Finding::failed("traffic", failed(error))],
+    };
+    let fix = "see the failed calls by 'meshstore mesh requests'; if they cannot connect, check the firewall";
+    let problems = services.incidents.iter().map(|incident| Finding::warning("traffic", &incident.summary, fix));
+    Finding::ok("traffic", "no incident in the last minute").unless(problems)
 }
 
 async fn certificates(client: &Client) -> Vec<Finding> {
@@ -216,10 +233,18 @@ mod tests {
 
     #[test]
     fn a_mesh_port_on_loopback_is_an_error_unless_all_members_share_a_host() {
-        let cluster = |addresses: [&str; 3]| severities(&members(&addresses.map(|address| member("m", address))));
+        let cluster = |addresses: [&str; 3]| severities(&members(&addresses.map(|address| member("m", address)), 3));
         assert_eq!(cluster(["10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1"]), [Severity::Ok]);
         assert_eq!(cluster(["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]), [Severity::Ok]);
         assert_eq!(cluster(["10.0.0.1:1", "127.0.0.1:1", "127.0.0.1:1"]), [Severity::Error; 2]);
+    }
+
+    #[test]
+    fn a_member_that_has_long_been_down_is_an_error() {
+        assert_eq!(
+            severities(&members(&["a:1", "b:1", "c:1"].map(|address| member("m", address)), 5)),
+            [Severity::Error]
+        );
     }
 
     #[test]

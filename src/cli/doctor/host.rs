@@ -5,7 +5,9 @@ use std::{
     net::{Ipv4Addr, TcpListener},
 };
 
-use super::{Finding, output_of, servers};
+use proxy::ServerAddress;
+
+use super::{Finding, Severity, count, output_of, servers};
 use crate::cli::host::JoinedHost;
 
 /// The default ports of a server, and the flags that change them.
@@ -64,6 +66,12 @@ pub(super) async fn membership(host: &JoinedHost) -> Vec<Finding> {
     let certificate = credentials.svid().map(|svid| {
         Finding::ok("host", format!("{} expires at {}", svid.id(), types::rfc3339(svid.validity().not_after)))
     });
-    let addresses = config.servers.iter().map(ToString::to_string).collect();
-    certificate.into_iter().chain(servers::check(&addresses, credentials).await).collect()
+    let check =
+        async |all: &[ServerAddress]| servers::check(&all.iter().map(ToString::to_string).collect(), credentials).await;
+    // Those of the join token may have been replaced. They matter only if no current one responds, as behind NAT.
+    let mut findings = check(&host.discovered_servers()).await;
+    if count(&findings, Severity::Ok) == 0 {
+        findings = check(&config.servers).await;
+    }
+    certificate.into_iter().chain(findings).collect()
 }

@@ -41,7 +41,7 @@ async fn server_time(address: &str, client: &HttpClient) -> Result<SystemTime, F
         let fix = "add the name to your DNS zone or to /etc/hosts";
         Finding::error("dns", format!("cannot resolve the server {address}: {error}"), fix)
     })?;
-    with_timeout(TcpStream::connect(&Vec::from_iter(resolved)[..])).await.map_err(|error| {
+    with_timeout(TcpStream::connect(&resolved.collect::<Vec<_>>()[..])).await.map_err(|error| {
         let fix =
             "check 'systemctl status meshstore-server' there, and that the firewall lets this host reach the port";
         Finding::error("servers", format!("cannot connect to {address}: {error}"), fix)

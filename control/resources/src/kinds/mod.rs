@@ -76,6 +76,7 @@ pub use names::KindFilter;
 pub(crate) use names::{Names, OWN_GROUP, SECURITY};
 pub(crate) use other_kinds::other_kind;
 pub(crate) use redaction::redact_document;
+pub use redaction::redacted_url;
 pub use resource::{
     CREATED_ANNOTATION, CREATED_BY, CipherError, Creation, Id, KEY_PREFIX, KUBERNETES_CONTROLLER, Metadata, Resource,
     Stored, UID_ANNOTATION, UnreadableResource,

@@ -149,7 +149,7 @@ fn redacted_jwks(text: &str) -> Option<String> {
 }
 
 /// `None` if the URL has neither user information nor a query.
-fn redacted_url(url: &str) -> Option<String> {
+pub fn redacted_url(url: &str) -> Option<String> {
     let (scheme, rest) = url.split_once("://")?;
     let (rest, query) = rest.split_once('?').map_or((rest, String::new()), |(rest, _)| (rest, format!("?{REDACTED}")));
     let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
