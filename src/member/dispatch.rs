@@ -112,7 +112,8 @@ pub(super) struct Dispatcher {
 
 impl Dispatcher {
     fn authorize(&self, path: &str) -> Result<(), Status> {
-        if self.is_lost_user {
+        // A follower may have applied the certificate's entry since the connection was opened.
+        if self.is_lost_user && self.services.is_lost_user(&self.peer) {
             return Err(Status::permission_denied(
                 "this credential is newer than the backup from which the cluster was restored: an administrator has to create a new one",
             ));

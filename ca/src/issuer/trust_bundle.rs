@@ -32,7 +32,15 @@ impl Issuer {
         // The first root is that of the active CA, so that workloads renew the certificates of other CAs.
         trusted_cas.sort_by_key(|one| one.phase != CaPhase::Active);
         let roots = trusted_cas.iter().map(|one| tls::certificate_pem(&one.root)).collect();
-        let revoked = self.ledger.revoked()?;
+        let mut revoked = self.ledger.revoked()?;
+        // After a restore, the entry for a removed CA's certificate may stand for a renewal by a later CA.
+        if let Some(active) = trusted_cas.first() {
+            for entry in &mut revoked {
+                if trusted_cas.iter().all(|ca| ca.issuer_key_id != entry.issuer_key_id) {
+                    entry.issuer_key_id = active.issuer_key_id;
+                }
+            }
+        }
         let mut crls = String::new();
         // Once it has any CRL, Envoy rejects the certificates of a CA without one. So either every CA has a CRL, or
         // none.

@@ -196,7 +196,9 @@ async fn no_credential_escapes_revocation_by_a_restore() {
         "--cacert credentials-later/ca.crt --cert credentials-later/admin.crt --key credentials-later/admin.key";
     testbed.fails(FIRST, &format!("meshstore put key value {files}"), "newer than the backup").await;
     testbed.succeeds(FIRST, "meshstore identity revoke meshstore-system/admin-renewed --reason stolen").await;
-    testbed.retry(FIRST, &format!("! {} 2>&1", by("renewed", "host list")), |error| error.contains("revoked")).await;
+    testbed
+        .retry(FIRST, &format!("{} || echo rejected", by("renewed", "host list")), |output| output.contains("rejected"))
+        .await;
     testbed.succeeds(FIRST, &format!("{} --data-dir data", create("recovered"))).await;
 }
 
@@ -245,9 +247,15 @@ async fn a_gateway_returns_after_a_restore_in_the_middle_of_a_ca_rotation() {
     let status = testbed.succeeds(FIRST, "meshstore mesh status").await;
     assert!(status.matches("default/gateway").count() <= 1, "the old member is still listed: {status}");
 
-    testbed.succeeds(FIRST, "meshstore identity rotate --remove-now --follow 0").await;
+    testbed.succeeds(FIRST, "meshstore identity rotate --remove-now --force --follow 0").await;
     testbed.prints(FIRST, &format!("{ETCDCTL} endpoint health 2>&1"), "10.0.0.2:2379 is healthy").await;
     gateway_receives(&testbed, "restored").await;
+
+    // The ledger has only the gateway's certificate from the removed CA.
+    let call = "curl -ks --cert stolen.pem https://10.0.0.1:2379/livez";
+    testbed.succeeds(CLIENT, &format!("cp meshstore-proxy/*/identity.pem stolen.pem && {call}")).await;
+    testbed.succeeds(FIRST, "meshstore host remove edge").await;
+    testbed.retry(CLIENT, &format!("{call} || echo rejected"), |output| output.contains("rejected")).await;
 }
 
 /// Applies a route that responds with `text`, and waits until the gateway serves it.

@@ -206,7 +206,7 @@ async fn certificates_are_revoked_with_their_grant() {
     let [web, db] = ["web", "db"].map(|account| Sidecar::on_host(&mesh, "vm", account, &[]));
     wait_for_registration(&mesh, "vm.web", true).await;
     wait_for_registration(&mesh, "vm.db", true).await;
-    mesh.command("host", &["add", "vm", "--service-accounts=web"]).await.unwrap();
+    mesh.command("host", &["add", "vm", "--service-accounts=web", "--replace"]).await.unwrap();
     db.fails().await;
     wait_for_registration(&mesh, "vm.db", false).await;
     assert!(is_registered(&mesh, "vm.web").await);
@@ -284,7 +284,7 @@ async fn a_proxy_exits_when_its_label_is_no_longer_bound() {
     join_host(&mesh, "vm", &["--service-accounts=web", "--labels=tier=gold"]).await;
     let sidecar = Sidecar::on_host(&mesh, "vm", "web", &["--labels=tier=gold"]);
     sidecar.logs("workload registered").await;
-    mesh.command("host", &["add", "vm", "--service-accounts=web", "--labels=tier=silver"]).await.unwrap();
+    mesh.command("host", &["add", "vm", "--service-accounts=web", "--labels=tier=silver", "--replace"]).await.unwrap();
     let log = sidecar.fails().await;
     assert!(log.contains("refused this proxy: no administrator has bound the label tier=gold"), "{log}");
 }

@@ -34,7 +34,7 @@ const METHODS: &[(&str, &str, &str)] = &[
     (
         "meshstore.ca.v1.CertificateAuthority",
         "CreateJoinToken ListJoinTokens DeleteJoinToken CreateCredential IssueCertificate Revoke ListIssued RotateCa \
-         ListCas Prove",
+         ListCas Prove CreateCaCsr PlugInCa",
         "a",
     ),
     ("meshstore.ca.v1.JwtSvids", "CreateJwtSvid GetBundle", "wa"),
