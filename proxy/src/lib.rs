@@ -54,7 +54,7 @@ mod worker;
 pub use agent::{
     AccessLogTarget, AppRoute, AppRouteV6, Capture, Config, HealthCheck, HotRestart, IdentityError, InboundPort,
     InvalidHealthCheck, InvalidServerAddress, JoinToken, Limits, NamedFds, OutboundUser, PodProbe, Program, ProxyError,
-    Role, ServerAddress, ServersUnreachable, SocketRequest, TcpOutbound, TokenSource, host_credentials,
+    Role, ServerAddress, ServersUnreachable, SocketRequest, StateDir, TcpOutbound, TokenSource, host_credentials,
     keep_host_renewed, outbound_sockets, renew_host, saved_servers,
 };
 pub use capture::{Egress, Handshake, Unreachable};

@@ -34,11 +34,12 @@ class Load(threading.Thread):
         super().__init__(daemon=True)
         self.count = 0
         self.failures = []
+        # Python's web server responds to POST with 501. No proxy does, and none repeats a POST.
+        self.expected = {"GET": 200, "POST": 501}
 
     def run(self):
         while True:
-            # Python's web server responds to POST with 501. No proxy does, and none repeats a POST.
-            for method, expected in [("GET", 200), ("POST", 501)]:
+            for method, expected in self.expected.items():
                 connection = http.client.HTTPConnection("10.0.0.6", timeout=10)
                 try:
                     connection.request(method, "/")
@@ -134,6 +135,9 @@ def follow_page(hosts, package, directory):
     hosts["server-1"].power_on()
     eventually(lambda: hosts["admin"].run("meshstore cluster members | grep '3 of 3'"))
     upgrade(guide, package, directory)
+    # The next section runs `doctor`, for which the 501s would be an incident.
+    guide.load.expected = {"GET": 200}
+    guide.load.check()
     guide.follow("Restore", "Production checklist")
     assert not guide.sections, f"these sections were not followed: {list(guide.sections)}"
 

@@ -82,6 +82,7 @@ impl Registration {
         let role = self.config.role;
         let end = tokio::select! {
             never = Box::pin(readiness.run(self.probes.clone())) => match never {},
+            never = self.report_started_while_disconnected() => match never {},
             end = self.register(&is_ready, stop.clone()) => end,
         };
         if let (Err(rejection), Role::Gateway) = (&end, role) {
@@ -92,7 +93,7 @@ impl Registration {
         end
     }
 
-    async fn register(mut self, ready: &watch::Receiver<bool>, stop: CancellationToken) -> Result<i64, Status> {
+    async fn register(&self, ready: &watch::Receiver<bool>, stop: CancellationToken) -> Result<i64, Status> {
         let mut may_be_registered = false;
         let mut deregistered_at = 0;
         let mut backoff = BACKOFF;
@@ -104,14 +105,8 @@ impl Registration {
                 return Ok(deregistered_at);
             }
             let deadline = *start_deadline.get_or_insert_with(|| Instant::now() + START_WAIT);
-            let connection = tokio::select! {
-                () = sleep(deadline.saturating_duration_since(Instant::now())) => {
-                    self.report_started();
-                    self.connections.next().await
-                }
-                connection = self.connections.next() => connection,
-            };
-            if Instant::now() >= deadline {
+            let connection = self.connections.clone().next().await;
+            if name_taken.is_none() && Instant::now() >= deadline {
                 self.report_started();
             }
             // A request without a response may have arrived.
@@ -139,6 +134,16 @@ impl Registration {
                     tracing::warn!(error = net::call_error(&status), "the workload is not registered, trying again");
                     stop.run_until_cancelled(backoff.sleep()).await;
                 }
+            }
+        }
+    }
+
+    /// Without the control plane, the workload never learns its readiness probe. Its own health check decides then.
+    async fn report_started_while_disconnected(&self) -> std::convert::Infallible {
+        loop {
+            sleep(START_WAIT).await;
+            if *self.healthy.borrow() && self.connections.current().is_none() {
+                self.report_started();
             }
         }
     }

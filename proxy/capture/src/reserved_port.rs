@@ -8,16 +8,13 @@ use std::{
     ops::RangeInclusive,
     os::{
         linux::net::SocketAddrExt,
-        unix::{
-            fs::DirBuilderExt,
-            net::{SocketAddr as UnixAddr, UnixListener},
-        },
+        unix::net::{SocketAddr as UnixAddr, UnixListener},
     },
     path::Path,
 };
 
 use anyhow::Context;
-use proxy::HotRestart;
+use proxy::{HotRestart, StateDir};
 
 /// The ports that replace one that is in use. Unlike ephemeral ports, a firewall can name them. Istio uses none of them.
 const FALLBACK_PORTS: RangeInclusive<u16> = 15_100..=15_399;
@@ -70,15 +67,16 @@ pub fn default_port(
         // Release 0.2 saves nothing, and always has the usual port.
         return Ok(hot_restart.load(purpose)?.unwrap_or(usual));
     }
-    let file = state_dir.join(purpose.replace(' ', "-"));
-    let last = fs::read_to_string(&file).ok().and_then(|text| text.parse().ok()).unwrap_or(usual.port());
+    let file = purpose.replace(' ', "-");
+    let last =
+        fs::read_to_string(state_dir.join(&file)).ok().and_then(|text| text.parse().ok()).unwrap_or(usual.port());
     let port = reserve_port(hot_restart, usual.ip(), [last].into_iter().chain(port_candidates(Some(usual.port()))));
     let address = SocketAddr::new(usual.ip(), port.with_context(|| format!("cannot find a free {purpose}"))?);
     if address.port() != last {
         tracing::info!(purpose, usual = last, %address, "the usual port is in use, listening on another");
-        let created = fs::DirBuilder::new().recursive(true).mode(0o700).create(state_dir);
-        let saved = created.and_then(|()| fs::write(&file, address.port().to_string()));
-        saved.with_context(|| format!("cannot use the state directory {}", state_dir.display()))?;
+        // It may belong to a proxy that is running. This one then reports that when it starts.
+        let _unusable = StateDir::open(state_dir, &HotRestart::default())
+            .and_then(|directory| directory.write(&file, address.port().to_string().as_bytes()));
     }
     hot_restart.save(purpose, &address)?;
     Ok(address)

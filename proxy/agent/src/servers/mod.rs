@@ -218,15 +218,17 @@ impl Servers {
         // The loopback address of another host's member is no use here.
         let discovered: Vec<_> =
             discovered.into_iter().filter(|server| source.ip().is_loopback() || !server.is_loopback()).collect();
-        if discovered.is_empty() || self.0.known.lock().discovered == discovered {
+        if discovered.is_empty() {
             return;
         }
         let lines = discovered.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
-        self.0.known.lock().discovered.clone_from(&discovered);
+        let previous = std::mem::replace(&mut self.0.known.lock().discovered, discovered.clone());
         let host_dir = self.0.host_dir.clone();
         let dir = self.0.dir.clone();
         let saved = tokio::task::spawn_blocking(move || {
-            dir.write(FILE, lines.as_bytes())?;
+            if previous != discovered {
+                dir.write(FILE, lines.as_bytes())?;
+            }
             let outdated = host_dir.filter(|host_dir| saved_servers(host_dir) != discovered);
             outdated.map_or(Ok(()), |host_dir| save_for_host(&host_dir, &lines))
         })
