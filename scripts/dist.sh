@@ -62,13 +62,16 @@ deb() { # BINARY DIRECTORY
 }
 
 # CycloneDX: the crates of the binary, and the npm packages of the dashboard that it embeds.
-sboms() ( # DIRECTORY
+sboms() ( # DIRECTORY VERSION
   cd "$repository"
   cargo cyclonedx --quiet --format json --spec-version 1.5 --describe binaries --no-build-deps
   # It names the workspace's crates by their absolute paths.
   sed "s|file://$repository|file://.|g" meshstore_bin.cdx.json >"$1/meshstore.cdx.json"
   find . -name '*_bin.cdx.json' -not -path './target/*' -delete
-  cd control/dashboard
+  # npm needs a version, and the dashboard has none of its own.
+  install -D -m 644 -t "$work/meshstore-dashboard" control/dashboard/package{,-lock}.json
+  cd "$work/meshstore-dashboard"
+  npm version --no-git-tag-version "$2" >/dev/null
   npm sbom --sbom-format cyclonedx --package-lock-only --omit dev >"$1/dashboard.cdx.json"
 )
 
@@ -76,7 +79,7 @@ all() { # BINARY DIRECTORY
   local name out=$work/out
   name=meshstore-$(version "$1")-linux-$architecture
   mkdir -p "$2" "$work/root/usr/share/doc/meshstore"
-  sboms "$work/root/usr/share/doc/meshstore"
+  sboms "$work/root/usr/share/doc/meshstore" "$(version "$1")"
   deb "$1" "$out"
   cp "$work/root/usr/share/doc/meshstore/meshstore.cdx.json" "$out/$name.cdx.json"
   tar --sort=name --owner=0 --group=0 --numeric-owner --transform "s/^usr/$name/" -C "$work/root" -czf "$out/$name.tar.gz" usr

@@ -1,4 +1,4 @@
-// The part of the graph that the service graph shows.
+// The part of the service graph that the page shows.
 import type { Graph, GraphEdge, GraphNode } from "../api.generated";
 import { tone } from "../parts/health";
 import { groupBy } from "./group";
