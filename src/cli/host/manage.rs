@@ -110,7 +110,8 @@ impl ListArgs {
             if hosts.iter().any(|host| host.locked_out) {
                 writeln!(
                     out,
-                    "A host that is locked out has missed a CA rotation. Add it again with 'meshstore host add'."
+                    "A host that is locked out has missed a CA rotation. Add it again with 'meshstore host add'.\n\
+                     After a restore, it may still have a valid certificate: try 'meshstore host renew' there first."
                 )?;
             }
             Ok(())
