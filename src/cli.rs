@@ -1,8 +1,8 @@
 //! The command line: subcommands, flags, and how results and errors are printed.
 //!
 //! - `etcd/` has etcdctl's commands, which print by `output`. All others are meshstore's own, and print by `document`.
-//! - A command parses flags, calls crates and prints results. `server` wires its crates in `crate::member`, and `cluster
-//!   bootstrap` in `crate::bootstrap`. Commands also own their files: credentials, join tokens and proofs.
+//! - A command parses flags, calls crates and prints results. The crate `member` does the wiring for `server` and
+//!   `cluster bootstrap`. Commands also own their files: credentials, join tokens and proofs.
 //! - Results go to standard output. Errors go to standard error, with a hint where one helps. Exit codes are etcdctl's.
 
 mod addresses;

@@ -1,11 +1,9 @@
 //! The binary `meshstore`.
 
 mod allocator;
-mod bootstrap;
 mod browser;
 mod cli;
 mod host_address;
-mod member;
 
 use std::process::ExitCode;
 

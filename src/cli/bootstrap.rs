@@ -10,7 +10,7 @@ use super::{
     server::MemberFlags,
     server_unit, token,
 };
-use crate::bootstrap::{self, Bootstrapped, MtlsMode, Settings};
+use member::bootstrap::{self, Bootstrapped, MtlsMode, Settings};
 use std::{
     io::{self, Write},
     path::PathBuf,

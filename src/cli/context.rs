@@ -12,6 +12,7 @@
 mod config_file;
 mod discovery;
 
+use member::bootstrap::admin_files;
 use std::{
     io::{self, Write},
     path::{Path, PathBuf},
@@ -27,7 +28,6 @@ use super::{
     mesh::{CREDENTIALS, read_credentials},
     output::table::columns,
 };
-use crate::bootstrap::admin_files;
 
 /// The environment variable that names a context.
 pub(crate) const VARIABLE: &str = "MESHSTORE_CONTEXT";

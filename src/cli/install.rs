@@ -8,6 +8,7 @@ use std::{
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use kubernetes::install::{self, Cluster, Flags, InstallError, Plan};
+use member::bootstrap::MtlsMode;
 use serde_json::json;
 
 use super::{
@@ -16,7 +17,6 @@ use super::{
     duration,
     failure::Failure,
 };
-use crate::bootstrap::MtlsMode;
 
 /// How many pods `uninstall` names.
 const PODS_SHOWN: usize = 50;

@@ -1,9 +1,9 @@
 //! `--limit`, the flag for every limit that has no flag of its own.
 
+use member::ServerLimits;
 use types::Limits;
 
 use super::failure::Failure;
-use crate::member::ServerLimits;
 
 /// Deprecated aliases of limits, which still work.
 const RENAMED: &[(&str, &str)] = &[

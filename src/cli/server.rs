@@ -25,6 +25,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use ::member::bootstrap::{MtlsMode, warn_of_unused_mtls_flag};
+use ::member::{self as running, ClientCertificate, Purpose, ServerLimits, Settings};
 use auth::AuthFlags;
 use feature_gates::FeatureGateFlags;
 use initial_cluster::InitialClusterFlags;
@@ -44,11 +46,7 @@ use super::{
     addresses::SavedAddresses, empty_values, failure::Failure, file_flags::FileFlags, limits::change_limits,
     logging::Logging, signals,
 };
-use crate::{
-    allocator,
-    bootstrap::{MtlsMode, warn_of_unused_mtls_flag},
-    member::{self as running, ClientCertificate, Purpose, ServerLimits, Settings},
-};
+use crate::allocator;
 
 /// Runs a server: a member of the etcd store, and the control plane of the mesh
 ///

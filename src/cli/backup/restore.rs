@@ -8,18 +8,16 @@ use std::{
 };
 
 use ca::CaKeys;
+use member::bootstrap::Settings;
 use server::RestoreOptions;
 
 use super::{PassphraseFlag, file};
-use crate::{
-    bootstrap::Settings,
-    cli::{
-        addresses::Host,
-        bootstrap::{FirstMember, first_member_config, next_members},
-        cluster::member_name,
-        etcd::snapshot::snapshot_failure,
-        failure::{Failure, unwritable},
-    },
+use crate::cli::{
+    addresses::Host,
+    bootstrap::{FirstMember, first_member_config, next_members},
+    cluster::member_name,
+    etcd::snapshot::snapshot_failure,
+    failure::{Failure, unwritable},
 };
 
 /// Is added to the revision, so that no proxy or etcd client sees a revision twice. Source: etcd's guide to disaster recovery.

@@ -9,17 +9,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use member::bootstrap::admin_files;
 use proxy::ServerAddress;
 use serde::{Deserialize, Serialize};
 use tls::{Credentials, Svid, TrustBundle};
 
-use crate::{
-    bootstrap::admin_files,
-    cli::{
-        addresses::Host,
-        failure::{Failure, unreadable, unwritable},
-        mesh::read_credentials,
-    },
+use crate::cli::{
+    addresses::Host,
+    failure::{Failure, unreadable, unwritable},
+    mesh::read_credentials,
 };
 
 /// The contents of the file.

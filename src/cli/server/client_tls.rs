@@ -3,10 +3,11 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::builder::BoolishValueParser;
+use member::ClientCertificate;
 use tls::{Policy, Version, web::ServerFiles};
 
 use super::variable;
-use crate::{cli::failure::Failure, member::ClientCertificate};
+use crate::cli::failure::Failure;
 
 const YEAR: Duration = Duration::from_hours(365 * 24);
 

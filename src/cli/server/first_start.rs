@@ -9,14 +9,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use member::Settings;
+use member::bootstrap::{self, MtlsMode};
 use server::InitialCluster;
 use tracing::info;
 
-use crate::{
-    bootstrap::{self, MtlsMode},
-    cli::{failure::Failure, mesh::CREDENTIALS},
-    member::Settings,
-};
+use crate::cli::{failure::Failure, mesh::CREDENTIALS};
 
 /// Creates a mesh in a new data directory, unless `skip_reason` finds a reason not to. Returns whether it did.
 pub(super) async fn create_mesh(settings: &Settings, mtls: Option<MtlsMode>) -> Result<bool, Failure> {

@@ -6,12 +6,10 @@ use std::{
 };
 
 use clap::builder::BoolishValueParser;
+use member::{KubernetesSettings, OwnPod};
 
 use super::variable;
-use crate::{
-    cli::{failure::Failure, mesh::CREDENTIALS},
-    member::{KubernetesSettings, OwnPod},
-};
+use crate::cli::{failure::Failure, mesh::CREDENTIALS};
 
 /// Flags that make a server the control plane of a Kubernetes cluster.
 #[derive(Debug, Default, clap::Args)]

@@ -6,18 +6,16 @@ use std::{
 };
 
 use clap::builder::BoolishValueParser;
+use member::{Listener, Purpose};
 use net::Http2Config;
 use server::HttpAccess;
 
 use super::variable;
-use crate::{
-    cli::{
-        addresses::{SavedAddresses, is_loopback},
-        duration,
-        failure::Failure,
-        mesh::default_mesh_address,
-    },
-    member::{Listener, Purpose},
+use crate::cli::{
+    addresses::{SavedAddresses, is_loopback},
+    duration,
+    failure::Failure,
+    mesh::default_mesh_address,
 };
 
 /// The default client port.

@@ -10,6 +10,8 @@ use std::{fs, path::Path, time::Duration};
 use anyhow::{Context, anyhow, bail};
 use client::{Client, membership::JoinRequest};
 use kubernetes::{ApiClient, MESH_PORT, published_trust_bundle, server_host, server_name};
+use member::OwnPod;
+use member::bootstrap::{self, MtlsMode};
 use server::{member_ca_keys, workload_ca_keys};
 use tasks::Backoff;
 use tls::{Credentials, ExpectedPeer, TrustBundle};
@@ -17,11 +19,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use types::SpiffeId;
-
-use crate::{
-    bootstrap::{self, MtlsMode},
-    member::OwnPod,
-};
 
 /// After this long the server exits, so that the pod's status shows the reason.
 const JOIN_TIMEOUT: Duration = Duration::from_mins(1);

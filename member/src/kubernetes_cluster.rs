@@ -19,20 +19,22 @@ use super::{Settings, admin_credentials, bind};
 
 /// The flags of `--kubernetes`.
 #[derive(Clone, Debug)]
-pub(crate) struct KubernetesSettings {
-    pub(crate) controllers: kubernetes::Settings,
-    pub(crate) listen_webhooks: SocketAddr,
+pub struct KubernetesSettings {
+    /// The settings of the mirror and the other controllers.
+    pub controllers: kubernetes::Settings,
+    /// The address of the admission webhooks.
+    pub listen_webhooks: SocketAddr,
     /// Set if this server is a pod of the servers' `StatefulSet`.
-    pub(crate) pod: Option<OwnPod>,
+    pub pod: Option<OwnPod>,
 }
 
 /// The files of a server's pod.
 #[derive(Clone, Debug)]
-pub(crate) struct OwnPod {
+pub struct OwnPod {
     /// Its service account token, for the mesh's audience.
-    pub(crate) token_file: PathBuf,
+    pub token_file: PathBuf,
     /// The administrator's credentials, for commands that `kubectl exec` runs.
-    pub(crate) credentials_dir: PathBuf,
+    pub credentials_dir: PathBuf,
 }
 
 pub(super) struct KubernetesCluster {

@@ -33,7 +33,7 @@ const MESH_KEYS_SHOWN: u32 = 10;
 
 /// Whether the workloads of a new mesh accept plaintext.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum MtlsMode {
+pub enum MtlsMode {
     /// Workloads accept only mutual TLS, by the `PeerAuthentication` istio-system/default
     Strict,
     /// Workloads also accept plaintext, until a `PeerAuthentication` forbids it
@@ -42,43 +42,43 @@ pub(crate) enum MtlsMode {
 
 /// What to create.
 #[derive(Clone, Debug)]
-pub(crate) struct Settings {
+pub struct Settings {
     /// The first member, with its data directory. It must not be running.
-    pub(crate) member: server::Config,
+    pub member: server::Config,
     /// The name of the trust domain; `None` for a random one.
-    pub(crate) trust_domain: Option<TrustDomain>,
+    pub trust_domain: Option<TrustDomain>,
     /// The mode of a new mesh; `None` is strict.
-    pub(crate) mtls: Option<MtlsMode>,
+    pub mtls: Option<MtlsMode>,
     /// The directory for the administrator's credentials and the tokens.
-    pub(crate) credentials_dir: PathBuf,
+    pub credentials_dir: PathBuf,
     /// Service accounts that get join tokens, and how many.
-    pub(crate) join: Vec<(Namespace, ServiceAccount, usize)>,
+    pub join: Vec<(Namespace, ServiceAccount, usize)>,
     /// Names of the members that get a join token.
-    pub(crate) new_members: Vec<String>,
+    pub new_members: Vec<String>,
 }
 
 /// What was created.
 #[derive(Clone, Debug)]
-pub(crate) struct Bootstrapped {
+pub struct Bootstrapped {
     /// The mesh's trust domain.
-    pub(crate) trust_domain: TrustDomain,
+    pub trust_domain: TrustDomain,
     /// The administrator's certificate, its key, and the trust bundle.
-    pub(crate) credentials: [PathBuf; 3],
+    pub credentials: [PathBuf; 3],
     /// One file for each token.
-    pub(crate) tokens: Vec<PathBuf>,
+    pub tokens: Vec<PathBuf>,
     /// The hash of the issuing certificate, which joining members pin.
-    pub(crate) ca_cert_hash: CaCertHash,
+    pub ca_cert_hash: CaCertHash,
     /// Whether a restored mesh is in the middle of a CA rotation.
-    pub(crate) is_rotating: bool,
+    pub is_rotating: bool,
     /// Names of new members, and the secret with which each joins.
-    pub(crate) member_tokens: Vec<(String, JoinToken)>,
+    pub member_tokens: Vec<(String, JoinToken)>,
 }
 
 /// Creates the CA and writes the credentials.
 ///
 /// # Errors
 /// If the data directory is in use or belongs to another trust domain, or the credentials cannot be written.
-pub(crate) async fn run(settings: &Settings) -> anyhow::Result<Bootstrapped> {
+pub async fn run(settings: &Settings) -> anyhow::Result<Bootstrapped> {
     // Others may read `ca.crt`, which every sidecar needs.
     make_dir(&settings.credentials_dir, 0o755)?;
     let member = Member::start(settings.member.clone()).await?;
@@ -142,7 +142,7 @@ async fn create_mesh(member: &Member, settings: &Settings) -> anyhow::Result<Boo
 }
 
 /// Warns that `--mtls` was given where no mesh is created.
-pub(crate) fn warn_of_unused_mtls_flag() {
+pub fn warn_of_unused_mtls_flag() {
     tracing::warn!("--mtls has no effect, since no mesh is created: apply or delete a PeerAuthentication instead");
 }
 
@@ -186,7 +186,7 @@ fn random_trust_domain() -> TrustDomain {
 }
 
 /// The administrator's certificate, its key, and the trust bundle.
-pub(crate) fn admin_files(directory: &Path) -> [PathBuf; 3] {
+pub fn admin_files(directory: &Path) -> [PathBuf; 3] {
     ["admin.crt", "admin.key", "ca.crt"].map(|name| directory.join(name))
 }
 
