@@ -44,10 +44,7 @@ use std::{sync::Arc, time::Duration};
 
 use client::Client;
 use config::{MeshDescription, TelemetrySettings};
-use proto::{
-    envoy::service::discovery::v3::aggregated_discovery_service_server::AggregatedDiscoveryServiceServer,
-    mesh::{hosts_server::HostsServer, mesh_server::MeshServer, workloads_server::WorkloadsServer},
-};
+use proto::mesh::{hosts_server::HostsServer, mesh_server::MeshServer, workloads_server::WorkloadsServer};
 use tasks::{Supervisor, TaskGroup};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -272,9 +269,8 @@ impl Control {
     }
 
     /// Envoy's aggregated discovery service, delta and state-of-the-world. Callers need the certificate of their workload.
-    pub fn ads(&self) -> AggregatedDiscoveryServiceServer<Ads> {
-        let ads = AggregatedDiscoveryServiceServer::new(self.ads.clone());
-        ads.max_decoding_message_size(self.limits.xds_request_bytes_max)
+    pub fn ads(&self) -> Ads {
+        self.ads.clone()
     }
 
     /// The mesh API. Callers need the administrator's certificate.

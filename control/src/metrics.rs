@@ -148,7 +148,7 @@ impl Metrics {
                 "Stored resources that this member cannot decode. They fail closed.",
             )
             .set(counts.unreadable.load(Relaxed));
-        let proxies = self.registry.list().len();
+        let proxies = self.registry.len();
         exposition.gauge("pilot_xds", "Proxies that get their configuration from this member.").set(proxies);
         counts.pushes.write("pilot_xds_pushes", "xDS responses pushed to proxies.", exposition);
         counts.rejections.write("pilot_total_xds_rejects", "xDS responses that proxies rejected (NACK).", exposition);

@@ -1,17 +1,17 @@
-//! The status of the proxies that are connected to this member.
+//! The proxies that are connected to this member: their status, and which of them a change has to wake.
+//!
+//! A stream sleeps through the revisions that do not affect its proxy. If the proxy was up to date before, it counts as having
+//! acknowledged those, too.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
-    time::{Duration, Instant},
 };
 
-use config::{Proxy, ResourceType};
+use config::{AffectedProxies, Compiled, Proxy, ProxyConfig, ReadSet, ResourceType};
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use types::{Revision, SpiffeId};
-
-/// How long the oldest acknowledged revision is cached, so that many waiters do not each scan all proxies.
-const ACKED_CACHE_TTL: Duration = Duration::from_millis(10);
 
 /// The two variants of the xDS protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +27,14 @@ pub(crate) struct Progress {
     pub(crate) acknowledged: Option<Revision>,
     /// The revision of the client's last NACK, and the reason.
     pub(crate) rejected: Option<(Revision, String)>,
+    /// Whether the client has acknowledged all resources of its stream's configuration.
+    pub(crate) is_up_to_date: bool,
+}
+
+impl Progress {
+    pub(crate) fn up_to_date(revision: Revision) -> Self {
+        Self { sent: Some(revision), acknowledged: Some(revision), rejected: None, is_up_to_date: true }
+    }
 }
 
 /// The status of a connected proxy.
@@ -49,27 +57,44 @@ pub(crate) struct Registry(Arc<Mutex<Connected>>);
 #[derive(Debug, Default)]
 struct Connected {
     last_key: u64,
-    proxies: BTreeMap<u64, ProxyStatus>,
+    proxies: BTreeMap<u64, StreamState>,
     /// Those whose labels and role are verified, by their identity and their key.
     verified: HashMap<SpiffeId, BTreeMap<u64, Arc<Proxy>>>,
-    /// When the proxies' ACKs were last compared, and the result.
-    acked: Option<(Instant, Option<Revision>)>,
+    affected: AffectedProxies,
+    /// That of the newest configuration.
+    revision: Option<Revision>,
+    /// The proxies that may lack its endpoints.
+    lagging: BTreeSet<u64>,
 }
 
 impl Connected {
-    /// The oldest endpoints revision that any proxy is at; `None` if no proxy subscribes to endpoints.
-    fn oldest_endpoints(&mut self) -> Option<Revision> {
-        if let Some((_, oldest)) = self.acked.filter(|(at, _)| at.elapsed() < ACKED_CACHE_TTL) {
-            return oldest;
-        }
-        let acked = |progress: &Progress| {
-            let rejected = progress.rejected.as_ref().map(|(revision, _)| *revision);
-            progress.acknowledged.max(rejected).unwrap_or(Revision::FIRST)
-        };
-        let all = self.proxies.values().filter_map(|status| status.types.get(&ResourceType::Endpoints));
-        let oldest = all.map(acked).min();
-        self.acked = Some((Instant::now(), oldest));
-        oldest
+    /// Records that a proxy's configuration is outdated after `revision`. Returns how to wake its stream, unless that is done.
+    fn invalidate(&mut self, key: u64, revision: Revision, fan_out: usize) -> Option<Arc<Notify>> {
+        let stream = self.proxies.get_mut(&key)?;
+        stream.fan_out = stream.fan_out.max(fan_out);
+        stream.valid_until.is_none().then(|| {
+            self.lagging.insert(key);
+            stream.valid_until = Some(revision);
+            stream.wake.clone()
+        })
+    }
+}
+
+#[derive(Debug)]
+struct StreamState {
+    status: ProxyStatus,
+    wake: Arc<Notify>,
+    /// The last revision for which the proxy's configuration holds. `None` if that is the newest.
+    valid_until: Option<Revision>,
+    /// The largest number of proxies that one of the changes since then has affected.
+    fan_out: usize,
+}
+
+impl StreamState {
+    /// `progress` with the revisions that have not affected the proxy.
+    fn effective(&self, progress: &Progress, newest: Option<Revision>) -> Progress {
+        let reached = self.valid_until.or(newest).max(progress.acknowledged);
+        reached.filter(|_| progress.is_up_to_date).map_or_else(|| progress.clone(), Progress::up_to_date)
     }
 }
 
@@ -83,13 +108,43 @@ impl Registry {
         let mut proxies = self.0.lock();
         proxies.last_key += 1;
         let key = proxies.last_key;
-        proxies.proxies.insert(key, status);
-        Entry { registry: self.clone(), key }
+        let wake = Arc::new(Notify::new());
+        proxies.proxies.insert(key, StreamState { status, wake: wake.clone(), valid_until: None, fan_out: 0 });
+        Entry { registry: self.clone(), key, wake }
+    }
+
+    /// Wakes the streams that a new configuration affects. They must be able to read it already.
+    pub(crate) fn advance_to(&self, compiled: &Compiled) {
+        let mut connected = self.0.lock();
+        let affected = connected.affected.advance_to(compiled);
+        let previous = connected.revision.replace(compiled.revision()).unwrap_or(Revision::FIRST);
+        let woken: Vec<_> =
+            affected.iter().filter_map(|key| connected.invalidate(*key, previous, affected.len())).collect();
+        // Each of them needs the lock.
+        drop(connected);
+        for wake in woken {
+            wake.notify_one();
+        }
+    }
+
+    /// The number of connected proxies.
+    pub(crate) fn len(&self) -> usize {
+        self.0.lock().proxies.len()
     }
 
     /// Whether all connected proxies have sent an ACK or NACK for the endpoints of `revision`, or later ones.
     pub(crate) fn have_endpoints(&self, revision: Revision) -> bool {
-        self.0.lock().oldest_endpoints().is_none_or(|oldest| oldest >= revision)
+        let connected = self.0.lock();
+        let has_them = |stream: &StreamState| {
+            stream.status.types.get(&ResourceType::Endpoints).is_none_or(|progress| {
+                let Progress { acknowledged, rejected, .. } = stream.effective(progress, connected.revision);
+                acknowledged.max(rejected.map(|(revision, _)| revision)) >= Some(revision)
+            })
+        };
+        if connected.revision < Some(revision) {
+            return connected.proxies.values().all(has_them);
+        }
+        connected.lagging.iter().filter_map(|key| connected.proxies.get(key)).all(has_them)
     }
 
     /// Whether a connected proxy of this identity passes the test.
@@ -109,7 +164,14 @@ impl Registry {
 
     /// All connected proxies, ordered by node ID.
     pub(crate) fn list(&self) -> Vec<ProxyStatus> {
-        let mut all: Vec<_> = self.0.lock().proxies.values().cloned().collect();
+        let connected = self.0.lock();
+        let status = |stream: &StreamState| {
+            let mut status = stream.status.clone();
+            status.types.values_mut().for_each(|progress| *progress = stream.effective(progress, connected.revision));
+            status
+        };
+        let mut all: Vec<_> = connected.proxies.values().map(status).collect();
+        drop(connected);
         all.sort_by(|left, right| left.node.cmp(&right.node));
         all
     }
@@ -120,13 +182,46 @@ impl Registry {
 pub(crate) struct Entry {
     registry: Registry,
     key: u64,
+    wake: Arc<Notify>,
 }
 
 impl Entry {
     fn with(&self, change: impl FnOnce(&mut ProxyStatus)) {
-        if let Some(status) = self.registry.0.lock().proxies.get_mut(&self.key) {
-            change(status);
+        let Connected { proxies, lagging, .. } = &mut *self.registry.0.lock();
+        let Some(stream) = proxies.get_mut(&self.key) else { return };
+        change(&mut stream.status);
+        let endpoints = stream.status.types.get(&ResourceType::Endpoints);
+        if stream.valid_until.is_none() && endpoints.is_none_or(|progress| progress.is_up_to_date) {
+            lagging.remove(&self.key);
+        } else {
+            lagging.insert(self.key);
         }
+    }
+
+    /// Records the proxy's new configuration. `checks`: what else the stream has read. Returns the largest number of proxies
+    /// that one of the changes in it has affected.
+    pub(crate) fn set_config(&self, config: &ProxyConfig, checks: &ReadSet) -> usize {
+        let connected = &mut *self.registry.0.lock();
+        let Some(stream) = connected.proxies.get_mut(&self.key) else { return 0 };
+        // Until the session has compared its resources, nothing is known about this revision.
+        let mut types = std::mem::take(&mut stream.status.types);
+        for progress in types.values_mut() {
+            *progress = Progress { is_up_to_date: false, ..stream.effective(progress, connected.revision) };
+        }
+        stream.status.types = types;
+        stream.valid_until = None;
+        let fan_out = std::mem::take(&mut stream.fan_out);
+        connected.lagging.insert(self.key);
+        if !connected.affected.insert(self.key, config, checks) {
+            connected.invalidate(self.key, config.revision, fan_out);
+            self.wake.notify_one();
+        }
+        fan_out
+    }
+
+    /// Waits until something has changed that the proxy's configuration was compiled from. Cancel safe.
+    pub(crate) async fn invalidated(&self) {
+        self.wake.notified().await;
     }
 
     /// Records what the proxy has claimed, once that is verified.
@@ -146,9 +241,13 @@ impl Entry {
         self.with(|status| {
             status.roots = roots;
             for (resource_type, progress) in progress {
-                if status.types.get(&resource_type) != Some(progress) {
-                    status.types.insert(resource_type, progress.clone());
-                }
+                // The session does not know the revisions that it has slept through.
+                let known = status.types.entry(resource_type).or_default();
+                *known = Progress {
+                    sent: known.sent.max(progress.sent),
+                    acknowledged: known.acknowledged.max(progress.acknowledged),
+                    ..progress.clone()
+                };
             }
         });
     }
@@ -156,8 +255,10 @@ impl Entry {
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        let Connected { proxies, verified, .. } = &mut *self.registry.0.lock();
-        if let Some(ProxyStatus { spiffe_id, .. }) = proxies.remove(&self.key)
+        let Connected { proxies, verified, affected, lagging, .. } = &mut *self.registry.0.lock();
+        affected.remove(self.key);
+        lagging.remove(&self.key);
+        if let Some(StreamState { status: ProxyStatus { spiffe_id, .. }, .. }) = proxies.remove(&self.key)
             && let Some(of_identity) = verified.get_mut(&spiffe_id)
         {
             of_identity.remove(&self.key);

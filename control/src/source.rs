@@ -1,6 +1,6 @@
 //! Watches the configuration in the store and compiles each new revision.
 //!
-//! Owns: the current [`Compiled`] revision, which streams read through a watch channel.
+//! Owns: the current [`Compiled`] revision, which streams read through a watch channel when the registry wakes them.
 //! In:   one read of all resources, then a watch from the next revision on.
 //! Out:  complete revisions in order. Several revisions that arrive at once are published as one.
 //!
@@ -121,7 +121,11 @@ impl Source {
     async fn publish_next(&self, compile: impl FnOnce() -> Option<Compiled> + Send + 'static) {
         match tokio::task::spawn_blocking(compile).await {
             Ok(None) => {}
-            Ok(Some(compiled)) => drop(self.publish.send_replace(Some(Arc::new(compiled)))),
+            Ok(Some(compiled)) => {
+                let compiled = Arc::new(compiled);
+                self.publish.send_replace(Some(compiled.clone()));
+                self.metrics.registry.advance_to(&compiled);
+            }
             Err(error) => {
                 self.metrics.failed();
                 warn!(%error, "cannot compile the configuration, proxies keep the last revision");

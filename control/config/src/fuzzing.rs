@@ -51,7 +51,7 @@ pub fn resources(text: &str) -> Vec<Resource> {
     let mut resources = Vec::new();
     for config in [Role::Sidecar, Role::Gateway].map(|role| compiled.for_proxy(&proxy(role), None)) {
         for one in ResourceType::all().flat_map(|kind| config.resources(kind).iter()) {
-            let name = one.name.clone();
+            let name = one.name.to_string();
             let resource = Some(one.body.clone());
             resources.push(Resource { name, resource, ..Resource::default() });
         }
@@ -117,6 +117,7 @@ pub fn proxy(role: Role) -> Proxy {
         has_filter_chain: false,
         trusted_proxies: None,
         secrets_dir: None,
+        uses_vhds: false,
         agent_cluster: None,
     }
 }

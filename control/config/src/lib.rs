@@ -26,7 +26,8 @@ mod wire;
 
 pub use analyze::{Level, LiveMesh, Message, analyze, declared_resources, summarize};
 pub use compile::{
-    ApiConfig, Compiled, EncodedResource, ProxyConfig, ResourceMap, ResourceType, Resources, Stage, TLS_MODE_LABEL,
+    AffectedProxies, ApiConfig, Compiled, EncodedResource, ProxyConfig, ResourceMap, ResourceType, Resources, Stage,
+    TLS_MODE_LABEL,
     east_west::{GATEWAY_ACCOUNT, GATEWAY_NAMESPACE, GATEWAY_PORT_NAME, exports, gateways},
     hardened_for_envoy, named, roots_secret, with_connection_checks, with_secrets_from,
 };
@@ -38,8 +39,8 @@ pub use lookup::ServiceHost;
 pub use mesh::acme::{AcmeRequest, acme_requests};
 pub use mesh::gateway_api::{CONTROLLER as GATEWAY_CONTROLLER, DeployedGateway, deployed_gateways, is_served};
 pub use mesh::{
-    Learned, Mesh, Peer, ResolvedEntry, Snapshot, complete_entry, grant_of, granting, named_objects, namespace_trust,
-    policies::jwks_urls, probe_of, registered, telemetry::TelemetrySettings,
+    Learned, Mesh, Peer, ReadSet, ResolvedEntry, Snapshot, complete_entry, grant_of, granting, named_objects,
+    namespace_trust, policies::jwks_urls, probe_of, recording, registered, telemetry::TelemetrySettings,
 };
 pub use proxy::{Pod, Proxy, Role};
 pub use validate::{Conditions, Dependents, ValidationResult, validate_affected};

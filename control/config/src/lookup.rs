@@ -178,6 +178,7 @@ impl From<ProxyProperties> for Proxy {
             has_filter_chain: false,
             trusted_proxies: None,
             secrets_dir: None,
+            uses_vhds: false,
             agent_cluster: None,
         }
     }

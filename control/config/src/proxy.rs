@@ -10,7 +10,7 @@ use std::{
 };
 
 use proto::{
-    envoy::config::core::v3::Node,
+    envoy::config::core::v3::{Node, node::UserAgentVersionType},
     google::protobuf::{Struct, Value, value::Kind},
 };
 
@@ -18,6 +18,9 @@ use types::names::HTTP_PROXY_ROUTES;
 
 /// Maximum number of inbound or outbound listeners that a proxy may declare.
 const LISTENERS_MAX: usize = 256;
+
+/// The oldest Envoy whose VHDS over ADS is tested: its major and minor version.
+const VHDS_SINCE: (u32, u32) = (1, 40);
 
 /// The role of a proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,7 +32,7 @@ pub enum Role {
 }
 
 /// The properties of a proxy that its configuration depends on.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Proxy {
     /// The ID of its xDS node.
     pub id: String,
@@ -47,12 +50,14 @@ pub struct Proxy {
     pub(crate) http_proxy_port: Option<u16>,
     pub(crate) inbound: Vec<Inbound>,
     pub(crate) tcp_outbound: Vec<TcpOutbound>,
-    /// `None` if it needs all hosts of the mesh, as Envoy does.
+    /// `None` if it needs all hosts that it imports, as Envoy does.
     pub on_demand: Option<OnDemandState>,
     /// Whether it is an Envoy, which does not send its own telemetry reports.
     pub is_envoy: bool,
     /// Whether it has Envoy's `filter_chain` filter, which older Envoys lack.
     pub(crate) has_filter_chain: bool,
+    /// Whether it gets its outbound virtual hosts one by one, by VHDS. That needs delta xDS.
+    pub uses_vhds: bool,
     /// The number of trusted proxies in front of a gateway. `None` uses the value of the `MeshConfig`.
     pub(crate) trusted_proxies: Option<u32>,
     /// The directory from which an Envoy reads its certificate. Without it, the certificate is in Envoy's bootstrap
@@ -63,14 +68,14 @@ pub struct Proxy {
 }
 
 /// What the API server says of a proxy's pod, besides its labels.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Pod {
     /// The named TCP ports of its containers.
     pub ports: BTreeMap<String, u32>,
 }
 
 /// An inbound listener for a port of the workload.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Inbound {
     pub(crate) name: String,
     pub(crate) protocol: String,
@@ -80,7 +85,7 @@ pub(crate) struct Inbound {
 }
 
 /// An outbound TCP listener for one service.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TcpOutbound {
     pub(crate) bind: IpAddr,
     pub(crate) port: u16,
@@ -144,11 +149,22 @@ impl Proxy {
                 .extensions
                 .iter()
                 .any(|one| one.name == "envoy.filters.http.filter_chain" && !one.disabled),
+            uses_vhds: role == Role::Sidecar && envoy_version(node) >= Some(VHDS_SINCE),
             trusted_proxies: trusted_proxies(metadata),
             agent_cluster: text("MESHSTORE_AGENT_CLUSTER").map(str::to_owned),
             secrets_dir: text("MESHSTORE_SECRETS_DIR").map(str::to_owned),
         })
     }
+}
+
+fn envoy_version(node: &Node) -> Option<(u32, u32)> {
+    let UserAgentVersionType::UserAgentBuildVersion(build) = node.user_agent_version_type.as_ref()? else {
+        return None;
+    };
+    build
+        .version
+        .filter(|_| node.user_agent_name == "envoy")
+        .map(|version| (version.major_number, version.minor_number))
 }
 
 /// Istio's `gatewayTopology.numTrustedProxies` of the proxy's own configuration.
@@ -224,7 +240,7 @@ fn as_port(value: &Value) -> Option<u16> {
 }
 
 /// The subscriptions of a proxy that supports on-demand xDS.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OnDemandState {
     /// While the mesh has at most this many hosts, the proxy gets all of them.
     pub(crate) preloaded_max: usize,

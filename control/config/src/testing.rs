@@ -1,5 +1,7 @@
 //! Configurations and proxies for tests.
 
+pub mod variants;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use resources::{Diagnostic, Id, Parsed, SourceText, Stored, kinds::gateway_api::GATEWAY_LABEL, parse};
@@ -115,6 +117,7 @@ pub fn sidecar(app: &str) -> Proxy {
         has_filter_chain: false,
         trusted_proxies: None,
         secrets_dir: None,
+        uses_vhds: false,
         agent_cluster: None,
     }
 }

@@ -7,8 +7,10 @@
 //! - A proxy gets the configuration of the namespace and service account in its certificate, and of the labels and the role
 //!   that an administrator has bound to it: see [`crate::bindings`].
 //! - The memory and the request rate of each proxy are limited.
+//! - A change wakes only the streams that it affects: see [`crate::registry`].
 //! - A slow proxy does not delay others. When it is ready, it gets the newest revision.
 
+mod service;
 mod session;
 mod stream;
 mod wire;
@@ -17,13 +19,9 @@ use std::{pin::Pin, sync::Arc};
 
 use config::Compiled;
 use futures_util::Stream;
-use proto::envoy::service::discovery::v3::{
-    DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest, DiscoveryResponse,
-    aggregated_discovery_service_server::AggregatedDiscoveryService,
-};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 use crate::{
     Limits,
@@ -75,26 +73,6 @@ impl Ads {
 }
 
 type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-#[tonic::async_trait]
-impl AggregatedDiscoveryService for Ads {
-    type StreamAggregatedResourcesStream = Responses<DiscoveryResponse>;
-    type DeltaAggregatedResourcesStream = Responses<DeltaDiscoveryResponse>;
-
-    async fn stream_aggregated_resources(
-        &self,
-        request: Request<Streaming<DiscoveryRequest>>,
-    ) -> Result<Response<Self::StreamAggregatedResourcesStream>, Status> {
-        self.open::<wire::StateOfTheWorld>(request).map(Response::new)
-    }
-
-    async fn delta_aggregated_resources(
-        &self,
-        request: Request<Streaming<DeltaDiscoveryRequest>>,
-    ) -> Result<Response<Self::DeltaAggregatedResourcesStream>, Status> {
-        self.open::<wire::Delta>(request).map(Response::new)
-    }
-}
 
 #[cfg(test)]
 mod tests;

@@ -13,6 +13,8 @@
 //!   with delta xDS does not request them.
 //! - In delta, a response says which requested names do not exist. In state-of-the-world they are just missing.
 //! - A slow client does not get every revision, but the newest one as soon as it is ready.
+//! - Virtual hosts change atomically, since Envoy rejects two with the same domain. All are sent again after a NACK and a change,
+//!   and after their route table: Envoy does not subscribe again when it recreates that.
 //! - The trust bundle is sent in its own response, so that its ACK shows that the client has it.
 
 #[cfg(any(test, feature = "fuzzing"))]
@@ -28,7 +30,9 @@ use config::{EncodedResource, ProxyConfig, ResourceType, Resources, Stage};
 use types::{Revision, names::ROOTS_SECRET};
 
 /// Maximum number of unacknowledged responses of one type. After that, sending waits for an ACK or NACK.
-const UNACKED_MAX: usize = 32;
+const UNACKED_MAX: usize = 4;
+/// The same for clusters. Envoy delays their ACKs while one warms, and listeners with new policies must not wait for that.
+const UNACKED_CLUSTERS_MAX: usize = 32;
 /// Maximum number of bytes of resources in one delta response. gRPC clients usually accept messages of up to 4 MB.
 const RESPONSE_BYTES_MAX: usize = 2 << 20;
 /// Maximum number of names of changed resources that a session tracks. After that, it compares all resources.
@@ -80,6 +84,14 @@ struct Unacked {
     nonce: String,
     revision: Revision,
     resources: Vec<Arc<EncodedResource>>,
+    removed: Vec<String>,
+}
+
+/// The name of a resource. If that exists, all sessions share its allocation.
+type Name = Arc<str>;
+
+fn intern(name: &str, resources: &Resources) -> Name {
+    resources.get(name).map_or_else(|| name.into(), |resource| resource.name.clone())
 }
 
 /// The resource that a client has under a name, or will have when the responses in flight arrive. `None`: some other
@@ -88,24 +100,30 @@ type ClientResource = Option<Arc<EncodedResource>>;
 
 /// The subscription to one type.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 struct Subscription {
     /// Whether the client has sent any request for the type.
     is_open: bool,
     wildcard: bool,
-    names: BTreeSet<String>,
-    client_resources: BTreeMap<String, ClientResource>,
+    names: BTreeSet<Name>,
+    client_resources: BTreeMap<Name, ClientResource>,
+    /// Whether `client_resources` may have names outside the subscription. Otherwise an ACK need not visit them.
+    has_unsubscribed: bool,
     /// Names to send even if the client has their current content.
-    resend: BTreeSet<String>,
+    resend: BTreeSet<Name>,
     /// Names that the client knows not to exist.
-    reported_missing: BTreeSet<String>,
+    reported_missing: BTreeSet<Name>,
     /// The memory that names of missing resources take.
     missing_bytes: usize,
     /// Whether the client waits for a response, even an empty one.
     needs_response: bool,
     /// The nonces and revisions of the responses without an ACK or NACK.
     unacked: VecDeque<Unacked>,
+    unacked_max: usize,
     /// The resources of the last NACK, until it is resolved.
     nacked: Vec<Arc<EncodedResource>>,
+    /// The names that the same response removed.
+    nacked_removals: Vec<String>,
     progress: Progress,
     /// `None` if all resources have to be compared.
     compared: Option<DiffBase>,
@@ -116,7 +134,7 @@ struct Subscription {
 #[derive(Debug)]
 struct DiffBase {
     resources: Resources,
-    dirty: BTreeSet<String>,
+    dirty: BTreeSet<Name>,
 }
 
 /// The state of one stream.
@@ -135,7 +153,8 @@ pub(super) struct Session {
 
 impl Session {
     pub(super) fn new(protocol: Protocol, config: Arc<ProxyConfig>) -> Self {
-        let subscriptions = ResourceType::all().map(|resource_type| (resource_type, Subscription::default())).collect();
+        let subscriptions =
+            ResourceType::all().map(|resource_type| (resource_type, Subscription::new(resource_type))).collect();
         Self { protocol, config, subscriptions, nonces: 0, roots_sent: None, roots_acknowledged: None, warming: None }
     }
 
@@ -146,6 +165,7 @@ impl Session {
 
     pub(super) fn set_config(&mut self, config: Arc<ProxyConfig>) {
         self.config = config;
+        self.subscriptions.values_mut().for_each(|subscription| subscription.progress.is_up_to_date = false);
     }
 
     /// The sync status of each type that the client subscribed to.
@@ -169,11 +189,12 @@ impl Session {
         let resources = self.config.resources(resource_type);
         let subscription = self.subscriptions.get_mut(&resource_type).expect("every type has a subscription");
         subscription.handle_ack(&request);
+        subscription.progress.is_up_to_date = false;
         let first = !std::mem::replace(&mut subscription.is_open, true);
         match request.names {
-            ResourceNames::All(names) => subscription.replace(first, resource_type, names),
+            ResourceNames::All(names) => subscription.replace(first, resource_type, names, resources),
             ResourceNames::Change { subscribe, unsubscribe, client_resources } => {
-                subscription.change(first, resource_type, subscribe, &unsubscribe);
+                subscription.change(first, resource_type, &subscribe, &unsubscribe, resources);
                 if first {
                     subscription.resume(client_resources, resources);
                     if let Some(Some(roots)) = subscription.client_resources.get(ROOTS_SECRET) {
@@ -209,8 +230,11 @@ impl Session {
             return Some(response);
         }
         // If some of these could not be sent yet, neither can the resources that refer to them.
-        let is_full = |resource_type| self.subscriptions[&resource_type].is_full();
-        if self.is_warming() || ResourceType::of_stage(Stage::Referenced).any(is_full) {
+        let has_unsent = |resource_type| {
+            let subscription = &self.subscriptions[&resource_type];
+            subscription.is_full() && !subscription.changed(self.config.resources(resource_type)).is_empty()
+        };
+        if self.is_warming() || ResourceType::of_stage(Stage::Referenced).any(has_unsent) {
             return None;
         }
         let additions =
@@ -238,11 +262,21 @@ impl Session {
             return None;
         }
         let mut changed = subscription.changed(resources);
-        let missing = if protocol == Protocol::Delta { subscription.missing(resources) } else { Vec::new() };
+        let mut missing = if protocol == Protocol::Delta { subscription.missing(resources) } else { Vec::new() };
+        let is_atomic = resource_type == ResourceType::VirtualHost;
+        if is_atomic {
+            missing.extend(subscription.take_stale(resources));
+        }
         if changed.is_empty() && missing.is_empty() && !subscription.needs_response {
             return None;
         }
-        if let Some(roots) = changed.iter().find(|resource| resource.name == ROOTS_SECRET).cloned() {
+        if is_atomic {
+            if subscription.progress.rejected.is_some() {
+                changed = resources.iter().cloned().collect();
+                let removed = subscription.nacked_removals.iter().filter(|name| resources.get(name).is_none());
+                missing.extend(removed.map(|name| name.as_str().into()));
+            }
+        } else if let Some(roots) = changed.iter().find(|resource| *resource.name == *ROOTS_SECRET).cloned() {
             changed = vec![roots];
         } else if protocol == Protocol::Delta {
             truncate(&mut changed);
@@ -252,6 +286,8 @@ impl Session {
         subscription.reported_missing.extend(missing.iter().cloned());
         if resource_type == ResourceType::Cluster {
             self.resend_endpoints(&changed);
+        } else if resource_type == ResourceType::Route && !changed.is_empty() {
+            self.subscription(ResourceType::VirtualHost).resend_all();
         }
         let subscription = self.subscription(resource_type);
         // Such a response removes everything that it leaves out. So it contains old resources until they may be removed.
@@ -260,7 +296,7 @@ impl Session {
         } else {
             changed
         };
-        let response = self.response(resource_type, resources, missing);
+        let response = self.response(resource_type, resources, &missing);
         if resource_type == ResourceType::Cluster && has_new {
             self.warming = Some(response.nonce.clone());
         }
@@ -290,19 +326,15 @@ impl Session {
         if !subscription.may_send() || subscription.is_up_to_date() {
             return None;
         }
-        let removed: Vec<_> = subscription.stale(resources).cloned().collect();
+        let removed = subscription.take_stale(resources);
         if removed.is_empty() {
             return None;
         }
-        for name in &removed {
-            subscription.client_resources.remove(name);
-            subscription.reported_missing.insert(name.clone());
-        }
         match protocol {
-            Protocol::Delta => Some(self.response(resource_type, Vec::new(), removed)),
+            Protocol::Delta => Some(self.response(resource_type, Vec::new(), &removed)),
             Protocol::StateOfTheWorld if resource_type.is_wildcard() => {
                 let resources = subscription.client_resources.values().flatten().cloned().collect();
-                Some(self.response(resource_type, resources, Vec::new()))
+                Some(self.response(resource_type, resources, &[]))
             }
             // This protocol cannot remove such resources. The client does not use them, since nothing refers to them.
             Protocol::StateOfTheWorld => None,
@@ -321,17 +353,24 @@ impl Session {
         &mut self,
         resource_type: ResourceType,
         resources: Vec<Arc<EncodedResource>>,
-        removed: Vec<String>,
+        removed: &[Name],
     ) -> Response {
+        let removed: Vec<_> = removed.iter().map(ToString::to_string).collect();
         self.nonces += 1;
         let nonce = self.nonces.to_string();
         let revision = self.config.revision;
-        if let Some(roots) = resources.iter().find(|resource| resource.name == ROOTS_SECRET) {
+        if let Some(roots) = resources.iter().find(|resource| *resource.name == *ROOTS_SECRET) {
             self.roots_sent = Some((nonce.clone(), roots.version.since()));
         }
         let subscription = self.subscription(resource_type);
         subscription.needs_response = false;
-        subscription.unacked.push_back(Unacked { nonce: nonce.clone(), revision, resources: resources.clone() });
+        subscription.unacked.push_back(Unacked {
+            nonce: nonce.clone(),
+            revision,
+            resources: resources.clone(),
+            removed: removed.clone(),
+        });
+        subscription.progress.is_up_to_date = false;
         subscription.progress.sent = Some(revision);
         Response { resource_type, nonce, revision, resources, removed }
     }
@@ -347,8 +386,7 @@ impl Session {
             }
             subscription.compared = Some(DiffBase { resources: resources.clone(), dirty: BTreeSet::new() });
             if subscription.unacked.is_empty() && subscription.progress.rejected.is_none() {
-                subscription.progress.sent = Some(config.revision);
-                subscription.progress.acknowledged = Some(config.revision);
+                subscription.progress = Progress::up_to_date(config.revision);
             }
         }
     }
@@ -366,23 +404,34 @@ fn truncate(resources: &mut Vec<Arc<EncodedResource>>) {
 }
 
 impl Subscription {
+    fn new(resource_type: ResourceType) -> Self {
+        let unacked_max = match resource_type {
+            ResourceType::Cluster => UNACKED_CLUSTERS_MAX,
+            // What the next response has to contain depends on whether the last was accepted.
+            ResourceType::VirtualHost => 1,
+            _ => UNACKED_MAX,
+        };
+        Self { unacked_max, ..Self::default() }
+    }
+
+    fn resend_all(&mut self) {
+        self.client_resources.values_mut().for_each(|resource| *resource = None);
+        self.compared = None;
+    }
+
     fn may_send(&self) -> bool {
         self.is_open && !self.is_full()
     }
 
     /// Whether the client must ACK or NACK before it gets more.
     fn is_full(&self) -> bool {
-        self.unacked.len() >= UNACKED_MAX
+        self.unacked.len() >= self.unacked_max
     }
 
     /// Records what differs between `resources` and those that were compared last.
     fn compare_with(&mut self, resources: &Resources) {
         let Some(compared) = &mut self.compared else { return };
-        let Some(changed) = resources.changed_since(&compared.resources) else {
-            self.compared = None;
-            return;
-        };
-        compared.dirty.extend(changed.cloned());
+        compared.dirty.extend(resources.changed_since(&compared.resources));
         compared.resources = resources.clone();
         if compared.dirty.len() > DIRTY_MAX {
             self.compared = None;
@@ -395,21 +444,31 @@ impl Subscription {
     }
 
     /// The names of resources that the client has and that do not exist any more.
-    fn stale<'a>(&'a self, resources: &'a Resources) -> impl Iterator<Item = &'a String> {
+    fn stale<'a>(&'a self, resources: &'a Resources) -> impl Iterator<Item = &'a Name> {
         let dirty = self.compared.iter().flat_map(|compared| &compared.dirty);
         let dirty = dirty.filter(|name| self.client_resources.contains_key(*name));
         let all = self.client_resources.keys().filter(|_| self.compared.is_none());
         dirty.chain(all).filter(|name| resources.get(name).is_none())
     }
 
+    /// The same names, after recording that the client will remove them.
+    fn take_stale(&mut self, resources: &Resources) -> Vec<Name> {
+        let stale: Vec<_> = self.stale(resources).cloned().collect();
+        for name in &stale {
+            self.client_resources.remove(name);
+            self.reported_missing.insert(name.clone());
+        }
+        stale
+    }
+
     /// Handles the ACK or NACK in a request. An unknown or stale nonce is ignored.
     fn handle_ack(&mut self, request: &Request) {
         let Some(at) = self.unacked.iter().position(|response| response.nonce == request.nonce) else { return };
         // An ACK or NACK also covers earlier responses, which clients may leave unacknowledged.
-        let Some(Unacked { revision, resources, .. }) = self.unacked.drain(..=at).next_back() else { return };
+        let Some(Unacked { revision, resources, removed, .. }) = self.unacked.drain(..=at).next_back() else { return };
         if let Some(reason) = &request.error {
             self.progress.rejected = Some((revision, reason.clone()));
-            self.nacked = resources;
+            (self.nacked, self.nacked_removals) = (resources, removed);
             return;
         }
         self.progress.acknowledged = Some(revision);
@@ -423,21 +482,24 @@ impl Subscription {
         let is_retried = |nacked: &Arc<EncodedResource>| resources.iter().any(|acked| acked.name == nacked.name);
         if self.nacked.is_empty() || self.nacked.iter().any(|nacked| !is_unchanged(nacked) || is_retried(nacked)) {
             self.progress.rejected = None;
-            self.nacked = Vec::new();
+            (self.nacked, self.nacked_removals) = (Vec::new(), Vec::new());
         }
     }
 
     /// Handles the names of a state-of-the-world request, which replace the subscription. An empty list is a legacy wildcard subscription to all
     /// resources, unless the client has named some before.
-    fn replace(&mut self, first: bool, resource_type: ResourceType, names: Vec<String>) {
+    fn replace(&mut self, first: bool, resource_type: ResourceType, mut names: Vec<String>, resources: &Resources) {
         let was_named = !self.names.is_empty();
         let implicit_wildcard =
             names.is_empty() && resource_type.is_wildcard() && (first || (self.wildcard && !was_named));
         let wildcard = implicit_wildcard || names.iter().any(|name| name == WILDCARD);
-        let names: BTreeSet<_> = names.into_iter().filter(|name| name != WILDCARD).collect();
-        self.resend.extend(names.difference(&self.names).cloned());
+        names.retain(|name| name != WILDCARD);
+        names.sort_unstable();
         self.needs_response |= first && wildcard;
-        if wildcard != self.wildcard || names != self.names {
+        if wildcard != self.wildcard || names.iter().map(String::as_str).ne(self.names.iter().map(Name::as_ref)) {
+            let names: BTreeSet<_> = names.iter().map(|name| intern(name, resources)).collect();
+            self.resend.extend(names.difference(&self.names).cloned());
+            self.has_unsubscribed = true;
             self.compared = None;
             (self.wildcard, self.names) = (wildcard, names);
         }
@@ -445,7 +507,14 @@ impl Subscription {
     }
 
     /// Handles the names of a delta request, which change the subscription.
-    fn change(&mut self, first: bool, resource_type: ResourceType, subscribe: Vec<String>, unsubscribe: &[String]) {
+    fn change(
+        &mut self,
+        first: bool,
+        resource_type: ResourceType,
+        subscribe: &[String],
+        unsubscribe: &[String],
+        resources: &Resources,
+    ) {
         let implicit_wildcard = first && resource_type.is_wildcard() && subscribe.is_empty() && unsubscribe.is_empty();
         if !subscribe.is_empty() || !unsubscribe.is_empty() || implicit_wildcard {
             self.compared = None;
@@ -455,6 +524,7 @@ impl Subscription {
                 self.needs_response = true;
                 self.wildcard = true;
             } else {
+                let name = intern(name, resources);
                 self.reported_missing.remove(&name);
                 self.resend.insert(name.clone());
                 self.names.insert(name);
@@ -467,11 +537,12 @@ impl Subscription {
             self.wildcard = true;
             self.needs_response = true;
         }
+        self.has_unsubscribed |= !unsubscribe.is_empty();
         for name in unsubscribe {
             if name == WILDCARD {
                 self.wildcard = false;
             } else {
-                self.names.remove(name);
+                self.names.remove(name.as_str());
             }
         }
         self.remove_unsubscribed();
@@ -482,9 +553,10 @@ impl Subscription {
         let wildcard = self.wildcard;
         self.resend.retain(|name| names.contains(name));
         self.reported_missing.retain(|name| names.contains(name));
-        if !wildcard {
+        if !wildcard && self.has_unsubscribed {
             // If the client subscribes again before a response in flight arrives, it will keep the resources in it.
             let may_arrive = !self.unacked.is_empty();
+            self.has_unsubscribed = may_arrive;
             self.client_resources.retain(|name, resource| {
                 let is_wanted = names.contains(name);
                 if !is_wanted {
@@ -498,7 +570,9 @@ impl Subscription {
     /// Handles the resources that a client has from an earlier stream. Unchanged ones are not sent again. Those that no
     /// longer exist are removed.
     fn resume(&mut self, client_resources: Vec<(String, String)>, resources: &Resources) {
+        self.has_unsubscribed |= !client_resources.is_empty();
         for (name, version) in client_resources {
+            let name = intern(&name, resources);
             let same = resources.get(&name).filter(|resource| resource.version.matches(&version)).cloned();
             if same.is_some() {
                 self.resend.remove(&name);
@@ -526,8 +600,8 @@ impl Subscription {
     }
 
     /// The subscribed names that do not exist, if the client does not know that yet.
-    fn missing(&self, resources: &Resources) -> Vec<String> {
-        let is_missing = |name: &&String| {
+    fn missing(&self, resources: &Resources) -> Vec<Name> {
+        let is_missing = |name: &&Name| {
             resources.get(name).is_none()
                 && !self.reported_missing.contains(*name)
                 && !self.client_resources.contains_key(*name)

@@ -2,7 +2,9 @@
 
 use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
 
-use config::{Compiled, Proxy, ResourceType, Role, hardened_for_envoy, with_connection_checks, with_secrets_from};
+use config::{
+    Compiled, Proxy, ResourceType, Role, hardened_for_envoy, recording, with_connection_checks, with_secrets_from,
+};
 use futures_util::{Stream, future::OptionFuture, stream};
 use prost::Message;
 use proto::envoy::config::core::v3::Node;
@@ -23,7 +25,7 @@ use crate::{
     bindings::{certificate_of, check_claims, pod_of},
     certificates::IssuedCertificate,
     directory::NO_LEADER,
-    registry::Entry,
+    registry::{Entry, Protocol},
     stream_limiter::{OpenStream, stopping},
     trust_bundle::TrustBundleSecret,
 };
@@ -47,6 +49,12 @@ const UNKNOWN_NAMES_FREE: usize = 32;
 /// How long listeners and routes wait for new clusters to warm. One whose DNS server does not respond must not delay a policy.
 const WARMING_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// After a change, a stream pauses this long for each proxy that the change has affected: several times what a push costs. So
+/// the rest of a burst is pushed in batches and takes a fraction of one core, while the first change waits for no timer.
+const PUSH_INTERVAL_PER_PROXY: Duration = Duration::from_micros(400);
+/// The longest such pause.
+const PUSH_INTERVAL_MAX: Duration = Duration::from_millis(100);
+
 /// How long the stream of a pod waits until the kubelet has reported its address, and the pod is mirrored.
 const POD_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -65,6 +73,7 @@ pub(super) fn responses<F: XdsVariant>(
         requests,
         rate: RateLimiter::new(REQUESTS_MAX, Duration::from_secs(1), 1),
         next_request: Instant::now(),
+        next_push: Instant::now(),
         entry: config.metrics.registry.add(open.spiffe_id().clone(), F::PROTOCOL),
         open,
         compiled: config.compiled.clone(),
@@ -87,6 +96,8 @@ struct Connection<F: XdsVariant> {
     rate: RateLimiter<()>,
     /// When the next request is read.
     next_request: Instant,
+    /// When the next change is compiled.
+    next_push: Instant,
     open: OpenStream,
     entry: Entry,
     config: Arc<Config>,
@@ -114,8 +125,12 @@ impl<F: XdsVariant> Connection<F> {
             let has_proxy = self.state.is_some();
             let warming = OptionFuture::from(self.warming_deadline.map(sleep_until));
             let request = async {
-                sleep_until(self.next_request).await;
+                not_before(self.next_request).await;
                 self.requests.message().await
+            };
+            let invalidated = async {
+                not_before(self.next_push).await;
+                self.entry.invalidated().await;
             };
             tokio::select! {
                 () = &mut self.leader_lost => return Err(Status::unavailable(NO_LEADER)),
@@ -124,10 +139,7 @@ impl<F: XdsVariant> Connection<F> {
                     Some(request) => self.request(request).await?,
                     None => return Ok(None),
                 },
-                changed = self.compiled.changed(), if has_proxy => {
-                    changed.map_err(|_| stopping())?;
-                    self.recompile()?;
-                }
+                () = invalidated => self.recompile()?,
                 Ok(()) = self.trust_bundle.changed(), if has_proxy => self.replace_trust_bundle(),
                 Some(()) = warming => self.state.iter_mut().for_each(|(_, session)| session.end_warming()),
             }
@@ -245,12 +257,15 @@ impl<F: XdsVariant> Connection<F> {
             return Err(Status::permission_denied(text));
         }
         check_name(&proxy)?;
+        proxy.uses_vhds &= F::PROTOCOL == Protocol::Delta;
         self.open.keep(port_bytes(&proxy))?;
         self.certificate = certificate_of(self.config.ledger.as_ref(), &self.open).await?;
         let compiled = self.first_configuration().await?;
-        self.compiled.mark_unchanged();
-        follow_pod(self.certificate.as_ref(), &compiled, &mut proxy);
-        check_node(self.certificate.as_ref(), &compiled, &proxy)?;
+        let (checked, checks) = recording(|| {
+            follow_pod(self.certificate.as_ref(), &compiled, &mut proxy);
+            check_node(self.certificate.as_ref(), &compiled, &proxy)
+        });
+        checked?;
         if self.config.log.allows(self.open.quota_identity()) {
             info!(peer = %self.peer(), node = %proxy.id, protocol = ?F::PROTOCOL, revision = %compiled.revision(), "proxy connected");
             let domain = &compiled.snapshot.domain;
@@ -262,6 +277,7 @@ impl<F: XdsVariant> Connection<F> {
         self.entry.set_verified(self.peer(), &proxy);
         let secrets = self.trust_bundle.borrow_and_update().secrets.clone();
         let config = compiled.for_proxy(&proxy, None).with_shared_secrets(secrets);
+        self.entry.set_config(&config, &checks);
         self.state = Some((proxy, Session::new(F::PROTOCOL, Arc::new(config))));
         Ok(())
     }
@@ -279,17 +295,22 @@ impl<F: XdsVariant> Connection<F> {
     }
 
     fn recompile(&mut self) -> Result<(), Status> {
-        let Some(compiled) = self.compiled.borrow_and_update().clone() else { return Ok(()) };
+        let Some(compiled) = self.compiled.borrow().clone() else { return Ok(()) };
         if let Some((proxy, session)) = &mut self.state {
-            let is_relabelled = follow_pod(self.certificate.as_ref(), &compiled, proxy);
-            // What a grant binds can change, unlike what a token binds.
-            check_node(self.certificate.as_ref().filter(|one| one.is_granted || is_relabelled), &compiled, proxy)?;
-            if is_relabelled {
+            let (is_relabelled, checks) = recording(|| {
+                let is_relabelled = follow_pod(self.certificate.as_ref(), &compiled, proxy);
+                // What a grant binds can change, unlike what a token binds.
+                check_node(self.certificate.as_ref().filter(|one| one.is_granted || is_relabelled), &compiled, proxy)
+                    .map(|()| is_relabelled)
+            });
+            if is_relabelled? {
                 self.entry.set_verified(self.open.spiffe_id(), proxy);
             }
             let started = Instant::now();
             let config = compiled.for_proxy(proxy, Some(session.config()));
             self.config.metrics.compiled(started.elapsed());
+            let fan_out = u32::try_from(self.entry.set_config(&config, &checks)).unwrap_or(u32::MAX);
+            self.next_push = started + PUSH_INTERVAL_PER_PROXY.saturating_mul(fan_out).min(PUSH_INTERVAL_MAX);
             session.set_config(Arc::new(config));
         }
         Ok(())
@@ -301,6 +322,13 @@ impl<F: XdsVariant> Connection<F> {
             let config = session.config().with_shared_secrets(secrets);
             session.set_config(Arc::new(config));
         }
+    }
+}
+
+/// Unlike `sleep_until`, it does not wait for the timer's next tick if `instant` has passed.
+async fn not_before(instant: Instant) {
+    if instant > Instant::now() {
+        sleep_until(instant).await;
     }
 }
 

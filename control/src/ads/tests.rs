@@ -1,5 +1,7 @@
 //! The discovery service over a socket, with a generated client and with an unmodified Envoy.
 
+mod convergence;
+
 use std::{
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
@@ -15,8 +17,8 @@ use proto::{
     envoy::{
         config::core::v3::Node,
         service::discovery::v3::{
+            DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest,
             aggregated_discovery_service_client::AggregatedDiscoveryServiceClient,
-            aggregated_discovery_service_server::AggregatedDiscoveryServiceServer,
         },
     },
     google::protobuf::{ListValue, Struct, Value, value::Kind},
@@ -43,6 +45,7 @@ struct Fixture {
     registry: Registry,
     stop: CancellationToken,
     addr: SocketAddr,
+    ads: Ads,
 }
 
 impl Fixture {
@@ -51,7 +54,10 @@ impl Fixture {
     }
 
     async fn with_limits(caller: &str, limits: Limits) -> Self {
-        let snapshot = mesh(&BOOKINFO.replace("8080", &free_port().to_string()));
+        Self::with_snapshot(caller, limits, mesh(&BOOKINFO.replace("8080", &free_port().to_string()))).await
+    }
+
+    async fn with_snapshot(caller: &str, limits: Limits, snapshot: Snapshot) -> Self {
         let (publish, compiled) = watch::channel(None);
         let metrics = Metrics::default();
         let stop = CancellationToken::new();
@@ -72,11 +78,11 @@ impl Fixture {
                 .insert(PeerInfo { spiffe_id: spiffe_id.clone(), ..PeerInfo::without_certificate(addr) });
             Ok(request)
         };
-        let service = AggregatedDiscoveryServiceServer::with_interceptor(ads, authenticate);
+        let service = tonic::service::interceptor::InterceptedService::new(ads.clone(), authenticate);
         let serving = tonic::transport::Server::builder().add_service(service);
         let shutdown = stop.clone().cancelled_owned();
         tokio::spawn(serving.serve_with_incoming_shutdown(TcpListenerStream::new(listener), shutdown));
-        let mut fixture = Self { snapshot, publish, registry, stop, addr };
+        let mut fixture = Self { snapshot, publish, registry, stop, addr, ads };
         fixture.publish(fixture.snapshot.clone());
         fixture
     }
@@ -84,7 +90,13 @@ impl Fixture {
     fn publish(&mut self, snapshot: Snapshot) {
         let earlier = self.publish.borrow().clone();
         self.snapshot = snapshot.clone();
-        self.publish.send_replace(Some(Arc::new(Compiled::new(snapshot, &trust_domain(), earlier.as_deref()))));
+        self.publish_compiled(Compiled::new(snapshot, &trust_domain(), earlier.as_deref()));
+    }
+
+    fn publish_compiled(&self, compiled: Compiled) {
+        let compiled = Arc::new(compiled);
+        self.publish.send_replace(Some(compiled.clone()));
+        self.registry.advance_to(&compiled);
     }
 
     /// Waits until the proxy has acknowledged the newest revision of every type.
@@ -106,7 +118,8 @@ impl Fixture {
         let done = |proxy: &ProxyStatus| proxy.types.values().all(|progress| progress.acknowledged == Some(wanted));
         // No gateway has a certificate here, so no proxy subscribes to secrets. Only an Envoy uses ECDS.
         let is_subscribed = |proxy: &ProxyStatus| {
-            let mut types = ResourceType::all().filter(|one| *one != ResourceType::ExtensionConfig);
+            let mut types = ResourceType::all()
+                .filter(|one| !matches!(one, ResourceType::ExtensionConfig | ResourceType::VirtualHost));
             types.all(|one| proxy.types.contains_key(&one) == (one != ResourceType::Secret))
         };
         proxies.len() == 1 && is_subscribed(&proxies[0]) && proxies.iter().all(done)

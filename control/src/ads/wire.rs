@@ -1,5 +1,6 @@
 //! Converts the messages of both xDS protocols to and from those of the session.
 
+use prost::Message;
 use proto::envoy::{
     config::core::v3::{ControlPlane, Node},
     service::discovery::v3::{
@@ -16,8 +17,8 @@ const CONTROL_PLANE: &str = concat!("meshstore/", env!("CARGO_PKG_VERSION"));
 /// The messages of one of the two protocols.
 pub(super) trait XdsVariant: 'static {
     const PROTOCOL: Protocol;
-    type Request: Send + 'static;
-    type Response: Send + 'static;
+    type Request: Message + Default + 'static;
+    type Response: Message + 'static;
 
     fn node(request: &Self::Request) -> Option<&Node>;
     fn type_url(request: &Self::Request) -> &str;
@@ -61,7 +62,7 @@ impl XdsVariant for Delta {
 
     fn encode(response: Response) -> DeltaDiscoveryResponse {
         let resources = response.resources.iter().map(|resource| Resource {
-            name: resource.name.clone(),
+            name: resource.name.to_string(),
             version: resource.version.to_string(),
             resource: Some(resource.body.clone()),
             ..Default::default()

@@ -36,7 +36,7 @@ impl Compiled {
     /// It is the same allocation until a product, client, key or `EditorGrant` changes.
     pub fn api(&self) -> Arc<ApiConfig> {
         // The lock is held while compiling, so that many gateways cost one pass over all keys.
-        let mut cached = self.api_cache.lock();
+        let mut cached = self.caches.api.lock();
         if let Some((api, provenance)) = cached.as_ref().filter(|(_, provenance)| provenance.is_current(&self.changes))
         {
             provenance.reads.record_read();

@@ -53,6 +53,7 @@ pub(super) fn canonical(name: &str, message: &[u8]) -> Vec<u8> {
         "envoy.config.listener.v3.Listener" => &LISTENER,
         "envoy.config.rbac.v3.RBAC" => &RBAC,
         "envoy.config.route.v3.RouteConfiguration" => &ROUTES,
+        "envoy.config.route.v3.VirtualHost" => &VIRTUAL_HOST,
         "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager" => &CONNECTION_MANAGER,
         "envoy.extensions.filters.http.rbac.v3.RBAC" | "envoy.extensions.filters.network.rbac.v3.RBAC" => &RBAC_FILTER,
         "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication" => &JWT_AUTHN,

@@ -8,12 +8,15 @@
 //! - All types are Envoy's own, so an unmodified Envoy accepts the same configuration as our proxy.
 //! - A part is compiled again only if something changed that it was compiled from, see [`recording`]. A resource with
 //!   unchanged bytes is not sent again.
-//! - The cost of an on-demand proxy is proportional to the hosts that its workload calls.
+//! - The cost of a proxy is proportional to the hosts that it gets, and equal proxies share it.
+//! - Nothing is compiled before a proxy needs it, so no writer waits for that.
 
+mod affected;
 mod api_products;
 pub(crate) mod authorization;
 mod canonical;
 mod cluster;
+mod coverage;
 pub(crate) mod east_west;
 mod endpoint;
 mod envoy_agent;
@@ -51,35 +54,37 @@ mod weak_map;
 pub(crate) mod wire;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
-use parking_lot::Mutex;
 use prost::Name;
 use resources::{Kind, kinds::sidecar::Sidecar};
 use types::{Revision, TrustDomain};
 
 use crate::{
     mesh::{
-        Changes, Mesh, Peer, Read, ReadSet, Snapshot, complete_proxy,
+        Changes, Mesh, Peer, ReadSet, Snapshot, complete_proxy,
         destination_rules::Caller,
         mutual_tls::PeerAuthentications,
         proxy_settings::AppliedSettings,
         recording,
         sidecars::{selector_labels, sidecar_of},
     },
-    proxy::{OnDemandState, Pod, Proxy, Role},
+    proxy::{Pod, Proxy, Role},
 };
+use coverage::Coverage;
 use gateway::Gateways;
-use on_demand::{OnDemandResources, PartResources};
+use outbound::HostRoutes;
+use selection::Selection;
 use tables::{RouteKey, RoutePart, Tables};
 use view::{HostCache, View};
 use weak_map::WeakMap;
 
+pub use affected::AffectedProxies;
 pub use api_products::ApiConfig;
 pub(crate) use authorization::Authorization;
 pub use endpoint::TLS_MODE_LABEL;
@@ -99,19 +104,21 @@ pub struct ProxyConfig {
     /// The revision that it was compiled from.
     pub revision: Revision,
     resources: BTreeMap<ResourceType, Resources>,
-    /// What its own resources were compiled from.
-    own: Provenance,
+    generation: u64,
+    /// What has decided on the proxy's labels, and on its use of on-demand xDS.
+    profile: ReadSet,
+    own: Arc<OwnResources>,
     coverage: Coverage,
     /// The labels of the proxy, with those that its `WorkloadGroup` adds.
     labels: Arc<BTreeMap<String, String>>,
     pod: Option<Pod>,
 }
 
-/// How much of the mesh a proxy has. The value also keeps the shared results alive for other proxies.
-#[derive(Clone, Debug)]
-enum Coverage {
-    Full(Arc<Tables>, Arc<View>),
-    OnDemand(Arc<OnDemandResources>),
+/// The listeners of a workload's proxies, with the clusters, secrets and filters that only these need.
+#[derive(Debug)]
+struct OwnResources {
+    resources: BTreeMap<ResourceType, Arc<ResourceMap>>,
+    provenance: Provenance,
 }
 
 impl ProxyConfig {
@@ -125,7 +132,12 @@ impl ProxyConfig {
 
     /// The number of on-demand subscriptions that match no host.
     pub fn unknown_names(&self) -> usize {
-        if let Coverage::OnDemand(used) = &self.coverage { used.unknown_names() } else { 0 }
+        self.coverage.tables.iter().filter(|tables| tables.content.is_unknown).count()
+    }
+
+    /// Everything that it was compiled from.
+    fn reads(&self) -> impl Iterator<Item = &ReadSet> {
+        self.coverage.reads().chain([&self.profile])
     }
 
     /// Its resources of one type.
@@ -166,25 +178,30 @@ impl Provenance {
 pub struct Compiled {
     #[deref]
     mesh: Mesh,
-    host_count: usize,
     /// This revision and those before it, in order.
     recent: Vec<Revision>,
     trust_domain: TrustDomain,
     peer_authentications: Arc<PeerAuthentications>,
-    /// The compiled hosts of all revisions that are in use.
-    host_cache: Arc<HostCache>,
-    /// Clusters and endpoints, by caller.
-    views: Mutex<BTreeMap<Caller, Arc<View>>>,
-    table_cache: Arc<WeakMap<(RoutePart, RouteKey), Tables>>,
-    part_cache: Arc<WeakMap<(RoutePart, RouteKey, Caller), PartResources>>,
-    api_cache: Arc<api_products::ApiCache>,
+    caches: Arc<Caches>,
     /// The client labels that some rule matches on. Only these distinguish the route tables of sidecars.
-    source_labels: Vec<String>,
+    source_labels: BTreeSet<String>,
+}
+
+/// The results that proxies use, of all revisions.
+#[derive(Debug, Default)]
+struct Caches {
+    own: WeakMap<Proxy, OwnResources>,
+    hosts: HostCache,
+    views: WeakMap<(Caller, Arc<Selection>), View>,
+    /// By the hashes of their dependencies and of their content.
+    host_routes: WeakMap<(u64, u64), HostRoutes>,
+    tables: WeakMap<(RoutePart, RouteKey), Tables>,
+    api: api_products::ApiCache,
 }
 
 impl Compiled {
-    /// Prepares a snapshot. What did not change is taken from `earlier`. Clusters and endpoints that proxies use are compiled
-    /// at once. Revisions share what they compile, so each may be the `earlier` of only one other.
+    /// Prepares a snapshot. What did not change is taken from `earlier`. Revisions share what they compile, so each
+    /// may be the `earlier` of only one other.
     pub fn new(snapshot: Snapshot, trust_domain: &TrustDomain, earlier: Option<&Self>) -> Self {
         // An unrelated change must keep the previous mTLS policies, or it would cut their grace period short.
         let before = earlier.map(|earlier| &earlier.peer_authentications);
@@ -193,14 +210,17 @@ impl Compiled {
             Some(policies) => policies.clone(),
             None => Arc::new(PeerAuthentications::new(&snapshot, before.map(|before| &**before))),
         };
-        let mesh = Mesh::new(snapshot, earlier.map(|earlier| &earlier.mesh));
+        let mut mesh = Mesh::new(snapshot, earlier.map(|earlier| &earlier.mesh));
+        if let Some(before) = before.filter(|_| !unchanged) {
+            mesh = mesh.changed(before.in_transition());
+        }
         Self::with_policies(mesh, trust_domain, earlier, policies)
     }
 
     /// The same revision, after all proxies have received its `PeerAuthentication` policies. `None` if nothing changes.
     pub fn converged(&self) -> Option<Self> {
         let policies = Arc::new(self.peer_authentications.converged()?);
-        let mesh = self.mesh.changed(Read::Kind(Kind::PeerAuthentication));
+        let mesh = self.mesh.changed(self.peer_authentications.in_transition());
         Some(Self::with_policies(mesh, &self.trust_domain, Some(self), policies))
     }
 
@@ -211,34 +231,14 @@ impl Compiled {
         peer_authentications: Arc<PeerAuthentications>,
     ) -> Self {
         let of_rules = mesh.virtual_services.source_labels().cloned();
-        let compiled = Self {
+        Self {
             source_labels: of_rules.chain(selector_labels(&mesh.snapshot)).collect(),
-            host_count: mesh.registry.len(),
             recent: recent(earlier, mesh.snapshot.revision),
             mesh,
             trust_domain: trust_domain.clone(),
             peer_authentications,
-            host_cache: earlier.map(|earlier| earlier.host_cache.clone()).unwrap_or_default(),
-            table_cache: earlier.map(|earlier| earlier.table_cache.clone()).unwrap_or_default(),
-            part_cache: earlier.map(|earlier| earlier.part_cache.clone()).unwrap_or_default(),
-            api_cache: earlier.map(|earlier| earlier.api_cache.clone()).unwrap_or_default(),
-            views: Mutex::default(),
-        };
-        // A view is updated from its predecessor, which only `earlier` has. So views in use are carried over now: left
-        // until a proxy needs them, they would be compiled from scratch. The lock is released before compiling.
-        if let Some(earlier) = earlier {
-            let in_use: Vec<_> = earlier
-                .views
-                .lock()
-                .iter()
-                .filter(|(_, view)| view.is_used())
-                .map(|(name, view)| (name.clone(), view.clone()))
-                .collect();
-            for (caller, view) in in_use {
-                compiled.view(&caller, Some(&view));
-            }
+            caches: earlier.map(|earlier| earlier.caches.clone()).unwrap_or_default(),
         }
-        compiled
     }
 
     /// The revision of the store that it was compiled from.
@@ -258,58 +258,59 @@ impl Compiled {
 
     /// Compiles the configuration of `proxy`. Resources that did not change are taken from `last`, its last configuration.
     pub fn for_proxy(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> ProxyConfig {
-        let proxy = &*complete_proxy(&self.snapshot, proxy);
+        let ((proxy, is_on_demand), profile) = recording(|| {
+            let proxy = complete_proxy(&self.snapshot, proxy);
+            let is_on_demand = on_demand::is_used(self, &proxy);
+            (proxy, is_on_demand)
+        });
         // Labels are an input that dependency tracking does not see, and a `WorkloadGroup` can change them while the
         // stream stays open. With other labels, no earlier result is known to be current.
         let same_proxy = last.filter(|last| *last.labels == proxy.labels && last.pod == proxy.pod);
         let labels = same_proxy.map_or_else(|| Arc::new(proxy.labels.clone()), |last| last.labels.clone());
-        let (own, provenance) = match same_proxy.filter(|last| last.own.is_current(&self.changes)) {
-            Some(last) => {
-                (last.resources.iter().map(|(kind, all)| (*kind, all.own.clone())).collect(), last.own.clone())
-            }
-            None => self.compile(|| self.own(proxy, last)),
+        let own = match same_proxy.filter(|last| last.own.provenance.is_current(&self.changes)) {
+            Some(last) => last.own.clone(),
+            None => self.shared_own(&proxy, last),
         };
-        // This comes after the listeners: with on-demand xDS, the hosts that they read decide which clusters the proxy
-        // needs.
-        let coverage = self.coverage(proxy, &provenance, same_proxy.map(|last| &last.coverage));
-        let [clusters, endpoints, routes] = match &coverage {
-            Coverage::Full(tables, view) => [&view.clusters, &view.endpoints, &tables.named],
-            Coverage::OnDemand(used) => used.resources.each_ref(),
-        };
-        let shared = |resource_type: ResourceType| match resource_type {
-            ResourceType::Cluster => clusters.clone(),
-            ResourceType::Endpoints => endpoints.clone(),
-            ResourceType::Route => routes.clone(),
-            // Empty maps are taken from `last`, too. Sessions compare pointers and would take a new map for a change.
-            other => last.map_or_else(Arc::default, |last| last.resources(other).shared.clone()),
-        };
-        let resources = own.into_iter().map(|(kind, own)| (kind, Resources { shared: shared(kind), own })).collect();
-        ProxyConfig { revision: self.revision(), resources, own: provenance, coverage, labels, pod: proxy.pod.clone() }
-    }
-
-    /// The clusters, endpoints and route tables that a proxy shares with others.
-    /// `own`: what its listeners were compiled from.
-    fn coverage(&self, proxy: &Proxy, own: &Provenance, last: Option<&Coverage>) -> Coverage {
-        let full =
-            |last| Coverage::Full(self.tables(proxy, &RoutePart::Full, last), self.view(&self.caller(proxy), None));
-        // A small mesh is sent whole even to a proxy that supports on-demand xDS, which saves its first requests a
-        // round trip. A pod still loads the addresses of other pods on demand.
-        let is_partial = |on_demand: &&OnDemandState| self.is_large(on_demand) || proxy.sidecar_pod().is_some();
-        match (proxy.on_demand.as_ref().filter(is_partial), last) {
-            (None, Some(Coverage::Full(last, _))) => full(Some(last)),
-            (None, _) => full(None),
-            (Some(on_demand), Some(Coverage::OnDemand(last))) => {
-                Coverage::OnDemand(self.used(proxy, on_demand, own, last).into())
+        let coverage =
+            self.coverage(&proxy, is_on_demand, &own.provenance.reads, same_proxy.map(|last| &last.coverage));
+        let resources = ResourceType::all().map(|resource_type| {
+            // This keeps the shared secrets. And empty maps keep their allocations, which sessions compare first.
+            let earlier = last.map(|last| last.resources(resource_type).clone()).unwrap_or_default();
+            let shared = match resource_type {
+                ResourceType::Cluster => coverage.view.clusters.clone(),
+                ResourceType::Endpoints => coverage.view.endpoints.clone(),
+                ResourceType::Route => coverage.routes.clone(),
+                ResourceType::VirtualHost => coverage.tables[0].content.virtual_hosts.clone(),
+                _ => earlier.shared,
+            };
+            let mut own = own.resources.get(&resource_type).unwrap_or(&earlier.own).clone();
+            if resource_type == ResourceType::Cluster && proxy.pod.is_some() {
+                let pods = coverage.tables.iter().filter_map(|tables| tables.content.pod_cluster.as_ref());
+                own = named(own.values().chain(pods).cloned(), Some(&earlier.own));
             }
-            (Some(on_demand), _) => {
-                Coverage::OnDemand(self.used(proxy, on_demand, own, &OnDemandResources::default()).into())
-            }
+            (resource_type, Resources { shared, own })
+        });
+        ProxyConfig {
+            revision: self.revision(),
+            resources: resources.collect(),
+            generation: self.changes.generation(),
+            profile,
+            own,
+            coverage,
+            labels,
+            pod: proxy.pod.clone(),
         }
     }
 
-    /// Whether the mesh has more hosts than a proxy preloads.
-    fn is_large(&self, on_demand: &OnDemandState) -> bool {
-        self.host_count > on_demand.preloaded_max
+    /// The listeners of `proxy`, compiled once for all replicas of its workload.
+    fn shared_own(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> Arc<OwnResources> {
+        // They are compiled from the key, so they cannot depend on what it omits.
+        let replica = Proxy { id: String::new(), on_demand: None, secrets_dir: None, ..proxy.clone() };
+        let is_current = |own: &OwnResources| own.provenance.is_current(&self.changes);
+        self.caches.own.get_or_insert_with(replica.clone(), is_current, || {
+            let (resources, provenance) = self.compile(|| self.own(&replica, last));
+            OwnResources { resources, provenance }
+        })
     }
 
     /// Compiles something, and records what it was compiled from.
@@ -318,7 +319,7 @@ impl Compiled {
         (compiled, Provenance::new(reads, &self.changes))
     }
 
-    /// The resources that only this proxy has.
+    /// The resources that only the proxies of this workload have.
     fn own(&self, proxy: &Proxy, last: Option<&ProxyConfig>) -> BTreeMap<ResourceType, Arc<ResourceMap>> {
         let own = |resource_type: ResourceType| last.map(|last| &last.resources(resource_type).own);
         let Proxy { namespace, labels, role, .. } = proxy;
@@ -365,14 +366,11 @@ impl Compiled {
         let secrets = secrets.iter().map(|secret| EncodedResource::new(&secret.name, secret, self.revision()));
         let secrets = named(secrets.chain(api_secrets), own(ResourceType::Secret));
         let filters = self.encode(&filters, |filter| &filter.name, own(ResourceType::ExtensionConfig));
-        let none = |resource_type| own(resource_type).cloned().unwrap_or_default();
         BTreeMap::from([
             (ResourceType::Cluster, clusters),
-            (ResourceType::Endpoints, none(ResourceType::Endpoints)),
             (ResourceType::Secret, secrets),
             (ResourceType::ExtensionConfig, filters),
             (ResourceType::Listener, listeners),
-            (ResourceType::Route, none(ResourceType::Route)),
         ])
     }
 
@@ -383,22 +381,6 @@ impl Compiled {
         earlier: Option<&Arc<ResourceMap>>,
     ) -> Arc<ResourceMap> {
         named(messages.iter().map(|message| EncodedResource::new(name(message), message, self.revision())), earlier)
-    }
-
-    fn view(&self, caller: &Caller, earlier: Option<&Arc<View>>) -> Arc<View> {
-        if let Some(view) = self.views.lock().get(caller) {
-            return view.clone();
-        }
-        // Compiled without the lock, so that one slow view does not block the others. Two streams may then compile the
-        // same view, which is harmless: the results are equal.
-        let view = Arc::new(View::new(caller, self, earlier));
-        let mut views = self.views.lock();
-        if earlier.is_none() {
-            // Proxies choose their labels, so a new view replaces those that are no longer in use.
-            views.retain(|_, view| view.is_used());
-        }
-        views.insert(caller.clone(), view.clone());
-        view
     }
 }
 

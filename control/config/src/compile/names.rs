@@ -7,9 +7,10 @@ use crate::mesh::{Port, Read, record_read};
 
 /// `outbound|9080|v1|reviews.default.svc.cluster.local`
 ///
-/// To name a cluster counts as reading its host. That way, a proxy that uses on-demand xDS gets the cluster.
+/// The reference is recorded. That way, a proxy gets the cluster even if it does not get the whole mesh.
 pub(crate) fn outbound_cluster(port: u16, subset: &str, host: &str) -> String {
     record_read(|| Read::Host(host.to_owned()));
+    record_read(|| Read::Clusters(host.to_owned()));
     ClusterName::Outbound { port, subset, host }.to_string()
 }
 

@@ -9,12 +9,15 @@
 
 mod listeners;
 mod routes;
+mod table;
 
 pub(super) use routes::{forwarded_connect, tunnel};
 
-use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
+pub(super) use table::{HostRoutes, OutboundTable};
 
-use proto::envoy::config::route::v3::{Route, RouteConfiguration, VirtualHost};
+use std::{collections::BTreeSet, sync::Arc};
+
+use proto::envoy::config::route::v3::Route;
 use resources::{
     MESH, Protocol, Resolution, Stored, Subnet, covers,
     kinds::{
@@ -25,7 +28,7 @@ use resources::{
 };
 
 use super::{
-    listener,
+    Compiled,
     names::outbound_cluster,
     routes::{Context, connection_routes, default_route, direct_response, http_routes},
     selection::Selection,
@@ -43,84 +46,43 @@ use crate::{
 };
 pub(super) use listeners::listeners;
 use routes::{block, host_regex, only_for, tunnels, with_any_port};
-use types::names::{ALLOW_ANY_ROUTE, HTTP_PROXY_ROUTES, OTHER_PORTS_HOST, PASSTHROUGH_CLUSTER};
+use table::Table;
+use types::names::{ALLOW_ANY_ROUTE, PASSTHROUGH_CLUSTER};
 
 /// The port of HTTP requests whose host has none.
 const HTTP_PORT: u16 = 80;
 
-/// The route table of the HTTP proxy, with the selected hosts.
-pub(super) fn http_proxy_routes(mesh: &Mesh, proxy: &Proxy, selection: &Selection) -> RouteConfiguration {
-    let router = Router::new(mesh, proxy);
-    let mut table = Table::default();
+/// The route table of the HTTP proxy, with the selected hosts. The routes of unchanged hosts are taken from `last`.
+pub(super) fn http_proxy_routes(
+    compiled: &Compiled,
+    proxy: &Proxy,
+    selection: &Selection,
+    last: Option<&OutboundTable>,
+) -> OutboundTable {
+    let mesh: &Mesh = compiled;
+    let (router, scope) = compiled.compile(|| Router::new(mesh, proxy));
     let mut hosts = selection.hosts(mesh, &proxy.namespace);
     hosts.retain(|host| router.ports(host).next().is_some());
-    for host in &hosts {
-        router.add_host(&mut table, host);
-    }
-    // A Service gets no requests for other ports, and they are not sent outside the mesh either.
-    let services_seen = hosts.iter().filter(|host| host.is_service());
-    let other_ports = services_seen.flat_map(|host| router.names_of(host)).map(|name| format!("{name}:*"));
-    table.add(OTHER_PORTS_HOST.to_owned(), other_ports.collect(), block());
+    let routes_of = |host: &&Arc<Host>| {
+        let unchanged = last.and_then(|last| last.unchanged(&host.name, &mesh.changes));
+        unchanged.unwrap_or_else(|| HostRoutes::compile(compiled, proxy, &host.name, || router.host_table(host)))
+    };
+    let host_routes: Vec<_> = hosts.iter().map(routes_of).collect();
+    let mut table = Table::after(&host_routes);
     let mut added: BTreeSet<_> = hosts.iter().map(|host| &host.name).collect();
     hosts.retain(|host| host.name.starts_with('*'));
     hosts.sort_by(|left, right| more_specific(&left.name, &right.name));
     let services = selection.virtual_services(mesh, &proxy.namespace);
     for service in &services {
-        let imported =
-            service.hosts.iter().filter(|name| router.imports(service, name) && router.may_claim(service.stored, name));
-        for name in imported.filter(|name| added.insert(name)) {
-            router.add_undeclared(&mut table, service, name, &hosts);
+        for name in &service.hosts {
+            if !added.contains(name) && router.imports(service, name) && router.may_claim(service.stored, name) {
+                added.insert(name);
+                router.add_undeclared(&mut table, service, name, &hosts);
+            }
         }
     }
-    let table = super::rollouts::split_routes(table.finish(router.unknown_hosts()), mesh, &proxy.namespace);
-    listener::with_attempt_count(table, &mesh.snapshot)
-}
-
-/// The virtual hosts of a route table. A domain belongs to the first host that claims it.
-#[derive(Default)]
-struct Table {
-    taken: BTreeSet<String>,
-    virtual_hosts: Vec<VirtualHost>,
-    /// Routes for what no domain can name: a CIDR range, and a wildcard with any port. Each with the length of its
-    /// prefix or suffix.
-    by_pattern: Vec<(usize, Vec<Route>)>,
-}
-
-impl Table {
-    fn add(&mut self, name: String, domains: Vec<String>, routes: Vec<Route>) {
-        let domains: Vec<_> = domains.into_iter().filter(|domain| self.taken.insert(domain.clone())).collect();
-        if !domains.is_empty() {
-            self.virtual_hosts.push(VirtualHost { name, domains, routes, ..Default::default() });
-        }
-    }
-
-    /// Adds a port of a host by its names. `is_default`: also by its names without a port.
-    fn add_port(&mut self, names: &[String], port: u16, is_default: bool, routes: Vec<Route>) {
-        let Some(first) = names.first().filter(|_| !routes.is_empty()) else { return };
-        let with_port = names.iter().map(|name| format!("{name}:{port}"));
-        self.add(
-            format!("{first}:{port}"),
-            with_port.chain(names.iter().filter(|_| is_default).cloned()).collect(),
-            routes,
-        );
-    }
-
-    fn add_range(&mut self, range: Subnet, port: u16, routes: Vec<Route>) {
-        let optional = if port == HTTP_PORT { "?" } else { "" };
-        let authority = wire::regex(&format!("{}(:{port}){optional}", range.regex()));
-        self.by_pattern.push((range.prefix_len().into(), only_for(authority, or_not_found(routes))));
-    }
-
-    fn finish(mut self, unknown_hosts: Vec<Route>) -> RouteConfiguration {
-        self.by_pattern.sort_by_key(|(length, _)| Reverse(*length));
-        let others = self.by_pattern.drain(..).flat_map(|(_, routes)| routes).chain(unknown_hosts).collect();
-        self.add("unknown_hosts".to_owned(), vec!["*".to_owned()], others);
-        // The port of a request selects the port of the service.
-        RouteConfiguration {
-            ignore_port_in_host_matching: false,
-            ..listener::route_table(HTTP_PROXY_ROUTES.to_owned(), self.virtual_hosts)
-        }
-    }
+    table.add_unknown_hosts(router.unknown_hosts());
+    OutboundTable::new(compiled, proxy, scope, host_routes, table)
 }
 
 /// Adds a 404 route, so that requests which `routes` do not match never fall through to later routes.
@@ -231,10 +193,13 @@ impl<'a> Router<'a> {
             && (is_top_level_domain(namespace) || own().iter().any(|host| host.is_service()))
     }
 
-    fn add_host(&self, table: &mut Table, host: &'a Host) {
+    /// The part of the table that one host contributes.
+    fn host_table(&self, host: &'a Host) -> Table {
+        let mut table = Table::default();
         let target = self.target(host);
         let addresses = host.addresses();
         let mut names = self.names_of(host);
+        table.other_ports.extend(names.iter().filter(|_| host.is_service()).map(|name| format!("{name}:*")));
         names.extend(addresses.iter().filter_map(|address| address.host()));
         names.retain(|name| host.is_service() || self.may_claim(&host.stored, name));
         for port in self.ports(host) {
@@ -248,6 +213,7 @@ impl<'a> Router<'a> {
             }
             table.add_port(&names, port.number, is_default(target, port), routes);
         }
+        table
     }
 
     /// The routes of virtual services whose host is `NAME.NAMESPACE` or `NAME.NAMESPACE.svc` of a Service. Istio takes a host with a

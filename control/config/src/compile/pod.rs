@@ -125,7 +125,7 @@ impl<'a> CalledPod<'a> {
         let address = &self.entry.address;
         // The sidecar prefers the cluster of a headless Service, and gets it by this read.
         for host in self.hosts.iter().filter(|host| host.stored.spec::<Service>().is_some_and(Service::is_headless)) {
-            record_read(|| Read::Host(host.name.clone()));
+            record_read(|| Read::Clusters(host.name.clone()));
         }
         let policies = self.compiled.peer_authentications.of(self.namespace);
         let virtual_host = |port: Option<u16>| {

@@ -1,8 +1,9 @@
 //! Encoded xDS resources. Each is encoded once and shared by all proxies that get it.
 
 use std::{
+    collections::BTreeMap,
     hash::{DefaultHasher, Hash, Hasher},
-    sync::{Arc, Weak},
+    sync::Arc,
 };
 
 use prost::Name;
@@ -11,11 +12,6 @@ use types::Revision;
 
 use super::wire::any;
 use crate::mesh::OrderedMap;
-
-/// The changes that are retained. A proxy that is further behind compares all resources.
-const CHANGES_MAX: usize = 16;
-/// Maximum number of names of one change that are retained.
-const CHANGED_NAMES_MAX: usize = 1000;
 
 /// The version of a resource: a hash of its content, and the revision that created the content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, derive_more::Display)]
@@ -50,7 +46,7 @@ impl Version {
 #[derive(Debug)]
 pub struct EncodedResource {
     /// The name by which proxies subscribe to it.
-    pub name: String,
+    pub name: Arc<str>,
     /// Changes when its bytes do.
     pub version: Version,
     /// The encoded message.
@@ -60,43 +56,21 @@ pub struct EncodedResource {
 impl EncodedResource {
     /// Encodes a resource. `since`: the revision that is being compiled.
     pub fn new<M: Name>(name: &str, message: &M, since: Revision) -> Arc<Self> {
-        let body = any(message);
+        Self::of_body(name, any(message), since)
+    }
+
+    pub(super) fn of_body(name: &str, body: Any, since: Revision) -> Arc<Self> {
         let mut hasher = DefaultHasher::new();
         body.value.hash(&mut hasher);
         let version = Version { since, content_hash: hasher.finish() };
-        Arc::new(Self { name: name.to_owned(), version, body })
-    }
-
-    /// Returns the earlier resource instead if both have the same content.
-    pub(crate) fn or_unchanged(self: Arc<Self>, earlier: Option<&Arc<Self>>) -> Arc<Self> {
-        match earlier {
-            Some(earlier) if earlier.body == self.body => earlier.clone(),
-            _ => self,
-        }
+        Arc::new(Self { name: name.into(), version, body })
     }
 }
 
-/// Resources by name, and what the last changes have changed. So the cost of a change for each proxy depends on its size, not
-/// on that of the mesh.
+/// Resources by name. A changed map shares the rest with its predecessor, so the cost of comparing both is proportional to the
+/// change, not to the mesh.
 #[derive(Debug, Default, derive_more::Deref)]
-pub struct ResourceMap {
-    #[deref]
-    resources: OrderedMap<String, Arc<EncodedResource>>,
-    /// The resources before each change, and the names that it changed. The newest is the last.
-    changes: Vec<(Weak<Self>, Arc<[String]>)>,
-}
-
-impl ResourceMap {
-    /// The names that differ from `earlier`, some of them several times; `None` if that is unknown.
-    fn changed_since(self: &Arc<Self>, earlier: &Arc<Self>) -> Option<impl Iterator<Item = &String> + use<'_>> {
-        let first = if Arc::ptr_eq(self, earlier) {
-            self.changes.len()
-        } else {
-            self.changes.iter().position(|(before, _)| std::ptr::eq(before.as_ptr(), Arc::as_ptr(earlier)))?
-        };
-        Some(self.changes[first..].iter().flat_map(|(_, names)| names.iter()))
-    }
-}
+pub struct ResourceMap(OrderedMap<Arc<str>, Arc<EncodedResource>>);
 
 /// All resources of one type for one proxy. Some are shared with other proxies. No name is in both parts.
 #[derive(Clone, Debug, Default)]
@@ -116,11 +90,11 @@ impl Resources {
         self.shared.values().chain(self.own.values())
     }
 
-    /// The names whose resources differ from `earlier`; `None` if that is unknown.
-    pub fn changed_since(&self, earlier: &Self) -> Option<impl Iterator<Item = &String> + use<'_>> {
-        let shared = self.shared.changed_since(&earlier.shared)?;
-        let own = self.own.changed_since(&earlier.own)?;
-        Some(shared.chain(own))
+    /// The names whose resources may differ from `earlier`.
+    pub fn changed_since(&self, earlier: &Self) -> Vec<Arc<str>> {
+        let pairs = [(&self.shared, &earlier.shared), (&self.own, &earlier.own)];
+        let changed = pairs.into_iter().filter(|(now, earlier)| !Arc::ptr_eq(now, earlier));
+        changed.flat_map(|(now, earlier)| now.differences(earlier, Arc::ptr_eq)).map(|one| one.key).collect()
     }
 }
 
@@ -129,60 +103,30 @@ pub fn named(
     resources: impl IntoIterator<Item = Arc<EncodedResource>>,
     earlier: Option<&Arc<ResourceMap>>,
 ) -> Arc<ResourceMap> {
-    let mut all = OrderedMap::default();
-    let mut names = Vec::new();
-    for resource in resources {
-        let before = earlier.and_then(|earlier| earlier.get(&resource.name));
-        let resource = resource.or_unchanged(before);
-        if !before.is_some_and(|before| Arc::ptr_eq(before, &resource)) {
-            names.push(resource.name.clone());
-        }
-        all.insert(resource.name.clone(), resource);
-    }
-    let Some(earlier) = earlier else { return Arc::new(ResourceMap { resources: all, changes: Vec::new() }) };
-    names.extend(earlier.keys().filter(|name| !all.contains_key(*name)).cloned());
-    changed(all, names, earlier)
+    let earlier = earlier.cloned().unwrap_or_default();
+    let removed = earlier.keys().map(|name| (name.clone(), None));
+    let added = resources.into_iter().map(|resource| (resource.name.clone(), Some(resource)));
+    replaced(&earlier, removed.chain(added).collect())
 }
 
-/// Replaces some resources of `earlier`. `None` removes one.
-pub(crate) fn replaced(
+/// Replaces some resources of `earlier`. `None` removes one. Without a difference, the result is the same allocation.
+pub(super) fn replaced(
     earlier: &Arc<ResourceMap>,
-    some: Vec<(String, Option<Arc<EncodedResource>>)>,
+    mut some: BTreeMap<Arc<str>, Option<Arc<EncodedResource>>>,
 ) -> Arc<ResourceMap> {
-    let mut all = earlier.resources.clone();
-    let mut names = Vec::new();
-    for (name, resource) in some {
-        let before = earlier.get(&name);
-        match resource.map(|resource| resource.or_unchanged(before)) {
-            Some(resource) if !before.is_some_and(|before| Arc::ptr_eq(before, &resource)) => {
-                all.insert(name.clone(), resource);
-                names.push(name);
-            }
-            None if before.is_some() => {
-                all.remove(&name);
-                names.push(name);
-            }
-            _ => {}
-        }
-    }
-    changed(all, names, earlier)
-}
-
-/// The resources that follow `earlier`, of which those with these names differ.
-fn changed(
-    all: OrderedMap<String, Arc<EncodedResource>>,
-    names: Vec<String>,
-    earlier: &Arc<ResourceMap>,
-) -> Arc<ResourceMap> {
-    // Sessions compare pointers, so the same allocation means that there is nothing to push.
-    if names.is_empty() {
+    some.retain(|name, resource| match (earlier.get(name), resource) {
+        (Some(old), Some(new)) => !Arc::ptr_eq(old, new) && old.body != new.body,
+        (old, new) => old.is_some() || new.is_some(),
+    });
+    if some.is_empty() {
         return earlier.clone();
     }
-    let mut changes = Vec::new();
-    // After a large change the history is dropped: comparing all resources then costs a session about the same.
-    if names.len() <= CHANGED_NAMES_MAX {
-        changes.extend(earlier.changes.iter().skip((earlier.changes.len() + 1).saturating_sub(CHANGES_MAX)).cloned());
-        changes.push((Arc::downgrade(earlier), names.into()));
+    let mut all = earlier.0.clone();
+    for (name, resource) in some {
+        match resource {
+            Some(resource) => all.insert(name, resource),
+            None => all.remove(&name),
+        }
     }
-    Arc::new(ResourceMap { resources: all, changes })
+    Arc::new(ResourceMap(all))
 }

@@ -16,6 +16,8 @@ pub enum ResourceType {
     Listener,
     /// RDS.
     Route,
+    /// VHDS.
+    VirtualHost,
 }
 
 /// When a type is sent, so that no resource ever refers to a missing one ("make before break").
@@ -81,6 +83,13 @@ const TYPES: &[TypeInfo] = &[
         type_url: "type.googleapis.com/envoy.config.route.v3.RouteConfiguration",
         stage: Stage::Referring,
         is_wildcard: false,
+    },
+    TypeInfo {
+        resource_type: ResourceType::VirtualHost,
+        short_name: "vhds",
+        type_url: "type.googleapis.com/envoy.config.route.v3.VirtualHost",
+        stage: Stage::Referring,
+        is_wildcard: true,
     },
 ];
 

@@ -164,8 +164,10 @@ mod tests {
 
     /// The subsets and weights of the first route of the Service.
     fn shares(snapshot: Snapshot) -> Vec<(String, u32)> {
-        let table = http_proxy_routes(&Mesh::new(snapshot, None), &sidecar("shop"), &Selection::All);
-        let Some(Action::Route(action)) = &table.virtual_hosts[0].routes[0].action else { panic!("{table:?}") };
+        let table =
+            http_proxy_routes(&Compiled::new(snapshot, &trust_domain(), None), &sidecar("shop"), &Selection::All, None);
+        let first = table.decoded().next().unwrap();
+        let Some(Action::Route(action)) = &first.routes[0].action else { panic!("{first:?}") };
         let subset = |name: &str| name.split('|').nth(2).unwrap().to_owned();
         match action.cluster_specifier.as_ref().unwrap() {
             ClusterSpecifier::WeightedClusters(all) => {

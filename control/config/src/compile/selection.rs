@@ -1,4 +1,4 @@
-//! Which hosts a route table of a sidecar is compiled from.
+//! Which hosts a sidecar's route table is compiled from, and whose clusters a proxy gets.
 //!
 //! - Code for sidecars lists hosts and virtual services only through a [`Selection`]. Any other list of them would make a
 //!   change's cost proportional to the mesh. Lookups by name are not restricted.
@@ -8,12 +8,12 @@ use std::{collections::BTreeSet, sync::Arc};
 use resources::MESH;
 
 use crate::mesh::{
-    Host, Mesh,
+    Host, Mesh, Read, ReadSet, record_read,
     virtual_services::{BoundVirtualService, bound_to},
 };
 
-/// The hosts of a route table.
-#[derive(Debug)]
+/// Some or all hosts of the mesh.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Selection {
     All,
     /// Those with these full names.
@@ -21,10 +21,43 @@ pub(super) enum Selection {
 }
 
 impl Selection {
+    /// The hosts whose clusters some results refer to, by what those were compiled from.
+    pub(super) fn referenced_by<'a>(results: impl Iterator<Item = &'a ReadSet>) -> Self {
+        let mut names = BTreeSet::new();
+        for read in results.flat_map(ReadSet::iter) {
+            match read {
+                Read::AnyHost => return Self::All,
+                Read::Clusters(name) => _ = names.insert(name.clone()),
+                _ => {}
+            }
+        }
+        Self::Only(names)
+    }
+
+    pub(super) fn contains(&self, name: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(names) => names.contains(name),
+        }
+    }
+
+    /// The reads of the hosts and of their workloads.
+    pub(super) fn reads(&self) -> ReadSet {
+        let Self::Only(names) = self else { return BTreeSet::from([Read::AnyHost, Read::AnyWorkloads]).into() };
+        names
+            .iter()
+            .flat_map(|name| [Read::Host(name.clone()), Read::Workloads(name.clone())])
+            .collect::<BTreeSet<_>>()
+            .into()
+    }
+
     /// The selected hosts that are visible to the namespace `client_namespace`, ordered by name.
     pub(super) fn hosts<'a>(&self, mesh: &'a Mesh, client_namespace: &'a str) -> Vec<&'a Arc<Host>> {
         match self {
-            Self::All => mesh.registry.visible_to(client_namespace).collect(),
+            Self::All => {
+                record_read(|| Read::AnyHost);
+                mesh.registry.visible_to(client_namespace).collect()
+            }
             Self::Only(names) => names.iter().filter_map(|name| mesh.registry.find(name, client_namespace)).collect(),
         }
     }

@@ -3,33 +3,50 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use proto::envoy::config::route::v3::RouteConfiguration;
+use types::names::HTTP_PROXY_ROUTES;
 
-use super::{Compiled, Provenance, ResourceMap, gateway::Gateways, on_demand, pod::CalledPod};
+use super::{
+    Compiled, EncodedResource, Provenance, ResourceMap,
+    gateway::Gateways,
+    named, on_demand,
+    outbound::{OutboundTable, http_proxy_routes},
+    selection::Selection,
+};
 use crate::{
-    mesh::{Read, record_read},
+    mesh::sidecars::Scope,
     proxy::{Proxy, Role},
 };
 
 /// A part of the routes of a proxy.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RoutePart {
-    /// All routes.
+    /// The routes of all hosts that the proxy imports.
     Full,
     /// The routes that a proxy which uses on-demand xDS always has.
     Base,
     /// The routes of requests for a host, by the name that the workload calls.
     Host(Arc<str>),
-    /// No routes, only the clusters of a host that a listener or its `ext_authz` filter refers to, by full name.
-    Clusters(Arc<str>),
 }
 
 /// The route tables of a [`RoutePart`].
 #[derive(Debug)]
 pub(super) struct Tables {
-    pub(super) named: Arc<ResourceMap>,
-    /// Whether they route nothing.
-    pub(super) is_empty: bool,
+    pub(super) part: RoutePart,
+    pub(super) content: TableContent,
     pub(super) provenance: Provenance,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct TableContent {
+    pub(super) routes: Arc<ResourceMap>,
+    /// Empty without VHDS.
+    pub(super) virtual_hosts: Arc<ResourceMap>,
+    /// The cluster of a pod's address, which is no host.
+    pub(super) pod_cluster: Option<Arc<EncodedResource>>,
+    /// Whether the part is a name that matches no host.
+    pub(super) is_unknown: bool,
+    /// What the next version of `http_proxy` is updated from.
+    outbound: Option<OutboundTable>,
 }
 
 /// The properties of a proxy that its route tables depend on.
@@ -37,6 +54,7 @@ pub(super) struct Tables {
 pub(super) struct RouteKey {
     role: Role,
     is_pod: bool,
+    uses_vhds: bool,
     namespace: String,
     /// For a sidecar, only the labels that some rule matches on.
     labels: BTreeMap<String, String>,
@@ -49,43 +67,60 @@ impl Compiled {
         if let Some(last) = last.filter(|last| is_current(last)) {
             return last.clone();
         }
-        self.table_cache.get_or_insert_with((part.clone(), self.route_key(proxy)), is_current, || {
-            let (tables, provenance) = self.compile(|| self.route_tables(proxy, part));
-            let is_empty = tables.iter().all(|table| table.virtual_hosts.is_empty());
-            Tables {
-                named: self.encode(&tables, |table| &table.name, last.map(|last| &last.named)),
-                is_empty,
-                provenance,
-            }
+        self.caches.tables.get_or_insert_with((part.clone(), self.route_key(proxy)), is_current, || {
+            let (content, provenance) = self.compile(|| self.route_tables(proxy, part, last.map(|last| &last.content)));
+            Tables { part: part.clone(), content, provenance }
         })
     }
 
-    fn route_tables(&self, proxy: &Proxy, part: &RoutePart) -> Vec<RouteConfiguration> {
-        match (proxy.role, part) {
-            (_, RoutePart::Clusters(name)) => {
-                // The read is the whole result: a part gets the clusters of every host that its tables have read.
-                record_read(|| Read::Host(name.to_string()));
-                Vec::new()
+    fn route_tables(&self, proxy: &Proxy, part: &RoutePart, last: Option<&TableContent>) -> TableContent {
+        let last_routes = last.map(|last| &last.routes);
+        let encode = |tables: &[RouteConfiguration]| self.encode(tables, |table| &table.name, last_routes);
+        let selection = match (proxy.role, part) {
+            (Role::Gateway, _) => {
+                let routes = encode(&Gateways { compiled: self, proxy }.route_tables());
+                return TableContent { routes, ..TableContent::default() };
             }
-            (Role::Gateway, _) => Gateways { compiled: self, proxy }.route_tables(),
-            (Role::Sidecar, RoutePart::Full) => vec![on_demand::full_table(self, proxy)],
-            (Role::Sidecar, RoutePart::Base) => vec![on_demand::base_table(self, proxy)],
             (Role::Sidecar, RoutePart::Host(name)) => {
-                let table = on_demand::host_table(self, proxy, name);
-                let mut domains = table.virtual_hosts.iter().flat_map(|host| &host.domains);
-                let is_claimed = domains.any(|domain| domain.split(':').next() == Some(name));
-                let pod = (!is_claimed).then(|| CalledPod::find(self, proxy, name)).flatten();
-                vec![pod.map_or(table, |pod| pod.table())]
+                let (table, cluster) = on_demand::host_table(self, proxy, name);
+                return TableContent {
+                    is_unknown: table.virtual_hosts.is_empty(),
+                    routes: encode(&[table]),
+                    pod_cluster: cluster.map(|cluster| EncodedResource::new(&cluster.name, &cluster, self.revision())),
+                    ..TableContent::default()
+                };
             }
+            (Role::Sidecar, RoutePart::Base) => Selection::Only(self.host_names.wildcards().cloned().collect()),
+            (Role::Sidecar, RoutePart::Full) => Scope::of(&self.snapshot, &proxy.namespace, &proxy.labels)
+                .candidates(self)
+                .map_or(Selection::All, |names| Selection::Only(names.map(str::to_owned).collect())),
+        };
+        let table = http_proxy_routes(self, proxy, &selection, last.and_then(|last| last.outbound.as_ref()));
+        let settings = RouteConfiguration {
+            metadata: on_demand::metadata(self, proxy, *part == RoutePart::Full),
+            ..OutboundTable::settings(HTTP_PROXY_ROUTES.to_owned())
+        };
+        let virtual_hosts = table.virtual_hosts.iter().filter(|_| proxy.uses_vhds).cloned();
+        TableContent {
+            routes: named([table.encode(settings, proxy, self.revision())], last_routes),
+            virtual_hosts: named(virtual_hosts, last.map(|last| &last.virtual_hosts)),
+            outbound: Some(table),
+            ..TableContent::default()
         }
     }
 
-    pub(super) fn route_key(&self, proxy: &Proxy) -> RouteKey {
+    fn route_key(&self, proxy: &Proxy) -> RouteKey {
         let mut labels = proxy.labels.clone();
         // Labels that no rule matches on would only keep equivalent sidecars from sharing their tables.
         if proxy.role == Role::Sidecar {
             labels.retain(|label, _| self.source_labels.contains(label));
         }
-        RouteKey { role: proxy.role, is_pod: proxy.pod.is_some(), namespace: proxy.namespace.clone(), labels }
+        RouteKey {
+            role: proxy.role,
+            is_pod: proxy.pod.is_some(),
+            uses_vhds: proxy.uses_vhds,
+            namespace: proxy.namespace.clone(),
+            labels,
+        }
     }
 }

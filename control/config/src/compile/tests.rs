@@ -754,7 +754,7 @@ fn hosts_of_service_entries_are_resolved_by_dns() {
 }
 
 fn is_same(before: &Resources, after: &Resources) -> bool {
-    after.changed_since(before).is_some_and(|mut changed| changed.next().is_none())
+    after.changed_since(before).is_empty()
 }
 
 #[test]

@@ -3,10 +3,10 @@
 //! - A host is compiled once for all callers that have the same destination rules for it, unless those distinguish
 //!   them.
 //! - It is compiled again only if its resource, its rules, its workloads or something else that it was compiled from changed.
-//! - The cost of the next view is proportional to the change. Without an earlier one, all hosts are compiled.
+//! - The cost of the next view is proportional to the change. Without an earlier one, all selected hosts are visited.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Arc, Weak},
 };
 
@@ -16,9 +16,10 @@ use resources::{Kind, Protocol, Stored, kinds::gateway_api::GATEWAY_LABEL};
 use super::{
     Compiled, EncodedResource, Provenance, ResourceMap,
     cluster::{self, Destination},
-    endpoint, named,
+    endpoint,
     resource::replaced,
     rollouts::RolloutVersion,
+    selection::Selection,
 };
 use crate::mesh::{
     Changes, Host, Mesh, OrderedMap, Read, ReadSet,
@@ -26,24 +27,27 @@ use crate::mesh::{
     recording,
     rollouts::state_of_host,
 };
+use crate::proxy::Proxy;
 
-/// All clusters and endpoints for equal callers.
+/// The clusters and endpoints of the selected hosts, for equal callers.
 #[derive(Debug)]
 pub(super) struct View {
+    pub(super) selection: Arc<Selection>,
     pub(super) clusters: Arc<ResourceMap>,
     pub(super) endpoints: Arc<ResourceMap>,
-    hosts: OrderedMap<String, Arc<CompiledHost>>,
+    hosts: OrderedMap<Arc<str>, Arc<CompiledHost>>,
+    /// The selected hosts, and their workloads.
+    pub(super) selected: Provenance,
     /// What hosts were compiled from, besides themselves. If it changes, all are checked.
-    common: Arc<BTreeSet<Read>>,
-    /// The generation that the view belongs to.
-    changes: Arc<Changes>,
-    /// Shared with the views of the same callers at other revisions.
-    lineage: Arc<()>,
+    pub(super) common: Provenance,
+    /// If all hosts are selected, the view's generation, by which the next view finds the changed ones.
+    changes: Option<Arc<Changes>>,
 }
 
 /// A compiled host, with the resources that it was compiled from.
 #[derive(Debug)]
-pub(super) struct CompiledHost {
+struct CompiledHost {
+    name: Arc<str>,
     declared: Arc<Stored>,
     /// Other service entries may add to `declared`.
     merged: Vec<Arc<Host>>,
@@ -54,8 +58,8 @@ pub(super) struct CompiledHost {
     caller: Caller,
     /// Everything else.
     provenance: Provenance,
-    pub(super) clusters: Vec<Arc<EncodedResource>>,
-    pub(super) endpoints: Vec<Arc<EncodedResource>>,
+    clusters: Vec<Arc<EncodedResource>>,
+    endpoints: Vec<Arc<EncodedResource>>,
 }
 
 impl CompiledHost {
@@ -114,112 +118,105 @@ impl CachedHosts {
     }
 }
 
-/// The host `name` as `caller` sees it, with what it was compiled from.
-pub(super) fn host(caller: &Caller, name: &str, inputs: &Compiled) -> (Option<Arc<CompiledHost>>, ReadSet) {
-    recording(|| {
-        let Mesh { snapshot, registry, destination_rules, .. } = &inputs.mesh;
-        let host = registry.find(name, &caller.namespace)?;
-        let rules = destination_rules.effective(&host.name, host.namespace(), caller);
-        // Reducing the client to what these rules depend on lets most hosts be compiled once for all proxies.
-        let mut relevant = MergedRules(&rules).relevant(caller, &snapshot.mesh_config);
-        let has_undeclared_port = || host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
-        relevant.is_gateway = caller.is_gateway && (caller.is_envoy || has_undeclared_port());
-        relevant.is_envoy =
-            caller.is_envoy && (caller.is_gateway || !super::remote::imports(snapshot, host).is_empty());
-        // A Gateway may present a certificate of its own to a backend with TLS.
-        let has_policy =
-            || snapshot.attached_to_host(host).iter().any(|stored| stored.id().kind == Kind::BackendTlsPolicy);
-        if let Some(gateway) = caller.labels.get(GATEWAY_LABEL).filter(|_| has_policy()) {
-            relevant.namespace.clone_from(&caller.namespace);
-            relevant.labels.insert(GATEWAY_LABEL.to_owned(), gateway.clone());
+/// The host `name` as `caller` sees it.
+fn host(caller: &Caller, name: &str, inputs: &Compiled) -> Option<Arc<CompiledHost>> {
+    let Mesh { snapshot, registry, destination_rules, .. } = &inputs.mesh;
+    let host = registry.find(name, &caller.namespace)?;
+    let rules = destination_rules.effective(&host.name, host.namespace(), caller);
+    // Reducing the client to what these rules depend on lets most hosts be compiled once for all proxies.
+    let mut relevant = MergedRules(&rules).relevant(caller, &snapshot.mesh_config);
+    let has_undeclared_port = || host.ports.iter().any(|port| port.protocol == Protocol::Unknown);
+    relevant.is_gateway = caller.is_gateway && (caller.is_envoy || has_undeclared_port());
+    relevant.is_envoy = caller.is_envoy && (caller.is_gateway || !super::remote::imports(snapshot, host).is_empty());
+    // A Gateway may present a certificate of its own to a backend with TLS.
+    let has_policy = || snapshot.attached_to_host(host).iter().any(|stored| stored.id().kind == Kind::BackendTlsPolicy);
+    if let Some(gateway) = caller.labels.get(GATEWAY_LABEL).filter(|_| has_policy()) {
+        relevant.namespace.clone_from(&caller.namespace);
+        relevant.labels.insert(GATEWAY_LABEL.to_owned(), gateway.clone());
+    }
+    let [now, before] = inputs.peer_authentications.of(host.namespace());
+    Some(inputs.caches.hosts.get(host, [rules, now, before], relevant, inputs))
+}
+
+impl Compiled {
+    /// The view of `proxy`. `last`: that of its last configuration.
+    pub(super) fn view(&self, proxy: &Proxy, selection: &Arc<Selection>, last: Option<&Arc<View>>) -> Arc<View> {
+        let is_current = |view: &View| view.selected.is_current(&self.changes) && view.common.is_current(&self.changes);
+        if let Some(last) = last.filter(|last| last.selection == *selection && is_current(last)) {
+            return last.clone();
         }
-        let [now, before] = inputs.peer_authentications.of(host.namespace());
-        Some(inputs.host_cache.get(host, [rules, now, before], relevant, inputs))
-    })
+        let caller = self.caller(proxy);
+        self.caches.views.get_or_insert_with((caller.clone(), selection.clone()), is_current, || {
+            View::new(&caller, selection, self, last.map(Arc::as_ref))
+        })
+    }
 }
 
 impl View {
     /// Compiles the view of `caller`. What did not change is taken from `earlier`.
-    pub(super) fn new(caller: &Caller, inputs: &Compiled, earlier: Option<&Arc<Self>>) -> Self {
-        let changed = earlier.and_then(|earlier| Some((earlier, earlier.changed_hosts(&inputs.changes)?)));
-        if let Some((earlier, changed)) = changed {
-            return earlier.next(caller, &changed, inputs);
-        }
-        let mut hosts = OrderedMap::default();
-        let mut common = BTreeSet::new();
-        for seen in inputs.registry.visible_to(&caller.namespace) {
-            let (compiled, reads) = host(caller, &seen.name, inputs);
-            add_common(&mut common, &seen.name, &reads);
-            hosts.extend(compiled.map(|compiled| (seen.name.clone(), compiled)));
-        }
-        let clusters = hosts.values().flat_map(|host| host.clusters.iter().cloned());
-        let endpoints = hosts.values().flat_map(|host| host.endpoints.iter().cloned());
-        Self {
-            clusters: named(clusters, earlier.map(|earlier| &earlier.clusters)),
-            endpoints: named(endpoints, earlier.map(|earlier| &earlier.endpoints)),
-            hosts,
-            common: Arc::new(common),
-            lineage: earlier.map(|earlier| earlier.lineage.clone()).unwrap_or_default(),
-            changes: inputs.changes.clone(),
-        }
-    }
-
-    /// Whether a proxy has this view, or one of its predecessors.
-    pub(super) fn is_used(self: &Arc<Self>) -> bool {
-        // The map of views holds one reference. A slow proxy may hold only a predecessor, which `lineage` reveals.
-        Arc::strong_count(self) > 1 || Arc::strong_count(&self.lineage) > 1
-    }
-
-    /// The names of the hosts that may differ now. `None` if all may.
-    fn changed_hosts(&self, history: &Changes) -> Option<BTreeSet<String>> {
-        let changed = history.since(&self.changes)?;
-        // A wildcard rule or a shared input can affect any host. Then all are visited, and the cache skips those whose
-        // inputs are the same.
-        let is_common = !changed.patterns.is_empty() || changed.parts.iter().any(|part| self.common.contains(part));
-        let name = |part| if let Read::Host(name) | Read::Workloads(name) = part { Some(name) } else { None };
-        (!is_common).then(|| changed.parts.into_iter().filter_map(name).collect())
-    }
-
-    /// The view after some hosts have changed.
-    fn next(&self, caller: &Caller, changed: &BTreeSet<String>, inputs: &Compiled) -> Self {
-        let mut hosts = self.hosts.clone();
-        let mut common = self.common.clone();
-        let mut clusters = Vec::new();
-        let mut endpoints = Vec::new();
-        for name in changed {
-            let (now, reads) = host(caller, name, inputs);
-            add_common(Arc::make_mut(&mut common), name, &reads);
-            let before = hosts.get(name).cloned();
-            let replace = |all: fn(&CompiledHost) -> &[Arc<EncodedResource>]| {
-                let [before, now] = [&before, &now].map(|host| host.as_deref().map(all).unwrap_or_default());
-                let removed = before.iter().filter(|old| now.iter().all(|new| new.name != old.name));
-                let removed = removed.map(|old| (old.name.clone(), None));
-                removed.chain(now.iter().map(|new| (new.name.clone(), Some(new.clone())))).collect::<Vec<_>>()
-            };
-            clusters.extend(replace(|host| &host.clusters));
-            endpoints.extend(replace(|host| &host.endpoints));
-            match now {
-                Some(now) => hosts.insert(name.clone(), now),
-                None => hosts.remove(name),
+    fn new(caller: &Caller, selection: &Arc<Selection>, inputs: &Compiled, earlier: Option<&Self>) -> Self {
+        let changes = &inputs.changes;
+        let mut hosts = earlier.map(|earlier| earlier.hosts.clone()).unwrap_or_default();
+        let incremental = earlier
+            .and_then(|earlier| Some((earlier.changed_hosts(selection, changes)?, earlier.common.reads.clone())));
+        let (names, mut common) = incremental.unwrap_or_else(|| {
+            // The cache still skips the hosts whose inputs are the same.
+            let selected = selection.hosts(inputs, &caller.namespace).into_iter().map(|host| host.name.clone());
+            (selected.chain(hosts.keys().map(ToString::to_string)).collect(), ReadSet::default())
+        });
+        let (mut clusters, mut endpoints, mut new_reads) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        for name in &names {
+            let (now, reads) = recording(|| selection.contains(name).then(|| host(caller, name, inputs)).flatten());
+            let is_own = |read: &Read| matches!(read, Read::Host(own) | Read::Workloads(own) | Read::Clusters(own) if own == name);
+            new_reads.extend(reads.iter().filter(|read| !is_own(read) && !common.contains(read)).cloned());
+            if let Some(before) = hosts.get(name.as_str()) {
+                clusters.extend(before.clusters.iter().map(|old| (old.name.clone(), None)));
+                endpoints.extend(before.endpoints.iter().map(|old| (old.name.clone(), None)));
+            }
+            if let Some(now) = now {
+                clusters.extend(now.clusters.iter().map(|new| (new.name.clone(), Some(new.clone()))));
+                endpoints.extend(now.endpoints.iter().map(|new| (new.name.clone(), Some(new.clone()))));
+                hosts.insert(now.name.clone(), now);
+            } else {
+                hosts.remove(name.as_str());
             }
         }
+        if !new_reads.is_empty() {
+            new_reads.extend(common.iter().cloned());
+            common = new_reads.into();
+        }
+        let same_selection = earlier.filter(|earlier| earlier.selection == *selection);
+        let selected = same_selection.map_or_else(|| selection.reads(), |earlier| earlier.selected.reads.clone());
         Self {
-            clusters: replaced(&self.clusters, clusters),
-            endpoints: replaced(&self.endpoints, endpoints),
+            selection: selection.clone(),
+            clusters: replaced(&earlier.map(|earlier| earlier.clusters.clone()).unwrap_or_default(), clusters),
+            endpoints: replaced(&earlier.map(|earlier| earlier.endpoints.clone()).unwrap_or_default(), endpoints),
             hosts,
-            common,
-            lineage: self.lineage.clone(),
-            changes: inputs.changes.clone(),
+            selected: Provenance::new(selected, changes),
+            common: Provenance::new(common, changes),
+            // Other views can stay unchanged for months, and would each keep another generation in memory.
+            changes: (**selection == Selection::All).then(|| changes.clone()),
         }
     }
-}
 
-/// Adds what a host was compiled from, besides itself.
-fn add_common(common: &mut BTreeSet<Read>, host: &str, reads: &ReadSet) {
-    let is_own = |read: &&Read| matches!(read, Read::Host(name) | Read::Workloads(name) if name == host);
-    for read in reads.iter().filter(|read| !is_own(read)) {
-        if !common.contains(read) {
-            common.insert(read.clone());
+    /// The names of the hosts that may differ in the next view. `None` if all may.
+    fn changed_hosts(&self, selection: &Selection, changes: &Changes) -> Option<BTreeSet<String>> {
+        if !self.common.is_current(changes) {
+            return None;
+        }
+        let name =
+            |read: &Read| if let Read::Host(name) | Read::Workloads(name) = read { Some(name.clone()) } else { None };
+        match (&*self.selection, selection) {
+            (Selection::All, Selection::All) => {
+                let since = changes.since(self.changes.as_ref()?)?;
+                // A wildcard rule can affect any host.
+                since.patterns.is_empty().then(|| since.parts.iter().filter_map(name).collect())
+            }
+            (Selection::Only(before), Selection::Only(now)) => {
+                let outdated = self.selected.reads.iter().filter(|read| changes.last(read) > self.selected.at);
+                Some(outdated.filter_map(name).chain(before.symmetric_difference(now).cloned()).collect())
+            }
+            _ => None,
         }
     }
 }
@@ -229,7 +226,17 @@ fn compile_host(host: &Host, rules: [Vec<Arc<Stored>>; 3], caller: Caller, input
     let declared = host.stored.clone();
     let workloads = host.workloads.clone();
     let provenance = Provenance::new(reads, &inputs.changes);
-    CompiledHost { declared, merged: host.merged.clone(), rules, workloads, caller, provenance, clusters, endpoints }
+    CompiledHost {
+        name: host.name.as_str().into(),
+        declared,
+        merged: host.merged.clone(),
+        rules,
+        workloads,
+        caller,
+        provenance,
+        clusters,
+        endpoints,
+    }
 }
 
 /// The clusters and endpoints of a host.

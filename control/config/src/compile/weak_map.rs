@@ -28,11 +28,15 @@ impl<K, V> Default for WeakMap<K, V> {
 impl<K: Ord, V> WeakMap<K, V> {
     /// The value of `key` if it `fits`, else a new one. No lock is held while it is made.
     pub(super) fn get_or_insert_with(&self, key: K, fits: impl FnOnce(&V) -> bool, make: impl FnOnce() -> V) -> Arc<V> {
-        let known = self.0.lock().values.get(&key).and_then(Weak::upgrade);
-        if let Some(value) = known.filter(|value| fits(value)) {
-            return value;
-        }
-        let value = Arc::new(make());
+        self.get(&key).filter(|value| fits(value)).unwrap_or_else(|| self.insert(key, make()))
+    }
+
+    pub(super) fn get(&self, key: &K) -> Option<Arc<V>> {
+        self.0.lock().values.get(key)?.upgrade()
+    }
+
+    pub(super) fn insert(&self, key: K, value: V) -> Arc<V> {
+        let value = Arc::new(value);
         let mut entries = self.0.lock();
         entries.values.insert(key, Arc::downgrade(&value));
         if entries.values.len() > entries.keys_max {

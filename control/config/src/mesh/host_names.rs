@@ -13,6 +13,8 @@ pub(crate) struct HostNames {
     /// See [`Self::domains`].
     domains: OrderedMap<String, usize>,
     wildcards: OrderedMap<String, usize>,
+    /// Each with the namespace of the resources in front.
+    by_namespace: OrderedMap<(String, String), usize>,
     /// Single IP addresses, each with a host that has it.
     addresses: OrderedMap<(String, String), usize>,
 }
@@ -27,7 +29,12 @@ impl HostNames {
             for host in declared_hosts(stored) {
                 self.count_addresses(&host, delta, history);
             }
+            let namespace = &stored.id().namespace;
             for host in hosts_of(stored) {
+                if self.by_namespace.count((namespace.clone(), host.clone()), delta) {
+                    history.change(Read::HostNames(Some(namespace.clone())));
+                    history.change(Read::HostNames(None));
+                }
                 if host.starts_with('*') {
                     if self.wildcards.count(host, delta) {
                         history.change(Read::Wildcards);
@@ -62,6 +69,14 @@ impl HostNames {
     pub(crate) fn domains(&self) -> impl Iterator<Item = &String> {
         record_read(|| Read::Domains);
         self.domains.keys()
+    }
+
+    /// The hosts that the resources of a namespace name, or those of all namespaces.
+    pub(crate) fn named_in<'a>(&'a self, namespace: Option<&'a str>) -> impl Iterator<Item = &'a str> {
+        record_read(|| Read::HostNames(namespace.map(str::to_owned)));
+        let from_first = self.by_namespace.from(&(namespace.unwrap_or_default().to_owned(), String::new()));
+        from_first
+            .map_while(move |((owner, host), _)| namespace.is_none_or(|wanted| owner == wanted).then_some(&**host))
     }
 
     /// The wildcard hosts, and those with a CIDR range.

@@ -84,12 +84,12 @@ impl Mesh {
         self.destination_rules.caller(proxy, &self.snapshot.mesh_config)
     }
 
-    /// The same configuration, with a change recorded for a part outside the snapshot.
-    pub(crate) fn changed(&self, read: Read) -> Self {
+    /// The same configuration, with a change recorded for parts outside the snapshot.
+    pub(crate) fn changed(&self, reads: impl Iterator<Item = Read>) -> Self {
         let mut mesh = self.clone();
         let changes = Arc::make_mut(&mut mesh.changes);
         *changes = changes.next();
-        changes.change(read);
+        reads.for_each(|read| changes.change(read));
         mesh
     }
 }

@@ -38,15 +38,32 @@ impl PeerAuthentications {
         self.before.is_some().then(|| Self { now: self.now.clone(), before: None })
     }
 
+    /// What changes when the replaced policies are dropped.
+    pub(crate) fn in_transition(&self) -> impl Iterator<Item = Read> {
+        self.before.iter().flat_map(|before| {
+            let differs = |namespace: &&String| {
+                let [old, new] =
+                    [&**before, &self.now].map(|all| all.get(*namespace).into_iter().flatten().map(Arc::as_ptr));
+                old.ne(new)
+            };
+            before.keys().chain(self.now.keys()).filter(differs).map(|namespace| read_of(namespace))
+        })
+    }
+
     /// The policies that can apply to workloads of `namespace`: its own, and those of the mesh.
     pub(crate) fn of(&self, namespace: &str) -> Policies {
-        record_read(|| Read::Kind(Kind::PeerAuthentication));
+        record_read(|| read_of(namespace));
+        record_read(|| read_of(ROOT_NAMESPACE));
         let mesh = (namespace != ROOT_NAMESPACE).then_some(ROOT_NAMESPACE);
         [&self.now, self.before.as_ref().unwrap_or(&self.now)].map(|all| {
             let found = std::iter::once(namespace).chain(mesh).filter_map(|namespace| all.get(namespace));
             found.flatten().cloned().collect()
         })
     }
+}
+
+fn read_of(namespace: &str) -> Read {
+    Read::KindIn(Kind::PeerAuthentication, namespace.to_owned())
 }
 
 /// The policies that can apply to workloads of one namespace: the current ones, and those that were just replaced.

@@ -3,10 +3,10 @@
 //! - Entries are in chunks, ordered by key. A change copies one chunk, so its cost hardly grows with the map.
 //! - Two maps with a common ancestor are compared by their chunks: the cost is proportional to their difference.
 
-use std::{collections::HashSet, fmt, sync::Arc};
+use std::{cmp::Ordering, fmt, sync::Arc};
 
 /// Maximum number of entries of a chunk. A full one is split.
-const CHUNK_MAX: usize = 128;
+const CHUNK_MAX: usize = 64;
 
 type Chunk<K, V> = Arc<Vec<(K, V)>>;
 
@@ -98,6 +98,7 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
                 chunk.insert(at, (key, value));
                 if chunk.len() > CHUNK_MAX {
                     let rest = chunk.split_off(CHUNK_MAX / 2);
+                    chunk.shrink_to_fit();
                     self.chunks.insert(index + 1, Arc::new(rest));
                 }
             }
@@ -120,24 +121,34 @@ impl<K: Ord + Clone, V: Clone> OrderedMap<K, V> {
 
     /// What differs from `before`, ordered by key. `is_same` compares two values.
     pub(crate) fn differences(&self, before: &Self, is_same: impl Fn(&V, &V) -> bool) -> Vec<Difference<K, V>> {
-        let pointers = |map: &Self| map.chunks.iter().map(Arc::as_ptr).collect::<HashSet<_>>();
-        let entries = |map: &Self, other: &Self| {
-            let shared = pointers(other);
-            let changed = map.chunks.iter().filter(|chunk| !shared.contains(&Arc::as_ptr(chunk)));
-            changed.flat_map(|chunk| chunk.iter().cloned()).collect::<Vec<_>>()
-        };
-        let mut old = entries(before, self).into_iter().peekable();
+        let (mut old_chunks, mut new_chunks) = (before.chunks.iter(), self.chunks.iter());
+        let (mut old, mut new): (&[_], &[_]) = (&[], &[]);
         let mut found = Vec::new();
-        for (key, value) in entries(self, before) {
-            while let Some((key, removed)) = old.next_if(|(known, _)| *known < key) {
-                found.push(Difference { key, before: Some(removed), after: None });
+        loop {
+            for (entries, chunks) in [(&mut old, &mut old_chunks), (&mut new, &mut new_chunks)] {
+                if entries.is_empty() {
+                    *entries = chunks.next().map_or(&[], |chunk| chunk);
+                }
             }
-            let before = old.next_if(|(known, _)| *known == key).map(|(_, value)| value);
-            if !before.as_ref().is_some_and(|before| is_same(before, &value)) {
-                found.push(Difference { key, before, after: Some(value) });
+            let (key, order) = match (old.first(), new.first()) {
+                (None, None) => break,
+                _ if std::ptr::eq(old, new) => {
+                    (old, new) = (&[], &[]);
+                    continue;
+                }
+                (Some((key, _)), None) => (key, Ordering::Less),
+                (None, Some((key, _))) => (key, Ordering::Greater),
+                (Some((left, _)), Some((right, _))) => match left.cmp(right) {
+                    Ordering::Less => (left, Ordering::Less),
+                    order => (right, order),
+                },
+            };
+            let before = order.is_le().then(|| old.split_off_first()).flatten().map(|(_, value)| value);
+            let after = order.is_ge().then(|| new.split_off_first()).flatten().map(|(_, value)| value);
+            if !before.zip(after).is_some_and(|(before, after)| is_same(before, after)) {
+                found.push(Difference { key: key.clone(), before: before.cloned(), after: after.cloned() });
             }
         }
-        found.extend(old.map(|(key, removed)| Difference { key, before: Some(removed), after: None }));
         found
     }
 }

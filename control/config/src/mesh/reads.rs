@@ -11,8 +11,9 @@
 
 use std::{
     cell::RefCell,
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    collections::{BTreeMap, BTreeSet, HashMap},
+    hash::{BuildHasher, Hash, RandomState},
+    sync::{Arc, LazyLock, OnceLock},
 };
 
 use resources::{Id, Kind, covers};
@@ -25,6 +26,10 @@ const NAMES_MAX: usize = 200_000;
 /// A part of the configuration that a computation can read.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Read {
+    /// Every [`Self::Host`]. It replaces them in a read set, which would otherwise be as large as the mesh.
+    AnyHost,
+    /// Every [`Self::Workloads`].
+    AnyWorkloads,
     /// All resources of a kind.
     Kind(Kind),
     /// All resources of a kind in one namespace.
@@ -39,6 +44,12 @@ pub(crate) enum Read {
     GatewayAccounts,
     /// All hosts.
     Hosts,
+    /// Whether there are more hosts than this.
+    MoreHostsThan(usize),
+    /// Which hosts the resources of a namespace name, or those of all namespaces.
+    HostNames(Option<String>),
+    /// A reference to the clusters of a host. It never changes, but decides which clusters a proxy gets.
+    Clusters(String),
     /// A host by its full name, with its destination rules and virtual services.
     Host(String),
     /// The workloads of a host. They change far more often than the rest, and no route depends on them.
@@ -61,19 +72,36 @@ thread_local! {
 
 /// Everything that a computation has read.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ReadSet(Arc<BTreeSet<Read>>);
+pub struct ReadSet(Arc<SortedReads>);
+
+#[derive(Debug, Default)]
+struct SortedReads {
+    reads: Box<[Read]>,
+    fingerprint: OnceLock<u64>,
+}
+
+impl From<BTreeSet<Read>> for ReadSet {
+    fn from(reads: BTreeSet<Read>) -> Self {
+        Self(Arc::new(SortedReads { reads: reads.into_iter().collect(), fingerprint: OnceLock::new() }))
+    }
+}
+
+/// Whether `read` would add nothing to `record`.
+fn is_implied(read: &Read, record: &BTreeSet<Read>) -> bool {
+    matches!(read, Read::Host(_) | Read::Clusters(_)) && record.first() == Some(&Read::AnyHost) || record.contains(read)
+}
 
 /// Records that the running computation reads something.
 pub(crate) fn record_read(read: impl FnOnce() -> Read) {
     RECORD.with_borrow_mut(|record| {
         if let Some(record) = record {
-            record.insert(read());
+            record.extend(Some(read()).filter(|read| !is_implied(read, record)));
         }
     });
 }
 
 /// Computes something, and records what that reads. An outer computation has read it, too.
-pub(crate) fn recording<T>(compute: impl FnOnce() -> T) -> (T, ReadSet) {
+pub fn recording<T>(compute: impl FnOnce() -> T) -> (T, ReadSet) {
     /// Restores the outer read set, also after a panic.
     struct Outer(Option<BTreeSet<Read>>);
     impl Drop for Outer {
@@ -83,7 +111,7 @@ pub(crate) fn recording<T>(compute: impl FnOnce() -> T) -> (T, ReadSet) {
     }
     let outer = Outer(RECORD.replace(Some(BTreeSet::new())));
     let result = compute();
-    let reads = ReadSet(Arc::new(RECORD.take().unwrap_or_default()));
+    let reads = ReadSet::from(RECORD.take().unwrap_or_default());
     drop(outer);
     reads.record_read();
     (result, reads)
@@ -93,19 +121,27 @@ impl ReadSet {
     /// Adds these reads to those of the running computation, which uses their result.
     pub(crate) fn record_read(&self) {
         RECORD.with_borrow_mut(|record| {
-            if let Some(record) = record {
-                record.extend(self.0.iter().cloned());
+            let Some(record) = record else { return };
+            for read in self.iter() {
+                if !is_implied(read, record) {
+                    record.insert(read.clone());
+                }
             }
         });
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Read> {
-        self.0.iter()
+        self.0.reads.iter()
     }
 
-    /// The full names of the hosts that were looked up.
-    pub(crate) fn hosts(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().filter_map(|read| if let Read::Host(name) = read { Some(&**name) } else { None })
+    pub(crate) fn contains(&self, read: &Read) -> bool {
+        self.0.reads.binary_search(read).is_ok()
+    }
+
+    /// Identifies equal sets within this process. The hash is keyed, since proxies choose some of the names.
+    pub(crate) fn fingerprint(&self) -> u64 {
+        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        *self.0.fingerprint.get_or_init(|| HASHER.hash_one(&self.0.reads))
     }
 }
 
@@ -137,12 +173,18 @@ impl Changes {
     }
 
     pub(crate) fn change(&mut self, read: Read) {
+        match read {
+            Read::Host(_) => self.change(Read::AnyHost),
+            Read::Workloads(_) => self.change(Read::AnyWorkloads),
+            _ => {}
+        }
         self.parts.insert(read, self.generation);
     }
 
     /// Records a change of a host, or of all hosts that a pattern covers.
     pub(crate) fn change_hosts(&mut self, pattern: &str) {
         if pattern.starts_with('*') {
+            self.change(Read::AnyHost);
             self.patterns.insert(pattern.to_owned(), self.generation);
         } else {
             self.change(Read::Host(pattern.to_owned()));
@@ -155,10 +197,11 @@ impl Changes {
 
     /// Whether nothing of `reads` has changed after `since`.
     pub(crate) fn are_current(&self, reads: &ReadSet, since: u64) -> bool {
-        since >= self.all && reads.0.iter().all(|read| self.last(read) <= since)
+        since >= self.all && reads.iter().all(|read| self.last(read) <= since)
     }
 
-    fn last(&self, read: &Read) -> u64 {
+    /// The generation in which a part last changed by itself.
+    pub(crate) fn last(&self, read: &Read) -> u64 {
         let own = self.parts.get(read).copied().unwrap_or_default();
         let Read::Host(host) = read else { return own };
         // A wildcard rule changes hosts that it does not name, including hosts that did not exist at the time.
@@ -184,6 +227,49 @@ pub(crate) struct ChangeSet {
     pub(crate) parts: Vec<Read>,
     /// Wildcards whose covered hosts have changed.
     pub(crate) patterns: Vec<String>,
+}
+
+/// The reverse index of read sets: finds the computations that a change affects, without visiting the others.
+#[derive(Debug)]
+pub(crate) struct Readers<K> {
+    reads: HashMap<K, ReadSet>,
+    readers: HashMap<Read, BTreeSet<K>>,
+}
+
+impl<K> Default for Readers<K> {
+    fn default() -> Self {
+        Self { reads: HashMap::new(), readers: HashMap::new() }
+    }
+}
+
+impl<K: Clone + Ord + Hash> Readers<K> {
+    /// Adds a computation that is not in the index.
+    pub(crate) fn insert(&mut self, key: K, reads: ReadSet) {
+        for read in reads.iter().filter(|read| !matches!(read, Read::Clusters(_))) {
+            self.readers.entry(read.clone()).or_default().insert(key.clone());
+        }
+        self.reads.insert(key, reads);
+    }
+
+    pub(crate) fn remove(&mut self, key: &K) {
+        let Some(reads) = self.reads.remove(key) else { return };
+        for read in reads.iter() {
+            let Some(readers) = self.readers.get_mut(read) else { continue };
+            readers.remove(key);
+            if readers.is_empty() {
+                self.readers.remove(read);
+            }
+        }
+    }
+
+    /// The computations that have read any of `changed`.
+    pub(crate) fn of(&self, changed: &ChangeSet) -> BTreeSet<K> {
+        // A wildcard has no entry of its own, so this scans them. Such changes are rare.
+        let covered = changed.patterns.iter().flat_map(|pattern| {
+            self.readers.keys().filter(|read| matches!(read, Read::Host(host) if covers(pattern, host)))
+        });
+        changed.parts.iter().chain(covered).filter_map(|read| self.readers.get(read)).flatten().cloned().collect()
+    }
 }
 
 #[cfg(test)]
@@ -218,6 +304,6 @@ mod tests {
         all.change_all();
         assert!(!all.are_current(&reads, first.generation()) && all.since(&first).is_none());
         let changed = change("c").since(&first).expect("not everything");
-        assert_eq!((changed.parts, changed.patterns), (vec![host("c")], vec![]));
+        assert_eq!((changed.parts, changed.patterns), (vec![Read::AnyHost, host("c")], vec![]));
     }
 }

@@ -355,6 +355,8 @@ impl ServiceRegistry {
         let is_same = |left: &Vec<Arc<Host>>, right: &Vec<Arc<Host>>| {
             left.len() == right.len() && left.iter().zip(right).all(|(left, right)| Arc::ptr_eq(left, right))
         };
+        let [old, new] = [before, self].map(|registry| registry.hosts.len());
+        (old.min(new)..old.max(new)).for_each(|count| changes.change(Read::MoreHostsThan(count)));
         for host in self.hosts.differences(&before.hosts, is_same) {
             changes.change(Read::Workloads(host.key.clone()));
             let before = host.before.unwrap_or_default();
@@ -424,10 +426,10 @@ impl ServiceRegistry {
         self.hosts.get(name).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// The number of names.
-    pub(crate) fn len(&self) -> usize {
-        record_read(|| Read::Hosts);
-        self.hosts.len()
+    /// Whether it has more than `count` names.
+    pub(crate) fn has_more_than(&self, count: usize) -> bool {
+        record_read(|| Read::MoreHostsThan(count));
+        self.hosts.len() > count
     }
 
     /// All hosts, also several with the same name.

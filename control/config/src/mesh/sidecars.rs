@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use resources::{
-    Id, ROOT_NAMESPACE,
+    Id, ROOT_NAMESPACE, covers,
     kinds::{
         sidecar::{EgressListener, OutboundTrafficMode, Sidecar},
         virtual_service::Destination,
@@ -11,7 +11,7 @@ use resources::{
     selects,
 };
 
-use super::Snapshot;
+use super::{Mesh, Snapshot};
 
 /// The part of the mesh that is visible to one sidecar.
 #[derive(Clone, Copy)]
@@ -36,6 +36,28 @@ impl<'a> Scope<'a> {
             mode: own.map(|policy| policy.mode).or(of_mesh).unwrap_or(OutboundTrafficMode::AllowAny),
             egress_proxy: found.and_then(|(id, _)| Some((id, own?.egress_proxy.as_ref()?))),
         }
+    }
+
+    /// The full names of all hosts that the sidecar may import, some of them several times. `None` if it imports everything.
+    pub(crate) fn candidates(self, mesh: &'a Mesh) -> Option<impl Iterator<Item = &'a str>> {
+        let entries = self.egress.iter().flat_map(|listener| &listener.hosts);
+        let imports_all = self.egress.iter().any(|listener| listener.only_port().is_none())
+            && self.egress.iter().all(|listener| listener.hosts.iter().any(|entry| entry == "*/*"))
+            && !entries.clone().any(|entry| entry.starts_with('~'));
+        if self.egress.is_empty() || imports_all {
+            return None;
+        }
+        let included = entries.filter(|entry| !entry.starts_with('~')).filter_map(|entry| entry.split_once('/'));
+        Some(included.flat_map(move |(namespace, pattern)| {
+            let namespace = match namespace {
+                "" | "*" => None,
+                "." => Some(self.namespace),
+                name => Some(name),
+            };
+            let is_wildcard = pattern.starts_with('*');
+            let listed = is_wildcard.then(|| mesh.host_names.named_in(namespace)).into_iter().flatten();
+            listed.filter(move |host| covers(pattern, host)).chain((!is_wildcard).then_some(pattern))
+        }))
     }
 
     /// Whether the sidecar imports a port of `host` from a resource of the namespace `owner`. A listener for the port has

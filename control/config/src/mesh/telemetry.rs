@@ -30,7 +30,8 @@ pub(crate) fn telemetry_of<'a>(
     namespace: &str,
     labels: &BTreeMap<String, String>,
 ) -> AppliedTelemetry<'a> {
-    let all = snapshot.oldest_first::<Telemetry>();
+    let mut all: Vec<_> = snapshot.policies::<Telemetry>(namespace).collect();
+    all.sort_by_key(|&(stored, _)| stored.age());
     let oldest = |owner: &str, is_namespace_wide: bool| {
         let mut found = all.iter().filter(|(stored, telemetry)| {
             // Of the narrower resources in the root namespace, only those for a `GatewayClass` apply in other namespaces.

@@ -2,13 +2,12 @@
 //!
 //! - What each check reads is [recorded](recording). A check whose reads did not change has the same result, and is not run.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 
-use resources::covers;
 use types::TrustDomain;
 
 use super::references::{CheckTarget, References};
-use crate::mesh::{Mesh, Read, ReadSet, recording};
+use crate::mesh::{Mesh, Read, Readers, recording};
 
 /// A configuration, and which checks depend on each of its parts.
 #[derive(Debug)]
@@ -16,16 +15,14 @@ pub struct Dependents {
     /// The configuration.
     pub mesh: Mesh,
     pub(super) trust_domain: TrustDomain,
-    reads: HashMap<CheckTarget, ReadSet>,
-    readers: HashMap<Read, BTreeSet<CheckTarget>>,
+    readers: Readers<CheckTarget>,
 }
 
 impl Dependents {
     /// Runs all checks.
     pub fn new(mesh: Mesh, trust_domain: &TrustDomain) -> Self {
         let all = CheckTarget::all(&mesh).collect();
-        let mut this =
-            Self { mesh, trust_domain: trust_domain.clone(), reads: HashMap::new(), readers: HashMap::new() };
+        let mut this = Self { mesh, trust_domain: trust_domain.clone(), readers: Readers::default() };
         this.record(all);
         this
     }
@@ -42,15 +39,8 @@ impl Dependents {
         let Some(changed) = later.changes.since(&self.mesh.changes) else {
             return CheckTarget::all(&self.mesh).chain(CheckTarget::all(later)).collect();
         };
-        let mut affected = BTreeSet::new();
-        // A wildcard has no entry of its own in `readers`, so this scans them. Such changes are rare.
-        for pattern in &changed.patterns {
-            let covered =
-                self.readers.iter().filter(|(read, _)| matches!(read, Read::Host(host) if covers(pattern, host)));
-            affected.extend(covered.flat_map(|(_, readers)| readers).cloned());
-        }
+        let mut affected = self.readers.of(&changed);
         for part in changed.parts {
-            affected.extend(self.readers.get(&part).into_iter().flatten().cloned());
             // A new resource has no recorded reads yet, so a changed resource is always checked itself.
             if let Read::Resource(id) = part {
                 affected.insert(CheckTarget::Resource(id));
@@ -62,28 +52,14 @@ impl Dependents {
     fn record(&mut self, targets: BTreeSet<CheckTarget>) {
         for target in targets {
             // A check may read other things than last time, so its old dependencies are dropped first.
-            self.remove_reads(&target);
+            self.readers.remove(&target);
             let (_, reads) = recording(|| References::default().check(&self.mesh, &self.trust_domain, [&target]));
             // A changed resource is always checked. So most resources need no entry.
             let is_own =
                 |read: &Read| matches!((read, &target), (Read::Resource(id), CheckTarget::Resource(own)) if id == own);
-            if reads.iter().all(is_own) {
-                continue;
-            }
-            for read in reads.iter().filter(|read| !is_own(read)) {
-                self.readers.entry(read.clone()).or_default().insert(target.clone());
-            }
-            self.reads.insert(target, reads);
-        }
-    }
-
-    fn remove_reads(&mut self, target: &CheckTarget) {
-        let Some(reads) = self.reads.remove(target) else { return };
-        for read in reads.iter() {
-            let Some(readers) = self.readers.get_mut(read) else { continue };
-            readers.remove(target);
-            if readers.is_empty() {
-                self.readers.remove(read);
+            let others: BTreeSet<_> = reads.iter().filter(|read| !is_own(read)).cloned().collect();
+            if !others.is_empty() {
+                self.readers.insert(target, others.into());
             }
         }
     }

@@ -90,7 +90,7 @@ fn type_name(status: &TypeStatus) -> &str {
         "Cluster" => "clusters",
         "ClusterLoadAssignment" => "endpoints",
         "Listener" => "listeners",
-        "RouteConfiguration" => "routes",
+        "RouteConfiguration" | "VirtualHost" => "routes",
         "TypedExtensionConfig" => "HTTP filters",
         other => other,
     }

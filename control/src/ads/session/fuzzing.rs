@@ -180,8 +180,8 @@ impl Client {
             subscription.client_resources.clear();
         }
         for resource in response.resources {
-            if subscription.wildcard || subscription.names.contains(&resource.name) {
-                subscription.client_resources.insert(resource.name.clone(), resource);
+            if subscription.wildcard || subscription.names.contains(&*resource.name) {
+                subscription.client_resources.insert(resource.name.to_string(), resource);
             }
         }
         response.removed.iter().for_each(|name| drop(subscription.client_resources.remove(name)));
@@ -230,8 +230,9 @@ impl Client {
         for (resource_type, subscription) in self.subscriptions.iter().filter(|(_, subscription)| subscription.is_open)
         {
             let resources = CONFIGS[self.config].resources(*resource_type);
-            let wanted = resources.iter().filter(|one| subscription.wildcard || subscription.names.contains(&one.name));
-            let wanted: BTreeMap<_, _> = wanted.map(|one| (one.name.as_str(), one.version)).collect();
+            let wanted =
+                resources.iter().filter(|one| subscription.wildcard || subscription.names.contains(&*one.name));
+            let wanted: BTreeMap<_, _> = wanted.map(|one| (&*one.name, one.version)).collect();
             for (name, version) in &wanted {
                 let received = subscription.client_resources.get(*name);
                 assert!(received.is_some(), "{resource_type:?} {name} was not sent");
@@ -270,7 +271,7 @@ fn chosen(resource_type: ResourceType, argument: u8) -> Vec<String> {
         ],
         ResourceType::Listener => ["127.0.0.1_15001", "virtualInbound", "nothing", WILDCARD],
         ResourceType::Secret | ResourceType::ExtensionConfig => ["kubernetes://a", "a", "nothing", WILDCARD],
-        ResourceType::Route => ["http_proxy", "a", "nothing", WILDCARD],
+        ResourceType::Route | ResourceType::VirtualHost => ["http_proxy", "a", "nothing", WILDCARD],
     };
     let chosen = names.into_iter().enumerate().filter(|(bit, _)| argument >> bit & 1 == 1);
     chosen.map(|(_, name)| name.to_owned()).collect()

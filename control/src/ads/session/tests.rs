@@ -63,9 +63,9 @@ impl Fixture {
     fn acknowledge(&mut self, response: &Response, error: Option<&str>) {
         let names = match self.session.protocol {
             Protocol::Delta => ResourceNames::default(),
-            Protocol::StateOfTheWorld => {
-                ResourceNames::All(self.session.subscriptions[&response.resource_type].names.iter().cloned().collect())
-            }
+            Protocol::StateOfTheWorld => ResourceNames::All(
+                self.session.subscriptions[&response.resource_type].names.iter().map(ToString::to_string).collect(),
+            ),
         };
         let request = Request { nonce: response.nonce.clone(), error: error.map(str::to_owned), names };
         self.session.request(response.resource_type, request);
@@ -77,7 +77,7 @@ impl Fixture {
         let mut sent = Vec::new();
         while let Some(response) = self.session.next() {
             self.acknowledge(&response, None);
-            let names = response.resources.iter().map(|resource| resource.name.clone());
+            let names = response.resources.iter().map(|resource| resource.name.to_string());
             let names = names.filter(|name| name != types::names::PASSTHROUGH_CLUSTER).collect();
             sent.push((response.resource_type, names, response.removed));
         }
@@ -127,8 +127,7 @@ fn every_resource_is_sent_once_and_in_order() {
             ]
         );
         assert!(fixture.ack_all().is_empty());
-        let at = Some(fixture.snapshot.revision);
-        assert_eq!(fixture.progress(ResourceType::Route), Progress { sent: at, acknowledged: at, rejected: None });
+        assert_eq!(fixture.progress(ResourceType::Route), Progress::up_to_date(fixture.snapshot.revision));
     }
 }
 
@@ -352,7 +351,7 @@ fn a_reconnected_client_gets_only_changes() {
         .config()
         .resources(ResourceType::Cluster)
         .iter()
-        .map(|resource| (resource.name.clone(), resource.version.to_string()))
+        .map(|resource| (resource.name.to_string(), resource.version.to_string()))
         .chain([("gone".to_owned(), "7-0000000000000000".to_owned())])
         .collect();
     fixture.apply(WORKLOAD);

@@ -9,8 +9,8 @@ use types::names::HTTP_PROXY_ROUTES;
 
 use super::*;
 use crate::{
-    compile::{Stage, on_demand::OnDemandResources, wire},
-    mesh::{Read, recording},
+    compile::{Stage, wire},
+    mesh::Read,
     proxy::{OnDemandState, Role},
 };
 
@@ -35,7 +35,7 @@ const CALLED: &[&str] = &[
 pub(super) fn calling(proxy: &Proxy, bits: u32) -> Proxy {
     let called = CALLED.iter().enumerate().filter(|(at, _)| bits & (1 << at) != 0 && proxy.role == Role::Sidecar);
     let on_demand = OnDemandState { preloaded_max: 1, hosts: called.map(|(_, name)| (*name).into()).collect() };
-    Proxy { on_demand: Some(on_demand), ..proxy.clone() }
+    Proxy { on_demand: Some(on_demand), uses_vhds: false, ..proxy.clone() }
 }
 
 /// Compares `part`, the configuration of `proxy`, with the one that it would get without on-demand xDS.
@@ -110,16 +110,13 @@ fn a_proxy_is_not_compiled_from_the_whole_mesh() {
         let compiled = Compiled::new(mesh(&all.join("---\n")), &trust_domain(), None);
         for proxy in &proxies() {
             let proxy = calling(proxy, u32::MAX);
-            let (_, reads) = recording(|| {
-                let (_, own) = compiled.compile(|| compiled.own(&proxy, None));
-                compiled.used(&proxy, proxy.on_demand.as_ref().expect("set"), &own, &OnDemandResources::default())
-            });
+            let config = compiled.for_proxy(&proxy, None);
             let is_wide = |read: &&Read| match read {
                 Read::Kind(kind) | Read::KindIn(kind, _) => PER_SERVICE_KINDS.contains(&kind.name()),
-                other => **other == Read::Hosts,
+                other => matches!(other, Read::Hosts | Read::AnyHost | Read::AnyWorkloads),
             };
-            assert_eq!(reads.iter().find(is_wide), None);
-            assert_matches_full(&compiled, &proxy, &compiled.for_proxy(&proxy, None));
+            assert_eq!(config.reads().flat_map(ReadSet::iter).find(is_wide), None);
+            assert_matches_full(&compiled, &proxy, &config);
         }
     }
 }

@@ -1,0 +1,85 @@
+//! The part of the mesh that one proxy gets.
+//!
+//! - Its `Sidecar` and its on-demand subscriptions select its routes.
+//! - It gets the clusters and endpoints of the hosts that its routes and listeners refer to. So, as in Istio, the destination of an
+//!   imported virtual service need not be imported itself.
+
+use std::sync::Arc;
+
+use super::{
+    Compiled, ResourceMap, named,
+    selection::Selection,
+    tables::{RoutePart, Tables},
+    view::View,
+};
+use crate::{
+    mesh::ReadSet,
+    proxy::{Proxy, Role},
+};
+
+/// The routes, clusters and endpoints of a proxy. The value also keeps them cached for other proxies.
+#[derive(Clone, Debug)]
+pub(super) struct Coverage {
+    /// Ordered by their parts. The first is `Full` or `Base`.
+    pub(super) tables: Vec<Arc<Tables>>,
+    /// Those of all parts.
+    pub(super) routes: Arc<ResourceMap>,
+    pub(super) view: Arc<View>,
+    /// What the listeners were compiled from.
+    listeners: ReadSet,
+}
+
+impl Coverage {
+    /// What the proxy's resources were compiled from.
+    pub(super) fn reads(&self) -> impl Iterator<Item = &ReadSet> {
+        referrers(&self.listeners, &self.tables).chain([&self.view.selected.reads, &self.view.common.reads])
+    }
+}
+
+/// The reads of the resources that refer to clusters.
+fn referrers<'a>(listeners: &'a ReadSet, tables: &'a [Arc<Tables>]) -> impl Iterator<Item = &'a ReadSet> {
+    tables.iter().map(|tables| &tables.provenance.reads).chain([listeners])
+}
+
+impl Compiled {
+    /// `listeners`: what the listeners of `proxy` were compiled from. What did not change is taken from `last`.
+    pub(super) fn coverage(
+        &self,
+        proxy: &Proxy,
+        is_on_demand: bool,
+        listeners: &ReadSet,
+        last: Option<&Coverage>,
+    ) -> Coverage {
+        let subscribed = proxy.on_demand.iter().filter(|_| is_on_demand || proxy.sidecar_pod().is_some());
+        let called = subscribed.flat_map(|on_demand| &on_demand.hosts).cloned().map(RoutePart::Host);
+        let mut earlier = last.iter().flat_map(|last| &last.tables).peekable();
+        let first = if is_on_demand { RoutePart::Base } else { RoutePart::Full };
+        let tables = [first].into_iter().chain(called).map(|part| {
+            // Both lists are sorted by part, so one pass pairs each part with its previous tables.
+            while earlier.next_if(|tables| tables.part < part).is_some() {}
+            self.tables(proxy, &part, earlier.next_if(|tables| tables.part == part))
+        });
+        let tables: Vec<_> = tables.collect();
+        let routes = match (&tables[..], last) {
+            ([only], _) => only.content.routes.clone(),
+            (_, Some(last)) if tables.iter().map(Arc::as_ptr).eq(last.tables.iter().map(Arc::as_ptr)) => {
+                last.routes.clone()
+            }
+            _ => {
+                named(tables.iter().flat_map(|one| one.content.routes.values().cloned()), last.map(|last| &last.routes))
+            }
+        };
+        let has_same_references = |last: &&Coverage| {
+            let before = referrers(&last.listeners, &last.tables).map(ReadSet::fingerprint);
+            last.tables[0].part == tables[0].part && before.eq(referrers(listeners, &tables).map(ReadSet::fingerprint))
+        };
+        let selection = match last.filter(has_same_references) {
+            Some(last) => last.view.selection.clone(),
+            // As in Istio. So the cluster of a new route is warm already.
+            None if proxy.role == Role::Gateway && !is_on_demand => Arc::new(Selection::All),
+            None => Arc::new(Selection::referenced_by(referrers(listeners, &tables))),
+        };
+        let view = self.view(proxy, &selection, last.map(|last| &last.view));
+        Coverage { tables, routes, view, listeners: listeners.clone() }
+    }
+}

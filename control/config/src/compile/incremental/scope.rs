@@ -1,0 +1,101 @@
+//! Checks that a `Sidecar` scopes all that a proxy gets, and that proxies share what is equal.
+
+use types::names::ClusterName;
+
+use super::*;
+use crate::{
+    compile::outbound::http_proxy_routes,
+    mesh::{ServiceRegistry, sidecars::Scope},
+    testing::istio,
+};
+
+/// A scoped sidecar has every cluster that it refers to, and only hosts that it imports or refers to.
+pub(super) fn assert_exact(compiled: &Compiled, proxy: &Proxy, config: &ProxyConfig) {
+    let proxy = &*complete_proxy(&compiled.snapshot, proxy);
+    let scope = Scope::of(&compiled.snapshot, &proxy.namespace, &proxy.labels);
+    let Some(candidates) = scope.candidates(compiled).filter(|_| proxy.role == Role::Sidecar) else { return };
+    let table = |selection| http_proxy_routes(compiled, proxy, &selection, None).decoded().collect::<Vec<_>>();
+    assert_eq!(table(Selection::Only(candidates.map(str::to_owned).collect())), table(Selection::All));
+
+    let referring = contents(config).into_iter().filter(|((kind, _), _)| kind.stage() == Stage::Referring);
+    let referring: String = referring.map(|(_, bytes)| String::from_utf8_lossy(bytes)).collect();
+    for name in compiled.view(proxy, &Arc::new(Selection::All), None).clusters.keys() {
+        let Some(ClusterName::Outbound { host, .. }) = ClusterName::parse(name) else { panic!("{name}") };
+        let is_imported = |name: &str| {
+            let [Some(own), Some(target)] = [ServiceRegistry::find, ServiceRegistry::resolve]
+                .map(|find| find(&compiled.registry, name, &proxy.namespace))
+            else {
+                return false;
+            };
+            target.name == host && target.ports.iter().any(|port| scope.imports(own.namespace(), name, port.number))
+        };
+        if config.resources(ResourceType::Cluster).get(name).is_some() {
+            let may_have = referring.contains(&format!("|{host}")) || compiled.registry.names().any(is_imported);
+            assert!(may_have, "{name} is outside the scope of {proxy:?}");
+        } else {
+            assert!(!referring.contains(&**name), "{name} is missing");
+            assert!(config.resources(ResourceType::Endpoints).get(name).is_none(), "{name}");
+        }
+    }
+}
+
+fn service(namespace: &str, name: &str) -> String {
+    format!(
+        "{{apiVersion: v1, kind: Service, metadata: {{name: {name}, namespace: {namespace}}}, spec: {{selector: {{app: {name}}}, ports: [{{name: http, port: 80}}]}}}}\n---\n"
+    )
+}
+
+fn sidecar_in(namespace: &str) -> Proxy {
+    let own = proxies().swap_remove(0);
+    Proxy { namespace: namespace.to_owned(), tcp_outbound: Vec::new(), ..own }
+}
+
+#[test]
+fn a_change_in_one_namespace_wakes_no_proxy_of_another() {
+    let own_namespace = istio("Sidecar", "istio-system/all", "egress: [{hosts: ['./*']}]");
+    let text = [service("x", "a"), service("y", "a"), service("y", "b"), own_namespace].concat();
+    let mut compiled = Compiled::new(mesh(&text), &trust_domain(), None);
+    let proxies = [sidecar_in("x"), sidecar_in("y"), on_demand::calling(&sidecar_in("y"), 1)];
+    let mut affected = AffectedProxies::default();
+    affected.advance_to(&compiled);
+    for (kind, spec) in [
+        ("v1/Service", "ports: [{port: 80}]"),
+        ("networking.istio.io/v1/WorkloadEntry", "address: 10.0.0.1, labels: {app: a}"),
+        ("networking.istio.io/v1/VirtualService", "hosts: [a], http: [{route: [{destination: {host: a}}]}]"),
+        ("networking.istio.io/v1/DestinationRule", "host: '*.x.svc.cluster.local'"),
+        ("networking.istio.io/v1/WorkloadGroup", "template: {locality: eu}"),
+        ("networking.istio.io/v1/Sidecar", "egress: [{hosts: ['./*']}]"),
+        ("gateway.networking.k8s.io/v1/HTTPRoute", "parentRefs: [{group: '', kind: Service, name: a}]"),
+        ("security.istio.io/v1/PeerAuthentication", "mtls: {mode: STRICT}"),
+        ("security.istio.io/v1/AuthorizationPolicy", "rules: [{}]"),
+        ("security.istio.io/v1/RequestAuthentication", ""),
+        ("telemetry.istio.io/v1/Telemetry", "accessLogging: [{providers: [{name: envoy}]}]"),
+    ] {
+        for (key, proxy) in (0..).zip(&proxies) {
+            assert!(affected.insert(key, &compiled.for_proxy(proxy, None), &ReadSet::default()));
+        }
+        let outdated = compiled.for_proxy(&proxies[0], None);
+        let snapshot = with(&compiled.snapshot, &resource(&(kind, "x/new", &[spec]), 0));
+        compiled = Compiled::new(snapshot, &trust_domain(), Some(&compiled));
+        compiled = compiled.converged().unwrap_or(compiled);
+        assert_eq!(affected.advance_to(&compiled), [0].into(), "{kind}");
+        assert!(!affected.insert(0, &outdated, &ReadSet::default()), "{kind}");
+    }
+}
+
+#[test]
+fn equal_resources_are_shared_across_namespaces() {
+    let compiled = Compiled::new(mesh(&service("x", "a")), &trust_domain(), None);
+    let [first, replica, other] = [("1", "y"), ("2", "y"), ("3", "z")].map(|(id, namespace)| {
+        compiled.for_proxy(&Proxy { id: id.to_owned(), uses_vhds: true, ..sidecar_in(namespace) }, None)
+    });
+    assert!(Arc::ptr_eq(&first.own, &replica.own));
+    for (resource_type, name) in [
+        (ResourceType::Cluster, "outbound|80||a.x.svc.cluster.local"),
+        (ResourceType::Endpoints, "outbound|80||a.x.svc.cluster.local"),
+        (ResourceType::VirtualHost, "http_proxy/a.x.svc.cluster.local:80"),
+    ] {
+        let [left, right] = [&first, &other].map(|config| config.resources(resource_type).get(name).expect(name));
+        assert!(Arc::ptr_eq(left, right), "{resource_type:?}");
+    }
+}

@@ -1,0 +1,230 @@
+//! Assembles a sidecar's route table from the encoded virtual hosts of each host.
+//!
+//! - The tables of two namespaces differ, if only in short names. But most of their virtual hosts are equal, and are shared.
+//! - A domain belongs to the first virtual host that claims it.
+
+use std::{
+    cmp::Reverse,
+    collections::HashSet,
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
+};
+
+use prost::{Message, encoding};
+use proto::envoy::config::route::v3::{Route, RouteConfiguration, Vhds, VirtualHost};
+use resources::Subnet;
+use types::{
+    Revision,
+    names::{HTTP_PROXY_ROUTES, OTHER_PORTS_HOST},
+};
+
+use super::{
+    HTTP_PORT, or_not_found,
+    routes::{block, only_for},
+};
+use crate::{
+    compile::{Compiled, EncodedResource, Provenance, listener, rollouts::split_routes, wire},
+    mesh::Changes,
+    proxy::Proxy,
+};
+
+/// The number of the field `virtual_hosts` of a `RouteConfiguration`.
+const VIRTUAL_HOSTS_FIELD: u32 = 2;
+
+/// A part of a route table, before it is encoded.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Table {
+    virtual_hosts: Vec<VirtualHost>,
+    /// Routes for what no domain can name: a CIDR range, and a wildcard with any port. Each with the length of its
+    /// prefix or suffix.
+    pub(super) by_pattern: Vec<(usize, Vec<Route>)>,
+    /// The domains of Services with any port.
+    pub(super) other_ports: Vec<String>,
+}
+
+impl Table {
+    /// The part that follows the virtual hosts of `hosts`.
+    pub(super) fn after(hosts: &[Arc<HostRoutes>]) -> Self {
+        let by_pattern = hosts.iter().flat_map(|host| &host.rest.by_pattern).cloned().collect();
+        let mut table = Self { by_pattern, ..Self::default() };
+        // A Service gets no requests for other ports, and they are not sent outside the mesh either.
+        let other_ports = hosts.iter().flat_map(|host| &host.rest.other_ports).cloned().collect();
+        table.add(OTHER_PORTS_HOST.to_owned(), other_ports, block());
+        table
+    }
+
+    pub(super) fn add(&mut self, name: String, domains: Vec<String>, routes: Vec<Route>) {
+        self.virtual_hosts.push(VirtualHost { name, domains, routes, ..Default::default() });
+    }
+
+    /// Adds a port of a host by its names. `is_default`: also by its names without a port.
+    pub(super) fn add_port(&mut self, names: &[String], port: u16, is_default: bool, routes: Vec<Route>) {
+        let Some(first) = names.first().filter(|_| !routes.is_empty()) else { return };
+        let with_port = names.iter().map(|name| format!("{name}:{port}"));
+        self.add(
+            format!("{first}:{port}"),
+            with_port.chain(names.iter().filter(|_| is_default).cloned()).collect(),
+            routes,
+        );
+    }
+
+    pub(super) fn add_range(&mut self, range: Subnet, port: u16, routes: Vec<Route>) {
+        let optional = if port == HTTP_PORT { "?" } else { "" };
+        let authority = wire::regex(&format!("{}(:{port}){optional}", range.regex()));
+        self.by_pattern.push((range.prefix_len().into(), only_for(authority, or_not_found(routes))));
+    }
+
+    /// Adds the last virtual host, for all other domains.
+    pub(super) fn add_unknown_hosts(&mut self, routes: Vec<Route>) {
+        self.by_pattern.sort_by_key(|(length, _)| Reverse(*length));
+        let others = self.by_pattern.drain(..).flat_map(|(_, routes)| routes).chain(routes).collect();
+        self.add("unknown_hosts".to_owned(), vec!["*".to_owned()], others);
+    }
+
+    /// Takes the virtual hosts, and encodes them.
+    fn encode(&mut self, compiled: &Compiled, proxy: &Proxy) -> Vec<EncodedVirtualHost> {
+        let table = RouteConfiguration { virtual_hosts: std::mem::take(&mut self.virtual_hosts), ..Default::default() };
+        let table = listener::with_attempt_count(split_routes(table, compiled, &proxy.namespace), &compiled.snapshot);
+        let mut encoded = Vec::with_capacity(table.virtual_hosts.len());
+        encoded.extend(
+            table
+                .virtual_hosts
+                .into_iter()
+                .filter_map(|host| EncodedVirtualHost::new(host, proxy, compiled.revision())),
+        );
+        encoded
+    }
+}
+
+#[derive(Debug)]
+struct EncodedVirtualHost {
+    domains: Vec<String>,
+    resource: Arc<EncodedResource>,
+}
+
+impl EncodedVirtualHost {
+    /// `None` if it has no domain.
+    fn new(mut host: VirtualHost, proxy: &Proxy, revision: Revision) -> Option<Self> {
+        let domain = host.domains.first()?;
+        if proxy.uses_vhds {
+            // VHDS needs unique names, which start with that of the table.
+            host.name = format!("{HTTP_PROXY_ROUTES}/{domain}");
+        }
+        Some(Self { resource: EncodedResource::new(&host.name, &host, revision), domains: host.domains })
+    }
+
+    /// The resource with those of its domains that are not `taken` yet.
+    fn claim<'a>(
+        &'a self,
+        taken: &mut HashSet<&'a str>,
+        proxy: &Proxy,
+        revision: Revision,
+    ) -> Option<Arc<EncodedResource>> {
+        let free: Vec<_> = self.domains.iter().filter(|domain| taken.insert(domain)).collect();
+        if free.len() == self.domains.len() {
+            return Some(self.resource.clone());
+        }
+        let host = VirtualHost::decode(&*self.resource.body.value).ok()?;
+        let host = VirtualHost { domains: free.into_iter().cloned().collect(), ..host };
+        Some(Self::new(host, proxy, revision)?.resource)
+    }
+}
+
+/// What one host contributes to a route table.
+#[derive(Debug)]
+pub(in crate::compile) struct HostRoutes {
+    name: String,
+    virtual_hosts: Vec<EncodedVirtualHost>,
+    rest: Table,
+    provenance: Provenance,
+}
+
+impl HostRoutes {
+    /// Compiles the routes of the host `name`. If another table has equal ones with equal dependencies, returns those.
+    pub(super) fn compile(compiled: &Compiled, proxy: &Proxy, name: &str, table: impl FnOnce() -> Table) -> Arc<Self> {
+        let ((virtual_hosts, rest), provenance) = compiled.compile(|| {
+            let mut table = table();
+            (table.encode(compiled, proxy), table)
+        });
+        let new = Self { name: name.to_owned(), virtual_hosts, rest, provenance };
+        let mut hasher = DefaultHasher::new();
+        new.bodies().for_each(|body| body.hash(&mut hasher));
+        let key = (new.provenance.reads.fingerprint(), hasher.finish());
+        let known = compiled.caches.host_routes.get(&key).filter(|known| {
+            (&known.name, &known.rest) == (&new.name, &new.rest)
+                && known.bodies().eq(new.bodies())
+                && known.provenance.is_current(&compiled.changes)
+        });
+        known.unwrap_or_else(|| compiled.caches.host_routes.insert(key, new))
+    }
+
+    fn bodies(&self) -> impl Iterator<Item = &Vec<u8>> {
+        self.virtual_hosts.iter().map(|host| &host.resource.body.value)
+    }
+}
+
+/// The virtual hosts of a sidecar's route table.
+#[derive(Debug)]
+pub(in crate::compile) struct OutboundTable {
+    pub(in crate::compile) virtual_hosts: Vec<Arc<EncodedResource>>,
+    /// Ordered by name.
+    hosts: Vec<Arc<HostRoutes>>,
+    /// Of the `Sidecar`. It is no part of each host's provenance, which would then differ between namespaces.
+    scope: Provenance,
+}
+
+impl OutboundTable {
+    pub(super) fn new(
+        compiled: &Compiled,
+        proxy: &Proxy,
+        scope: Provenance,
+        hosts: Vec<Arc<HostRoutes>>,
+        mut rest: Table,
+    ) -> Self {
+        let rest = rest.encode(compiled, proxy);
+        let all = hosts.iter().flat_map(|host| &host.virtual_hosts).chain(&rest);
+        let mut taken = HashSet::with_capacity(all.clone().map(|host| host.domains.len()).sum());
+        let virtual_hosts = all.filter_map(|host| host.claim(&mut taken, proxy, compiled.revision())).collect();
+        Self { virtual_hosts, hosts, scope }
+    }
+
+    /// The routes of a host, if they are current. The running computation then depends on what they were compiled from.
+    pub(super) fn unchanged(&self, name: &str, changes: &Changes) -> Option<Arc<HostRoutes>> {
+        let host = &self.hosts[self.hosts.binary_search_by(|host| host.name.as_str().cmp(name)).ok()?];
+        (self.scope.is_current(changes) && host.provenance.is_current(changes)).then(|| {
+            host.provenance.reads.record_read();
+            host.clone()
+        })
+    }
+
+    /// The settings of a table with this name.
+    pub(in crate::compile) fn settings(name: String) -> RouteConfiguration {
+        // The port of a request selects the port of the service.
+        RouteConfiguration { ignore_port_in_host_matching: false, ..listener::route_table(name, Vec::new()) }
+    }
+
+    /// The RDS resource: `settings` with the virtual hosts, or with a reference to VHDS.
+    pub(in crate::compile) fn encode(
+        &self,
+        mut settings: RouteConfiguration,
+        proxy: &Proxy,
+        revision: Revision,
+    ) -> Arc<EncodedResource> {
+        if proxy.uses_vhds {
+            settings.vhds.get_or_insert_with(Vhds::default).config_source = Some(wire::from_ads());
+            return EncodedResource::new(&settings.name, &settings, revision);
+        }
+        // Protobuf allows the elements of a repeated field anywhere in a message, so encoded ones can be appended.
+        let mut body = wire::any(&settings);
+        let hosts = self.virtual_hosts.iter().map(|host| &host.body.value);
+        body.value
+            .reserve_exact(hosts.clone().map(|host| encoding::bytes::encoded_len(VIRTUAL_HOSTS_FIELD, host)).sum());
+        hosts.for_each(|host| encoding::bytes::encode(VIRTUAL_HOSTS_FIELD, host, &mut body.value));
+        EncodedResource::of_body(&settings.name, body, revision)
+    }
+
+    /// The virtual hosts, decoded. Only for small tables.
+    pub(in crate::compile) fn decoded(&self) -> impl Iterator<Item = VirtualHost> {
+        self.virtual_hosts.iter().filter_map(|host| VirtualHost::decode(&*host.body.value).ok())
+    }
+}
