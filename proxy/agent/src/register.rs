@@ -24,7 +24,7 @@ use proto::mesh::{
 use tasks::Backoff;
 use tokio::{
     sync::{mpsc, watch},
-    time::sleep,
+    time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status, Streaming};
@@ -141,8 +141,10 @@ impl Registration {
     /// Without the control plane, the workload never learns its readiness probe. Its own health check decides then.
     async fn report_started_while_disconnected(&self) -> std::convert::Infallible {
         loop {
-            sleep(START_WAIT).await;
-            if *self.healthy.borrow() && self.connections.current().is_none() {
+            // A brief reconnect must not count, so each connection restarts the wait.
+            if let Ok(connection) = timeout(START_WAIT, self.connections.clone().next()).await {
+                connection.lost.cancelled().await;
+            } else if *self.healthy.borrow() {
                 self.report_started();
             }
         }
