@@ -74,9 +74,13 @@ pub fn default_port(
     let address = SocketAddr::new(usual.ip(), port.with_context(|| format!("cannot find a free {purpose}"))?);
     if address.port() != last {
         tracing::info!(purpose, usual = last, %address, "the usual port is in use, listening on another");
-        // It may belong to a proxy that is running. This one then reports that when it starts.
-        let _unusable = StateDir::open(state_dir, &HotRestart::default())
+        let saved = StateDir::open(state_dir, &HotRestart::default())
             .and_then(|directory| directory.write(&file, address.port().to_string().as_bytes()));
+        // A busy directory belongs to a proxy that is running. This one then reports that when it starts.
+        if let Some(error) = saved.err().filter(|error| error.kind() != io::ErrorKind::ResourceBusy) {
+            let directory = state_dir.display();
+            tracing::warn!(purpose, %directory, %error, "cannot save the port, so it may change at the next start");
+        }
     }
     hot_restart.save(purpose, &address)?;
     Ok(address)
