@@ -19,6 +19,7 @@ use tokio::{
 use types::names::INBOUND_SOURCE;
 
 use crate::{
+    listening_sockets::ListenerCache,
     outbound_sockets,
     settings::{AppRoute, Config, SocketRequest},
 };
@@ -39,13 +40,14 @@ struct Workload {
     /// Only if the workload has a network namespace of its own.
     sockets: Option<mpsc::Sender<SocketRequest>>,
     route: Option<AppRoute>,
+    listeners: ListenerCache,
 }
 
 impl AppNetwork {
     /// The network path to the proxy's own workload.
     pub fn new(config: &Config) -> Self {
         let sockets = config.capture.as_ref().and_then(|capture| capture.sockets.clone());
-        Self(Some(Arc::new(Workload { sockets, route: config.app_route.clone() })))
+        Self(Some(Arc::new(Workload { sockets, route: config.app_route.clone(), listeners: ListenerCache::default() })))
     }
 
     /// The original source address that the workload sees, if it can be preserved. A caller on the same host has that of the host.
@@ -108,6 +110,12 @@ impl Workload {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
             connected => return connected,
         }
+        let bound = route.proc_net.iter().flat_map(|proc_net| self.listeners.specific_addresses(proc_net, port));
+        let bound: Vec<_> = bound.filter_map(with_source).filter(|pair| !public.contains(pair)).collect();
+        match self.connect_to_any(&bound, port, route.mark).await {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {}
+            connected => return connected,
+        }
         let loopback_v6 = route.ipv6.map(|v6| (v6.source.into(), Ipv6Addr::LOCALHOST.into()));
         let loopback: Vec<_> = [(source, Ipv4Addr::LOCALHOST.into())].into_iter().chain(loopback_v6).collect();
         let on_loopback = self.connect_to_any(&loopback, port, route.mark).await?;
@@ -167,6 +175,7 @@ mod tests {
             source: Ipv4Addr::new(127, 0, 0, 8),
             destination: Ipv4Addr::new(127, 0, 0, 9),
             other_destinations: Vec::new(),
+            proc_net: None,
             ipv6: None,
             mark: None,
             publishes_loopback,

@@ -5,10 +5,32 @@ use std::{
     io::{self, BufRead, BufReader},
     net::{IpAddr, SocketAddr},
     path::Path,
+    time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 /// `TCP_LISTEN`, as the tables print it.
 const LISTEN: &str = "0A";
+/// Reading the tables can take milliseconds, which is too long for each connection.
+const CACHE_TTL: Duration = Duration::from_secs(1);
+
+/// The listening sockets of one network namespace, and when they were read.
+#[derive(Debug, Default)]
+pub(crate) struct ListenerCache(Mutex<Option<(Instant, Vec<SocketAddr>)>>);
+
+impl ListenerCache {
+    /// The addresses with a listener on this port, other than the wildcard, loopback and IPv6 link-local ones.
+    pub(crate) fn specific_addresses(&self, proc_net: &Path, port: u16) -> Vec<IpAddr> {
+        let mut cached = self.0.lock();
+        cached.take_if(|(read_at, _)| read_at.elapsed() >= CACHE_TTL);
+        // A sandbox may hide the tables.
+        let (_, sockets) = cached.get_or_insert_with(|| (Instant::now(), read(proc_net).unwrap_or_default()));
+        let is_link_local = |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        let addresses = sockets.iter().filter(|socket| socket.port() == port).map(SocketAddr::ip);
+        addresses.filter(|ip| !ip.is_unspecified() && !ip.is_loopback() && !is_link_local(ip)).collect()
+    }
+}
 
 /// The local addresses of the listening sockets. `proc_net`: `/proc/PID/net` of a process in the namespace.
 pub(crate) fn read(proc_net: &Path) -> io::Result<Vec<SocketAddr>> {

@@ -19,6 +19,7 @@ pub fn host_route(candidates: impl IntoIterator<Item = IpAddr>, publishes_loopba
         source: address,
         destination: address,
         other_destinations: Vec::new(),
+        proc_net: None,
         ipv6: None,
         mark: None,
         publishes_loopback,

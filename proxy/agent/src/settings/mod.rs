@@ -175,6 +175,8 @@ pub struct AppRoute {
     pub destination: Ipv4Addr,
     /// More addresses on which the application may listen instead.
     pub other_destinations: Vec<IpAddr>,
+    /// `/proc/PID/net` of its own network namespace, which shows if it listens on yet another address, such as a virtual IP.
+    pub proc_net: Option<PathBuf>,
     /// For an application that listens on IPv6 only.
     pub ipv6: Option<AppRouteV6>,
     /// The packet mark by which capture rules recognize these connections.

@@ -3,10 +3,12 @@
 
 use std::{
     collections::BTreeSet,
+    io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::{ifaddrs::getifaddrs, sys::socket::SockaddrIn6};
+use serde::{Deserialize, Serialize};
 
 /// The address of an application whose host has none.
 const FALLBACK: Ipv4Addr = Ipv4Addr::new(169, 254, 99, 1);
@@ -19,36 +21,60 @@ pub(super) const CALLER_V6: Ipv6Addr = Ipv6Addr::new(0xfd6d, 0x6573, 0x6873, 0, 
 /// A connection to the application may have to try each address.
 const ADDRESSES_MAX: usize = 16;
 
-/// The IPv4 addresses of the host, other than loopback. There is at least one. The first is the first of `preferred` that the host
-/// has.
-pub(super) fn of_host(preferred: &[IpAddr]) -> Vec<Ipv4Addr> {
-    let interfaces = getifaddrs().into_iter().flatten();
-    let all = interfaces.filter_map(|interface| Some(interface.address?.as_sockaddr_in()?.ip()));
-    let mut addresses: Vec<_> = all.filter(|address| !address.is_loopback()).collect();
-    let rank = |address: &Ipv4Addr| preferred.iter().position(|one| one == address).unwrap_or(usize::MAX);
-    addresses.sort_by_key(|address| (rank(address), *address));
-    addresses.dedup();
-    addresses.truncate(ADDRESSES_MAX);
-    if addresses.is_empty() { vec![FALLBACK] } else { addresses }
+/// The addresses of the host at one time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct HostAddresses {
+    /// Other than loopback, each with the name of its interface. There is at least one. The first is the application's own.
+    pub(super) ipv4: Vec<(Ipv4Addr, String)>,
+    /// Of global scope. With one, the host reaches at least its own networks, also without a default route.
+    pub(super) ipv6: Vec<Ipv6Addr>,
 }
 
-/// The name of the host's interface that has this address.
-pub(super) fn interface_of(address: Ipv4Addr) -> String {
-    let has_address = |interface: &InterfaceAddress| {
-        interface.address.is_some_and(|found| found.as_sockaddr_in().is_some_and(|found| found.ip() == address))
-    };
-    let label = getifaddrs().into_iter().flatten().find(has_address).map(|interface| interface.interface_name);
-    // An alias has a label such as `eth0:1`.
-    label.as_deref().and_then(|label| label.split(':').next()).unwrap_or(FALLBACK_INTERFACE).to_owned()
-}
+impl HostAddresses {
+    /// The application's own address is the first of `preferred` that the host has.
+    pub(super) fn read(preferred: &[IpAddr]) -> io::Result<Self> {
+        let mut ipv4 = Vec::new();
+        let mut ipv6 = BTreeSet::new();
+        for interface in getifaddrs()? {
+            let Some(address) = interface.address else { continue };
+            // An alias has a label such as `eth0:1`.
+            let name = interface.interface_name.split(':').next().unwrap_or(FALLBACK_INTERFACE);
+            ipv4.extend(address.as_sockaddr_in().map(|address| (address.ip(), name.to_owned())));
+            ipv6.extend(address.as_sockaddr_in6().map(SockaddrIn6::ip));
+        }
+        ipv4.retain(|(address, _)| !address.is_loopback());
+        ipv4.sort_by_key(|(address, _)| {
+            (preferred.iter().position(|one| one == address).unwrap_or(usize::MAX), *address)
+        });
+        ipv4.dedup_by_key(|(address, _)| *address);
+        ipv4.truncate(ADDRESSES_MAX);
+        if ipv4.is_empty() {
+            ipv4.push((FALLBACK, FALLBACK_INTERFACE.to_owned()));
+        }
+        ipv6.retain(|address| !address.is_loopback() && !address.is_unicast_link_local() && *address != OWN_V6);
+        Ok(Self { ipv4, ipv6: ipv6.into_iter().take(ADDRESSES_MAX).collect() })
+    }
 
-/// The host's IPv6 addresses of global scope. With one, it reaches at least its own networks, also without a default route.
-pub(super) fn ipv6_of_host() -> Vec<Ipv6Addr> {
-    let interfaces = getifaddrs().into_iter().flatten();
-    let all = interfaces.filter_map(|interface| Some(interface.address?.as_sockaddr_in6()?.ip()));
-    let is_global = |address: &Ipv6Addr| !address.is_loopback() && !address.is_unicast_link_local();
-    let distinct: BTreeSet<_> = all.filter(|address| is_global(address) && *address != OWN_V6).collect();
-    distinct.into_iter().take(ADDRESSES_MAX).collect()
+    /// The current addresses. The application keeps its own, and keeps or lacks IPv6: the proxy's sockets depend on both.
+    pub(super) fn read_again(&self) -> io::Result<Self> {
+        let known: Vec<_> = self.ipv4_addresses().into_iter().map(IpAddr::V4).collect();
+        let mut current = Self::read(&known)?;
+        current.ipv4.retain(|(address, _)| ![self.own(), FALLBACK].contains(address));
+        current.ipv4.insert(0, self.ipv4[0].clone());
+        if self.ipv6.is_empty() || current.ipv6.is_empty() {
+            current.ipv6.clone_from(&self.ipv6);
+        }
+        Ok(current)
+    }
+
+    /// The source address of the application's connections.
+    pub(super) fn own(&self) -> Ipv4Addr {
+        self.ipv4[0].0
+    }
+
+    pub(super) fn ipv4_addresses(&self) -> Vec<Ipv4Addr> {
+        self.ipv4.iter().map(|(address, _)| *address).collect()
+    }
 }
 
 /// An `/etc/hosts` in which the hostname has the address `own`. `None` unless the name is an alias of loopback, such as Debian's

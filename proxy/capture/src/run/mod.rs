@@ -83,6 +83,9 @@ pub async fn run(
     let is_server = !config.inbound.is_empty();
     let ready = config.ready.clone();
     let tasks = config.supervisor.group(CancellationToken::new());
+    if let Some(network) = &network {
+        network.follow_host_addresses(&tasks);
+    }
     let stop = CancellationToken::new();
     let mut signals = Signals::install()?;
     let started = CancellationToken::new();

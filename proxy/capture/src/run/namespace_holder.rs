@@ -8,7 +8,7 @@
 
 use std::{
     fs,
-    io::{self, Seek},
+    io::{self, Seek, Write},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     os::{
         fd::{AsFd, OwnedFd},
@@ -34,7 +34,8 @@ use tokio::{
 use types::names::NAME_SERVER;
 
 use super::{
-    addresses, datagrams, handshakes, interfaces, namespaces,
+    addresses::{self, HostAddresses},
+    datagrams, handshakes, interfaces, namespaces,
     processes::{netns_of, terminate_all},
     rules::{self, DNS_LISTENER_PORT, INJECTED_MARK, PROXY_PORT},
 };
@@ -60,9 +61,11 @@ const KERNEL_MODULES: &str = "capture needs the kernel modules nft_tproxy, nft_s
 /// The first message of a holder that has succeeded, without and with IPv6 in its namespace.
 pub(super) const READY: &str = "ready";
 pub(super) const READY_WITH_IPV6: &str = "ready with IPv6";
-/// The request for sockets of IPv6. Any other message is one for IPv4. A request carries the socket for its response, since several
+/// The request for sockets of IPv6. Any other request is one for IPv4. A request carries the socket for its response, since several
 /// processes send requests after a hot restart.
 pub(super) const IPV6_SOCKETS: &str = "IPv6 sockets";
+/// The start of a message with new [`HostAddresses`], as JSON. It has no response.
+pub(super) const ADDRESSES: &str = "addresses ";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// How often [`FileMounts`] are checked.
 const REMOUNT_INTERVAL: Duration = Duration::from_secs(1);
@@ -107,18 +110,12 @@ pub struct Args {
     /// Listeners for the application's connections
     #[arg(long)]
     listeners: usize,
-    /// An address of the namespace; the first is the source of connections
-    #[arg(long = "address", required = true)]
-    addresses: Vec<Ipv4Addr>,
-    /// The interface of the address at the same position
-    #[arg(long = "interface")]
-    interfaces: Vec<String>,
+    /// The addresses of the namespace, as JSON
+    #[arg(long, value_parser = |text: &str| serde_json::from_str::<HostAddresses>(text))]
+    addresses: HostAddresses,
     /// An empty directory for the socket of the Workload API, which the holder removes
     #[arg(long)]
     api_directory: PathBuf,
-    /// An IPv6 address of the namespace, if the host has IPv6 connectivity
-    #[arg(long = "ipv6-address")]
-    ipv6_addresses: Vec<Ipv6Addr>,
     /// A port of the host's loopback that the application may reach
     #[arg(long = "host-loopback-port")]
     host_loopback_ports: Vec<u16>,
@@ -148,15 +145,27 @@ async fn hold(args: &Args) -> anyhow::Result<()> {
     // A supervisor that signals all processes at once, as systemd does, still gets a graceful shutdown.
     let _ignored = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, signal(SignalKind::hangup())?];
     let proxy = parent_socket()?;
-    match prepare(args).await {
-        Ok((text, files)) => {
+    let name_servers = match prepare(args).await {
+        Ok((text, files, name_servers)) => {
             send(&proxy, text, &[])?;
             send_named(&proxy, &files).await?;
+            name_servers
         }
         Err(error) => return Ok(send(&proxy, &format!("{error:#}"), &[])?),
-    }
+    };
+    let mut addresses = args.addresses.clone();
     // An error is treated as EOF.
     while let Some((request, reply_to)) = receive(&proxy).await.ok().filter(|(request, _)| !request.is_empty()) {
+        if let Some(current) = request.strip_prefix(ADDRESSES) {
+            let current = serde_json::from_str(current)?;
+            let loaded = load_rules(args, &current, &name_servers);
+            if let Err(error) = loaded.and(interfaces::update(&addresses, &current).await) {
+                let _closed =
+                    writeln!(io::stderr(), "meshstore: cannot give the program the host's new addresses: {error:#}");
+            }
+            addresses = current;
+            continue;
+        }
         let domain = if request == IPV6_SOCKETS { Domain::IPV6 } else { Domain::IPV4 };
         let sockets = (0..SOCKETS).map(|_| transparent_socket(domain)).collect::<io::Result<Vec<_>>>()?;
         if let Some(reply_to) = reply_to.first() {
@@ -175,8 +184,8 @@ fn transparent_socket(domain: Domain) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Sets up the namespace. Returns the first message, and the file descriptors that follow it.
-async fn prepare(args: &Args) -> anyhow::Result<(&'static str, NamedFds)> {
+/// Sets up the namespace. Returns the first message, the file descriptors that follow it, and the application's DNS servers.
+async fn prepare(args: &Args) -> anyhow::Result<(&'static str, NamedFds, Vec<Ipv4Addr>)> {
     // A user namespace rejects the host's range, of which it has only this group.
     let group = rustix::process::getgid().as_raw();
     let _default = fs::write("/proc/sys/net/ipv4/ping_group_range", format!("{group} {group}"));
@@ -184,26 +193,20 @@ async fn prepare(args: &Args) -> anyhow::Result<(&'static str, NamedFds)> {
         // In a container, `/proc/sys` may be read-only.
         let _default = fs::write(path, value);
     }
-    let has_ipv6 = interfaces::configure(&args.addresses, &args.interfaces, &args.ipv6_addresses).await?;
+    let has_ipv6 = interfaces::configure(&args.addresses).await?;
     let (name_servers, resolv_conf) = use_own_dns(&args.namespace, &args.cluster_domain)
         .context("cannot bind-mount the application's resolv.conf")?;
-    let table = rules::Table {
-        addresses: &args.addresses,
-        ipv6_addresses: &args.ipv6_addresses,
-        name_servers: &name_servers,
-        host_loopback_ports: &args.host_loopback_ports,
-    };
-    nft(&["-f", "-"], &table.rules())
+    load_rules(args, &args.addresses, &name_servers)
         .map_err(|error| if error.is::<NftMissing>() { error } else { error.context(KERNEL_MODULES) })?;
-    let hosts = use_own_hostname(args.addresses[0]).context("cannot bind-mount the application's /etc/hosts")?;
+    let hosts = use_own_hostname(args.addresses.own()).context("cannot bind-mount the application's /etc/hosts")?;
     for path in &args.hide {
         hide(path).with_context(|| format!("cannot hide {} from the application", path.display()))?;
     }
     let mounts = FileMounts {
         namespace: args.namespace.clone(),
         domain: args.cluster_domain.clone(),
-        name_servers,
-        address: args.addresses[0],
+        name_servers: name_servers.clone(),
+        address: args.addresses.own(),
         resolv_conf,
         hosts,
         hidden: args.hide.iter().filter(|path| !path.is_dir()).cloned().collect(),
@@ -211,7 +214,17 @@ async fn prepare(args: &Args) -> anyhow::Result<(&'static str, NamedFds)> {
     thread::Builder::new().name("mounts".to_owned()).spawn(move || mounts.maintain())?;
     // Only this application sees the socket, so no other gets its identity.
     mount("tmpfs", &args.api_directory, "tmpfs", MountFlags::NOSUID, c"mode=0755").context("cannot mount a tmpfs")?;
-    Ok((if has_ipv6 { READY_WITH_IPV6 } else { READY }, open_files(args)?))
+    Ok((if has_ipv6 { READY_WITH_IPV6 } else { READY }, open_files(args)?, name_servers))
+}
+
+fn load_rules(args: &Args, addresses: &HostAddresses, name_servers: &[Ipv4Addr]) -> anyhow::Result<()> {
+    let table = rules::Table {
+        addresses: &addresses.ipv4_addresses(),
+        ipv6_addresses: &addresses.ipv6,
+        name_servers,
+        host_loopback_ports: &args.host_loopback_ports,
+    };
+    nft(&["-f", "-"], &table.rules())
 }
 
 fn open_files(args: &Args) -> anyhow::Result<NamedFds> {
@@ -221,7 +234,7 @@ fn open_files(args: &Args) -> anyhow::Result<NamedFds> {
     add(fd::API_DIRECTORY, vec![fs::File::open(&args.api_directory)?.into()]);
     add(fd::NFLOG, vec![handshakes::open_nflog().context("cannot open the NFLOG socket").context(KERNEL_MODULES)?]);
     add(fd::DNS, listeners((Ipv4Addr::LOCALHOST, DNS_LISTENER_PORT).into(), 1)?);
-    let ipv6 = (!args.ipv6_addresses.is_empty()).then_some((IpAddr::from(Ipv6Addr::LOCALHOST), 1));
+    let ipv6 = (!args.addresses.ipv6.is_empty()).then_some((IpAddr::from(Ipv6Addr::LOCALHOST), 1));
     for (loopback, count) in [(Ipv4Addr::LOCALHOST.into(), args.listeners)].into_iter().chain(ipv6) {
         let address = SocketAddr::new(loopback, PROXY_PORT);
         let raw = Socket::new(Domain::for_address(address), Type::RAW.nonblocking(), Some(IPPROTO_RAW.into()))?;

@@ -90,6 +90,7 @@ impl NamespaceSockets {
             source: CALLER,
             destination: addresses[0],
             other_destinations: other_ipv4.chain(ipv6_addresses.iter().copied().map(IpAddr::V6)).collect(),
+            proc_net: Some(self.proc_net()),
             ipv6: has_ipv6.then_some(AppRouteV6 { source: CALLER_V6, destination: OWN_V6 }),
             mark: Some(INBOUND_MARK),
             publishes_loopback,
@@ -104,7 +105,11 @@ impl NamespaceSockets {
 
     /// The health check that looks for the application's listening sockets.
     pub fn listening_health_check(&self) -> HealthCheck {
-        HealthCheck::Listening { proc_net: format!("/proc/{}/net", self.layout.holder_pid).into() }
+        HealthCheck::Listening { proc_net: self.proc_net() }
+    }
+
+    fn proc_net(&self) -> PathBuf {
+        format!("/proc/{}/net", self.layout.holder_pid).into()
     }
 
     /// A tmpfs directory that only the processes of the proxy can reach. It is removed when the last one exits.

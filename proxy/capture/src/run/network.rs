@@ -1,25 +1,36 @@
 //! The network namespace of one application, as `meshstore run` owns it.
 
-use std::{io, net::IpAddr, os::fd::AsFd, path::PathBuf, process::Stdio, thread, time::Duration};
+use std::{
+    convert::Infallible, io, net::IpAddr, os::fd::AsFd, path::PathBuf, process::Stdio, sync::Arc, thread,
+    time::Duration,
+};
 
 use anyhow::{Context, anyhow, bail};
+use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR};
 use proxy::HotRestart;
 use rustix::{
-    net::{Shutdown, shutdown},
+    io::Errno,
+    net::{AddressFamily, Shutdown, SocketFlags, SocketType, bind, netlink::SocketAddrNetlink, shutdown, socket_with},
     process::Pid,
 };
+use tasks::TaskGroup;
 use tempfile::TempDir;
-use tokio::{net::UnixDatagram, process::Child, time::timeout};
+use tokio::{
+    io::Interest,
+    net::{UdpSocket, UnixDatagram},
+    process::Child,
+    time::timeout,
+};
 use types::{ClusterDomain, Namespace};
 
 use super::{
-    addresses,
-    namespace_holder::{READY, READY_WITH_IPV6, inherited_sysctls},
-    namespace_sockets::{API_SOCKET, HOLDER_SOCKET, LAYOUT, NamespaceLayout},
+    addresses::HostAddresses,
+    namespace_holder::{ADDRESSES, READY, READY_WITH_IPV6, inherited_sysctls},
+    namespace_sockets::{API_SOCKET, HOLDER_SOCKET, LAYOUT, NamespaceLayout, spawn},
     processes,
 };
 use crate::{
-    fd_passing::{into_async, pair, receive, receive_named},
+    fd_passing::{into_async, pair, receive, receive_named, send},
     subprocess,
 };
 
@@ -50,7 +61,9 @@ pub struct NetworkSettings<'a> {
 pub struct NetworkNamespace {
     holder: Child,
     /// The other end of the namespace holder's standard input.
-    socket: UnixDatagram,
+    socket: Arc<UnixDatagram>,
+    /// Those that it was created with.
+    addresses: HostAddresses,
     identity: PathBuf,
     /// Whether it also has a user namespace, which an unprivileged user needs.
     pub(super) has_user_namespace: bool,
@@ -109,13 +122,10 @@ impl NetworkNamespace {
             command.arg("--hide").arg(path);
         }
         command.args(inherited_sysctls().map(|sysctl| format!("--sysctl={sysctl}")));
-        let addresses = addresses::of_host(preferred_addresses);
-        command.args(addresses.iter().map(|address| format!("--address={address}")));
-        command.args(addresses.iter().map(|address| format!("--interface={}", addresses::interface_of(*address))));
+        let addresses = HostAddresses::read(preferred_addresses).context("cannot list the host's addresses")?;
+        command.args(["--addresses", &serde_json::to_string(&addresses)?]);
         let api_mount_point = tempfile::Builder::new().prefix("meshstore-run-").tempdir()?;
         command.arg("--api-directory").arg(api_mount_point.path());
-        let ipv6_addresses = addresses::ipv6_of_host();
-        command.args(ipv6_addresses.iter().map(|address| format!("--ipv6-address={address}")));
         command.args(host_loopback_ports.iter().map(|port| format!("--host-loopback-port={port}")));
         // In a process group of its own, Ctrl-C does not reach it.
         command.stdin(theirs).stdout(Stdio::null()).stderr(Stdio::piped()).process_group(0);
@@ -139,15 +149,31 @@ impl NetworkNamespace {
         let holder_pid = holder.id().context("the namespace holder has exited")?;
         let identity = processes::netns_of(&holder_pid.to_string())?;
         let host_loopback_ports = host_loopback_ports.to_vec();
-        hot_restart
-            .save(LAYOUT, &NamespaceLayout { holder_pid, addresses, ipv6_addresses, has_ipv6, host_loopback_ports })?;
+        let layout = NamespaceLayout {
+            holder_pid,
+            addresses: addresses.ipv4_addresses(),
+            ipv6_addresses: addresses.ipv6.clone(),
+            has_ipv6,
+            host_loopback_ports,
+        };
+        hot_restart.save(LAYOUT, &layout)?;
         hot_restart.keep(files);
-        Ok(Self { holder, socket, identity, has_user_namespace, api_mount_point })
+        Ok(Self { holder, socket: Arc::new(socket), addresses, identity, has_user_namespace, api_mount_point })
     }
 
     /// The socket of the Workload API for the application, as `SPIFFE_ENDPOINT_SOCKET` has it.
     pub fn workload_api_endpoint(&self) -> String {
         format!("unix://{}/{API_SOCKET}", self.api_mount_point.path().display())
+    }
+
+    /// Starts the task that gives the namespace the host's addresses whenever they change.
+    pub(super) fn follow_host_addresses(&self, tasks: &TaskGroup) {
+        let sent = send_address_changes(self.socket.clone(), self.addresses.clone());
+        spawn(tasks, "host-addresses", async {
+            let Err(error) = sent.await;
+            tracing::warn!(%error, "the program no longer sees changes of the host's addresses");
+            std::future::pending().await
+        });
     }
 
     /// The identity of the namespace, by which its processes are found.
@@ -167,6 +193,27 @@ impl NetworkNamespace {
             // It was killed from outside.
             let identity = self.identity.clone();
             let _exited = tokio::task::spawn_blocking(move || processes::terminate_all(&identity)).await;
+        }
+    }
+}
+
+async fn send_address_changes(holder: Arc<UnixDatagram>, mut sent: HostAddresses) -> io::Result<Infallible> {
+    let events =
+        socket_with(AddressFamily::NETLINK, SocketType::RAW, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
+    bind(&events, &SocketAddrNetlink::new(0, (RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR).cast_unsigned()))?;
+    // Tokio has no type for netlink, whose datagrams are read in the same way.
+    let events = UdpSocket::from_std(events.into())?;
+    loop {
+        let current = sent.read_again()?;
+        if current != sent {
+            let message = format!("{ADDRESSES}{}", serde_json::to_string(&current)?);
+            holder.async_io(Interest::WRITABLE, || send(&holder, &message, &[])).await?;
+            sent = current;
+        }
+        // All addresses are read again, so neither the content of events matters, nor their loss.
+        match events.recv(&mut [0]).await {
+            Err(error) if Errno::from_io_error(&error) != Some(Errno::NOBUFS) => return Err(error),
+            _ => while events.try_recv(&mut [0]).is_ok() {},
         }
     }
 }

@@ -31,7 +31,7 @@ pub(super) struct Table<'a> {
 }
 
 impl Table<'_> {
-    /// The input of `nft`.
+    /// The input of `nft`. It replaces earlier rules atomically.
     ///
     /// The SYN of a connection goes to the proxy by NFLOG, which re-injects it once it has reached the server. In a burst,
     /// connections are accepted without that, since the NFLOG buffer would overflow.
@@ -50,7 +50,9 @@ impl Table<'_> {
             format!("ip daddr 127.0.0.1 th dport {{ {} }} goto outbound", list(self.host_loopback_ports))
         };
         format!(
-            "table inet meshstore {{
+            "table inet meshstore
+             flush table inet meshstore
+             table inet meshstore {{
                chain outbound {{
                  meta l4proto tcp meta mark != {INJECTED_MARK} limit rate 2000/second burst 128 packets \
                    log group {LOG_GROUP} queue-threshold 1 drop
